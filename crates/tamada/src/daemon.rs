@@ -34,7 +34,7 @@ use crate::runtime::{self, FatalError};
 use crate::signals::Signals;
 use crate::unsupervised::{self, StartupExit};
 use crate::vip::{self, Vips};
-use crate::{data_dir_lock, execute, gather, init, pgbouncer};
+use crate::{data_dir_lock, execute, gather, pgbouncer, process};
 
 /// How long the agent waits for a response from a running member that has the same name.
 const DUPLICATE_NAME_TIMEOUT: Duration = Duration::from_secs(3);
@@ -78,7 +78,7 @@ async fn start(mut configuration: Configuration, log: log::Handle) -> Result<Exi
     let (driver, embedded) = match built {
         Ok(Some(built)) => built,
         Ok(None) => {
-            init::notify_stopping();
+            process::notify_stopping();
             unsupervised::secure_primary(&data_dir, paused, StartupExit::Requested).await;
             return Ok(Exit::Requested);
         }
@@ -200,7 +200,7 @@ fn assemble(
     let (postgres, metrics) = (executor.postgres.clone(), metrics.into());
     let handle = ChannelHandle { reports: latest, requests, probes, diagnostics, client, postgres, vip, metrics };
     serve_rest(listener, restapi_config, handle)?;
-    init::notify_ready();
+    process::notify_ready();
     Ok((
         Driver { agent, executor, events: event_inbox, requests: request_inbox, configuration, restapi, log },
         embedded,

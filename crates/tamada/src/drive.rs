@@ -17,7 +17,7 @@ use crate::configuration::{Change, Configuration};
 use crate::execute::Executor;
 use crate::signals::{Signal, Signals};
 use crate::timer::BootTimer;
-use crate::{dcs_requests, init, pitr_requests};
+use crate::{dcs_requests, pitr_requests, process};
 
 pub struct Driver {
     pub agent: Agent,
@@ -153,7 +153,7 @@ impl Driver {
     }
 
     fn reload(&mut self) -> Option<Exit> {
-        init::notify_reloading();
+        process::notify_reloading();
         let change = self.configuration.reload();
         let exit = match change {
             Change::Changed => self.apply(Force::Yes),
@@ -166,7 +166,7 @@ impl Driver {
                 None
             }
         };
-        init::notify_ready();
+        process::notify_ready();
         exit
     }
 
@@ -278,7 +278,7 @@ impl Driver {
 
     /// Writes PostgreSQL's final state to the member key, which then expires with this member's lease.
     async fn publish_final_state(&self) {
-        init::notify_stopping();
+        process::notify_stopping();
         let Some(record) = self.agent.final_member_record() else {
             return;
         };

@@ -14,10 +14,10 @@ mod drive;
 mod execute;
 mod gather;
 mod generate_config;
-mod init;
 mod orphaned_primary;
 mod pgbouncer;
 mod pitr_requests;
+mod process;
 mod router;
 mod runtime;
 mod signals;
@@ -38,7 +38,7 @@ use command_line::{Action, Program, USAGE};
 use generate_config::GenerateError;
 
 fn main() -> ExitCode {
-    init::tune_allocator();
+    process::tune_allocator();
     let mut arguments = std::env::args_os();
     let program = arguments.next().map(PathBuf::from).unwrap_or_default();
     let name = program.file_name().and_then(|name| name.to_str()).unwrap_or("tamada").to_owned();
@@ -47,8 +47,8 @@ fn main() -> ExitCode {
     match (name.as_str(), arguments.first().and_then(|argument| argument.to_str())) {
         ("tamadactl" | "patronictl", _) => tamada_ctl::main(arguments, &name),
         ("patroni_raft_controller", _) => start(Program::Voter, arguments, &name),
-        ("vip-manager", _) => tamada_vip_manager::main(&arguments, &name, init::SYSTEMD),
-        (_, Some("vip")) => tamada_vip_manager::main(&rest(), &format!("{name} vip"), init::SYSTEMD),
+        ("vip-manager", _) => tamada_vip_manager::main(&arguments, &name, process::SYSTEMD),
+        (_, Some("vip")) => tamada_vip_manager::main(&rest(), &format!("{name} vip"), process::SYSTEMD),
         (_, Some("ctl")) => tamada_ctl::main(rest(), &format!("{name} ctl")),
         (_, Some("run")) => start(Program::Agent, rest(), &name),
         (_, Some("demo")) => tamada_demo::main(rest()),
@@ -66,7 +66,7 @@ fn start(program: Program, arguments: Vec<OsString>, name: &str) -> ExitCode {
         Ok(Action::Run { config }) => {
             signals::defer();
             tamada_postgres::remember_file_limit();
-            init::as_pid_1().unwrap_or_else(|| match program {
+            process::as_pid_1().unwrap_or_else(|| match program {
                 Program::Agent => daemon::run(config),
                 Program::Voter => voter::run(config),
                 Program::Router => router::run(config),

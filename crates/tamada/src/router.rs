@@ -20,7 +20,7 @@ use tamada_wire::diagnostics::Problem;
 use tokio::sync::watch;
 
 use crate::diagnostics::ProblemSource;
-use crate::init;
+use crate::process;
 use crate::runtime::{self, FatalError};
 use crate::signals::{Signal, Signals};
 
@@ -191,7 +191,7 @@ impl Standalone {
             // The router has logged the reason.
             return Ok(Exit::Failure);
         }
-        init::notify_ready();
+        process::notify_ready();
         loop {
             tokio::select! {
                 signal = signals.next() => match signal {
@@ -201,13 +201,13 @@ impl Standalone {
                 () = monitor.ended() => return Err(FatalError::new("the router panicked; this is a bug, please report it")),
             }
         }
-        init::notify_stopping();
+        process::notify_stopping();
         Ok(Exit::Requested)
     }
 
     /// An invalid file changes nothing.
     fn reload(&mut self, router: &Router, client: &Client, log: &log::Handle) {
-        init::notify_reloading();
+        process::notify_reloading();
         let read = self.local.reload().unwrap_or_else(|| Ok(self.local.clone()));
         match read.map_err(|failure| failure.to_string()).and_then(Self::of) {
             Ok(Self { local, checked }) => {
@@ -229,6 +229,6 @@ impl Standalone {
                 tracing::error!("the configuration cannot be used, so the previous one stays in force: {reason}")
             }
         }
-        init::notify_ready();
+        process::notify_ready();
     }
 }

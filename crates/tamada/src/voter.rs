@@ -9,7 +9,7 @@ use tamada_core::Exit;
 use tamada_log as log;
 
 use crate::dcs::EmbeddedNode;
-use crate::init;
+use crate::process;
 use crate::runtime::{self, FatalError};
 use crate::signals::{Signal, Signals};
 
@@ -39,7 +39,7 @@ async fn vote(mut config_files: VoterConfig, log: log::Handle) -> Result<Exit, F
     let mut signals = Signals::new().map_err(FatalError::new)?;
     let node = EmbeddedNode::start(&config_files.checked.raft).await.map_err(FatalError)?;
     tracing::info!("voting in the embedded store as {}", config_files.checked.voter.self_addr);
-    init::notify_ready();
+    process::notify_ready();
     loop {
         tokio::select! {
             signal = signals.next() => match signal {
@@ -49,7 +49,7 @@ async fn vote(mut config_files: VoterConfig, log: log::Handle) -> Result<Exit, F
             reason = node.failure() => return Err(FatalError(reason)),
         }
     }
-    init::notify_stopping();
+    process::notify_stopping();
     node.stop().await;
     Ok(Exit::Requested)
 }
@@ -67,7 +67,7 @@ impl VoterConfig {
 
     /// Only the log settings can change while the voter runs. An invalid file changes nothing.
     fn reload(&mut self, log: &log::Handle) {
-        init::notify_reloading();
+        process::notify_reloading();
         let read = self.local.reload().unwrap_or_else(|| Ok(self.local.clone()));
         match read.map_err(|failure| failure.to_string()).and_then(Self::of) {
             Ok(new) => self.apply(new, log),
@@ -75,7 +75,7 @@ impl VoterConfig {
                 tracing::error!("the configuration cannot be used, so the previous one stays in force: {reason}")
             }
         }
-        init::notify_ready();
+        process::notify_ready();
     }
 
     fn apply(&mut self, new: Self, log: &log::Handle) {
