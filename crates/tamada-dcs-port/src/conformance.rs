@@ -1,34 +1,104 @@
 //! The conformance suite: the behaviour that every implementation of [`Dcs`] must have.
 //!
-//! This crate's tests run it against real servers, and the simulator's tests run it against the simulated DCS, so that
+//! The backends' tests run it against real servers, and the simulator's tests run it against the simulated DCS, so that
 //! the model guarantees no more than a real DCS does. Each check uses its own scope, so all can run concurrently on one
 //! server.
 
+mod faults;
+mod guarantees;
 mod keys;
+mod late;
 mod lock;
 mod member;
 mod notify;
+mod proxy;
+mod server;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Cluster, DcsTimeouts, KeyVersion, Lsn, Member, MemberName, State};
+use tamada_model::{Cluster, DcsTimeouts, Lsn, Member, MemberName, State};
+use tamada_net::clock::{Deadline, mono};
+use tokio::task::JoinHandle;
 
 use crate::{BoxFuture, Dcs, DcsError, Freshness, WriteResult};
 
+pub use guarantees::{Expiry, Guarantees};
+use late::Late;
+pub use server::{Fault, Server};
+
 /// The DCS under test, and its clock.
-pub trait Backend: Send + Sync {
+pub trait Backend: Send + Sync + 'static {
+    fn guarantees(&self) -> Guarantees;
     /// Opens a client, as a newly started agent would. Dropping the client is equivalent to a crash of that agent.
     fn open(&self, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs>;
     /// The shortest ttl that the DCS supports.
     fn shortest_ttl(&self) -> Duration;
     /// How long after its ttl a lease may still exist.
     fn expiry_delay(&self) -> Duration;
-    fn sleep(&self, time: Duration) -> BoxFuture<'_, ()>;
+    fn sleep(&self, time: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(tokio::time::sleep(time))
+    }
     /// The time since a fixed instant.
-    fn now(&self) -> Duration;
-    /// Revokes a lease, identified by the `session` of a member.
-    fn end_session(&self, session: &str) -> BoxFuture<'_, ()>;
+    fn now(&self) -> Duration {
+        mono().since_boot()
+    }
+    /// Ends the `session` of a member. Called only if the DCS declares [`Guarantees::sessions`].
+    fn end_session(&self, session: &str) -> BoxFuture<'_, ()> {
+        panic!("cannot end session {session}: the backend declares sessions, and does not implement `end_session`")
+    }
+}
+
+/// Runs all [`CHECKS`] that apply to the backend, concurrently, and panics if any fails.
+pub async fn run(backend: Arc<impl Backend>) {
+    run_except(backend, &[]).await;
+}
+
+pub async fn run_except(backend: Arc<impl Backend>, except: &[&str]) {
+    let checks = applicable(backend.guarantees()).filter(|check| !except.contains(&check.name));
+    report(checks.map(|check| (check.name.to_owned(), tokio::spawn(check.run(backend.clone())))).collect()).await;
+}
+
+/// Runs the whole suite: [`run`], [`run_late_writes`] and [`run_faults`].
+pub async fn run_on_server(server: Arc<impl Server>) {
+    run(server.clone()).await;
+    run_late_writes(server.clone()).await;
+    run_faults(server, &Fault::ALL).await;
+}
+
+pub async fn run_late_writes(server: Arc<impl Server>) {
+    let checks = Late::ALL.map(async |late| (late, late.check(server.clone()).await));
+    let results = futures_util::future::join_all(checks).await;
+    assert_all(results.into_iter().map(|(late, result)| (format!("late {late:?}"), result)).collect());
+}
+
+/// Causes one fault after the other.
+pub async fn run_faults(server: Arc<impl Server>, faults: &[Fault]) {
+    let mut results = Vec::new();
+    for fault in faults {
+        results.push((format!("{fault:?}"), fault.check(&*server).await));
+    }
+    assert_all(results);
+}
+
+async fn report(running: Vec<(String, JoinHandle<CheckResult>)>) {
+    let mut results = Vec::new();
+    for (name, check) in running {
+        results.push((name, check.await.unwrap_or_else(|panic| Err(panic.to_string()))));
+    }
+    assert_all(results);
+}
+
+fn assert_all(results: Vec<(String, CheckResult)>) {
+    let count = results.len();
+    let failed: Vec<_> =
+        results.into_iter().filter_map(|(name, result)| Some(format!("{name}: {}", result.err()?))).collect();
+    assert!(failed.is_empty(), "{} of {count} checks failed:\n{}", failed.len(), failed.join("\n"));
+}
+
+/// The checks that a DCS with these guarantees must pass.
+pub fn applicable(guarantees: Guarantees) -> impl Iterator<Item = Check> {
+    CHECKS.iter().copied().filter(move |check| (check.applies)(&guarantees))
 }
 
 /// The timeouts for a lock with this ttl.
@@ -43,6 +113,7 @@ pub type CheckResult = Result<(), String>;
 #[derive(Clone, Copy)]
 pub struct Check {
     pub name: &'static str,
+    applies: fn(&Guarantees) -> bool,
     run: fn(Fixture) -> BoxFuture<'static, CheckResult>,
 }
 
@@ -52,11 +123,27 @@ impl Check {
     }
 }
 
-/// Builds the list of checks from their function names.
+/// Builds the list of checks from their function names. A condition on the guarantees may follow a name in brackets.
 macro_rules! checks {
-    ($($module:ident: $($name:ident)*;)*) => {
-        &[$($(Check { name: stringify!($name), run: |scene| Box::pin($module::$name(scene)) }),*),*]
+    ($($module:ident: $($name:ident $([$applies:expr])?)*;)*) => {
+        &[$($(Check {
+            name: stringify!($name),
+            applies: |_guarantees| true $(&& $applies(_guarantees))?,
+            run: |fixture| Box::pin($module::$name(fixture)),
+        }),*),*]
     };
+}
+
+fn has_sessions(guarantees: &Guarantees) -> bool {
+    guarantees.sessions
+}
+
+fn expires_keys(guarantees: &Guarantees) -> bool {
+    guarantees.expiry == Expiry::ByServer
+}
+
+fn has_versions_per_key(guarantees: &Guarantees) -> bool {
+    guarantees.versions_per_key
 }
 
 pub const CHECKS: &[Check] = checks! {
@@ -65,7 +152,7 @@ pub const CHECKS: &[Check] = checks! {
         of_many_at_once_only_one_acquires
         renewing_and_acquiring_at_once_have_one_winner
         acquiring_twice_succeeds
-        another_process_with_the_same_name_does_not_acquire
+        another_process_with_the_same_name_does_not_acquire [has_sessions]
         renewing_keeps_the_lock_beyond_its_ttl
         an_unrenewed_lock_expires_after_its_ttl_and_not_before
         renewing_never_overwrites_another_holder
@@ -77,13 +164,13 @@ pub const CHECKS: &[Check] = checks! {
         renewing_also_writes_status_and_failsafe
         status_is_written_again_after_reacquiring
         a_new_ttl_holds_from_the_next_renewal
-        a_lock_survives_the_loss_of_its_session;
+        a_lock_survives_the_loss_of_its_session [has_sessions];
     member:
         touching_publishes_the_record
         touching_again_changes_nothing
-        a_dead_members_key_disappears
+        a_dead_members_key_disappears [expires_keys]
         a_deleted_member_is_gone
-        a_member_key_survives_the_loss_of_its_session
+        a_member_key_survives_the_loss_of_its_session [has_sessions]
         a_member_key_deleted_by_hand_comes_back;
     keys:
         a_new_cluster_is_empty
@@ -92,6 +179,8 @@ pub const CHECKS: &[Check] = checks! {
         config_is_compared_and_swapped
         failover_is_compared_and_swapped_and_cleared
         sync_is_compared_swapped_and_deleted
+        rewriting_a_value_changes_its_version
+        writing_a_key_leaves_other_versions_alone [has_versions_per_key]
         of_many_swaps_at_once_only_one_wins
         history_and_status_are_overwritten
         deleting_a_cluster_spares_one_with_a_longer_name
@@ -149,16 +238,26 @@ impl Fixture {
     }
 }
 
-fn done(result: WriteResult) -> Result<KeyVersion, String> {
+/// Repeats `attempt` until it returns true.
+async fn eventually(what: &str, timeout: Duration, mut attempt: impl AsyncFnMut() -> bool) -> CheckResult {
+    let deadline = Deadline::after(timeout);
+    while !attempt().await {
+        expect(what, !deadline.has_passed())?;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    Ok(())
+}
+
+fn done<T: std::fmt::Debug>(result: WriteResult<T>) -> Result<T, String> {
     match result {
-        WriteResult::Done(version) => Ok(version),
+        WriteResult::Done(value) => Ok(value),
         other @ (WriteResult::Conflict | WriteResult::Indeterminate(_) | WriteResult::Failed(_)) => {
             Err(format!("expected success: {other:?}"))
         }
     }
 }
 
-fn conflict(result: WriteResult) -> CheckResult {
+fn conflict<T: std::fmt::Debug>(result: WriteResult<T>) -> CheckResult {
     match result {
         WriteResult::Conflict => Ok(()),
         other @ (WriteResult::Done(_) | WriteResult::Indeterminate(_) | WriteResult::Failed(_)) => {

@@ -1,75 +1,28 @@
-//! Implements [`Dcs`] on any key-value backend that has revisions and leases.
+//! Implements [`Dcs`] on any key-value backend.
 //!
 //! [`Dcs`] has operations such as `set_sync`; a backend has `put` and `delete`. This module holds what is the same for
-//! all backends: key names, serialization, deadlines, and logging of failures.
+//! all backends: key names, serialization, deadlines, skipping unchanged writes, and logging of failures.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, Pitr, ShutdownPosition, Status,
-    SyncState, SystemId, Versioned,
+    Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, Pitr,
+    ShutdownPosition, Status, SyncState, SystemId, Versioned,
 };
 use tamada_net::clock::Deadline;
 use tamada_wire::keys;
 use tokio::sync::watch;
-use tracing::{debug, error};
+use tracing::debug;
 
-use crate::notify::{ChangeNotifier, ChangeSender};
-use crate::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
+pub use crate::backend::{Item, KeyOps, KvBackend, LockOps, MemberOps, Precondition, WatchOps, after_lost_reply};
+use crate::notify::ChangeNotifier;
+use crate::outage::OutageLog;
+use crate::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, LockResult, Renewal, WriteResult};
 
-/// The operations on the leader lock. [`Dcs`] documents their meaning.
-pub trait LockOps {
-    fn acquire(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
-    fn renew(&self, renewal: Renewal, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
-    fn take(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
-    fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
-}
-
-/// The operations on all other keys. Key names are relative to the cluster's prefix.
-pub trait KeyOps {
-    fn read(&self, freshness: Freshness, deadline: Deadline) -> impl Future<Output = Result<Cluster, DcsError>> + Send;
-    fn other_clusters(&self, deadline: Deadline) -> impl Future<Output = Result<Vec<String>, DcsError>> + Send;
-    /// A linearizable read of one key.
-    fn get(
-        &self,
-        key: &'static str,
-        deadline: Deadline,
-    ) -> impl Future<Output = Result<Option<Versioned<String>>, DcsError>> + Send;
-    /// Writes the member key under the lease, unless it already has this value.
-    fn touch(&self, value: String, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
-    fn delete_member(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
-    fn create(&self, key: &'static str, value: String, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
-    /// Writes the key if it has `expected_version`. With `None`, the write is unconditional.
-    fn put(
-        &self,
-        key: &'static str,
-        value: String,
-        expected_version: Option<KeyVersion>,
-        deadline: Deadline,
-    ) -> impl Future<Output = WriteResult> + Send;
-    /// Deletes the key if it has `expected_version`.
-    fn delete(
-        &self,
-        key: &'static str,
-        expected_version: KeyVersion,
-        deadline: Deadline,
-    ) -> impl Future<Output = WriteResult> + Send;
-    fn delete_all(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
-}
-
-pub trait WatchOps {
-    /// Runs one watch until it breaks.
-    fn watch(&self, sender: &ChangeSender) -> impl Future<Output = ()> + Send;
-}
-
-pub trait KvBackend: LockOps + KeyOps + WatchOps + Send + Sync + 'static {
-    /// The backend's name in log messages.
-    const NAME: &'static str;
-
-    fn set_times(&self, times: DcsTimeouts);
-}
+/// Patroni's name for reading the cluster.
+const READ: &str = "get_cluster";
 
 /// A [`Dcs`] on a key-value backend. Dropping it stops the watch.
 pub struct KvDcs<T: KvBackend> {
@@ -77,60 +30,99 @@ pub struct KvDcs<T: KvBackend> {
     notifier: OnceLock<ChangeNotifier>,
     /// Whether a read has succeeded yet.
     was_read: AtomicBool,
+    outage: OutageLog,
+}
+
+/// Writes the member key, unless it is unchanged. Also returns whether it was skipped.
+pub async fn publish_member<T: KvBackend>(backend: &T, record: &Member, deadline: Deadline) -> (WriteResult, bool) {
+    let (local, value) = (backend.local(), keys::member_json(record));
+    let unchanged = local.published(&value);
+    match backend.touch(record, &value, unchanged.clone(), deadline).await.done() {
+        // The cache is left alone, because the watch may have cleared it meanwhile.
+        Ok(published) if unchanged.as_ref() == Some(&published) => (WriteResult::Done(published.version), true),
+        Ok(published) => {
+            local.set_published(value, published.clone());
+            (WriteResult::Done(published.version), false)
+        }
+        Err(result) => {
+            local.forget_published();
+            (result, false)
+        }
+    }
 }
 
 impl<T: KvBackend> KvDcs<T> {
     pub fn new(backend: T) -> Self {
-        Self { backend: Arc::new(backend), notifier: OnceLock::new(), was_read: AtomicBool::new(false) }
+        let backend = Arc::new(backend);
+        Self { backend, notifier: OnceLock::new(), was_read: AtomicBool::new(false), outage: OutageLog::default() }
     }
 
-    /// Runs a write and logs a failure. `name` is the name of the operation in Patroni.
-    fn write<'a>(
+    pub fn backend(&self) -> &Arc<T> {
+        &self.backend
+    }
+
+    /// `name` is the name of the operation in Patroni.
+    fn logged<R>(&self, name: &'static str, result: WriteResult<R>) -> WriteResult<R> {
+        match &result {
+            WriteResult::Done(_) | WriteResult::Conflict => self.outage.succeeded(name, T::NAME),
+            WriteResult::Indeterminate(reason) => {
+                let reason = format!("the outcome of the write to {} is unknown: {reason}", T::NAME);
+                self.outage.failed(name, &DcsError::Unreachable(reason));
+            }
+            WriteResult::Failed(error) => self.outage.failed(name, error),
+        }
+        result
+    }
+
+    fn write<'a, R>(
+        &'a self,
+        name: &'static str,
+        result: impl Future<Output = WriteResult<R>> + Send + 'a,
+    ) -> BoxFuture<'a, WriteResult<R>> {
+        Box::pin(async move { self.logged(name, result.await) })
+    }
+
+    fn put(
         &self,
         name: &'static str,
-        result: impl Future<Output = WriteResult> + Send + 'a,
-    ) -> BoxFuture<'a, WriteResult> {
-        Box::pin(async move {
-            let result = result.await;
-            match &result {
-                WriteResult::Done(_) | WriteResult::Conflict => {}
-                WriteResult::Indeterminate(reason) => {
-                    error!("{name}: the outcome of the write to {} is unknown: {reason}", T::NAME)
-                }
-                WriteResult::Failed(reason) => error!("{name}: {reason}"),
-            }
-            result
-        })
+        (key, value): (&'static str, String),
+        precondition: Precondition,
+        timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult> {
+        self.write(name, self.backend.put(key, value, precondition, Deadline::after(timeout)))
     }
 
-    /// Writes the key if it has `expected_version`. With `None`, the key must be absent.
-    async fn compare_and_swap(
-        &self,
-        key: &'static str,
-        value: String,
-        expected_version: Option<KeyVersion>,
-        timeout: Duration,
-    ) -> WriteResult {
-        let deadline = Deadline::after(timeout);
-        match expected_version {
-            None => self.backend.create(key, value, deadline).await,
-            expected_version => self.backend.put(key, value, expected_version, deadline).await,
+    /// Records whether this member holds the lock, if the result shows that.
+    fn record_ownership(&self, result: LockResult) -> LockResult {
+        match &result {
+            WriteResult::Done(_) => self.backend.local().set_leading(true),
+            WriteResult::Conflict => self.backend.local().set_leading(false),
+            WriteResult::Indeterminate(_) | WriteResult::Failed(_) => {}
         }
+        result
     }
+}
+
+fn version_or(otherwise: Precondition, expected_version: Option<&KeyVersion>) -> Precondition {
+    expected_version.cloned().map_or(otherwise, Precondition::Version)
 }
 
 impl<T: KvBackend> Dcs for KvDcs<T> {
     fn read(&self, freshness: Freshness, timeout: Duration) -> BoxFuture<'_, Result<Cluster, DcsError>> {
         let deadline = Deadline::after(timeout);
         Box::pin(async move {
-            let cluster = self.backend.read(freshness, deadline).await;
-            match &cluster {
-                Ok(_) => self.was_read.store(true, Ordering::Relaxed),
-                Err(reason) if self.was_read.load(Ordering::Relaxed) => error!("get_cluster: {reason}"),
-                // At startup the embedded store may still be electing its leader. The caller reports the wait.
-                Err(reason) => debug!("get_cluster: {reason}"),
-            }
-            cluster
+            let items = self.backend.list(freshness, deadline).await.inspect_err(|error| {
+                match self.was_read.load(Ordering::Relaxed) {
+                    true => self.outage.failed(READ, error),
+                    // At startup the embedded store may still be electing its leader. The caller reports the wait.
+                    false => debug!("{READ}: {error}"),
+                }
+            })?;
+            self.was_read.store(true, Ordering::Relaxed);
+            self.outage.succeeded(READ, T::NAME);
+            let entries: Vec<_> = items.iter().map(Item::entry).collect();
+            self.backend.local().forget_overwritten(&entries);
+            Ok(keys::parse_cluster(entries))
         })
     }
 
@@ -138,32 +130,54 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
         Box::pin(self.backend.other_clusters(Deadline::after(timeout)))
     }
 
-    fn acquire_leader(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {
-        self.write("attempt_to_acquire_leader", self.backend.acquire(Deadline::after(timeout)))
+    fn acquire_leader(&self, timeout: Duration) -> BoxFuture<'_, LockResult> {
+        let acquired = self.backend.acquire(Deadline::after(timeout));
+        self.write("attempt_to_acquire_leader", async move { self.record_ownership(acquired.await) })
     }
 
-    fn renew_leader(&self, renewal: Renewal, timeout: Duration) -> BoxFuture<'_, WriteResult> {
-        self.write("update_leader", self.backend.renew(renewal, Deadline::after(timeout)))
+    fn renew_leader(&self, renewal: Renewal, timeout: Duration) -> BoxFuture<'_, LockResult> {
+        let deadline = Deadline::after(timeout);
+        self.write("update_leader", async move {
+            let mut pending = self.backend.local().pending_writes(&renewal);
+            let result = self.record_ownership(self.backend.renew(&mut pending, deadline).await);
+            if let WriteResult::Done(_) = &result {
+                self.backend.local().remember(&pending);
+            }
+            result
+        })
     }
 
-    fn take_leader(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {
-        self.write("take_leader", self.backend.take(Deadline::after(timeout)))
+    fn take_leader(&self, timeout: Duration) -> BoxFuture<'_, LockResult> {
+        let taken = self.backend.take(Deadline::after(timeout));
+        self.write("take_leader", async move { self.record_ownership(taken.await) })
     }
 
     fn release_leader(&self, last: Option<ShutdownPosition>, timeout: Duration) -> BoxFuture<'_, WriteResult> {
-        self.write("delete_leader", self.backend.release(last, Deadline::after(timeout)))
+        let deadline = Deadline::after(timeout);
+        self.write("delete_leader", async move {
+            self.backend.local().set_leading(false);
+            self.backend.release(last, deadline).await
+        })
     }
 
     fn touch_member(&self, record: &Member, timeout: Duration) -> BoxFuture<'_, WriteResult> {
-        self.write("touch_member", self.backend.touch(keys::member_json(record), Deadline::after(timeout)))
+        let (record, deadline) = (record.clone(), Deadline::after(timeout));
+        Box::pin(async move {
+            match publish_member(&*self.backend, &record, deadline).await {
+                // A touch that was skipped may have sent no request, so it does not show that an outage is over.
+                (result, true) => result,
+                (result, false) => self.logged("touch_member", result),
+            }
+        })
     }
 
     fn delete_member(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.backend.local().forget_published();
         self.write("delete_member", self.backend.delete_member(Deadline::after(timeout)))
     }
 
     fn begin_bootstrap(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {
-        self.write("initialize", self.backend.create(keys::INITIALIZE, String::new(), Deadline::after(timeout)))
+        self.put("initialize", (keys::INITIALIZE, String::new()), Precondition::Absent, timeout)
     }
 
     fn set_initialize(
@@ -172,10 +186,8 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
         expected_version: Option<&KeyVersion>,
         timeout: Duration,
     ) -> BoxFuture<'_, WriteResult> {
-        self.write(
-            "initialize",
-            self.compare_and_swap(keys::INITIALIZE, id.to_string(), expected_version.cloned(), timeout),
-        )
+        let precondition = version_or(Precondition::Absent, expected_version);
+        self.put("initialize", (keys::INITIALIZE, id.to_string()), precondition, timeout)
     }
 
     fn delete_initialize(&self, expected_version: &KeyVersion, timeout: Duration) -> BoxFuture<'_, WriteResult> {
@@ -189,8 +201,8 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
         expected_version: Option<&KeyVersion>,
         timeout: Duration,
     ) -> BoxFuture<'_, WriteResult> {
-        let (value, deadline) = (keys::config_json(config), Deadline::after(timeout));
-        self.write("set_config_value", self.backend.put(keys::CONFIG, value, expected_version.cloned(), deadline))
+        let precondition = version_or(Precondition::None, expected_version);
+        self.put("set_config_value", (keys::CONFIG, keys::config_json(config)), precondition, timeout)
     }
 
     fn set_failover(
@@ -199,8 +211,8 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
         expected_version: Option<&KeyVersion>,
         timeout: Duration,
     ) -> BoxFuture<'_, WriteResult> {
-        let (value, deadline) = (keys::failover_json(request), Deadline::after(timeout));
-        self.write("set_failover_value", self.backend.put(keys::FAILOVER, value, expected_version.cloned(), deadline))
+        let precondition = version_or(Precondition::None, expected_version);
+        self.put("set_failover_value", (keys::FAILOVER, keys::failover_json(request)), precondition, timeout)
     }
 
     fn set_sync(
@@ -209,10 +221,8 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
         expected_version: Option<&KeyVersion>,
         timeout: Duration,
     ) -> BoxFuture<'_, WriteResult> {
-        self.write(
-            "set_sync_state_value",
-            self.compare_and_swap(keys::SYNC, keys::sync_json(sync), expected_version.cloned(), timeout),
-        )
+        let precondition = version_or(Precondition::Absent, expected_version);
+        self.put("set_sync_state_value", (keys::SYNC, keys::sync_json(sync)), precondition, timeout)
     }
 
     fn delete_sync(&self, expected_version: &KeyVersion, timeout: Duration) -> BoxFuture<'_, WriteResult> {
@@ -223,13 +233,11 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
     }
 
     fn set_history(&self, history: &[HistoryEntry], timeout: Duration) -> BoxFuture<'_, WriteResult> {
-        let value = keys::history_json(history);
-        self.write("set_history_value", self.backend.put(keys::HISTORY, value, None, Deadline::after(timeout)))
+        self.put("set_history_value", (keys::HISTORY, keys::history_json(history)), Precondition::None, timeout)
     }
 
     fn set_status(&self, status: &Status, timeout: Duration) -> BoxFuture<'_, WriteResult> {
-        let value = keys::status_json(status);
-        self.write("write_status", self.backend.put(keys::STATUS, value, None, Deadline::after(timeout)))
+        self.put("write_status", (keys::STATUS, keys::status_json(status)), Precondition::None, timeout)
     }
 
     fn set_pitr(
@@ -238,8 +246,8 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
         expected_version: Option<&KeyVersion>,
         timeout: Duration,
     ) -> BoxFuture<'_, WriteResult> {
-        let value = keys::pitr_json(pitr);
-        self.write("set_pitr", self.compare_and_swap(keys::PITR, value, expected_version.cloned(), timeout))
+        let precondition = version_or(Precondition::Absent, expected_version);
+        self.put("set_pitr", (keys::PITR, keys::pitr_json(pitr)), precondition, timeout)
     }
 
     fn read_auxiliary(
@@ -247,7 +255,9 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
         key: AuxiliaryKey,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Option<Versioned<String>>, DcsError>> {
-        Box::pin(self.backend.get(key.name(), Deadline::after(timeout)))
+        let item = self.backend.get(key.name(), Deadline::after(timeout));
+        let text = |item: Item| Versioned { version: item.version, value: String::from_utf8_lossy(&item.value).into() };
+        Box::pin(async move { Ok(item.await?.map(text)) })
     }
 
     fn set_auxiliary(
@@ -257,7 +267,8 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
         expected_version: Option<&KeyVersion>,
         timeout: Duration,
     ) -> BoxFuture<'_, WriteResult> {
-        self.write(key.name(), self.compare_and_swap(key.name(), value, expected_version.cloned(), timeout))
+        let precondition = version_or(Precondition::Absent, expected_version);
+        self.put(key.name(), (key.name(), value), precondition, timeout)
     }
 
     fn delete_auxiliary(
@@ -270,6 +281,7 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
     }
 
     fn delete_cluster(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.backend.local().forget_published();
         self.write("delete_cluster", self.backend.delete_all(Deadline::after(timeout)))
     }
 
@@ -279,5 +291,9 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
 
     fn set_times(&self, times: DcsTimeouts) {
         self.backend.set_times(times);
+    }
+
+    fn reconfigure(&self, config: &DcsConfig) {
+        self.backend.reconfigure(config);
     }
 }

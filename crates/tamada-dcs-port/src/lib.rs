@@ -2,13 +2,15 @@
 //!
 //! This crate depends on no backend. It knows nothing about PostgreSQL or about which member should be the leader.
 
+pub mod backend;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 pub mod kv;
 pub mod local_state;
 pub mod notify;
+mod outage;
 pub mod port;
 pub mod raw_key;
 
-pub use port::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
+pub use port::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Grant, LockResult, Renewal, WriteResult};
 pub use raw_key::RawKey;

@@ -74,7 +74,7 @@ pub struct LocalState {
 struct LastWritten {
     /// The member key. Cleared when a read or a watch event shows another value, so that a deleted key is written
     /// again.
-    member: Option<Published>,
+    member: Option<(String, Published)>,
     /// `/status` and `/failsafe`. Cleared when the lock is acquired or lost and when a read shows another value, so
     /// that an overwritten key is corrected even while the LSN does not advance.
     status: Option<String>,
@@ -84,13 +84,13 @@ struct LastWritten {
 /// The member key as it was last written.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Published {
-    pub lease: i64,
-    pub value: String,
+    /// As reads show it in [`crate::kv::Item::session`].
+    pub session: Option<String>,
     pub version: KeyVersion,
 }
 
 /// The changed keys that a renewal writes together with the lock.
-#[derive(Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct PendingWrites {
     status: Option<String>,
     failsafe: Option<String>,
@@ -101,8 +101,12 @@ impl PendingWrites {
         self.status.is_none() && self.failsafe.is_none()
     }
 
+    pub fn clear(&mut self) {
+        *self = Self::default();
+    }
+
     /// The keys, relative to the cluster's prefix, and their values.
-    pub fn values(&self) -> impl Iterator<Item = (&'static str, String)> {
+    pub fn values(&self) -> impl Iterator<Item = (&'static str, String)> + use<> {
         let status = self.status.clone().map(|value| (STATUS, value));
         let failsafe = self.failsafe.clone().map(|value| (FAILSAFE, value));
         status.into_iter().chain(failsafe)
@@ -118,6 +122,10 @@ impl LocalState {
             is_member: AtomicBool::new(false),
             last_written: Mutex::default(),
         }
+    }
+
+    pub fn me(&self) -> &MemberName {
+        &self.me
     }
 
     pub fn name(&self) -> Vec<u8> {
@@ -146,17 +154,20 @@ impl LocalState {
         }
     }
 
-    /// The version of the member key, if it was last written with this value and lease.
-    pub fn published(&self, lease: i64, value: &str) -> Option<KeyVersion> {
+    /// The last write of the member key, if it had this value.
+    pub fn published(&self, value: &str) -> Option<Published> {
         let last_written = self.last_written();
-        let same = last_written.member.as_ref().filter(|member| member.lease == lease && member.value == value)?;
-        Some(same.version.clone())
+        last_written.member.as_ref().filter(|(written, _)| written == value).map(|(_, published)| published.clone())
     }
 
-    /// `None` makes the next touch write the key again.
-    pub fn set_published(&self, member: Option<Published>) {
-        self.is_member.fetch_or(member.is_some(), Ordering::Relaxed);
-        self.last_written().member = member;
+    pub fn set_published(&self, value: String, published: Published) {
+        self.is_member.store(true, Ordering::Relaxed);
+        self.last_written().member = Some((value, published));
+    }
+
+    /// Makes the next touch write the member key again.
+    pub fn forget_published(&self) {
+        self.last_written().member = None;
     }
 
     /// A lease without keys is not renewed, so its expiry is no error.
@@ -197,10 +208,8 @@ impl LocalState {
         let find = |key: &str| entries.iter().find(|entry| entry.key == key);
         let has = |key, value: &String| find(key).is_some_and(|entry| entry.value == value.as_bytes());
         let member = find(&member_key(&self.me));
-        let is_published = |published: &Published| {
-            member.is_some_and(|entry| {
-                entry.session == Some(published.lease.to_string()) && entry.value == published.value.as_bytes()
-            })
+        let is_published = |(value, published): &(String, Published)| {
+            member.is_some_and(|entry| entry.session == published.session && entry.value == value.as_bytes())
         };
         let mut last_written = self.last_written();
         last_written.member.take_if(|published| !is_published(published));
@@ -225,9 +234,9 @@ mod tests {
         local.set_leading(true);
         assert!(local.lease_has_keys());
         local.set_leading(false);
-        local.set_published(None);
+        local.forget_published();
         assert!(!local.lease_has_keys());
-        local.set_published(Some(Published { lease: 1, value: String::new(), version: KeyVersion::new("1") }));
+        local.set_published(String::new(), Published { session: None, version: KeyVersion::new("1") });
         // A read has shown that the key expired with its lease.
         local.forget_overwritten(&[]);
         assert!(local.lease_has_keys());

@@ -72,6 +72,12 @@ impl ChangeSender {
 
     /// Sends one notification if any of the events is relevant to this member.
     pub fn handle_events<'k>(&self, local: &LocalState, events: impl IntoIterator<Item = (&'k [u8], KeyEvent)>) {
+        let events = events.into_iter().filter_map(|(key, event)| Some((local.keys.relative(key)?, event)));
+        self.handle_relative(local, events);
+    }
+
+    /// Like [`Self::handle_events`], for key names that are relative to the cluster's prefix.
+    pub fn handle_relative<'k>(&self, local: &LocalState, events: impl IntoIterator<Item = (&'k str, KeyEvent)>) {
         let mut is_relevant_change = false;
         for (key, event) in events {
             forget_deleted_member_key(local, key, event);
@@ -83,20 +89,19 @@ impl ChangeSender {
     }
 }
 
-fn is_relevant(local: &LocalState, key: &[u8], event: KeyEvent) -> bool {
-    match local.keys.relative(key) {
-        Some(LEADER | CONFIG | FAILOVER | SYNC | INITIALIZE | PITR) => true,
-        Some(key) if key == AuxiliaryKey::PgBouncer.name() => true,
-        Some(STATUS) => !local.is_leading(),
+fn is_relevant(local: &LocalState, key: &str, event: KeyEvent) -> bool {
+    match key {
+        LEADER | CONFIG | FAILOVER | SYNC | INITIALIZE | PITR => true,
+        key if key == AuxiliaryKey::PgBouncer.name() => true,
+        STATUS => !local.is_leading(),
         // Only a member that joins or leaves wakes the agent. Updates of a member key are read in the next HA cycle.
-        Some(key) => key.starts_with(MEMBERS) && event != KeyEvent::Changed,
-        None => false,
+        key => key.starts_with(MEMBERS) && event != KeyEvent::Changed,
     }
 }
 
 /// If this member's key was deleted, by an operator or by lease expiry, the next touch must write it again.
-fn forget_deleted_member_key(local: &LocalState, key: &[u8], event: KeyEvent) {
-    if event == KeyEvent::Deleted && key == local.member_key() {
-        local.set_published(None);
+fn forget_deleted_member_key(local: &LocalState, key: &str, event: KeyEvent) {
+    if event == KeyEvent::Deleted && key.strip_prefix(MEMBERS) == Some(local.me().as_str()) {
+        local.forget_published();
     }
 }

@@ -9,17 +9,17 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, Pitr, ShutdownPosition, Status,
-    SyncState, SystemId, Versioned,
+    Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, Pitr,
+    ShutdownPosition, Status, SyncState, SystemId, Versioned,
 };
 
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The outcome of a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum WriteResult {
-    /// The write was applied, and the key has this version.
-    Done(KeyVersion),
+pub enum WriteResult<T = KeyVersion> {
+    /// The write was applied. By default, the value is the key's new version.
+    Done(T),
     /// The precondition did not hold, so nothing was written.
     Conflict,
     /// The request was sent, but its outcome is unknown: it may have been applied, or may still be.
@@ -27,6 +27,38 @@ pub enum WriteResult {
     /// The write was not applied: the DCS was unreachable, or refused it for a reason other than the precondition.
     Failed(DcsError),
 }
+
+impl<T> WriteResult<T> {
+    pub fn map<U>(self, change: impl FnOnce(T) -> U) -> WriteResult<U> {
+        self.done().map_or_else(|other| other, |value| WriteResult::Done(change(value)))
+    }
+
+    /// The value of a write that was applied, or else the result, for the caller to return as its own.
+    pub fn done<U>(self) -> Result<T, WriteResult<U>> {
+        match self {
+            WriteResult::Done(value) => Ok(value),
+            WriteResult::Conflict => Err(WriteResult::Conflict),
+            WriteResult::Indeterminate(reason) => Err(WriteResult::Indeterminate(reason)),
+            WriteResult::Failed(error) => Err(WriteResult::Failed(error)),
+        }
+    }
+}
+
+/// The leader lock as the DCS granted it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Grant {
+    /// The version of `/leader`.
+    pub version: KeyVersion,
+    /// No other member, whether Tamada or Patroni, can get the lock until this time has passed from the start of the
+    /// call. It can be shorter or longer than [`DcsTimeouts::lock_ttl`], which the backend requests.
+    ///
+    /// A later call does not end the lock earlier, whatever its result, unless it releases the lock, returns a shorter
+    /// grant, or requests a shorter ttl. The lock then lasts at least that ttl from the start of that call.
+    pub ttl: Duration,
+}
+
+/// The outcome of acquiring, renewing or taking the leader lock.
+pub type LockResult = WriteResult<Grant>;
 
 /// Why the DCS could not be used, by what the caller does about it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -84,13 +116,13 @@ pub trait Dcs: Send + Sync {
     /// Creates `/leader` with this member's name, under its lease. Also `Done` if the key already has this name and
     /// lease. The same name under another lease (a duplicate name, or this member before a restart) is a `Conflict`; a
     /// renewal takes such a key over.
-    fn acquire_leader(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
+    fn acquire_leader(&self, timeout: Duration) -> BoxFuture<'_, LockResult>;
     /// Renews the lease and ensures that this member holds `/leader` under it. Re-creates a missing key, but never
     /// overwrites another member's. Also writes `/status` and `/failsafe` if they have changed; a failure of those
     /// writes does not change the result.
-    fn renew_leader(&self, renewal: Renewal, timeout: Duration) -> BoxFuture<'_, WriteResult>;
+    fn renew_leader(&self, renewal: Renewal, timeout: Duration) -> BoxFuture<'_, LockResult>;
     /// Writes `/leader` unconditionally, at the end of a bootstrap.
-    fn take_leader(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
+    fn take_leader(&self, timeout: Duration) -> BoxFuture<'_, LockResult>;
     /// Writes `last` to `/status`, keeping the slots, and deletes `/leader` if this member holds it.
     fn release_leader(&self, last: Option<ShutdownPosition>, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
@@ -177,4 +209,7 @@ pub trait Dcs: Send + Sync {
     /// Applies new timeouts from the dynamic configuration. After a change of the ttl, the next renewal takes a new
     /// lease.
     fn set_times(&self, times: DcsTimeouts);
+
+    /// Applies the settings of a reloaded configuration that this DCS can change without a restart.
+    fn reconfigure(&self, _config: &DcsConfig) {}
 }

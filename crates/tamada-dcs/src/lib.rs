@@ -10,7 +10,9 @@ use std::sync::Arc;
 
 use tamada_model::{DcsConfig, DcsScope};
 
-pub use tamada_dcs_port::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, RawKey, Renewal, WriteResult};
+pub use tamada_dcs_port::{
+    AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Grant, LockResult, RawKey, Renewal, WriteResult,
+};
 
 /// Opens a client for the configured DCS. It connects on first use, so this fails only for configuration errors such as
 /// an unreadable certificate.

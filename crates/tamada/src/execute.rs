@@ -345,12 +345,12 @@ fn log(note: &Note) {
 
 async fn write_to_dcs(dcs: &dyn Dcs, write: DcsWrite, timeout: Duration) -> WriteOutcome {
     let result = match write {
-        DcsWrite::Acquire => dcs.acquire_leader(timeout).await,
+        DcsWrite::Acquire => dcs.acquire_leader(timeout).await.map(|grant| grant.version),
         DcsWrite::Renew { status, failsafe } => {
             let failsafe = failsafe.as_ref().map(failsafe_document);
-            dcs.renew_leader(Renewal { status, failsafe }, timeout).await
+            dcs.renew_leader(Renewal { status, failsafe }, timeout).await.map(|grant| grant.version)
         }
-        DcsWrite::Take => dcs.take_leader(timeout).await,
+        DcsWrite::Take => dcs.take_leader(timeout).await.map(|grant| grant.version),
         DcsWrite::Release { last } => dcs.release_leader(last, timeout).await,
         DcsWrite::BeginBootstrap => dcs.begin_bootstrap(timeout).await,
         DcsWrite::SetInitialize { id, expected_version } => {

@@ -92,6 +92,23 @@ pub async fn sync_is_compared_swapped_and_deleted(fixture: Fixture) -> CheckResu
     expect_eq("sync", read_cluster(&a).await?.sync, None)
 }
 
+/// A new leader rewrites `/sync` so that a delayed write fails its version check.
+pub async fn rewriting_a_value_changes_its_version(fixture: Fixture) -> CheckResult {
+    let a = fixture.open("a");
+    let sync = SyncState { leader: Some(MemberName::from("a")), ..SyncState::default() };
+    let first = done(a.set_sync(&sync, None, TIMEOUT).await)?;
+    done(a.set_sync(&sync, Some(&first), TIMEOUT).await)?;
+    conflict(a.set_sync(&SyncState::default(), Some(&first), TIMEOUT).await)
+}
+
+pub async fn writing_a_key_leaves_other_versions_alone(fixture: Fixture) -> CheckResult {
+    let a = fixture.open("a");
+    let first = done(a.set_config(&config(1), None, TIMEOUT).await)?;
+    done(a.begin_bootstrap(TIMEOUT).await)?;
+    done(a.set_history(&[], TIMEOUT).await)?;
+    done(a.set_config(&config(2), Some(&first), TIMEOUT).await).map(drop)
+}
+
 pub async fn of_many_swaps_at_once_only_one_wins(fixture: Fixture) -> CheckResult {
     let clients: Vec<_> = (0..4).map(|n| fixture.open(&format!("m{n}"))).collect();
     let first = done(clients[0].set_config(&config(0), None, TIMEOUT).await)?;

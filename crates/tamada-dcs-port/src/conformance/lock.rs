@@ -6,14 +6,14 @@ use std::time::Duration;
 use tamada_model::{Lsn, MemberName, ShutdownPosition, Status, Timeline, TimelineFingerprint};
 
 use super::{
-    CheckResult, Fixture, LONG_TTL, TIMEOUT, conflict, done, expect, expect_eq, leader, member_record, read_cluster,
-    times,
+    CheckResult, Expiry, Fixture, LONG_TTL, TIMEOUT, conflict, done, expect, expect_eq, leader, member_record,
+    read_cluster, times,
 };
 use crate::{Renewal, WriteResult};
 
 pub async fn only_one_acquires(fixture: Fixture) -> CheckResult {
     let (a, b) = (fixture.open("a"), fixture.open("b"));
-    let version = done(a.acquire_leader(TIMEOUT).await)?;
+    let version = done(a.acquire_leader(TIMEOUT).await)?.version;
     conflict(b.acquire_leader(TIMEOUT).await)?;
     let cluster = read_cluster(&b).await?;
     expect_eq("leader", cluster.leader_name(), Some(&MemberName::from("a")))?;
@@ -47,7 +47,9 @@ pub async fn renewing_and_acquiring_at_once_have_one_winner(fixture: Fixture) ->
 pub async fn acquiring_twice_succeeds(fixture: Fixture) -> CheckResult {
     let a = fixture.open("a");
     let first = done(a.acquire_leader(TIMEOUT).await)?;
-    expect_eq("version", done(a.acquire_leader(TIMEOUT).await)?, first)
+    let second = done(a.acquire_leader(TIMEOUT).await)?;
+    // Without sessions, renewing the lock means writing it again.
+    if fixture.backend.guarantees().sessions { expect_eq("grant", second, first) } else { Ok(()) }
 }
 
 /// A second process with the same member name can take the lock over only by renewing it.
@@ -76,9 +78,8 @@ pub async fn an_unrenewed_lock_expires_after_its_ttl_and_not_before(fixture: Fix
     done(a.touch_member(&member_record(1), TIMEOUT).await)?;
     fixture.sleep(fixture.backend.shortest_ttl() / 2).await;
     let sent_at = fixture.backend.now();
-    done(a.acquire_leader(TIMEOUT).await)?;
+    let end = sent_at + done(a.acquire_leader(TIMEOUT).await)?.ttl;
     drop(a);
-    let end = sent_at + fixture.backend.shortest_ttl();
     loop {
         let reply = b.acquire_leader(TIMEOUT).await;
         let now = fixture.backend.now();
@@ -111,7 +112,7 @@ pub async fn renewing_recreates_a_lock_that_vanished(fixture: Fixture) -> CheckR
     let a = fixture.open_with_short_ttl("a");
     done(a.acquire_leader(TIMEOUT).await)?;
     fixture.wait_until("the lock is free", &a, |cluster| cluster.leader.is_none()).await?;
-    let version = done(a.renew_leader(Renewal::default(), TIMEOUT).await)?;
+    let version = done(a.renew_leader(Renewal::default(), TIMEOUT).await)?.version;
     expect_eq("version", read_cluster(&a).await?.leader.map(|leader| leader.version), Some(version))
 }
 
@@ -198,7 +199,9 @@ pub async fn a_new_ttl_holds_from_the_next_renewal(fixture: Fixture) -> CheckRes
     done(a.touch_member(&member_record(1), TIMEOUT).await)?;
     drop(a);
     fixture.wait_until("the lock is free", &b, |cluster| cluster.leader.is_none()).await?;
-    fixture.wait_until("the member is gone", &b, |cluster| cluster.members.is_empty()).await?;
+    if fixture.backend.guarantees().expiry == Expiry::ByServer {
+        fixture.wait_until("the member is gone", &b, |cluster| cluster.members.is_empty()).await?;
+    }
     b.set_times(times(LONG_TTL));
     done(b.acquire_leader(TIMEOUT).await).map(drop)
 }
@@ -214,7 +217,7 @@ pub async fn a_lock_survives_the_loss_of_its_session(fixture: Fixture) -> CheckR
     expect_eq("leader", leader(&a).await?, Some("a".to_owned()))
 }
 
-fn status(position: u64) -> Status {
+pub fn status(position: u64) -> Status {
     Status {
         optime: Lsn::new(position),
         slots: BTreeMap::from([("b".to_owned(), Lsn::new(90))]),
@@ -225,7 +228,7 @@ fn status(position: u64) -> Status {
     }
 }
 
-fn ended(timeline: u32, position: u64) -> ShutdownPosition {
+pub fn ended(timeline: u32, position: u64) -> ShutdownPosition {
     let timeline = Timeline::new(timeline).expect("timelines begin with 1");
     ShutdownPosition { timeline, checkpoint: Lsn::new(position), publish: Lsn::new(position) }
 }

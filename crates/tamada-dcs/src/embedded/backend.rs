@@ -64,6 +64,10 @@ impl Embedded {
 impl KvBackend for Embedded {
     const NAME: &'static str = "the embedded store";
 
+    fn local(&self) -> &LocalState {
+        &self.local
+    }
+
     fn set_times(&self, times: DcsTimeouts) {
         *self.times.lock().unwrap_or_else(PoisonError::into_inner) = times;
     }

@@ -8,14 +8,14 @@ use tamada_model::ShutdownPosition;
 use tamada_net::clock::Deadline;
 use tamada_raft::{KeyValue, Keys, LeaseId, Op, Refusal, Revision, Txn};
 use tamada_wire::keys::{LEADER, STATUS, parse_status, status_json};
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::backend::Embedded;
 use super::ops::{
     delete, found, get, has_value, is_absent, is_at, is_created_at, is_under, put, put_under, range, to_version, txn,
 };
 use super::request::{RequestError, as_not_sent, done, write_result};
-use crate::{DcsError, Freshness, Renewal, WriteResult};
+use crate::{DcsError, Freshness, Grant, LockResult, WriteResult};
 use tamada_dcs_port::kv::LockOps;
 use tamada_dcs_port::local_state::PendingWrites;
 
@@ -24,7 +24,8 @@ const MAX_ATTEMPTS: u32 = 5;
 
 impl LockOps for Embedded {
     /// Creates the key. If it exists with this member's name and lease, an earlier attempt has succeeded.
-    async fn acquire(&self, deadline: Deadline) -> WriteResult {
+    async fn acquire(&self, deadline: Deadline) -> LockResult {
+        let ttl = self.times().lock_ttl;
         let result = match self.lock_under_lease(|lease| self.acquire_txn(lease), deadline).await {
             Ok((_, response)) if response.reply.succeeded => done(&response),
             Ok((lease, response)) => match found(response.reply) {
@@ -33,34 +34,28 @@ impl LockOps for Embedded {
             },
             Err(error) => write_result(error),
         };
-        if result == WriteResult::Conflict {
-            info!("Could not take out TTL lock");
-        }
-        self.record_ownership(result)
+        result.map(|version| Grant { version, ttl })
     }
 
     /// One transaction checks that this member holds the lock under its lease, renews the lease, and writes `/status`
     /// and `/failsafe` if they have changed.
-    async fn renew(&self, renewal: Renewal, deadline: Deadline) -> WriteResult {
-        let mut pending = self.local.pending_writes(&renewal);
-        let result = match self.confirm(&mut pending, deadline).await {
+    async fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        let ttl = self.times().lock_ttl;
+        let result = match self.confirm(pending, deadline).await {
             Ok(LockState::Ours(kv)) => WriteResult::Done(to_version(kv.modified)),
             Ok(LockState::Other) => WriteResult::Conflict,
             Ok(LockState::NotUnderLease(at)) => {
-                self.move_lock_to_own_lease(at, Overwrite::OwnOrFree, &pending, deadline).await
+                self.move_lock_to_own_lease(at, Overwrite::OwnOrFree, pending, deadline).await
             }
             Err(error) => write_result(error),
         };
-        let result = self.record_ownership(result);
-        if let WriteResult::Done(_) = &result {
-            self.local.remember(&pending);
-        }
-        result
+        result.map(|version| Grant { version, ttl })
     }
 
-    async fn take(&self, deadline: Deadline) -> WriteResult {
+    async fn take(&self, deadline: Deadline) -> LockResult {
+        let ttl = self.times().lock_ttl;
         let result = self.move_lock_to_own_lease(None, Overwrite::Any, &PendingWrites::default(), deadline).await;
-        self.record_ownership(result)
+        result.map(|version| Grant { version, ttl })
     }
 
     /// Writes `/status` and deletes the key in one transaction, so that a member that sees the lock free also sees the
@@ -70,7 +65,6 @@ impl LockOps for Embedded {
     /// delete the lock after this member has acquired it again, under a running primary. Pending acquisitions are
     /// cancelled first, so that none can re-create the key afterwards.
     async fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> WriteResult {
-        self.local.set_leading(false);
         if let Err(error) = self.cancel_pending_lock_writes(deadline).await {
             return write_result(as_not_sent(error));
         }
@@ -191,16 +185,6 @@ impl Embedded {
         let (present, seen) = present.unwrap_or_default();
         let status = last.map(|last| status_json(&present.ended(last)));
         Ok(ReleaseState { at, status: status.map(|value| (put(self.local.keys.key(STATUS), value), seen)) })
-    }
-
-    /// Records whether this member holds the lock, if the result shows that.
-    fn record_ownership(&self, result: WriteResult) -> WriteResult {
-        match &result {
-            WriteResult::Done(_) => self.local.set_leading(true),
-            WriteResult::Conflict => self.local.set_leading(false),
-            WriteResult::Indeterminate(_) | WriteResult::Failed(_) => {}
-        }
-        result
     }
 
     pub(super) fn acquire_txn(&self, lease: LeaseId) -> Txn {

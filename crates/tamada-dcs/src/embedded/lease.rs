@@ -119,7 +119,7 @@ impl Embedded {
             vec![Op::Txn(lock), Op::Txn(member), Op::Revoke(old)]
         };
         // The move changes the member key's lease and version.
-        self.local.set_published(None);
+        self.local.forget_published();
         match self.grant_lease(ttl, moves, deadline).await {
             // The old lease has expired, and its keys with it.
             Err(RequestError::Refused(Refusal::LeaseNotFound, _)) => {

@@ -51,7 +51,7 @@ pub fn done(response: &Response) -> WriteResult {
     WriteResult::Done(to_version(response.revision))
 }
 
-pub fn write_result(error: RequestError) -> WriteResult {
+pub fn write_result<T>(error: RequestError) -> WriteResult<T> {
     match error {
         RequestError::Indeterminate(reason) => WriteResult::Indeterminate(reason),
         RequestError::Refused(reason, true) => WriteResult::Indeterminate(reason.to_string()),

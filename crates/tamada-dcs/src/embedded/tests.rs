@@ -12,9 +12,9 @@ use tamada_testing::free_port;
 
 use super::backend::Embedded;
 use super::ops::{put, range, txn};
-use crate::{Renewal, WriteResult};
+use crate::WriteResult;
 use tamada_dcs_port::conformance::times;
-use tamada_dcs_port::kv::{KeyOps, KvBackend, LockOps};
+use tamada_dcs_port::kv::{KeyOps, KvBackend, LockOps, publish_member};
 use tamada_dcs_port::local_state::PendingWrites;
 
 /// Only prevents a test from hanging.
@@ -80,13 +80,13 @@ fn deadline() -> Deadline {
     Deadline::after(LIMIT)
 }
 
-fn done(result: WriteResult) {
+fn done<T: std::fmt::Debug>(result: WriteResult<T>) {
     assert!(matches!(result, WriteResult::Done(_)), "{result:?}");
 }
 
 /// Any write after a lock write without a reply replaces the lease.
 async fn write_member_key(member: &Embedded) {
-    done(member.touch("{}".to_owned(), deadline()).await);
+    done(publish_member(member, &tamada_model::Member::default(), deadline()).await.0);
 }
 
 #[tokio::test]
@@ -124,7 +124,7 @@ async fn an_acquire_whose_reply_was_lost_moves_to_the_new_lease() {
     a.lease.mark_pending_lock_write();
     write_member_key(&a).await;
     assert_eq!(fixture.leader().await.as_deref(), Some("a"));
-    done(a.renew(Renewal::default(), deadline()).await);
+    done(a.renew(&mut PendingWrites::default(), deadline()).await);
     assert_eq!(fixture.client().lease(lease, LIMIT).await.expect("an answer"), None, "the old lease was revoked");
 }
 
@@ -170,7 +170,7 @@ async fn a_new_ttl_moves_the_keys_to_a_new_lease() {
     done(a.acquire(deadline()).await);
     let old = fixture.key("leader").await.expect("the lock is taken");
     a.set_times(times(TTL * 2));
-    done(a.renew(Renewal::default(), deadline()).await);
+    done(a.renew(&mut PendingWrites::default(), deadline()).await);
     let (leader, member) = (fixture.key("leader").await, fixture.key("members/a").await);
     let (leader, member) = (leader.expect("still ours"), member.expect("still there"));
     assert_eq!((leader.created, member.version), (old.created, 2));
@@ -202,7 +202,7 @@ async fn the_watch_starts_over_when_the_revision_goes_back() {
     let watch = tamada_dcs_port::notify::ChangeNotifier::start(member.clone());
     let mut changed = watch.subscribe();
     deadline().limit(changed.changed()).await.expect("the watch begins").expect("it runs");
-    member.read(crate::Freshness::Linearizable, deadline()).await.expect("the store answers");
+    member.list(crate::Freshness::Linearizable, deadline()).await.expect("the store answers");
     deadline().limit(changed.changed()).await.expect("the watch begins again").expect("it runs");
     assert!(matches!(fixture.member("b").acquire(deadline()).await, WriteResult::Done(_)));
     deadline().limit(changed.changed()).await.expect("the new leader is noticed").expect("it runs");

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use tamada_model::{DcsScope, DcsTimeouts, Etcd3Config};
+use tamada_model::{DcsScope, DcsTimeouts, Etcd3Config, Member};
 use tamada_net::tls::TlsClient;
 use tamada_wire::keys::LEADER;
 
@@ -21,8 +21,8 @@ pub struct Etcd {
     pub(super) local: LocalState,
     pub(super) lease: Lease,
     pub(super) known_lock: Mutex<KnownLock>,
-    /// The value that the agent last gave for its member key, whether or not etcd has it.
-    pub(super) member_record: Mutex<Option<String>>,
+    /// The record that the agent last gave for its member key, whether or not etcd has it.
+    pub(super) member_record: Mutex<Option<Member>>,
 }
 
 impl Etcd {
@@ -47,6 +47,10 @@ impl Etcd {
 
 impl KvBackend for Etcd {
     const NAME: &'static str = "etcd";
+
+    fn local(&self) -> &LocalState {
+        &self.local
+    }
 
     fn set_times(&self, times: DcsTimeouts) {
         self.client.set_times(times);

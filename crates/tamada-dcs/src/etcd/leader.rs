@@ -7,7 +7,7 @@ use tamada_etcd_proto::{KeyValue, Operation, PutRequest};
 use tamada_model::ShutdownPosition;
 use tamada_net::clock::Deadline;
 use tamada_wire::keys::{LEADER, STATUS, parse_status, status_json};
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::backend::Etcd;
 use super::classify_error::describe;
@@ -17,20 +17,20 @@ use super::ops::{
     LastOp, delete, get, has_value, is_absent, is_at, is_created_at, last_op, put, put_under, range, to_version, txn,
 };
 use super::writes::{as_not_sent, done, is_ours, write_result};
-use crate::{Renewal, WriteResult};
+use crate::{LockResult, WriteResult};
 use tamada_dcs_port::kv::LockOps;
 use tamada_dcs_port::local_state::PendingWrites;
 
 impl LockOps for Etcd {
-    async fn acquire(&self, deadline: Deadline) -> WriteResult {
+    async fn acquire(&self, deadline: Deadline) -> LockResult {
         self.locking(self.create_lock(deadline), deadline).await
     }
 
-    async fn renew(&self, renewal: Renewal, deadline: Deadline) -> WriteResult {
-        self.locking(self.renew_lock(renewal, deadline), deadline).await
+    async fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.locking(self.renew_lock(pending, deadline), deadline).await
     }
 
-    async fn take(&self, deadline: Deadline) -> WriteResult {
+    async fn take(&self, deadline: Deadline) -> LockResult {
         self.locking(self.overwrite_lock(deadline), deadline).await
     }
 
@@ -45,7 +45,6 @@ impl LockOps for Etcd {
     /// * If the key is gone, `/status` is written only if it is unchanged since it was read. Otherwise the request
     ///   could overwrite the LSN that a later leader published before it was lost.
     async fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> WriteResult {
-        self.local.set_leading(false);
         let key = self.local.keys.key(LEADER);
         let created_at = match self.client.call(range(key.clone()), deadline).await {
             Ok(response) => {
@@ -93,9 +92,7 @@ impl Etcd {
                     LastOp::Found(kv) if self.holds(&kv, lease) => WriteResult::Done(to_version(kv.mod_revision)),
                     LastOp::Found(_) | LastOp::FoundNothing | LastOp::Deleted => WriteResult::Conflict,
                 };
-                let result = self.renew_if_term_changed(result, term, lease, deadline).await;
-                self.record_acquired(&result);
-                result
+                self.renew_if_term_changed(result, term, lease, deadline).await
             }
             Err(error) => write_result(error),
         }
@@ -107,30 +104,20 @@ impl Etcd {
     ///
     /// The order of the two does not matter: a lease that exists after the check also existed during it, and a new Raft
     /// leader in etcd restarts the full ttl of every lease.
-    async fn renew_lock(&self, renewal: Renewal, deadline: Deadline) -> WriteResult {
+    async fn renew_lock(&self, pending: &mut PendingWrites, deadline: Deadline) -> WriteResult {
         let term = self.client.seen().raft_term;
-        let mut pending = self.local.pending_writes(&renewal);
-        let (lease, confirmed) = match self.renew_both(&mut pending, deadline).await {
+        let (lease, confirmed) = match self.renew_both(pending, deadline).await {
             Ok(renewed) => renewed,
             Err(error) => return write_result(error),
         };
-        let result = match confirmed {
+        match confirmed {
             Ok(LockState::Ours(kv)) => {
                 self.renew_if_term_changed(WriteResult::Done(to_version(kv.mod_revision)), term, lease, deadline).await
             }
             Ok(LockState::Other) => WriteResult::Conflict,
-            Ok(LockState::NotUnderLease) => self.move_lock_to_own_lease(&pending, deadline).await,
+            Ok(LockState::NotUnderLease) => self.move_lock_to_own_lease(pending, deadline).await,
             Err(error) => write_result(error),
-        };
-        match &result {
-            WriteResult::Done(_) => {
-                self.local.set_leading(true);
-                self.local.remember(&pending);
-            }
-            WriteResult::Conflict => self.local.set_leading(false),
-            WriteResult::Indeterminate(_) | WriteResult::Failed(_) => {}
         }
-        result
     }
 
     async fn overwrite_lock(&self, deadline: Deadline) -> WriteResult {
@@ -142,22 +129,8 @@ impl Etcd {
             ..PutRequest::default()
         };
         match self.under_lease(KeptAlive::Now, deadline, request).await {
-            Ok((_, response)) => {
-                self.local.set_leading(true);
-                done(response.reply.header.as_ref())
-            }
+            Ok((_, response)) => done(response.reply.header.as_ref()),
             Err(error) => write_result(error),
-        }
-    }
-
-    fn record_acquired(&self, result: &WriteResult) {
-        match result {
-            WriteResult::Done(_) => self.local.set_leading(true),
-            WriteResult::Conflict => {
-                info!("Could not take out TTL lock");
-                self.local.set_leading(false);
-            }
-            WriteResult::Indeterminate(_) | WriteResult::Failed(_) => {}
         }
     }
 

@@ -21,8 +21,8 @@ use super::lease::{KeptAlive, LeaseId};
 use super::ops::{delete, is_at, put_under, range, txn};
 use super::stale_response::Reset;
 use super::writes::{as_not_sent, write_result};
-use crate::WriteResult;
-use tamada_dcs_port::kv::KeyOps;
+use crate::{Grant, LockResult, WriteResult};
+use tamada_dcs_port::kv::publish_member;
 
 /// What this member knew about the leader lock before a reset.
 #[derive(Default)]
@@ -36,21 +36,18 @@ pub struct KnownLock {
 
 impl Etcd {
     /// Runs an operation that acquires or renews the lock, and records the lease that it gives.
-    pub(super) async fn locking(
-        &self,
-        operation: impl Future<Output = WriteResult>,
-        deadline: Deadline,
-    ) -> WriteResult {
+    pub(super) async fn locking(&self, operation: impl Future<Output = WriteResult>, deadline: Deadline) -> LockResult {
         if let Err(error) = self.recover_lock(deadline).await {
             return write_result(as_not_sent(error));
         }
-        let held_until = mono() + self.client.times().lock_ttl;
+        let ttl = self.client.times().lock_ttl;
+        let held_until = mono() + ttl;
         let result = operation.await;
         if matches!(result, WriteResult::Done(_)) {
             let mut known = locked(&self.known_lock);
             (known.leader, known.held_until) = (Some(self.local.name()), Some(held_until));
         }
-        result
+        result.map(|version| Grant { version, ttl })
     }
 
     /// Records the leader that a read of the cluster shows.
@@ -129,6 +126,6 @@ impl Etcd {
             self.lease.lost(LeaseId(key.lease));
         }
         // A failed write is repeated with the next read.
-        let _ = self.touch(record, deadline).await;
+        let _ = publish_member(self, &record, deadline).await;
     }
 }

@@ -1,11 +1,10 @@
 //! Reads from etcd, and writes of all keys except the leader lock.
 
 use tamada_etcd_proto::{
-    Call, Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest,
+    Call, Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, ResponseHeader,
 };
-use tamada_model::{Cluster, KeyVersion, Versioned};
+use tamada_model::{KeyVersion, Member};
 use tamada_net::clock::Deadline;
-use tamada_wire::keys::{Entry, parse_cluster};
 use tracing::error;
 
 use super::backend::Etcd;
@@ -14,12 +13,12 @@ use super::client::{RequestError, Response, locked};
 use super::lease::{EXPIRED, KeptAlive, LeaseId};
 use super::ops::{LastOp, delete, get, has_value, is_absent, is_at, last_op, put, range, revision, to_version, txn};
 use crate::{DcsError, Freshness, WriteResult};
-use tamada_dcs_port::kv::KeyOps;
+use tamada_dcs_port::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
 use tamada_dcs_port::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 
 impl KeyOps for Etcd {
     /// Reads all keys of the cluster in one range.
-    async fn read(&self, freshness: Freshness, deadline: Deadline) -> Result<Cluster, DcsError> {
+    async fn list(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
         let kvs = loop {
             let epoch = self.client.seen().epoch;
             match self.read_tree(freshness, deadline).await {
@@ -28,9 +27,7 @@ impl KeyOps for Etcd {
             }
         };
         self.remember_leader(&kvs);
-        let entries: Vec<_> = kvs.iter().filter_map(|kv| self.entry(kv)).collect();
-        self.local.forget_overwritten(&entries);
-        Ok(parse_cluster(entries))
+        Ok(kvs.into_iter().filter_map(|kv| self.item(kv)).collect())
     }
 
     async fn other_clusters(&self, deadline: Deadline) -> Result<Vec<String>, DcsError> {
@@ -40,100 +37,69 @@ impl KeyOps for Etcd {
         Ok(self.local.keys.other_clusters(kvs.iter().map(|kv| &kv.key[..])))
     }
 
-    async fn get(&self, key: &'static str, deadline: Deadline) -> Result<Option<Versioned<String>>, DcsError> {
+    async fn get(&self, key: &'static str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
         let response = self.client.call(range(self.local.keys.key(key)), deadline).await;
-        let kv = response.map_err(RequestError::into_error)?.reply.kvs.pop();
-        Ok(kv.map(|kv| Versioned {
-            version: to_version(kv.mod_revision),
-            value: String::from_utf8_lossy(&kv.value).into(),
-        }))
+        Ok(response.map_err(RequestError::into_error)?.reply.kvs.pop().and_then(|kv| self.item(kv)))
     }
 
-    async fn touch(&self, value: String, deadline: Deadline) -> WriteResult {
-        *locked(&self.member_record) = Some(value.clone());
+    async fn put(
+        &self,
+        key: &'static str,
+        value: String,
+        precondition: Precondition,
+        deadline: Deadline,
+    ) -> WriteResult {
+        self.write(key, Some(&value), &precondition, deadline).await
+    }
+
+    async fn delete(&self, key: &'static str, expected_version: KeyVersion, deadline: Deadline) -> WriteResult {
+        self.write(key, None, &Precondition::Version(expected_version), deadline).await
+    }
+
+    async fn delete_all(&self, deadline: Deadline) -> WriteResult {
+        let (key, range_end) = self.local.keys.whole_range();
+        self.delete_range(DeleteRangeRequest { key, range_end, ..DeleteRangeRequest::default() }, deadline).await
+    }
+}
+
+impl MemberOps for Etcd {
+    async fn touch(
+        &self,
+        record: &Member,
+        value: &str,
+        unchanged: Option<Published>,
+        deadline: Deadline,
+    ) -> WriteResult<Published> {
+        *locked(&self.member_record) = Some(record.clone());
         let kept_alive = KeptAlive::Within(self.client.times().member_renewal_interval());
         let lease = match self.lease.ensure(&self.client, &self.local, kept_alive, deadline).await {
             Ok(lease) => lease,
             Err(error) => return WriteResult::Failed(error.into_error()),
         };
-        if let Some(version) = self.local.published(lease.0, &value) {
-            return WriteResult::Done(version);
+        if let Some(published) = unchanged.filter(|published| published.session == Some(lease.0.to_string())) {
+            return WriteResult::Done(published);
         }
         let key = self.local.member_key();
         let request = |lease: LeaseId| PutRequest {
             key: key.clone(),
-            value: value.clone().into_bytes(),
+            value: value.into(),
             lease: lease.0,
             ..PutRequest::default()
         };
         match self.under_lease(kept_alive, deadline, request).await {
-            Ok((lease, response)) => {
-                let version = to_version(revision_of(response.reply.header.as_ref()));
-                self.local.set_published(Some(Published { lease: lease.0, value, version: version.clone() }));
-                WriteResult::Done(version)
-            }
-            Err(error) => {
-                self.local.set_published(None);
-                write_result(error)
-            }
+            Ok((lease, response)) => done(response.reply.header.as_ref())
+                .map(|version| Published { session: Some(lease.0.to_string()), version }),
+            Err(error) => write_result(error),
         }
     }
 
     async fn delete_member(&self, deadline: Deadline) -> WriteResult {
         *locked(&self.member_record) = None;
-        self.local.set_published(None);
-        self.delete_key(self.local.member_key(), deadline).await
-    }
-
-    /// If an earlier attempt may have been applied and the key has the wanted value, the result is indeterminate:
-    /// another member would have written the same value.
-    async fn create(&self, relative: &'static str, value: String, deadline: Deadline) -> WriteResult {
-        let key = self.local.keys.key(relative);
-        let request = txn([is_absent(key.clone())], [put(key.clone(), value.clone())], [get(key)]);
-        match self.client.call(request, deadline).await {
-            Ok(response) => match last_op(&response.reply) {
-                LastOp::Put => done(response.reply.header.as_ref()),
-                LastOp::Found(kv) if response.maybe_applied_earlier && kv.value == value.as_bytes() => {
-                    WriteResult::Indeterminate(format!(
-                        "`{relative}` exists, but may have been created by an earlier attempt of this request"
-                    ))
-                }
-                LastOp::Found(_) | LastOp::FoundNothing | LastOp::Deleted => WriteResult::Conflict,
-            },
-            Err(error) => write_result(error),
-        }
-    }
-
-    async fn put(
-        &self,
-        relative: &'static str,
-        value: String,
-        expected_version: Option<KeyVersion>,
-        deadline: Deadline,
-    ) -> WriteResult {
-        let key = self.local.keys.key(relative);
-        let Some(expected_version) = expected_version else {
-            let request = PutRequest { key, value: value.into_bytes(), ..PutRequest::default() };
-            return match self.client.call(request, deadline).await {
-                Ok(response) => done(response.reply.header.as_ref()),
-                Err(error) => write_result(error),
-            };
-        };
-        let compare = is_at(key.clone(), revision(&expected_version));
-        self.compare_and_swap(txn([compare], [put(key.clone(), value.clone())], [get(key)]), Some(&value), deadline)
-            .await
-    }
-
-    async fn delete(&self, relative: &'static str, expected_version: KeyVersion, deadline: Deadline) -> WriteResult {
-        let key = self.local.keys.key(relative);
-        let compare = is_at(key.clone(), revision(&expected_version));
-        self.compare_and_swap(txn([compare], [delete(key.clone())], [get(key)]), None, deadline).await
-    }
-
-    async fn delete_all(&self, deadline: Deadline) -> WriteResult {
-        self.local.set_published(None);
-        let (key, range_end) = self.local.keys.whole_range();
-        self.delete_range(DeleteRangeRequest { key, range_end, ..DeleteRangeRequest::default() }, deadline).await
+        self.delete_range(
+            DeleteRangeRequest { key: self.local.member_key(), ..DeleteRangeRequest::default() },
+            deadline,
+        )
+        .await
     }
 }
 
@@ -167,14 +133,10 @@ impl Etcd {
         RangeRequest { key, range_end, ..RangeRequest::default() }
     }
 
-    fn entry<'a>(&self, kv: &'a KeyValue) -> Option<Entry<'a>> {
-        let session = (kv.lease != 0).then(|| kv.lease.to_string());
-        Some(Entry {
-            key: self.local.keys.relative(&kv.key)?,
-            value: &kv.value,
-            version: to_version(kv.mod_revision),
-            session,
-        })
+    fn item(&self, kv: KeyValue) -> Option<Item> {
+        let (key, session) =
+            (self.local.keys.relative(&kv.key)?.to_owned(), (kv.lease != 0).then(|| kv.lease.to_string()));
+        Some(Item { key, value: kv.value, version: to_version(kv.mod_revision), session })
     }
 
     /// Runs a write under the lease. If the lease has expired, retries once under a new one.
@@ -201,26 +163,34 @@ impl Etcd {
         Ok((lease, response))
     }
 
-    /// A compare-and-swap to `wanted`, where `None` means deletion. If the comparison fails after an attempt without a
-    /// reply, and the key has the wanted value, that attempt counts as successful.
-    async fn compare_and_swap(&self, request: TxnRequest, wanted: Option<&str>, deadline: Deadline) -> WriteResult {
-        match self.client.call(request, deadline).await {
-            Ok(response) => match (last_op(&response.reply), wanted) {
-                (LastOp::Put | LastOp::Deleted, _) => done(response.reply.header.as_ref()),
-                (LastOp::Found(kv), Some(wanted))
-                    if response.maybe_applied_earlier && kv.value == wanted.as_bytes() =>
-                {
-                    WriteResult::Done(to_version(kv.mod_revision))
-                }
-                (LastOp::FoundNothing, None) if response.maybe_applied_earlier => done(response.reply.header.as_ref()),
-                (LastOp::Found(_) | LastOp::FoundNothing, _) => WriteResult::Conflict,
-            },
-            Err(error) => write_result(error),
+    /// Writes `wanted`, where `None` means deletion.
+    async fn write(
+        &self,
+        relative: &str,
+        wanted: Option<&str>,
+        precondition: &Precondition,
+        deadline: Deadline,
+    ) -> WriteResult {
+        let key = self.local.keys.key(relative);
+        let compare = match precondition {
+            Precondition::None => Vec::new(),
+            Precondition::Absent => vec![is_absent(key.clone())],
+            Precondition::Version(version) => vec![is_at(key.clone(), revision(version))],
+        };
+        let write = wanted.map_or_else(|| delete(key.clone()), |value| put(key.clone(), value));
+        let response = match self.client.call(txn(compare, [write], [get(key)]), deadline).await {
+            Ok(response) => response,
+            Err(error) => return write_result(error),
+        };
+        let found = match last_op(&response.reply) {
+            LastOp::Put | LastOp::Deleted => return done(response.reply.header.as_ref()),
+            LastOp::Found(kv) => self.item(kv),
+            LastOp::FoundNothing => None,
+        };
+        match response.maybe_applied_earlier {
+            true => after_lost_reply(relative, precondition, wanted, found.as_ref()),
+            false => WriteResult::Conflict,
         }
-    }
-
-    async fn delete_key(&self, key: Vec<u8>, deadline: Deadline) -> WriteResult {
-        self.delete_range(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }, deadline).await
     }
 
     async fn delete_range(&self, request: DeleteRangeRequest, deadline: Deadline) -> WriteResult {
@@ -232,7 +202,7 @@ impl Etcd {
 }
 
 /// The result of a write that ended in an error.
-pub fn write_result(error: RequestError) -> WriteResult {
+pub fn write_result<T>(error: RequestError) -> WriteResult<T> {
     match error {
         RequestError::Indeterminate(reason) => WriteResult::Indeterminate(reason),
         RequestError::Status(status, true) => WriteResult::Indeterminate(describe(&status)),

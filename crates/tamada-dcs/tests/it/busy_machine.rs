@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tamada_dcs::{BoxFuture, Dcs};
-use tamada_dcs_port::conformance::{Backend, CHECKS, Check};
+use tamada_dcs_port::conformance::{Backend, CHECKS, Check, Guarantees};
 use tamada_net::clock::mono;
 use tamada_raft::{Client, Txn};
 use tokio::task::JoinHandle;
@@ -24,6 +24,10 @@ struct Round<B> {
 }
 
 impl<B: Backend> Backend for Round<B> {
+    fn guarantees(&self) -> Guarantees {
+        self.bench.guarantees()
+    }
+
     fn open(&self, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs> {
         self.bench.open(&format!("{scope}-{}", self.number), member, ttl)
     }
@@ -34,14 +38,6 @@ impl<B: Backend> Backend for Round<B> {
 
     fn expiry_delay(&self) -> Duration {
         self.bench.expiry_delay()
-    }
-
-    fn sleep(&self, time: Duration) -> BoxFuture<'_, ()> {
-        self.bench.sleep(time)
-    }
-
-    fn now(&self) -> Duration {
-        self.bench.now()
     }
 
     fn end_session(&self, session: &str) -> BoxFuture<'_, ()> {
@@ -83,7 +79,7 @@ impl Drop for LatencyProbe {
 }
 
 /// `client` connects to the same voters as the backend, and is used to measure their latency.
-pub async fn conforms<B: Backend + 'static>(bench: Arc<B>, client: Client) {
+pub async fn conforms<B: Backend>(bench: Arc<B>, client: Client) {
     let mut checks = CHECKS.to_vec();
     for number in 0..ROUNDS {
         let round = Arc::new(Round { bench: bench.clone(), number });
@@ -103,7 +99,7 @@ pub async fn conforms<B: Backend + 'static>(bench: Arc<B>, client: Client) {
     panic!("the machine was too busy all the time");
 }
 
-async fn run<B: Backend + 'static>(checks: &[Check], bench: Arc<Round<B>>) -> Vec<(Check, String)> {
+async fn run<B: Backend>(checks: &[Check], bench: Arc<Round<B>>) -> Vec<(Check, String)> {
     let running: Vec<_> = checks.iter().map(|check| (*check, tokio::spawn(check.run(bench.clone())))).collect();
     let mut broken = Vec::new();
     for (check, running) in running {

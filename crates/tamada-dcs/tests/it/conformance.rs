@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_dcs::{BoxFuture, Dcs};
-use tamada_dcs_port::conformance::{Backend, CHECKS};
-use tamada_net::clock::mono;
+use tamada_dcs_port::conformance::{self, Backend, Guarantees};
 
 use crate::admin::{self, Revoke};
 use crate::server::{self, Server};
@@ -17,6 +16,10 @@ struct Etcd {
 }
 
 impl Backend for Etcd {
+    fn guarantees(&self) -> Guarantees {
+        Guarantees::ALL
+    }
+
     fn open(&self, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs> {
         open(&self.server.config(), scope, member, ttl)
     }
@@ -32,14 +35,6 @@ impl Backend for Etcd {
         Duration::from_secs(3)
     }
 
-    fn sleep(&self, time: Duration) -> BoxFuture<'_, ()> {
-        Box::pin(tokio::time::sleep(time))
-    }
-
-    fn now(&self) -> Duration {
-        mono().since_boot()
-    }
-
     fn end_session(&self, session: &str) -> BoxFuture<'_, ()> {
         let id = session.parse().expect("a lease id");
         Box::pin(async move {
@@ -49,20 +44,7 @@ impl Backend for Etcd {
 }
 
 async fn etcd_conforms(binary: PathBuf) {
-    conforms(Arc::new(Etcd { server: Server::alone(binary).await })).await;
-}
-
-async fn conforms<B: Backend + 'static>(bench: Arc<B>) {
-    let running: Vec<_> = CHECKS.iter().map(|check| (check.name, tokio::spawn(check.run(bench.clone())))).collect();
-    let mut broken = Vec::new();
-    for (name, check) in running {
-        match check.await {
-            Ok(Ok(())) => {}
-            Ok(Err(reason)) => broken.push(format!("{name}: {reason}")),
-            Err(panic) => broken.push(format!("{name}: {panic}")),
-        }
-    }
-    assert!(broken.is_empty(), "{} of {} checks failed:\n{}", broken.len(), CHECKS.len(), broken.join("\n"));
+    conformance::run(Arc::new(Etcd { server: Server::alone(binary).await })).await;
 }
 
 #[tokio::test]

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use tamada_dcs::embedded::Embedded;
 use tamada_dcs::{BoxFuture, Dcs};
-use tamada_dcs_port::conformance::Backend;
-use tamada_net::clock::mono;
+use tamada_dcs_port::conformance::{Backend, Guarantees};
 use tamada_raft::{Client, Op, Txn};
 
 use crate::busy_machine::conforms;
@@ -17,6 +16,10 @@ use crate::voters::{Voters, done, security};
 struct EmbeddedBackend(Client);
 
 impl Backend for EmbeddedBackend {
+    fn guarantees(&self) -> Guarantees {
+        Guarantees { notices_data_loss: false, ..Guarantees::ALL }
+    }
+
     fn open(&self, name: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs> {
         Arc::new(Embedded::open(self.0.clone(), scope(name, member, ttl)))
     }
@@ -29,14 +32,6 @@ impl Backend for EmbeddedBackend {
     /// The Raft leader notices the expiry at once, but must commit it to the log.
     fn expiry_delay(&self) -> Duration {
         Duration::from_millis(500)
-    }
-
-    fn sleep(&self, time: Duration) -> BoxFuture<'_, ()> {
-        Box::pin(tokio::time::sleep(time))
-    }
-
-    fn now(&self) -> Duration {
-        mono().since_boot()
     }
 
     fn end_session(&self, session: &str) -> BoxFuture<'_, ()> {

@@ -61,6 +61,10 @@ impl ThreeEndpoints {
 }
 
 impl Backend for ThreeEndpoints {
+    fn guarantees(&self) -> tamada_dcs_port::conformance::Guarantees {
+        tamada_dcs_port::conformance::Guarantees::ALL
+    }
+
     fn open(&self, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs> {
         open(&self.config(), scope, member, ttl)
     }

@@ -43,7 +43,7 @@ impl Fixture {
 async fn an_acquire_whose_reply_was_lost_is_done() {
     let fixture = new_fixture().await;
     fixture.proxy.set_for_existing(Mode::DropReplyTo("unclear/leader"));
-    let version = done(fixture.dcs.acquire_leader(TWO_ATTEMPTS).await);
+    let version = done(fixture.dcs.acquire_leader(TWO_ATTEMPTS).await).version;
     let cluster = fixture.observer.read(Freshness::Linearizable, TIMEOUT).await.expect("the observer reads");
     assert_eq!(cluster.leader.map(|leader| leader.version), Some(version));
 }

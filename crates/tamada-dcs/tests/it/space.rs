@@ -29,5 +29,10 @@ async fn the_leader_keeps_the_lock_when_etcd_is_full() {
         other => panic!("{other:?}"),
     };
     assert_no_space(dcs.set_config(&Document::new(), None, TIMEOUT).await);
-    assert_no_space(open(&server.config(), "space", "b", Duration::from_secs(30)).acquire_leader(TIMEOUT).await);
+    assert_no_space(
+        open(&server.config(), "space", "b", Duration::from_secs(30))
+            .acquire_leader(TIMEOUT)
+            .await
+            .map(|grant| grant.version),
+    );
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tamada_dcs::{Dcs, WriteResult};
 use tamada_dcs_port::conformance::times;
-use tamada_model::{DcsConfig, DcsScope, Etcd3Config, EtcdEndpoints, KeyVersion, Member, MemberName, State};
+use tamada_model::{DcsConfig, DcsScope, Etcd3Config, EtcdEndpoints, Member, MemberName, State};
 use tokio::sync::watch::Receiver;
 
 /// Longer than anything may take on a busy machine.
@@ -39,9 +39,9 @@ pub fn open_a(config: &Etcd3Config, scope: &str) -> Arc<dyn Dcs> {
     open(config, scope, "a", Duration::from_secs(30))
 }
 
-pub fn done(result: WriteResult) -> KeyVersion {
+pub fn done<T: std::fmt::Debug>(result: WriteResult<T>) -> T {
     match result {
-        WriteResult::Done(version) => version,
+        WriteResult::Done(value) => value,
         other @ (WriteResult::Conflict | WriteResult::Indeterminate(_) | WriteResult::Failed(_)) => {
             panic!("expected success: {other:?}")
         }

@@ -59,6 +59,10 @@ impl Client {
         Self::new(MemberName::new(""), Duration::ZERO, id)
     }
 
+    pub fn ttl(&self) -> Duration {
+        self.lease.ttl
+    }
+
     /// Takes effect at the next renewal or touch.
     pub fn set_ttl(&mut self, ttl: Duration) {
         self.lease.ttl = ttl;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use tamada_dcs_port::conformance::{Backend, CHECKS};
+use tamada_dcs_port::conformance::{self, Backend, Guarantees};
 use tamada_dcs_port::{BoxFuture, Dcs};
 use tamada_model::Mono;
 use tamada_sim::dcs::Changes;
@@ -129,6 +129,10 @@ impl Model {
 }
 
 impl Backend for Model {
+    fn guarantees(&self) -> Guarantees {
+        Guarantees::ALL
+    }
+
     fn open(&self, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs> {
         let number = self.members.fetch_add(1, Ordering::Relaxed);
         Member::open(self.world(scope), member, ttl, number)
@@ -164,19 +168,9 @@ fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn conforms(bench: Arc<dyn Backend>, except: &[&str]) {
+async fn conforms(model: Arc<Model>, except: &[&str]) {
     // No decision depends on an auxiliary key, so the model has none.
-    let checks = CHECKS.iter().filter(|check| !except.contains(&check.name) && !check.name.contains("auxiliary"));
-    let running: Vec<_> = checks.map(|check| (check.name, tokio::spawn(check.run(bench.clone())))).collect();
-    let mut failures = Vec::new();
-    for (name, check) in running {
-        match check.await {
-            Ok(Ok(())) => {}
-            Ok(Err(why)) => failures.push(format!("{name}: {why}")),
-            Err(panic) => failures.push(format!("{name}: {panic}")),
-        }
-    }
-    assert!(failures.is_empty(), "{} of {} checks failed:\n{}", failures.len(), CHECKS.len(), failures.join("\n"));
+    conformance::run_except(model, &[except, &["an_auxiliary_key_is_compared_swapped_and_notified"]].concat()).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -193,6 +187,7 @@ async fn dcs_model_conforms_with_duplicated_requests() {
         "failover_is_compared_and_swapped_and_cleared",
         "sync_is_compared_swapped_and_deleted",
         "of_many_swaps_at_once_only_one_wins",
+        "writing_a_key_leaves_other_versions_alone",
     ];
     conforms(Model::new(Delivery::Twice), &uses_write_version).await;
 }
@@ -207,6 +202,8 @@ async fn dcs_model_conforms_with_lost_replies() {
         "sync_is_compared_swapped_and_deleted",
         "initialize_is_compared_and_swapped",
         "relevant_changes_are_notified",
+        "rewriting_a_value_changes_its_version",
+        "writing_a_key_leaves_other_versions_alone",
     ];
     let compares_lock_version = ["acquiring_twice_succeeds", "the_leaders_own_status_is_not_notified"];
     conforms(Model::new(Delivery::AnswerLost), &[&creates_a_key[..], &compares_lock_version].concat()).await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tamada_clock as clock;
 use tamada_core::HeldLease;
-use tamada_dcs::{Dcs, Freshness, Renewal, WriteResult};
+use tamada_dcs::{Dcs, Freshness, LockResult, Renewal, WriteResult};
 use tamada_model::{DcsScope, DcsTimeouts, MemberName, Mono};
 use tamada_vip::{Capability, Desired, VirtualIp};
 use tokio::sync::watch;
@@ -126,8 +126,8 @@ impl Lock {
             None => self.acquire(timeout).await,
         };
         match result {
-            WriteResult::Done(_) => {
-                let lease = self.lease.insert(HeldLease::from_dcs(requested_at, ttl));
+            WriteResult::Done(grant) => {
+                let lease = self.lease.insert(HeldLease::from_dcs(requested_at, grant.ttl.min(ttl)));
                 let pause = clock::mono().until(lease.renew_at());
                 self.apply_lease(vip);
                 pause
@@ -142,7 +142,7 @@ impl Lock {
         }
     }
 
-    async fn acquire(&mut self, timeout: Duration) -> WriteResult {
+    async fn acquire(&mut self, timeout: Duration) -> LockResult {
         let owner = match self.dcs.read(Freshness::Linearizable, timeout).await {
             Ok(keys) => keys.leader_name().cloned(),
             Err(error) => return WriteResult::Failed(error),

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tamada_core::{DcsWrite, WriteOutcome};
-use tamada_dcs_port::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Renewal, WriteResult};
+use tamada_dcs_port::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Grant, LockResult, Renewal, WriteResult};
 use tamada_model::{
     Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, MemberName, Mono, ShutdownPosition,
     Status, SyncState, SystemId, Versioned,
@@ -86,6 +86,11 @@ impl Member {
         (asked, answer)
     }
 
+    fn lock(&self, request: impl FnOnce(&mut Client, Mono) -> Request) -> BoxFuture<'_, LockResult> {
+        let (ttl, written) = (locked(&self.client).ttl(), self.write(request));
+        Box::pin(async move { written.await.map(|version| Grant { version, ttl }) })
+    }
+
     fn write(&self, request: impl FnOnce(&mut Client, Mono) -> Request) -> BoxFuture<'_, WriteResult> {
         let request = request(&mut locked(&self.client), self.world.mono());
         Box::pin(async move {
@@ -117,16 +122,16 @@ impl Dcs for Member {
         })
     }
 
-    fn acquire_leader(&self, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
-        self.write(|client, now| client.write(&DcsWrite::Acquire, now))
+    fn acquire_leader(&self, _timeout: Duration) -> BoxFuture<'_, LockResult> {
+        self.lock(|client, now| client.write(&DcsWrite::Acquire, now))
     }
 
-    fn renew_leader(&self, renewal: Renewal, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
-        self.write(|client, now| client.renew(renewal.status.as_ref(), renewal.failsafe.as_ref(), now))
+    fn renew_leader(&self, renewal: Renewal, _timeout: Duration) -> BoxFuture<'_, LockResult> {
+        self.lock(|client, now| client.renew(renewal.status.as_ref(), renewal.failsafe.as_ref(), now))
     }
 
-    fn take_leader(&self, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
-        self.write(|client, now| client.write(&DcsWrite::Take, now))
+    fn take_leader(&self, _timeout: Duration) -> BoxFuture<'_, LockResult> {
+        self.lock(|client, now| client.write(&DcsWrite::Take, now))
     }
 
     fn release_leader(&self, last: Option<ShutdownPosition>, _timeout: Duration) -> BoxFuture<'_, WriteResult> {

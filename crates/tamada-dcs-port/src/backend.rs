@@ -1,0 +1,131 @@
+//! What a key-value backend implements: plain keys, its member key, its lock and its watch.
+//!
+//! [`crate::kv::KvDcs`] builds a [`Dcs`](crate::Dcs) from these. It parses and serializes the keys, skips unchanged
+//! writes, and logs failures. A backend therefore logs its attempts at debug level only, and names the endpoint and the
+//! cause in its errors. Key names are relative to the cluster's prefix.
+
+use tamada_model::{DcsConfig, DcsTimeouts, KeyVersion, Member, ShutdownPosition};
+use tamada_net::clock::Deadline;
+use tamada_wire::keys::Entry;
+
+use crate::local_state::{LocalState, PendingWrites, Published};
+use crate::notify::ChangeSender;
+use crate::{DcsError, Freshness, LockResult, WriteResult};
+
+/// One key as the DCS returned it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Item {
+    pub key: String,
+    pub value: Vec<u8>,
+    pub version: KeyVersion,
+    /// The lease or session that keeps the key alive.
+    pub session: Option<String>,
+}
+
+impl Item {
+    pub fn entry(&self) -> Entry<'_> {
+        Entry { key: &self.key, value: &self.value, version: self.version.clone(), session: self.session.clone() }
+    }
+}
+
+/// What must be true of a key for a write to be applied.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Precondition {
+    None,
+    Absent,
+    Version(KeyVersion),
+}
+
+/// The keys that do not expire.
+pub trait KeyOps {
+    /// All keys of the cluster, including the lock and the member keys.
+    fn list(
+        &self,
+        freshness: Freshness,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<Vec<Item>, DcsError>> + Send;
+    /// A linearizable read of one key.
+    fn get(&self, key: &'static str, deadline: Deadline)
+    -> impl Future<Output = Result<Option<Item>, DcsError>> + Send;
+    /// Gives the key a new version, even if it already has this value.
+    fn put(
+        &self,
+        key: &'static str,
+        value: String,
+        precondition: Precondition,
+        deadline: Deadline,
+    ) -> impl Future<Output = WriteResult> + Send;
+    /// Deletes the key if it has `expected_version`.
+    fn delete(
+        &self,
+        key: &'static str,
+        expected_version: KeyVersion,
+        deadline: Deadline,
+    ) -> impl Future<Output = WriteResult> + Send;
+    fn delete_all(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
+    fn other_clusters(&self, deadline: Deadline) -> impl Future<Output = Result<Vec<String>, DcsError>> + Send;
+}
+
+/// This member's key, and the session or ttl that keeps it alive.
+pub trait MemberOps {
+    /// Called in every HA cycle. Keeps the key alive, and writes `value`, which is `record` as JSON.
+    ///
+    /// `unchanged` is the last write, if it had this value and no read or watch event has contradicted it. The backend
+    /// returns it without a write if its session is still the current one.
+    fn touch(
+        &self,
+        record: &Member,
+        value: &str,
+        unchanged: Option<Published>,
+        deadline: Deadline,
+    ) -> impl Future<Output = WriteResult<Published>> + Send;
+    fn delete_member(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
+}
+
+/// The leader lock. [`Dcs`](crate::Dcs) documents the meaning of each operation.
+pub trait LockOps {
+    fn acquire(&self, deadline: Deadline) -> impl Future<Output = LockResult> + Send;
+    /// Also writes the `pending` keys. A backend that renews the lock without them clears `pending`, so that the next
+    /// renewal tries again.
+    fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> impl Future<Output = LockResult> + Send;
+    fn take(&self, deadline: Deadline) -> impl Future<Output = LockResult> + Send;
+    fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
+}
+
+pub trait WatchOps {
+    /// Runs one watch until it breaks. Notifies once when the watch has started.
+    fn watch(&self, sender: &ChangeSender) -> impl Future<Output = ()> + Send;
+}
+
+pub trait KvBackend: KeyOps + MemberOps + LockOps + WatchOps + Send + Sync + 'static {
+    /// The backend's name in log messages.
+    const NAME: &'static str;
+
+    fn local(&self) -> &LocalState;
+    fn set_times(&self, times: DcsTimeouts);
+    /// See [`Dcs::reconfigure`](crate::Dcs::reconfigure).
+    fn reconfigure(&self, _config: &DcsConfig) {}
+}
+
+/// The result of a write whose precondition failed after an earlier attempt got no reply. `wanted` is the value to
+/// write, or `None` for a deletion; `found` is the key now.
+///
+/// A compare-and-swap that finds its value counts as successful. A creation that finds its value is indeterminate,
+/// because another member would have written the same value.
+pub fn after_lost_reply(
+    key: &str,
+    precondition: &Precondition,
+    wanted: Option<&str>,
+    found: Option<&Item>,
+) -> WriteResult {
+    if found.map(|item| &item.value[..]) != wanted.map(str::as_bytes) {
+        return WriteResult::Conflict;
+    }
+    match (precondition, found) {
+        (Precondition::Absent, _) => WriteResult::Indeterminate(format!(
+            "`{key}` exists, but may have been created by an earlier attempt of this request"
+        )),
+        (Precondition::None | Precondition::Version(_), Some(item)) => WriteResult::Done(item.version.clone()),
+        (Precondition::None | Precondition::Version(_), None) => WriteResult::Done(KeyVersion::new("0")),
+    }
+}

@@ -1,0 +1,41 @@
+//! What a DCS declares about itself. The suite runs the checks of the declared level.
+
+/// The guarantees in which the DCSs differ. `docs/guarantees.md` says what each missing one means for a cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Guarantees {
+    /// The lock and the member key belong to a lease or session, which reads show and an operator can end.
+    pub sessions: bool,
+    pub expiry: Expiry,
+    /// A key's version changes only when that key is written, and a write returns the version that a read shows.
+    pub versions_per_key: bool,
+    /// A renewal writes `/status` and `/failsafe` only while the member holds the lock, even if it arrives late.
+    pub atomic_renewal: bool,
+    /// A release writes `/status` and frees the lock in one step, and leaves a later leader's `/status` alone.
+    pub atomic_release: bool,
+    /// A release that arrives late does not delete a lock that the same process has acquired again.
+    pub late_release_is_harmless: bool,
+    /// After the DCS has lost its data, a client that knew the leader does not acquire the lock during its lease.
+    pub notices_data_loss: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Expiry {
+    /// The DCS deletes the lock and the member key when their ttl has passed.
+    ByServer,
+    /// The DCS deletes nothing. A client treats a lock as free once it has seen it unchanged for its ttl, counted from
+    /// its own first read. Member keys do not expire.
+    ByObserver,
+}
+
+impl Guarantees {
+    /// Everything that the safety arguments in `docs/design` use.
+    pub const ALL: Self = Self {
+        sessions: true,
+        expiry: Expiry::ByServer,
+        versions_per_key: true,
+        atomic_renewal: true,
+        atomic_release: true,
+        late_release_is_harmless: true,
+        notices_data_loss: true,
+    };
+}

@@ -1,0 +1,158 @@
+//! Conformance checks for writes that reach the server after their sender has given up.
+//!
+//! An operation may take several requests. Each check therefore runs once for each of them, and holds that one back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_model::{Lsn, MemberName, SyncState};
+
+use super::lock::{ended, status};
+use super::proxy::HoldingProxy;
+use super::{CheckResult, LONG_TTL, Server, TIMEOUT, done, eventually, expect, expect_eq, leader, read_cluster};
+use crate::{Dcs, Renewal, WriteResult};
+
+/// No operation takes more requests.
+const MOST_REQUESTS: usize = 8;
+/// The timeout of the operation that is held back.
+const BRIEF: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug)]
+pub enum Late {
+    Acquire,
+    Renewal,
+    ReleaseUnderOwnLock,
+    ReleaseAfterAnotherLeader,
+    Sync,
+}
+
+impl Late {
+    pub const ALL: [Self; 5] =
+        [Self::Acquire, Self::Renewal, Self::ReleaseUnderOwnLock, Self::ReleaseAfterAnotherLeader, Self::Sync];
+
+    pub async fn check(self, server: Arc<impl Server>) -> CheckResult {
+        let rounds = (0..MOST_REQUESTS).map(|passed| self.round(&*server, passed));
+        let held: Result<Vec<bool>, String> = futures_util::future::join_all(rounds).await.into_iter().collect();
+        expect("a request was held back", held?.contains(&true))
+    }
+
+    /// Returns whether a request was held.
+    async fn round(self, server: &impl Server, passed: usize) -> Result<bool, String> {
+        let scope = format!("late-{self:?}-{passed}").to_lowercase();
+        let proxy = HoldingProxy::to(server.address()).await.map_err(|error| error.to_string())?;
+        let (a, b) = (server.open_through(proxy.address, &scope, "a", LONG_TTL), server.open(&scope, "b", LONG_TTL));
+        let mut round = Round { proxy, passed, was_held: false, a, b };
+        let guarantees = server.guarantees();
+        let result = match self {
+            Self::Acquire => round.acquire().await,
+            Self::Renewal => round.renewal(guarantees.atomic_renewal).await,
+            Self::ReleaseUnderOwnLock => round.release_under_own_lock(guarantees.late_release_is_harmless).await,
+            Self::ReleaseAfterAnotherLeader => round.release_after_another_leader(guarantees.atomic_release).await,
+            Self::Sync => round.sync().await,
+        };
+        result.map(|()| round.was_held).map_err(|reason| format!("with request {} held: {reason}", passed + 1))
+    }
+}
+
+/// Member a is behind the proxy, and member b is not.
+struct Round {
+    proxy: HoldingProxy,
+    passed: usize,
+    was_held: bool,
+    a: Arc<dyn Dcs>,
+    b: Arc<dyn Dcs>,
+}
+
+impl Round {
+    async fn hold<T>(&mut self, operation: impl AsyncFnOnce(Arc<dyn Dcs>) -> WriteResult<T>) -> WriteResult<T> {
+        self.proxy.hold_after(self.passed);
+        let result = operation(self.a.clone()).await;
+        self.was_held = self.proxy.reopen().await;
+        result
+    }
+
+    async fn free_the_lock(&self) -> CheckResult {
+        eventually("a releases the lock", TIMEOUT, async || {
+            self.a.release_leader(None, TIMEOUT).await;
+            leader(&self.b).await == Ok(None)
+        })
+        .await
+    }
+
+    async fn lead_as_b(&self, position: u64) -> CheckResult {
+        self.free_the_lock().await?;
+        done(self.b.acquire_leader(TIMEOUT).await)?;
+        done(self.b.renew_leader(Renewal { status: Some(status(position)), failsafe: None }, TIMEOUT).await).map(drop)
+    }
+
+    async fn expect_leader(&self, name: &str) -> CheckResult {
+        expect_eq("leader", leader(&self.b).await?.as_deref(), Some(name))
+    }
+
+    async fn expect_position(&self, position: u64) -> CheckResult {
+        expect_eq("position", read_cluster(&self.b).await?.status.optime, Lsn::new(position))
+    }
+
+    /// On every DCS, a late acquisition does not take the lock from another member.
+    async fn acquire(&mut self) -> CheckResult {
+        done(self.a.acquire_leader(TIMEOUT).await)?;
+        self.free_the_lock().await?;
+        self.hold(async |a| a.acquire_leader(BRIEF).await).await;
+        self.lead_as_b(200).await?;
+        self.proxy.deliver().await;
+        self.expect_leader("b").await
+    }
+
+    async fn renewal(&mut self, is_atomic: bool) -> CheckResult {
+        done(self.a.acquire_leader(TIMEOUT).await)?;
+        self.hold(async |a| a.renew_leader(Renewal { status: Some(status(100)), failsafe: None }, BRIEF).await).await;
+        self.lead_as_b(200).await?;
+        self.proxy.deliver().await;
+        self.expect_leader("b").await?;
+        if !is_atomic {
+            // The leader repairs `/status` in its next HA cycle.
+            read_cluster(&self.b).await?;
+            done(self.b.renew_leader(Renewal { status: Some(status(200)), failsafe: None }, TIMEOUT).await)?;
+        }
+        self.expect_position(200).await
+    }
+
+    async fn release_under_own_lock(&mut self, is_harmless: bool) -> CheckResult {
+        done(self.a.acquire_leader(TIMEOUT).await)?;
+        self.hold(async |a| a.release_leader(None, BRIEF).await).await;
+        self.free_the_lock().await?;
+        done(self.a.acquire_leader(TIMEOUT).await)?;
+        self.proxy.deliver().await;
+        if !is_harmless {
+            done(self.a.renew_leader(Renewal::default(), TIMEOUT).await)?;
+        }
+        self.expect_leader("a").await
+    }
+
+    /// On every DCS, a late release does not free another member's lock.
+    async fn release_after_another_leader(&mut self, is_atomic: bool) -> CheckResult {
+        done(self.a.acquire_leader(TIMEOUT).await)?;
+        self.hold(async |a| a.release_leader(Some(ended(2, 100)), BRIEF).await).await;
+        if is_atomic {
+            let cluster = read_cluster(&self.b).await?;
+            expect_eq("the lock is free with the last position", cluster.leader.is_none(), cluster.status.ended)?;
+        }
+        self.lead_as_b(200).await?;
+        self.proxy.deliver().await;
+        self.expect_leader("b").await?;
+        if is_atomic { self.expect_position(200).await } else { Ok(()) }
+    }
+
+    /// On every DCS, rewriting `/sync` with its own value makes a late write fail.
+    async fn sync(&mut self) -> CheckResult {
+        let sync = |leader: &str| SyncState { leader: Some(MemberName::from(leader)), ..SyncState::default() };
+        let first = done(self.a.set_sync(&sync("b"), None, TIMEOUT).await)?;
+        let late = self.hold(async |a| a.set_sync(&sync("a"), Some(&first), BRIEF).await).await;
+        let read = read_cluster(&self.b).await?.sync.ok_or("no sync")?;
+        let claims_failure = matches!(late, WriteResult::Failed(_) | WriteResult::Conflict);
+        expect("a write that was applied is not reported as failed", !claims_failure || read.value == sync("b"))?;
+        done(self.b.set_sync(&sync("b"), Some(&read.version), TIMEOUT).await)?;
+        self.proxy.deliver().await;
+        expect_eq("sync", read_cluster(&self.b).await?.sync.map(|read| read.value), Some(sync("b")))
+    }
+}
