@@ -1,1 +1,25 @@
-//! The DCS backend for Consul.
+//! The backend for Consul: Patroni's keys in the KV store, a session as the lease, and the member's service.
+//!
+//! `docs/operate/consul.md` states what the backend assumes about Consul.
+
+mod api;
+mod backend;
+mod keys;
+mod lock;
+mod member;
+mod raw_key;
+mod restore;
+mod service;
+mod session;
+mod store;
+mod txn;
+mod watch;
+
+pub use backend::Consul;
+pub use raw_key::ConsulKey;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

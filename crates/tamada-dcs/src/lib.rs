@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use tamada_model::{DcsConfig, DcsScope};
 
+pub use tamada_dcs_consul as consul;
 pub use tamada_dcs_port::{
     AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Grant, LockResult, RawKey, Renewal, WriteResult,
 };
@@ -25,7 +26,7 @@ pub fn open(config: &DcsConfig, scope: DcsScope) -> Result<Arc<dyn Dcs>, DcsErro
 
         DcsConfig::Etcd2(_) => Err(DcsError::Refused("etcd2: the backend is missing".into())),
 
-        DcsConfig::Consul(_) => Err(DcsError::Refused("consul: the backend is missing".into())),
+        DcsConfig::Consul(config) => Ok(Arc::new(consul::Consul::open(config, scope)?)),
 
         DcsConfig::ZooKeeper(_) => Err(DcsError::Refused("zookeeper: the backend is missing".into())),
 

@@ -1,0 +1,97 @@
+//! The state of the Consul backend, and its settings.
+
+use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
+
+use tamada_dcs_http::Endpoint;
+use tamada_dcs_port::DcsError;
+use tamada_dcs_port::kv::{KvBackend, KvDcs};
+use tamada_dcs_port::local_state::LocalState;
+use tamada_model::{ConsulConfig, ConsulConsistency, DcsConfig, DcsScope, DcsTimeouts, TlsFiles};
+use tamada_net::tls::{ClientOptions, Identity, Roots, TlsClient, Verify};
+
+use crate::api::{self, Access, Api};
+use crate::locked;
+use crate::restore::Memory;
+use crate::service::Service;
+use crate::session::Sessions;
+
+/// One member's access to one cluster's keys in Consul.
+pub struct Consul {
+    pub(crate) api: Api,
+    pub(crate) local: LocalState,
+    /// `service/batman/`: keys in Consul have no leading slash.
+    pub(crate) prefix: String,
+    pub(crate) sessions: Sessions,
+    pub(crate) service: Service,
+    pub(crate) memory: Mutex<Memory>,
+    /// The value that the agent last gave for its member key, whether or not Consul has it.
+    pub(crate) member_record: Mutex<Option<String>>,
+    /// The index of the leader key for which a release was last sent.
+    pub(crate) released: AtomicU64,
+    pub(crate) consistency: Mutex<ConsulConsistency>,
+    times: Mutex<DcsTimeouts>,
+}
+
+impl Consul {
+    /// Sends no request yet. Fails only if the TLS files cannot be loaded.
+    pub fn open(config: &ConsulConfig, scope: DcsScope) -> Result<KvDcs<Self>, DcsError> {
+        let tls = tls_options(&config.tls, config.verify);
+        if config.https {
+            TlsClient::load(&tls).map_err(|reason| DcsError::Refused(format!("consul: {reason}")))?;
+        }
+        let endpoint = Endpoint { https: config.https, host: config.host.clone(), port: config.port };
+        Ok(KvDcs::new(Self {
+            api: Api::new(vec![endpoint], tls, access(config), "consul.token"),
+            prefix: format!("{}/", scope.base.trim_matches('/')),
+            sessions: Sessions::new(format!("{}-{}", config.scope, scope.name), config.checks.clone()),
+            service: Service::new(&config.scope, &scope.name, config.service.clone()),
+            memory: Mutex::default(),
+            member_record: Mutex::default(),
+            released: AtomicU64::new(0),
+            consistency: Mutex::new(config.consistency),
+            times: Mutex::new(scope.timeouts),
+            local: LocalState::new(scope),
+        }))
+    }
+
+    pub(crate) fn key(&self, relative: &str) -> String {
+        format!("{}{relative}", self.prefix)
+    }
+
+    pub(crate) fn times(&self) -> DcsTimeouts {
+        *locked(&self.times)
+    }
+}
+
+impl KvBackend for Consul {
+    const NAME: &'static str = api::NAME;
+
+    fn local(&self) -> &LocalState {
+        &self.local
+    }
+
+    fn set_times(&self, times: DcsTimeouts) {
+        *locked(&self.times) = times;
+    }
+
+    fn reconfigure(&self, config: &DcsConfig) {
+        let DcsConfig::Consul(config) = config else { return };
+        self.api.set_access(access(config));
+        *locked(&self.consistency) = config.consistency;
+        self.service.configure(config.service.clone());
+    }
+}
+
+fn access(config: &ConsulConfig) -> Access {
+    Access { token: config.token.clone(), datacenter: config.datacenter.clone() }
+}
+
+pub(crate) fn tls_options(files: &TlsFiles, verify: bool) -> ClientOptions {
+    ClientOptions {
+        verify: if verify { Verify::ChainAndHost } else { Verify::None },
+        roots: files.ca.clone().map_or(Roots::System, Roots::File),
+        identity: files.cert.clone().map(|cert| Identity { cert, key: files.key.clone(), password: None }),
+        ..ClientOptions::default()
+    }
+}

@@ -1,0 +1,98 @@
+//! The member key, under the member's session.
+
+use tamada_dcs_port::kv::MemberOps;
+use tamada_dcs_port::local_state::Published;
+use tamada_dcs_port::{DcsError, WriteResult};
+use tamada_model::Member;
+use tamada_net::clock::{Deadline, mono};
+use tamada_wire::keys::member_key;
+
+use crate::api::RequestError;
+use crate::backend::Consul;
+use crate::locked;
+use crate::session::Session;
+use crate::store::version;
+use crate::txn::{Commit, Outcome, Txn};
+
+/// Patroni's line.
+const SESSION_LOST: &str = "Our session disappeared from Consul. Will try to get a new one and retry attempt";
+
+impl MemberOps for Consul {
+    async fn touch(
+        &self,
+        record: &Member,
+        value: &str,
+        unchanged: Option<Published>,
+        deadline: Deadline,
+    ) -> WriteResult<Published> {
+        *locked(&self.member_record) = Some(value.to_owned());
+        let service = self.service.converge(&self.api, record, self.times(), deadline);
+        let (published, ()) = tokio::join!(self.publish(value, unchanged, deadline), service);
+        published.map_or_else(RequestError::into_result, WriteResult::Done)
+    }
+
+    async fn delete_member(&self, deadline: Deadline) -> WriteResult {
+        *locked(&self.member_record) = None;
+        self.write_unconditionally(Txn::default().delete(&self.key(&member_key(self.local.me()))), deadline).await
+    }
+}
+
+impl Consul {
+    /// Renews the session when that is due, and writes the key unless it is `unchanged` under that session.
+    pub(crate) async fn publish(
+        &self,
+        value: &str,
+        unchanged: Option<Published>,
+        deadline: Deadline,
+    ) -> Result<Published, RequestError> {
+        let mut has_written = false;
+        loop {
+            let session = self.live_session(deadline).await;
+            let session = session.map_err(|error| RequestError::from(error).after_write(has_written))?;
+            if let Some(published) = unchanged.as_ref().filter(|it| it.session.as_ref() == Some(&session.id)) {
+                return Ok(published.clone());
+            }
+            let txn = Txn::default().lock(&self.key(&member_key(self.local.me())), value, &session.id);
+            let commit = self.commit_under(&session, txn, deadline).await;
+            let commit = commit.map_err(|error| error.after_write(has_written))?;
+            if let Outcome::Applied(index) = commit.outcome {
+                return Ok(Published { session: Some(session.id), version: version(index) });
+            }
+            has_written |= commit.maybe_applied();
+        }
+    }
+
+    async fn live_session(&self, deadline: Deadline) -> Result<Session, DcsError> {
+        loop {
+            let times = self.times();
+            let session = self.sessions.get(&self.api, times, deadline).await?;
+            let is_recent = mono().since(session.confirmed) < times.member_renewal_interval();
+            if is_recent || self.renew_session(&session, deadline).await? {
+                return Ok(session);
+            }
+        }
+    }
+
+    /// Returns false if the session is lost.
+    pub(crate) async fn renew_session(&self, session: &Session, deadline: Deadline) -> Result<bool, RequestError> {
+        let is_alive = self.sessions.renew(&self.api, session, deadline).await?;
+        if !is_alive {
+            self.local.log_expired_lease(SESSION_LOST);
+        }
+        Ok(is_alive)
+    }
+
+    pub(crate) async fn commit_under(
+        &self,
+        session: &Session,
+        txn: Txn,
+        deadline: Deadline,
+    ) -> Result<Commit, RequestError> {
+        let commit = self.api.commit(txn, deadline).await?;
+        if commit.outcome == Outcome::SessionLost {
+            self.sessions.abandon(session);
+            self.local.log_expired_lease(SESSION_LOST);
+        }
+        Ok(commit)
+    }
+}

@@ -1,0 +1,209 @@
+//! Reads the cluster's keys, and recovers the leader lock if Consul was restored from a snapshot, wiped or replaced.
+//!
+//! The new data says nothing about who holds the lock: the key may be missing, or name the leader of the snapshot. The
+//! lease from before still counts, so:
+//!
+//! * The member whose lease is still running writes its name into the key, and stays primary.
+//! * Any other member uses Consul again as soon as the key names the leader that it knew.
+//! * Otherwise it waits for one `ttl`, and keeps its member key alive so that the leader race includes it. Then it
+//!   deletes a key that has its own name, because treating that as the lock would promote it without a race.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_dcs_port::DcsError;
+use tamada_model::Mono;
+use tamada_net::clock::{Deadline, mono};
+use tamada_wire::keys::LEADER;
+use tracing::warn;
+
+use crate::backend::Consul;
+use crate::locked;
+use crate::store::{Listing, Range};
+use crate::txn::{Outcome, Txn};
+
+/// Consul forgets a deletion after 15 minutes (`tombstone_ttl`), which also lowers the index of a listing. An older
+/// read is therefore not compared.
+const COMPARABLE_FOR: Duration = Duration::from_secs(10 * 60);
+
+/// What this client knew before a possible restore.
+#[derive(Default)]
+pub struct Memory {
+    /// The index of each key in the last read.
+    indexes: Arc<BTreeMap<String, u64>>,
+    read_at: Mono,
+    /// The number of restores that were noticed.
+    epoch: u64,
+    leader: Option<Vec<u8>>,
+    /// The end of this member's lease on the lock.
+    held_until: Option<Mono>,
+    /// Set until the lock is recovered: the time by which every lease from before the restore has ended.
+    old_leases_end: Option<Mono>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Recovery {
+    Complete,
+    Reclaim,
+    Wait(Duration),
+    DeleteOwnName,
+}
+
+impl Memory {
+    pub fn lock_granted(&mut self, me: &str, until: Mono) {
+        (self.leader, self.held_until) = (Some(me.into()), Some(until));
+    }
+
+    pub fn lock_released(&mut self) {
+        self.held_until = None;
+    }
+
+    /// The next step, given the name in the leader key.
+    fn recovery(&self, found: Option<&[u8]>, me: &[u8], now: Mono) -> Recovery {
+        let Some(old_leases_end) = self.old_leases_end else { return Recovery::Complete };
+        let names_me = found == Some(me);
+        if self.held_until.is_some_and(|until| now < until) {
+            Recovery::Reclaim
+        } else if !names_me && found.is_some() && found == self.leader.as_deref() {
+            Recovery::Complete
+        } else if now < old_leases_end {
+            Recovery::Wait(now.until(old_leases_end))
+        } else if names_me {
+            Recovery::DeleteOwnName
+        } else {
+            Recovery::Complete
+        }
+    }
+
+    fn complete(&mut self, found: Option<&[u8]>, me: &[u8]) {
+        (self.old_leases_end, self.leader) = (None, found.map(Vec::from));
+        self.held_until.take_if(|_| found != Some(me));
+    }
+}
+
+/// An index from an earlier read, and the lower one that `tree` has in its place. For a missing key that is the index
+/// of the listing, which a deletion would have raised.
+fn regression(earlier: &BTreeMap<String, u64>, tree: &Listing) -> Option<(u64, u64)> {
+    let present = |key| tree.find(key).map_or(tree.index, |entry| entry.index);
+    earlier.iter().map(|(key, index)| (*index, present(key))).find(|(earlier, present)| present < earlier)
+}
+
+impl Consul {
+    /// A linearizable read of the cluster's keys. It fails while the leader key cannot be trusted.
+    pub(crate) async fn read_tree(&self, deadline: Deadline) -> Result<Listing, DcsError> {
+        let (key, me) = (self.key(LEADER), self.local.me().as_str().as_bytes());
+        loop {
+            let Some(tree) = self.read_and_compare(deadline).await? else { continue };
+            let found = tree.find(&key);
+            let name = found.map(|entry| &entry.value[..]);
+            let recovery = {
+                let mut memory = locked(&self.memory);
+                let recovery = memory.recovery(name, me, mono());
+                if recovery == Recovery::Complete {
+                    memory.complete(name, me);
+                }
+                recovery
+            };
+            match recovery {
+                Recovery::Complete => return Ok(tree),
+                Recovery::Reclaim => {
+                    let session = self.sessions.get(&self.api, self.times(), deadline).await?;
+                    if let Outcome::Applied(_) = self.write_lock(found, &session, deadline).await?.outcome {
+                        locked(&self.memory).complete(Some(me), me);
+                        if let Some(other) = name.filter(|name| *name != me).map(String::from_utf8_lossy) {
+                            warn!(
+                                "the restored leader key named {other}; replaced it, because this member's lease is still \
+                                 running"
+                            );
+                        }
+                    }
+                }
+                Recovery::Wait(left) => {
+                    let record = locked(&self.member_record).clone();
+                    if let Some(record) = record {
+                        // A failed write is repeated with the next read.
+                        let _ = self.publish(&record, None, deadline).await;
+                    }
+                    return Err(DcsError::Unreachable(format!(
+                        "Consul was restored or replaced; waiting up to {:.0} s for the leader to write its lock again, \
+                         or for its lease to expire",
+                        left.as_secs_f64().ceil()
+                    )));
+                }
+                Recovery::DeleteOwnName => {
+                    self.api.commit(Txn::default().if_unchanged(&key, found).delete(&key), deadline).await?;
+                }
+            }
+        }
+    }
+
+    /// `None` if a concurrent read has noticed a restore, so that this one may be from before it.
+    async fn read_and_compare(&self, deadline: Deadline) -> Result<Option<Listing>, DcsError> {
+        // Only a read that ended before this one began is certain to be older.
+        let (earlier, read_at, epoch) = {
+            let memory = locked(&self.memory);
+            (memory.indexes.clone(), memory.read_at, memory.epoch)
+        };
+        let tree = self.api.read(Range::Prefix(&self.prefix), deadline).await?;
+        if tree.entries.is_empty() {
+            // Without permission, a listing is merely empty. Only the read of a single key is denied.
+            self.api.read_key(&self.key(LEADER), deadline).await?;
+        }
+        let (mut memory, now) = (locked(&self.memory), mono());
+        if memory.epoch != epoch {
+            return Ok(None);
+        }
+        if let Some((from, to)) = regression(&earlier, &tree).filter(|_| now.since(read_at) < COMPARABLE_FOR) {
+            warn!("Consul's index went back from {from} to {to} (restored from a snapshot, or wiped?)");
+            (memory.epoch, memory.old_leases_end) = (epoch + 1, Some(now + self.times().ttl));
+            // A restored leader key has to expire, so its session must not be renewed.
+            self.sessions.abandon_any();
+        }
+        memory.indexes = Arc::new(tree.entries.iter().map(|entry| (entry.key.clone(), entry.index)).collect());
+        memory.read_at = now;
+        Ok(Some(tree))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::Entry;
+
+    #[test]
+    fn only_a_lower_index_is_a_restore() {
+        let earlier = BTreeMap::from([("config".to_owned(), 10), ("leader".to_owned(), 20)]);
+        let compare = |keys: &[(&str, u64)], index| {
+            let entry =
+                |(key, index): &(&str, u64)| Entry { key: (*key).into(), value: vec![], index: *index, session: None };
+            regression(&earlier, &Listing { entries: keys.iter().map(entry).collect(), index })
+        };
+        assert_eq!(compare(&[("config", 10), ("leader", 20)], 20), None);
+        assert_eq!(compare(&[("config", 10)], 21), None, "the lock was deleted");
+        assert_eq!(compare(&[("config", 10)], 10), Some((20, 10)), "a snapshot from before the lock");
+        assert_eq!(compare(&[("config", 10), ("leader", 15), ("status", 99)], 99), Some((20, 15)), "written to since");
+        assert_eq!(compare(&[], 1), Some((10, 1)), "wiped");
+    }
+
+    #[test]
+    fn the_lease_from_before_a_restore_decides() {
+        let at = |seconds| Mono::default() + Duration::from_secs(seconds);
+        let wait = Recovery::Wait(Duration::from_secs(20));
+        for (known, held_until, found, now, expected) in [
+            ("me", Some(15), Some("b"), 10, Recovery::Reclaim),
+            ("me", Some(15), None, 10, Recovery::Reclaim),
+            ("me", Some(5), Some("me"), 10, wait),
+            ("b", None, Some("b"), 10, Recovery::Complete),
+            ("b", None, Some("c"), 10, wait),
+            ("b", None, None, 10, wait),
+            ("b", None, None, 30, Recovery::Complete),
+            ("b", None, Some("c"), 30, Recovery::Complete),
+            ("b", None, Some("me"), 30, Recovery::DeleteOwnName),
+        ] {
+            let (leader, held_until) = (Some(known.into()), held_until.map(at));
+            let memory = Memory { leader, held_until, old_leases_end: Some(at(30)), ..Memory::default() };
+            assert_eq!(memory.recovery(found.map(str::as_bytes), b"me", at(now)), expected, "{known} {found:?} {now}");
+        }
+    }
+}
