@@ -1,1 +1,27 @@
 //! The DCS backend for ZooKeeper, and host discovery through Exhibitor.
+//!
+//! From the bottom: `protocol` and `connection` talk to one server; `session` and `call` choose servers and retry;
+//! `txn` builds conditional writes; `keys`, `member`, `lock` and `watch` are the operations of the DCS interface.
+
+mod backend;
+mod call;
+mod connection;
+mod data_loss;
+mod exhibitor;
+mod keys;
+mod lock;
+mod member;
+mod protocol;
+mod recovery;
+mod servers;
+mod session;
+mod txn;
+mod watch;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use backend::ZooKeeper;
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

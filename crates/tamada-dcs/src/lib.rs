@@ -28,9 +28,11 @@ pub fn open(config: &DcsConfig, scope: DcsScope) -> Result<Arc<dyn Dcs>, DcsErro
 
         DcsConfig::Consul(config) => Ok(Arc::new(consul::Consul::open(config, scope)?)),
 
-        DcsConfig::ZooKeeper(_) => Err(DcsError::Refused("zookeeper: the backend is missing".into())),
+        DcsConfig::ZooKeeper(config) => Ok(Arc::new(tamada_dcs_zookeeper::ZooKeeper::open(config, scope)?)),
 
-        DcsConfig::Exhibitor(_) => Err(DcsError::Refused("exhibitor: the backend is missing".into())),
+        DcsConfig::Exhibitor(config) => {
+            Ok(Arc::new(tamada_dcs_zookeeper::ZooKeeper::open_with_exhibitor(config, scope)?))
+        }
 
         DcsConfig::Kubernetes(_) => Err(DcsError::Refused("kubernetes: the backend is missing".into())),
 

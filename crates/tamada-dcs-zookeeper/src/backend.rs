@@ -1,0 +1,107 @@
+//! The state of the backend, and how it is opened.
+
+use std::sync::Mutex;
+
+use tamada_dcs_port::DcsError;
+use tamada_dcs_port::backend::KvBackend;
+use tamada_dcs_port::kv::KvDcs;
+use tamada_dcs_port::local_state::LocalState;
+use tamada_model::{DcsScope, DcsTimeouts, ExhibitorConfig, ZooKeeperConfig, ZooKeeperSession};
+use tamada_net::resolver::Resolver;
+use tamada_net::tls::{ClientOptions, Identity, Reloading, Roots, TlsClient, Verify};
+
+use crate::data_loss::DataLossDetector;
+use crate::locked;
+use crate::recovery::KnownLock;
+use crate::servers::Servers;
+use crate::session::Session;
+
+/// One member's access to one cluster's nodes in ZooKeeper.
+pub struct ZooKeeper {
+    pub(crate) local: LocalState,
+    /// The path of the cluster's node, including the chroot.
+    pub(crate) base: String,
+    pub(crate) settings: ZooKeeperSession,
+    pub(crate) servers: Servers,
+    pub(crate) resolver: Resolver,
+    pub(crate) tls: Option<Reloading<TlsClient>>,
+    pub(crate) main: Session,
+    pub(crate) lease: Session,
+    pub(crate) data_loss: Mutex<DataLossDetector>,
+    pub(crate) known_lock: Mutex<KnownLock>,
+    /// The value that the agent last gave for its member key, whether or not ZooKeeper has it.
+    pub(crate) member_record: Mutex<Option<String>>,
+    /// The members in the last read. The next read requests their keys without waiting for the list.
+    pub(crate) member_names: Mutex<Vec<String>>,
+    times: Mutex<DcsTimeouts>,
+}
+
+impl ZooKeeper {
+    /// Sends no request yet. Fails only if the TLS files cannot be loaded.
+    pub fn open(config: &ZooKeeperConfig, scope: DcsScope) -> Result<KvDcs<Self>, DcsError> {
+        let chroot = config.chroot.as_deref().unwrap_or_default();
+        Self::new("zookeeper", Servers::fixed(&config.hosts), chroot, &config.session, scope)
+    }
+
+    /// Like [`Self::open`], with the servers that Exhibitor lists.
+    pub fn open_with_exhibitor(config: &ExhibitorConfig, scope: DcsScope) -> Result<KvDcs<Self>, DcsError> {
+        Self::new("exhibitor", Servers::discovered(config), "", &config.session, scope)
+    }
+
+    fn new(
+        section: &str,
+        servers: Servers,
+        chroot: &str,
+        settings: &ZooKeeperSession,
+        scope: DcsScope,
+    ) -> Result<KvDcs<Self>, DcsError> {
+        let tls = settings.use_ssl.then(|| Reloading::load(tls_options(settings))).transpose();
+        let segments = chroot.split('/').chain(scope.base.split('/')).filter(|segment| !segment.is_empty());
+        Ok(KvDcs::new(Self {
+            base: segments.flat_map(|segment| ["/", segment]).collect(),
+            times: Mutex::new(scope.timeouts),
+            local: LocalState::new(scope),
+            settings: settings.clone(),
+            servers,
+            resolver: Resolver::default(),
+            tls: tls.map_err(|reason| DcsError::Refused(format!("{section}: {reason}")))?,
+            main: Session::default(),
+            lease: Session::default(),
+            data_loss: Mutex::default(),
+            known_lock: Mutex::default(),
+            member_record: Mutex::default(),
+            member_names: Mutex::default(),
+        }))
+    }
+
+    pub(crate) fn times(&self) -> DcsTimeouts {
+        *locked(&self.times)
+    }
+
+    pub(crate) fn path(&self, key: &str) -> String {
+        format!("{}/{}", self.base, key.trim_end_matches('/'))
+    }
+}
+
+impl KvBackend for ZooKeeper {
+    const NAME: &'static str = "ZooKeeper";
+
+    fn local(&self) -> &LocalState {
+        &self.local
+    }
+
+    fn set_times(&self, times: DcsTimeouts) {
+        *locked(&self.times) = times;
+    }
+}
+
+/// As in Patroni, `verify` checks the certificate's chain and not its host name.
+fn tls_options(settings: &ZooKeeperSession) -> ClientOptions {
+    let password = settings.key_password.as_ref().map(|password| password.expose().to_owned());
+    ClientOptions {
+        verify: if settings.verify { Verify::Chain } else { Verify::None },
+        roots: settings.tls.ca.clone().map_or(Roots::System, Roots::File),
+        identity: settings.tls.cert.clone().map(|cert| Identity { cert, key: settings.tls.key.clone(), password }),
+        ..ClientOptions::default()
+    }
+}

@@ -1,0 +1,101 @@
+//! This member's key: an ephemeral node of the lease session.
+
+use tamada_dcs_port::backend::MemberOps;
+use tamada_dcs_port::local_state::Published;
+use tamada_dcs_port::{DcsError, WriteResult};
+use tamada_model::Member;
+use tamada_net::clock::{Deadline, mono};
+use tamada_wire::keys::member_key;
+
+use crate::backend::ZooKeeper;
+use crate::call::Call;
+use crate::connection::Pings;
+use crate::locked;
+use crate::protocol::Lifetime;
+use crate::session::{Link, Via};
+use crate::txn::{Txn, key_version};
+
+impl MemberOps for ZooKeeper {
+    async fn touch(
+        &self,
+        _record: &Member,
+        value: &str,
+        unchanged: Option<Published>,
+        deadline: Deadline,
+    ) -> WriteResult<Published> {
+        *locked(&self.member_record) = Some(value.to_owned());
+        if let Some(published) = unchanged.filter(|published| self.is_recently_confirmed(published)) {
+            return WriteResult::Done(published);
+        }
+        let mut call = Call::new(self, Via::Lease, deadline);
+        let result = self.publish(&mut call, value).await;
+        call.outcome(result.map(WriteResult::Done))
+    }
+
+    async fn delete_member(&self, deadline: Deadline) -> WriteResult {
+        *locked(&self.member_record) = None;
+        let mut call = Call::new(self, Via::Lease, deadline);
+        let result = self.unpublish(&mut call).await;
+        call.outcome(result)
+    }
+}
+
+impl ZooKeeper {
+    /// Keeps the member key while reads fail, which the agent does not do. A candidate waits only briefly for a member
+    /// without a key, and could be promoted although that member has more WAL.
+    pub(crate) async fn keep_member_key(&self, deadline: Deadline) {
+        let Some(record) = locked(&self.member_record).clone() else { return };
+        // A failed write is repeated with the next read.
+        drop(self.publish(&mut Call::new(self, Via::Lease, deadline), &record).await);
+    }
+
+    fn is_recently_confirmed(&self, published: &Published) -> bool {
+        self.link(Via::Lease).is_some_and(|link| {
+            let age = mono().since(*locked(&link.confirmed));
+            published.session == session(&link)
+                && link.granted >= link.requested
+                && age < self.times().member_renewal_interval()
+        })
+    }
+
+    /// The read alone renews the session.
+    async fn publish(&self, call: &mut Call<'_>, value: &str) -> Result<Published, DcsError> {
+        let key = member_key(self.local.me());
+        loop {
+            let sent_at = mono();
+            let mut txn = Txn::begin(call, &[&key]).await?;
+            let link = txn.link.clone();
+            *locked(&link.confirmed) = sent_at.max(link.opened);
+            // The server's `maxSessionTimeout` can be shorter than `loop_wait`. Pings make up the rest of the ttl.
+            link.connection.set_pings(Pings::Until(Deadline::after(link.requested.saturating_sub(link.granted))));
+            let version = match txn.node(&key).filter(|node| txn.owns(node) && node.value == value.as_bytes()) {
+                Some(node) => Some(key_version(node.stat.mzxid)),
+                None => {
+                    txn.put(call, &key, value.as_bytes(), Lifetime::Ephemeral);
+                    txn.commit(call).await?
+                }
+            };
+            if let Some(version) = version {
+                return Ok(Published { session: session(&link), version });
+            }
+        }
+    }
+
+    async fn unpublish(&self, call: &mut Call<'_>) -> Result<WriteResult, DcsError> {
+        let key = member_key(self.local.me());
+        loop {
+            let mut txn = Txn::begin(call, &[&key]).await?;
+            if txn.node(&key).is_none() {
+                return Ok(WriteResult::Done(key_version(0)));
+            }
+            txn.delete(call, &key);
+            if let Some(version) = txn.commit(call).await? {
+                return Ok(WriteResult::Done(version));
+            }
+        }
+    }
+}
+
+fn session(link: &Link) -> Option<String> {
+    Some(link.connection.ticket.id.to_string())
+}
