@@ -8,6 +8,7 @@ mod call;
 mod client;
 mod connection;
 mod endpoints;
+pub mod etcd;
 mod message;
 mod watch;
 

@@ -6,7 +6,6 @@
 mod backend;
 mod classify_error;
 pub mod client;
-pub mod discovery;
 mod leader;
 mod lease;
 mod login;
@@ -14,7 +13,6 @@ mod ops;
 mod raw_key;
 mod restore;
 pub mod rpc;
-mod stale_response;
 pub mod survey;
 mod topology;
 mod version;

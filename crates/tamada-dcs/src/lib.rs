@@ -4,7 +4,6 @@
 
 pub mod embedded;
 pub mod etcd;
-mod tls;
 
 use std::sync::Arc;
 

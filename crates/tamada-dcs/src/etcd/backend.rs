@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use tamada_dcs_http::etcd::tls_options;
 use tamada_model::{DcsScope, DcsTimeouts, Etcd3Config, Member};
 use tamada_net::tls::TlsClient;
 use tamada_wire::keys::LEADER;
@@ -11,7 +12,6 @@ use super::lease::Lease;
 use super::restore::KnownLock;
 use super::rpc::HTTP2;
 use crate::DcsError;
-use crate::tls;
 use tamada_dcs_port::kv::{KvBackend, KvDcs};
 use tamada_dcs_port::local_state::LocalState;
 
@@ -29,7 +29,7 @@ impl Etcd {
     /// Sends no request yet. Fails only if the TLS files cannot be loaded.
     pub fn open(config: &Etcd3Config, scope: DcsScope) -> Result<KvDcs<Self>, DcsError> {
         if config.https {
-            TlsClient::load(&tls::options(config, HTTP2))
+            TlsClient::load(&tls_options(config, HTTP2))
                 .map_err(|reason| DcsError::Refused(format!("etcd3: {reason}")))?;
         }
         let times = scope.timeouts;

@@ -11,6 +11,10 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use tamada_dcs_http::etcd::stale_response::{
+    self, Consistency, EndpointSource, Reset, ResponseContext, ResponseFilter, Seen, Verdict,
+};
+use tamada_dcs_http::etcd::{configured, tls_options};
 use tamada_dcs_http::{Attempts, Endpoint, Endpoints};
 use tamada_etcd_proto::{Call, HasHeader, RangeRequest, ResponseHeader, StatusRequest};
 use tamada_model::{DcsTimeouts, Etcd3Config, Mono};
@@ -24,7 +28,6 @@ use tracing::{debug, info, warn};
 use super::classify_error::{ErrorClass, classify, describe};
 use super::login::Login;
 use super::rpc::{Connection, HTTP2, ResponseStream, Token};
-use super::stale_response::{Consistency, EndpointSource, Reset, ResponseContext, ResponseFilter, Seen, Verdict};
 use super::topology::DiscoveryState;
 use super::version::VersionCheck;
 use crate::DcsError;
@@ -144,7 +147,7 @@ impl Client {
         let configured = configured(&config);
         Arc::new_cyclic(|myself| Self {
             login: Login::new(config.username.clone(), config.password.clone()),
-            tls: Reloading::lazy(crate::tls::options(&config, HTTP2)),
+            tls: Reloading::lazy(tls_options(&config, HTTP2)),
             config,
             myself: myself.clone(),
             dns: Dns::System,
@@ -376,7 +379,7 @@ impl Client {
         };
         let voters = locked(&self.endpoints).voters();
         let context = ResponseContext { before, consistency, source, voters, ttl: self.times().ttl, now: mono() };
-        match locked(&self.response_filter).check(header, context) {
+        match locked(&self.response_filter).check(&origin(header), context) {
             Verdict::Accepted => Ok(()),
             Verdict::Rejected(reason) => Err(format!("response rejected: {reason}")),
             Verdict::Reset(reason) => {
@@ -480,7 +483,7 @@ impl Client {
             Some(Ok(status)) if status.leader == 0 => Err("the node has no raft leader".to_owned()),
             Some(Ok(status)) => {
                 self.version_check.warn_once(endpoint, &status.version);
-                match status.header().is_some_and(|header| locked(&self.response_filter).is_suspect(header)) {
+                match status.header().is_some_and(|header| locked(&self.response_filter).is_suspect(&origin(header))) {
                     true => self.probe(endpoint, connection, timeout).await,
                     false => self.check_header(endpoint, status.header(), before, Consistency::Serializable),
                 }
@@ -512,10 +515,9 @@ impl Client {
     }
 }
 
-/// The endpoints that are listed in the configuration.
-pub(super) fn configured(config: &Etcd3Config) -> Vec<Endpoint> {
-    let endpoint = |(host, port): &(String, u16)| Endpoint { https: config.https, host: host.clone(), port: *port };
-    config.endpoints.hosts.iter().map(endpoint).collect()
+fn origin(header: &ResponseHeader) -> stale_response::ResponseHeader {
+    let &ResponseHeader { cluster_id, member_id, raft_term, revision } = header;
+    stale_response::ResponseHeader { cluster_id, member_id, raft_term, revision }
 }
 
 pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

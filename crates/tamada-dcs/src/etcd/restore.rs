@@ -9,6 +9,7 @@
 //!   treating that as the lock would promote it without a leader race.
 //! * A member that waits keeps its member key alive, so that the leader race after the wait includes it.
 
+use tamada_dcs_http::etcd::stale_response::Reset;
 use tamada_etcd_proto::KeyValue;
 use tamada_model::Mono;
 use tamada_net::clock::{Deadline, mono};
@@ -19,7 +20,6 @@ use super::backend::Etcd;
 use super::client::{RequestError, locked};
 use super::lease::{KeptAlive, LeaseId};
 use super::ops::{delete, is_at, put_under, range, txn};
-use super::stale_response::Reset;
 use super::writes::{as_not_sent, write_result};
 use crate::{Grant, LockResult, WriteResult};
 use tamada_dcs_port::kv::publish_member;

@@ -192,7 +192,7 @@ pub fn is_unsent(status: &Status) -> bool {
 }
 
 /// Opens a TCP connection to the endpoint, with TLS if `tls` is given.
-pub async fn connect_stream(
+async fn connect_stream(
     endpoint: &Endpoint,
     names: &Resolver,
     tls: Option<&TlsClient>,

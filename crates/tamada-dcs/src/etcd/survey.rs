@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tamada_dcs_http::Endpoint;
+use tamada_dcs_http::etcd::configured;
 use tamada_etcd_proto::{MemberListRequest, StatusRequest, StatusResponse};
 use tamada_model::{Etcd3Config, Settings};
 use tamada_net::clock::Deadline;
 
-use super::client::{Client, configured};
+use super::client::Client;
 use super::rpc::Connection;
 use super::topology::load_tls;
 use super::version::fixed_in;

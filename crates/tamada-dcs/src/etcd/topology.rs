@@ -3,22 +3,20 @@
 use std::time::Duration;
 
 use tamada_dcs_http::Endpoint;
+use tamada_dcs_http::etcd::discovery::Search;
+use tamada_dcs_http::etcd::{configured, http_options};
 use tamada_etcd_proto::MemberListRequest;
-use tamada_model::{Mono, TlsFiles};
+use tamada_model::Mono;
 use tamada_net::clock::{Deadline, mono};
 use tamada_net::tls::{Reloading, TlsClient};
 use tracing::debug;
 
-use super::client::{Client, configured, locked};
-use super::discovery::Search;
-use crate::tls;
+use super::client::{Client, locked};
 
 /// The member list is refreshed after this many ttl periods.
 const MEMBERS_EVERY_TTLS: u32 = 10;
 /// SRV records are looked up again for a new connection, but at most at this interval.
 const SRV_EVERY: Duration = Duration::from_secs(60);
-/// The ALPN protocol name, for the member list of a peer address.
-const HTTP1: &str = "http/1.1";
 
 /// When the endpoints were last refreshed.
 #[derive(Default)]
@@ -45,11 +43,8 @@ impl Client {
             return Ok(());
         }
         let limit = Deadline::after(share.left() / 2);
-        let tls = match self.config.tls == TlsFiles::default() {
-            true => None,
-            false => Some(load_tls(&Reloading::lazy(tls::options(&self.config, HTTP1)), limit).await?),
-        };
-        let search = Search { dns: &self.dns, names: &self.names, tls: tls.as_ref(), limit };
+        let client = tamada_dcs_http::Client::new(http_options(&self.config));
+        let search = Search { dns: &self.dns, client: &client, limit };
         match search.nodes(domain, suffix.as_deref()).await {
             Ok(mut nodes) => {
                 locked(&self.discovery).srv = Some(mono());

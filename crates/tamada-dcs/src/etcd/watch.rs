@@ -3,6 +3,7 @@
 //! A broken watch is not resumed, whatever the cause (lost connection, compaction, expired token, no Raft leader). The
 //! next one starts at the current revision and sends one notification, so that the agent reads what it missed.
 
+use tamada_dcs_http::etcd::stale_response::Consistency;
 use tamada_etcd_proto::{
     WATCH_PATH, WatchCreateRequest, WatchEvent, WatchEventKind, WatchRequest, WatchRequestKind, WatchResponse,
 };
@@ -12,7 +13,6 @@ use tracing::debug;
 use super::backend::Etcd;
 use super::client::ActiveConnection;
 use super::rpc::ResponseStream;
-use super::stale_response::Consistency;
 use tamada_dcs_port::kv::WatchOps;
 use tamada_dcs_port::notify::{ChangeSender, KeyEvent};
 

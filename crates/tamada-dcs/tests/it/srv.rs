@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 
 use simple_dns::rdata::{RData, SRV};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, ResourceRecord};
-use tamada_dcs::etcd::discovery::Search;
+use tamada_dcs_http::etcd::discovery::Search;
+use tamada_dcs_http::{Client, Options};
 use tamada_net::clock::Deadline;
 use tamada_net::dns::Dns;
-use tamada_net::resolver::Resolver;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
@@ -45,9 +45,9 @@ fn response_to(query_bytes: &[u8], name: &str, port: u16) -> Vec<u8> {
 
 async fn discovered(name: &'static str, port: u16, suffix: Option<&str>) -> Result<Vec<String>, String> {
     let (address, _tasks) = name_server(name, port).await;
-    let (dns, names) = (Dns::Servers(vec![address]), Resolver::default());
+    let (dns, client) = (Dns::Servers(vec![address]), Client::new(Options::default()));
     let limit = Deadline::after(LONG_TIMEOUT);
-    let search = Search { dns: &dns, names: &names, tls: None, limit };
+    let search = Search { dns: &dns, client: &client, limit };
     let nodes = search.nodes("example.com", suffix).await?;
     Ok(nodes.iter().map(ToString::to_string).collect())
 }

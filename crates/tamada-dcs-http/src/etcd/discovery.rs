@@ -1,14 +1,10 @@
 //! Finds etcd nodes through DNS SRV records.
 
 use serde_json::Value;
-use tamada_dcs_http::Endpoint;
 use tamada_net::clock::Deadline;
 use tamada_net::dns::{Dns, SrvTarget};
-use tamada_net::resolver::Resolver;
-use tamada_net::tls::TlsClient;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::rpc::connect_stream;
+use crate::{Client, Endpoint, Request};
 
 /// The SRV services, in the order in which they are tried. A peer address is queried for the members' client URLs.
 const SERVICES: [(&str, ServiceKind); 6] = [
@@ -19,8 +15,6 @@ const SERVICES: [(&str, ServiceKind); 6] = [
     ("etcd-server-ssl", ServiceKind::Peers),
     ("etcd-server", ServiceKind::Peers),
 ];
-/// Bounds the memory that an unexpected server's response can take.
-const MAX_MEMBER_LIST_BYTES: u64 = 256 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ServiceKind {
@@ -30,9 +24,8 @@ enum ServiceKind {
 
 pub struct Search<'a> {
     pub dns: &'a Dns,
-    pub names: &'a Resolver,
-    /// For peer addresses that use TLS.
-    pub tls: Option<&'a TlsClient>,
+    /// For the member list of a peer address.
+    pub client: &'a Client,
     pub limit: Deadline,
 }
 
@@ -68,30 +61,23 @@ impl Search<'_> {
         for (tried, peer) in peers.iter().enumerate() {
             let shares = u32::try_from(peers.len() - tried).unwrap_or(u32::MAX);
             let share = Deadline::after(self.limit.left() / shares);
-            match share.limit(self.members(peer, share)).await {
-                Some(Ok(nodes)) => return Ok(nodes),
-                Some(Err(reason)) => last_error = Err(format!("{peer}: {reason}")),
-                None => last_error = Err(format!("{peer}: timed out")),
+            match self.members(peer, share).await {
+                Ok(nodes) => return Ok(nodes),
+                Err(reason) => last_error = Err(reason),
             }
         }
         last_error
     }
 
-    /// Requests `GET /members` with HTTP/1.0, so that the response is not chunked and ends with the connection.
     async fn members(&self, peer: &Endpoint, limit: Deadline) -> Result<Vec<Endpoint>, String> {
-        let tls = if peer.https { self.tls } else { None };
-        let mut stream = connect_stream(peer, self.names, tls, limit).await?;
-        let request = format!("GET /members HTTP/1.0\r\nHost: {}:{}\r\n\r\n", peer.host, peer.port);
-        stream.write_all(request.as_bytes()).await.map_err(|e| e.to_string())?;
-        let mut reply = Vec::new();
-        stream.take(MAX_MEMBER_LIST_BYTES).read_to_end(&mut reply).await.map_err(|e| e.to_string())?;
-        client_urls(&reply).ok_or_else(|| "the response is not a member list".to_owned())
+        let response = self.client.send_to(peer, &Request::get("/members"), limit).await.map_err(|e| e.to_string())?;
+        let members: Vec<Value> =
+            serde_json::from_slice(&response.body).map_err(|_| format!("{peer}: the response is not a member list"))?;
+        Ok(members.iter().flat_map(client_urls).collect())
     }
 }
 
-fn client_urls(reply: &[u8]) -> Option<Vec<Endpoint>> {
-    let body = reply.windows(4).position(|window| window == b"\r\n\r\n")? + 4;
-    let members: Value = serde_json::from_slice(&reply[body..]).ok()?;
-    let urls = members.as_array()?.iter().filter_map(|member| member.get("clientURLs")?.as_array()).flatten();
-    Some(urls.filter_map(|url| Endpoint::parse(url.as_str()?)).collect())
+/// The endpoints of one entry of etcd's member list in JSON.
+pub fn client_urls(member: &Value) -> impl Iterator<Item = Endpoint> {
+    member["clientURLs"].as_array().into_iter().flatten().filter_map(|url| Endpoint::parse(url.as_str()?))
 }

@@ -8,7 +8,7 @@
 //! saw (a reset). It does so in two cases. Only linearizable responses count, because only they prove a quorum:
 //!
 //! * A majority of etcd's members serves the new data. The old cluster then has no quorum and renews no lease any more.
-//!   Leases that it granted may still run: `restore.rs` deals with them.
+//!   Leases that it granted may still run: the backend deals with them.
 //! * No node has served the old data for a whole ttl.
 //!
 //! Only a configured endpoint can cause a reset. An address from etcd's member list may be as vague as `localhost`, and
@@ -17,12 +17,20 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tamada_etcd_proto::ResponseHeader;
 use tamada_model::Mono;
 
 /// Conflicting responses in a row before a reset. Each comes over a new connection, so that a load balancer in front of
 /// one rebuilt node gets the chance to choose a healthy one.
 const CONFIRMATIONS: u32 = 3;
+
+/// Where a response comes from. A field is 0 if it is not known. In the v2 API, the revision is the etcd index.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ResponseHeader {
+    pub cluster_id: u64,
+    pub member_id: u64,
+    pub raft_term: u64,
+    pub revision: i64,
+}
 
 /// The newest cluster ID, term and revision in the accepted responses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -135,7 +143,9 @@ impl ResponseFilter {
             self.conflict.get_or_insert(Conflict { since: context.now, responses: 0, members: BTreeSet::new() });
         conflict.responses = conflict.responses.saturating_add(1);
         conflict.members.insert((header.cluster_id, header.member_id));
-        let agreeing = conflict.members.iter().filter(|(cluster_id, _)| *cluster_id == header.cluster_id).count();
+        // A node without an ID may be one of the others under a second address.
+        let agrees = |(cluster_id, member_id): &&(u64, u64)| *cluster_id == header.cluster_id && *member_id != 0;
+        let agreeing = conflict.members.iter().filter(agrees).count().max(1);
         let by_majority = agreeing > context.voters / 2 && conflict.responses >= CONFIRMATIONS;
         let by_timeout = context.now.since(conflict.since) >= context.ttl;
         if context.source == EndpointSource::MemberList || !(by_majority || by_timeout) {
@@ -257,6 +267,8 @@ mod tests {
         for _ in 0..10 {
             assert!(matches!(check_at(&mut filter, header(7, 2, 19), 1), Verdict::Rejected(_)));
         }
+        let unidentified = ResponseHeader { member_id: 0, ..header(7, 2, 19) };
+        assert!(matches!(check_at(&mut filter, unidentified, 1), Verdict::Rejected(_)));
         let second = ResponseHeader { member_id: 2, ..header(7, 2, 19) };
         assert!(matches!(check_at(&mut filter, second, 2), Verdict::Reset(_)));
         assert_eq!(filter.last_reset(), Some(Reset { epoch: 1, revision: 19, old_leases_end: at(32) }));
