@@ -8,6 +8,7 @@ use tamada_model::document::{boolean, scalar_text};
 use tamada_model::units;
 
 use crate::address::hosts_and_port;
+use crate::check::split_chroot;
 use crate::path::{is_scalar, split_names};
 use crate::redact;
 use crate::rows::{Kind, Range};
@@ -16,7 +17,9 @@ use crate::timing::MAX_SECONDS;
 /// The error says what is wrong and what is expected. It does not repeat the value, which may be a password.
 pub fn check_value(kind: Kind, value: &Value) -> Result<(), String> {
     match kind {
-        Kind::Section | Kind::Map => require(value.is_object(), "is not a dictionary (`key: value` lines below it)"),
+        Kind::Section | Kind::Map | Kind::SecretMap => {
+            require(value.is_object(), "is not a dictionary (`key: value` lines below it)")
+        }
         Kind::Text | Kind::Secret | Kind::Scalar | Kind::DataDir | Kind::BinDir | Kind::Binary => {
             require(is_scalar(value), "is not a string")
         }
@@ -39,6 +42,7 @@ pub fn check_value(kind: Kind, value: &Value) -> Result<(), String> {
         Kind::ConnectAddress { port } => address(value, port, "is not host:port, for example 10.0.0.1:8008"),
         Kind::Peer => peers(Some(2379), value),
         Kind::Peers { port } => peers(port, value),
+        Kind::ZooKeeperHosts => peers(Some(2181), &split_chroot(value).0),
         Kind::LogFormat => {
             require(value.is_string() || is_list_of_fields(value), "is not a string or a list of fields")
         }

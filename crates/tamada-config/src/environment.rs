@@ -22,6 +22,9 @@ pub const CONFIGURATION: &str = "PATRONI_CONFIGURATION";
 
 const PREFIX: &str = "PATRONI_";
 
+/// Variables that set no key, but that the settings depend on.
+const OTHER_VARIABLES: [&str; 5] = ["HOME", "PATH", "KUBECONFIG", "KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT"];
+
 /// Pairs of old and new name. The old variable is read only if the new one is not set.
 const OLD_NAMES: [(&str, &str); 3] = [
     ("PATRONI_LOGLEVEL", "PATRONI_LOG_LEVEL"),
@@ -107,10 +110,10 @@ impl Environment {
         Self { variables: variables.into_iter().collect() }
     }
 
-    /// Reads `PATRONI_*`, `HOME` and `PATH` from the process environment. Also returns the names that the caller must
-    /// remove from it before starting a child process.
+    /// Reads `PATRONI_*` and a few other variables from the process environment. Also returns the names that the caller
+    /// must remove from it before starting a child process.
     pub fn take_from_process() -> (Self, Vec<String>) {
-        let ours = |name: &str| name.starts_with(PREFIX) || name == "HOME" || name == "PATH";
+        let ours = |name: &str| name.starts_with(PREFIX) || OTHER_VARIABLES.contains(&name);
         let readable =
             std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
         let mut environment = Self::new(readable.filter(|(name, _)| ours(name)));
@@ -253,8 +256,10 @@ impl Syntax {
             Kind::Integer(_) | Kind::TagPriority => Syntax::Integer,
             Kind::Real { .. } | Kind::Seconds(_) => Syntax::Real,
             Kind::Bool | Kind::Truthy | Kind::TagBool => Syntax::Bool,
-            Kind::Texts | Kind::Names | Kind::Options | Kind::Maps | Kind::Peers { .. } => Syntax::List,
-            Kind::Map | Kind::Section => Syntax::Map,
+            Kind::Texts | Kind::Names | Kind::Options | Kind::Maps | Kind::Peers { .. } | Kind::ZooKeeperHosts => {
+                Syntax::List
+            }
+            Kind::Map | Kind::SecretMap | Kind::Section => Syntax::Map,
             Kind::LogFormat => Syntax::LogFormat,
             Kind::Text
             | Kind::Secret

@@ -194,7 +194,11 @@ fn remaining_steps(document: &Document, server: &RunningServer) -> Vec<String> {
         notes.push(format!("Replace the placeholder in {}.", placeholders.join(", ")));
     }
     if chosen_dcs(document).is_none() {
-        notes.push("Add a DCS section: raft for the embedded store, or etcd3.".to_owned());
+        notes.push(
+            "Add a DCS section: raft for the embedded store, or etcd3, etcd, consul, zookeeper, \
+                    exhibitor or kubernetes."
+                .to_owned(),
+        );
     }
     for path in ["restapi.connect_address", "postgresql.connect_address"] {
         let address = text(document, path).and_then(|address| crate::address::hosts_and_port(&address, Some(1)));

@@ -151,8 +151,7 @@ impl Walk<'_> {
     }
 
     fn is_obeyed(&self, row: &Row) -> bool {
-        let top = row.path.split('.').next().unwrap_or_default();
-        let is_other_dcs = rows::DCS_SECTIONS.contains(&top) && rows::chosen_dcs(self.running) != Some(top);
+        let top = row.top_section();
         let is_unused_feature = OPTIONAL_FEATURES.contains(&top) && at(self.document_of(row), top).is_none();
         row.is_literal()
             && !is_unused_feature
@@ -160,7 +159,7 @@ impl Walk<'_> {
             && row.section() != PARAMETERS
             && row.takes_effect != TakesEffect::Never
             && !row.is_unsupported()
-            && !is_other_dcs
+            && !row.is_of_unused_dcs(self.running)
             && !keys::is_superseded(self.document_of(row), row.path)
     }
 
@@ -168,7 +167,8 @@ impl Walk<'_> {
         match at(self.document_of(row), row.path).cloned() {
             Some(Value::Object(entries)) if row.kind == Kind::Map => self.entries(row.path, &entries, row.layer),
             Some(value) => {
-                let shown = if row.kind == Kind::Secret { redact::MASK.into() } else { redact::masked(&value) };
+                let is_secret = matches!(row.kind, Kind::Secret | Kind::SecretMap);
+                let shown = if is_secret { redact::MASK.into() } else { redact::masked(&value) };
                 let (origin, note) = self.origin(row.section(), row.key(), row.layer);
                 self.add(row.path.to_owned(), shown, origin, note);
             }

@@ -78,12 +78,30 @@ pub fn integer(document: &Document, path: &str, unit: Option<&str>) -> Option<i6
     units::integer(&scalar_text(at(document, path)?), unit)
 }
 
+/// `None` also if the number is not a port.
+pub fn port(document: &Document, path: &str) -> Option<u16> {
+    integer(document, path, None)?.try_into().ok()
+}
+
 /// The strings of a list, or the names in one string. Other list items are skipped.
 pub fn texts(document: &Document, path: &str) -> Option<Vec<String>> {
     match at(document, path)? {
         Value::Array(items) => Some(items.iter().filter_map(Value::as_str).map(str::to_owned).collect()),
         Value::String(text) => Some(split_names(text)),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => None,
+    }
+}
+
+/// Like [`texts`], but numbers and booleans count as strings.
+pub fn scalars(document: &Document, path: &str) -> Option<Vec<String>> {
+    at(document, path).map(scalars_in)
+}
+
+pub fn scalars_in(value: &Value) -> Vec<String> {
+    match value {
+        Value::Array(items) => items.iter().map(scalar_text).collect(),
+        Value::Bool(_) | Value::Number(_) | Value::String(_) => split_names(&scalar_text(value)),
+        Value::Null | Value::Object(_) => Vec::new(),
     }
 }
 

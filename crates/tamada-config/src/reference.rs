@@ -20,7 +20,8 @@ Every key that Tamada reads. [Configuration](../operate/configuration.md) explai
 | Takes effect | *reload*: on `tamadactl reload` or SIGHUP for a local key, at once for a dynamic one. *never*: the key is accepted for compatibility with Patroni and has no effect. |
 
 A member needs `name`, `scope`, `restapi.listen`, `postgresql.listen`, `postgresql.data_dir`,
-`postgresql.authentication.replication`, and either an `etcd3` or a `raft` section.
+`postgresql.authentication.replication`, and one DCS section. If there are several, the first of `consul`, `etcd`,
+`etcd3`, `exhibitor`, `kubernetes`, `raft` and `zookeeper` is used.
 ";
 
 /// The page in Markdown, with one table per section.
@@ -49,7 +50,7 @@ const CLUSTER: &str = "Cluster";
 
 /// The title of the table that holds the row.
 fn table_of(row: &Row) -> &'static str {
-    let section = row.path.split('.').next().unwrap_or_default();
+    let section = row.top_section();
     match row.layer {
         _ if row.is_unsupported() => "Unsupported sections",
         _ if row.path.starts_with("postgresql.authentication") => "postgresql.authentication",
@@ -97,11 +98,11 @@ fn type_name(kind: Kind) -> String {
         Kind::Choice(choices, _) => return choices.join(", "),
         Kind::Texts | Kind::Names => "list of strings",
         Kind::Options => "list of options, or a mapping",
-        Kind::Map => "mapping",
+        Kind::Map | Kind::SecretMap => "mapping",
         Kind::Maps => "list of mappings",
         Kind::Listen { many: false } | Kind::ConnectAddress { .. } | Kind::Peer => "host:port",
         Kind::Listen { many: true } => "host,host:port",
-        Kind::Peers { .. } => "list of host:port",
+        Kind::Peers { .. } | Kind::ZooKeeperHosts => "list of host:port",
         Kind::DataDir | Kind::BinDir => "directory",
         Kind::LogFormat => "string, or list of fields",
         Kind::WatchdogMode => "off, automatic, required",

@@ -58,6 +58,7 @@ impl StartValues {
     /// Names each setting that differs from its value at start, and puts the local ones back.
     pub(crate) fn restore(&self, effective: &mut Document, warnings: &mut Vec<String>) {
         let changed: Vec<_> = restart_rows().filter(|row| self.differs(effective, row)).collect();
+        let reloaded = self.reloadable_dcs_values(effective);
         for row in changed {
             if row.kind != Kind::Section {
                 warnings.push(format!("{} has changed; the change takes effect when the agent is restarted", row.path));
@@ -68,5 +69,18 @@ impl StartValues {
                 None => remove(effective, row.path),
             }
         }
+        for (path, value) in reloaded {
+            match value {
+                Some(value) => set(effective, path, value),
+                None => remove(effective, path),
+            }
+        }
+    }
+
+    /// The DCS section is put back as a whole, except for these. If the section is gone, all of it is put back.
+    fn reloadable_dcs_values(&self, effective: &Document) -> Vec<(&'static str, Option<Value>)> {
+        let Some(dcs) = rows::chosen_dcs(&self.0).filter(|dcs| effective.contains_key(*dcs)) else { return Vec::new() };
+        let reloadable = rows::all().filter(|row| row.section() == dcs && row.takes_effect == TakesEffect::Reload);
+        reloadable.map(|row| (row.path, at(effective, row.path).cloned())).collect()
     }
 }

@@ -9,7 +9,7 @@ use tamada_model::document::{boolean, scalar_text};
 use tamada_model::units;
 
 use crate::address::hosts_and_port;
-use crate::check::RESERVED_NAME;
+use crate::check::{RESERVED_NAME, split_chroot};
 use crate::local::LocalConfig;
 use crate::path::{at, text};
 use crate::probe::{self, ListenPorts, Programs};
@@ -132,6 +132,7 @@ impl Validator<'_> {
             Kind::Texts | Kind::Names => self.texts(&path, row.kind, value),
             Kind::Options => self.options(&path, value),
             Kind::Peers { .. } => self.peers(&path, value),
+            Kind::ZooKeeperHosts => self.peers(&path, &split_chroot(value).0),
             _ if row.path == "name" && value == RESERVED_NAME => {
                 let problem = failed(format!("Node 'name' can't be set to '{RESERVED_NAME}'"));
                 self.report(&path, RESERVED_NAME, &problem);
@@ -151,13 +152,15 @@ impl Validator<'_> {
             let Some(Value::Object(dcs)) = at(walk.root, row.path) else { return };
             return self.section(&Walk { root: dcs, layer: Layer::Dynamic, shown: "bootstrap.dcs." }, "");
         }
-        self.section(walk, row.path);
+        if !row.is_of_unused_dcs(self.document) {
+            self.section(walk, row.path);
+        }
     }
 
     fn single(&self, kind: Kind, value: &Value) -> Result<(), String> {
         let check = |holds: bool, problem: &str| if holds { Ok(()) } else { Err(problem.to_owned()) };
         match kind {
-            Kind::Section | Kind::Map => check(value.is_object(), "is not a dictionary"),
+            Kind::Section | Kind::Map | Kind::SecretMap => check(value.is_object(), "is not a dictionary"),
             Kind::Text | Kind::Secret => check(value.is_string(), "is not a string"),
             Kind::Bool | Kind::TagBool => check(value.is_boolean(), "is not a boolean"),
             Kind::Integer(range) => integer(range, value),
@@ -182,6 +185,7 @@ impl Validator<'_> {
             | Kind::Names
             | Kind::Options
             | Kind::Peers { .. }
+            | Kind::ZooKeeperHosts
             | Kind::BinDir => Ok(()),
         }
     }

@@ -8,6 +8,7 @@ mod clock;
 mod commands;
 mod console;
 mod context;
+mod dcs_kind;
 mod env;
 mod failure;
 mod format;

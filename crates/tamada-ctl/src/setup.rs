@@ -14,6 +14,7 @@ use tamada_model::{CtlConfig, DcsConfig, MemberName, RaftConfig};
 use tamada_raft::transport::Security;
 
 use crate::cli::{Args, CONFIG_FILE, DCS_URL, INSECURE};
+use crate::dcs_kind::DcsKind;
 use crate::env::Env;
 use crate::failure::Failure;
 
@@ -84,17 +85,15 @@ impl Setup {
 
     /// The `raft` section. Fails if another DCS is configured.
     pub fn embedded_store(&mut self) -> Result<(RaftConfig, Security), Failure> {
-        match &self.checked()?.dcs {
-            DcsConfig::Raft(raft) => Ok((raft.clone(), security(raft))),
-            DcsConfig::Consul(_)
-            | DcsConfig::Etcd2(_)
-            | DcsConfig::Etcd3(_)
-            | DcsConfig::Exhibitor(_)
-            | DcsConfig::Kubernetes(_)
-            | DcsConfig::ZooKeeper(_) => Err(Failure::command(
-                "The configured DCS is etcd; `store` manages only the embedded store. Use etcdctl instead",
-            )),
-        }
+        let dcs = &self.checked()?.dcs;
+        dcs.raft().map(|raft| (raft.clone(), security(raft))).ok_or_else(|| {
+            let kind = DcsKind::of(dcs);
+            Failure::Command(format!(
+                "The configured DCS is {}; `store` manages only the embedded store. Use `{}` instead",
+                kind.title(),
+                kind.status_command()
+            ))
+        })
     }
 
     fn checked(&mut self) -> Result<&CtlSettings, Failure> {
@@ -107,9 +106,10 @@ impl Setup {
     fn check(&self) -> Result<CtlSettings, Failure> {
         let has_store = rows::DCS_SECTIONS.iter().any(|store| self.local.document().contains_key(*store));
         if !has_store && self.dcs_url.is_none() {
-            return Err(Failure::command(
-                "Can not find suitable configuration of distributed configuration store\nAvailable implementations: etcd3, raft",
-            ));
+            return Err(Failure::Command(format!(
+                "Can not find suitable configuration of distributed configuration store\nAvailable implementations: {}",
+                rows::DCS_SECTIONS.join(", ")
+            )));
         }
         check_for_ctl(&self.local, self.dcs_url.as_deref()).map_err(|errors| invalid_config(&errors))
     }

@@ -15,7 +15,7 @@ use tamada_api::client::Client;
 use tamada_api::server::Inquiry;
 use tamada_clock as clock;
 use tamada_config::Layers;
-use tamada_model::{DcsConfig, Member, MemberName, Mono, Report};
+use tamada_model::{Member, MemberName, Mono, Report};
 use tamada_postgres::{Postgres, Upkeep};
 use tamada_wire::diagnostics::{Diagnostics, Peer, Server, Setting, Settings, Slot};
 use tamada_wire::record::Json;
@@ -118,15 +118,7 @@ impl Collector {
             received_at: now.wall,
             sent_at: now.wall,
             reads_dcs: report.is_fresh(now.mono),
-            voter: match &layers.checked.dcs {
-                DcsConfig::Raft(raft) => raft.voter.as_ref().map(|voter| voter.self_addr.clone()),
-                DcsConfig::Consul(_)
-                | DcsConfig::Etcd2(_)
-                | DcsConfig::Etcd3(_)
-                | DcsConfig::Exhibitor(_)
-                | DcsConfig::Kubernetes(_)
-                | DcsConfig::ZooKeeper(_) => None,
-            },
+            voter: layers.checked.dcs.raft().and_then(|raft| raft.voter.as_ref().map(|voter| voter.self_addr.clone())),
             peers,
             guard: report.guard.map(|guard| guard.text().to_owned()),
             unapplied: unapplied.map(|(name, reason)| format!("{name}: {reason}")).collect(),

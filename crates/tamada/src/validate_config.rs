@@ -9,7 +9,6 @@ use std::process::ExitCode;
 use tamada_api::server::Listener;
 use tamada_config::{CheckedConfig, Environment, ListenPorts, Problem};
 use tamada_log as log;
-use tamada_model::DcsConfig;
 use tamada_postgres::Postgres;
 
 use crate::configuration::Configuration;
@@ -75,24 +74,15 @@ fn host_errors(checked: &CheckedConfig, ports: ListenPorts, warnings: &mut Vec<S
 }
 
 fn dcs_error(checked: &CheckedConfig) -> Option<String> {
-    match &checked.dcs {
-        DcsConfig::Consul(_)
-        | DcsConfig::Etcd2(_)
-        | DcsConfig::Etcd3(_)
-        | DcsConfig::Exhibitor(_)
-        | DcsConfig::Kubernetes(_)
-        | DcsConfig::ZooKeeper(_) => {
-            tamada_dcs::open(&checked.dcs, checked.dcs_scope.clone()).err().map(|error| error.to_string())
-        }
-        // Opening the embedded store would write to its directory.
-        DcsConfig::Raft(raft) => {
-            let files = [("raft.cacert", &raft.tls.ca), ("raft.cert", &raft.tls.cert), ("raft.key", &raft.tls.key)];
-            files.into_iter().find_map(|(key, file)| {
-                let file = file.as_ref()?;
-                std::fs::File::open(file).err().map(|error| format!("{key}: cannot read {}: {error}", file.display()))
-            })
-        }
-    }
+    // Opening the embedded store would write to its directory.
+    let Some(raft) = checked.dcs.raft() else {
+        return tamada_dcs::open(&checked.dcs, checked.dcs_scope.clone()).err().map(|error| error.to_string());
+    };
+    let files = [("raft.cacert", &raft.tls.ca), ("raft.cert", &raft.tls.cert), ("raft.key", &raft.tls.key)];
+    files.into_iter().find_map(|(key, file)| {
+        let file = file.as_ref()?;
+        std::fs::File::open(file).err().map(|error| format!("{key}: cannot read {}: {error}", file.display()))
+    })
 }
 
 fn restapi_error(checked: &CheckedConfig, ports: ListenPorts) -> Option<String> {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
 use tamada_model::{CtlConfig, DcsConfig, DcsScope, DcsTimeouts, Document, MemberName, Settings, TlsFiles};
 
 use crate::error::ValidationError;
@@ -11,6 +10,7 @@ use crate::path::{file, flag, integer, secret, text};
 use crate::rows;
 use crate::timing;
 
+use super::dcs_url::dcs_from_url;
 use super::restapi::basic_auth;
 use super::{dcs, required};
 
@@ -52,11 +52,17 @@ pub fn check_for_ctl(local: &LocalConfig, dcs_url: Option<&str>) -> Result<CtlSe
         for dcs in rows::DCS_SECTIONS {
             document.shift_remove(dcs);
         }
+        if replaced.contains_key("kubernetes") {
+            // The file's key prefix is not a Kubernetes namespace.
+            document.shift_remove("namespace");
+        }
         document.extend(replaced);
     }
     let mut errors = required::incomplete_credentials(local, &document);
     errors.extend(super::restapi::problems(local, &document));
-    errors.extend(required::invalid_values(local, &document, is_used_by_ctl));
+    errors.extend(required::invalid_values(local, &document, |path| {
+        is_used_by_ctl(path) && !required::is_in_unused_dcs(&document, path)
+    }));
     errors.extend(required::dcs_errors(local, &document));
     if !errors.is_empty() {
         return Err(errors);
@@ -64,12 +70,20 @@ pub fn check_for_ctl(local: &LocalConfig, dcs_url: Option<&str>) -> Result<CtlSe
     Ok(CtlSettings {
         scope: text(&document, "scope"),
         namespace: dcs::namespace(&document),
-        dcs: dcs::dcs_config(&document),
+        dcs: client_settings(dcs::dcs_config(&document, local.environment())),
         ctl: ctl(&document),
         group: integer(&document, "citus.group", None),
         member: member(&document),
         retry_timeout: timing::DEFAULT.retry_timeout,
     })
+}
+
+/// A client that is no member registers no service, and may run where the API servers' own addresses are unreachable.
+fn client_settings(mut dcs: DcsConfig) -> DcsConfig {
+    if let DcsConfig::Kubernetes(kubernetes) = &mut dcs {
+        kubernetes.bypass_api_service = false;
+    }
+    dcs.without_service()
 }
 
 fn member(document: &Document) -> Option<(MemberName, String)> {
@@ -80,7 +94,10 @@ fn member(document: &Document) -> Option<(MemberName, String)> {
 
 fn is_used_by_ctl(path: &str) -> bool {
     ["scope", "namespace", "ctl", "restapi.auth", "restapi.authentication", "restapi.cafile"].contains(&path)
-        || ["ctl.", "restapi.authentication.", "etcd3", "raft"].iter().any(|section| path.starts_with(section))
+        || ["ctl.", "restapi.authentication."]
+            .iter()
+            .chain(&rows::DCS_SECTIONS)
+            .any(|section| path.starts_with(section))
 }
 
 /// The `ctl` section. Credentials and the CA file default to those of `restapi`.
@@ -94,88 +111,5 @@ pub fn ctl(document: &Document) -> CtlConfig {
             ca: file(document, "ctl.cacert").or_else(|| file(document, "restapi.cafile")),
         },
         keyfile_password: secret(document, "ctl.keyfile_password"),
-    }
-}
-
-/// The URL schemes and their default ports. A URL without a scheme gets the first scheme whose port matches.
-const SCHEMES: [(&str, u16); 5] =
-    [("zookeeper", 2181), ("exhibitor", 8181), ("consul", 8500), ("etcd", 2379), ("etcd3", 2379)];
-
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum DcsUrlError {
-    #[error("Unknown dcs scheme: {0}")]
-    UnknownScheme(String),
-    /// Holds the URL without its credentials.
-    #[error("the port in the DCS url {0} is not a number")]
-    InvalidPort(String),
-}
-
-/// Converts `[scheme://][host][:port][/namespace]` into the equivalent configuration keys.
-pub fn dcs_from_url(url: &str) -> Result<Document, DcsUrlError> {
-    let (scheme, rest) = match url.split_once("//") {
-        Some((scheme, rest)) => (scheme.trim_end_matches(':').to_lowercase(), rest),
-        None => (String::new(), url),
-    };
-    let (address, path) = rest.find('/').map_or((rest, ""), |at| rest.split_at(at));
-    let (host, port) = crate::address::split(address);
-    let port = port
-        .filter(|port| !port.is_empty())
-        .map(str::parse)
-        .transpose()
-        .map_err(|_| DcsUrlError::InvalidPort(crate::redact::address(url)))?;
-    let (scheme, default_port) = scheme_of(&scheme, port)?;
-    let host = match host.rsplit('@').next().unwrap_or_default() {
-        "" => "localhost",
-        host => host,
-    };
-    let section = section_of(scheme, host, port.unwrap_or(default_port));
-    let mut document = Document::from_iter([(scheme.to_owned(), Value::Object(section))]);
-    if path.trim().len() > 1 {
-        document.insert("namespace".to_owned(), Value::from(path.trim()));
-    }
-    Ok(document)
-}
-
-fn scheme_of(scheme: &str, port: Option<u16>) -> Result<(&'static str, u16), DcsUrlError> {
-    let mut schemes = SCHEMES.into_iter();
-    match scheme {
-        "" => Ok(schemes.find(|(_, default)| Some(*default) == port).unwrap_or(("etcd", 2379))),
-        scheme => {
-            schemes.find(|(name, _)| *name == scheme).ok_or_else(|| DcsUrlError::UnknownScheme(scheme.to_owned()))
-        }
-    }
-}
-
-fn section_of(scheme: &str, host: &str, port: u16) -> Document {
-    match scheme {
-        "exhibitor" => {
-            Document::from_iter([("hosts".to_owned(), Value::from(vec![host])), ("port".to_owned(), Value::from(port))])
-        }
-        "zookeeper" => Document::from_iter([("hosts".to_owned(), Value::from(vec![format!("{host}:{port}")]))]),
-        _ => Document::from_iter([("host".to_owned(), Value::from(format!("{host}:{port}")))]),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn a_url_names_the_store() {
-        let table = [
-            ("", json!({"etcd": {"host": "localhost:2379"}})),
-            ("etcd://:2399", json!({"etcd": {"host": "localhost:2399"}})),
-            ("etcd://test", json!({"etcd": {"host": "test:2379"}})),
-            ("etcd3://random.com:2399/custom", json!({"etcd3": {"host": "random.com:2399"}, "namespace": "/custom"})),
-            ("etcd3://[::1]", json!({"etcd3": {"host": "[::1]:2379"}})),
-            ("host:8500/", json!({"consul": {"host": "host:8500"}})),
-            (":8181", json!({"exhibitor": {"hosts": ["localhost"], "port": 8181}})),
-        ];
-        for (url, expected) in table {
-            assert_eq!(dcs_from_url(url).map(Value::Object), Ok(expected), "{url}");
-        }
-        assert_eq!(dcs_from_url("raft://x").unwrap_err().to_string(), "Unknown dcs scheme: raft");
-        assert!(dcs_from_url("etcd3://x:y").is_err());
     }
 }

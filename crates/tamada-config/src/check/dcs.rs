@@ -1,23 +1,83 @@
 //! Selects the DCS, and builds the cluster's key prefix.
 
-use tamada_model::{DcsConfig, DcsScope, Document, MemberName, Settings};
+use tamada_model::{DcsConfig, DcsScope, Document, MemberName, Settings, TlsFiles};
 
-use crate::path::text;
+use crate::environment::Environment;
+use crate::path::{at, file, port, section, text};
 use crate::rows::chosen_dcs;
 
-use super::{etcd3, raft};
+use super::{consul, etcd, kubernetes, raft, zookeeper};
 
-/// The first DCS section that is present. `required` has already refused an unsupported one.
-pub fn dcs_config(effective: &Document) -> DcsConfig {
-    match chosen_dcs(effective) {
-        Some("raft") => DcsConfig::Raft(raft::raft(effective)),
-        Some(_) | None => DcsConfig::Etcd3(etcd3::etcd3(effective)),
+/// A key of the DCS section, or an empty string for the section itself, and what is wrong with it.
+pub type Problem = (&'static str, String);
+
+/// The name and content of the first DCS section that is present.
+fn chosen(effective: &Document) -> (&'static str, Document) {
+    let name = chosen_dcs(effective).unwrap_or("etcd3");
+    (name, section(effective, name).cloned().unwrap_or_default())
+}
+
+pub fn dcs_config(effective: &Document, environment: &Environment) -> DcsConfig {
+    let (name, section) = chosen(effective);
+    match name {
+        "consul" => DcsConfig::Consul(consul::consul(&section, text(effective, "scope").unwrap_or_default())),
+        "etcd" => DcsConfig::Etcd2(etcd::etcd(&section)),
+        "exhibitor" => DcsConfig::Exhibitor(zookeeper::exhibitor(&section)),
+        "kubernetes" => DcsConfig::Kubernetes(kubernetes::kubernetes(&section, effective, environment)),
+        "raft" => DcsConfig::Raft(raft::raft(effective)),
+        "zookeeper" => DcsConfig::ZooKeeper(zookeeper::zookeeper(&section)),
+        _ => DcsConfig::Etcd3(etcd::etcd(&section)),
     }
+}
+
+/// The path and problem of each error in the chosen section, beyond the types of its values.
+pub fn problems(effective: &Document) -> Vec<(String, String)> {
+    let (name, section) = chosen(effective);
+    let (inside, elsewhere) = match name {
+        "consul" => (consul::problems(&section), Vec::new()),
+        "exhibitor" => (zookeeper::exhibitor_problems(&section), Vec::new()),
+        "kubernetes" => (kubernetes::problems(&section), kubernetes::name_problems(effective)),
+        "raft" => (Vec::new(), raft::problems(effective)),
+        "zookeeper" => (zookeeper::problems(&section), Vec::new()),
+        _ => (etcd::problems(&section), Vec::new()),
+    };
+    let inside = inside.into_iter().map(|(key, problem)| match key {
+        "" => (name.to_owned(), problem),
+        key => (format!("{name}.{key}"), problem),
+    });
+    inside.chain(elsewhere.into_iter().map(|(path, problem)| (path.to_owned(), problem))).collect()
 }
 
 /// Warnings about settings that work but are probably mistakes.
 pub fn warnings(dcs: &DcsConfig, effective: &Document) -> Vec<String> {
-    dcs.raft().map(|raft| raft::warnings(raft, effective)).unwrap_or_default()
+    let (name, section) = chosen(effective);
+    match dcs {
+        DcsConfig::Consul(consul) => consul::warnings(consul),
+        DcsConfig::Etcd2(_) | DcsConfig::Etcd3(_) => Vec::new(),
+        DcsConfig::Exhibitor(_) | DcsConfig::ZooKeeper(_) => zookeeper::warnings(name, &section),
+        DcsConfig::Kubernetes(_) => kubernetes::warnings(&section),
+        DcsConfig::Raft(raft) => raft::warnings(raft, effective),
+    }
+}
+
+/// The host and port of each server that the section names. Kubernetes and the embedded store have none.
+pub fn dcs_servers(dcs: &DcsConfig) -> Vec<(String, u16)> {
+    match dcs {
+        DcsConfig::Consul(consul) => vec![(consul.host.clone(), consul.port)],
+        DcsConfig::Etcd2(etcd) | DcsConfig::Etcd3(etcd) => etcd.endpoints.hosts.clone(),
+        DcsConfig::Exhibitor(exhibitor) => exhibitor.hosts.iter().map(|host| (host.clone(), exhibitor.port)).collect(),
+        DcsConfig::Kubernetes(_) | DcsConfig::Raft(_) => Vec::new(),
+        DcsConfig::ZooKeeper(zookeeper) => zookeeper.hosts.clone(),
+    }
+}
+
+pub fn tls_files(section: &Document) -> TlsFiles {
+    TlsFiles { cert: file(section, "cert"), key: file(section, "key"), ca: file(section, "cacert") }
+}
+
+pub fn port_problem(section: &Document) -> Option<Problem> {
+    let is_invalid = at(section, "port").is_some() && port(section, "port").is_none_or(|port| port == 0);
+    is_invalid.then(|| ("port", "is not a port from 1 to 65535".to_owned()))
 }
 
 pub fn scope(effective: &Document, settings: &Settings) -> DcsScope {
@@ -28,8 +88,12 @@ pub fn scope(effective: &Document, settings: &Settings) -> DcsScope {
     }
 }
 
+/// The start of the key prefix. A Kubernetes namespace is not part of it.
 pub fn namespace(document: &Document) -> String {
-    text(document, "namespace").unwrap_or_else(|| "service".to_owned())
+    match chosen_dcs(document) {
+        Some("kubernetes") => String::new(),
+        Some(_) | None => text(document, "namespace").unwrap_or_else(|| "service".to_owned()),
+    }
 }
 
 /// The key prefix, such as `/service/batman`, without repeated or trailing slashes.

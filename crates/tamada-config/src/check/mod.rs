@@ -5,9 +5,12 @@
 //! value in the dynamic configuration never does: it is skipped with a warning.
 
 mod authentication;
+mod consul;
 mod ctl;
 mod dcs;
-mod etcd3;
+mod dcs_url;
+mod etcd;
+mod kubernetes;
 mod log;
 mod member;
 mod pgbouncer;
@@ -18,9 +21,11 @@ mod restapi;
 mod router;
 mod settings;
 mod slots;
+mod url;
 mod vip;
 mod voter;
 mod watchdog;
+mod zookeeper;
 
 use serde_json::Value;
 use tamada_model::document::truthy;
@@ -34,7 +39,9 @@ use crate::path::at;
 use crate::restart_only::StartValues;
 use crate::{dynamic, effective, keys, rows, timing};
 
-pub use ctl::{CtlSettings, DcsUrlError, check_for_ctl, dcs_from_url};
+pub use ctl::{CtlSettings, check_for_ctl};
+pub use dcs::dcs_servers;
+pub use dcs_url::{DcsUrlError, dcs_from_url};
 pub use pgbouncer::PgBouncerConfig;
 pub use required::RESERVED_NAME;
 pub use router::{RouterConfig, RouterSettings, check_for_router};
@@ -42,6 +49,7 @@ pub use settings::settings;
 pub use slots::permanent as permanent_slots;
 pub use vip::{VipAddress, VipConfig, VipRole, listen_warning};
 pub use voter::{VoterSettings, check_for_voter};
+pub use zookeeper::split_chroot;
 
 /// A member's complete, validated configuration.
 #[derive(Clone, PartialEq, Debug)]
@@ -123,7 +131,7 @@ fn check_with(
     let me = member::local_member(&effective, &restapi, &postgres);
     warnings.extend(member::tag_conflicts(&me));
     warnings.extend(member::name_warnings(&me.name));
-    let dcs = dcs::dcs_config(&effective);
+    let dcs = dcs::dcs_config(&effective, local.environment());
     warnings.extend(dcs::warnings(&dcs, &effective));
     Ok(CheckedConfig {
         dcs,

@@ -6,16 +6,21 @@ use crate::accept::check_value;
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
 use crate::path::{at, section, text};
-use crate::rows::{self, SUPPORTED_DCS, chosen_dcs};
+use crate::rows::{self, chosen_dcs};
 
-use super::{etcd3, raft};
+use super::dcs;
 
 /// The placeholder in `synchronous_standby_names` while strict mode has no synchronous standby.
 pub const RESERVED_NAME: &str = "__patroni_strict_sync_replica_placeholder__";
 
-/// An error for each invalid value in the local configuration.
+/// An error for each invalid value in the local configuration. The keys of a DCS that is not used may be anything.
 pub fn invalid_local_values(local: &LocalConfig) -> Vec<ValidationError> {
-    invalid_values(local, local.document(), |_| true)
+    invalid_values(local, local.document(), |path| !is_in_unused_dcs(local.document(), path))
+}
+
+pub fn is_in_unused_dcs(document: &Document, path: &str) -> bool {
+    let section = path.split_once('.').map(|(section, _)| section);
+    section.is_some_and(|section| rows::DCS_SECTIONS.contains(&section)) && section != chosen_dcs(document)
 }
 
 /// An error for each invalid value whose path passes the filter.
@@ -99,22 +104,17 @@ fn name_is_reserved(local: &LocalConfig, effective: &Document) -> Option<Validat
     reserved.then(|| error_at(local, "name", format!("Node 'name' can't be set to '{RESERVED_NAME}'")))
 }
 
-/// Checks that a DCS is configured, is supported, and has an address.
+/// Checks that a DCS is configured and has an address.
 pub fn dcs_errors(local: &LocalConfig, effective: &Document) -> Vec<ValidationError> {
-    let problems = match chosen_dcs(effective) {
-        None => return vec![no_dcs(local)],
-        Some("etcd3") => etcd3::endpoints(effective).err().map(|problem| ("etcd3", problem)).into_iter().collect(),
-        Some("raft") => raft::problems(effective),
-        Some(dcs) => {
-            let supported = SUPPORTED_DCS.join(" and ");
-            vec![(dcs, format!("is not supported: the supported DCS sections are {supported}"))]
-        }
-    };
-    problems.into_iter().map(|(path, problem)| error_at(local, path, problem)).collect()
+    if chosen_dcs(effective).is_none() {
+        return vec![no_dcs(local)];
+    }
+    dcs::problems(effective).into_iter().map(|(path, problem)| error_at(local, &path, problem)).collect()
 }
 
 fn no_dcs(local: &LocalConfig) -> ValidationError {
     let problem = "no DCS is configured: add a `raft` section with self_addr, partner_addrs and data_dir for the \
-     embedded store, or an `etcd3` section, for example `etcd3: {hosts: 'a:2379,b:2379,c:2379'}`";
+     embedded store, or an `etcd3` section, for example `etcd3: {hosts: 'a:2379,b:2379,c:2379'}`; the other choices \
+     are `etcd`, `consul`, `zookeeper`, `exhibitor` and `kubernetes`";
     ValidationError { path: String::new(), location: local.location(""), problem: problem.to_owned() }
 }

@@ -77,7 +77,8 @@ pub fn check_for_router(local: &LocalConfig) -> Result<RouterSettings, Vec<Valid
         return Err(errors);
     };
     let mut warnings = local.warnings().to_vec();
-    warnings.extend(crate::keys::in_sections(local, &["router", "log", "ctl", "etcd3", "raft"]));
+    warnings
+        .extend(crate::keys::in_sections(local, &[&["router", "log", "ctl"][..], &crate::rows::DCS_SECTIONS].concat()));
     let (dcs_scope, log) = (access.dcs_scope(&scope), log::log(document, &mut warnings));
     Ok(RouterSettings { scope, dcs: access.dcs, dcs_scope, ctl: access.ctl, router, log, warnings })
 }

@@ -8,7 +8,7 @@ use tamada_model::{Document, PostgresConfig};
 use tamada_vip::{Announcements, VirtualIp};
 
 use super::required::error_at;
-use super::{etcd3, raft};
+use super::{dcs, raft};
 use crate::address::{split, unbracket};
 use crate::error::ValidationError;
 use crate::keys::nearest;
@@ -146,12 +146,13 @@ fn conflict(ip: IpAddr, earlier: &[VipAddress], effective: &Document) -> Option<
     }
     let is_ip = |host: &str| unbracket(host).parse() == Ok(ip);
     let names_ip = |path: &&str| is_ip(split(&text(effective, path).unwrap_or_default()).0);
+    let dcs = dcs::dcs_config(effective, &crate::Environment::default());
     let problem = if let Some(path) = OWN_ADDRESSES.into_iter().find(names_ip) {
         format!("this member's own address ({path}), and would be removed from it")
     } else if raft::partners(effective).iter().any(|partner| is_ip(split(partner).0)) {
         "the address of a voter (raft.partner_addrs)".to_owned()
-    } else if etcd3::endpoints(effective).is_ok_and(|etcd| etcd.hosts.iter().any(|(host, _)| is_ip(host))) {
-        "the address of an etcd node (section etcd3)".to_owned()
+    } else if dcs::dcs_servers(&dcs).iter().any(|(host, _)| is_ip(host)) {
+        format!("the address of a DCS node (section {})", dcs.section())
     } else {
         return None;
     };
@@ -200,7 +201,7 @@ mod tests {
             (with("address", json!("fd00::1/64")), "fd00::1 is this member's own address (restapi.connect_address)"),
             (with("address", json!("10.0.0.2/24")), "10.0.0.2 is the address of a voter (raft.partner_addrs)"),
             (with("address", json!("fd00::2/64")), "fd00::2 is the address of a voter"),
-            (with("address", json!("10.0.0.4/24")), "10.0.0.4 is the address of an etcd node"),
+            (with("address", json!("10.0.0.4/24")), "10.0.0.4 is the address of a DCS node (section etcd3)"),
             (with("role", json!("standby")), "`role` must be primary or replica, not \"standby\""),
             (with("max_lag", json!(1024)), "`max_lag` needs `role: replica`"),
             (with("max_lag", json!(-1)), "`max_lag` must be a size"),

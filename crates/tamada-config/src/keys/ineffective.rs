@@ -5,7 +5,7 @@ use tamada_model::Document;
 use tamada_model::document::{boolean, scalar_text, truthy};
 
 use super::{DYNAMIC_ONLY, Finding, MAX_WARNINGS, nearest};
-use crate::path::{at, section, text};
+use crate::path::{at, flag, section, text};
 use crate::rows::{self, Kind, Layer};
 use crate::sample::PLACEHOLDER;
 use crate::{controlled, redact};
@@ -13,10 +13,17 @@ use crate::{controlled, redact};
 /// If the first key is set, the others are not read.
 const OVERRIDES: &[(&str, &[&str])] = &[
     ("name", &["postgresql.name"]),
-    ("etcd3", &["raft"]),
+    ("namespace", &["kubernetes.namespace"]),
+    ("consul.url", &["consul.host", "consul.port", "consul.scheme"]),
+    ("etcd.proxy", &["etcd.url", "etcd.srv"]),
+    ("etcd.proxy", REPLACED_BY_ETCD_URL),
+    ("etcd.url", REPLACED_BY_ETCD_URL),
+    ("etcd.hosts", &["etcd.host"]),
+    ("etcd.srv", &["etcd.discovery_srv", "etcd.srv_domain"]),
     ("etcd3.proxy", &["etcd3.url", "etcd3.srv"]),
-    ("etcd3.proxy", REPLACED_BY_URL),
-    ("etcd3.url", REPLACED_BY_URL),
+    ("etcd3.proxy", REPLACED_BY_ETCD3_URL),
+    ("etcd3.url", REPLACED_BY_ETCD3_URL),
+    ("zookeeper.exhibitor", &["zookeeper.hosts"]),
     ("etcd3.hosts", &["etcd3.host"]),
     ("etcd3.srv", &["etcd3.discovery_srv", "etcd3.srv_domain"]),
     ("bootstrap.post_bootstrap", &["bootstrap.post_init"]),
@@ -27,7 +34,9 @@ const OVERRIDES: &[(&str, &[&str])] = &[
     ("permanent_slots", &["slots"]),
 ];
 
-const REPLACED_BY_URL: &[&str] =
+const REPLACED_BY_ETCD_URL: &[&str] =
+    &["etcd.host", "etcd.hosts", "etcd.port", "etcd.protocol", "etcd.username", "etcd.password"];
+const REPLACED_BY_ETCD3_URL: &[&str] =
     &["etcd3.host", "etcd3.hosts", "etcd3.port", "etcd3.protocol", "etcd3.username", "etcd3.password"];
 
 const SLOT_KEYS: [&str; 4] = ["type", "database", "plugin", "cluster_type"];
@@ -38,7 +47,8 @@ pub(super) fn find(document: &Document, layer: Layer) -> Vec<Finding> {
         Layer::Local => {
             findings.extend(shared_parameters(document));
             findings.extend(bootstrap_method(document));
-            findings.extend(etcd_tls_files(document));
+            findings.extend(unused_dcs_sections(document));
+            findings.extend(dcs_tls_files(document));
             findings.extend(tag_values(document));
             findings.extend(placeholders(document));
         }
@@ -92,16 +102,28 @@ fn bootstrap_method(local: &Document) -> Option<Finding> {
     text(local, &format!("bootstrap.{method}.command")).is_none().then(|| finding("bootstrap.method", problem))
 }
 
+fn unused_dcs_sections(local: &Document) -> impl Iterator<Item = Finding> {
+    let chosen = rows::chosen_dcs(local).unwrap_or_default();
+    let unused = rows::DCS_SECTIONS.into_iter().filter(move |dcs| *dcs != chosen && at(local, dcs).is_some());
+    unused.map(move |dcs| finding(dcs, format!("is ignored because {chosen} is set")))
+}
+
 /// Certificates do not switch TLS on.
-fn etcd_tls_files(local: &Document) -> Vec<Finding> {
-    let scheme = ["etcd3.proxy", "etcd3.url", "etcd3.protocol"].iter().find_map(|path| text(local, path));
-    if scheme.is_some_and(|scheme| scheme.to_lowercase().starts_with("https")) {
-        return Vec::new();
-    }
-    let files = ["etcd3.cacert", "etcd3.cert", "etcd3.key"].into_iter().filter(|path| text(local, path).is_some());
-    files
-        .map(|path| finding(path, "is ignored, and the connection is not encrypted: the protocol is not https"))
-        .collect()
+fn dcs_tls_files(local: &Document) -> Vec<Finding> {
+    let Some(dcs) = rows::chosen_dcs(local) else { return Vec::new() };
+    let path = |key: &str| format!("{dcs}.{key}");
+    let is_https = |keys: &[&str]| {
+        let scheme = keys.iter().find_map(|key| text(local, &path(key)));
+        scheme.is_some_and(|scheme| scheme.to_lowercase().starts_with("https"))
+    };
+    let cause = match dcs {
+        "etcd" | "etcd3" if !is_https(&["proxy", "url", "protocol"]) => "the protocol is not https",
+        "consul" if !is_https(&["url", "scheme"]) => "the scheme is not https",
+        "exhibitor" | "zookeeper" if !flag(local, &path("use_ssl")) => "use_ssl is not set",
+        _ => return Vec::new(),
+    };
+    let files = ["cacert", "cert", "key"].map(path).into_iter().filter(|path| text(local, path).is_some());
+    files.map(|path| finding(path, format!("is ignored, and the connection is not encrypted: {cause}"))).collect()
 }
 
 /// As in Patroni, any text in a boolean tag is true, and a priority that is not a number is 1.

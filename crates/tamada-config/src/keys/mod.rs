@@ -148,6 +148,8 @@ impl Search<'_> {
             _ if row.takes_effect == TakesEffect::Never && scalar_text(value) == row.default => {}
             _ if row.takes_effect == TakesEffect::Never => self.report(path, "has no effect in Tamada, ignored"),
             _ if row.is_unsupported() => self.report(path, "is not supported, ignored"),
+            // `ineffective` names the section as a whole.
+            _ if row.is_of_unused_dcs(self.root) => {}
             _ if row.path == "bootstrap.dcs" => {}
             (Kind::Section, Value::Object(entries)) => self.section(entries, &path, row.path),
             (Kind::Integer(range), value) => {
@@ -174,6 +176,12 @@ impl Search<'_> {
                 _ => {}
             };
         }
+        if let ("zookeeper.exhibitor", Value::Object(entries)) = (path.as_str(), value) {
+            return self.legacy_exhibitor(entries);
+        }
+        if section == "kubernetes" && is_pod_variable(key) {
+            return;
+        }
         let takes_methods = section == "postgresql" || section == "bootstrap";
         let is_method = takes_methods && (value.get("command").is_some() || self.methods.contains(&path));
         let is_read = if is_local { path == "postgresql.name" } else { path == dynamic::LAST_VALID };
@@ -197,6 +205,13 @@ impl Search<'_> {
         }
     }
 
+    /// `legacy` moves this section to the top level.
+    fn legacy_exhibitor(&mut self, entries: &Document) {
+        for (key, value) in entries.iter().filter(|(key, _)| !rows_in("exhibitor").any(|row| row.key() == *key)) {
+            self.without_row("zookeeper.exhibitor", "exhibitor", key, value);
+        }
+    }
+
     /// A similar key of the same section, or else the closest place where exactly this key is known.
     fn suggestion(&self, section: &str, key: &str) -> Option<String> {
         let candidates = rows_in(section).filter(|row| self.layer == Layer::Local || row.is_dynamic());
@@ -211,6 +226,11 @@ impl Search<'_> {
             })
         })
     }
+}
+
+/// Spilo copies every `KUBERNETES_*` variable into the `kubernetes` section, also those that every pod has.
+fn is_pod_variable(key: &str) -> bool {
+    ["port", "use_configmaps"].contains(&key) || key.starts_with("port_") || key.starts_with("service_")
 }
 
 const PARAMETER_HINT: &str = "; a PostgreSQL parameter belongs under postgresql.parameters (edit-config -p)";

@@ -9,6 +9,7 @@ mod dynamic;
 mod local;
 mod pgbouncer;
 mod postgresql;
+mod raft;
 mod router;
 mod vip;
 
@@ -73,6 +74,8 @@ pub enum Kind {
     /// Options of an external command: a list of strings and one-entry mappings, or a mapping.
     Options,
     Map,
+    /// A mapping whose values are never printed.
+    SecretMap,
     /// A list of mappings.
     Maps,
     /// A `host:port` to listen on. With `many`, several hosts may precede the port, and the port is optional.
@@ -89,6 +92,8 @@ pub enum Kind {
     Peers {
         port: Option<u16>,
     },
+    /// Like `Peers`, and a chroot path may follow the last one.
+    ZooKeeperHosts,
     DataDir,
     BinDir,
     Binary,
@@ -105,7 +110,10 @@ pub enum Kind {
 impl Kind {
     /// Whether the value is a list or a mapping.
     pub fn is_collection(self) -> bool {
-        matches!(self, Kind::Section | Kind::Map | Kind::Maps | Kind::Texts | Kind::Names | Kind::Options)
+        matches!(
+            self,
+            Kind::Section | Kind::Map | Kind::SecretMap | Kind::Maps | Kind::Texts | Kind::Names | Kind::Options
+        )
     }
 }
 
@@ -297,8 +305,17 @@ impl Row {
 
     /// Whether the row belongs to a section that Patroni has and Tamada does not implement.
     pub fn is_unsupported(&self) -> bool {
-        let section = self.path.split('.').next().unwrap_or_default();
-        section == "citus" || DCS_SECTIONS.contains(&section) && !SUPPORTED_DCS.contains(&section)
+        self.top_section() == "citus"
+    }
+
+    /// The first part of the path.
+    pub fn top_section(&self) -> &'static str {
+        self.path.split('.').next().unwrap_or_default()
+    }
+
+    /// Whether the row belongs to a DCS other than the one that the document selects.
+    pub fn is_of_unused_dcs(&self, document: &Document) -> bool {
+        DCS_SECTIONS.contains(&self.top_section()) && chosen_dcs(document) != Some(self.top_section())
     }
 
     pub fn is_local(&self) -> bool {
@@ -318,9 +335,10 @@ impl Row {
 
 /// All rows, in the order in which problems are reported.
 pub fn all() -> impl Iterator<Item = &'static Row> {
-    [local::ROOT, local::LOG, local::CTL, local::RESTAPI, local::BOOTSTRAP, dcs::ROWS, local::CITUS]
+    [local::ROOT, local::LOG, local::CTL, local::RESTAPI, local::BOOTSTRAP]
         .into_iter()
-        .chain([postgresql::ADDRESSES, postgresql::AUTHENTICATION, postgresql::ROWS])
+        .chain(dcs::TABLES)
+        .chain([local::CITUS, postgresql::ADDRESSES, postgresql::AUTHENTICATION, postgresql::ROWS])
         .chain([
             local::BACKUP,
             vip::ROWS,
@@ -341,6 +359,3 @@ pub const DCS_SECTIONS: [&str; 7] = ["consul", "etcd", "etcd3", "exhibitor", "ku
 pub fn chosen_dcs(document: &Document) -> Option<&'static str> {
     DCS_SECTIONS.into_iter().find(|dcs| document.contains_key(*dcs))
 }
-
-/// The DCS sections that Tamada implements.
-pub const SUPPORTED_DCS: [&str; 2] = ["etcd3", "raft"];

@@ -111,7 +111,9 @@ fn the_dcs_url_replaces_the_configured_dcs() {
             .collect::<Vec<_>>()
     };
     assert_eq!(messages("ftp://x"), ["Unknown dcs scheme: ftp"]);
-    assert!(messages("x")[0].ends_with("etcd: is not supported: the supported DCS sections are etcd3 and raft"));
+    let section = |url| check_for_ctl(&local, Some(url)).expect("supported").dcs.section();
+    let urls = ["x", "consul://x", "x:2181", "exhibitor://x", "kubernetes://?labels=a=b"];
+    assert_eq!(urls.map(section), ["etcd", "consul", "zookeeper", "exhibitor", "kubernetes"]);
 }
 
 #[test]

@@ -76,17 +76,6 @@ fn the_reserved_name_is_refused() {
 }
 
 #[test]
-fn an_unsupported_dcs_is_refused() {
-    for store in ["consul", "etcd", "exhibitor", "kubernetes", "zookeeper"] {
-        let text = with("").replace("etcd3: {hosts: 'e1:2379,e2:2379'}", &format!("{store}: {{host: h}}"));
-        assert_eq!(
-            errors_of(&text, None),
-            [format!("patroni.yml:3: {store}: is not supported: the supported DCS sections are etcd3 and raft")]
-        );
-    }
-}
-
-#[test]
 fn citus_is_refused() {
     let text = with("citus: {group: 0, database: d}\n");
     assert_eq!(errors_of(&text, None), ["patroni.yml:11: citus: is not supported: remove the section"]);

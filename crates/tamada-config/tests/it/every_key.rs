@@ -46,6 +46,8 @@ fn two_values(row: &Row) -> [Value; 2] {
         Kind::Maps if row.path == "vip.addresses" => {
             ["eth0", "eth1"].map(|interface| json!([{"address": "10.0.0.10/24", "interface": interface}]))
         }
+        Kind::Anything if row.key() == "retriable_http_codes" => [json!([401]), json!([402])],
+        Kind::Text if row.key() == "namespace" => [json!("one"), json!("two")],
         Kind::Text | Kind::Secret | Kind::Scalar | Kind::DataDir | Kind::BinDir | Kind::Binary | Kind::LogFormat => {
             [json!("%(one)s"), json!("%(two)s")]
         }
@@ -57,10 +59,10 @@ fn two_values(row: &Row) -> [Value; 2] {
         Kind::Choice(choices, _) => [json!(choices[0]), json!(choices[1])],
         Kind::Texts | Kind::Names | Kind::Options | Kind::Anything => [json!(["one"]), json!(["two"])],
         Kind::Map if row.path.ends_with("slots") => [json!({"one": {}}), json!({"two": {}})],
-        Kind::Section | Kind::Map => [json!({"one": "INFO"}), json!({"two": "INFO"})],
+        Kind::Section | Kind::Map | Kind::SecretMap => [json!({"one": "INFO"}), json!({"two": "INFO"})],
         Kind::Maps => [json!([{"name": "one"}]), json!([{"name": "two"}])],
         Kind::Listen { .. } | Kind::ConnectAddress { .. } | Kind::Peer => [json!("a:1"), json!("b:2")],
-        Kind::Peers { .. } => [json!(["a:1"]), json!(["b:2"])],
+        Kind::Peers { .. } | Kind::ZooKeeperHosts => [json!(["a:1"]), json!(["b:2"])],
         Kind::WatchdogMode => [json!("off"), json!("required")],
     }
 }
@@ -74,6 +76,15 @@ fn fixture(path: &str) -> (Document, Document) {
         "etcd3.host" => "{etcd3: {hosts: null}}".to_owned(),
         "etcd3.port" => "{etcd3: {hosts: h}}".to_owned(),
         "etcd3.srv_suffix" => "{etcd3: {srv: d}}".to_owned(),
+        "etcd.host" => "{etcd3: null}".to_owned(),
+        "etcd.srv_suffix" => "{etcd: {srv: d}}".to_owned(),
+        "consul.service_tags" | "consul.service_check_interval" | "consul.service_check_tls_server_name" => {
+            "{consul: {register_service: true}}".to_owned()
+        }
+        _ if path.starts_with("etcd.") => "{etcd: {hosts: h}}".to_owned(),
+        _ if path.starts_with("exhibitor.") => "{etcd3: null, exhibitor: {hosts: [h], port: 1}}".to_owned(),
+        _ if path.starts_with("kubernetes.") => "{etcd3: null, kubernetes: {labels: {a: b}}}".to_owned(),
+        _ if path.starts_with("zookeeper.") => "{etcd3: null, zookeeper: {hosts: h}}".to_owned(),
         _ if path.starts_with("router.") => "{router: {read_write: 'h:8'}}".to_owned(),
         _ if path.starts_with("vip.") => "{vip: {addresses: []}}".to_owned(),
         _ if path.starts_with("backup.") => "{backup: {pgbackrest: {stanza: s}}}".to_owned(),
@@ -202,7 +213,7 @@ fn the_program_reads_what_the_keys_are_checked_into() {
         let labels = first.lines().take(difference + 1).filter_map(|line| line.trim().split_once(": "));
         let (label, _) = labels.last().unwrap_or_default();
         let is_read = match label.strip_prefix('"') {
-            Some(_) if row.kind == Kind::Map || row.kind == Kind::Maps || row.kind == Kind::Options => true,
+            Some(_) if matches!(row.kind, Kind::Map | Kind::SecretMap | Kind::Maps | Kind::Options) => true,
             Some(_) => source.contains(label),
             None => source.contains(&format!(".{label}")),
         };

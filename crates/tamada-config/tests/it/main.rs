@@ -3,6 +3,7 @@
 mod authentication;
 mod bench;
 mod dcs;
+mod dcs_sections;
 mod dynamic;
 mod environment;
 mod errors;

@@ -132,7 +132,7 @@ fn the_first_dcs_in_alphabetical_order_wins() {
     let both = with("raft: {self_addr: 'a:1'}\n");
     assert!(matches!(checked(&both).dcs, DcsConfig::Etcd3(_)));
     let stray = with_raft(THREE) + "consul: {host: h}\n";
-    assert!(errors_of(&stray, None)[0].contains("consul: is not supported"));
+    assert!(matches!(checked(&stray).dcs, DcsConfig::Consul(_)));
     let later = with_raft(THREE) + "zookeeper: {hosts: h}\n";
     assert!(matches!(checked(&later).dcs, DcsConfig::Raft(_)));
 }

@@ -118,11 +118,19 @@ fn each_kind_of_problem_has_its_text() {
 }
 
 #[test]
-fn an_unsupported_dcs_is_an_error_without_a_note() {
+fn only_the_dcs_in_use_is_checked() {
     let dir = TempDir::new();
-    let text = good(&dir).replace("etcd3: {url: 'http://h:1'}", "consul: {host: h}");
-    assert_eq!(problems(&dir, &text), [""; 0]);
-    assert!(crate::fixture::errors_of(&text, None).concat().contains("consul: is not supported"));
+    assert_eq!(
+        problems(
+            &dir,
+            &(good(&dir)
+                + "zookeeper: {use_ssl: 5}
+")
+        ),
+        [""; 0]
+    );
+    let text = good(&dir).replace("etcd3: {url: 'http://h:1'}", "consul: {url: 'http://h:1', token: 12345}");
+    assert_eq!(problems(&dir, &text), ["consul.token … is not a string"]);
 }
 
 #[test]

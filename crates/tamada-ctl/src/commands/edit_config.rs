@@ -34,7 +34,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let mut written = (*before.value).clone();
     written.shift_remove(LAST_VALID);
     let after = changed(ctx, args, &scope, &written).await?;
-    let dcs = if ctx.embedded_store().is_ok() { "raft" } else { "etcd3" };
+    let dcs = ctx.dcs_config()?.section();
     let Resolved { to_store, warnings, .. } = review_change(&before.value, &after, dcs);
     if after == written {
         warn(ctx, &warnings);

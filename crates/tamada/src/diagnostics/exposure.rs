@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use tamada_config::Layers;
-use tamada_model::{DcsConfig, Document, RaftConfig, Report, RestApiConfig, VerifyClient};
+use tamada_model::{Document, RaftConfig, Report, RestApiConfig, VerifyClient};
 use tamada_wire::diagnostics::{HbaRule, Host, Restricted};
 
 /// Without TLS, a recorded handshake lets an attacker test passwords offline.
@@ -19,15 +19,7 @@ pub fn restricted(
 ) -> Restricted {
     Restricted {
         rest_is_open: is_open(&layers.checked.restapi),
-        raft_weakness: match &layers.checked.dcs {
-            DcsConfig::Raft(raft) => weakness(raft),
-            DcsConfig::Consul(_)
-            | DcsConfig::Etcd2(_)
-            | DcsConfig::Etcd3(_)
-            | DcsConfig::Exhibitor(_)
-            | DcsConfig::Kubernetes(_)
-            | DcsConfig::ZooKeeper(_) => None,
-        },
+        raft_weakness: layers.checked.dcs.raft().and_then(weakness),
         ignored_settings: layers.ignored(stored_config(report)),
         hba_rules: Some(hba_rules),
         rejected_reload,

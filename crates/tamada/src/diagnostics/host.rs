@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rustix::fs::Access;
 use tamada_config::{CheckedConfig, Layers};
-use tamada_model::{DcsConfig, PostgresConfig, Wall, WatchdogConfig, WatchdogMode};
+use tamada_model::{PostgresConfig, Wall, WatchdogConfig, WatchdogMode};
 use tamada_net::tls::expiry_times;
 use tamada_postgres::DiskSpace;
 use tamada_wire::diagnostics::{ArchiveBacklog, Certificate, Host, Space, Volume, Watchdog};
@@ -50,7 +50,7 @@ fn volumes(config: &CheckedConfig) -> Vec<Volume> {
     let data_dir = &config.postgres.data_dir;
     let mut paths = vec![data_dir.clone(), data_dir.join("pg_wal")];
     paths.extend(fs::read_dir(data_dir.join("pg_tblspc")).into_iter().flatten().flatten().map(|entry| entry.path()));
-    if let DcsConfig::Raft(raft) = &config.dcs {
+    if let Some(raft) = config.dcs.raft() {
         paths.extend(raft.voter.as_ref().map(|voter| voter.data_dir.clone()));
     }
     let (mut devices, mut volumes) = (Vec::new(), Vec::new());

@@ -14,10 +14,12 @@ use tamada_wire::backups::parse_catalog;
 use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics};
 use tamada_wire::record::Json;
 use tamada_wire::rest::parse_peer_status;
+use tokio::net::TcpStream;
 
 use crate::clock;
 use crate::commands::why::ask_for_members;
 use crate::context::{Context, Request};
+use crate::dcs_kind::DcsKind;
 use crate::failure::Failure;
 use crate::store::NodeStatuses;
 use crate::vip;
@@ -40,13 +42,19 @@ pub struct Observed {
 
 #[derive(Default)]
 pub struct DcsNodes {
-    pub is_embedded: bool,
+    pub kind: DcsKind,
     /// Whether `nodes` are exactly the voters. Otherwise they are the configured addresses.
     pub lists_voters: bool,
     pub nodes: Vec<DcsNode>,
     pub alarms: Vec<String>,
     /// Why the embedded store cannot be read, if it has no majority.
     pub lost_majority: Option<String>,
+}
+
+impl DcsNodes {
+    pub fn is_embedded(&self) -> bool {
+        self.kind == DcsKind::Embedded
+    }
 }
 
 #[derive(Default)]
@@ -126,8 +134,22 @@ async fn dcs_nodes(config: &DcsConfig) -> DcsNodes {
         | DcsConfig::Etcd2(_)
         | DcsConfig::Exhibitor(_)
         | DcsConfig::Kubernetes(_)
-        | DcsConfig::ZooKeeper(_) => DcsNodes::default(),
+        | DcsConfig::ZooKeeper(_) => configured_nodes(config).await,
     }
+}
+
+/// Only whether each configured server accepts a connection is known.
+async fn configured_nodes(config: &DcsConfig) -> DcsNodes {
+    let node = |(host, port): (String, u16)| async move {
+        let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        let problem = match tokio::time::timeout(DCS_TIMEOUT, TcpStream::connect((host, port))).await {
+            Ok(connected) => connected.err().map(|error| error.to_string()),
+            Err(_) => Some(format!("no connection within {} s", DCS_TIMEOUT.as_secs())),
+        };
+        DcsNode { address, responds: problem.is_none(), problem, ..DcsNode::default() }
+    };
+    let nodes = join_all(tamada_config::dcs_servers(config).into_iter().map(node)).await;
+    DcsNodes { kind: DcsKind::of(config), nodes, ..DcsNodes::default() }
 }
 
 async fn etcd_nodes(config: &Etcd3Config) -> DcsNodes {
@@ -165,7 +187,7 @@ fn raft_nodes(statuses: &NodeStatuses, configured: Vec<String>) -> DcsNodes {
     let mut alarms: Vec<String> = statuses.responses().flat_map(|status| status.warnings.clone()).collect();
     alarms.sort();
     alarms.dedup();
-    DcsNodes { is_embedded: true, lists_voters, nodes, alarms, lost_majority: statuses.cause_of_failed_read() }
+    DcsNodes { kind: DcsKind::Embedded, lists_voters, nodes, alarms, lost_majority: statuses.cause_of_failed_read() }
 }
 
 async fn cluster(

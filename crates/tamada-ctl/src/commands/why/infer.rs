@@ -9,6 +9,7 @@ use crate::store::IF_VOTERS_ARE_LOST;
 
 use super::Problem;
 use super::survey::{Response, Survey};
+use crate::dcs_kind::DcsKind;
 
 /// The diagnoses of the wanted members, or of all, by name.
 pub fn members(survey: &Survey, wanted: &[String]) -> Result<Vec<MemberWhy>, Failure> {
@@ -90,9 +91,7 @@ pub fn problem(survey: &Survey, prog: &str) -> Option<Problem> {
         }
         [] => (
             format!("the DCS has no cluster {scope}, and no other in this namespace"),
-            "start the agents, or check the namespace and the DCS addresses. Keys written with etcd's v2 API are not \
-             visible"
-                .into(),
+            format!("start the agents, or check the namespace and the DCS addresses{}", hidden_keys(survey.dcs_kind)),
         ),
         others @ [first, ..] => (
             format!("the DCS has no cluster {scope}; this namespace has: {}", others.join(", ")),
@@ -100,6 +99,16 @@ pub fn problem(survey: &Survey, prog: &str) -> Option<Problem> {
         ),
     };
     Some(Problem { code: Code::NoMembers, cause, hint })
+}
+
+/// Why the keys of a running cluster may not be found on this DCS.
+fn hidden_keys(kind: DcsKind) -> &'static str {
+    match kind {
+        DcsKind::Etcd2 => ". Keys written with etcd's v3 API are not visible",
+        DcsKind::Etcd3 => ". Keys written with etcd's v2 API are not visible",
+        DcsKind::Kubernetes => ". kubernetes.labels, scope_label and use_endpoints must be those of the members",
+        DcsKind::Consul | DcsKind::Embedded | DcsKind::Exhibitor | DcsKind::ZooKeeper => "",
+    }
 }
 
 fn healthy_member<'a>((name, response): (&'a MemberName, &Response)) -> Option<&'a MemberName> {
@@ -115,10 +124,14 @@ fn of_response(name: &MemberName, response: &Response, survey: &Survey) -> Optio
     })
 }
 
+/// In the agent's hint for an unreachable DCS, this precedes the command.
+const CHECK_DCS_WITH: &str = "repair the network to them; check with ";
+
 /// Adds what the agent's HA cycle does not know: which kind of DCS there is, and the state of the virtual IPs.
 fn completed(mut why: MemberWhy, survey: &Survey) -> MemberWhy {
-    let other_tool = if survey.is_embedded { " or `etcdctl endpoint status`" } else { "`tamadactl store status` or " };
-    why.hint = why.hint.map(|hint| hint.replace(other_tool, ""));
+    if let Some((remedy, _)) = why.hint.as_deref().and_then(|hint| hint.split_once(CHECK_DCS_WITH)) {
+        why.hint = Some(format!("{remedy}{CHECK_DCS_WITH}`{}`", survey.dcs_kind.status_command()));
+    }
     let is_leader = survey.cluster().and_then(Cluster::leader_name).is_some_and(|leader| leader.as_str() == why.name);
     if is_leader && !survey.missing_addresses.is_empty() {
         let missing = survey.missing_addresses.iter();
@@ -219,7 +232,7 @@ mod tests {
             members: [(MemberName::new("a"), response)].into(),
             first_member_error: None,
             other_clusters: Vec::new(),
-            is_embedded: false,
+            dcs_kind: DcsKind::Etcd3,
             lost_majority: false,
             missing_addresses: Vec::new(),
         }

@@ -9,12 +9,13 @@ use std::time::Duration;
 use serde_json::Value;
 use tamada_api::client::Client;
 use tamada_dcs::embedded::security;
-use tamada_model::{Cluster, Code, DcsConfig, MemberName};
+use tamada_model::{Cluster, Code, MemberName};
 use tamada_net::clock::Deadline;
 use tamada_wire::rest::{WhyDocument, api_urls};
 use tokio::task::JoinSet;
 
 use crate::context::{Context, endpoint};
+use crate::dcs_kind::DcsKind;
 use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::store::NodeStatuses;
@@ -34,7 +35,7 @@ pub struct Survey {
     pub first_member_error: Option<String>,
     /// The other clusters in the namespace. They are read only if this one has no members.
     pub other_clusters: Vec<String>,
-    pub is_embedded: bool,
+    pub dcs_kind: DcsKind,
     /// Whether `dcs` failed because the embedded store has no majority.
     pub lost_majority: bool,
     /// Each virtual IP that the running leader should have and does not, with the cause.
@@ -78,22 +79,15 @@ impl Survey {
         let first_url = url.map(str::to_owned).or_else(|| local.as_ref().map(|(_, url)| url.clone()));
         let first = first_url.map(|url| tokio::spawn(ask_for_members(client.clone(), url, scope.to_owned())));
         let dcs = ctx.read_once(scope, group, ROUND).await?;
-        let raft = match ctx.dcs_config()? {
-            DcsConfig::Raft(raft) => Some(raft),
-            DcsConfig::Consul(_)
-            | DcsConfig::Etcd2(_)
-            | DcsConfig::Etcd3(_)
-            | DcsConfig::Exhibitor(_)
-            | DcsConfig::Kubernetes(_)
-            | DcsConfig::ZooKeeper(_) => None,
-        };
+        let config = ctx.dcs_config()?;
+        let raft = config.raft();
         let mut survey = Self {
             scope: scope.to_owned(),
             dcs,
             members: BTreeMap::new(),
             first_member_error: None,
             other_clusters: Vec::new(),
-            is_embedded: raft.is_some(),
+            dcs_kind: DcsKind::of(&config),
             lost_majority: false,
             missing_addresses: Vec::new(),
         };

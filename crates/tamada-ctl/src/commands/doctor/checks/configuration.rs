@@ -86,6 +86,6 @@ pub fn access(input: &Input<'_>, findings: &mut Findings) -> String {
             findings.add(Status::Warning, Code::RaftPasswordWeak, format!("{name}: {weakness}")).on(name).hint(hint);
         }
     }
-    let store = if input.dcs.is_embedded { ", and the embedded store has a strong password or TLS" } else { "" };
+    let store = if input.dcs.is_embedded() { ", and the embedded store has a strong password or TLS" } else { "" };
     format!("every REST API restricts write requests{store}")
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use crate::commands::doctor::finding::{Code, Findings, Status};
 use crate::commands::doctor::observe::{DcsNodes, Observed};
+use crate::dcs_kind::DcsKind;
 use crate::store::IF_VOTERS_ARE_LOST;
 
 pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
     let dcs = &observed.dcs;
-    let inspect = if dcs.is_embedded { "tamadactl store status" } else { "etcdctl endpoint status --cluster" };
+    let inspect = dcs.kind.status_command();
     if let Err(error) = &observed.cluster {
         let recovery = dcs.lost_majority.as_ref().map(|_| format!(". Start the missing voters; {IF_VOTERS_ARE_LOST}"));
         let recovery = recovery.unwrap_or_default();
@@ -18,7 +19,7 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
         ));
     }
     let (total, healthy) = (dcs.nodes.len(), dcs.nodes.iter().filter(|node| node.problem.is_none()).count());
-    let nodes = if dcs.lists_voters || dcs.is_embedded { "voters" } else { "endpoints" };
+    let nodes = if dcs.lists_voters || dcs.is_embedded() { "voters" } else { "endpoints" };
     let count = format!("{healthy} of {total} {nodes} are healthy");
     for node in &dcs.nodes {
         let Some(problem) = &node.problem else { continue };
@@ -31,14 +32,14 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
             .hint(format!("{remedy}; see {inspect}"));
     }
     for alarm in &dcs.alarms {
-        match dcs.is_embedded {
+        match dcs.is_embedded() {
             true => drop(findings.add(Status::Warning, Code::DcsAlarm, alarm)),
             false => findings
                 .add(Status::Critical, Code::DcsAlarm, format!("etcd node {alarm}"))
                 .hint("etcd refuses writes while an alarm is raised; remove the cause, then run etcdctl alarm disarm"),
         }
     }
-    if let Ok(cluster) = &observed.cluster {
+    if let (Ok(cluster), DcsKind::Embedded | DcsKind::Etcd3) = (&observed.cluster, dcs.kind) {
         redundancy(dcs, cluster.settings.failsafe_mode.is_on(), findings);
     }
     let outdated: BTreeSet<_> = dcs.nodes.iter().filter_map(|node| node.version.as_ref().zip(node.fixed_in)).collect();
@@ -47,9 +48,14 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
         findings.add(Status::Warning, Code::EtcdOutdated, message).hint(format!("upgrade etcd to {fixed_in} or later"));
     }
     let versions: BTreeSet<_> = dcs.nodes.iter().filter_map(|node| node.version.as_deref()).collect();
-    match dcs.is_embedded {
-        true => format!("the embedded store: {count}"),
-        false => format!("etcd {}: {count}", Vec::from_iter(versions).join(", ")),
+    let title = dcs.kind.title();
+    match dcs.kind {
+        DcsKind::Embedded => format!("{title}: {count}"),
+        DcsKind::Etcd3 => format!("{title} {}: {count}", Vec::from_iter(versions).join(", ")),
+        DcsKind::Kubernetes => format!("{title}: the cluster's objects can be read"),
+        DcsKind::Consul | DcsKind::Etcd2 | DcsKind::Exhibitor | DcsKind::ZooKeeper => {
+            format!("{title}: the cluster's keys can be read; for the state of its servers, see {inspect}")
+        }
     }
 }
 

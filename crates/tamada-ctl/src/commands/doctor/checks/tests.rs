@@ -324,7 +324,12 @@ fn a_lost_majority_is_explained_once() {
     let cause = "the embedded store has no Raft majority".to_owned();
     let node = |responds| DcsNode { problem: Some("no majority".to_owned()), responds, ..DcsNode::default() };
     let nodes = [true, false, false].map(node).into();
-    case.0.dcs = DcsNodes { is_embedded: true, nodes, lost_majority: Some(cause.clone()), ..DcsNodes::default() };
+    case.0.dcs = DcsNodes {
+        kind: crate::dcs_kind::DcsKind::Embedded,
+        nodes,
+        lost_majority: Some(cause.clone()),
+        ..DcsNodes::default()
+    };
     case.0.cluster = Err(cause);
     let text = case.text();
     let counts = ["Recover from a lost majority", "this node runs", "start that node", "0 of 3 voters", "\nunknown "];

@@ -1,0 +1,118 @@
+//! The `kubernetes` section, and the variables that lead to the API server.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+use tamada_model::document::scalar_text;
+use tamada_model::{Document, KubernetesAccess, KubernetesConfig, KubernetesPort};
+
+use crate::address::unbracket;
+use crate::environment::Environment;
+use crate::path::{self, at, file, flag, is_scalar, port, scalars, text};
+
+use super::dcs::Problem;
+
+pub fn kubernetes(section: &Document, effective: &Document, environment: &Environment) -> KubernetesConfig {
+    let default = KubernetesConfig::default();
+    let text_or = |key: &str, default: String| text(section, key).unwrap_or(default);
+    let ports = at(section, "ports").and_then(Value::as_array);
+    KubernetesConfig {
+        access: access(section, environment),
+        namespace: namespace(effective).map_or(default.namespace, |(_, namespace)| namespace),
+        labels: labels(section, "labels"),
+        scope_label: text_or("scope_label", default.scope_label),
+        role_label: text_or("role_label", default.role_label),
+        leader_label_value: text_or("leader_label_value", default.leader_label_value),
+        follower_label_value: text_or("follower_label_value", default.follower_label_value),
+        standby_leader_label_value: text_or("standby_leader_label_value", default.standby_leader_label_value),
+        tmp_role_label: text(section, "tmp_role_label"),
+        bootstrap_labels: labels(section, "bootstrap_labels"),
+        use_endpoints: flag(section, "use_endpoints"),
+        pod_ip: text(section, "pod_ip"),
+        ports: ports.map_or(default.ports, |ports| ports.iter().filter_map(endpoint_port).collect()),
+        bypass_api_service: flag(section, "bypass_api_service"),
+        retriable_http_codes: retriable_http_codes(section).unwrap_or_default(),
+    }
+}
+
+fn access(section: &Document, environment: &Environment) -> KubernetesAccess {
+    let variable = |name: &str| environment.get(name).filter(|value| !value.is_empty());
+    let host = variable("KUBERNETES_SERVICE_HOST").map(|host| unbracket(host).to_owned());
+    let port = variable("KUBERNETES_SERVICE_PORT").and_then(|port| port.parse().ok());
+    let files = variable("KUBECONFIG").unwrap_or("~/.kube/config").split(':').filter(|file| !file.is_empty());
+    let expand = |file: &str| match file.strip_prefix("~/") {
+        Some(relative) => variable("HOME").map(|home| Path::new(home).join(relative)),
+        None => Some(PathBuf::from(file)),
+    };
+    KubernetesAccess {
+        service: host.zip(port),
+        cacert: file(section, "cacert"),
+        kubeconfig: files.filter_map(expand).collect(),
+        context: text(section, "context"),
+        ..KubernetesAccess::default()
+    }
+}
+
+/// The key that sets the namespace, and its value. The top-level key wins, as in Patroni.
+fn namespace(effective: &Document) -> Option<(&'static str, String)> {
+    ["namespace", "kubernetes.namespace"].into_iter().find_map(|path| Some((path, text(effective, path)?)))
+}
+
+fn labels(section: &Document, key: &str) -> BTreeMap<String, String> {
+    let entries = path::section(section, key).into_iter().flatten();
+    entries.map(|(name, value)| (name.clone(), scalar_text(value))).collect()
+}
+
+fn endpoint_port(entry: &Value) -> Option<KubernetesPort> {
+    let entry = entry.as_object()?;
+    let port = if at(entry, "port").is_some() { port(entry, "port").filter(|port| *port > 0)? } else { 5432 };
+    Some(KubernetesPort { name: text(entry, "name"), port, protocol: text(entry, "protocol") })
+}
+
+/// `None` if one of them is not a status code.
+fn retriable_http_codes(section: &Document) -> Option<Vec<u16>> {
+    let codes = scalars(section, "retriable_http_codes").unwrap_or_default();
+    codes.iter().map(|code| code.trim().parse().ok().filter(|code| (100..600).contains(code))).collect()
+}
+
+pub fn problems(section: &Document) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    if at(section, "labels").is_none() {
+        let problem = "is missing: set the labels of the cluster's pods, for example `labels: {application: patroni}`";
+        problems.push(("labels", problem.to_owned()));
+    }
+    for key in ["labels", "bootstrap_labels"] {
+        if path::section(section, key).is_some_and(|labels| !labels.values().all(is_scalar)) {
+            problems.push((key, "has a label whose value is not a string".to_owned()));
+        }
+    }
+    let ports = at(section, "ports").and_then(Value::as_array);
+    if ports.is_some_and(|ports| ports.iter().any(|entry| endpoint_port(entry).is_none())) {
+        problems.push(("ports", "is not a list such as `[{name: postgresql, port: 5432}]`".to_owned()));
+    }
+    if flag(section, "use_endpoints") && text(section, "pod_ip").is_some_and(|ip| ip.parse::<IpAddr>().is_err()) {
+        problems.push(("pod_ip", "is not an IP address".to_owned()));
+    }
+    problems
+}
+
+/// Names that Kubernetes would refuse. These problems have a path from the top level.
+pub fn name_problems(effective: &Document) -> Vec<(&'static str, String)> {
+    let mut problems = Vec::new();
+    let is_in_name = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    if let Some((path, _)) = namespace(effective).filter(|(_, namespace)| !namespace.chars().all(is_in_name)) {
+        let hint = if path == "namespace" { "; remove it, and set kubernetes.namespace" } else { "" };
+        problems.push((path, format!("is not a Kubernetes namespace (lower-case letters, digits and `-`){hint}")));
+    }
+    if text(effective, "scope").is_some_and(|scope| scope.contains('/')) {
+        problems.push(("scope", "must not contain `/` on Kubernetes, where it is the value of a label".to_owned()));
+    }
+    problems
+}
+
+pub fn warnings(section: &Document) -> Vec<String> {
+    let warning = "kubernetes.retriable_http_codes: is not a list of HTTP status codes, ignored";
+    retriable_http_codes(section).is_none().then(|| warning.to_owned()).into_iter().collect()
+}

@@ -1,0 +1,116 @@
+//! The `zookeeper` and `exhibitor` sections.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tamada_model::document::scalar_text;
+use tamada_model::{Document, ExhibitorConfig, Secret, ZooKeeperAcl, ZooKeeperConfig, ZooKeeperSession};
+
+use crate::address::{hosts_and_port, unbracket};
+use crate::path::{self, at, flag, integer, is_scalar, port, scalars, scalars_in, secret};
+use crate::redact;
+
+use super::dcs::{Problem, port_problem, tls_files};
+
+const DEFAULT_PORT: u16 = 2181;
+const DEFAULT_POLL_SECONDS: i64 = 300;
+
+/// ZooKeeper's permission bits.
+const PERMISSIONS: [(&str, u8); 6] =
+    [("READ", 1), ("WRITE", 2), ("CREATE", 4), ("DELETE", 8), ("ADMIN", 16), ("ALL", 31)];
+
+pub fn zookeeper(section: &Document) -> ZooKeeperConfig {
+    let (hosts, chroot) = split_chroot(at(section, "hosts").unwrap_or(&Value::Null));
+    let hosts = scalars_in(&hosts);
+    let hosts = hosts.iter().filter_map(|host| hosts_and_port(host.trim(), Some(DEFAULT_PORT)));
+    let hosts = hosts.map(|(host, port)| (unbracket(&host).to_owned(), port)).collect();
+    ZooKeeperConfig { hosts, chroot, session: session(section) }
+}
+
+pub fn exhibitor(section: &Document) -> ExhibitorConfig {
+    let hosts = scalars(section, "hosts").unwrap_or_default();
+    let seconds = integer(section, "poll_interval", None).unwrap_or(DEFAULT_POLL_SECONDS);
+    ExhibitorConfig {
+        hosts: hosts.iter().map(|host| unbracket(host).to_owned()).collect(),
+        port: port(section, "port").unwrap_or_default(),
+        poll_interval: Duration::from_secs(seconds.clamp(1, u32::MAX.into()).unsigned_abs()),
+        session: session(section),
+    }
+}
+
+/// Separates the addresses in `hosts` from the chroot path that may follow the last one.
+pub fn split_chroot(hosts: &Value) -> (Value, Option<String>) {
+    let mut hosts = hosts.clone();
+    let last = match &mut hosts {
+        Value::Array(items) => items.last_mut(),
+        other => Some(other),
+    };
+    let mut chroot = None;
+    // A URL is left whole, and reported as not being an address.
+    if let Some(Value::String(last)) = last
+        && let Some(start) = last.find('/').filter(|_| !last.contains("://"))
+    {
+        chroot = Some(last.split_off(start).trim().trim_end_matches('/').to_owned());
+    }
+    (hosts, chroot.filter(|path| !path.is_empty()))
+}
+
+fn session(section: &Document) -> ZooKeeperSession {
+    let credential = |(scheme, value): (&String, &Value)| (scheme.clone(), Secret::new(scalar_text(value)));
+    ZooKeeperSession {
+        use_ssl: flag(section, "use_ssl"),
+        verify: at(section, "verify").is_none() || flag(section, "verify"),
+        tls: tls_files(section),
+        key_password: secret(section, "key_password"),
+        acls: entries(section, "set_acls").map(acl).collect(),
+        auth_data: entries(section, "auth_data").map(credential).collect(),
+    }
+}
+
+fn entries<'d>(section: &'d Document, key: &str) -> impl Iterator<Item = (&'d String, &'d Value)> + use<'d> {
+    path::section(section, key).into_iter().flatten()
+}
+
+fn acl((principal, permissions): (&String, &Value)) -> ZooKeeperAcl {
+    let (scheme, id) = principal.split_once(':').unwrap_or(("x509", principal));
+    let permissions =
+        scalars_in(permissions).iter().filter_map(|name| permission(name)).fold(0, |all, bits| all | bits);
+    ZooKeeperAcl { scheme: scheme.to_owned(), id: Secret::new(id), permissions }
+}
+
+fn permission(name: &str) -> Option<u8> {
+    PERMISSIONS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, bits)| *bits)
+}
+
+pub fn problems(section: &Document) -> Vec<Problem> {
+    let has_hosts = scalars(section, "hosts").is_some_and(|hosts| !hosts.is_empty());
+    let missing =
+        (!has_hosts).then(|| ("", "has no address: set hosts, for example 'a:2181,b:2181,c:2181'".to_owned()));
+    missing.into_iter().chain(credential_problem(section)).collect()
+}
+
+pub fn exhibitor_problems(section: &Document) -> Vec<Problem> {
+    let mut problems = Vec::from_iter(port_problem(section).into_iter().chain(credential_problem(section)));
+    let hosts = scalars(section, "hosts").unwrap_or_default();
+    if hosts.is_empty() || at(section, "port").is_none() {
+        problems.push(("", "has no address: set both hosts and port".to_owned()));
+    }
+    let is_host = |host: &&String| !host.contains([':', '/']) || unbracket(host).parse::<std::net::Ipv6Addr>().is_ok();
+    if let Some(host) = hosts.iter().find(|host| !is_host(host)) {
+        problems.push(("hosts", format!("`{}` is not a host; the port belongs in `port`", redact::address(host))));
+    }
+    problems
+}
+
+fn credential_problem(section: &Document) -> Option<Problem> {
+    let is_invalid = entries(section, "auth_data").any(|(_, credential)| !is_scalar(credential));
+    is_invalid.then(|| ("auth_data", "must map each scheme to a string, for example `digest: 'user:password'`".into()))
+}
+
+/// Patroni ignores an unknown permission too.
+pub fn warnings(name: &str, section: &Document) -> Vec<String> {
+    let listed = entries(section, "set_acls").flat_map(|(_, permissions)| scalars_in(permissions));
+    let known = PERMISSIONS.map(|(known, _)| known).join(", ");
+    let warning = |word: String| format!("{name}.set_acls: {} is not one of {known}; ignored", redact::key(&word));
+    listed.filter(|word| permission(word).is_none()).map(warning).collect()
+}

@@ -1,0 +1,79 @@
+//! The parameters of the `raft` section.
+
+use super::{Kind, Row, local};
+
+pub(super) const ROWS: &[Row] = &[
+    local(
+        "raft",
+        Kind::Section,
+        "Use the embedded store as the DCS: the agents form a Raft cluster, and no etcd is needed.",
+    )
+    .one_of("dcs")
+    .restart(),
+    local(
+        "raft.self_addr",
+        Kind::ConnectAddress { port: None },
+        "Address at which the other voters reach this member's voter. Without it the member runs no voter and uses \
+         those in `partner_addrs`.",
+    )
+    .required()
+    .restart()
+    .env("PATRONI_RAFT_SELF_ADDR"),
+    local("raft.bind_addr", Kind::Listen { many: false }, "Address that the voter listens on.")
+        .restart()
+        .default("raft.self_addr")
+        .env("PATRONI_RAFT_BIND_ADDR"),
+    local(
+        "raft.partner_addrs",
+        Kind::Peers { port: None },
+        "Addresses of the other voters, as a list or separated by commas. The total number of voters should be odd.",
+    )
+    .required()
+    .restart()
+    .env("PATRONI_RAFT_PARTNER_ADDRS"),
+    local("raft.data_dir", Kind::Text, "Directory of the voter's data. Must be outside `postgresql.data_dir`.")
+        .restart()
+        .default(".")
+        .env("PATRONI_RAFT_DATA_DIR"),
+    local(
+        "raft.password",
+        Kind::Secret,
+        "Shared secret that authenticates and encrypts connections to the voters. Must be equal on all members and \
+         for `tamadactl`.",
+    )
+    .restart()
+    .env("PATRONI_RAFT_PASSWORD"),
+    local("raft.cacert", Kind::Text, "CA certificates that verify the voters' certificates. Enables TLS.")
+        .restart()
+        .generic_env("PATRONI_RAFT_CACERT"),
+    local("raft.cert", Kind::Text, "Certificate that this member presents to voters and to clients of `etcd_addr`.")
+        .restart()
+        .generic_env("PATRONI_RAFT_CERT"),
+    local("raft.key", Kind::Text, "Private key of the certificate, unless it is in the same file.")
+        .restart()
+        .generic_env("PATRONI_RAFT_KEY"),
+    local(
+        "raft.etcd_addr",
+        Kind::Listen { many: false },
+        "Address at which the embedded store serves etcd's v3 API, for `etcdctl` or `vip-manager`. Off if unset.",
+    )
+    .restart()
+    .env("PATRONI_RAFT_ETCD_ADDR"),
+    ignored("raft.append_entries_period", "PATRONI_RAFT_APPEND_ENTRIES_PERIOD"),
+    ignored("raft.min_timeout", "PATRONI_RAFT_MIN_TIMEOUT"),
+    ignored("raft.max_timeout", "PATRONI_RAFT_MAX_TIMEOUT"),
+    ignored("raft.connection_timeout", "PATRONI_RAFT_CONNECTION_TIMEOUT"),
+    Row {
+        kind: Kind::Real { min: 0.0, above: false },
+        ..ignored("raft.connection_retry_time", "PATRONI_RAFT_CONNECTION_RETRY_TIME")
+    },
+    ignored("raft.leader_fallback_timeout", "PATRONI_RAFT_LEADER_FALLBACK_TIMEOUT"),
+];
+
+/// A timeout of Patroni's Raft library. The embedded store does not use it.
+const fn ignored(path: &'static str, variable: &'static str) -> Row {
+    let seconds = Kind::Real { min: 0.0, above: true };
+    local(path, seconds, "Accepted for compatibility; the embedded store sets its own timeouts.")
+        .ignored()
+        .env(variable)
+}
