@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_model::DcsConfig;
 use tamada_net::address::resolve_listen;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
@@ -29,6 +30,7 @@ const MAX_LOOKUP_THREADS: usize = 64;
 /// Dropping it stops the router and closes its connections.
 pub struct Router {
     settings: watch::Sender<Settings>,
+    dcs: watch::Sender<DcsConfig>,
     monitor: Monitor,
 }
 
@@ -36,6 +38,7 @@ impl Router {
     /// Returns at once. What fails after that is retried, and shown by the [`Monitor`].
     pub fn start(cluster: ClusterAccess, settings: Settings) -> io::Result<Self> {
         let (settings, current) = watch::channel(settings);
+        let (dcs, current_dcs) = watch::channel(cluster.dcs.clone());
         let (state, routes) = (watch::Sender::new(State::default()), watch::Sender::new(Routes::default()));
         let monitor = Monitor { state: state.subscribe(), routes: routes.subscribe() };
         let (suspects, suspect_inbox) = mpsc::channel(SUSPECT_QUEUE);
@@ -51,16 +54,21 @@ impl Router {
         builder.enable_all().max_blocking_threads(MAX_LOOKUP_THREADS).thread_stack_size(256 * 1024);
         std::thread::Builder::new().name("router".into()).spawn(move || match builder.build() {
             Ok(runtime) => {
-                runtime.block_on(run(cluster, current, ports, suspect_inbox, routes));
+                runtime.block_on(run(cluster, current, current_dcs, ports, suspect_inbox, routes));
                 runtime.shutdown_background();
             }
             Err(failure) => error!("router: cannot start: {failure}"),
         })?;
-        Ok(Self { settings, monitor })
+        Ok(Self { settings, dcs, monitor })
     }
 
     pub fn configure(&self, settings: Settings) {
         self.settings.send_if_modified(|old| std::mem::replace(old, settings.clone()) != settings);
+    }
+
+    /// Applies what the DCS client can change while it runs, such as Consul's token.
+    pub fn configure_dcs(&self, dcs: DcsConfig) {
+        self.dcs.send_if_modified(|old| std::mem::replace(old, dcs.clone()) != dcs);
     }
 
     pub fn monitor(&self) -> Monitor {
@@ -72,6 +80,7 @@ impl Router {
 async fn run(
     cluster: ClusterAccess,
     settings: watch::Receiver<Settings>,
+    mut dcs_config: watch::Receiver<DcsConfig>,
     ports: Ports,
     suspects: mpsc::Receiver<Backend>,
     routes: watch::Sender<Routes>,
@@ -84,11 +93,17 @@ async fn run(
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     };
-    let follower = Follower::new(dcs, cluster.client, &cluster.scope);
+    let follower = Follower::new(dcs.clone(), cluster.client, &cluster.scope);
+    let follow_reloads = async {
+        while dcs_config.changed().await.is_ok() {
+            dcs.reconfigure(&dcs_config.borrow_and_update());
+        }
+    };
     tokio::select! {
         biased;
         () = follower.run(settings.clone(), suspects, &routes) => {}
         () = ports.maintain(settings) => {}
+        () = follow_reloads => {}
     }
 }
 

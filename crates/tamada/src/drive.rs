@@ -180,6 +180,8 @@ impl Driver {
         self.executor.guard.set_mode(settings.guard);
         self.executor.watchdog.configure(&checked.watchdog, settings);
         self.executor.vips.configure(&checked.vip);
+        self.executor.vips.configure_dcs(&checked.dcs);
+        self.executor.dcs.reconfigure(&checked.dcs);
         self.executor.dcs.set_times(settings.dcs_timeouts());
         self.executor.client.configure(&checked.ctl);
         let restapi = Arc::new(checked.restapi.clone());

@@ -96,14 +96,15 @@ fn converge(
         }
         return None;
     };
+    let dcs = checked.dcs.clone().without_service();
     if let Some(Ok(running)) = &router {
         running.configure(settings);
+        running.configure_dcs(dcs);
         return router;
     }
     // Without a name, the DCS client never takes the member's keys for its own.
     let dcs_scope = DcsScope { name: MemberName::new(""), ..checked.dcs_scope.clone() };
-    let cluster =
-        ClusterAccess { scope: scope.to_owned(), dcs: checked.dcs.clone(), dcs_scope, client: client.clone() };
+    let cluster = ClusterAccess { scope: scope.to_owned(), dcs, dcs_scope, client: client.clone() };
     let started =
         Router::start(cluster, settings).map_err(|error| format!("cannot start the router's thread: {error}"));
     if let (Err(failure), None) = (&started, &router) {
@@ -212,10 +213,12 @@ impl Standalone {
         match read.map_err(|failure| failure.to_string()).and_then(Self::of) {
             Ok(Self { local, checked }) => {
                 checked.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-                if (&checked.dcs, &checked.dcs_scope) != (&self.checked.dcs, &self.checked.dcs_scope) {
+                if checked.needs_restart_after(&self.checked) {
                     tracing::warn!(
                         "scope, namespace or the DCS section has changed; restart the router to use the change"
                     );
+                } else {
+                    router.configure_dcs(checked.dcs);
                 }
                 // The log file is reopened even if nothing has changed, for logrotate.
                 if let Err(error) = log.apply(&checked.log) {

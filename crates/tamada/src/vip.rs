@@ -13,6 +13,7 @@ mod status;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -22,7 +23,7 @@ use tamada_config::{CheckedConfig, VipAddress, VipConfig, VipRole};
 use tamada_core::Agent;
 use tamada_fence::capabilities;
 use tamada_fence::guard::AddressDeadlines;
-use tamada_model::DcsScope;
+use tamada_model::{DcsConfig, DcsScope};
 use tamada_postgres::Postgres;
 use tamada_vip::{Capability, Desired, Keeper, VipError, VirtualIp};
 use tamada_wire::rest::StatusView;
@@ -44,6 +45,8 @@ pub struct Vips {
     postgres: Postgres,
     guard: AddressDeadlines,
     opener: Opener,
+    /// As last reloaded.
+    dcs: Arc<DcsConfig>,
     scope: DcsScope,
     primary: Ownership,
     contenders: BTreeMap<IpAddr, Contender>,
@@ -57,6 +60,7 @@ impl Vips {
             postgres,
             guard,
             opener,
+            dcs: Arc::new(checked.dcs.clone().without_service()),
             scope: checked.dcs_scope.clone(),
             primary: Ownership::default(),
             contenders: BTreeMap::new(),
@@ -88,6 +92,11 @@ impl Vips {
         // An address that only changes its interface keeps its lock.
         let is_contended = |ip| config.addresses.iter().any(|new| new.vip.ip() == ip && new.role != VipRole::Primary);
         self.contenders.retain(|ip, _| is_contended(*ip));
+    }
+
+    /// Passes a reloaded token to the clients of the replicas' locks. [`update`](Self::update) must follow.
+    pub fn configure_dcs(&mut self, dcs: &DcsConfig) {
+        self.dcs = Arc::new(dcs.clone().without_service());
     }
 
     /// A failure is logged, and the next reload tries again.
@@ -128,7 +137,12 @@ impl Vips {
                 continue;
             }
             let healthy = !view.is_locked() && tamada_api::server::is_healthy_replica(&view, max_lag);
-            let candidacy = Candidacy { vip: vip.clone(), healthy, timeouts: agent.settings().dcs_timeouts() };
+            let candidacy = Candidacy {
+                vip: vip.clone(),
+                healthy,
+                timeouts: agent.settings().dcs_timeouts(),
+                dcs: self.dcs.clone(),
+            };
             match self.contenders.get(&vip.ip()) {
                 Some(contender) => contender.update(candidacy),
                 None => {

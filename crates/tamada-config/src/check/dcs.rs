@@ -71,6 +71,18 @@ pub fn dcs_servers(dcs: &DcsConfig) -> Vec<(String, u16)> {
     }
 }
 
+/// The settings without those that follow a reload.
+pub fn fixed_part(dcs: &DcsConfig) -> DcsConfig {
+    let mut dcs = dcs.clone().without_service();
+    if let DcsConfig::Consul(consul) = &mut dcs {
+        (consul.token, consul.datacenter, consul.consistency) = Default::default();
+    }
+    if let DcsConfig::Kubernetes(kubernetes) = &mut dcs {
+        kubernetes.retriable_http_codes.clear();
+    }
+    dcs
+}
+
 pub fn tls_files(section: &Document) -> TlsFiles {
     TlsFiles { cert: file(section, "cert"), key: file(section, "key"), ca: file(section, "cacert") }
 }

@@ -11,7 +11,7 @@ use crate::local::LocalConfig;
 use crate::path::{at, flag, integer, text};
 
 use super::ctl::check_for_ctl;
-use super::{log, required};
+use super::{dcs, log, required};
 
 const LISTENERS: [&str; 3] = ["router.read_write", "router.read_only", "router.http_listen"];
 /// The other addresses that a member listens on, with their default ports.
@@ -81,6 +81,13 @@ pub fn check_for_router(local: &LocalConfig) -> Result<RouterSettings, Vec<Valid
         .extend(crate::keys::in_sections(local, &[&["router", "log", "ctl"][..], &crate::rows::DCS_SECTIONS].concat()));
     let (dcs_scope, log) = (access.dcs_scope(&scope), log::log(document, &mut warnings));
     Ok(RouterSettings { scope, dcs: access.dcs, dcs_scope, ctl: access.ctl, router, log, warnings })
+}
+
+impl RouterSettings {
+    /// Whether the cluster or its DCS differs from `earlier` in more than a reload can change.
+    pub fn needs_restart_after(&self, earlier: &Self) -> bool {
+        self.dcs_scope != earlier.dcs_scope || dcs::fixed_part(&self.dcs) != dcs::fixed_part(&earlier.dcs)
+    }
 }
 
 /// `None` without the section.

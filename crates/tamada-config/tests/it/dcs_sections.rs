@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tamada_config::{CheckedConfig, Layers, check, check_for_ctl, check_running, load};
+use tamada_config::{CheckedConfig, Layers, check, check_for_ctl, check_for_router, check_running, load};
 use tamada_model::{ConsulConfig, ConsulConsistency, DcsConfig, Document, KubernetesConfig, ZooKeeperConfig};
 
 use crate::fixture::{TempDir, checked, errors_of, variables, with};
@@ -107,6 +107,16 @@ fn a_reload_applies_consuls_token_and_service_but_not_its_address() {
     assert_eq!((now.host.as_str(), now.token.unwrap().expose(), now.datacenter), ("a", "new", None));
     assert_eq!((now.consistency, now.service.unwrap().tags), (ConsulConsistency::Stale, vec!["1".into(), "z".into()]));
     assert_eq!(reload("zookeeper: {hosts: z}").dcs, started.dcs, "another DCS needs a restart");
+}
+
+#[test]
+fn a_router_needs_a_restart_for_a_new_address_but_not_for_a_new_token() {
+    let router = |keys: &str| {
+        check_for_router(&TempDir::new().load(&format!("{{scope: s, router: {{read_write: 'h:1'}}, {keys}}}"))).unwrap()
+    };
+    let started = router("consul: {host: a, token: old}");
+    assert!(!router("consul: {host: a, token: new}").needs_restart_after(&started));
+    assert!(router("consul: {host: b, token: old}").needs_restart_after(&started));
 }
 
 #[test]

@@ -21,7 +21,8 @@ fn all_missing_keys_are_reported_at_once() {
              the agent writes",
             "patroni.yml: no DCS is configured: add a `raft` section with self_addr, partner_addrs and data_dir for \
              the embedded store, or an `etcd3` section, for example \
-             `etcd3: {hosts: 'a:2379,b:2379,c:2379'}`",
+             `etcd3: {hosts: 'a:2379,b:2379,c:2379'}`; the other \
+             choices are `etcd`, `consul`, `zookeeper`, `exhibitor` and `kubernetes`",
         ]
     );
 }

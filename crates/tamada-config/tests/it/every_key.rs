@@ -76,8 +76,7 @@ fn fixture(path: &str) -> (Document, Document) {
         "etcd3.host" => "{etcd3: {hosts: null}}".to_owned(),
         "etcd3.port" => "{etcd3: {hosts: h}}".to_owned(),
         "etcd3.srv_suffix" => "{etcd3: {srv: d}}".to_owned(),
-        "etcd.host" => "{etcd3: null}".to_owned(),
-        "etcd.srv_suffix" => "{etcd: {srv: d}}".to_owned(),
+        "etcd.host" | "etcd.srv_suffix" => "{etcd: {srv: d}}".to_owned(),
         "consul.service_tags" | "consul.service_check_interval" | "consul.service_check_tls_server_name" => {
             "{consul: {register_service: true}}".to_owned()
         }

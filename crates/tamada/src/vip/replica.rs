@@ -9,7 +9,7 @@ use std::time::Duration;
 use tamada_clock as clock;
 use tamada_core::HeldLease;
 use tamada_dcs::{Dcs, Freshness, LockResult, Renewal, WriteResult};
-use tamada_model::{DcsScope, DcsTimeouts, MemberName, Mono};
+use tamada_model::{DcsConfig, DcsScope, DcsTimeouts, MemberName, Mono};
 use tamada_vip::{Capability, Desired, VirtualIp};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -26,6 +26,7 @@ pub struct Candidacy {
     pub vip: VirtualIp,
     pub healthy: bool,
     pub timeouts: DcsTimeouts,
+    pub dcs: Arc<DcsConfig>,
 }
 
 /// The task that competes for one address. When this is dropped, the task releases the lock and ends.
@@ -82,6 +83,7 @@ impl Lock {
         loop {
             let candidacy = self.updates.borrow_and_update().clone();
             self.dcs.set_times(candidacy.timeouts);
+            self.dcs.reconfigure(&candidacy.dcs);
             // Some errors end when the address is released. The wait lets another replica take the lock first.
             if !self.can_own(&candidacy.vip) {
                 barred_until = clock::mono() + candidacy.timeouts.lock_ttl;

@@ -110,7 +110,7 @@ impl Survey {
         }
         let raft = raft.filter(|_| survey.dcs.is_err());
         let cause = async {
-            let raft = raft.as_ref()?;
+            let raft = raft?;
             NodeStatuses::gather_within(raft.voters(), security(raft), STORE_ROUND).await.cause_of_failed_read()
         };
         if let (Some(cause), ()) = tokio::join!(cause, survey.ask_all(&client, urls, wanted)) {
