@@ -99,6 +99,10 @@ pub fn in_own_session(command: &mut Command) {
     unsafe { command.pre_exec(|| Ok(rustix::process::setsid().map(drop)?)) };
 }
 
+pub fn member_name(index: usize) -> String {
+    char::from(b'a' + index as u8).to_string()
+}
+
 pub fn pg_bin() -> PathBuf {
     std::env::var_os("TAMADA_TEST_PG_BIN").map_or_else(|| "/usr/lib/postgresql/15/bin".into(), PathBuf::from)
 }
@@ -160,7 +164,7 @@ impl TestCluster {
         }
         let members = (0..count)
             .map(|i| Member {
-                name: char::from(b'a' + i as u8).to_string(),
+                name: member_name(i),
                 rest: free_port(),
                 postgres: free_port(),
                 parameters: "unix_socket_directories: ''".to_owned(),
@@ -207,7 +211,7 @@ impl TestCluster {
         if self.user.is_other {
             command.uid(self.user.uid).gid(self.user.gid);
         }
-        command.current_dir(&self.base).stdin(Stdio::null()).env("HOME", &self.base);
+        command.current_dir(&self.base).stdin(Stdio::null()).env("HOME", &self.base).envs(self.dcs.environment(None));
         command
     }
 
@@ -272,6 +276,7 @@ impl TestCluster {
         let log = self.log_file(&self.members[index].name);
         let mut command = self.command(program);
         command.args(arguments).arg("run").arg(self.config(index)).stdout(Stdio::null()).stderr(log);
+        command.envs(self.dcs.environment(Some(index)));
         in_own_session(&mut command);
         self.members[index].agent = Some(self.testbed.machine(index).spawn(command).expect("the binary was copied"));
     }
@@ -294,7 +299,7 @@ impl TestCluster {
         command.args(["--inh-caps", "--ambient-caps"].map(|set| format!("{set}=-all,{capabilities}")));
         command.arg("--pdeathsig=keep").arg(self.base.join("tamada")).arg("run").arg(self.config(index));
         command.current_dir(&self.base).env("HOME", &self.base).stdin(Stdio::null()).stdout(Stdio::null());
-        command.stderr(self.log_file(&self.members[index].name));
+        command.envs(self.dcs.environment(Some(index))).stderr(self.log_file(&self.members[index].name));
         in_own_session(&mut command);
         self.members[index].agent = Some(self.testbed.machine(index).spawn(command).expect("setpriv is installed"));
     }

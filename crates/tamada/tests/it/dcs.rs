@@ -1,4 +1,4 @@
-//! The DCS of a test cluster: a real etcd, or the embedded store.
+//! The DCS of a test cluster: etcd v3, the embedded store, or the real server of another backend.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,14 +7,20 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
 use rustix::process::Signal;
+use tamada_test_servers::{ClientSetup, DcsServer};
 use tamada_testing::free_port;
 
-use crate::cluster::{TestCluster, in_own_session, signal, wait};
+use crate::cluster::{TestCluster, in_own_session, member_name, signal, wait};
 use crate::testbed::Testbed;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// Starts a server on the loopback interface.
+pub type StartServer = fn() -> Box<dyn DcsServer>;
+
+#[derive(Clone, Copy, Debug)]
 pub enum DcsKind {
     Etcd,
+    /// Needs a testbed whose hosts share the test's network.
+    Server(StartServer),
     /// A voter in each member, plus this many voters without PostgreSQL.
     Embedded {
         witnesses: usize,
@@ -24,6 +30,14 @@ pub enum DcsKind {
 pub enum TestDcs {
     Etcd(Etcd),
     Embedded(Voters),
+    Server(Server),
+}
+
+pub struct Server {
+    server: Box<dyn DcsServer>,
+    /// One for each member.
+    setups: Vec<ClientSetup>,
+    is_down: bool,
 }
 
 pub struct Etcd {
@@ -47,6 +61,11 @@ impl TestDcs {
                 let (host, port, peer_port) = (testbed.address(members), free_port(), free_port());
                 Self::Etcd(Etcd { process: None, host, port, peer_port })
             }
+            DcsKind::Server(start) => {
+                let mut server = start();
+                let setups = (0..members).map(|index| server.add_member("test", &member_name(index))).collect();
+                Self::Server(Server { server, setups, is_down: false })
+            }
             DcsKind::Embedded { witnesses } => Self::Embedded(Voters {
                 // The witnesses run on the DCS host.
                 hosts: (0..=members).map(|host| testbed.address(host)).collect(),
@@ -57,6 +76,10 @@ impl TestDcs {
     }
 
     pub fn kill(&mut self) {
+        if let Self::Server(Server { server, is_down: is_down @ false, .. }) = self {
+            server.kill();
+            *is_down = true;
+        }
         for process in self.processes() {
             if let Some(mut process) = process.take() {
                 // It may have exited already.
@@ -70,6 +93,7 @@ impl TestDcs {
         match self {
             Self::Etcd(etcd) => vec![&mut etcd.process],
             Self::Embedded(voters) => voters.witnesses.iter_mut().collect(),
+            Self::Server(_) => Vec::new(),
         }
     }
 
@@ -78,7 +102,32 @@ impl TestDcs {
         match self {
             Self::Etcd(etcd) => format!("etcd3: {{hosts: '{}:{}'}}", etcd.host, etcd.port),
             Self::Embedded(voters) => voters.section(base, index),
+            Self::Server(server) => {
+                let ClientSetup { section, settings, .. } = &server.setups[index.unwrap_or(0)];
+                format!("{section}: {settings}")
+            }
         }
+    }
+
+    /// The variables that go with [`Self::section`].
+    pub fn environment(&self, index: Option<usize>) -> Vec<(String, String)> {
+        match self {
+            Self::Etcd(_) | Self::Embedded(_) => Vec::new(),
+            Self::Server(server) => server.setups[index.unwrap_or(0)].environment.clone(),
+        }
+    }
+
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Etcd(_) => "etcd",
+            Self::Embedded(_) => "embedded",
+            Self::Server(server) => server.setups[0].section,
+        }
+    }
+
+    pub fn server(&mut self) -> &mut dyn DcsServer {
+        let Self::Server(server) = self else { panic!("this cluster uses {}", self.name()) };
+        &mut *server.server
     }
 }
 
@@ -106,14 +155,14 @@ impl TestCluster {
     pub fn voters(&self) -> &Voters {
         match &self.dcs {
             TestDcs::Embedded(voters) => voters,
-            TestDcs::Etcd(_) => panic!("this cluster uses etcd"),
+            TestDcs::Etcd(_) | TestDcs::Server(_) => panic!("this cluster has no voters"),
         }
     }
 
     fn voters_mut(&mut self) -> &mut Voters {
         match &mut self.dcs {
             TestDcs::Embedded(voters) => voters,
-            TestDcs::Etcd(_) => panic!("this cluster uses etcd"),
+            TestDcs::Etcd(_) | TestDcs::Server(_) => panic!("this cluster has no voters"),
         }
     }
 
@@ -131,12 +180,18 @@ impl TestCluster {
         match &self.dcs {
             TestDcs::Etcd(etcd) => etcd.process.is_none(),
             TestDcs::Embedded(voters) => voters.witnesses.iter().any(Option::is_none),
+            TestDcs::Server(server) => server.is_down,
         }
     }
 
-    /// Starts etcd or the witnesses.
+    /// Starts the server or the witnesses.
     pub fn start_dcs(&mut self) {
-        match &self.dcs {
+        match &mut self.dcs {
+            TestDcs::Server(server) => {
+                if std::mem::take(&mut server.is_down) {
+                    server.server.restart();
+                }
+            }
             TestDcs::Etcd(_) => self.start_etcd(),
             TestDcs::Embedded(voters) => (0..voters.witnesses.len()).for_each(|witness| self.start_witness(witness)),
         }
@@ -235,6 +290,7 @@ impl TestCluster {
     fn signal_dcs_of(&self, member: usize, what: Signal) {
         match &self.dcs {
             TestDcs::Etcd(etcd) => signal(etcd.process.as_ref().expect("etcd runs").id(), what),
+            TestDcs::Server(_) => panic!("freeze it through TestDcs::server"),
             TestDcs::Embedded(_) => {
                 let others = self.members.iter().enumerate().filter(|(index, _)| *index != member);
                 others.filter_map(|(_, other)| other.agent_pid()).for_each(|pid| signal(pid, what));

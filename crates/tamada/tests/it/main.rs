@@ -19,6 +19,7 @@ macro_rules! over_each_store {
     };
 }
 
+mod backends;
 mod backups;
 mod chaos;
 mod client_routing;

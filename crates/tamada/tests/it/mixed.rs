@@ -13,10 +13,10 @@ use crate::router::{Ports, Standalone};
 use crate::testbed::Testbed;
 
 /// The smallest values that Patroni accepts.
-const TIMING: Timing = Timing { ttl: 20, loop_wait: 1, retry_timeout: 3 };
+pub const TIMING: Timing = Timing { ttl: 20, loop_wait: 1, retry_timeout: 3 };
 
 /// Patroni reads the same configuration file, but has no `run` subcommand.
-fn start_patroni(cluster: &mut TestCluster, index: usize, packages: &OsStr) {
+pub fn start_patroni(cluster: &mut TestCluster, index: usize, packages: &OsStr) {
     let arguments = ["-c", "PYTHONPATH=$0 exec python3 -m patroni \"$2\""].map(OsStr::new);
     cluster.start_program(index, Path::new("/bin/sh"), &[arguments[0], arguments[1], packages]);
 }

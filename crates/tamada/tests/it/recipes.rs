@@ -36,6 +36,7 @@ fn empty_dcs(cluster: &TestCluster) {
     match cluster.dcs {
         TestDcs::Etcd(_) => drop(cluster.etcdctl(&["del", "--prefix", "/service/test/"])),
         TestDcs::Embedded(_) => cluster.lose_store_of(0),
+        TestDcs::Server(_) => panic!("the recipes run on etcd v3 and the embedded store"),
     }
 }
 

@@ -15,7 +15,7 @@ use super::client::{Client, Target};
 use super::record::Record;
 use super::table::Row;
 use crate::cluster::{TestCluster, Timing, signal, wait};
-use crate::dcs::{DcsKind, TestDcs};
+use crate::dcs::DcsKind;
 use crate::testbed::Testbed;
 
 pub const MEMBERS: usize = 3;
@@ -206,10 +206,7 @@ impl Harness {
     fn print_row(&self, what: &str, begun: Duration, resumed: Duration, tally: &Tally) {
         let writes = self.record.writes();
         let gap = checker::longest_gap(writes.iter().filter(|write| write.sent_at >= begun));
-        let store = match &self.cluster.dcs {
-            TestDcs::Etcd(_) => "etcd",
-            TestDcs::Embedded(_) => "embedded",
-        };
+        let store = self.cluster.dcs.name();
         let testbed = if self.cluster.testbed.has_separate_machines() { "" } else { ", one machine" };
         Row {
             number: self.number,

@@ -50,7 +50,7 @@ fn rerun_in_user_namespace() {
     let test = thread.name().expect("the test harness names each thread after its test");
     let own = std::env::current_exe().expect("the test binary has a path");
     let mut again = Command::new("unshare");
-    again.args(NAMESPACE).arg(own).args(["--exact", test, "--nocapture"]).env(IN_NAMESPACE, "yes");
+    again.args(NAMESPACE).arg(own).args(["--exact", test, "--include-ignored", "--nocapture"]).env(IN_NAMESPACE, "yes");
     let out = again.output().expect("it ran before");
     let output = String::from_utf8_lossy(&out.stdout).into_owned() + &String::from_utf8_lossy(&out.stderr);
     assert!(out.status.success() && output.contains("1 passed"), "in a user namespace:\n{output}");
