@@ -80,6 +80,7 @@ pub struct TriggerSettings {
 #[derive(Clone, PartialEq, Debug)]
 pub enum Source {
     Etcd { endpoints: Vec<Endpoint>, user: Option<String>, password: Option<Secret> },
+    Consul { endpoints: Vec<Endpoint>, token: Option<Secret> },
     Embedded { voters: Vec<String>, password: Option<Secret> },
     Rest { endpoints: Vec<Url>, host_name: String },
 }
@@ -167,7 +168,9 @@ impl Source {
     /// The host of each endpoint.
     pub fn hosts(&self) -> Vec<String> {
         match self {
-            Self::Etcd { endpoints, .. } => endpoints.iter().map(|endpoint| endpoint.host.clone()).collect(),
+            Self::Etcd { endpoints, .. } | Self::Consul { endpoints, .. } => {
+                endpoints.iter().map(|endpoint| endpoint.host.clone()).collect()
+            }
             Self::Embedded { voters, .. } => {
                 voters.iter().filter_map(|voter| Some(Url::parse(voter, false, None)?.host)).collect()
             }

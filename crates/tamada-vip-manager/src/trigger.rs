@@ -9,6 +9,7 @@ mod retry;
 
 use std::time::Duration;
 
+use tamada_dcs::consul::ConsulKey;
 use tamada_dcs::embedded::EmbeddedKey;
 use tamada_dcs::etcd::EtcdKey;
 use tamada_dcs::{DcsError, RawKey};
@@ -16,10 +17,11 @@ use tamada_model::RaftConfig;
 use tamada_net::tls::{LoadError, TlsClient};
 
 use crate::http::tls_options;
+use crate::settings::keys::CONSUL_TOKEN;
 use crate::settings::{OnUnreachable, Source, TriggerSettings, Vip};
 use rest::Rest;
 
-/// The DCS clients name the agent's keys in their hints.
+/// The clients of etcd and of the embedded store name the agent's keys in their hints.
 const KEY_NAMES: [(&str, &str); 7] = [
     ("etcd3.username", "etcd-user"),
     ("etcd3.password", "etcd-password"),
@@ -42,6 +44,9 @@ impl Trigger {
         match settings.source.clone() {
             Source::Etcd { endpoints, user, password } => {
                 Self::Key(Box::new(EtcdKey::new(endpoints, user, password, tls, key)))
+            }
+            Source::Consul { endpoints, token } => {
+                Self::Key(Box::new(ConsulKey::new(endpoints, token, CONSUL_TOKEN.name, &tls, key)))
             }
             Source::Embedded { voters, password } => {
                 let config = RaftConfig { partners: voters, password, tls, ..RaftConfig::default() };
@@ -76,7 +81,9 @@ pub fn check_tls_files(vip: &Vip) -> Result<Option<String>, LoadError> {
     let files = &vip.trigger.tls;
     let Some(first) = files.ca.as_ref().or(files.cert.as_ref()) else { return Ok(None) };
     let is_used = match &vip.trigger.source {
-        Source::Etcd { endpoints, .. } => endpoints.iter().any(|endpoint| endpoint.https),
+        Source::Etcd { endpoints, .. } | Source::Consul { endpoints, .. } => {
+            endpoints.iter().any(|endpoint| endpoint.https)
+        }
         Source::Rest { endpoints, .. } => endpoints.iter().any(|url| url.is_https),
         Source::Embedded { .. } => true,
     };

@@ -19,10 +19,12 @@ use super::{
 const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
 const DEFAULT_RETRIES: u32 = 3;
 const ETCD_PORT: u16 = 2379;
+const CONSUL_PORT: u16 = 8500;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DcsType {
     Etcd,
+    Consul,
     Embedded,
     Rest,
 }
@@ -154,6 +156,7 @@ impl Checker<'_> {
         let dcs_type = self.dcs_type()?;
         let default_endpoint = match dcs_type {
             DcsType::Etcd => Some("http://127.0.0.1:2379"),
+            DcsType::Consul => Some("http://127.0.0.1:8500"),
             DcsType::Rest => Some("http://127.0.0.1:8008/"),
             DcsType::Embedded => None,
         };
@@ -181,13 +184,14 @@ impl Checker<'_> {
     }
 
     fn dcs_type(&mut self) -> Option<DcsType> {
-        let problem = match self.required(DCS_TYPE)?.as_str() {
+        match self.required(DCS_TYPE)?.as_str() {
             "etcd" | "etcd3" => return Some(DcsType::Etcd),
+            "consul" => return Some(DcsType::Consul),
             "raft" => return Some(DcsType::Embedded),
             "patroni" => return Some(DcsType::Rest),
-            "consul" => "is consul, which Tamada cannot read; with dcs-type patroni it follows the local REST API",
-            _ => "must be etcd, etcd3, raft or patroni",
-        };
+            _ => {}
+        }
+        let problem = "must be etcd, etcd3, consul, raft or patroni";
         self.report.fail(format!("given endpoint type not supported: {} {problem}", self.layer[&DCS_TYPE]));
         None
     }
@@ -195,6 +199,7 @@ impl Checker<'_> {
     fn source(&mut self, dcs_type: DcsType, has_tls_files: bool) -> Option<Source> {
         let (default_port, expected) = match dcs_type {
             DcsType::Etcd => (Some(ETCD_PORT), "a list of URLs, such as http://10.0.0.1:2379"),
+            DcsType::Consul => (Some(CONSUL_PORT), "a list of URLs, such as http://127.0.0.1:8500"),
             // The embedded store has no standard port.
             DcsType::Embedded => (Some(0), "a list of the voters' self_addr, such as 10.0.0.1:2222"),
             DcsType::Rest => (None, "a list of URLs, such as http://127.0.0.1:8008"),
@@ -205,6 +210,7 @@ impl Checker<'_> {
         let Some(urls) = urls else { return self.invalid(DCS_ENDPOINTS, expected) };
         let login_keys = match dcs_type {
             DcsType::Etcd => Some("etcd-user and etcd-password"),
+            DcsType::Consul => Some("consul-token"),
             DcsType::Embedded => Some("raft-password"),
             DcsType::Rest => None,
         };
@@ -212,12 +218,15 @@ impl Checker<'_> {
             self.warn(DCS_ENDPOINTS, &format!("has credentials in a URL, which are ignored; set {keys}"));
         }
         let secret = |key| self.text(key).map(Secret::new);
+        let endpoint = |url: Url| Endpoint { https: url.is_https, host: url.host, port: url.port };
         Some(match dcs_type {
             DcsType::Etcd => {
-                let endpoint = |url: Url| Endpoint { https: url.is_https, host: url.host, port: url.port };
                 let endpoints = urls.into_iter().map(endpoint).collect();
                 let password = secret(ETCD_PASSWORD);
                 Source::Etcd { endpoints, user: self.text(ETCD_USER).filter(|_| password.is_some()), password }
+            }
+            DcsType::Consul => {
+                Source::Consul { endpoints: urls.into_iter().map(endpoint).collect(), token: secret(CONSUL_TOKEN) }
             }
             DcsType::Embedded => {
                 Source::Embedded { voters: urls.iter().map(Url::authority).collect(), password: secret(RAFT_PASSWORD) }

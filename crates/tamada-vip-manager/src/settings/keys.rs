@@ -57,7 +57,7 @@ keys! {
     TRIGGER_VALUE: "trigger-value", Text, Address, ["nodename", "host"],
         "this member's name (default: the host name), or the HTTP status (200)";
     MANAGER_TYPE: "manager-type", Text, Address, ["hostingtype", HOSTING_TYPE], "basic (default) or hetzner";
-    DCS_TYPE: "dcs-type", Text, Address, ["endpoint-type", "type"], "etcd (default), etcd3, raft or patroni";
+    DCS_TYPE: "dcs-type", Text, Address, ["endpoint-type", "type"], "etcd (default), etcd3, consul, raft or patroni";
     DCS_ENDPOINTS: "dcs-endpoints", List, Address, ["endpoints", "endpoint"], "the endpoints, separated by commas";
     ETCD_USER: "etcd-user", Text, Address, [], "the user name for etcd";
     ETCD_PASSWORD: "etcd-password", Secret, Address, [], "its password";
@@ -65,7 +65,7 @@ keys! {
     ETCD_CERT_FILE: "etcd-cert-file", Text, Address, [], "the client certificate";
     ETCD_KEY_FILE: "etcd-key-file", Text, Address, [], "its private key";
     RAFT_PASSWORD: "raft-password", Secret, Address, [], "the embedded store's raft.password";
-    CONSUL_TOKEN: "consul-token", Secret, Address, [], "accepted, but not used";
+    CONSUL_TOKEN: "consul-token", Secret, Address, [], "the ACL token for Consul";
     INTERVAL: "interval", Text, Address, [], "milliseconds between reads of the trigger (1000)";
     RETRY_NUM: "retry-num", Text, Address, [], "rounds of ARP or neighbour advertisements (3)";
     RETRY_AFTER: "retry-after", Text, Address, [], "milliseconds between them (250)";

@@ -98,7 +98,9 @@ fn defaults_depend_on_the_dcs_type() {
     assert_eq!((etcd.trigger.value.as_str(), etcd.grace.as_millis()), ("db1.example.org", 700));
     assert_eq!((etcd.on_unreachable, etcd.retries, etcd.retry_after.as_millis()), (OnUnreachable::Release, 3, 250));
     let endpoints = |vip: Vip| match vip.trigger.source {
-        Source::Etcd { endpoints, .. } => endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "),
+        Source::Etcd { endpoints, .. } | Source::Consul { endpoints, .. } => {
+            endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+        }
         Source::Rest { endpoints, .. } => endpoints[0].join(&vip.trigger.key).to_string(),
         Source::Embedded { voters, .. } => voters.join(" "),
     };
@@ -107,6 +109,8 @@ fn defaults_depend_on_the_dcs_type() {
         endpoints(vip("--dcs-endpoints=a,http://[::1] --etcd-ca-file=f", "")),
         "https://a:2379 http://[::1]:2379"
     );
+    assert_eq!(endpoints(vip("--dcs-type=consul", "")), "http://127.0.0.1:8500");
+    assert_eq!(endpoints(vip("--dcs-type=consul --dcs-endpoints=a,https://b:1", "")), "http://a:8500 https://b:1");
     assert_eq!(endpoints(vip("--dcs-type=raft --dcs-endpoints=a:1,[::1]:2", "")), "a:1 [::1]:2");
     let rest =
         loaded("--ip=10.0.0.10 --netmask=24 --interface=eth0 --dcs-type=patroni", None).0.unwrap().vips.remove(0);
@@ -180,8 +184,7 @@ fn bad_settings_are_refused_with_their_place() {
         ("--interface=a/b", "", "--interface: \"a/b\" is not the name of a network interface"),
         ("", "mask: 25", "Conflicting settings: netmask (F, line 2) and mask (F, line 5) differ"),
         ("", "manager-type: hetzer", "manager-type (F, line 5) must be basic or hetzner"),
-        ("", "dcs-type: consul", "given endpoint type not supported: dcs-type (F, line 5) is consul"),
-        ("", "dcs-type: zookeeper", "must be etcd, etcd3, raft or patroni"),
+        ("", "dcs-type: zookeeper", "given endpoint type not supported: dcs-type (F, line 5) must be etcd, etcd3,"),
         ("--dcs-type=raft", "", "Setting dcs-endpoints is mandatory"),
         ("--dcs-type=raft --dcs-endpoints=a", "", "--dcs-endpoints must be a list of the voters' self_addr"),
         ("--dcs-type=patroni", "trigger-value: db1", "trigger-value (F, line 5) must be an HTTP status"),

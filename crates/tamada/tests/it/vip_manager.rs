@@ -1,5 +1,6 @@
 //! `tamada vip`. Each process runs on a separate machine, without root, with `CAP_NET_ADMIN` and `CAP_NET_RAW` only.
 
+mod consul;
 mod etcd;
 mod hetzner;
 mod members;
