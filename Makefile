@@ -2,6 +2,7 @@
 #
 #   make demo          three members on loopback, until Ctrl-C; DCS=etcd3 uses etcd instead of the embedded store
 #   make test          everything that must pass before a commit
+#   make test-all      the same, and the slow tests: faults and mixed clusters with Patroni on each DCS
 #   make docs          the manual as a book, in target/book
 #   make chaos         real clusters under faults, for twenty minutes; SCENARIO=14 runs only that one
 #   make soak          simulated clusters under faults, until Ctrl-C; SECONDS=600, SEEDS=100000, FIRST=1;
@@ -9,7 +10,7 @@
 #   make mutants       checks that the simulator detects each deliberate bug in mutants/; MUTANT=name runs only that one
 #   make upgrade-test  builds the first release, and upgrades a running cluster from it, member by member
 
-.PHONY: help demo test docs chaos soak mutants upgrade-test rust rust-if-missing
+.PHONY: help demo test test-all docs chaos soak mutants upgrade-test rust rust-if-missing
 .DEFAULT_GOAL := help
 
 # The demo's DCS.
@@ -22,9 +23,15 @@ demo: rust-if-missing
 	@scripts/need.sh rust compiler cluster $(filter etcd3,$(DCS))
 	@scripts/demo.sh
 
+TEST_NEEDS = rust compiler cluster etcd3 zookeeper routing backup linters patch
+
 test: rust-if-missing
-	@scripts/need.sh rust compiler cluster etcd3 routing backup linters patch
+	@scripts/need.sh $(TEST_NEEDS)
 	@scripts/test.sh
+
+test-all: rust-if-missing
+	@scripts/need.sh $(TEST_NEEDS)
+	@scripts/test.sh --all
 
 docs: rust-if-missing
 	@scripts/need.sh rust compiler

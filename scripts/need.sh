@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|rust|cluster|etcd3|routing|backup|linters|patch|pip|kernel …
+# Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|rust|cluster|etcd3|zookeeper|routing|backup|linters|patch|pip|kernel …
 #
 #   make      GNU make
 #   compiler  a C compiler and linker, for the Rust crates that contain C, and OpenSSL with its headers
 #   rust      checks that Rust is there and says how to get it: not from the distribution, which is too old
 #   cluster   PostgreSQL, and the small tools of the demo and the tests
 #   etcd3     etcd, for `make demo DCS=etcd3` and the tests
+#   zookeeper ZooKeeper and Java, for the tests
 #   routing   PgBouncer and HAProxy, for the tests
 #   backup    pgBackRest, for the tests
 #   linters   shellcheck, and what installs Python's linters
@@ -71,6 +72,10 @@ need() {
       ;;
     rust) check_rust ;;
     etcd3) want_etcd ;;
+    zookeeper)
+      want java default-jre-headless
+      if ! [ -e /usr/share/java/zookeeper.jar ]; then missing+=(libzookeeper-java); fi
+      ;;
     routing)
       want_server pgbouncer pgbouncer
       want_server haproxy haproxy
@@ -91,7 +96,7 @@ need() {
       want ip iproute2
       if ! [ -e /usr/share/zoneinfo/Europe/Berlin ]; then missing+=(tzdata); fi
       ;;
-    *) fail "need.sh: unknown argument '$1'; expected make, compiler, rust, cluster, etcd3, routing, backup, linters, pip or kernel." ;;
+    *) fail "need.sh: unknown argument '$1'; expected make, compiler, rust, cluster, etcd3, zookeeper, routing, backup, linters, pip or kernel." ;;
   esac
 }
 

@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
 # What `make test` runs once everything is installed: format, tidy, then the tests with the linters beside them.
+# With --all, as in `make test-all`, the tests that are marked as ignored run too.
 #
-# The tests start real PostgreSQL and etcd servers, on free ports and in temporary directories. PostgreSQL refuses to
+# The tests start real PostgreSQL and DCS servers, on free ports and in temporary directories. PostgreSQL refuses to
 # run as root; as root the tests therefore start it as the user `postgres`. That user cannot enter a checkout below
 # /root, so a test that wants the `tamada` binary run by `postgres` copies it into its temporary directory first and
 # makes that the working directory.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
+. scripts/test-servers.sh
 find_cargo
 
 # Clusters that clone and rewind side by side keep a disk so busy that their leases expire, so they live in memory if it has
@@ -45,7 +47,8 @@ step() { printf '\n== %s\n' "$*"; "$@"; }
 run_tests() {
   if cargo nextest --version >/dev/null 2>&1; then
     # Whole clusters mostly wait; who computes takes two places (.config/nextest.toml).
-    step cargo nextest run --locked --workspace --no-fail-fast --test-threads $((3 * $(nproc)))
+    step cargo nextest run --locked --workspace "${without[@]}" --no-fail-fast --test-threads $((3 * $(nproc))) \
+      -- "${skipped[@]}" "${ignored[@]}"
   else
     step cargo_test
   fi
@@ -55,7 +58,8 @@ run_tests() {
 cargo_test() {
   local log result=0
   log=$(mktemp)
-  cargo test --locked --workspace --lib --bins --tests --no-fail-fast 2>&1 | tee "$log" || result=$?
+  cargo test --locked --workspace "${without[@]}" --lib --bins --tests --no-fail-fast \
+    -- "${skipped[@]}" "${ignored[@]}" 2>&1 | tee "$log" || result=$?
   printf '\n'
   awk '/^test result:/ { binaries++; passed += $4; failed += $6; ignored += $8 }
        END { printf "test result: %d passed; %d failed; %d ignored; in %d test binaries\n", passed, failed, ignored, binaries }' "$log"
@@ -76,11 +80,18 @@ doc_tests() {
 say "PostgreSQL: $("$TAMADA_TEST_PG_BIN/postgres" --version), $TAMADA_TEST_PG_BIN"
 if [ -z "${TAMADA_TEST_PG17_BIN:-}" ]; then find_postgres_17; fi
 say "etcd:       $(etcd --version | head -n 1)"
+start_installing_dcs_servers
+ignored=()
+if [ "${1:-}" = --all ]; then
+  ignored=(--include-ignored)
+  if [ -z "${TAMADA_TEST_PATRONI:-}" ]; then find_patroni; fi
+fi
 step cargo fmt --all --check
 step cargo xtask tidy
 step scripts/mutants.sh --check
 step cargo test --locked --workspace --lib --bins --tests --no-run
 step doc_tests
+wait "$dcs_installation" || fail "The DCS servers for the tests could not be installed; see above."
 
 # The tests leave processor time unused, so the linters run beside them at idle priority.
 lints_log=$(mktemp)

@@ -1,0 +1,75 @@
+# shellcheck shell=bash disable=SC2154
+# Installs what the tests need and Debian does not have, into the cache. Sourced after lib.sh, which sets $cache.
+
+conda_program() { command -v micromamba || command -v mamba || command -v conda; }
+
+# The programs know the place that they were installed in, so a complete environment is marked, and not moved.
+conda_install() { # NAME PACKAGE…
+  local place=$cache/$1 log
+  if [ -e "$place/complete" ]; then return; fi
+  rm -rf "$place"
+  mkdir -p "$cache"
+  if ! log=$("$(conda_program)" create --yes --prefix "$place" --override-channels --channel conda-forge "${@:2}" 2>&1); then
+    say "$log" >&2
+    say "Could not install ${*:2} from conda-forge." >&2
+    return 1
+  fi
+  chmod -R a+rX "$place"
+  touch "$place/complete"
+}
+
+# Sets TAMADA_TEST_CONSUL_BIN and TAMADA_TEST_KUBERNETES_BIN, unless they are set, and starts to install what they name.
+# The caller waits for $dcs_installation. Without micromamba, `without` gets the options of cargo and `skipped` those of
+# the test harness that leave out a server that is not on PATH.
+start_installing_dcs_servers() {
+  local consul=false kubernetes=false
+  without=() skipped=()
+  if conda_program >/dev/null; then
+    if [ -z "${TAMADA_TEST_CONSUL_BIN:-}" ]; then
+      consul=true
+      export TAMADA_TEST_CONSUL_BIN=$cache/consul-1.7/bin
+    fi
+    if [ -z "${TAMADA_TEST_KUBERNETES_BIN:-}" ]; then
+      kubernetes=true
+      export TAMADA_TEST_KUBERNETES_BIN=$cache/kubernetes-1.34/bin
+    fi
+  else
+    if [ -z "${TAMADA_TEST_CONSUL_BIN:-}" ] && ! have consul; then leave_out consul; fi
+    if [ -z "${TAMADA_TEST_KUBERNETES_BIN:-}" ] && ! have kube-apiserver; then leave_out kubernetes; fi
+  fi
+  (
+    if $consul; then conda_install consul-1.7 consul=1.7; fi
+    if $kubernetes; then conda_install kubernetes-1.34 kubernetes-server=1.34 kubernetes-client=1.34; fi
+  ) &
+  # shellcheck disable=SC2034
+  dcs_installation=$!
+}
+
+leave_out() { # BACKEND
+  say "NOT tested, because micromamba is not installed: the $1 backend"
+  without+=(--exclude "tamada-dcs-$1")
+  skipped+=(--skip "backends::$1" --skip "vip_manager::$1")
+}
+
+# Patroni with patronictl and the client of each DCS. Sets TAMADA_TEST_PATRONI, unless the download fails.
+find_patroni() {
+  local place new
+  place=$cache/patroni-4.1.5-all-$(python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])')
+  if ! [ -d "$place" ]; then
+    mkdir -p "$cache"
+    new=$(mktemp -d "$cache/new.XXXXXX")
+    # Every version is pinned, so dependencies are not resolved.
+    if ! fetch "a cluster with members of Patroni" python3 -m pip install --quiet --no-deps --only-binary=:all: \
+      --target "$new" --no-binary=python-etcd,ydiff patroni==4.1.5 \
+      python-etcd==0.4.5 psycopg==3.3.2 psycopg-binary==3.3.2 dnspython==2.9.2 psutil==7.2.2 python-dateutil==4.0.0 \
+      PyYAML==6.0.5 six==1.17.0 typing-extensions==4.16.0 urllib3==2.8.1 \
+      click==8.5.1 prettytable==3.19.0 wcwidth==0.9.6 ydiff==1.4.2 kazoo==2.11.0 \
+      py-consul==1.8.0 requests==2.34.2 certifi==2026.10.19.post1 charset-normalizer==3.5.3 idna==3.22; then
+      rm -rf "$new"
+      return
+    fi
+    chmod -R a+rX "$new"
+    mv "$new" "$place"
+  fi
+  export TAMADA_TEST_PATRONI=$place
+}
