@@ -13,6 +13,7 @@ mod lock;
 mod member;
 mod protocol;
 mod recovery;
+mod sasl;
 mod servers;
 mod session;
 mod txn;

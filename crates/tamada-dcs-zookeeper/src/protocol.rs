@@ -27,6 +27,7 @@ const PING: i32 = 11;
 const CHECK: i32 = 13;
 const MULTI: i32 = 14;
 const AUTH: i32 = 100;
+const SASL: i32 = 102;
 const CLOSE_SESSION: i32 = -11;
 const FAILED_OP: i32 = -1;
 
@@ -80,10 +81,14 @@ impl fmt::Display for Code {
             Self::NOT_EMPTY => "the node has children (NotEmpty); remove them with zkCli.sh",
             Self::UNKNOWN_SESSION | Self::SESSION_EXPIRED => "the session has expired",
             Self::INVALID_ACL => "the ACL is not valid (InvalidACL); check the schemes and IDs in set_acls",
-            Self::AUTH_FAILED => "authentication failed (AuthFailed); check the schemes in auth_data",
+            Self::AUTH_FAILED => {
+                "authentication failed (AuthFailed); check auth_data, and that the server has its schemes"
+            }
             Self::SESSION_MOVED => "the session has moved to another server",
             Self::EPHEMERAL_ON_LOCAL_SESSION => "the session is local; set localSessionsUpgradingEnabled in zoo.cfg",
-            Self::AUTH_REQUIRED => "the server requires authentication; set auth_data or cert (SASL is not supported)",
+            Self::AUTH_REQUIRED => {
+                "the server requires authentication, which is missing or wrong; check auth_data or cert"
+            }
             Self::QUOTA_EXCEEDED => "the quota is exceeded (QuotaExceeded); see listquota in zkCli.sh",
             Self::THROTTLED => "the server is overloaded (ThrottledOp)",
             Self(other) => return write!(f, "error code {other}"),
@@ -159,6 +164,12 @@ impl Request {
         request.body.put_i32(0);
         put_sized(&mut request.body, scheme);
         put_sized(&mut request.body, credential);
+        request
+    }
+
+    pub fn sasl(token: &str) -> Self {
+        let mut request = Self::bare(SASL);
+        put_sized(&mut request.body, token);
         request
     }
 
@@ -338,6 +349,11 @@ impl Reply {
                 code => return Ok(Some((position, code))),
             }
         }
+    }
+
+    /// The reply to [`Request::sasl`].
+    pub fn sasl_token(&self) -> Result<String, Malformed> {
+        self.found().map_or(Ok(String::new()), |mut body| get_string(&mut body))
     }
 
     /// The path in a watch event.

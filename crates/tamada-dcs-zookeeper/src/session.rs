@@ -23,6 +23,7 @@ use crate::connection::{Broken, Connection, Pings};
 use crate::data_loss::{Evidence, Seen};
 use crate::locked;
 use crate::protocol::{Code, Request, Ticket, Watch};
+use crate::sasl;
 use crate::servers::Server;
 
 /// The session and connection that a call needs.
@@ -174,8 +175,14 @@ impl ZooKeeper {
         seen: Seen,
         is_session_lost: bool,
     ) -> Result<(), Broken> {
-        let logins = self.settings.auth_data.iter().map(|(scheme, secret)| Request::auth(scheme, secret.expose()));
-        let mut requests: Vec<_> = logins.chain([Request::sync()]).collect();
+        let mut requests = Vec::new();
+        for (scheme, credential) in &self.settings.auth_data {
+            match scheme.as_str() {
+                sasl::SCHEME => sasl::log_in(connection, credential.expose()).await?,
+                scheme => requests.push(Request::auth(scheme, credential.expose())),
+            }
+        }
+        requests.push(Request::sync());
         // A server whose leader was deposed can lag without having lost anything. Only a quorum confirms a loss.
         for is_confirmation in [false, true] {
             requests.push(Request::exists(&self.base, Watch::No));

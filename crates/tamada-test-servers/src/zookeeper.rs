@@ -34,10 +34,11 @@ pub struct ZooKeeperServer {
 }
 
 impl ZooKeeperServer {
-    /// The members' `digest` credential.
+    /// The members' credential, for `digest` and for SASL.
     pub const CREDENTIAL: &str = "member:secret";
-    /// The same, as an ACL names it.
+    /// The same, as a `digest` ACL names it.
     pub const ACL_ID: &str = "member:cmh/nvGyHk08wcMhuKK1/7UfMwc=";
+    pub const OTHER_SASL_CREDENTIALS: [&str; 2] = ["latin:geheimé", "cyrillic:пароль"];
     /// Sessions expire at multiples of this.
     pub const TICK: Duration = Duration::from_millis(200);
     pub const MAX_SESSION_TIMEOUT: Duration = Duration::from_secs(120);
@@ -53,13 +54,16 @@ impl ZooKeeperServer {
         // The limits are in ticks. They are high, so that a busy machine causes no election.
         let mut shared = format!(
             "tickTime={}\ninitLimit=300\nsyncLimit=100\nmaxSessionTimeout={}\nmaxClientCnxns=0\npreAllocSize=1024\n\
-             admin.enableServer=false\n4lw.commands.whitelist=*\nclientPortAddress=127.0.0.1\n{settings}\n",
+             admin.enableServer=false\n4lw.commands.whitelist=*\nclientPortAddress=127.0.0.1\n\
+             authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider\n{settings}\n",
             Self::TICK.as_millis(),
             Self::MAX_SESSION_TIMEOUT.as_millis(),
         );
         for id in (1..=servers).filter(|_| servers > 1) {
             writeln!(shared, "server.{id}=127.0.0.1:{}:{}", free_port(), free_port()).unwrap();
         }
+        let jaas = directory.join("jaas.conf");
+        fs::write(&jaas, Self::sasl_users()).unwrap();
         let mut server = Self { processes: Vec::new(), addresses, tls_port: None, directory };
         for index in 0..servers {
             let (data, file) = (server.reset_data(index), server.directory.join(format!("{index}.cfg")));
@@ -67,6 +71,7 @@ impl ZooKeeperServer {
             fs::write(&file, format!("{shared}dataDir={}\nclientPort={port}\n", data.display())).unwrap();
             let mut java = Command::new("java");
             java.args(JVM_OPTIONS).arg(format!("-Dzookeeper.DigestAuthenticationProvider.superDigest={}", SUPERUSER.1));
+            java.arg(format!("-Djava.security.auth.login.config={}", jaas.display()));
             java.args(["-cp", CLASS_PATH, "org.apache.zookeeper.server.quorum.QuorumPeerMain"]).arg(file);
             server.processes.push(Process::start(java, server.directory.join(format!("{index}.log"))));
         }
@@ -144,6 +149,12 @@ impl ZooKeeperServer {
         fs::create_dir(&data).unwrap();
         fs::write(data.join("myid"), (index + 1).to_string()).unwrap();
         data
+    }
+
+    fn sasl_users() -> String {
+        let users = Self::OTHER_SASL_CREDENTIALS.into_iter().chain([Self::CREDENTIAL]);
+        let users: String = users.map(|user| format!(" user_{}\"", user.replace(':', "=\""))).collect();
+        format!("Server {{ org.apache.zookeeper.server.auth.DigestLoginModule required{users}; }};\n")
     }
 
     /// The keys that `zookeeper` and `exhibitor` share.

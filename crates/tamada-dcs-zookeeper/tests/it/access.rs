@@ -21,6 +21,22 @@ pub async fn digest_acls_keep_others_out(server: &ZooKeeperServer) {
     }
 }
 
+pub async fn sasl_acls_keep_others_out(server: &ZooKeeperServer) {
+    let client = |credential: &str| {
+        let (acls, auth_data) = (vec![acl("sasl", "member")], vec![("sasl".into(), Secret::new(credential))]);
+        let session = ZooKeeperSession { acls, auth_data, ..ZooKeeperSession::default() };
+        open(&ZooKeeperConfig { session, ..config(server.addresses()) }, "/sasl/main", "a")
+    };
+    let member = client(ZooKeeperServer::CREDENTIAL);
+    done(member.acquire_leader(TIMEOUT).await);
+    done(member.renew_leader(Renewal::default(), TIMEOUT).await);
+    let read = async |credential| client(credential).read(Freshness::Linearizable, TIMEOUT).await;
+    assert_mentions(read("member:wrong").await, &["Refused", "AuthFailed", "auth_data"]);
+    for other in ZooKeeperServer::OTHER_SASL_CREDENTIALS {
+        assert_mentions(read(other).await, &["Refused", "NoAuth"]);
+    }
+}
+
 pub async fn errors_name_the_setting(server: &ZooKeeperServer) {
     let client = |session| open(&ZooKeeperConfig { session, ..config(server.addresses()) }, "/errors/main", "a");
     let unknown_scheme =

@@ -17,6 +17,7 @@ async fn checks_on_one_server() {
     let server = ZooKeeperServer::start_with(1, "minSessionTimeout=3000\nmaxSessionTimeout=60000");
     tokio::join!(
         access::digest_acls_keep_others_out(&server),
+        access::sasl_acls_keep_others_out(&server),
         access::errors_name_the_setting(&server),
         exhibitor::servers_are_discovered_and_refreshed(&server),
         nodes::the_layout_is_patronis_under_a_chroot(&server),
