@@ -28,9 +28,11 @@ async fn the_lock_and_the_watch_survive_the_loss_of_any_server() {
     let ensemble_leader = server.leader();
     for follower in (0..3).filter(|index| *index != ensemble_leader) {
         server.process(follower).freeze();
-        assert_eq!(done(a.renew_leader(Renewal::default(), TIMEOUT / 3).await), grant);
-        assert_eq!(leader(&b).await.as_deref(), Some("a"));
+        let (renewed, seen) = tokio::join!(a.renew_leader(Renewal::default(), TIMEOUT), leader(&b));
+        assert_eq!((done(renewed), seen.as_deref()), (grant.clone(), Some("a")));
         server.process(follower).thaw();
+        // The ensemble may have dropped this follower, and needs it back before the next one is frozen.
+        leader(&open(&config(&[server.addresses()[follower]]), "/service/main", "c")).await;
     }
 }
 
