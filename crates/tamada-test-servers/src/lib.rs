@@ -1,11 +1,13 @@
 //! Real DCS servers for tests, on free ports and in temporary directories.
 
 mod consul;
+mod etcd2;
 mod process;
 mod server;
 mod zookeeper;
 
 pub use consul::{ConsulNode, ConsulOptions, ConsulServer};
+pub use etcd2::Etcd2Server;
 pub use process::{Process, TempDir, program, wait_until};
 pub use server::{ClientSetup, DcsServer};
 pub use zookeeper::{Exhibitor, ExhibitorServer, ZooKeeperOperator, ZooKeeperServer};
