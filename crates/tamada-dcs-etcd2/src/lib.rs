@@ -1,1 +1,23 @@
-//! The DCS backend for etcd's v2 API.
+//! The DCS backend for etcd's v2 API, over HTTP.
+//!
+//! The v2 API has neither leases nor transactions: each key has its own ttl, and a request compares and writes one key.
+//! `request` and `reply` are the wire format, `client` chooses the node and rejects stale responses, and `keys`, `lock`
+//! and `watch` are the operations.
+
+mod backend;
+mod client;
+mod keys;
+mod lock;
+mod reply;
+mod request;
+mod restore;
+mod topology;
+mod watch;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use backend::Etcd2;
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

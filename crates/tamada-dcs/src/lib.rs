@@ -23,7 +23,7 @@ pub fn open(config: &DcsConfig, scope: DcsScope) -> Result<Arc<dyn Dcs>, DcsErro
     match config {
         DcsConfig::Etcd3(config) => Ok(Arc::new(etcd::Etcd::open(config, scope)?)),
 
-        DcsConfig::Etcd2(_) => Err(DcsError::Refused("etcd2: the backend is missing".into())),
+        DcsConfig::Etcd2(config) => Ok(Arc::new(tamada_dcs_etcd2::Etcd2::open(config, scope)?)),
 
         DcsConfig::Consul(config) => Ok(Arc::new(consul::Consul::open(config, scope)?)),
 

@@ -43,6 +43,7 @@ macro_rules! on_server {
     };
 }
 
+on_server!(etcd2: Etcd2Server::start);
 on_server!(consul: ConsulServer::start);
 on_server!(zookeeper: ZooKeeperServer::start);
 on_server!(#[ignore = "make test-all"] exhibitor: ExhibitorServer::start);
