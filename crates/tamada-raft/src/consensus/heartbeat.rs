@@ -18,7 +18,8 @@
 //!    these messages but do not reset their timers. Suppose that of five nodes only x reaches the others, including the
 //!    leader. Every election needs x, which would deny every pre-vote while the leader's heartbeats reach it.
 //!
-//! The election timeout grows with each failed election.
+//! The election timeout grows with each failed election. Wake-ups are most of an idle node's CPU time, so a follower
+//! starts to tick only when a heartbeat is overdue.
 //!
 //! [`Ticker::run`] runs alongside openraft. The RPC handler calls [`Ticker::on_leader_message`] and
 //! [`Ticker::on_vote_request`], and answers a [`PreVote`] with [`Ticker::grants_pre_vote`].
@@ -32,6 +33,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::{LogId, LogIdOptionExt, ServerState, Vote};
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::config::LEADER_LEASE;
@@ -39,10 +41,14 @@ use super::{Membership, NodeAddr, Raft};
 use crate::clock;
 use crate::disk::Disk;
 
-/// The interval of timer checks and heartbeats.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
+/// The time from a leader's message to a follower's first tick. It is well below the election timeout, so that a
+/// process that was suspended reads its messages before the timer can expire.
+const FIRST_TICK: Duration = Duration::from_millis(225);
+/// The interval of the further ticks.
 const TICK: Duration = Duration::from_millis(75);
-/// A tick may be late by a third. Time beyond that means that this process was not running, and is not counted.
-const TICK_MAX: Duration = Duration::from_millis(100);
+/// A tick may be this late. Time beyond that means that this process was not running, and is not counted.
+const TICK_DELAY_MAX: Duration = Duration::from_millis(25);
 /// A leader stops its heartbeats after this long without an acknowledgement from a majority. openraft would continue
 /// forever, and the followers in the same minority would believe that the cluster is healthy.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
@@ -51,7 +57,7 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The minimum election timeout. It exceeds `LEADER_LEASE`, during which voters reject candidates. A random jitter is
 /// added so that two nodes rarely campaign at once.
-const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(350);
+const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(390);
 const ELECTION_JITTER: Duration = Duration::from_millis(200);
 /// Each failed election doubles the election timeout, at most this many times. With an fsync of half a second, an
 /// election takes two seconds.
@@ -84,6 +90,7 @@ pub(crate) struct Ticker {
     disk: Disk,
     quorum: LeaderQuorum,
     timer: Arc<Mutex<ElectionTimer>>,
+    leader_message: Arc<Notify>,
 }
 
 /// How the [`Ticker`] reaches other voters.
@@ -121,6 +128,16 @@ impl ElectionTimer {
     fn has_expired(&self) -> bool {
         self.elapsed >= self.timeout
     }
+
+    fn until_next_tick(&self) -> Duration {
+        if self.elapsed.is_zero() && self.elections == 0 {
+            FIRST_TICK
+        } else if self.has_expired() {
+            TICK
+        } else {
+            TICK.min(self.timeout - self.elapsed)
+        }
+    }
 }
 
 impl LeaderQuorum {
@@ -135,7 +152,8 @@ impl LeaderQuorum {
 
 impl Ticker {
     pub(crate) fn new(raft: Raft, me: u64, disk: Disk, quorum: LeaderQuorum) -> Self {
-        Self { raft, me, disk, quorum, timer: Arc::new(Mutex::new(ElectionTimer::after(0))) }
+        let timer = Arc::new(Mutex::new(ElectionTimer::after(0)));
+        Self { raft, me, disk, quorum, timer, leader_message: Arc::default() }
     }
 
     /// Resets the election timer when a leader's message arrives. Ignores a deposed leader and a leader without a
@@ -143,6 +161,7 @@ impl Ticker {
     pub(crate) fn on_leader_message(&self, vote: &Vote<u64>, quorum: Quorum) {
         if quorum == Quorum::Held && *vote >= self.raft.server_metrics().borrow().vote {
             *self.locked() = ElectionTimer::after(0);
+            self.leader_message.notify_one();
         }
     }
 
@@ -172,11 +191,19 @@ impl Ticker {
     pub(crate) async fn run(self, network: impl TickerNetwork) {
         let mut last = clock::boottime();
         while self.raft.metrics().borrow().running_state.is_ok() {
-            sleep(TICK).await;
+            let is_leader = self.raft.server_metrics().borrow().state == ServerState::Leader;
+            let pause = if is_leader { HEARTBEAT_INTERVAL } else { self.locked().until_next_tick() };
+            let is_due = tokio::select! {
+                biased;
+                () = self.leader_message.notified() => false,
+                () = sleep(pause) => true,
+            };
             let now = clock::boottime();
-            let step = now.saturating_sub(last).min(TICK_MAX);
+            let step = now.saturating_sub(last).min(pause + TICK_DELAY_MAX);
             last = now;
-            self.tick(step, &network).await;
+            if is_due {
+                self.tick(step, &network).await;
+            }
         }
     }
 
@@ -261,7 +288,9 @@ impl Ticker {
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
         let confirmed = |voter: &u64| metrics.replication.as_ref().and_then(|of| *of.get(voter)?).index();
-        let is_waiting = |voter: &u64| self.waits_for_disk() || confirmed(voter) < metrics.last_log_index;
+        // A write that has only just begun may also outlast the next heartbeat.
+        let is_writing = !self.disk.busy_for().is_zero();
+        let is_waiting = |voter: &u64| is_writing || confirmed(voter) < metrics.last_log_index;
         for voter in membership.voter_ids().filter(|voter| *voter != self.me && is_waiting(voter)) {
             if let Some(addr) = membership.get_node(&voter) {
                 network.send_heartbeat(voter, addr, metrics.vote);

@@ -4,6 +4,8 @@
 //! long a candidate waits for votes. The first should be short, because it delays an election. The second must be long,
 //! because a vote counts only after fsync. This runtime therefore lengthens openraft's timeouts, which leaves those of
 //! `node::network` in effect.
+//!
+//! The same setting fixes the interval of openraft's tick, which this runtime also lengthens, to save idle CPU time.
 
 use std::future::Future;
 use std::time::Duration;
@@ -15,6 +17,10 @@ pub(crate) struct Runtime;
 
 /// Longer than any timeout in `node::network`.
 const RPC_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Added to each tick. With its heartbeats and elections off, openraft needs the tick only to make a leader that was
+/// removed from the cluster step down.
+const TICK_DELAY: Duration = Duration::from_millis(450);
 
 impl AsyncRuntime for Runtime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
@@ -40,8 +46,9 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::sleep(duration)
     }
 
+    /// Only the tick uses this.
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(deadline)
+        TokioRuntime::sleep_until(deadline + TICK_DELAY)
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(_: Duration, future: F) -> Self::Timeout<R, F> {
