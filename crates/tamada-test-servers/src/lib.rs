@@ -2,12 +2,14 @@
 
 mod consul;
 mod etcd2;
+mod kubernetes;
 mod process;
 mod server;
 mod zookeeper;
 
 pub use consul::{ConsulNode, ConsulOptions, ConsulServer};
 pub use etcd2::Etcd2Server;
+pub use kubernetes::{KubernetesKind, KubernetesServer};
 pub use process::{Process, TempDir, program, wait_until};
 pub use server::{ClientSetup, DcsServer};
 pub use zookeeper::{Exhibitor, ExhibitorServer, ZooKeeperOperator, ZooKeeperServer};
