@@ -33,7 +33,7 @@ pub fn open(config: &DcsConfig, scope: DcsScope) -> Result<Arc<dyn Dcs>, DcsErro
             Ok(Arc::new(tamada_dcs_zookeeper::ZooKeeper::open_with_exhibitor(config, scope)?))
         }
 
-        DcsConfig::Kubernetes(_) => Err(DcsError::Refused("kubernetes: the backend is missing".into())),
+        DcsConfig::Kubernetes(config) => Ok(Arc::new(tamada_dcs_kubernetes::Kubernetes::open(config, scope)?)),
 
         DcsConfig::Raft(config) => {
             let client = tamada_raft::Client::remote(config.voters(), embedded::security(config));

@@ -47,6 +47,8 @@ on_server!(etcd2: Etcd2Server::start);
 on_server!(consul: ConsulServer::start);
 on_server!(zookeeper: ZooKeeperServer::start);
 on_server!(#[ignore = "make test-all"] exhibitor: ExhibitorServer::start);
+on_server!(kubernetes: KubernetesServer::start);
+on_server!(#[ignore = "make test-all"] kubernetes_endpoints: KubernetesServer::start_with_endpoints);
 
 /// A cluster that has not been started.
 fn configured(server: StartServer, members: usize, timing: Timing) -> TestCluster {

@@ -1,0 +1,10 @@
+//! Tests of the Kubernetes backend, on a real kube-apiserver and on a scripted one.
+
+mod conformance;
+mod credentials;
+mod kubeconfig;
+mod objects;
+mod real_server;
+mod responses;
+mod scripted;
+mod support;

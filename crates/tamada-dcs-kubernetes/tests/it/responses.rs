@@ -1,0 +1,155 @@
+//! Throttling, server errors, and watches that expire or hang.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use tamada_dcs_port::{DcsError, WriteResult};
+use tamada_model::DcsConfig;
+
+use crate::scripted::{Scripted, list, object, reply, watch};
+use crate::support::{TIMEOUT, assert_contains, done, eventually, open, open_at, read, read_error};
+
+/// A list of pods, as opposed to a watch.
+const POD_LIST: &str = "/pods?labelSelector=cluster-name%3Ddb HTTP";
+
+fn status(message: &str) -> Value {
+    json!({"kind": "Status", "metadata": {}, "message": message})
+}
+
+/// The object of a creation, as the server would store it.
+fn stored(request: &str) -> Value {
+    let sent: Value = serde_json::from_str(request.split_once("\r\n\r\n").unwrap().1).unwrap();
+    object(sent["metadata"]["name"].as_str().unwrap(), 2, &sent["metadata"]["annotations"])
+}
+
+#[tokio::test]
+async fn a_throttled_write_is_repeated_after_the_delay() {
+    let mut throttled_at = None;
+    let server = Scripted::start(move |request| match throttled_at.map(|at: Instant| at.elapsed()) {
+        _ if request.starts_with("GET") => list(1, &[]),
+        Some(waited) if waited >= Duration::from_secs(2) => reply("201 Created", &stored(request)),
+        Some(_) => reply("400 Bad Request", &status("too early")),
+        None => {
+            throttled_at = Some(Instant::now());
+            reply("429 Too Many Requests\r\nRetry-After: 2", &status("slow down"))
+        }
+    });
+    done(open(&server.await.config(), "a").acquire_leader(TIMEOUT).await);
+}
+
+#[tokio::test]
+async fn a_throttled_write_has_failed_and_one_with_a_server_error_is_indeterminate() {
+    for (head, is_indeterminate) in [("429 Too Many Requests", false), ("504 Timeout\r\nRetry-After: 1", true)] {
+        let script =
+            move |request: &str| if request.starts_with("GET") { list(1, &[]) } else { reply(head, &status("busy")) };
+        let server = Scripted::start(script).await;
+        let dcs = open(&server.config(), "a");
+        read(&dcs).await;
+        // On a busy machine, a call can time out before or after its request instead.
+        eventually(head, async || match dcs.acquire_leader(Duration::from_millis(500)).await {
+            WriteResult::Failed(DcsError::Unreachable(reason)) => !is_indeterminate && reason.contains("busy"),
+            WriteResult::Indeterminate(reason) => is_indeterminate && reason.contains("busy"),
+            other => panic!("{other:?}"),
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_was_applied_before_an_error_is_recognized() {
+    for is_own_write in [true, false] {
+        let mut created = None;
+        let server = Scripted::start(move |request| match &created {
+            _ if request.starts_with("GET") => list(1 + u64::from(created.is_some()), created.as_slice()),
+            Some(_) => reply("409 Conflict", &status("already exists")),
+            None => {
+                let by_patroni = object("db-config", 2, &json!({"initialize": ""}));
+                created = Some(if is_own_write { stored(request) } else { by_patroni });
+                reply("500 Internal Server Error", &status("etcdserver: request timed out"))
+            }
+        });
+        let result = open(&server.await.config(), "a").begin_bootstrap(TIMEOUT).await;
+        assert_contains(result, if is_own_write { "Done" } else { "Indeterminate" });
+    }
+}
+
+#[tokio::test]
+async fn retriable_codes_follow_a_reload() {
+    let mut count = 0;
+    let server = Scripted::start(move |_| {
+        count += 1;
+        if count <= 3 { reply("403 Forbidden", &status("starting")) } else { list(1, &[]) }
+    })
+    .await;
+    let mut config = server.config();
+    let dcs = open(&config, "a");
+    assert_contains(read_error(&dcs, TIMEOUT).await, "refuses the request: starting");
+    config.retriable_http_codes = vec![403];
+    dcs.reconfigure(&DcsConfig::Kubernetes(config));
+    read(&dcs).await;
+}
+
+#[tokio::test]
+async fn an_expired_watch_starts_again_from_a_new_list() {
+    let mut revision = 10;
+    let server = Scripted::start(move |request| {
+        if request.contains("/configmaps") && request.contains("resourceVersion=10&") {
+            revision = 20;
+            return watch(&[json!({"type": "ERROR", "object": {"code": 410, "message": "too old resource version"}})]);
+        }
+        if request.contains("watch=true") { watch(&[]) } else { list(revision, &[]) }
+    })
+    .await;
+    let dcs = open(&server.config(), "a");
+    let _changes = dcs.changed();
+    eventually("both watches use the new revision", async || server.count("resourceVersion=20&") == 2).await;
+}
+
+#[tokio::test]
+async fn a_watch_that_misses_a_change_is_replaced() {
+    let revision = Arc::new(AtomicU64::new(10));
+    let current = revision.clone();
+    let server = Scripted::start(move |request| match current.load(Ordering::Relaxed) {
+        _ if request.contains("watch=true") => watch(&[]),
+        revision if request.contains("/configmaps") => list(revision, &[object("db-config", revision, &json!({}))]),
+        revision => list(revision, &[]),
+    })
+    .await;
+    let dcs = open_at(&server.config(), "/db", "a", Duration::from_secs(3));
+    tokio::time::timeout(TIMEOUT, dcs.changed().changed()).await.unwrap().unwrap();
+    revision.store(20, Ordering::Relaxed);
+    read(&dcs).await;
+    eventually("the watch starts again", async || server.count("resourceVersion=20&") > 0).await;
+}
+
+#[tokio::test]
+async fn pods_are_listed_only_while_the_leader_may_change() {
+    let revision = Arc::new(AtomicU64::new(10));
+    let current = revision.clone();
+    let server = Scripted::start(move |request| {
+        let added = json!({"type": "ADDED", "object": object("b", 11, &json!({"status": "{}"}))});
+        let lock = object("db-leader", 10, &json!({"leader": "a", "ttl": "600"}));
+        match (request.contains("/pods"), request.contains("watch=true"), current.load(Ordering::Relaxed)) {
+            (true, true, _) => watch(&[added]),
+            (true, false, _) => list(10, &[]),
+            (false, true, _) => watch(&[]),
+            (false, false, 10) => list(10, &[lock]),
+            (false, false, 20) => list(20, &[lock, object("db-failover", 20, &json!({"member": "b"}))]),
+            (false, false, later) => list(later, &[object("db-leader", later, &json!({}))]),
+        }
+    })
+    .await;
+    let dcs = open(&server.config(), "a");
+    let _changes = dcs.changed();
+    eventually("the watch delivers a pod", async || read(&dcs).await.members.len() == 1).await;
+    read(&dcs).await;
+    for (state, lists) in [(10, 0), (20, 2), (30, 2)] {
+        revision.store(state, Ordering::Relaxed);
+        let before = server.count(POD_LIST);
+        read(&dcs).await;
+        read(&dcs).await;
+        assert_eq!(server.count(POD_LIST) - before, lists, "at revision {state}");
+    }
+}
