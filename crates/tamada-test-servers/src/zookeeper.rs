@@ -157,9 +157,9 @@ impl ZooKeeperServer {
         format!("Server {{ org.apache.zookeeper.server.auth.DigestLoginModule required{users}; }};\n")
     }
 
-    /// The keys that `zookeeper` and `exhibitor` share.
+    /// The keys that `zookeeper` and `exhibitor` share. There is no `set_acls`: Patroni 4.1.5 takes only certificates there.
     fn credentials() -> Value {
-        json!({"auth_data": {"digest": Self::CREDENTIAL}, "set_acls": {format!("digest:{}", Self::ACL_ID): ["ALL"]}})
+        json!({"auth_data": {"digest": Self::CREDENTIAL}})
     }
 }
 
