@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tamada_dcs_port::{Renewal, WriteResult};
 use tamada_model::ConsulConfig;
-use tamada_test_servers::{ConsulOptions, ConsulServer};
+use tamada_test_servers::{ConsulOptions, ConsulServer, DcsServer as _};
 
 use crate::support::{LONG_TTL, TIMEOUT, assert_contains, config, done, failed, leader, open};
 
@@ -73,4 +73,16 @@ async fn a_failing_check_ends_the_session_and_is_named() {
     assert_contains(&failed(dcs.renew_leader(Renewal::default(), TIMEOUT).await), "'disk' is in critical state");
     server.expect("PUT", "agent/check/pass/disk", "");
     done(dcs.renew_leader(Renewal::default(), TIMEOUT).await);
+}
+
+/// A restarted server gives every session its full time again, so here the old one still exists and would be renewed.
+#[tokio::test]
+async fn a_session_that_may_have_expired_is_replaced() {
+    let mut server = ConsulServer::start();
+    let dcs = open(&config(server.address()), "a", Duration::from_secs(4));
+    let grant = done(dcs.acquire_leader(TIMEOUT).await);
+    server.kill();
+    tokio::time::sleep(grant.ttl).await;
+    server.restart();
+    assert_ne!(done(dcs.renew_leader(Renewal::default(), TIMEOUT).await).version, grant.version);
 }
