@@ -4,13 +4,14 @@
 #   make test          everything that must pass before a commit
 #   make test-all      the same, and the slow tests: faults and mixed clusters with Patroni on each DCS
 #   make docs          the manual as a book, in target/book
+#   make bench         Tamada beside Patroni, for about an hour; writes the tables and the chart of docs/performance.md
 #   make chaos         real clusters under faults, for twenty minutes; SCENARIO=14 runs only that one
 #   make soak          simulated clusters under faults, until Ctrl-C; SECONDS=600, SEEDS=100000, FIRST=1;
 #                      TUNED=1 uses a profile-guided build, which is faster in long runs
 #   make mutants       checks that the simulator detects each deliberate bug in mutants/; MUTANT=name runs only that one
 #   make upgrade-test  builds the first release, and upgrades a running cluster from it, member by member
 
-.PHONY: help demo test test-all docs chaos soak mutants upgrade-test rust rust-if-missing
+.PHONY: help demo test test-all docs bench chaos soak mutants upgrade-test rust rust-if-missing
 .DEFAULT_GOAL := help
 
 # The demo's DCS.
@@ -40,6 +41,10 @@ docs: rust-if-missing
 upgrade-test: rust-if-missing
 	@scripts/need.sh rust compiler cluster etcd3
 	@scripts/upgrade-test.sh
+
+bench: rust-if-missing
+	@scripts/need.sh rust compiler cluster etcd3 zookeeper routing bench
+	@scripts/bench.sh
 
 chaos: rust-if-missing
 	@scripts/need.sh rust compiler cluster etcd3 routing pip kernel

@@ -12,6 +12,7 @@
 #   linters   shellcheck, and what installs Python's linters
 #   patch     GNU patch, for the mutants
 #   pip       Python's installer, which fetches Patroni for one test
+#   bench     wrk, and a Python that can install Patroni
 #   kernel    User-mode Linux, for the test of a kernel's watchdog; only where the distribution has it
 #
 # Packages come from the distribution (Debian, Ubuntu), with sudo where we are not root. Nothing that the packages
@@ -85,6 +86,10 @@ need() {
     linters)
       want shellcheck shellcheck
       need pip
+      ;;
+    bench)
+      want wrk wrk
+      if ! /usr/bin/python3 -c 'import ensurepip' 2>/dev/null; then missing+=(python3-venv); fi
       ;;
     kernel) want linux.uml user-mode-linux ;;
     cluster)

@@ -1,4 +1,4 @@
-"""Measures how clients follow the primary, under Tamada and under its peers. Run it as root.
+"""Measures failovers, resources and client routing, under Tamada and under its peers. Run it as root.
 
 The exit code is 0 if every job ran to its end, whether or not the targets were met.
 """
@@ -19,6 +19,7 @@ if importlib.util.find_spec("psycopg") is None:
     sys.exit(f"psycopg 3 is missing; install it with: {sys.executable} -m pip install 'psycopg[binary]'")
 
 from . import plan
+from .dcs import Dcs
 from .model import Settings, System
 from .network import PATH
 from .results import Results
@@ -45,6 +46,11 @@ def parser() -> argparse.ArgumentParser:
     add("--tamada", type=absolute, metavar="FILE", help="Tamada's binary")
     add("--patroni", type=absolute, metavar="FILE", help="Patroni's program")
     add("--vip-manager", type=absolute, metavar="FILE", help="vip-manager's binary")
+    add("--consul", type=absolute, metavar="FILE", help="Consul's binary")
+    add("--kubernetes", type=absolute, metavar="DIR", help="the directory of kube-apiserver and kubectl")
+    add("--publish", type=absolute, metavar="DIR", help="the manual, whose tables and chart a complete run replaces")
+    add("--dcs", action="append", choices=[dcs.value for dcs in Dcs], help="for the scenario dcs (default: all)")
+    add("--load-minutes", type=positive, default=15, help="of the scenario false-failovers (default: %(default)s)")
     add("--scenario", action="append", choices=plan.SCENARIOS, help="may be repeated (default: all)")
     add("--system", choices=[system.value for system in System], help="default: both")
     add("--runs", type=positive, default=5, help="repetitions (default: %(default)s)")
@@ -74,7 +80,7 @@ def check_machine(options: argparse.Namespace) -> None:
         sys.exit(f"--user {options.user} must be an existing user other than root")
 
 
-def versions(settings: Settings, scenarios: list[str]) -> dict[str, str]:
+def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs]) -> dict[str, str]:
     """The version of each program that the run needs. Exits if one is missing."""
     needed: dict[str, str | Path | None] = {"etcd": "etcd", "postgres": settings.pg_bin / "postgres"}
     if "pgbouncer" in scenarios:
@@ -82,11 +88,17 @@ def versions(settings: Settings, scenarios: list[str]) -> dict[str, str]:
     if System.TAMADA in settings.systems:
         needed["tamada"] = settings.tamada
     if System.PEER in settings.systems:
-        needed |= {"patroni": settings.patroni, "vip-manager": settings.vip_manager, "haproxy": "haproxy"}
+        needed["patroni"] = settings.patroni
+        if not set(scenarios).isdisjoint(plan.ROUTING):
+            needed |= {"vip-manager": settings.vip_manager, "haproxy": "haproxy"}
+    if "dcs" in scenarios and Dcs.CONSUL in dcses:
+        needed["consul"] = settings.consul
+    if "dcs" in scenarios and Dcs.KUBERNETES in dcses:
+        needed["kubernetes"] = settings.kubernetes and settings.kubernetes / "kube-apiserver"
     found = {}
     for name, program in needed.items():
         if program is None:
-            sys.exit(f"--{name} is missing; give it, or select the other system with --system")
+            sys.exit(f"--{name} is missing; give it, or leave out what needs it with --system, --scenario or --dcs")
         if (path := shutil.which(program, path=PATH)) is None:
             sys.exit(f"{program} not found or not executable")
         option = "-v" if name == "haproxy" else "--version"
@@ -107,23 +119,27 @@ def main() -> int:
     check_machine(options)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     scenarios = options.scenario or list(plan.SCENARIOS)
+    dcses = [Dcs(name) for name in options.dcs or Dcs]
     settings = Settings(
         tamada=options.tamada,
         patroni=options.patroni,
         vip_manager=options.vip_manager,
+        consul=options.consul,
+        kubernetes=options.kubernetes,
         pg_bin=options.pg_bin,
         user=options.user,
         systems=(System(options.system),) if options.system else tuple(System),
         runs=options.runs,
         switchovers=options.switchovers,
         seconds=options.seconds,
+        load_minutes=options.load_minutes,
         copy_mib=options.copy_mib,
         connections=possible_connections(options.connections) if "idle" in scenarios else options.connections,
     )
-    stages = plan.stages(scenarios, settings.systems)
+    stages = plan.stages(scenarios, settings.systems, dcses)
     if not stages:
         sys.exit("the selected scenario has no peer")
-    results = Results(options.output, settings, versions(settings, scenarios))
+    results = Results(options.output, settings, versions(settings, scenarios, dcses))
     # The data is removed only at the end, because on some disks that takes long and would disturb the next job.
     with tempfile.TemporaryDirectory(prefix="tamada-bench-", dir=options.work) as work:
         shutil.chown(work, settings.user)
@@ -135,6 +151,8 @@ def main() -> int:
             return 130
         finally:
             print(results.markdown(), flush=True)
+    if options.publish and not results.failures:
+        results.publish(options.publish)
     return 1 if results.failures else 0
 
 

@@ -3,13 +3,13 @@
 import select
 import threading
 import time
-from itertools import pairwise
+from itertools import count, pairwise
 from typing import Self
 
 from psycopg import pq
 from psycopg.pq.abc import PGconn
 
-from .cluster import conninfo
+from .cluster import Cluster, conninfo
 from .network import Host
 from .waiting import wait_for
 
@@ -21,6 +21,9 @@ SHORT_HANDSHAKE_TIMEOUT = 0.1
 COMMIT_INTERVAL = 0.004
 RETRY_INTERVAL = 0.01
 
+# Each row of all writers has its own number.
+_numbers = count()
+
 
 class Writer:
     """Writes from the start of the `with` block, which waits for a first commit, to its end."""
@@ -30,6 +33,7 @@ class Writer:
         self._conninfo = f"{conninfo(address, port)} {OPTIONS}".encode()
         self._handshake_timeout = handshake_timeout
         self._commits: list[float] = []
+        self._acknowledged: set[int] = set()
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self.refused_connections = 0
@@ -53,6 +57,11 @@ class Writer:
 
     def longest_gap(self) -> float:
         return max(later - earlier for earlier, later in pairwise(self._commits))
+
+    def lost_commits(self, cluster: Cluster) -> int:
+        """The acknowledged rows that the primary does not have."""
+        present = cluster.sql(cluster.wait_for_primary(), "select number from probe")
+        return len(self._acknowledged - set(map(int, present.split())))
 
     def _run(self) -> None:
         with self._host.entered():
@@ -81,11 +90,13 @@ class Writer:
 
     def _write(self, connection: PGconn) -> None:
         while not self._stop.is_set():
-            if connection.exec_(b"insert into probe default values").status != pq.ExecStatus.COMMAND_OK:
+            number = next(_numbers)
+            if connection.exec_(b"insert into probe values (%d)" % number).status != pq.ExecStatus.COMMAND_OK:
                 self.failed_transactions += 1
                 self._log(connection)
                 return
             self._commits.append(time.monotonic())
+            self._acknowledged.add(number)
             time.sleep(COMMIT_INTERVAL)
 
     def _log(self, connection: PGconn) -> None:

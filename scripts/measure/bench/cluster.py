@@ -1,12 +1,16 @@
-"""A cluster under Tamada or Patroni: a host for each member, one for etcd and one for the application."""
+"""A cluster under Tamada or Patroni: a host for each member, one for the DCS and one for the application."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
+from functools import partial
 
+from . import dcs as servers
+from .dcs import ETCD_PORT, Dcs
 from .job import Environment
 from .model import BenchError, System
 from .network import INTERFACE, VIP, Command, Host, Process, as_user
+from .usage import process_name
 from .waiting import wait_for
 from .web import request
 
@@ -14,16 +18,16 @@ SCOPE = "bench"
 LEADER_KEY = f"/service/{SCOPE}/leader"
 POSTGRES_PORT = 5432
 REST_PORT = 8008
-ETCD_PORT = 2379
 
 
 @dataclass(frozen=True)
 class Timing:
-    ttl: int
-    loop_wait: int
-    retry_timeout: int
+    ttl: float
+    loop_wait: float
+    retry_timeout: float
 
 
+DEFAULT_TIMING = Timing(ttl=30, loop_wait=10, retry_timeout=10)
 # The lowest values that Patroni accepts. Both systems use them, unless a scenario waits for the lock to expire.
 COMMON_TIMING = Timing(ttl=20, loop_wait=1, retry_timeout=3)
 SHORT_TIMING = Timing(ttl=5, loop_wait=1, retry_timeout=2)
@@ -35,35 +39,62 @@ class Member:
     agent: Process | None = None
     vip_manager: Process | None = None
 
+    def agent_pids(self) -> list[int]:
+        """The agent, and Tamada's guard."""
+        return [pid for pid in self.host.pids() if process_name(pid) in ("tamada", "tamada-guard", "patroni")]
+
 
 class Cluster:
-    def __init__(self, env: Environment, system: System, timing: Timing = COMMON_TIMING, size: int = 3) -> None:
+    def __init__(
+        self, env: Environment, system: System, timing: Timing = COMMON_TIMING, size: int = 3, dcs: Dcs = Dcs.ETCD3
+    ) -> None:
         self.env = env
         self.system = system
         self.timing = timing
         self.members = [Member(env.network.add_host(f"n{number + 1}")) for number in range(size)]
-        self.etcd = env.network.add_host("etcd")
+        self.dcs = dcs
+        self.dcs_host = env.network.add_host("dcs")
         self.app = env.network.add_host("app")
         self._has_vip = False
+        self._is_synchronous = False
 
     def start(
-        self, *, vip: bool = False, sections: Mapping[str, object] | None = None, port: int = POSTGRES_PORT
+        self,
+        *,
+        vip: bool = False,
+        sections: Mapping[str, object] | None = None,
+        port: int = POSTGRES_PORT,
+        dynamic: Mapping[str, object] | None = None,
+        parameters: Mapping[str, object] | None = None,
+        initdb: Sequence[object] = (),
     ) -> None:
         """Bootstraps the cluster. `sections` are added to each member's file; `port` is the one that it publishes."""
         self._has_vip = vip
-        self.start_etcd()
+        self._is_synchronous = (dynamic or {}).get("synchronous_mode", "off") != "off"
+        self.start_dcs()
+        postgresql = {"use_pg_rewind": True, "parameters": {"wal_keep_size": "128MB", **(parameters or {})}}
+        bootstrap = {
+            "dcs": {**asdict(self.timing), "postgresql": postgresql, **(dynamic or {})},
+            "initdb": [{"encoding": "UTF8"}, "data-checksums", *initdb],
+        }
         for member in self.members:
-            configuration = self._configuration(member.host, port) | dict(sections or {})
+            configuration = self._configuration(member.host, port) | {"bootstrap": bootstrap, **(sections or {})}
             self.env.write_yaml(f"{member.host.name}.yml", configuration)
             self.start_member(member)
-            wait_for("there is a primary", self.primary)
-        self.sql(self.wait_until_healthy(), "create table probe (at timestamptz default now())")
+            # The embedded store starts only with all its voters.
+            if self.dcs is not Dcs.EMBEDDED:
+                self.wait_for_primary()
+                wait_for(f"{member.host.name} runs", partial(self._is_running, member))
+        self.sql(self.wait_until_healthy(), "create table probe (number bigint)")
 
-    def start_etcd(self) -> None:
-        url = f"http://{self.etcd.address}:{ETCD_PORT}"
-        options = ["--data-dir=etcd", f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
-        self.etcd.spawn("server", as_user(self.env.settings.user, ["etcd", *options]))
-        wait_for("etcd is ready", lambda: request(self.app, self.etcd.address, ETCD_PORT, "/health")[0] == 200)
+    def _is_running(self, member: Member) -> bool:
+        return self.get(member, "/health")[0] == 200
+
+    def _is_synchronous_standby(self, member: Member) -> bool:
+        return any(self.get(member, path)[0] == 200 for path in ("/synchronous", "/quorum"))
+
+    def start_dcs(self) -> None:
+        servers.start(self.dcs, self.env, self.dcs_host, SCOPE, [member.host for member in self.members])
 
     def start_member(self, member: Member) -> None:
         """Starts the agent and the peer's vip-manager, unless they are running."""
@@ -78,19 +109,19 @@ class Cluster:
         if self._has_vip and not is_tamada and (member.vip_manager is None or member.vip_manager.poll() is not None):
             member.vip_manager = host.spawn("vip-manager", self._vip_manager(host))
 
-    def dcs_sections(self) -> dict[str, object]:
-        return {"scope": SCOPE, "etcd3": {"hosts": f"{self.etcd.address}:{ETCD_PORT}"}}
+    def dcs_sections(self, own: Host | None = None) -> dict[str, object]:
+        hosts = [member.host for member in self.members]
+        return {"scope": SCOPE, self.dcs: servers.section(self.dcs, self.dcs_host, hosts, own)}
+
+    def addresses(self) -> str:
+        """All members, as a list of hosts for libpq."""
+        return ",".join(member.host.address for member in self.members)
 
     def _configuration(self, host: Host, port: int) -> dict[str, object]:
         directory = self.env.network.directory
-        dynamic = {"use_pg_rewind": True, "parameters": {"wal_keep_size": "128MB"}}
-        configuration = self.dcs_sections() | {
+        configuration = self.dcs_sections(host) | {
             "name": host.name,
             "restapi": {"listen": f"0.0.0.0:{REST_PORT}", "connect_address": f"{host.address}:{REST_PORT}"},
-            "bootstrap": {
-                "dcs": asdict(self.timing) | {"postgresql": dynamic},
-                "initdb": [{"encoding": "UTF8"}, "data-checksums"],
-            },
             "postgresql": {
                 "listen": f"0.0.0.0:{POSTGRES_PORT}",
                 "connect_address": f"{host.address}:{port}",
@@ -118,7 +149,7 @@ class Cluster:
             f"--interface={INTERFACE}",
             f"--trigger-key={LEADER_KEY}",
             f"--trigger-value={host.name}",
-            f"--dcs-endpoints=http://{self.etcd.address}:{ETCD_PORT}",
+            f"--dcs-endpoints=http://{self.dcs_host.address}:{ETCD_PORT}",
         ]
 
     def get(self, member: Member, path: str) -> tuple[int, str]:
@@ -136,6 +167,9 @@ class Cluster:
                 )
         return next((member for member in self.members if self.get(member, "/primary")[0] == 200), None)
 
+    def wait_for_primary(self) -> Member:
+        return wait_for("there is a primary", self.primary)
+
     def wait_until_healthy(self) -> Member:
         """Waits until all replicas stream and only the primary has the VIP, and returns the primary."""
 
@@ -148,6 +182,8 @@ class Cluster:
             return primary if all(member is primary or streams(member) for member in self.members) else None
 
         primary = wait_for("there is a primary and all replicas stream", check)
+        if self._is_synchronous:
+            wait_for("/sync names a standby", lambda: any(map(self._is_synchronous_standby, self.members)))
         if self._has_vip:
             wait_for("only the primary has the VIP", lambda: [m for m in self.members if m.host.has_vip()] == [primary])
         return primary

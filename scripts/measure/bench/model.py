@@ -22,6 +22,9 @@ class Settings:
     tamada: Path | None
     patroni: Path | None
     vip_manager: Path | None
+    consul: Path | None
+    # The directory of kube-apiserver and kubectl.
+    kubernetes: Path | None
     pg_bin: Path
     user: str
     systems: tuple[System, ...]
@@ -30,6 +33,7 @@ class Settings:
     seconds: int
     copy_mib: int
     connections: int
+    load_minutes: int
 
 
 @dataclass(frozen=True)

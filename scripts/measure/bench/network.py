@@ -11,6 +11,7 @@ import signal
 import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from itertools import product
 from pathlib import Path
 
 from .model import BenchError
@@ -138,16 +139,20 @@ class Host:
                     found.append(int(entry.name))
         return found
 
-    def power_off(self) -> None:
-        """Kills the host's processes without a packet to its peers. The host loses the VIP, as in a reboot."""
+    def kill_processes(self) -> None:
+        """Freezes them first, so that none reacts to the death of another."""
 
         def kill_all() -> bool:
             pids = self.pids()
-            for pid in pids:
+            for number, pid in product((signal.SIGSTOP, signal.SIGKILL), pids):
                 with suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGKILL)
+                    os.kill(pid, number)
             return not pids
 
-        self.disconnect()
         wait_for(f"the processes of {self.name} are gone", kill_all)
+
+    def power_off(self) -> None:
+        """Kills the host's processes without a packet to its peers. The host loses the VIP, as in a reboot."""
+        self.disconnect()
+        self.kill_processes()
         self.run(["ip", "address", "flush", "dev", INTERFACE, "to", VIP])

@@ -2,6 +2,8 @@
 
 import re
 import signal
+import subprocess
+from contextlib import suppress
 
 from .cluster import Cluster, conninfo
 from .model import BenchError
@@ -11,7 +13,11 @@ CLIENTS = 16
 
 
 def _command(cluster: Cluster, address: str, port: int, *options: str) -> Command:
-    return [cluster.env.settings.pg_bin / "pgbench", *options, conninfo(address, port)]
+    return [
+        cluster.env.settings.pg_bin / "pgbench",
+        *options,
+        f"{conninfo(address, port)} target_session_attrs=read-write",
+    ]
 
 
 def _figure(pattern: str, output: str) -> float:
@@ -38,8 +44,13 @@ class Load:
     def __init__(self, cluster: Cluster, address: str, port: int) -> None:
         self._log = cluster.app.log_file("pgbench")
         self._offset = self._log.stat().st_size if self._log.exists() else 0
-        options = ["--no-vacuum", f"--client={CLIENTS}", "--time=600"]
+        options = ["--no-vacuum", f"--client={CLIENTS}", "--time=86400"]
         self._process = cluster.app.spawn("pgbench", _command(cluster, address, port, *options))
+
+    def wait(self, seconds: float) -> None:
+        """Returns early if all clients have failed."""
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(seconds)
 
     def finish(self) -> tuple[float, int]:
         """Returns the numbers of committed and of failed transactions. A client of pgbench ends at its first error."""

@@ -3,20 +3,93 @@
 from collections.abc import Collection
 from functools import partial
 
+from .cluster import DEFAULT_TIMING, SHORT_TIMING, Timing
+from .dcs import Dcs
 from .job import Job
 from .model import System
-from .scenarios import idle, pgbouncer, throughput, vip_overlap, write_gap
+from .scenarios import (
+    failover,
+    false_failovers,
+    idle,
+    pgbouncer,
+    resources,
+    scale,
+    throughput,
+    vip_overlap,
+    write_gap,
+)
+from .scenarios.failover import Setup
 from .scenarios.vip_overlap import Fault
 from .scenarios.write_gap import Route
 
-SCENARIOS = ("switchover-vip", "switchover-router", "pgbouncer", "silent-host", "vip-overlap", "throughput", "idle")
+ROUTING = ("switchover-vip", "switchover-router", "pgbouncer", "silent-host", "vip-overlap", "throughput", "idle")
+SCENARIOS = ("failover", "dcs", "resources", "false-failovers", "scale", *ROUTING)
+
+LOAD_TIMINGS = (Timing(1.5, 0.5, 0.5), Timing(3, 1, 1), SHORT_TIMING)
+SHORTEST_TIMINGS = dict.fromkeys(Dcs, Timing(2, 0.5, 0.75)) | {Dcs.EMBEDDED: LOAD_TIMINGS[0]}
 
 
-def stages(scenarios: Collection[str], systems: Collection[System]) -> list[list[Job]]:
+def stages(scenarios: Collection[str], systems: Collection[System], dcses: Collection[Dcs]) -> list[list[Job]]:
     """The stages run one after another, and the jobs of a stage at the same time.
 
     A job that measures fractions of a second or loads the machine has a stage to itself.
     """
+    planned: list[list[Job]] = []
+    if "failover" in scenarios:
+        planned += _failover(systems)
+    if "dcs" in scenarios:
+        planned += _on_each_dcs(systems, dcses)
+    if "resources" in scenarios:
+        pairs = _pairs(systems, [Dcs.ETCD3, Dcs.EMBEDDED])
+        planned.append([Job(f"resources-{dcs}-{s}", partial(resources.idle, dcs, s)) for dcs, s in pairs])
+        planned += [[Job(f"responses-{system}", partial(resources.responses, system))] for system in systems]
+    if "false-failovers" in scenarios and System.TAMADA in systems:
+        planned.append([Job(f"load-{t.ttl:g}-tamada", partial(false_failovers.under_load, t)) for t in LOAD_TIMINGS])
+    if "scale" in scenarios and System.TAMADA in systems:
+        for count in scale.MEMBER_COUNTS:
+            planned.append([Job(f"members-{count}-tamada", partial(scale.members, count), in_memory=True)])
+        planned.append([Job("clusters-tamada", scale.clusters, in_memory=True)])
+    return [stage for stage in planned + _routing(scenarios, systems) if stage]
+
+
+def _pairs(systems: Collection[System], dcses: Collection[Dcs]) -> list[tuple[Dcs, System]]:
+    return [(dcs, s) for dcs in dcses for s in systems if s is System.TAMADA or dcs is not Dcs.EMBEDDED]
+
+
+def _host_lost(case: str, setup: Setup, system: System) -> Job:
+    """In memory, because several of these run at once, and their rewinds would disturb each other on one disk."""
+    return Job(f"{case}-{system}", partial(failover.host_lost, case, setup, system), in_memory=True)
+
+
+def _failover(systems: Collection[System]) -> list[list[Job]]:
+    case, setup = "postmaster-killed", Setup(timing=DEFAULT_TIMING)
+    planned = [[Job(f"{case}-{s}", partial(failover.postmaster_killed, case, setup, s)) for s in systems]]
+    if System.TAMADA in systems:
+        modes = {
+            mode: Setup(timing=SHORT_TIMING, dynamic={"synchronous_mode": mode}) for mode in ("off", "on", "quorum")
+        }
+        planned.append([_host_lost(f"host-lost-synchronous-{mode}", s, System.TAMADA) for mode, s in modes.items()])
+    return planned
+
+
+def _on_each_dcs(systems: Collection[System], dcses: Collection[Dcs]) -> list[list[Job]]:
+    pairs = _pairs(systems, dcses)
+    planned = [
+        [Job(f"switchover-{dcs}-{system}", partial(failover.switchover, f"switchover-{dcs}", Setup(dcs), system))]
+        for dcs, system in pairs
+    ]
+    lost = [_host_lost(f"host-lost-{dcs}", Setup(dcs), system) for dcs, system in pairs]
+    # Both systems of a DCS stay in one stage, so that they meet the same conditions.
+    planned += [lost[:6], lost[6:]]
+    if System.TAMADA in systems:
+        shortest = [
+            _host_lost(f"shortest-ttl-{dcs}", Setup(dcs, SHORTEST_TIMINGS[dcs]), System.TAMADA) for dcs in dcses
+        ]
+        planned += [shortest[:4], shortest[4:]]
+    return planned
+
+
+def _routing(scenarios: Collection[str], systems: Collection[System]) -> list[list[Job]]:
     tamada, peer = System.TAMADA in systems, System.PEER in systems
     planned: list[list[Job]] = []
 
@@ -48,4 +121,4 @@ def stages(scenarios: Collection[str], systems: Collection[System]) -> list[list
         planned.append([Job("throughput", throughput.throughput, in_memory=True)])
     if "idle" in scenarios:
         planned.append([Job("idle", idle.idle_connections, in_memory=True)])
-    return [stage for stage in planned if stage]
+    return planned

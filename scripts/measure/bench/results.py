@@ -1,4 +1,4 @@
-"""Keeps results.json and results.md up to date after every sample, so that an aborted run leaves its results."""
+"""Keeps results.json, results.md and chart.svg up to date after every sample, so that an aborted run leaves its results."""
 
 import json
 import os
@@ -7,8 +7,9 @@ import threading
 from dataclasses import asdict
 from pathlib import Path
 
-from . import report
+from . import chart, report
 from .model import Sample, Settings
+from .publish import publish
 
 
 class Results:
@@ -33,9 +34,15 @@ class Results:
 
     def markdown(self) -> str:
         failures = "".join(f"\nThe job {job} failed: {reason}\n" for job, reason in self.failures.items())
-        return report.table(self._samples, self._settings) + failures
+        tables = report.tables(self._samples, self._settings)
+        return "\n".join(f"## {section}\n\n{table}" for section, table in tables.items()) + failures
+
+    def publish(self, docs: Path) -> None:
+        publish(docs, report.tables(self._samples, self._settings), chart.svg(self._samples))
 
     def _save(self) -> None:
         content = self._header | {"samples": [asdict(sample) for sample in self._samples], "failures": self.failures}
         (self.directory / "results.json").write_text(json.dumps(content, indent=2, default=str) + "\n")
         (self.directory / "results.md").write_text(self.markdown())
+        if svg := chart.svg(self._samples):
+            (self.directory / "chart.svg").write_text(svg)

@@ -63,7 +63,7 @@ class Runner:
         ):
             assert worker.stdin and worker.stdout
             self._workers.append(worker)
-            timeout = threading.Timer(JOB_TIMEOUT_SECONDS, worker.kill)
+            timeout = threading.Timer(JOB_TIMEOUT_SECONDS + 60 * self._settings.load_minutes, worker.kill)
             timeout.daemon = True
             timeout.start()
             pickle.dump((job, self._settings, directory, logs), worker.stdin)

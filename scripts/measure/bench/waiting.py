@@ -10,13 +10,13 @@ from .model import BenchError
 T = TypeVar("T")
 
 
-def wait_for(what: str, check: Callable[[], T | None], timeout: float = 120) -> T:
+def wait_for(what: str, check: Callable[[], T | None], timeout: float = 120, interval: float = 0.1) -> T:
     """Polls until `check` returns a true value, and returns that."""
     deadline = time.monotonic() + timeout
     while time.monotonic() < deadline:
         if found := check():
             return found
-        time.sleep(0.1)
+        time.sleep(interval)
     raise BenchError(f"timed out after {timeout:g} s waiting until {what}")
 
 

@@ -16,7 +16,8 @@ from threading import Event
 from typing import Any
 
 from .. import proxies, stand_in
-from ..cluster import COMMON_TIMING, ETCD_PORT, LEADER_KEY, SHORT_TIMING, Cluster
+from ..cluster import COMMON_TIMING, LEADER_KEY, SHORT_TIMING, Cluster
+from ..dcs import ETCD_PORT
 from ..job import Environment
 from ..model import BenchError, Sample, System
 from ..usage import pss_mib
@@ -42,7 +43,7 @@ class Health:
 
 
 def _etcd(cluster: Cluster, path: str, body: object) -> Any:
-    status, text = request(cluster.app, cluster.etcd.address, ETCD_PORT, f"/v3/{path}", body)
+    status, text = request(cluster.app, cluster.dcs_host.address, ETCD_PORT, f"/v3/{path}", body)
     if status != 200:
         raise BenchError(f"etcd returned {status} for {path}: {text}")
     return json.loads(text)

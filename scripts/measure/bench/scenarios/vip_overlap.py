@@ -55,9 +55,9 @@ def _inject_and_repair(fault: Fault, cluster: Cluster, primary: Member, monitor:
             wait_for_takeover()
             primary.host.connect()
         case Fault.DCS_DOWN:
-            cluster.etcd.disconnect()
+            cluster.dcs_host.disconnect()
             time.sleep(cluster.timing.ttl + REPAIR_AFTER_SECONDS)
-            cluster.etcd.connect()
+            cluster.dcs_host.connect()
         case _:
             assert_never(fault)
 

@@ -1,0 +1,62 @@
+#!/usr/bin/env bash
+# What `make bench` runs: installs Patroni and the other peers into the cache, builds Tamada, and measures both.
+#
+# Without arguments it runs everything, and writes the tables and the chart of docs/performance.md. Arguments go to the
+# benchmark, which then leaves the manual alone: scripts/bench.sh --scenario dcs --dcs consul --runs 3
+#
+# TAMADA names a binary to use instead of building one, and VIP_MANAGER the peer's.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. scripts/lib.sh
+. scripts/test-servers.sh
+
+# The servers run as `postgres` and must reach the cache, which they cannot in an ordinary user's home.
+if [ "$(id -u)" != 0 ]; then
+  find_cargo
+  if [ -z "${TAMADA:-}" ]; then cargo build --release --locked -p tamada; fi
+  as_root env PATH="$PATH" TAMADA="${TAMADA:-${CARGO_TARGET_DIR:-target}/release/tamada}" \
+    VIP_MANAGER="${VIP_MANAGER:-}" scripts/bench.sh "$@"
+  exit
+fi
+
+# Debian 12 has only vip-manager 1, which cannot use etcd v3. This unpacks a newer suite's without adding it to apt.
+unpack_vip_manager() { # DIRECTORY
+  local work options
+  work=$(mktemp -d)
+  mkdir -p "$work/lists/partial"
+  touch "$work/status"
+  say "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian sid main" >"$work/sources.list"
+  options=(-qq -o "Dir::Etc::SourceList=$work/sources.list" -o Dir::Etc::SourceParts=- -o "Dir::Cache=$work"
+    -o "Dir::State::Lists=$work/lists" -o "Dir::State::Status=$work/status" -o APT::Sandbox::User=root)
+  if ! (cd "$work" && apt-get "${options[@]}" update && apt-get "${options[@]}" download vip-manager2); then
+    fail "Could not download vip-manager from Debian. Install version 2 or later, and name it in VIP_MANAGER."
+  fi
+  dpkg -x "$work"/vip-manager2_*.deb "$1"
+  rm -rf "$work"
+}
+
+start_installing_dcs_servers
+peers=$cache/bench-patroni-4.1.5
+if ! [ -x "$peers/bin/patroni" ]; then
+  /usr/bin/python3 -m venv "$peers"
+  "$peers/bin/pip" install --quiet 'patroni[etcd,etcd3,consul,zookeeper,kubernetes]==4.1.5' 'psycopg[binary]==3.3.*'
+  chmod -R a+rX "$peers"
+fi
+if [ -z "${VIP_MANAGER:-}" ]; then
+  VIP_MANAGER=$cache/vip-manager/usr/bin/vip-manager
+  if ! [ -x "$VIP_MANAGER" ]; then unpack_vip_manager "$cache/vip-manager"; fi
+fi
+if [ -z "${TAMADA:-}" ]; then
+  find_cargo
+  cargo build --release --locked -p tamada
+  TAMADA=${CARGO_TARGET_DIR:-target}/release/tamada
+fi
+wait "$dcs_installation"
+
+programs=(--tamada "$TAMADA" --patroni "$peers/bin/patroni" --vip-manager "$VIP_MANAGER" --pg-bin "$(pg_bin)")
+if [ -n "${TAMADA_TEST_CONSUL_BIN:-}" ]; then programs+=(--consul "$TAMADA_TEST_CONSUL_BIN/consul"); fi
+if [ -n "${TAMADA_TEST_KUBERNETES_BIN:-}" ]; then programs+=(--kubernetes "$TAMADA_TEST_KUBERNETES_BIN"); fi
+if [ $# = 0 ]; then set -- --publish docs; fi
+output=${CARGO_TARGET_DIR:-target}/bench/$(date +%Y%m%d-%H%M%S)
+say "Results and logs: $output"
+PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=scripts/measure exec "$peers/bin/python" -m bench --output "$output" "${programs[@]}" "$@"

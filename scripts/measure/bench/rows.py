@@ -1,0 +1,168 @@
+"""The rows of the result tables, with their targets."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from statistics import median
+
+from .dcs import Dcs
+from .plan import LOAD_TIMINGS, SHORTEST_TIMINGS
+
+
+@dataclass(frozen=True)
+class Target:
+    # None stands for `share` times the other figure of the row.
+    limit: float | None
+    is_minimum: bool = False
+    share: float = 1
+
+
+@dataclass(frozen=True)
+class Row:
+    title: str
+    case: str
+    metric: str
+    unit: str = ""
+    target: Target | None = None
+    # What Tamada is compared with. Without it, the row has no other figure.
+    other: str = ""
+    # A target of zero applies to the worst repetition or the sum, because a median would hide a failure.
+    summarize: Callable[[Sequence[float]], float] = median
+    # The other figure is Tamada's own in this case, and not the peer's.
+    other_case: str = ""
+
+
+ZERO = Target(0)
+AT_LEAST_THE_PEER = Target(None, is_minimum=True)
+WITH_VIP = "Patroni + vip-manager"
+WITH_HAPROXY = "Patroni + HAProxy"
+WITH_POOLER = "Patroni + vip-manager + PgBouncer"
+
+
+def _pooled(title: str, case: str) -> list[Row]:
+    return [
+        Row(f"{title}: failed transactions, in all", case, "failed_transactions", "", ZERO, WITH_POOLER, sum),
+        Row(f"{title}: longest pause", case, "gap_s", "s", Target(0.5), WITH_POOLER, max),
+        Row(f"{title}: median pause", case, "gap_s", "s", None, WITH_POOLER),
+    ]
+
+
+def _overlap(title: str, fault: str, target: Target | None = ZERO) -> Row:
+    return Row(f"VIP on two hosts, {title}: worst run", f"vip-overlap-{fault}", "overlap_s", "s", target, WITH_VIP, max)
+
+
+ROUTING = [
+    Row("Switchover, VIP: write gap", "switchover-vip", "gap_s", "s", Target(0.4), WITH_VIP),
+    Row("Switchover, router: write gap", "switchover-router", "gap_s", "s", Target(0.3), WITH_HAPROXY),
+    Row(
+        "Switchover, router: refused connections, in all",
+        "switchover-router",
+        "refused_connections",
+        "",
+        ZERO,
+        WITH_HAPROXY,
+        sum,
+    ),
+    *_pooled("Switchovers, PgBouncer on the router", "pgbouncer-router"),
+    *_pooled("Switchovers, PgBouncer on the VIP", "pgbouncer-vip"),
+    Row("Silent host, router: write gap", "silent-host-router", "gap_s", "s", Target(5)),
+    Row("Silent host, VIP: write gap", "silent-host-vip", "gap_s", "s", Target(5)),
+    Row("Silent host, VIP: write gap, 100 ms handshake timeout", "silent-host-vip", "short_handshake_gap_s", "s"),
+    _overlap("agent killed", "agent-killed"),
+    _overlap("only Patroni killed", "patroni-killed", None),
+    _overlap("agent frozen", "agent-frozen"),
+    _overlap("only Patroni frozen", "patroni-frozen", None),
+    _overlap("host partitioned", "partitioned"),
+    _overlap("DCS down", "dcs-down"),
+    Row("`pgbench -S -c 16`", "throughput", "select_tps", "tps", AT_LEAST_THE_PEER, "HAProxy"),
+    Row("`pgbench -S -c 16`: proxy's CPU time per transaction", "throughput", "select_cpu_us", "µs", None, "HAProxy"),
+    Row("`COPY`", "throughput", "copy_mib_per_s", "MiB/s", AT_LEAST_THE_PEER, "HAProxy"),
+    Row("`COPY`: proxy's CPU time per GiB", "throughput", "copy_cpu_s_per_gib", "s", None, "HAProxy"),
+    Row("Idle connections: number held", "idle", "connections", "", None, "HAProxy", min),
+    Row("Idle connections: PSS, scaled to 10,000", "idle", "pss_mib_per_10000", "MiB", Target(100), "HAProxy"),
+    Row("Idle connections: `/primary` p99", "idle", "check_p99_ms", "ms"),
+    Row("Idle connections: what they add to that", "idle", "check_p99_added_ms", "ms", Target(2)),
+    Row("Idle connections: failed checks, in all", "idle", "failed_checks", "", ZERO, summarize=sum),
+    # The lease lasts 4 s and is renewed after a third at the latest, so etcd reports at least 2 whole seconds.
+    Row(
+        "Idle connections: least time left of the 4 s lease",
+        "idle",
+        "lease_left_s",
+        "s",
+        Target(2, True),
+        summarize=min,
+    ),
+]
+
+DCS_NAMES = {
+    Dcs.ETCD3: "etcd v3",
+    Dcs.ETCD2: "etcd v2",
+    Dcs.CONSUL: "Consul",
+    Dcs.ZOOKEEPER: "ZooKeeper",
+    Dcs.EXHIBITOR: "Exhibitor",
+    Dcs.KUBERNETES: "Kubernetes",
+    Dcs.EMBEDDED: "Embedded store",
+}
+
+
+def _on_dcs(dcs: Dcs) -> list[Row]:
+    name, shortest = DCS_NAMES[dcs], SHORTEST_TIMINGS[dcs].ttl
+    fifth, no_slower = (None, None) if dcs is Dcs.EMBEDDED else (Target(None, share=0.2), Target(None))
+    return [
+        Row(f"**{name}**: switchover", f"switchover-{dcs}", "gap_s", "s", fifth, "Patroni"),
+        Row("host lost", f"host-lost-{dcs}", "gap_s", "s", no_slower, "Patroni"),
+        Row(f"host lost at `ttl` {shortest:g}", f"shortest-ttl-{dcs}", "gap_s", "s"),
+        Row("memory of agent and guard", f"switchover-{dcs}", "pss_mib", "MiB", Target(10), "Patroni"),
+    ]
+
+
+def _host_lost_in_mode(mode: str) -> list[Row]:
+    case, title = f"host-lost-synchronous-{mode}", f"Host lost at `ttl` 5, `synchronous_mode: {mode}`"
+    lost = Row("commits lost, in all", case, "lost_commits", "", None if mode == "off" else ZERO, summarize=sum)
+    return [Row(title, case, "gap_s", "s", Target(5)), lost]
+
+
+def _under_load(ttl: float) -> list[Row]:
+    case = f"false-failovers-{ttl:g}"
+    return [
+        Row(f"**`ttl` {ttl:g}**: failovers", case, "new_timelines"),
+        Row("times that the clients lost the primary", case, "interruptions"),
+        Row("transactions", case, "tps", "tps"),
+        Row("the machine's CPU use", case, "busy_percent", "%"),
+    ]
+
+
+def _scaled(title: str, job: str, usual: int, metric: str, unit: str, share: float) -> Row:
+    target = Target(None, share=share)
+    return Row(title, f"{job}-{10 * usual}", metric, unit, target, f"{usual} {job}", other_case=f"{job}-{usual}")
+
+
+SECTIONS = {
+    "failover": [
+        Row("PostgreSQL killed", "postmaster-killed", "gap_s", "s", None, "Patroni"),
+        *(row for mode in ("off", "on", "quorum") for row in _host_lost_in_mode(mode)),
+    ],
+    "dcs": [row for dcs in Dcs for row in _on_dcs(dcs)],
+    "resources": [
+        Row("Memory of an idle agent and its guard, on etcd", "resources-etcd3", "pss_mib", "MiB", None, "Patroni"),
+        Row("CPU time, on etcd", "resources-etcd3", "cpu_ms_per_s", "ms/s", None, "Patroni"),
+        Row("Memory, with a voter of the embedded store", "resources-raft", "pss_mib", "MiB"),
+        Row("CPU time, with a voter: mean of the members", "resources-raft", "cpu_ms_per_s", "ms/s", Target(2)),
+        Row("CPU time, with a voter: the Raft leader", "resources-raft", "most_cpu_ms_per_s", "ms/s"),
+        Row("`GET /primary` on 16 connections", "responses", "checks_per_s", "per s", None, "Patroni"),
+        Row("`tamadactl list`", "responses", "list_ms", "ms", None, "patronictl"),
+    ],
+    "false-failovers": [row for timing in LOAD_TIMINGS for row in _under_load(timing.ttl)],
+    # A member reads all member keys, so its work may grow with the cluster. Other clusters should not affect it.
+    "scale": [
+        _scaled("**30 members**: memory of each agent", "members", 3, "pss_mib", "MiB", 10),
+        _scaled("CPU time of each agent", "members", 3, "cpu_ms_per_s", "ms/s", 10),
+        _scaled("switchover", "members", 3, "gap_s", "s", 10),
+        _scaled("`tamadactl list`", "members", 3, "list_ms", "ms", 10),
+        _scaled("**100 clusters**: memory of each agent", "clusters", 10, "pss_mib", "MiB", 1.2),
+        _scaled("CPU time of each agent", "clusters", 10, "cpu_ms_per_s", "ms/s", 1.2),
+        _scaled("etcd's memory", "clusters", 10, "etcd_pss_mib", "MiB", 10),
+        _scaled("etcd's CPU time", "clusters", 10, "etcd_cpu_ms_per_s", "ms/s", 10),
+        _scaled("`tamadactl list`", "clusters", 10, "list_ms", "ms", 10),
+    ],
+    "routing": ROUTING,
+}
