@@ -9,13 +9,14 @@
 //! ```
 //!
 //! The guard knows a data directory, its postmaster, a deadline and any virtual IP addresses, and decides nothing.
-//! Whatever stalls the agent must not stall the guard, so it has no connections, allocates nothing, touches no disk,
+//! Whatever stalls the agent must not stall the guard, so it waits for no connection, allocates nothing, touches no disk,
 //! and is not a child of the agent.
 
 mod addresses;
 mod controller;
 mod fencer;
 mod mlock;
+pub mod own_unit;
 mod postgres_processes;
 mod previous;
 mod process;

@@ -20,11 +20,11 @@ use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
 
 use super::fencer::{AgentProcess, Fencer};
-use super::mlock;
 use super::postgres_processes::PostgresProcesses;
 use super::process::{Process, boot_id};
 use super::process_handle::ProcessHandle;
 use super::shm::SharedMemory;
+use super::{mlock, own_unit};
 
 /// Tells the guard that there is a new command.
 const WAKE_SIGNAL: Signal = Signal::USR1;
@@ -54,7 +54,9 @@ fn serve(path: PathBuf, data_dir: PathBuf, program: OsString) -> ExitCode {
     let started = prepare(me, path, data_dir, program).and_then(|mut fencer| {
         let command =
             fencer.take_over().ok_or_else(|| io::Error::other("the shared-memory file contains no command"))?;
-        let protections = [lock_memory(), raise_priority(), disable_oom_killer()].join("; ");
+        let unit_error = own_unit::request();
+        let protections = [lock_memory(), raise_priority(), disable_oom_killer()];
+        let protections = protections.into_iter().chain(unit_error.as_deref()).collect::<Vec<_>>().join("; ");
         let previous = fencer.shm.active_guard();
         fencer.shm.set_active_guard(fencer.me);
         if let Some(previous) = previous.and_then(ProcessHandle::open) {

@@ -16,6 +16,7 @@ use tokio::process::Command;
 use tokio::sync::{mpsc, watch};
 
 use super::controller::no_guard_message;
+use super::own_unit::SOCKET_VARIABLE;
 use super::previous::PreviousGuard;
 use super::process::Process;
 use super::process_handle::ProcessHandle;
@@ -226,6 +227,7 @@ impl Supervisor {
         let mut command = Command::new("/proc/self/exe");
         command.arg0("tamada").arg("guard").arg(&self.shm_file.path).arg(data_dir).arg(&self.program);
         command.env_clear().stdin(Stdio::from(self.shm_file.file.try_clone()?)).stdout(Stdio::piped());
+        command.envs(std::env::var_os(SOCKET_VARIABLE).map(|socket| (SOCKET_VARIABLE, socket)));
         // A guard without the capabilities still fences PostgreSQL.
         let pass_capability = || crate::capabilities::pass_to_guard().or(Ok(()));
         // SAFETY: between fork and exec, this makes only system calls.
