@@ -79,14 +79,17 @@ impl Context {
 
     /// The cluster named on the command line, else the configured scope.
     pub fn scope(&self, named: Option<&str>) -> Result<String, Failure> {
-        let scope = named.map(str::to_owned).or_else(|| self.setup.scope());
+        let scope = match named {
+            Some(named) => Some(named.to_owned()),
+            None => self.configured_scope()?,
+        };
         scope.ok_or_else(|| {
             Failure::command("No cluster name was provided, and the configuration has no scope. Name the cluster")
         })
     }
 
-    pub fn configured_scope(&self) -> Option<String> {
-        self.setup.scope()
+    pub fn configured_scope(&self) -> Result<Option<String>, Failure> {
+        self.setup.require_usable().map(|()| self.setup.scope())
     }
 
     pub fn dcs_config(&mut self) -> Result<DcsConfig, Failure> {

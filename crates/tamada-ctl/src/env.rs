@@ -6,12 +6,24 @@ use std::path::{Path, PathBuf};
 
 use tamada_config::Environment;
 
+/// Where `tamada init install` puts the configuration of a member and of a witness, and where the manual of release
+/// 0.1.0 put it.
+const INSTALLED: [&str; 3] = ["/etc/tamada/tamada.yml", "/etc/tamada/witness.yml", "/etc/tamada.yml"];
+
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Env(BTreeMap<String, String>);
+pub struct Env {
+    variables: BTreeMap<String, String>,
+    installed: Vec<PathBuf>,
+}
 
 impl Env {
     pub fn new(variables: impl IntoIterator<Item = (String, String)>) -> Self {
-        Self(variables.into_iter().collect())
+        Self { variables: variables.into_iter().collect(), installed: Vec::new() }
+    }
+
+    /// Sets the files that [`installed_config_file`](Self::installed_config_file) looks for, in order.
+    pub fn with_installed(self, files: impl IntoIterator<Item = PathBuf>) -> Self {
+        Self { installed: files.into_iter().collect(), ..self }
     }
 
     /// Variables whose name or value is not UTF-8 are ignored.
@@ -19,17 +31,17 @@ impl Env {
         let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         };
-        Self(std::env::vars_os().filter_map(text).collect())
+        Self::new(std::env::vars_os().filter_map(text)).with_installed(INSTALLED.map(PathBuf::from))
     }
 
     /// An empty variable counts as unset.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(String::as_str).filter(|value| !value.is_empty())
+        self.variables.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
     /// The variables, for `tamada_config` to read the `PATRONI_*` settings from.
     pub fn configuration(&self) -> Environment {
-        Environment::new(self.0.iter().map(|(name, value)| (name.clone(), value.clone())))
+        Environment::new(self.variables.iter().map(|(name, value)| (name.clone(), value.clone())))
     }
 
     /// `patronictl.yaml` in the user's configuration directory.
@@ -37,6 +49,11 @@ impl Env {
         let home = || Some(Path::new(self.get("HOME")?).join(".config"));
         let base = self.get("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?;
         Some(base.join("patroni").join("patronictl.yaml"))
+    }
+
+    /// The configuration of the service on this host. A file in a directory that the user may not search counts too.
+    pub fn installed_config_file(&self) -> Option<&Path> {
+        self.installed.iter().map(PathBuf::as_path).find(|file| file.try_exists().unwrap_or(true))
     }
 
     pub fn temp_dir(&self) -> PathBuf {

@@ -27,6 +27,7 @@ mod vip;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
+pub use cli::definition;
 pub use console::Console;
 pub use env::Env;
 pub use password::HiddenInput;

@@ -22,7 +22,8 @@ pub struct Setup {
     local: LocalConfig,
     dcs_url: Option<String>,
     insecure: bool,
-    checked: Option<CtlSettings>,
+    /// The error says why the installed file could not be read. Only commands that need a configuration fail with it.
+    checked: Option<Result<CtlSettings, String>>,
 }
 
 impl Setup {
@@ -30,20 +31,39 @@ impl Setup {
     pub fn load(global: &Args, env: &Env) -> Result<Self, Failure> {
         let environment = env.configuration();
         let named = global.text(CONFIG_FILE).or_else(|| env.get("PATRONICTL_CONFIG_FILE"));
+        let user_file = env.default_config_file().filter(|file| std::fs::File::open(file).is_ok());
         let local = match named {
             Some(file) if std::fs::metadata(file).is_ok() => load(Some(Path::new(file)), environment),
             Some(file) => return Err(missing(file)),
-            None => {
-                let default = env.default_config_file();
-                load(default.as_deref().filter(|file| std::fs::File::open(file).is_ok()), environment)
-            }
+            None => load(user_file.as_deref(), environment),
         };
         let local = local.map_err(|failure| invalid_config(&failure.errors))?;
         let dcs_url = global.text(DCS_URL).or_else(|| env.get("DCS_URL")).map(str::to_owned);
         if let Some(url) = &dcs_url {
             dcs_from_url(url).map_err(|error| Failure::Command(error.to_string()))?;
         }
-        Ok(Self { local, dcs_url, insecure: global.flag(INSECURE), checked: None })
+        let mut setup = Self { local, dcs_url, insecure: global.flag(INSECURE), checked: None };
+        // The installed file is the last resort, so that it changes nothing for a caller with another source.
+        let has_source = named.is_some() || user_file.is_some() || setup.names_dcs();
+        if let Some(file) = env.installed_config_file().filter(|_| !has_source) {
+            match load_installed(file, env) {
+                Ok(local) => setup.local = local,
+                Err(message) => setup.checked = Some(Err(message)),
+            }
+        }
+        Ok(setup)
+    }
+
+    /// Fails if the installed configuration was needed and could not be read.
+    pub fn require_usable(&self) -> Result<(), Failure> {
+        match &self.checked {
+            Some(Err(message)) => Err(Failure::Command(message.clone())),
+            Some(Ok(_)) | None => Ok(()),
+        }
+    }
+
+    fn names_dcs(&self) -> bool {
+        self.dcs_url.is_some() || rows::DCS_SECTIONS.iter().any(|store| self.local.document().contains_key(*store))
     }
 
     pub fn scope(&self) -> Option<String> {
@@ -97,15 +117,15 @@ impl Setup {
     }
 
     fn checked(&mut self) -> Result<&CtlSettings, Failure> {
-        if self.checked.is_none() {
-            self.checked = Some(self.check()?);
-        }
-        self.checked.as_ref().ok_or_else(|| Failure::command("the configuration was not checked"))
+        let checked = match self.checked.take() {
+            Some(checked) => checked,
+            None => Ok(self.check()?),
+        };
+        self.checked.insert(checked).as_ref().map_err(|message| Failure::Command(message.clone()))
     }
 
     fn check(&self) -> Result<CtlSettings, Failure> {
-        let has_store = rows::DCS_SECTIONS.iter().any(|store| self.local.document().contains_key(*store));
-        if !has_store && self.dcs_url.is_none() {
+        if !self.names_dcs() {
             return Err(Failure::Command(format!(
                 "Can not find suitable configuration of distributed configuration store\nAvailable implementations: {}",
                 rows::DCS_SECTIONS.join(", ")
@@ -113,6 +133,16 @@ impl Setup {
         }
         check_for_ctl(&self.local, self.dcs_url.as_deref()).map_err(|errors| invalid_config(&errors))
     }
+}
+
+fn load_installed(file: &Path, env: &Env) -> Result<LocalConfig, String> {
+    if let Err(error) = std::fs::File::open(file) {
+        return Err(format!(
+            "cannot read {}: {error}\nHint: run this with sudo, or name a file with -c.",
+            file.display()
+        ));
+    }
+    load(Some(file), env.configuration()).map_err(|failure| format_errors(&failure.errors))
 }
 
 fn missing(file: &str) -> Failure {
@@ -123,4 +153,31 @@ fn missing(file: &str) -> Failure {
 
 fn invalid_config(errors: &[ValidationError]) -> Failure {
     Failure::Command(format_errors(errors))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_installed_file_is_read_only_without_another_source() {
+        let base = std::env::temp_dir().join(format!("tamadactl-installed-{}", std::process::id()));
+        std::fs::create_dir_all(base.join("patroni")).unwrap();
+        let (installed, own) = (base.join("tamada.yml"), base.join("patroni/patronictl.yaml"));
+        std::fs::write(&installed, "scope: installed").unwrap();
+        std::fs::write(&own, "scope: own").unwrap();
+        let setup = |variables: &[(&str, &str)]| {
+            let env = Env::new(variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
+            let env = env.with_installed([base.join("absent.yml"), installed.clone()]);
+            Setup::load(&Args::default(), &env).ok().unwrap()
+        };
+        assert_eq!(setup(&[]).scope().as_deref(), Some("installed"));
+        assert_eq!(setup(&[("XDG_CONFIG_HOME", base.to_str().unwrap())]).scope().as_deref(), Some("own"));
+        assert_eq!(setup(&[("PATRONICTL_CONFIG_FILE", own.to_str().unwrap())]).scope().as_deref(), Some("own"));
+        assert_eq!(setup(&[("PATRONI_ETCD3_HOST", "127.0.0.1:1")]).scope(), None);
+        assert_eq!(setup(&[("DCS_URL", "etcd3://127.0.0.1:1")]).scope(), None);
+        std::fs::write(&installed, "scope: [").unwrap();
+        assert!(setup(&[]).require_usable().is_err());
+        std::fs::remove_dir_all(&base).unwrap();
+    }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::Value;
 use tamada_model::document::scalar_text;
-use tamada_model::{Member, PgVersion};
+use tamada_model::{AgentVersion, Member, PgVersion};
 
 use crate::cli::{Args, CLUSTER, MEMBERS};
 use crate::context::{Context, Request};
@@ -15,9 +15,12 @@ use crate::failure::Failure;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    // `tamada ctl` reports itself as `tamadactl`.
-    let name = if ctx.prog == "patronictl" { "patronictl" } else { "tamadactl" };
-    ctx.console.print(format_args!("{name} version {}", env!("CARGO_PKG_VERSION")));
+    // `tamada ctl` reports itself as `tamadactl`. Callers of `patronictl` expect a version of Patroni.
+    let (name, version) = match ctx.prog.as_str() {
+        "patronictl" => ("patronictl", AgentVersion::COMPATIBLE),
+        _ => ("tamadactl", env!("CARGO_PKG_VERSION")),
+    };
+    ctx.console.print(format_args!("{name} version {version}"));
     let Some(scope) = args.text(CLUSTER) else { return Ok(()) };
     let group = ctx.group(args)?;
     ctx.console.print("");

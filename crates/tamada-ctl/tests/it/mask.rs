@@ -21,7 +21,10 @@ const TEMPLATES: [Template; 4] = [
 impl Masks {
     pub fn apply(&self, text: &str) -> String {
         let text = text.replace(&self.directory, "{dir}").replace(&self.port.to_string(), "{port}");
-        let text = text.replace(concat!("version ", env!("CARGO_PKG_VERSION")), "version {version}");
+        let text =
+            text.replace(concat!("tamadactl version ", env!("CARGO_PKG_VERSION")), "tamadactl version {version}");
+        let compatible = format!("patronictl version {}", tamada_model::AgentVersion::COMPATIBLE);
+        let text = text.replace(&compatible, "patronictl version {version}");
         let zone = local_zone();
         let text = text.replace(&format!("10:10:00{zone}"), "10:10:00{zone}");
         templates(&text.replace(&format!("10:10:00.500000{zone}"), "10:10:00.500000{zone}"))

@@ -88,7 +88,7 @@ These nodes do not respond, this one included:
 }
 
 async fn confirm(ctx: &mut Context, voter: &RaftVoter) -> Result<(), Failure> {
-    let (what, expected) = match ctx.configured_scope() {
+    let (what, expected) = match ctx.configured_scope()? {
         Some(scope) => ("cluster name", scope),
         None => ("address of this node", voter.self_addr.clone()),
     };
