@@ -11,14 +11,8 @@ pub fn bin_dir(given: Option<&Path>) -> Result<PathBuf, DemoError> {
             let found = given.canonicalize().ok().filter(|directory| directory.join("initdb").is_file());
             found.ok_or_else(|| DemoError::WrongBinDir(given.to_owned()))
         }
-        None => newest_bin_dir().ok_or(DemoError::NoPostgres),
+        None => tamada_init::newest_bin_dir().ok_or(DemoError::NoPostgres),
     }
-}
-
-fn newest_bin_dir() -> Option<PathBuf> {
-    let packaged = (13..40).rev().flat_map(|v| [format!("/usr/lib/postgresql/{v}/bin"), format!("/usr/pgsql-{v}/bin")]);
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    packaged.map(PathBuf::from).chain(std::env::split_paths(&path)).find(|directory| directory.join("initdb").is_file())
 }
 
 /// The user that the members run as, if it is not the current one.

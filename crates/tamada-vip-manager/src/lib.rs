@@ -24,7 +24,8 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use daemon::{Daemon, Signals};
-use settings::{Flags, Report, Settings, keys};
+pub use settings::keys;
+use settings::{Flags, Report, Settings};
 use startup::Purpose;
 
 /// Notifications for systemd.

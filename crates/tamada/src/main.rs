@@ -2,7 +2,6 @@
 //! with subcommands), `tamadactl` and `patronictl`, `patroni_raft_controller` (a voter), or `vip-manager`.
 
 mod agent_handle;
-mod command_line;
 mod configuration;
 mod daemon;
 mod data_dir_lock;
@@ -32,9 +31,10 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use tamada_cli::{Action, Program, USAGE};
 use tamada_config::Environment;
+use tamada_model::AgentVersion;
 
-use command_line::{Action, Program, USAGE};
 use generate_config::GenerateError;
 
 fn main() -> ExitCode {
@@ -45,24 +45,27 @@ fn main() -> ExitCode {
     let arguments: Vec<OsString> = arguments.collect();
     let rest = || arguments[1..].to_vec();
     match (name.as_str(), arguments.first().and_then(|argument| argument.to_str())) {
+        ("tamadactl", Some("--version")) => print_version(&name),
         ("tamadactl" | "patronictl", _) => tamada_ctl::main(arguments, &name),
         ("patroni_raft_controller", _) => start(Program::Voter, arguments, &name),
         ("vip-manager", _) => tamada_vip_manager::main(&arguments, &name, process::SYSTEMD),
         (_, Some("vip")) => tamada_vip_manager::main(&rest(), &format!("{name} vip"), process::SYSTEMD),
         (_, Some("ctl")) => tamada_ctl::main(rest(), &format!("{name} ctl")),
         (_, Some("run")) => start(Program::Agent, rest(), &name),
+        (_, Some("init")) => tamada_init::main(rest()),
         (_, Some("demo")) => tamada_demo::main(rest()),
         (_, Some("voter")) => start(Program::Voter, rest(), &name),
         (_, Some("router")) => start(Program::Router, rest(), &name),
-        // Internal: only the agent starts these.
+        // Internal: only the agent and the packaged units start these.
         (_, Some("guard")) => tamada_fence::guard::run(rest()),
+        (_, Some(tamada_fence::guard::own_unit::COMMAND)) => tamada_fence::guard::own_unit::run(),
         (_, Some(tamada_pgbouncer::holder::COMMAND)) => tamada_pgbouncer::holder::run(),
         _ => start(Program::Agent, arguments, &name),
     }
 }
 
 fn start(program: Program, arguments: Vec<OsString>, name: &str) -> ExitCode {
-    match command_line::parse(program, arguments) {
+    match tamada_cli::parse(program, arguments) {
         Ok(Action::Run { config }) => {
             signals::defer();
             tamada_postgres::remember_file_limit();
@@ -80,15 +83,19 @@ fn start(program: Program, arguments: Vec<OsString>, name: &str) -> ExitCode {
             println!("{USAGE}");
             ExitCode::SUCCESS
         }
-        Ok(Action::Version) => {
-            println!("{name} {}", env!("CARGO_PKG_VERSION"));
-            ExitCode::SUCCESS
-        }
+        Ok(Action::Version) => print_version(name),
         Err(error) => {
             eprintln!("{USAGE}\n\nError: {error}");
             ExitCode::from(2)
         }
     }
+}
+
+/// Tools compare the second word of `patroni --version` with Patroni's releases, to learn which features it has.
+fn print_version(name: &str) -> ExitCode {
+    let version = if name == "patroni" { AgentVersion::COMPATIBLE } else { env!("CARGO_PKG_VERSION") };
+    println!("{name} {version}");
+    ExitCode::SUCCESS
 }
 
 fn exit_code(outcome: Result<(), GenerateError>) -> ExitCode {

@@ -146,11 +146,11 @@ fn query_and_restart_report_what_happened() {
 #[test]
 fn every_name_of_the_binary_accepts_options_after_the_file() {
     let cluster = TestCluster::new(DcsKind::Etcd, 1);
-    for name in ["patroni", "patroni_raft_controller"] {
+    for (name, expected) in [("patroni", "4.1.4"), ("patroni_raft_controller", env!("CARGO_PKG_VERSION"))] {
         let link = cluster.base.join(name);
         std::os::unix::fs::symlink("tamada", &link).unwrap();
         let version = succeeds(cluster.command(&link).args(["a.yml", "--version"]));
-        assert_eq!(version, format!("{name} {}\n", env!("CARGO_PKG_VERSION")));
+        assert_eq!(version, format!("{name} {expected}\n"));
         fails(cluster.command(&link).args(["a.yml", "--bogus"]), 2, "Error: unknown option --bogus");
     }
     succeeds(tamada(&cluster, &["new/s.yml", "--generate-sample-config"]).env("PATRONI_SUPERUSER_PASSWORD", "x"));

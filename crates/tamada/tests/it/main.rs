@@ -36,6 +36,7 @@ mod failsafe;
 mod faults;
 mod guard;
 mod guard_identity;
+mod init;
 mod losses;
 mod maintenance;
 mod major_upgrade;

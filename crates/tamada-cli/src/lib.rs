@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::error::{ContextKind, ErrorKind};
-use clap::{Arg, ArgAction, ArgGroup, Command, value_parser};
+use clap::{Arg, ArgAction, ArgGroup, Command, ValueHint, value_parser};
 use tamada_config::ListenPorts;
 
 pub const USAGE: &str = "\
@@ -14,6 +14,7 @@ Usage: tamada run [CONFIG]        run the agent that manages PostgreSQL on this 
        tamada vip [FLAG …]        keep a virtual IP on the leader (also: vip-manager)
        tamada router [CONFIG]     route clients to the primary and the replicas, without PostgreSQL
        tamada ctl COMMAND …       inspect and manage clusters (also: tamadactl)
+       tamada init …              generate and install the configuration of a new cluster
        tamada demo                run a cluster to try out on this machine
        tamada --validate-config [-i] [-p] [CONFIG]
        tamada --generate-sample-config [FILE]
@@ -123,23 +124,30 @@ fn ignore_extra_arguments(program: Program, arguments: &[OsString], error: Usage
     Ok(action)
 }
 
-fn grammar(program: Program) -> Command {
-    let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
+/// The help texts are for the man pages and the completions; `--help` prints [`USAGE`].
+pub fn grammar(program: Program) -> Command {
+    let flag = |name: &'static str, help: &'static str| Arg::new(name).long(name).help(help).action(ArgAction::SetTrue);
+    let file = Arg::new(FILE).value_name("CONFIG").value_parser(value_parser!(OsString)).value_hint(ValueHint::AnyPath);
+    let validate = flag(VALIDATE, "Check the configuration, print each problem, and exit");
     let common = Command::new("tamada")
         .no_binary_name(true)
         .infer_long_args(true)
         .args_override_self(true)
         .version(env!("CARGO_PKG_VERSION"))
         .disable_help_flag(true)
-        .arg(flag("help").short('h').action(ArgAction::Help))
-        .arg(Arg::new(FILE).value_parser(value_parser!(OsString)));
+        .arg(flag("help", "Print help").short('h').action(ArgAction::Help))
+        .arg(file.help("The configuration file or directory; default: the PATRONI_* environment variables"));
     match program {
         Program::Voter => common,
-        Program::Router => common.arg(flag(VALIDATE)),
-        Program::Agent => common
-            .args([VALIDATE, SAMPLE, GENERATE].map(|mode| flag(mode).group(MODE)))
-            .group(ArgGroup::new(MODE))
-            .args([flag(IGNORE_PORT).short('i'), flag(PRINT).short('p'), Arg::new(DSN).long(DSN)]),
+        Program::Router => common.arg(validate),
+        Program::Agent => common.group(ArgGroup::new(MODE)).args([
+            validate.group(MODE),
+            flag(SAMPLE, "Write a sample configuration to CONFIG or to standard output").group(MODE),
+            flag(GENERATE, "Write a running server's configuration to CONFIG or to standard output").group(MODE),
+            flag(IGNORE_PORT, "With --validate-config: a port to listen on may be in use").short('i'),
+            flag(PRINT, "With --validate-config: print the configuration").short('p'),
+            Arg::new(DSN).long(DSN).help("With --generate-config: the server to connect to"),
+        ]),
     }
 }
 

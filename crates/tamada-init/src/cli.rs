@@ -1,0 +1,200 @@
+//! The command line of `tamada init`.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use ipnet::IpNet;
+use tamada_vip::{AddressError, VirtualIp};
+
+use crate::cluster::Options;
+use crate::host::{self, HostArgument};
+use crate::install::InstallOptions;
+use crate::render::{CONFIG_DIR, DEFAULT_INTERFACE};
+
+pub const INSTALL: &str = "install";
+pub const ADD: &str = "add";
+pub const RENEW: &str = "renew";
+
+const NAME: &str = "name";
+const HOSTS: &str = "hosts";
+const WITNESS: &str = "witness";
+const VIP: &str = "vip";
+const CLIENTS: &str = "clients";
+const PORT: &str = "port";
+const INTERFACE: &str = "interface";
+const BIN_DIR: &str = "bin-dir";
+const DATA_DIR: &str = "data-dir";
+const OUTPUT: &str = "output";
+const DIRECTORY: &str = "directory";
+const TARGET: &str = "config-dir";
+const USER: &str = "user";
+const SKIP_CHECKS: &str = "skip-network-checks";
+
+const EXAMPLE: &str = "\
+Example:
+  tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.10/24";
+
+pub fn definition() -> Command {
+    let witness = option(WITNESS, "[NAME=]ADDRESS", "A host without PostgreSQL that votes in the embedded store");
+    let vip = option(VIP, "IP[/PREFIX]", "An unused address that follows the primary");
+    let clients = option(CLIENTS, "NETWORK", "A network of applications, for pg_hba.conf; default: the hosts' subnets");
+    Command::new("init")
+        .about("Generate the configuration, secrets and certificates of a new cluster, one directory per host")
+        .after_help(EXAMPLE)
+        .arg_required_else_help(true)
+        .args_conflicts_with_subcommands(true)
+        .subcommand_negates_reqs(true)
+        .disable_help_subcommand(true)
+        .args([
+            option(NAME, "NAME", "The name of the cluster").required(true).value_parser(host::name),
+            hosts_argument(),
+            witness.value_parser(str::parse::<HostArgument>).action(ArgAction::Append),
+            vip.value_parser(virtual_ip).action(ArgAction::Append),
+            clients.value_parser(network).action(ArgAction::Append),
+            option(PORT, "PORT", "PostgreSQL's port")
+                .value_parser(value_parser!(u16).range(1024..))
+                .default_value("5432"),
+            option(DATA_DIR, "DIR", "PostgreSQL's data directory; default: /var/lib/postgresql/NAME/data")
+                .value_parser(absolute_path),
+            bin_dir_option(),
+            interface_option().requires(VIP),
+            output_option("Where to write; default: ./NAME"),
+        ])
+        .subcommands([
+            install(),
+            Command::new(ADD)
+                .about("Generate the directories of further database hosts")
+                .args([cluster_directory(), hosts_argument()]),
+            Command::new(RENEW)
+                .about("Generate a new key and certificate for every host")
+                .args([cluster_directory(), output_option("Where to write; default: ./NAME-renewed")]),
+        ])
+}
+
+fn install() -> Command {
+    Command::new(INSTALL).about("Install a host's directory on that host, as root").args([
+        directory_argument("This host's directory, as `tamada init` wrote it"),
+        bin_dir_option(),
+        interface_option(),
+        option(TARGET, "DIR", "Where to install").value_parser(absolute_path).default_value(CONFIG_DIR),
+        option(USER, "USER", "The user of the service; default: postgres, or tamada on a witness"),
+        Arg::new(SKIP_CHECKS)
+            .long(SKIP_CHECKS)
+            .action(ArgAction::SetTrue)
+            .help("Do not check that this host has its address, and that its ports are free"),
+    ])
+}
+
+fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).value_name(value).help(help)
+}
+
+fn hosts_argument() -> Arg {
+    Arg::new(HOSTS)
+        .value_name("NAME=ADDRESS")
+        .help("A database host, with its IP address or host name; NAME= is optional")
+        .value_parser(str::parse::<HostArgument>)
+        .action(ArgAction::Append)
+        .required(true)
+}
+
+fn directory_argument(help: &'static str) -> Arg {
+    Arg::new(DIRECTORY).value_name("DIR").help(help).value_parser(value_parser!(PathBuf)).required(true)
+}
+
+fn cluster_directory() -> Arg {
+    directory_argument("The cluster's directory, as `tamada init` wrote it")
+}
+
+fn output_option(help: &'static str) -> Arg {
+    option(OUTPUT, "DIR", help).short('o').value_parser(value_parser!(PathBuf))
+}
+
+fn bin_dir_option() -> Arg {
+    option(BIN_DIR, "DIR", "The directory of PostgreSQL's programs; default: the newest version on the host")
+        .value_parser(absolute_path)
+}
+
+fn interface_option() -> Arg {
+    option(INTERFACE, "NAME", "The interface for the virtual IPs; default: the one in their subnet")
+        .value_parser(|name: &str| VirtualIp::parse("192.0.2.1/24", name).map(|_| name.to_owned()))
+}
+
+fn absolute_path(text: &str) -> Result<String, &'static str> {
+    let path = text.trim_end_matches('/');
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@~".contains(c);
+    match path.starts_with('/') && path.chars().all(is_plain) {
+        true => Ok(path.to_owned()),
+        false => Err("expected an absolute path of letters, digits and `/._-+@~`"),
+    }
+}
+
+fn network(text: &str) -> Result<IpNet, &'static str> {
+    let net = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+    net.map(|net| net.trunc()).map_err(|_| "expected an IP address or a network, such as 10.0.1.0/24")
+}
+
+fn virtual_ip(text: &str) -> Result<IpNet, AddressError> {
+    let net = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+    let net = net.map_err(|_| AddressError::Syntax(text.to_owned()))?;
+    VirtualIp::new(net.addr(), net.prefix_len(), DEFAULT_INTERFACE).map(|_| net)
+}
+
+fn one<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, id: &str) -> Option<T> {
+    matches.get_one(id).cloned()
+}
+
+fn all<T: Clone + Send + Sync + 'static>(matches: &ArgMatches, id: &str) -> Vec<T> {
+    matches.get_many(id).into_iter().flatten().cloned().collect()
+}
+
+pub fn options(matches: &ArgMatches) -> Options {
+    Options {
+        name: one(matches, NAME).unwrap_or_default(),
+        members: hosts(matches),
+        witnesses: all(matches, WITNESS),
+        vips: all(matches, VIP),
+        clients: all(matches, CLIENTS),
+        port: one(matches, PORT).unwrap_or_default(),
+        interface: one(matches, INTERFACE),
+        bin_dir: one(matches, BIN_DIR),
+        data_dir: one(matches, DATA_DIR),
+    }
+}
+
+/// The arguments that [`options`] turns into these options.
+pub fn arguments(options: &Options) -> Vec<String> {
+    let mut words = vec![format!("--{NAME}={}", options.name), format!("--{PORT}={}", options.port)];
+    words.extend(options.members.iter().map(HostArgument::to_string));
+    words.extend(options.witnesses.iter().map(|host| format!("--{WITNESS}={host}")));
+    words.extend(options.vips.iter().map(|net| format!("--{VIP}={net}")));
+    words.extend(options.clients.iter().map(|net| format!("--{CLIENTS}={net}")));
+    for (name, value) in [(INTERFACE, &options.interface), (BIN_DIR, &options.bin_dir), (DATA_DIR, &options.data_dir)] {
+        words.extend(value.iter().map(|value| format!("--{name}={value}")));
+    }
+    words
+}
+
+pub fn install_options(matches: &ArgMatches) -> InstallOptions {
+    InstallOptions {
+        source: directory(matches),
+        config_dir: one(matches, TARGET).unwrap_or_default(),
+        user: one(matches, USER),
+        bin_dir: one(matches, BIN_DIR),
+        interface: one(matches, INTERFACE),
+        checks_network: !matches.get_flag(SKIP_CHECKS),
+    }
+}
+
+pub fn hosts(matches: &ArgMatches) -> Vec<HostArgument> {
+    all(matches, HOSTS)
+}
+
+pub fn directory(matches: &ArgMatches) -> PathBuf {
+    one(matches, DIRECTORY).unwrap_or_default()
+}
+
+pub fn output(matches: &ArgMatches) -> Option<PathBuf> {
+    one(matches, OUTPUT)
+}

@@ -1,0 +1,202 @@
+//! The cluster that the command line describes, and the checks that it can work.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use tamada_model::MemberName;
+
+use crate::host::{Address, HostArgument};
+use crate::record::AUTHORITY_DIR;
+use crate::render::{RAFT_PORT, REST_PORT};
+
+/// More voters make every write slower, and five already survive two failures.
+const MAX_VOTERS: usize = 5;
+
+/// The options of `tamada init`, each valid by itself.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Options {
+    pub name: String,
+    pub members: Vec<HostArgument>,
+    pub witnesses: Vec<HostArgument>,
+    pub vips: Vec<IpNet>,
+    /// Empty for the subnets that the server is in.
+    pub clients: Vec<IpNet>,
+    pub port: u16,
+    pub interface: Option<String>,
+    pub bin_dir: Option<String>,
+    pub data_dir: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Role {
+    /// PostgreSQL and a voter.
+    VotingMember,
+    /// PostgreSQL only.
+    Member,
+    /// A voter only.
+    Witness,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Host {
+    pub name: String,
+    pub address: Address,
+    pub role: Role,
+}
+
+pub struct Cluster {
+    pub options: Options,
+    pub hosts: Vec<Host>,
+}
+
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ClusterError {
+    #[error(
+        "two hosts cannot fail over: the loss of either leaves the other without a majority\n\
+         Hint: add a third database, or --witness ADDRESS for a small host without PostgreSQL."
+    )]
+    TwoHosts,
+    #[error(
+        "with the witnesses there would be {0} voters, and a witness helps only to reach 3 or {MAX_VOTERS}\n\
+         Hint: leave a witness out."
+    )]
+    NeedlessWitness(usize),
+    #[error("{0} and {1} have the same address {2}; each needs a host of its own")]
+    SameAddress(String, String, Address),
+    #[error("the names {0} and {1} are the same, ignoring case and the difference between `-` and `_`; change one")]
+    SameName(String, String),
+    #[error("the name {AUTHORITY_DIR} is used for the directory of the certificate authority; choose another")]
+    ReservedName,
+    #[error("the address {0} is a loopback address, which the other hosts cannot reach")]
+    Loopback(Address),
+    #[error("the virtual IP {0} is the address of {1}; choose an unused address")]
+    VipInUse(IpAddr, String),
+    #[error("the virtual IP {0} is given twice")]
+    VipTwice(IpAddr),
+    #[error("port {0} is used for Raft or the REST API; choose another for PostgreSQL")]
+    Port(u16),
+    #[error("the configuration of {host} would be invalid:\n{errors}")]
+    Invalid { host: String, errors: String },
+}
+
+impl Cluster {
+    /// `added` are the members that `tamada init add` has added since. They do not vote, so that adding one changes
+    /// nothing in the embedded store.
+    pub fn new(options: Options, added: &[HostArgument]) -> Result<Self, ClusterError> {
+        let members = options.members.iter().chain(added).zip(1..).map(|(argument, number)| {
+            let votes = number <= options.members.len().min(MAX_VOTERS);
+            host(argument, format!("db{number}"), if votes { Role::VotingMember } else { Role::Member })
+        });
+        let witnesses = options.witnesses.iter().zip(1..).map(|(argument, number)| {
+            let default = if number == 1 { "witness".to_owned() } else { format!("witness{number}") };
+            host(argument, default, Role::Witness)
+        });
+        let cluster = Self { hosts: members.chain(witnesses).collect(), options };
+        cluster.check_hosts()?;
+        cluster.check_vips()?;
+        cluster.check_voters()?;
+        match cluster.options.port {
+            port @ (RAFT_PORT | REST_PORT) => Err(ClusterError::Port(port)),
+            _ => Ok(cluster),
+        }
+    }
+
+    pub fn voters(&self) -> impl Iterator<Item = &Host> {
+        self.hosts.iter().filter(|host| host.role != Role::Member)
+    }
+
+    pub fn members(&self) -> impl Iterator<Item = &Host> {
+        self.hosts.iter().filter(|host| host.role != Role::Witness)
+    }
+
+    fn check_hosts(&self) -> Result<(), ClusterError> {
+        let slot = |host: &Host| MemberName::new(host.name.clone()).slot_name();
+        let has_network = self.hosts.iter().any(|host| !host.address.is_loopback());
+        for (index, host) in self.hosts.iter().enumerate() {
+            if slot(host) == AUTHORITY_DIR {
+                return Err(ClusterError::ReservedName);
+            }
+            if has_network && host.address.is_loopback() {
+                return Err(ClusterError::Loopback(host.address.clone()));
+            }
+            for earlier in &self.hosts[..index] {
+                let (first, second) = (earlier.name.clone(), host.name.clone());
+                if earlier.address == host.address {
+                    return Err(ClusterError::SameAddress(first, second, host.address.clone()));
+                }
+                if slot(earlier) == slot(host) {
+                    return Err(ClusterError::SameName(first, second));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn check_vips(&self) -> Result<(), ClusterError> {
+        for (index, ip) in self.options.vips.iter().map(IpNet::addr).enumerate() {
+            if let Some(host) = self.hosts.iter().find(|host| host.address == Address::Ip(ip)) {
+                return Err(ClusterError::VipInUse(ip, host.name.clone()));
+            }
+            if self.options.vips[..index].iter().any(|earlier| earlier.addr() == ip) {
+                return Err(ClusterError::VipTwice(ip));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_voters(&self) -> Result<(), ClusterError> {
+        match self.voters().count() {
+            2 => Err(ClusterError::TwoHosts),
+            3 | MAX_VOTERS => Ok(()),
+            _ if self.options.witnesses.is_empty() => Ok(()),
+            voters => Err(ClusterError::NeedlessWitness(voters)),
+        }
+    }
+}
+
+/// A host without a name is called by the first label of its host name, or else `default`.
+fn host(argument: &HostArgument, default: String, role: Role) -> Host {
+    let label = match &argument.address {
+        Address::Name(name) => name.split('.').next().map(str::to_owned),
+        Address::Ip(_) => None,
+    };
+    Host { name: argument.name.clone().or(label).unwrap_or(default), address: argument.address.clone(), role }
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+
+    pub fn cluster(line: &str) -> Result<Cluster, ClusterError> {
+        let words = ["init", "--name", "main"].into_iter().chain(line.split(' '));
+        Cluster::new(crate::cli::options(&crate::definition().try_get_matches_from(words).unwrap()), &[])
+    }
+
+    #[test]
+    fn hosts_get_names_and_at_most_five_vote() {
+        let names = |hosts: Vec<&Host>| hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(" ");
+        let small = cluster("pg1.example.com 10.0.0.2 --witness 10.0.0.3").unwrap();
+        assert_eq!([names(small.members().collect()), names(small.voters().collect())], ["pg1 db2", "pg1 db2 witness"]);
+        assert_eq!(names(cluster("a b c d e f").unwrap().voters().collect()), "a b c d e");
+    }
+
+    #[test]
+    fn a_cluster_that_cannot_work_is_refused() {
+        for (line, expected) in [
+            ("a b", "two hosts cannot fail over"),
+            ("a --witness w", "two hosts cannot fail over"),
+            ("a b c --witness w", "there would be 4 voters"),
+            ("a=10.0.0.1 b=10.0.0.2 --witness 10.0.0.1", "a and witness have the same address 10.0.0.1"),
+            ("a=fd00::1 b=[fd00:0::1] c", "a and b have the same address fd00::1"),
+            ("db-1=a DB_1=b c", "the names db-1 and DB_1 are the same"),
+            ("CA=a b c", "the name ca is used"),
+            ("localhost b c", "localhost is a loopback address"),
+            ("10.0.0.1 b c --vip 10.0.0.1/24", "10.0.0.1 is the address of db1"),
+            ("a b c --vip 10.0.0.9/24 --vip 10.0.0.9", "10.0.0.9 is given twice"),
+            ("a b c --port 8008", "port 8008 is used"),
+        ] {
+            let message = cluster(line).err().map(|error| error.to_string()).unwrap_or_default();
+            assert!(message.contains(expected), "{line}: {message}");
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Why a command of `tamada init` failed. After any of these errors, no file has changed.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::cluster::ClusterError;
+use crate::install::HostError;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    #[error(transparent)]
+    Host(#[from] HostError),
+    #[error("{} already exists, and tamada init never overwrites a file; nothing was written\nHint: {hint}", path.display())]
+    Exists { path: PathBuf, hint: &'static str },
+    #[error("cannot {action} {}: {source}{}", path.display(), permission_hint(source))]
+    Io { action: &'static str, path: PathBuf, source: io::Error },
+    #[error("{} is not {expected}", path.display())]
+    Unexpected { path: PathBuf, expected: &'static str },
+    #[error("cannot generate a key or a certificate: {0}")]
+    Certificate(#[from] rcgen::Error),
+    #[error("the operating system provides no random numbers")]
+    Random,
+}
+
+impl Error {
+    pub fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io { action, path: path.to_owned(), source }
+    }
+
+    /// 2 if the command line is wrong.
+    pub fn exit_code(&self) -> u8 {
+        if matches!(self, Self::Cluster(_)) { 2 } else { 1 }
+    }
+}
+
+fn permission_hint(error: &io::Error) -> &'static str {
+    if error.kind() == io::ErrorKind::PermissionDenied { "\nHint: run the command with sudo." } else { "" }
+}

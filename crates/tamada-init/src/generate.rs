@@ -1,0 +1,165 @@
+//! The commands that write hosts' directories: `tamada init`, `tamada init add` and `tamada init renew`. Each returns
+//! its report for the operator.
+
+use std::path::{Path, PathBuf};
+
+use tamada_config::{Environment, LocalConfig, format_errors};
+
+use crate::authority::HOST_YEARS;
+use crate::cluster::{Cluster, ClusterError, Host, Options, Role};
+use crate::error::Error;
+use crate::files::{Batch, PRIVATE, PUBLIC};
+use crate::host::{Address, HostArgument};
+use crate::record::{AUTHORITY_DIR, Record};
+use crate::render::{self, CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE};
+
+pub fn create(options: Options, output: Option<PathBuf>) -> Result<String, Error> {
+    let directory = output.unwrap_or_else(|| PathBuf::from(&options.name));
+    let cluster = Cluster::new(options.clone(), &[])?;
+    let record = Record::generate(&directory, options)?;
+    let mut batch = Batch::default();
+    batch.private_directory(&directory);
+    record.write(&mut batch);
+    for host in &cluster.hosts {
+        write_host(&cluster, host, &record, &directory, &mut batch)?;
+    }
+    batch.create("to add a host, run `tamada init add`. For a new cluster, choose another directory with --output.")?;
+    let note = match cluster.hosts.len() {
+        1 => "\nA cluster of one host cannot fail over.",
+        _ => "\nThe cluster starts when all its voters run.",
+    };
+    Ok(format!(
+        "Wrote the cluster {} to {}.\n{}{note}\nKeep {} private and off the hosts. It is needed only to add a host or to \
+         renew certificates.",
+        cluster.options.name,
+        directory.display(),
+        next_steps(cluster.hosts.iter(), &directory),
+        directory.join(AUTHORITY_DIR).display(),
+    ))
+}
+
+pub fn add(directory: &Path, arguments: Vec<HostArgument>) -> Result<String, Error> {
+    let record = Record::read(directory)?;
+    let before = Cluster::new(record.options.clone(), &record.added())?;
+    let cluster = Cluster::new(record.options.clone(), &[record.added(), arguments.clone()].concat())?;
+    let added: Vec<&Host> = cluster.members().skip(before.members().count()).collect();
+    let mut batch = Batch::default();
+    for host in &added {
+        write_host(&cluster, host, &record, directory, &mut batch)?;
+    }
+    record.write_addition(&arguments, &mut batch);
+    batch.create("move it away, or give the host another name.")?;
+    let mut rules: Vec<_> = added.iter().copied().map(render::member_rule).collect();
+    rules.retain(|rule| before.members().all(|host| render::member_rule(host) != *rule));
+    rules.dedup();
+    let admit = match rules.is_empty() {
+        true => String::new(),
+        false => format!(
+            "\nFirst, on each existing database host, put this at the top of postgresql.pg_hba in \
+             {CONFIG_DIR}/{MEMBER_FILE},\nand run `sudo systemctl reload tamada`:\n\n    - {}\n",
+            rules.join("\n    - ")
+        ),
+    };
+    let names: Vec<_> = added.iter().map(|host| host.name.as_str()).collect();
+    let steps = next_steps(added.iter().copied(), directory);
+    Ok(format!("Added {} to {}.\n{admit}{}", names.join(", "), directory.display(), steps.trim_end()))
+}
+
+pub fn renew(directory: &Path, output: Option<PathBuf>) -> Result<String, Error> {
+    let record = Record::read(directory)?;
+    let cluster = Cluster::new(record.options.clone(), &record.added())?;
+    let output = output.unwrap_or_else(|| PathBuf::from(format!("{}-renewed", cluster.options.name)));
+    let mut batch = Batch::default();
+    batch.private_directory(&output);
+    for host in &cluster.hosts {
+        write_identity(&cluster, host, &record, &output.join(&host.name), &mut batch)?;
+    }
+    batch.create("choose another directory with --output.")?;
+    Ok(format!(
+        "Wrote new keys and certificates, valid for {HOST_YEARS} years, to {}.\n\
+         Copy each host's directory to that host, and there:\n\n  \
+         sudo cp DIR/{KEY} DIR/{CERTIFICATE} {CONFIG_DIR}/\n  \
+         sudo systemctl reload tamada    # not on a witness",
+        output.display()
+    ))
+}
+
+fn write_host(cluster: &Cluster, host: &Host, record: &Record, base: &Path, batch: &mut Batch) -> Result<(), Error> {
+    let (directory, text) = (base.join(&host.name), render::configuration(cluster, host, &record.secrets));
+    check(host, &text).map_err(|errors| ClusterError::Invalid { host: host.name.clone(), errors })?;
+    write_identity(cluster, host, record, &directory, batch)?;
+    batch.file(directory.join(CA_CERTIFICATE), record.authority.certificate.clone(), PUBLIC);
+    batch.file(directory.join(render::file_name(host)), text, PRIVATE);
+    Ok(())
+}
+
+fn write_identity(cluster: &Cluster, host: &Host, record: &Record, to: &Path, batch: &mut Batch) -> Result<(), Error> {
+    let identity = record.authority.issue(cluster, host)?;
+    batch.private_directory(to);
+    batch.file(to.join(KEY), identity.key, PRIVATE);
+    batch.file(to.join(CERTIFICATE), identity.certificate, PUBLIC);
+    Ok(())
+}
+
+/// The text alone, without this process's `PATRONI_*` variables.
+pub fn load(text: &str) -> Result<LocalConfig, String> {
+    let environment = Environment::new([("PATRONI_CONFIGURATION".to_owned(), text.to_owned())]);
+    tamada_config::load(None, environment).map_err(|failure| failure.to_string())
+}
+
+/// Applies the rules of a start, as far as they do not depend on the host. Returns the warnings.
+fn check(host: &Host, text: &str) -> Result<Vec<String>, String> {
+    let local = load(text)?;
+    let warnings = match host.role {
+        Role::Witness => tamada_config::check_for_voter(&local).map(|checked| checked.warnings),
+        Role::VotingMember | Role::Member => tamada_config::check(&local, None).map(|checked| checked.warnings),
+    };
+    warnings.map_err(|errors| format_errors(&errors))
+}
+
+fn next_steps<'a>(hosts: impl Iterator<Item = &'a Host>, directory: &Path) -> String {
+    let steps = |host: &Host| {
+        let target = match &host.address {
+            Address::Ip(ip) if ip.is_ipv6() => format!("'[{ip}]:'"),
+            address @ (Address::Ip(_) | Address::Name(_)) => format!("{address}:"),
+        };
+        format!(
+            "\n{name}:\n  scp -r {source} {target}\n  # then, on that host:\n  sudo tamada init install {name}\n  {start}\n",
+            name = host.name,
+            source = directory.join(&host.name).display(),
+            start = start_command(host.role == Role::Witness),
+        )
+    };
+    hosts.map(steps).collect()
+}
+
+/// Without `--no-block`, systemctl would wait until the other voters run too.
+pub fn start_command(is_witness: bool) -> &'static str {
+    match is_witness {
+        true => "sudo systemctl enable --now tamada-witness",
+        false => "sudo systemctl enable --now --no-block tamada",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::tests::cluster;
+    use crate::record::Secrets;
+
+    #[test]
+    fn every_kind_of_cluster_is_valid_without_a_warning() {
+        for line in [
+            "db1=10.0.0.1",
+            "db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.10/24 --vip fd00::10",
+            "on=fd00::1 123=fd00::2 null=fd00::3 --clients fd01::/64 --port 6000",
+            "a.example.com b c d e f --vip 10.0.0.10 --interface bond0.12 --bin-dir /opt/pg --data-dir /srv/pg",
+        ] {
+            let (cluster, secrets) = (cluster(line).unwrap(), Secrets::generate().unwrap());
+            for host in &cluster.hosts {
+                let text = render::configuration(&cluster, host, &secrets);
+                assert_eq!(check(host, &text), Ok(Vec::new()), "{text}");
+            }
+        }
+    }
+}

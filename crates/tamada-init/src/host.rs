@@ -1,0 +1,133 @@
+//! A host as the command line names it: `db1=10.0.0.1`, `db1=db1.example.com`, or only the address.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::str::FromStr;
+
+use tamada_net::address::{authority, unbracket};
+
+/// PostgreSQL's limit for the name of a replication slot, and that of a label in DNS.
+const MAX_NAME: usize = 63;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Address {
+    Ip(IpAddr),
+    /// In lower case.
+    Name(String),
+}
+
+/// `name` is `None` if only the address was given.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HostArgument {
+    pub name: Option<String>,
+    pub address: Address,
+}
+
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+pub enum SyntaxError {
+    #[error("a name has 1 to {MAX_NAME} letters, digits, `-` or `_`, and begins with a letter or a digit")]
+    Name,
+    #[error("{0:?} is neither an IP address nor a host name; give it without a port or a prefix length")]
+    Address(String),
+    #[error("other hosts cannot connect to {0}; give the host's own address in the network")]
+    NotUnicast(IpAddr),
+}
+
+/// The name of a cluster or a member. It becomes the name of a directory.
+pub fn name(text: &str) -> Result<String, SyntaxError> {
+    let is_valid = text.len() <= MAX_NAME
+        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_');
+    if is_valid { Ok(text.to_owned()) } else { Err(SyntaxError::Name) }
+}
+
+impl Address {
+    pub fn with_port(&self, port: u16) -> String {
+        authority(&self.to_string(), port)
+    }
+
+    pub fn is_loopback(&self) -> bool {
+        match self {
+            Self::Ip(ip) => ip.is_loopback(),
+            Self::Name(name) => name == "localhost",
+        }
+    }
+}
+
+impl FromStr for Address {
+    type Err = SyntaxError;
+
+    fn from_str(text: &str) -> Result<Self, SyntaxError> {
+        if let Ok(ip) = unbracket(text).parse::<IpAddr>().map(|ip| ip.to_canonical()) {
+            // A link-local IPv6 address is usable only with an interface, which differs between hosts.
+            let is_special = match ip {
+                IpAddr::V4(ip) => ip.is_broadcast(),
+                IpAddr::V6(ip) => ip.is_unicast_link_local(),
+            };
+            let is_unicast = !(is_special || ip.is_unspecified() || ip.is_multicast());
+            return if is_unicast { Ok(Self::Ip(ip)) } else { Err(SyntaxError::NotUnicast(ip)) };
+        }
+        let host = text.strip_suffix('.').unwrap_or(text);
+        // A number as the last label is a mistyped IP address, such as 10.0.0.256.
+        let ends_in_number = host.rsplit('.').next().is_some_and(|last| last.chars().all(|c| c.is_ascii_digit()));
+        match host.len() <= 253 && !ends_in_number && host.split('.').all(|label| name(label).is_ok()) {
+            true => Ok(Self::Name(host.to_ascii_lowercase())),
+            false => Err(SyntaxError::Address(text.to_owned())),
+        }
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Ip(ip) => ip.fmt(out),
+            Self::Name(name) => name.fmt(out),
+        }
+    }
+}
+
+impl FromStr for HostArgument {
+    type Err = SyntaxError;
+
+    fn from_str(text: &str) -> Result<Self, SyntaxError> {
+        match text.split_once('=') {
+            Some((given, address)) => Ok(Self { name: Some(name(given)?), address: address.parse()? }),
+            None => Ok(Self { name: None, address: text.parse()? }),
+        }
+    }
+}
+
+impl fmt::Display for HostArgument {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.name {
+            Some(name) => write!(out, "{name}={}", self.address),
+            None => self.address.fmt(out),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_has_one_spelling() {
+        for (text, expected) in [
+            ("db1=[FD00:0::1]", "db1=fd00::1"),
+            ("::ffff:10.0.0.1", "10.0.0.1"),
+            ("a=DB1.Example.com.", "a=db1.example.com"),
+        ] {
+            assert_eq!(text.parse::<HostArgument>().unwrap().to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn mistyped_hosts_are_refused() {
+        let addresses = ["", "10.0.0.256", "10.0.1", "10.0.0.1:5432", "10.0.0.1/24", "[fd00::1]:5432", "a..b", "a b"];
+        let special = ["0.0.0.0", "::", "224.0.0.1", "255.255.255.255", "fe80::1"];
+        let names = ["=10.0.0.1", "../x=10.0.0.1", "-a=10.0.0.1", "a'b=10.0.0.1"];
+        for text in [&addresses[..], &special, &names].concat() {
+            assert!(text.parse::<HostArgument>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! `tamada init install`: puts a host's directory in place, with the owners and modes that copying does not keep, and
+//! with the settings that only the host knows.
+
+mod network;
+mod programs;
+mod user;
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+use tamada_model::Document;
+use tamada_net::address::hosts_and_port;
+
+use crate::error::Error;
+use crate::files::{Access, Batch, PUBLIC, PUBLIC_DIRECTORY, read};
+use crate::generate::{load, start_command};
+use crate::render::{CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE, SET_BY_INSTALL, WITNESS_FILE, quoted};
+pub use programs::newest_bin_dir;
+use user::User;
+
+/// Gives the agent the capabilities for a virtual IP. Other agents must not have them: their children would inherit them.
+const VIP_DROP_IN: &str = include_str!("../../../packaging/systemd/vip.conf");
+const DROP_IN_DIR: &str = "/etc/systemd/system/tamada.service.d";
+const EXISTS_HINT: &str = "this host is already configured. To replace that configuration, move the file away first.";
+
+pub struct InstallOptions {
+    pub source: PathBuf,
+    pub config_dir: String,
+    pub user: Option<String>,
+    pub bin_dir: Option<String>,
+    pub interface: Option<String>,
+    pub checks_network: bool,
+}
+
+/// The host is not ready for its configuration.
+#[derive(Debug, thiserror::Error)]
+pub enum HostError {
+    #[error("{}: {errors}", path.display())]
+    Invalid { path: PathBuf, errors: String },
+    #[error("PostgreSQL's server programs are not installed\nHint: install the server package, or give --bin-dir.")]
+    NoPostgres,
+    #[error("{0} does not contain the programs postgres and initdb")]
+    NotBinDir(String),
+    #[error("there is no user {0}\nHint: {hint}, or name the service's user with --user.", hint = user::how_to_create(.0))]
+    NoUser(String),
+    #[error("the service must not run as root; name another user with --user")]
+    RootUser,
+    #[error(
+        "this directory is for the host {0}, which is not an address of this host\n\
+         Hint: install this host's own directory. Behind NAT, give --skip-network-checks."
+    )]
+    OtherHost(String),
+    #[error("cannot resolve the host name {host}: {error}\nHint: add it to DNS, or to /etc/hosts on every host.")]
+    Unresolved { host: String, error: std::io::Error },
+    #[error("port {port} ({key}) is in use\nHint: {hint}")]
+    PortInUse { port: u16, key: &'static str, hint: String },
+    #[error("no interface of this host is in the subnet of the virtual IP {0}\nHint: check it, or give --interface.")]
+    NoInterface(IpAddr),
+    #[error(
+        "{} exists and does not belong to {user}\nHint: if it is meant for this cluster, run `sudo chown {user}: {}`.",
+        path.display(),
+        path.display()
+    )]
+    ForeignDirectory { path: PathBuf, user: String },
+}
+
+pub fn run(options: &InstallOptions) -> Result<String, Error> {
+    let is_witness = options.source.join(WITNESS_FILE).exists();
+    let file_name = if is_witness { WITNESS_FILE } else { MEMBER_FILE };
+    let path = options.source.join(file_name);
+    if path.try_exists().is_ok_and(|exists| !exists) {
+        let expected = "a host's directory from `tamada init`, such as main/db1: it has no tamada.yml or witness.yml";
+        return Err(Error::Unexpected { path: options.source.clone(), expected });
+    }
+    let parse = |text: &str| load(text).map_err(|errors| HostError::Invalid { path: path.clone(), errors });
+    let generated = read(&path)?;
+    if options.checks_network {
+        network::check_address(parse(&generated)?.document())?;
+    }
+    let text = complete(&generated, options)?;
+    let local = parse(&text)?;
+    let document = local.document();
+    let user = User::find(options.user.as_deref().unwrap_or(if is_witness { "tamada" } else { "postgres" }))?;
+
+    let target = Path::new(&options.config_dir);
+    let mut batch = Batch::default();
+    batch.directory(target, PUBLIC_DIRECTORY);
+    plan_state_directories(document, &user, &mut batch)?;
+    // PostgreSQL's programs accept a key only if no other user can read it.
+    batch.file(target.join(KEY), read(&options.source.join(KEY))?, user.owns(0o600));
+    for name in [CERTIFICATE, CA_CERTIFICATE] {
+        batch.file(target.join(name), read(&options.source.join(name))?, PUBLIC);
+    }
+    // The packaged unit reads only the default directory.
+    if document.contains_key("vip") && options.config_dir == CONFIG_DIR {
+        batch.directory(Path::new(DROP_IN_DIR), PUBLIC_DIRECTORY);
+        batch.file(Path::new(DROP_IN_DIR).join("vip.conf"), VIP_DROP_IN.to_owned(), PUBLIC);
+    }
+    // The service may read its configuration, and may not change it.
+    batch.file(target.join(file_name), text, Access { uid: None, ..user.owns(0o640) });
+    if !batch.skip_identical() {
+        return Ok(format!("{} is already installed in {}.", options.source.display(), target.display()));
+    }
+    batch.check_absent(EXISTS_HINT)?;
+    if options.checks_network {
+        network::check_ports(document)?;
+    }
+    batch.create(EXISTS_HINT)?;
+    let programs = setting(document, "postgresql.bin_dir").map(|directory| format!(", with PostgreSQL in {directory}"));
+    Ok(format!(
+        "Installed {}{}.\nThe copy in {} contains passwords and is no longer needed. Start the service:\n\n  {}",
+        target.join(file_name).display(),
+        programs.unwrap_or_default(),
+        options.source.display(),
+        start_command(is_witness)
+    ))
+}
+
+/// Fills in the lines that `tamada init` left open, or that an option overrides. All other lines stay as they are.
+fn complete(text: &str, options: &InstallOptions) -> Result<String, HostError> {
+    let (mut completed, mut vip) = (String::new(), None);
+    for line in text.lines() {
+        let is_open = line.ends_with(SET_BY_INSTALL);
+        let (key, value) = line.split_once(": ").unwrap_or_default();
+        let replacement = match key.trim_start() {
+            "- address" => {
+                vip = value.trim_matches('\'').split('/').next().and_then(|ip| ip.parse().ok());
+                None
+            }
+            "bin_dir" if is_open || options.bin_dir.is_some() => Some(programs::bin_dir(options.bin_dir.as_deref())?),
+            "interface" if is_open && options.interface.is_none() => vip.map(network::interface_for).transpose()?,
+            "interface" => options.interface.clone(),
+            _ => None,
+        };
+        completed += &match replacement {
+            Some(value) => format!("{key}: {}\n", quoted(&value)),
+            None => line.replace(&format!(": {CONFIG_DIR}/"), &format!(": {}/", options.config_dir)) + "\n",
+        };
+    }
+    Ok(completed)
+}
+
+/// The agent creates its data directories, and files beside them, so it needs their parents.
+fn plan_state_directories(document: &Document, user: &User, batch: &mut Batch) -> Result<(), HostError> {
+    for key in ["postgresql.data_dir", "postgresql.pgpass", "raft.data_dir"] {
+        let Some(path) = setting(document, key).map(Path::new) else { continue };
+        let Some(parent) = path.parent() else { continue };
+        // A data directory directly in a system directory, such as /srv/pg, is the user's and its parent is not.
+        let needed = if user.is_barred_from(parent) && key == "postgresql.data_dir" { path } else { parent };
+        if user.is_barred_from(needed) {
+            return Err(HostError::ForeignDirectory { path: needed.to_owned(), user: user.name.clone() });
+        }
+        batch.directory(needed, user.owns(0o700));
+    }
+    Ok(())
+}
+
+fn setting<'a>(document: &'a Document, path: &str) -> Option<&'a str> {
+    let (section, key) = path.split_once('.')?;
+    document.get(section)?.get(key).and_then(Value::as_str)
+}
+
+fn address(document: &Document, path: &str) -> Option<(String, u16)> {
+    hosts_and_port(setting(document, path)?, None)
+}

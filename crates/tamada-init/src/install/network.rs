@@ -1,0 +1,103 @@
+//! Compares a configuration with this host's addresses, interfaces and ports. No packet is sent, except to resolve the
+//! host's own name.
+
+use std::ffi::CStr;
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, TcpListener, ToSocketAddrs as _};
+use std::process::Command;
+
+use ipnet::IpNet;
+use tamada_model::Document;
+use tamada_net::address::listen_candidates;
+
+use super::{HostError, address};
+
+/// Another host's directory would start a second member of that name, or a voter that the others never reach.
+pub fn check_address(document: &Document) -> Result<(), HostError> {
+    let own = address(document, "restapi.connect_address").or_else(|| address(document, "raft.self_addr"));
+    let Some((host, port)) = own else { return Ok(()) };
+    let resolved = (host.as_str(), port).to_socket_addrs();
+    let mut resolved = resolved.map_err(|error| HostError::Unresolved { host: host.clone(), error })?;
+    let interfaces = interfaces();
+    let is_local = |ip: IpAddr| ip.is_loopback() || interfaces.iter().any(|(_, net)| net.addr() == ip);
+    if resolved.any(|address| is_local(address.ip())) { Ok(()) } else { Err(HostError::OtherHost(host)) }
+}
+
+pub fn check_ports(document: &Document) -> Result<(), HostError> {
+    for key in ["postgresql.listen", "restapi.listen", "raft.bind_addr"] {
+        let Some((host, port)) = address(document, key) else { continue };
+        let is_taken = |address| TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
+        if listen_candidates(&host, port).unwrap_or_default().into_iter().any(is_taken) {
+            let general = || format!("`sudo ss -ltnp sport = {port}` shows the program; stop it, and try again.");
+            return Err(HostError::PortInUse { port, key, hint: debian_cluster(port).unwrap_or_else(general) });
+        }
+        // A cluster that is stopped now would take the port at the next boot.
+        if let Some(hint) = debian_cluster(port) {
+            return Err(HostError::PortInUse { port, key, hint });
+        }
+    }
+    Ok(())
+}
+
+/// Debian and Ubuntu create and start a cluster when PostgreSQL is installed.
+fn debian_cluster(port: u16) -> Option<String> {
+    let listing = Command::new("pg_lsclusters").arg("--no-header").output().ok()?.stdout;
+    String::from_utf8_lossy(&listing).lines().find_map(|line| {
+        let [version, name, its_port, status, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let start_file = format!("/etc/postgresql/{version}/{name}/start.conf");
+        let mode = std::fs::read_to_string(&start_file).unwrap_or_default();
+        let starts_at_boot = mode.lines().any(|line| line.starts_with("auto"));
+        (its_port == port.to_string() && (status.starts_with("online") || starts_at_boot)).then(|| {
+            format!(
+                "it belongs to the distribution's PostgreSQL cluster {version}/{name}.\n\
+                 If that has no data you need, delete it:  sudo pg_dropcluster --stop {version} {name}\n\
+                 To keep it, turn it off:  sudo pg_ctlcluster {version} {name} stop; echo manual | sudo tee {start_file}"
+            )
+        })
+    })
+}
+
+/// The interface with the smallest subnet that contains the address.
+pub fn interface_for(vip: IpAddr) -> Result<String, HostError> {
+    let matching = interfaces().into_iter().filter(|(_, net)| net.contains(&vip));
+    matching.max_by_key(|(_, net)| net.prefix_len()).map(|(name, _)| name).ok_or(HostError::NoInterface(vip))
+}
+
+/// Each address of this host with its prefix length, and the name of its interface.
+fn interfaces() -> Vec<(String, IpNet)> {
+    let (mut found, mut list) = (Vec::new(), std::ptr::null_mut());
+    // SAFETY: on success the list and all that it points to are valid until `freeifaddrs`, and only copies are kept.
+    unsafe {
+        if libc::getifaddrs(&mut list) != 0 {
+            return found;
+        }
+        for entry in std::iter::successors(list.as_ref(), |entry| entry.ifa_next.as_ref()) {
+            let net = ip(entry.ifa_addr).zip(ip(entry.ifa_netmask)).map(|(ip, mask)| IpNet::with_netmask(ip, mask));
+            let label = CStr::from_ptr(entry.ifa_name).to_string_lossy();
+            // An alias such as eth0:1 is not an interface.
+            let name = label.split(':').next().unwrap_or_default();
+            found.extend(net.and_then(Result::ok).map(|net| (name.to_owned(), net)));
+        }
+        libc::freeifaddrs(list);
+    }
+    found
+}
+
+/// # Safety
+///
+/// The pointer is null, or points to a complete address of the family that it names.
+unsafe fn ip(address: *const libc::sockaddr) -> Option<IpAddr> {
+    // SAFETY: see above.
+    unsafe {
+        match i32::from(address.as_ref()?.sa_family) {
+            libc::AF_INET => {
+                let raw = address.cast::<libc::sockaddr_in>().read_unaligned().sin_addr.s_addr;
+                Some(Ipv4Addr::from(u32::from_be(raw)).into())
+            }
+            libc::AF_INET6 => Some(address.cast::<libc::sockaddr_in6>().read_unaligned().sin6_addr.s6_addr.into()),
+            _ => None,
+        }
+    }
+}

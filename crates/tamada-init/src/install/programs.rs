@@ -1,0 +1,39 @@
+//! Finds PostgreSQL's server programs on this host.
+//!
+//! The directory is written into the configuration, so that installing another major version later changes nothing.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::HostError;
+
+/// Where packages put each major version: a directory, and what precedes the number in the name of its entry.
+const PACKAGED: [(&str, &str); 3] = [("/usr/lib/postgresql", ""), ("/usr", "pgsql-"), ("/usr/lib", "postgresql")];
+
+pub fn bin_dir(given: Option<&str>) -> Result<String, HostError> {
+    if let Some(given) = given {
+        return has_server(Path::new(given)).then(|| given.to_owned()).ok_or(HostError::NotBinDir(given.to_owned()));
+    }
+    newest_bin_dir().map(|directory| directory.display().to_string()).ok_or(HostError::NoPostgres)
+}
+
+/// The programs of the newest packaged version, else the first in `PATH`.
+pub fn newest_bin_dir() -> Option<PathBuf> {
+    let packaged = PACKAGED.iter().flat_map(|(parent, prefix)| versions(Path::new(parent), prefix)).max();
+    let search_path = std::env::var_os("PATH").unwrap_or_default();
+    let in_path = || std::env::split_paths(&search_path).find(|path| path.is_absolute() && has_server(path));
+    packaged.map(|(_, directory)| directory).or_else(in_path)
+}
+
+fn versions(parent: &Path, prefix: &str) -> Vec<(u32, PathBuf)> {
+    let version = |entry: fs::DirEntry| {
+        let major = entry.file_name().to_str()?.strip_prefix(prefix)?.parse().ok()?;
+        Some((major, entry.path().join("bin"))).filter(|(_, directory)| has_server(directory))
+    };
+    fs::read_dir(parent).into_iter().flatten().flatten().filter_map(version).collect()
+}
+
+/// A client package has the same directory, without these two.
+fn has_server(directory: &Path) -> bool {
+    ["postgres", "initdb"].iter().all(|program| directory.join(program).is_file())
+}

@@ -1,0 +1,48 @@
+//! `tamada init`: generates the configuration, secrets and certificates of a new cluster, and installs them on a host.
+//!
+//! ```text
+//! command line ──► Cluster ──► one directory per host ──copy──► install ──► /etc/tamada
+//!                  checked     and `ca`, which stays            adds what only the host knows
+//! ```
+//!
+//! Every command first plans all its files and then creates them together. None replaces a file.
+
+mod authority;
+mod cli;
+mod cluster;
+mod error;
+mod files;
+mod generate;
+mod host;
+mod install;
+mod record;
+mod render;
+
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::process::ExitCode;
+
+pub use cli::definition;
+pub use install::newest_bin_dir;
+
+/// Runs the command. `arguments` are those after `tamada init`.
+pub fn main(arguments: Vec<OsString>) -> ExitCode {
+    let matches = definition().no_binary_name(true).bin_name("tamada init").get_matches_from(arguments);
+    let outcome = match matches.subcommand() {
+        Some((cli::INSTALL, matches)) => install::run(&cli::install_options(matches)),
+        Some((cli::ADD, matches)) => generate::add(&cli::directory(matches), cli::hosts(matches)),
+        Some((cli::RENEW, matches)) => generate::renew(&cli::directory(matches), cli::output(matches)),
+        Some(_) | None => generate::create(cli::options(&matches), cli::output(&matches)),
+    };
+    match outcome {
+        Ok(report) => {
+            // The files exist even if the reader of the report has gone.
+            let _ = writeln!(std::io::stdout(), "{report}");
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("Error: {error}");
+            ExitCode::from(error.exit_code())
+        }
+    }
+}

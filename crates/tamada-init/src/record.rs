@@ -1,0 +1,138 @@
+//! The directory `ca`: the CA's key, the secrets and the options of a cluster. `add` and `renew` need only this
+//! directory, and no host needs it.
+
+use std::path::{Path, PathBuf};
+
+use ring::rand::{SecureRandom as _, SystemRandom};
+use serde_json::{Value, json};
+
+use crate::authority::{Authority, Identity};
+use crate::cli;
+use crate::cluster::Options;
+use crate::error::Error;
+use crate::files::{Batch, PRIVATE, PUBLIC, read};
+use crate::host::HostArgument;
+use crate::render::CA_CERTIFICATE;
+
+pub const AUTHORITY_DIR: &str = "ca";
+const KEY: &str = "ca.key";
+const DESCRIPTION: &str = "cluster.json";
+/// Each `tamada init add` writes one more of these files, so that none has to be rewritten.
+const ADDED: &str = "added";
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Secrets {
+    pub raft: String,
+    pub rest: String,
+    pub superuser: String,
+    pub replication: String,
+    pub rewind: String,
+}
+
+impl Secrets {
+    pub fn generate() -> Result<Self, Error> {
+        Self::from_fn(|_| password()).ok_or(Error::Random)
+    }
+
+    fn from_fn(secret: impl Fn(&str) -> Option<String>) -> Option<Self> {
+        Some(Self {
+            raft: secret("raft")?,
+            rest: secret("rest")?,
+            superuser: secret("superuser")?,
+            replication: secret("replication")?,
+            rewind: secret("rewind")?,
+        })
+    }
+
+    fn to_json(&self) -> Value {
+        let Self { raft, rest, superuser, replication, rewind } = self;
+        json!({"raft": raft, "rest": rest, "superuser": superuser, "replication": replication, "rewind": rewind})
+    }
+}
+
+/// 160 bits in hexadecimal, which needs no escaping in a URL, a connection string or a shell.
+fn password() -> Option<String> {
+    let mut bytes = [0u8; 20];
+    SystemRandom::new().fill(&mut bytes).ok()?;
+    Some(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
+pub struct Record {
+    directory: PathBuf,
+    pub options: Options,
+    pub secrets: Secrets,
+    pub authority: Authority,
+    /// The hosts of each `tamada init add`.
+    additions: Vec<Vec<HostArgument>>,
+}
+
+impl Record {
+    pub fn generate(cluster_dir: &Path, options: Options) -> Result<Self, Error> {
+        let (secrets, authority) = (Secrets::generate()?, Authority::generate(&options.name)?);
+        Ok(Self { directory: cluster_dir.join(AUTHORITY_DIR), options, secrets, authority, additions: Vec::new() })
+    }
+
+    pub fn read(cluster_dir: &Path) -> Result<Self, Error> {
+        let directory = cluster_dir.join(AUTHORITY_DIR);
+        let damaged = |path| Error::Unexpected { path, expected: "as `tamada init` wrote it" };
+        let path = directory.join(DESCRIPTION);
+        if path.try_exists().is_ok_and(|exists| !exists) {
+            let expected = "a cluster's directory from `tamada init`: it has no file ca/cluster.json";
+            return Err(Error::Unexpected { path: cluster_dir.to_owned(), expected });
+        }
+        let (options, secrets) = parse(&read(&path)?).ok_or_else(|| damaged(path))?;
+        let (certificate, key) = (read(&directory.join(CA_CERTIFICATE))?, read(&directory.join(KEY))?);
+        let authority = Authority::open(&options.name, Identity { certificate, key });
+        let authority = authority.map_err(|_| damaged(directory.join(KEY)))?;
+        let mut record = Self { directory, options, secrets, authority, additions: Vec::new() };
+        while record.next_addition().exists() {
+            let path = record.next_addition();
+            let hosts = read(&path)?.lines().map(str::parse).collect::<Result<_, _>>();
+            record.additions.push(hosts.map_err(|_| damaged(path))?);
+        }
+        Ok(record)
+    }
+
+    pub fn added(&self) -> Vec<HostArgument> {
+        self.additions.concat()
+    }
+
+    pub fn write(&self, batch: &mut Batch) {
+        let description = json!({"arguments": cli::arguments(&self.options), "secrets": self.secrets.to_json()});
+        batch.private_directory(&self.directory);
+        batch.file(self.directory.join(KEY), self.authority.key(), PRIVATE);
+        batch.file(self.directory.join(CA_CERTIFICATE), self.authority.certificate.clone(), PUBLIC);
+        batch.file(self.directory.join(DESCRIPTION), format!("{description:#}\n"), PRIVATE);
+    }
+
+    pub fn write_addition(&self, hosts: &[HostArgument], batch: &mut Batch) {
+        batch.file(self.next_addition(), hosts.iter().map(|host| format!("{host}\n")).collect(), PRIVATE);
+    }
+
+    fn next_addition(&self) -> PathBuf {
+        self.directory.join(format!("{ADDED}.{}", self.additions.len() + 1))
+    }
+}
+
+fn parse(text: &str) -> Option<(Options, Secrets)> {
+    let description: Value = serde_json::from_str(text).ok()?;
+    let arguments: Vec<String> = serde_json::from_value(description.get("arguments")?.clone()).ok()?;
+    let matches = cli::definition().no_binary_name(true).try_get_matches_from(arguments).ok()?;
+    let secrets = Secrets::from_fn(|name| Some(description.get("secrets")?.get(name)?.as_str()?.to_owned()))?;
+    Some((cli::options(&matches), secrets))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::tests::cluster;
+
+    #[test]
+    fn every_option_and_secret_is_read_back() {
+        let line = "a=fd00::1 b --witness w=10.0.0.3 --vip 10.0.0.9 --clients 10.1.0.0/16 --port 6000 --interface e \
+                    --bin-dir /b --data-dir /d";
+        let (options, secrets) = (cluster(line).unwrap().options, Secrets::generate().unwrap());
+        let text = json!({"arguments": cli::arguments(&options), "secrets": secrets.to_json()}).to_string();
+        assert_eq!(parse(&text), Some((options, secrets)));
+    }
+}

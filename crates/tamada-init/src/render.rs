@@ -1,0 +1,238 @@
+//! The text of a host's configuration file. It is written by hand, and not dumped, because it has comments.
+
+use ipnet::IpNet;
+
+use crate::cluster::{Cluster, Host, Role};
+use crate::host::Address;
+use crate::record::Secrets;
+
+/// Seconds until a lost primary is replaced. `docs/operate/timeouts.md` has the trade-off.
+const TTL: f64 = 5.0;
+/// `loop_wait + 2 × retry_timeout` must not exceed `ttl`.
+const LOOP_WAIT: f64 = TTL / 5.0;
+const RETRY_TIMEOUT: f64 = 2.0 * TTL / 5.0;
+
+pub const RAFT_PORT: u16 = 2222;
+pub const REST_PORT: u16 = 8008;
+
+pub const CONFIG_DIR: &str = "/etc/tamada";
+pub const MEMBER_FILE: &str = "tamada.yml";
+pub const WITNESS_FILE: &str = "witness.yml";
+pub const CA_CERTIFICATE: &str = "ca.crt";
+pub const CERTIFICATE: &str = "host.crt";
+pub const KEY: &str = "host.key";
+
+/// Ends the lines that `tamada init install` completes on the host.
+pub const SET_BY_INSTALL: &str = "# set by `tamada init install`";
+pub const DEFAULT_INTERFACE: &str = "eth0";
+
+const CLUSTER_USERS: &str = "postgres,replicator,rewinder";
+
+pub fn file_name(host: &Host) -> &'static str {
+    if host.role == Role::Witness { WITNESS_FILE } else { MEMBER_FILE }
+}
+
+pub fn configuration(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
+    let (scope, name) = (&cluster.options.name, &host.name);
+    let head = format!(
+        "# Host {name} of the cluster {scope}, written by `tamada init`. This file contains passwords.\n\
+         scope: '{scope}'\n"
+    );
+    match host.role {
+        Role::Witness => [head, raft(cluster, host, secrets), witness_ctl(secrets)].join("\n"),
+        Role::VotingMember | Role::Member => {
+            let mut sections = vec![
+                format!("{head}name: '{name}'\n"),
+                raft(cluster, host, secrets),
+                restapi(host, secrets),
+                bootstrap(),
+                postgresql(cluster, host, secrets),
+            ];
+            sections.extend(vip(cluster));
+            sections.join("\n")
+        }
+    }
+}
+
+/// A host name may resolve to a loopback address on the host itself, and a virtual IP appears only later, so servers
+/// listen on all interfaces.
+fn listen(host: &Host, port: u16) -> String {
+    if host.address.is_loopback() { host.address.with_port(port) } else { format!("*:{port}") }
+}
+
+fn state_dir(cluster: &Cluster, host: &Host) -> String {
+    let base = if host.role == Role::Witness { "/var/lib/tamada" } else { "/var/lib/postgresql" };
+    format!("{base}/{}", cluster.options.name)
+}
+
+fn raft(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
+    let partners = cluster.voters().filter(|voter| *voter != host);
+    let partners: Vec<_> = partners.map(|voter| format!("'{}'", voter.address.with_port(RAFT_PORT))).collect();
+    let voter = match host.role {
+        Role::Member => String::new(),
+        Role::VotingMember | Role::Witness => format!(
+            "  self_addr: '{}'\n  bind_addr: '{}'\n  data_dir: {}/raft\n",
+            host.address.with_port(RAFT_PORT),
+            listen(host, RAFT_PORT),
+            state_dir(cluster, host)
+        ),
+    };
+    format!(
+        "# The embedded store, which holds the leader lock.
+raft:
+{voter}  partner_addrs: [{}]
+  password: '{}'
+  cacert: {CONFIG_DIR}/{CA_CERTIFICATE}
+  cert: {CONFIG_DIR}/{CERTIFICATE}
+  key: {CONFIG_DIR}/{KEY}
+",
+        partners.join(", "),
+        secrets.raft
+    )
+}
+
+fn restapi(host: &Host, secrets: &Secrets) -> String {
+    format!(
+        "# Health checks need only HTTPS. Changes need a certificate of this cluster, and the password.
+restapi:
+  listen: '{}'
+  connect_address: '{}'
+  certfile: {CONFIG_DIR}/{CERTIFICATE}
+  keyfile: {CONFIG_DIR}/{KEY}
+  cafile: {CONFIG_DIR}/{CA_CERTIFICATE}
+  verify_client: optional
+  authentication: {{username: admin, password: '{}'}}
+
+{}",
+        listen(host, REST_PORT),
+        host.address.with_port(REST_PORT),
+        secrets.rest,
+        ctl()
+    )
+}
+
+fn ctl() -> String {
+    format!(
+        "# How tamadactl and the agent connect to the members' REST APIs.
+ctl:
+  cacert: {CONFIG_DIR}/{CA_CERTIFICATE}
+  certfile: {CONFIG_DIR}/{CERTIFICATE}
+  keyfile: {CONFIG_DIR}/{KEY}
+"
+    )
+}
+
+fn witness_ctl(secrets: &Secrets) -> String {
+    format!("{}  authentication: {{username: admin, password: '{}'}}\n", ctl(), secrets.rest)
+}
+
+fn bootstrap() -> String {
+    format!(
+        "# Used once, when the cluster is created. Later, change `dcs` with `tamadactl edit-config`.
+bootstrap:
+  dcs:
+    ttl: {TTL}
+    loop_wait: {LOOP_WAIT}
+    retry_timeout: {RETRY_TIMEOUT}
+    postgresql:
+      use_pg_rewind: true
+      parameters: {{password_encryption: scram-sha-256}}
+  initdb: [{{encoding: UTF8}}, data-checksums]
+"
+    )
+}
+
+fn postgresql(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
+    let (options, state_dir) = (&cluster.options, state_dir(cluster, host));
+    let data_dir = options.data_dir.clone().unwrap_or_else(|| format!("{state_dir}/data"));
+    let bin_dir = match &options.bin_dir {
+        Some(directory) => directory.clone(),
+        None => format!("''  {SET_BY_INSTALL}"),
+    };
+    format!(
+        "postgresql:
+  listen: '{listen}'
+  connect_address: '{connect}'
+  data_dir: {data_dir}
+  bin_dir: {bin_dir}
+  pgpass: {state_dir}/pgpass
+  basebackup: [{{checkpoint: fast}}]
+  parameters:
+    ssl: 'on'
+    ssl_cert_file: {CONFIG_DIR}/{CERTIFICATE}
+    ssl_key_file: {CONFIG_DIR}/{KEY}
+    ssl_ca_file: {CONFIG_DIR}/{CA_CERTIFICATE}
+{pg_hba}  authentication:
+{superuser}{replication}{rewind}",
+        listen = listen(host, options.port),
+        connect = host.address.with_port(options.port),
+        pg_hba = pg_hba(cluster),
+        superuser = user("superuser", "postgres", &secrets.superuser),
+        replication = user("replication", "replicator", &secrets.replication),
+        rewind = user("rewind", "rewinder", &secrets.rewind),
+    )
+}
+
+fn user(purpose: &str, name: &str, password: &str) -> String {
+    format!(
+        "    {purpose}:
+      username: {name}
+      password: '{password}'
+      sslmode: verify-full
+      sslrootcert: {CONFIG_DIR}/{CA_CERTIFICATE}
+      sslcert: {CONFIG_DIR}/{CERTIFICATE}
+      sslkey: {CONFIG_DIR}/{KEY}
+"
+    )
+}
+
+fn pg_hba(cluster: &Cluster) -> String {
+    let loopback = ["127.0.0.1/32", "::1/128"].map(str::to_owned);
+    let mut members: Vec<_> = loopback.iter().map(|source| rule_for_source(source)).collect();
+    for rule in cluster.members().map(member_rule) {
+        if !members.contains(&rule) {
+            members.push(rule);
+        }
+    }
+    let mut clients: Vec<_> = cluster.options.clients.iter().map(IpNet::to_string).collect();
+    if clients.is_empty() {
+        clients.push("samenet".to_owned());
+    }
+    let members: String = members.iter().map(|rule| format!("    - {rule}\n")).collect();
+    let clients: String = clients.iter().map(|from| format!("    - hostssl all all {from} scram-sha-256\n")).collect();
+    format!(
+        "  pg_hba:
+    - local all all peer
+    # The cluster's own users need their password and a certificate of this cluster.
+{members}    - host all {CLUSTER_USERS} all reject
+    # Applications need TLS and a password.
+{clients}"
+    )
+}
+
+/// The line of `pg_hba.conf` that admits a member. A host name there would need reverse DNS, and a failover must not
+/// depend on it: such a member is recognized by its certificate and password alone.
+pub fn member_rule(host: &Host) -> String {
+    match host.address {
+        Address::Ip(ip) => rule_for_source(&IpNet::from(ip).to_string()),
+        Address::Name(_) => rule_for_source("all"),
+    }
+}
+
+fn rule_for_source(source: &str) -> String {
+    format!("hostssl all,replication {CLUSTER_USERS} {source} scram-sha-256 clientcert=verify-ca")
+}
+
+fn vip(cluster: &Cluster) -> Option<String> {
+    let interface = match &cluster.options.interface {
+        Some(name) => quoted(name),
+        None => format!("{DEFAULT_INTERFACE}  {SET_BY_INSTALL}"),
+    };
+    let entry = |vip: &IpNet| format!("    - address: '{vip}'\n      interface: {interface}\n");
+    let entries: String = cluster.options.vips.iter().map(entry).collect();
+    (!entries.is_empty()).then(|| format!("vip:\n  addresses:\n{entries}"))
+}
+
+pub fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}

@@ -1,0 +1,114 @@
+//! `tamada init`: its files, its refusals, and a cluster with a witness that is extended and gets new certificates.
+//! The README's example is in `readme.rs`.
+
+pub mod hosts;
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use crate::cluster::wait;
+use crate::testbed::namespaces::{Machines, with_machines_if_possible};
+use hosts::Hosts;
+
+fn on_hosts(count: usize, test: fn(Hosts)) {
+    with_machines_if_possible(|machines| match machines {
+        Machines::Separate => test(Hosts::new(count)),
+        Machines::Shared => panic!("this test needs network namespaces"),
+    });
+}
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
+
+fn refused(hosts: &Hosts, command: &str, expected: &str) {
+    let message = hosts.run(0, command).expect_err(command);
+    assert!(message.contains(expected), "{command}: {message}");
+}
+
+#[test]
+fn nothing_is_overwritten_or_left_half_written() {
+    on_hosts(1, |hosts| {
+        let home = hosts.home(0);
+        let init = "tamada init --name main db1=10.0.0.1 db2=10.0.0.2";
+        refused(&hosts, init, "two hosts cannot fail over");
+        assert!(!home.join("main").exists());
+
+        fs::write(home.join("file"), "mine").unwrap();
+        hosts.succeeds(0, "mkdir -p main/db3 && cp file main/db3/tamada.yml");
+        refused(&hosts, &format!("{init} db3=10.0.0.3"), "main/db3/tamada.yml already exists");
+        assert_eq!(hosts.succeeds(0, "cat main/db3/* && ls main && rm -r main"), "minedb3\n");
+        hosts.succeeds(0, "mkdir main && cp file main/db3");
+        refused(&hosts, &format!("{init} db3=10.0.0.3"), "cannot create the directory main/db3");
+        assert_eq!(hosts.succeeds(0, "ls main && rm -r main"), "db3\n");
+
+        hosts.succeeds(0, &format!("umask 0 && {init} db3=10.0.0.3 --vip 10.0.0.10"));
+        for (path, expected) in [("", 0o700), ("ca/ca.key", 0o600), ("db1/tamada.yml", 0o600), ("db1/host.key", 0o600)]
+        {
+            assert_eq!(mode(&home.join("main").join(path)), expected, "{path}");
+        }
+        assert_eq!(hosts.succeeds(0, "ls main/db1"), "ca.crt\nhost.crt\nhost.key\ntamada.yml\n");
+        hosts.succeeds(0, "openssl verify -x509_strict -CAfile main/ca/ca.crt -verify_ip 10.0.0.10 main/db2/host.crt");
+        refused(&hosts, "tamada init add main db2=10.0.0.4", "the names db2 and db2 are the same");
+        refused(&hosts, "tamada init add main/db1 db4=10.0.0.4", "it has no file ca/cluster.json");
+
+        refused(&hosts, &hosts.install_command(0, "main/db2"), "is for the host 10.0.0.2");
+        refused(&hosts, "tamada init install main", "it has no tamada.yml");
+        let install = hosts.install_command(0, "main/db1");
+        let taken = hosts.cluster.testbed.machine(0).run(|| std::net::TcpListener::bind("127.0.0.1:5432").unwrap());
+        refused(&hosts, &install, "port 5432 (postgresql.listen) is in use");
+        assert!(!home.join("etc").exists());
+        drop(taken);
+
+        hosts.succeeds(0, &format!("chmod -R a+r main/db1 && umask 77 && {install}"));
+        for (path, expected) in [("", 0o755), ("tamada.yml", 0o640), ("host.key", 0o600), ("ca.crt", 0o644)] {
+            assert_eq!(mode(&home.join("etc").join(path)), expected, "{path}");
+        }
+        assert!(fs::read_to_string(home.join("etc/tamada.yml")).unwrap().contains("interface: 'net'\n"));
+        assert!(hosts.succeeds(0, &install).contains("already installed"));
+        hosts.succeeds(0, "echo '# edited' >> etc/tamada.yml");
+        refused(&hosts, &install, "etc/tamada.yml already exists");
+    });
+}
+
+#[test]
+fn an_ipv6_cluster_with_a_witness_gets_a_third_member_and_new_certificates() {
+    on_hosts(4, |mut hosts| {
+        for host in 0..4 {
+            hosts.cluster.testbed.machine(host).ip(format!("address add fd00::{}/64 dev net nodad", host + 1));
+        }
+        hosts.succeeds(0, "tamada init --name main db1=fd00::1 db2=fd00::2 --witness fd00::3");
+        for (host, name) in ["db1", "db2", "witness"].into_iter().enumerate() {
+            hosts.set_up(host, name);
+        }
+        hosts.wait_for_replicas(0, 1);
+        hosts.wait_until_healthy(2);
+
+        let report = hosts.succeeds(0, "tamada init add main db3=fd00::4");
+        let rule = report.lines().find(|line| line.contains("hostssl")).expect(&report);
+        for host in 0..2 {
+            let file = hosts.home(host).join("etc/tamada.yml");
+            let text = fs::read_to_string(&file).unwrap().replace("  pg_hba:\n", &format!("  pg_hba:\n{rule}\n"));
+            fs::write(file, text).unwrap();
+            hosts.reload(host);
+        }
+        hosts.set_up(3, "db3");
+        hosts.wait_for_replicas(3, 2);
+
+        hosts.succeeds(0, "tamada init renew main");
+        for (host, name) in ["db1", "db2", "witness", "db3"].into_iter().enumerate() {
+            let renewed = hosts.home(0).join("main-renewed").join(name);
+            hosts.succeeds(host, &format!("cp {}/* etc/", renewed.display()));
+            hosts.reload(host);
+        }
+        let renewed = fs::read_to_string(hosts.home(0).join("main-renewed/db1/host.crt")).unwrap();
+        for server in ["[fd00::1]:8008", "[fd00::1]:5432 -starttls postgres"] {
+            let shown = format!("openssl s_client -connect {server} | openssl x509");
+            wait(&format!("{server} serves the new certificate"), || {
+                (hosts.run(1, &shown).ok()? == renewed).then_some(())
+            });
+        }
+        hosts.wait_until_healthy(3);
+    });
+}

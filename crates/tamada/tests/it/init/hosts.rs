@@ -1,0 +1,127 @@
+//! Hosts on which a test runs an operator's shell commands. They share one file system, so each has its `/etc/tamada` and
+//! its data under a home directory of its own. `scripts/package-test.sh` runs the same commands with nothing changed.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use rustix::process::Signal;
+
+use crate::cluster::{SHORT_TTL, TestCluster, pg_bin, signal, wait};
+use crate::dcs::DcsKind;
+use crate::testbed::Testbed;
+
+const AGENT_UNIT: &str = include_str!("../../../../../packaging/systemd/tamada.service");
+const WITNESS_UNIT: &str = include_str!("../../../../../packaging/systemd/tamada-witness.service");
+
+pub struct Hosts {
+    pub cluster: TestCluster,
+}
+
+impl Hosts {
+    pub fn new(count: usize) -> Self {
+        let testbed = Testbed::separate_machines(count + 2);
+        let hosts = Self { cluster: TestCluster::on(testbed, DcsKind::Embedded { witnesses: 0 }, count, SHORT_TTL) };
+        std::os::unix::fs::symlink("tamada", hosts.cluster.base.join("tamadactl")).unwrap();
+        for host in 0..count {
+            assert!(hosts.cluster.command(Path::new("mkdir")).arg(hosts.home(host)).status().unwrap().success());
+            // A new host has no sockets, and none of the distribution's clusters.
+            for directory in ["/var/run/postgresql", "/etc/postgresql"].map(Path::new) {
+                if directory.exists() {
+                    hosts.cluster.testbed.machine(host).mount(directory, 1 << 20);
+                }
+            }
+        }
+        hosts
+    }
+
+    pub fn home(&self, host: usize) -> PathBuf {
+        self.cluster.base.join(format!("home-{host}"))
+    }
+
+    fn is_witness(&self, host: usize) -> bool {
+        self.home(host).join("etc/witness.yml").exists()
+    }
+
+    fn script(&self, host: usize, command: &str) -> String {
+        let home = self.home(host).display().to_string();
+        let command = command.replace("/etc/tamada/", &format!("{home}/etc/"));
+        let path = format!("{}:{}:$PATH", self.cluster.base.display(), pg_bin().display());
+        let file = if self.is_witness(host) { "witness.yml" } else { "tamada.yml" };
+        format!("cd '{home}'; export HOME=$PWD PATH=\"{path}\" PATRONICTL_CONFIG_FILE=$PWD/etc/{file}\n{command}")
+    }
+
+    /// The standard output of a command that succeeded, or all output of one that failed.
+    pub fn run(&self, host: usize, command: &str) -> Result<String, String> {
+        let mut shell = self.cluster.command(Path::new("/bin/sh"));
+        shell.arg("-c").arg(self.script(host, command.trim_start_matches("sudo ")));
+        let output = self.cluster.testbed.machine(host).run_blocking(move || shell.output()).unwrap();
+        let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        if output.status.success() { Ok(stdout) } else { Err(stdout + &stderr) }
+    }
+
+    pub fn succeeds(&self, host: usize, command: &str) -> String {
+        self.run(host, command).unwrap_or_else(|output| panic!("{command} failed: {output}"))
+    }
+
+    /// Moves the data directories in the generated file, and returns the command that installs it.
+    pub fn install_command(&self, host: usize, directory: &str) -> String {
+        let home = self.home(host).display().to_string();
+        for entry in fs::read_dir(self.home(host).join(directory)).unwrap() {
+            let path = entry.unwrap().path();
+            let text = fs::read_to_string(&path).unwrap();
+            let text = text.replace("/var/lib/postgresql/main/data", self.cluster.data_dir(host).to_str().unwrap());
+            fs::write(&path, text.replace("/var/lib", &home)).unwrap();
+        }
+        let bin_dir = pg_bin().display().to_string();
+        format!("tamada init install {directory} --config-dir {home}/etc --user $(id -un) --bin-dir {bin_dir}")
+    }
+
+    /// Copies `main/NAME` from the first host, installs it, and starts the service.
+    pub fn set_up(&mut self, host: usize, name: &str) {
+        self.succeeds(host, &format!("cp -r {}/main/{name} .", self.home(0).display()));
+        self.succeeds(host, &self.install_command(host, name));
+        if !self.is_witness(host) {
+            let notes = self.succeeds(host, "tamada --validate-config /etc/tamada/tamada.yml 2>&1");
+            // The other hosts may not run yet.
+            assert!(notes.lines().all(|line| line.starts_with("NOTE:") && line.ends_with("not reachable")), "{notes}");
+        }
+        self.start(host);
+    }
+
+    /// Runs the command of the packaged unit.
+    pub fn start(&mut self, host: usize) {
+        let unit = if self.is_witness(host) { WITNESS_UNIT } else { AGENT_UNIT };
+        let command = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/bin/")).unwrap();
+        let script = self.script(host, &format!("exec {command}"));
+        self.cluster.start_program(host, Path::new("/bin/sh"), &[OsStr::new("-c"), OsStr::new(&script)]);
+    }
+
+    pub fn reload(&self, host: usize) {
+        signal(self.cluster.members[host].agent_pid().unwrap(), Signal::HUP);
+    }
+
+    /// Waits until `host` sees a leader and this many streaming replicas, and returns the leader's name.
+    pub fn wait_for_replicas(&self, host: usize, count: usize) -> String {
+        wait(&format!("a leader and {count} streaming replicas"), || {
+            let table = self.run(host, "tamadactl list").ok()?;
+            let leader = table.lines().find(|line| line.contains("Leader") && line.contains("running"))?;
+            (table.matches("streaming").count() == count).then(|| leader.split('|').nth(1).unwrap().trim().to_owned())
+        })
+    }
+
+    /// The disk of the machine that runs the tests is not the cluster's fault.
+    pub fn wait_until_healthy(&self, host: usize) {
+        let mut last = String::new();
+        wait("doctor finds no problem", || match self.run(host, "tamadactl doctor --ignore disk-space-low") {
+            Ok(_) => Some(()),
+            Err(findings) => {
+                if findings != last {
+                    eprintln!("{findings}");
+                    last = findings;
+                }
+                None
+            }
+        });
+    }
+}
