@@ -2,16 +2,18 @@
 #
 #   make demo          three members on loopback, until Ctrl-C; DCS=etcd3 uses etcd instead of the embedded store
 #   make test          everything that must pass before a commit
-#   make test-all      the same, and the slow tests: faults and mixed clusters with Patroni on each DCS
+#   make test-all      the same, and the slow tests: faults and mixed clusters with Patroni on each DCS; the packages
+#   make dist          the .deb and .rpm packages and a tarball, in target/dist
 #   make docs          the manual as a book, in target/book
 #   make bench         Tamada beside Patroni, for about an hour; writes the tables and the chart of docs/performance.md
 #   make chaos         real clusters under faults, for twenty minutes; SCENARIO=14 runs only that one
 #   make soak          simulated clusters under faults, until Ctrl-C; SECONDS=600, SEEDS=100000, FIRST=1;
 #                      TUNED=1 uses a profile-guided build, which is faster in long runs
 #   make mutants       checks that the simulator detects each deliberate bug in mutants/; MUTANT=name runs only that one
+#   make package-test  installs, upgrades and removes the packages in containers with systemd
 #   make upgrade-test  builds the first release, and upgrades a running cluster from it, member by member
 
-.PHONY: help demo test test-all docs bench chaos soak mutants upgrade-test rust rust-if-missing
+.PHONY: help demo test test-all package-test dist docs bench chaos soak mutants upgrade-test rust rust-if-missing
 .DEFAULT_GOAL := help
 
 # The demo's DCS.
@@ -31,8 +33,17 @@ test: rust-if-missing
 	@scripts/test.sh
 
 test-all: rust-if-missing
-	@scripts/need.sh $(TEST_NEEDS)
+	@scripts/need.sh $(TEST_NEEDS) packaging containers
 	@scripts/test.sh --all
+	@scripts/package-test.sh
+
+dist: rust-if-missing
+	@scripts/need.sh rust compiler packaging
+	@scripts/dist.sh
+
+package-test: rust-if-missing
+	@scripts/need.sh rust compiler packaging containers
+	@scripts/package-test.sh
 
 docs: rust-if-missing
 	@scripts/need.sh rust compiler

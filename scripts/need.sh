@@ -13,6 +13,8 @@
 #   patch     GNU patch, for the mutants
 #   pip       Python's installer, which fetches Patroni for one test
 #   bench     wrk, and a Python that can install Patroni
+#   packaging   dpkg-shlibdeps and rpmbuild, for `make dist`
+#   containers  debootstrap, systemd-nspawn, lintian and rpmlint, for `make package-test`
 #   kernel    User-mode Linux, for the test of a kernel's watchdog; only where the distribution has it
 #
 # Packages come from the distribution (Debian, Ubuntu), with sudo where we are not root. Nothing that the packages
@@ -90,6 +92,18 @@ need() {
     bench)
       want wrk wrk
       if ! /usr/bin/python3 -c 'import ensurepip' 2>/dev/null; then missing+=(python3-venv); fi
+      ;;
+    packaging)
+      want dpkg-shlibdeps dpkg-dev
+      want rpmbuild rpm
+      ;;
+    containers)
+      if ! [ -x /usr/sbin/debootstrap ]; then missing+=(debootstrap); fi
+      want systemd-nspawn systemd-container
+      want lintian lintian
+      want rpmlint rpmlint
+      want ip iproute2
+      want pgrep procps
       ;;
     kernel) want linux.uml user-mode-linux ;;
     cluster)

@@ -1,0 +1,169 @@
+#!/usr/bin/env bash
+# What `make dist` runs: builds the .deb and .rpm packages, the tarball and their checksums, for this machine's
+# architecture. They need a C library and a libssl at least as new as this machine's.
+#
+#   DIST_DIR              where to write; default: target/dist
+#   DIST_BINARY           a ready binary to package, instead of a release build
+#   DIST_MANPAGES_BINARY  the same for tamada-manpages, which generates the man pages and completions
+#   DIST_MAINTAINER       the packages' maintainer, as `Name <address>`
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. scripts/lib.sh
+find_cargo
+umask 022
+
+target=${CARGO_TARGET_DIR:-target}
+out=$(realpath -m "${DIST_DIR:-$target/dist}")
+maintainer=${DIST_MAINTAINER:-Tamada developers <tamada@users.noreply.github.com>}
+version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
+homepage=$(sed -n 's/^repository = "\(.*\)"/\1/p' Cargo.toml)
+# The same commit and binary give the same files.
+SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
+export SOURCE_DATE_EPOCH LC_ALL=C
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+
+# The files that all three formats have, as under /usr.
+stage_common() { # DIR
+  local share=$1/share doc=$1/share/doc/tamada
+  install -d "$1/bin"
+  strip --remove-section=.comment --remove-section=.note -o "$1/bin/tamada" "$DIST_BINARY"
+  chmod 755 "$1/bin/tamada"
+  ln -s tamada "$1/bin/tamadactl"
+  install -D -m 644 -t "$1/lib/systemd/system" packaging/systemd/*.{service,socket}
+  install -D -m 644 packaging/sysusers.conf "$1/lib/sysusers.d/tamada.conf"
+  "$DIST_MANPAGES_BINARY" "$share"
+  gzip -9n "$share"/man/man1/*
+  install -D -m 644 -t "$share/tamada" crates/tamada-api/openapi.yaml
+  install -D -m 644 -t "$share/tamada/monitoring" monitoring/{alerts.yml,grafana-dashboard.json}
+  install -D -m 644 -t "$doc/examples" packaging/tamada.sample.yml packaging/systemd/vip.conf
+  install -m 644 CHANGELOG.md "$doc"
+  cp -r --no-preserve=mode docs "$doc/manual"
+}
+
+# Patroni's unit is Tamada's with another command, so that both fence alike.
+patroni_unit() { # CONFIGURATION ENVIRONMENT_FILE
+  sed -e 's/^Description=.*/&, as Patroni/' \
+    -e "/^After=/a ConditionPathExists=$1" \
+    -e "s|^ExecStart=.*|EnvironmentFile=-$2\nExecStart=/usr/bin/patroni $1|" packaging/systemd/tamada.service
+}
+
+stage_compat() { # DIR PATRONI_CONFIGURATION
+  local link
+  install -d "$1/bin" "$1/share/man/man1"
+  for link in patroni:tamada patronictl:tamadactl patroni_raft_controller:tamada-voter vip-manager:tamada-vip; do
+    ln -s tamada "$1/bin/${link%:*}"
+    ln -s "${link#*:}.1.gz" "$1/share/man/man1/${link%:*}.1.gz"
+  done
+  install -D -m 644 -t "$1/lib/systemd/system" packaging/compat/vip-manager.service
+  patroni_unit "$2" /etc/patroni_env.conf >"$1/lib/systemd/system/patroni.service"
+}
+
+fill_in() { # TEMPLATE [SIZE]
+  sed -e "s|@VERSION@|$version|; s|@PATRONI_VERSION@|$patroni_version|; s|@ARCHITECTURE@|$(dpkg --print-architecture)|" \
+    -e "s|@MAINTAINER@|$maintainer|; s|@HOMEPAGE@|$homepage|; s|@LIBRARIES@|$libraries|; s|@SIZE@|${2:-}|" \
+    -e "s|@HOLDER@|$(sed -n 's/^Copyright (c) //p' LICENSE-MIT)|" "$1"
+}
+
+# dpkg-shlibdeps misses libssl, which the binary loads when TLS is first used.
+debian_libraries() {
+  mkdir "$work/debian"
+  touch "$work/debian/control"
+  local linked
+  linked=$(cd "$work" && dpkg-shlibdeps -O common/bin/tamada 2>/dev/null | sed 's/^shlibs:Depends=//')
+  if [[ $linked == *libssl* ]]; then say "$linked"; else say "$linked, ${libssl/.so./}"; fi
+}
+
+pack_deb() { # PACKAGE
+  local root=$work/$1 doc=$work/$1/usr/share/doc/$1
+  install -d "$doc" "$root/DEBIAN"
+  # Debian 12 keeps units under /lib.
+  install -d "$root/lib"
+  mv "$root/usr/lib/systemd" "$root/lib"
+  rmdir --ignore-fail-on-non-empty "$root/usr/lib"
+  {
+    fill_in packaging/deb/copyright
+    sed '1,/^Copyright/d' LICENSE-MIT | sed '1d; s/^$/./; s/^/ /'
+  } >"$doc/copyright"
+  printf '%s (%s) stable; urgency=medium\n\n  * See /usr/share/doc/tamada/CHANGELOG.md.\n\n -- %s  %s\n' \
+    "$1" "$version" "$maintainer" "$(date -uR -d "@$SOURCE_DATE_EPOCH")" | gzip -9n >"$doc/changelog.gz"
+  install -m 755 "packaging/deb/$1"/{postinst,prerm,postrm} "$root/DEBIAN"
+  fill_in "packaging/deb/$1/control" "$(du -sk --apparent-size "$root" | cut -f 1)" >"$root/DEBIAN/control"
+  (cd "$root" && find lib usr -type f -print0 | sort -z | xargs -0 md5sum >DEBIAN/md5sums)
+  dpkg-deb --root-owner-group --build "$root" "$work/out" >/dev/null
+}
+
+build_debs() {
+  local root=$work/tamada compat=$work/tamada-compat
+  mkdir "$root"
+  cp -a "$work/common" "$root/usr"
+  mv "$root/usr/share/zsh/"{site-functions,vendor-completions}
+  # A link is in place as soon as the package is unpacked. A conffile would be too late for a server package that the
+  # same `apt install` configures first.
+  install -m 644 packaging/deb/createcluster.conf "$root/usr/share/tamada"
+  install -d "$root/etc/postgresql-common/createcluster.d"
+  ln -s /usr/share/tamada/createcluster.conf "$root/etc/postgresql-common/createcluster.d/tamada.conf"
+  install -D -m 644 packaging/deb/tamada/lintian-overrides "$root/usr/share/lintian/overrides/tamada"
+  pack_deb tamada
+
+  stage_compat "$compat/usr" /etc/patroni/config.yml
+  install -m 644 packaging/compat/vip-manager@.service "$compat/usr/lib/systemd/system"
+  patroni_unit /etc/patroni/%i.yml /etc/patroni/env.conf |
+    sed '/^Group=/a RuntimeDirectory=postgresql/%i.pg_stat_tmp\nRuntimeDirectoryMode=2775\nRuntimeDirectoryPreserve=yes' \
+      >"$compat/usr/lib/systemd/system/patroni@.service"
+  pack_deb tamada-compat
+}
+
+build_rpms() {
+  local tree=$work/rpm/tree
+  mkdir -p "$tree"
+  cp -a "$work/common" "$tree/usr"
+  install -D -m 644 -t "$tree/usr/share/licenses/tamada" LICENSE-*
+  stage_compat "$tree/usr" /etc/patroni/patroni.yml
+  rpmbuild -bb --quiet packaging/rpm/tamada.spec \
+    -D "_topdir $work/rpm" -D "_dbpath $work/rpm/db" -D "_rpmdir $work/out" -D "_buildhost localhost" \
+    -D '_build_name_fmt %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm' \
+    -D 'use_source_date_epoch_as_buildtime 1' -D 'clamp_mtime_to_source_date_epoch 1' \
+    -D "tamada_tree $tree" -D "tamada_version $version" -D "tamada_patroni_version $patroni_version" \
+    -D "tamada_homepage $homepage" -D "tamada_maintainer $maintainer" -D "tamada_libssl $libssl" \
+    -D "tamada_date $(date -u -d "@$SOURCE_DATE_EPOCH" '+%a %b %d %Y')"
+}
+
+# To be unpacked in /usr/local, where systemd and man look too.
+build_tarball() {
+  local name
+  name=tamada-$version-linux-$(uname -m)
+  cp -a "$work/common" "$work/$name"
+  install -m 644 LICENSE-* "$work/$name/share/doc/tamada"
+  sed -i 's|=/usr/bin/tamada |=/usr/local/bin/tamada |' "$work/$name"/lib/systemd/system/*
+  tar -C "$work" -c --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" "$name" |
+    gzip -n >"$work/out/$name.tar.gz"
+}
+
+if [ -z "${DIST_BINARY:-}" ]; then
+  cargo build --release --locked -p tamada
+  DIST_BINARY=$target/release/tamada
+fi
+if [ -z "${DIST_MANPAGES_BINARY:-}" ]; then
+  # The same profile, so that the crates just built are used again.
+  cargo build --release --locked -p tamada-manpages
+  DIST_MANPAGES_BINARY=$target/release/tamada-manpages
+fi
+[ -x "$DIST_BINARY" ] || fail "DIST_BINARY is not a program: $DIST_BINARY"
+found=$(exec -a tamada "$DIST_BINARY" --version)
+[ "$found" = "tamada $version" ] || fail "$DIST_BINARY is $found, but this checkout is version $version."
+patroni_version=$(exec -a patroni "$DIST_BINARY" --version)
+patroni_version=${patroni_version#patroni }
+
+mkdir "$work/out"
+stage_common "$work/common"
+libssl=$(grep -aoE 'libssl\.so\.[0-9]+(\.[0-9]+)?' "$work/common/bin/tamada" | sort -u)
+libraries=$(debian_libraries)
+build_debs
+build_rpms
+build_tarball
+(cd "$work/out" && sha256sum -- * >"$work/SHA256SUMS")
+mkdir -p "$out"
+mv "$work"/out/* "$work/SHA256SUMS" "$out"
+say "In $out:"
+cut -c 67- "$out/SHA256SUMS"

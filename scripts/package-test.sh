@@ -1,0 +1,24 @@
+#!/usr/bin/env bash
+# What `make package-test` runs: lints the packages, and then uses them on three Debian 12 containers with a real
+# systemd, starting with the README's commands. It needs root. DIST_DIR names ready packages to test.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. scripts/lib.sh
+find_cargo
+
+if [ -z "${DIST_DIR:-}" ]; then
+  target=${CARGO_TARGET_DIR:-target}
+  cargo build --locked -p tamada -p tamada-manpages
+  export DIST_DIR=$target/dist-debug
+  DIST_BINARY=$target/debug/tamada DIST_MANPAGES_BINARY=$target/debug/tamada-manpages DPKG_DEB_COMPRESSOR_TYPE=gzip \
+    scripts/dist.sh
+fi
+dist=$(realpath "$DIST_DIR")
+
+(cd "$dist" && sha256sum --check --quiet SHA256SUMS)
+say "lintian"
+lintian --fail-on error "$dist"/*.deb
+say "rpmlint"
+rpmlint --rpmlintrc packaging/rpm/rpmlintrc "$dist"/*.rpm
+
+as_root scripts/package-test/containers.sh "$dist"

@@ -1,0 +1,212 @@
+# shellcheck shell=bash disable=SC2016,SC2154
+# What an operator does with the packages. containers.sh sources this, and provides `on`, `await`, `boot`, `power_off`,
+# `hosts` and `work`. Each scenario continues with the cluster that the one before has left.
+
+data=/var/lib/postgresql/main/data
+
+# The command of the README's quick start that contains this text.
+readme() { sed -n '/^## Three machines/,/^## /p' README.md | sed -n '/^```sh/,/^```$/p' | grep -F -- "$1"; }
+
+expect() { # HOST COMMAND TEXT; the command's exit code is ignored
+  local output
+  output=$(on "$1" "$2" 2>&1) || true
+  [[ $output == *"$3"* ]] || fail "On $1, \`$2\` did not print \"$3\", but: $output"
+}
+
+quietly() { on "$@" >"$work/output" 2>&1 || fail "On $1, \`$2\` failed: $(<"$work/output")"; }
+
+# In place of scp, which would need sshd and keys. The owner and modes are those of a careless copy.
+copy() { # HOST DIRECTORY
+  cp -r --no-preserve=mode "$work/db1/root/root/main/$2" "$work/$1/root/root"
+  chown -R 1000:1000 "$work/$1/root/root/$2"
+}
+
+is_complete() { # HOST REPLICAS
+  local table
+  table=$(on "$1" 'tamadactl list -f tsv')
+  say "$table"
+  [ "$(grep -c streaming <<<"$table")" = "$2" ] && grep -q 'Leader.running' <<<"$table"
+}
+
+settle() { # HOST REPLICAS; sets `leader`
+  await "$1 lists a leader and $2 replicas" is_complete "$1" "$2"
+  leader=$(awk '/Leader/ { print $2 }' "$work/last-poll")
+}
+
+healthy() { await "doctor finds no problem" on "$1" 'tamadactl doctor --ignore disk-space-low'; }
+postmaster() { on "$1" "head -n 1 $data/postmaster.pid"; }
+agent() { on "$1" "systemctl show --property MainPID --value ${2:-tamada}"; }
+other_than() { if [ "$1" = db1 ]; then say db2; else say db1; fi; }
+
+# Prints the guard's pid, once it is in a unit of its own.
+guard() {
+  await "the guard of $1 has its own unit" on "$1" 'grep -q tamada-guard@ /proc/$(pgrep -x tamada-guard)/cgroup'
+  on "$1" 'pgrep -x tamada-guard'
+}
+
+# A new agent would do the guard's work, so systemd must not start one.
+kill_for_good() { # HOST OPTIONS
+  quietly "$1" "mkdir -p /run/systemd/system/tamada.service.d
+    printf '[Service]\nRestart=no\n' >/run/systemd/system/tamada.service.d/test.conf
+    systemctl daemon-reload; systemctl kill $2 tamada"
+  await "the agent of $1 is dead" on "$1" 'systemctl is-failed tamada'
+}
+
+start_again() { quietly "$1" 'rm -r /run/systemd/system/tamada.service.d; systemctl daemon-reload; systemctl start tamada'; }
+
+follow_the_readme() {
+  # db3 has had PostgreSQL before, and with it Debian's cluster on port 5432.
+  quietly db3 'apt install postgresql'
+  for host in "${hosts[@]}"; do quietly "$host" "$(readme 'apt install' | sed "s/amd64/$(dpkg --print-architecture)/")"; done
+  [ -z "$(on db1 'pg_lsclusters --no-header')" ] || fail "Installing PostgreSQL with Tamada created a cluster."
+  quietly db1 "$(readme 'init --name')"
+  for host in "${hosts[@]}"; do copy "$host" "$host"; done
+  expect db3 'tamada init install db3' 'sudo pg_dropcluster --stop 15 main'
+  quietly db3 'test ! -e /etc/tamada && sudo pg_dropcluster --stop 15 main'
+  for host in "${hosts[@]}"; do
+    quietly "$host" "$(readme 'init install' | sed "s/db1/$host/")"
+    quietly "$host" 'output=$(sudo -u postgres tamada --validate-config /etc/tamada/tamada.yml 2>&1)
+      test -z "$(grep -v "^NOTE: .* is not reachable" <<<"$output")"'
+    quietly "$host" "$(readme 'systemctl')"
+  done
+  settle db1 2
+  healthy db2
+  quietly db3 "$(readme 'tamadactl list')"
+  expect db3 "$(readme 'tamadactl switchover')" 'Successfully switched over'
+  settle db1 2
+  quietly "$leader" "$(readme 'create user')"
+  expect db1 "$(readme PGPASSWORD)" "10.0.0.${leader#db}"
+}
+
+check_installed_files() {
+  expect db1 'cd /etc/tamada; stat -c "%n %U:%G %a" *.yml *.key | xargs' 'tamada.yml root:postgres 640 host.key postgres:postgres 600'
+  expect db1 'sudo -u nobody tamadactl list' 'run this with sudo'
+  expect db1 'sudo -u nobody tamadactl version' 'tamadactl version'
+  quietly db1 'sudo -u postgres tamadactl list'
+  quietly db1 'systemd-analyze verify --man=no --recursive-errors=no /lib/systemd/system/tamada*'
+  quietly db1 'sed s,/main/,/sample/, /usr/share/doc/tamada/examples/tamada.sample.yml >/tmp/sample.yml
+    sudo -u postgres tamada --validate-config -i /tmp/sample.yml'
+}
+
+survive_a_power_failure() {
+  local lost=$leader survivor
+  survivor=$(other_than "$lost")
+  for host in "${hosts[@]}"; do await "$host has the user" on "$host" "sudo -u postgres psql -c 'set role app'"; done
+  power_off "$lost"
+  await "a client reaches a new primary" on "$survivor" "$(readme PGPASSWORD)"
+  boot "$lost"
+  settle "$survivor" 2
+  [ "$leader" != "$lost" ] || fail "$lost is still the leader."
+}
+
+reload() {
+  on "$leader" "sed -i 's/^    ssl: .*/&\n    work_mem: 7MB/' /etc/tamada/tamada.yml; systemctl reload tamada"
+  await "the parameter is in force" on "$leader" "sudo -u postgres psql -Atc 'show work_mem' | grep -x 7MB"
+}
+
+upgrade_under_the_primary() {
+  local server old_agent was=$leader
+  server=$(postmaster "$leader") old_agent=$(agent "$leader")
+  quietly "$leader" 'dpkg-deb -R tamada_*.deb next; sed -i "s/^Version: .*/&+1/" next/DEBIAN/control; dpkg-deb -Znone -b next'
+  expect "$leader" 'apt install ./next.deb' 'keep their old version'
+  [ "$(agent "$leader")" = "$old_agent" ] || fail "The upgrade restarted the agent."
+  expect "$leader" "readlink /proc/$old_agent/exe" '(deleted)'
+  quietly "$leader" 'tamadactl pause --wait; systemctl restart tamada; tamadactl resume --wait'
+  settle "$leader" 2
+  quietly "$leader" "test /proc/$(agent "$leader")/exe -ef /usr/bin/tamada; test /proc/$(guard "$leader")/exe -ef /usr/bin/tamada"
+  [ "$leader $(postmaster "$leader")" = "$was $server" ] || fail "The upgrade restarted PostgreSQL."
+}
+
+# By default, systemctl sends the signal to every process of the unit.
+kill_the_agent() {
+  local was=$leader survivor server
+  survivor=$(other_than "$leader") server=$(postmaster "$leader")
+  guard "$was" >/dev/null
+  quietly "$was" 'systemctl kill --signal=STOP tamada'
+  await "the guard has killed the frozen primary" on "$was" "! ps -o stat= -p $server | grep -v Z"
+  kill_for_good "$was" '--signal=KILL'
+  start_again "$was"
+  settle "$survivor" 2
+
+  # With an agent that does not come back, only the guard can stop the primary.
+  was=$leader survivor=$(other_than "$leader") server=$(postmaster "$leader")
+  guard "$was" >/dev/null
+  kill_for_good "$was" '--kill-whom=main --signal=KILL'
+  await "the guard has stopped the primary" on "$was" "test ! -e /proc/$server"
+  start_again "$was"
+  settle "$survivor" 2
+}
+
+remove_and_purge() {
+  local host=$leader before
+  quietly "$host" 'apt remove tamada'
+  quietly "$host" '! pgrep -x postgres'
+  await "no process is left" on "$host" '! pgrep tamada'
+  expect "$host" "/usr/lib/postgresql/15/bin/pg_controldata $data" 'shut down'
+  local checksum='find /var/lib/postgresql /etc/tamada -type f -exec cksum {} + | sort | cksum'
+  before=$(on "$host" "$checksum")
+  quietly "$host" 'apt purge tamada; test ! -L /etc/systemd/system/multi-user.target.wants/tamada.service'
+  [ "$(on "$host" "$checksum")" = "$before" ] || fail "The purge changed the data or the configuration."
+  quietly "$host" 'apt install ./tamada_*.deb; systemctl enable --now tamada'
+  settle "$host" 2
+}
+
+replace_patroni() {
+  local server was=$leader
+  server=$(postmaster "$leader")
+  quietly "$was" 'apt install patroni vip-manager; patroni --version | grep -x "patroni 3.*"'
+  quietly "$was" 'apt install ./tamada-compat_*.deb; ! dpkg -s patroni vip-manager | grep "ok installed"'
+  quietly "$was" 'patroni --version | grep -xE "patroni 4\.[0-9]+\.[0-9]+"; vip-manager --version | grep Tamada'
+  quietly "$was" 'systemd-analyze verify --man=no --recursive-errors=no /lib/systemd/system/{patroni,vip-manager}*'
+  quietly "$was" 'ln -s ../tamada/tamada.yml /etc/patroni/config.yml; patronictl pause --wait
+    systemctl stop tamada; systemctl start patroni; patronictl resume --wait'
+  settle "$was" 2
+  [ "$leader $(postmaster "$was")" = "$was $server" ] || fail "Changing to patroni.service restarted PostgreSQL."
+  expect "$was" "cat /proc/$(agent "$was" patroni)/comm" patroni
+  quietly "$was" 'apt remove tamada-compat; ! pgrep -x patroni'
+}
+
+has_vip() { on "$1" "ip -o address | grep -F 'ens3    inet ${2:-10.0.0.10}/'"; }
+
+# A new cluster, by host names. Its witness is installed from the tarball, without PostgreSQL.
+witness_vip_and_router() {
+  for host in "${hosts[@]}"; do
+    quietly "$host" 'systemctl disable --now tamada; rm -rf /etc/tamada /var/lib/postgresql/main db? main'
+  done
+  quietly db3 "apt purge tamada 'postgresql*'; userdel tamada
+    tar -C /usr/local --strip-components=1 --no-overwrite-dir -xf tamada-*.tar.gz; systemd-sysusers"
+  quietly db1 'tamada init --name main db1 db2 --witness db3 --vip 10.0.0.10/24'
+  for host in "${hosts[@]}"; do
+    copy "$host" "$host"
+    quietly "$host" "tamada init install $host | tail -n 1 | sh -e"
+  done
+  settle db3 1
+  healthy db3
+  await "the leader has the virtual IP" has_vip "$leader"
+  quietly "$leader" "$(readme 'create user')"
+  expect "$(other_than "$leader")" "$(readme PGPASSWORD | sed 's/host=[^ ]*/host=10.0.0.10/')" 10.0.0.10
+
+  on db3 "cd /etc/tamada; { cat witness.yml; echo 'router: {read_write: 10.0.0.3:5000}'; } >router.yml
+    printf '%s\n' 'ip: 10.0.0.11' 'netmask: 24' 'interface: ens3' 'dcs-type: patroni' 'trigger-key: /primary' \
+      'trigger-value: 200' 'dcs-endpoints: [https://$leader:8008]' 'etcd-ca-file: /etc/tamada/ca.crt' >vip.yml"
+  quietly db3 'systemctl start tamada-router tamada-vip; systemctl reload tamada-router tamada-vip tamada-witness'
+  await "the router leads to the primary" on db1 "PGPASSWORD='change me' psql -h db3 -p 5000 -U app postgres -c 'select 1'"
+  await "tamada-vip has added its address" has_vip db3 10.0.0.11
+}
+
+# Killing all processes of the unit leaves the virtual IP to the guard.
+kill_everything() {
+  local was=$leader old_guard
+  old_guard=$(guard "$was")
+  kill_for_good "$was" '--signal=KILL'
+  await "the other member has the virtual IP" has_vip "$(other_than "$was")"
+  if has_vip "$was"; then fail "Both members have the virtual IP."; fi
+  await "the guard logs that it has removed the address" on "$was" "journalctl _PID=$old_guard | grep 10.0.0.10"
+}
+
+for scenario in follow_the_readme check_installed_files survive_a_power_failure reload upgrade_under_the_primary \
+  kill_the_agent remove_and_purge replace_patroni witness_vip_and_router kill_everything; do
+  say "[$SECONDS s] ${scenario//_/ }"
+  "$scenario"
+done
+say "[$SECONDS s] The packages pass."
