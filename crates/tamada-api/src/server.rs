@@ -8,6 +8,7 @@ mod agent_handle;
 mod backups;
 mod body;
 mod connection;
+mod dashboard;
 mod health;
 mod listen;
 mod pitr;
@@ -33,6 +34,7 @@ use tokio::sync::watch;
 use tracing::{error, info, warn};
 
 pub use agent_handle::{AgentHandle, CatalogFuture, Inquiry, ReplyFuture};
+pub use dashboard::DashboardReply;
 pub use health::is_healthy_replica;
 pub use listen::{ListenError, Listener};
 

@@ -1,5 +1,5 @@
 //! Access control for write endpoints: allowlist, client certificate, password. Read endpoints are open to all,
-//! except for the listing of the WAL archive.
+//! except for the listing of the WAL archive and the dashboard.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub(super) async fn check(
     check_client(policy, report, peer, headers, checks_address).await
 }
 
-/// The same for a read that is as costly as a write.
+/// The same for a read that is as costly as a write, or that shows what only operators should know.
 pub(super) async fn check_costly_read(
     policy: &Policy,
     report: &Report,

@@ -8,6 +8,7 @@ use serde_json::Value;
 use tamada_model::{Catalog, CatalogDepth, CatalogError, Now, Progress, Reply, Report, Request, Timeline};
 use tokio::sync::watch;
 
+use super::DashboardReply;
 use crate::client::Client;
 use crate::metrics::Page;
 
@@ -64,6 +65,16 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
 
     /// Adds the metrics that are not part of the report. Never blocks.
     fn add_metrics(&self, _page: &mut Page) {}
+
+    /// Updates what `add_metrics` shows and only a scrape needs. The caller must limit the wait.
+    fn refresh_metrics(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(std::future::ready(()))
+    }
+
+    /// A file of the dashboard, by its path below `/ui/`. Never blocks.
+    fn dashboard(&self, _path: &str) -> DashboardReply {
+        DashboardReply::NotFound
+    }
 
     /// The field `vip` of `GET /patroni`; `None` if no virtual IP is configured. Never blocks.
     fn virtual_ips(&self) -> Option<Value> {

@@ -16,6 +16,8 @@ use super::route::{Read, Route};
 use super::{AgentHandle, Inquiry, Server, access, health, probe};
 use crate::metrics::Page;
 
+const OPENAPI: &str = include_str!("../../openapi.yaml");
+
 impl<D: AgentHandle> Server<D> {
     pub(super) async fn respond(&self, peer: access::Peer, request: Request<Incoming>) -> Response<ResponseBody> {
         let version = request.version();
@@ -27,9 +29,9 @@ impl<D: AgentHandle> Server<D> {
                     Read::Health | Read::Readiness => {
                         self.refresher.refresh(&self.agent, Freshness::of_health_check).await
                     }
-                    Read::Metrics => self.refresher.refresh(&self.agent, Freshness::of_metrics).await,
+                    Read::Metrics => self.refresher.refresh_metrics(&self.agent).await,
                     Read::Liveness | Read::Cluster | Read::History | Read::Config | Read::Failsafe | Read::Why => {}
-                    Read::Progress => {}
+                    Read::Progress | Read::OpenApi => {}
                 }
                 self.handle_read(endpoint, &request)
             }
@@ -39,6 +41,7 @@ impl<D: AgentHandle> Server<D> {
                 ApiResponse::StatusOnly(self.health(&request).0)
             }
             Route::Backups => self.backups(peer, Query::parse(request.uri().query()), request.headers()).await,
+            Route::Dashboard => self.dashboard(peer, request.uri().path(), request.headers()).await,
             Route::Unsupported => ApiResponse::ErrorPage(StatusCode::NOT_IMPLEMENTED),
             Route::Write(endpoint) => {
                 let report = self.agent.report();
@@ -79,6 +82,10 @@ impl<D: AgentHandle> Server<D> {
             Read::Config => config(&report),
             Read::Failsafe => failsafe(&report),
             Read::Why => super::why::respond(&report, self.agent.progress(), now),
+            Read::OpenApi => {
+                let body = Bytes::from_static(OPENAPI.as_bytes());
+                ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Other("application/yaml"), body }
+            }
             Read::Metrics => {
                 let labels = [("scope", report.scope.as_str()), ("name", report.name.as_str())];
                 let mut page = Page::new(rest::metrics_text(&report, now.mono), &labels);

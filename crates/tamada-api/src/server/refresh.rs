@@ -76,6 +76,12 @@ impl Refresher {
         }
     }
 
+    /// The same for a scrape, which also shows facts that are not part of the report.
+    pub async fn refresh_metrics(&self, agent: &impl AgentHandle) {
+        let others = tokio::time::timeout(PROBE_TIMEOUT, agent.refresh_metrics());
+        let _ = tokio::join!(self.refresh(agent, Freshness::of_metrics), others);
+    }
+
     fn is_first_for(&self, seen_at: Mono) -> bool {
         self.started_for.lock().unwrap_or_else(PoisonError::into_inner).replace(seen_at) != Some(seen_at)
     }

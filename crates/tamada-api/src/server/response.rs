@@ -36,6 +36,8 @@ pub(super) enum ApiResponse {
     ErrorPage(StatusCode),
     /// Another response, with a `Tamada-Warning` header for each warning.
     WithWarnings(Box<ApiResponse>, Vec<String>),
+    /// Another response with these headers, which replace its own of the same name.
+    WithHeaders(Box<ApiResponse>, &'static [(&'static str, &'static str)]),
 }
 
 /// Clients and proxies limit the number and size of headers.
@@ -54,6 +56,7 @@ pub(super) enum ContentType {
     /// Plain text, which Patroni labels as HTML.
     Text,
     Metrics,
+    Other(&'static str),
 }
 
 impl ContentType {
@@ -62,6 +65,7 @@ impl ContentType {
             ContentType::Json => "application/json",
             ContentType::Text => "text/html",
             ContentType::Metrics => "text/plain",
+            ContentType::Other(name) => name,
         }
     }
 }
@@ -79,6 +83,10 @@ impl ApiResponse {
         ApiResponse::Unauthorized(text)
     }
 
+    pub fn with_headers(self, headers: &'static [(&'static str, &'static str)]) -> Self {
+        ApiResponse::WithHeaders(Box::new(self), headers)
+    }
+
     pub fn health_status(healthy: bool) -> StatusCode {
         if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
     }
@@ -91,6 +99,13 @@ impl ApiResponse {
                 let max_length = MAX_WARNING_BYTES_IN_SUM / warnings.len().clamp(1, MAX_WARNINGS);
                 for warning in warnings.iter().take(MAX_WARNINGS).filter_map(|text| warning_header(text, max_length)) {
                     response.headers_mut().append(HeaderName::from_static("tamada-warning"), warning);
+                }
+                return response;
+            }
+            ApiResponse::WithHeaders(inner, headers) => {
+                let mut response = inner.into_response(version, policy, date);
+                for (name, value) in headers {
+                    response.headers_mut().insert(*name, HeaderValue::from_static(value));
                 }
                 return response;
             }

@@ -13,6 +13,8 @@ pub(super) enum Route {
     Backups,
     /// `GET /tamada/diagnostics`, which is not served from the report.
     Diagnostics,
+    /// `GET /ui`, and every path below it.
+    Dashboard,
     /// HEAD and OPTIONS: only the status code of the health check.
     HealthStatusOnly,
     /// 501
@@ -34,6 +36,7 @@ pub(super) enum Read {
     Metrics,
     Failsafe,
     Why,
+    OpenApi,
 }
 
 /// Write endpoints are subject to access control.
@@ -63,6 +66,8 @@ impl Route {
             ("GET", "tamada") if path.trim_matches('/') == "tamada/backups" => return Route::Backups,
             ("GET", _) if path == DIAGNOSTICS_PATH => return Route::Diagnostics,
             ("GET", "tamada") if path.trim_matches('/') == "tamada/progress" => return Route::Read(Read::Progress),
+            ("GET", "tamada") if path.trim_matches('/') == "tamada/openapi.yaml" => return Route::Read(Read::OpenApi),
+            ("GET", "ui") => return Route::Dashboard,
             ("GET", segment) => return Route::Read(Read::of(segment)),
             ("HEAD" | "OPTIONS", _) => return Route::HealthStatusOnly,
             ("PATCH", "config") => Write::PatchConfig,

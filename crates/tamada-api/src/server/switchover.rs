@@ -109,7 +109,8 @@ impl<D: AgentHandle> Server<D> {
             | ApiResponse::Accepted(_)
             | ApiResponse::Unauthorized(_)
             | ApiResponse::ErrorPage(_)
-            | ApiResponse::WithWarnings(..) => Err(failed()),
+            | ApiResponse::WithWarnings(..)
+            | ApiResponse::WithHeaders(..) => Err(failed()),
         }
     }
 }

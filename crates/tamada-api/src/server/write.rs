@@ -188,6 +188,7 @@ mod tests {
             | ApiResponse::Accepted(_)
             | ApiResponse::Unauthorized(_)
             | ApiResponse::ErrorPage(_)
+            | ApiResponse::WithHeaders(..)
             | ApiResponse::WithWarnings(..) => {
                 format!("{response:?}")
             }

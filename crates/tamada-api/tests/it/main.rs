@@ -3,6 +3,7 @@
 mod access;
 mod bytes;
 mod client;
+mod dashboard;
 mod harness;
 mod listen;
 mod slow_clients;

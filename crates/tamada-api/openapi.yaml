@@ -1,0 +1,911 @@
+# The REST API of a Tamada member. docs/reference/rest-api.md explains it in prose.
+# crates/tamada/tests/it/monitoring/openapi.rs checks this file against running members.
+openapi: 3.1.0
+info:
+  title: Tamada REST API
+  version: 0.2.0
+  description: >-
+    Routes, status codes and fields are Patroni's, except below `/tamada` and `/ui` and where marked. Plain text has
+    the type `text/html`, as in Patroni. An unknown path gets 503 for `GET`, `HEAD` and `OPTIONS`, and otherwise 501.
+    Operations with `security` check the allowlist, the client certificate and the password, each if it is configured.
+  license: {name: MIT or Apache 2.0, identifier: MIT OR Apache-2.0}
+servers:
+  - url: "{scheme}://{address}"
+    variables:
+      scheme: {default: http, enum: [http, https]}
+      address: {default: "localhost:8008", description: The member's restapi.connect_address}
+security: []
+
+paths:
+  /:
+    $ref: "#/components/pathItems/HealthCheck"
+    summary: The member holds the leader lock, and runs as a primary
+  /primary:
+    $ref: "#/components/pathItems/HealthCheck"
+    summary: The member holds the leader lock, and runs as a primary
+  /master:
+    $ref: "#/components/pathItems/HealthCheck"
+    summary: The member holds the leader lock, and runs as a primary
+  /read-write:
+    $ref: "#/components/pathItems/HealthCheck"
+    summary: The member holds the leader lock, and runs as a primary
+  /leader:
+    $ref: "#/components/pathItems/HealthCheck"
+    summary: The member holds the leader lock, whatever PostgreSQL's state
+  /standby-leader:
+    $ref: "#/components/pathItems/HealthCheck"
+    summary: The member is the running leader of a standby cluster
+  /standby_leader:
+    $ref: "#/components/pathItems/HealthCheck"
+    summary: The member is the running leader of a standby cluster
+  /replica:
+    $ref: "#/components/pathItems/ReplicaCheck"
+    summary: The member is a running replica without the tag noloadbalance
+  /read-only:
+    $ref: "#/components/pathItems/ReplicaCheck"
+    summary: The member passes /primary, /standby-leader or /replica
+  /sync:
+    $ref: "#/components/pathItems/ReplicaCheck"
+    summary: The member passes /replica, and is a synchronous standby
+  /synchronous:
+    $ref: "#/components/pathItems/ReplicaCheck"
+    summary: The member passes /replica, and is a synchronous standby
+  /quorum:
+    $ref: "#/components/pathItems/ReplicaCheck"
+    summary: The member passes /replica, and is a quorum standby
+  /async:
+    $ref: "#/components/pathItems/ReplicaCheck"
+    summary: The member passes /replica, and is neither a synchronous nor a quorum standby
+  /asynchronous:
+    $ref: "#/components/pathItems/ReplicaCheck"
+    summary: The member passes /replica, and is neither a synchronous nor a quorum standby
+  /read-only-sync:
+    $ref: "#/components/pathItems/ReplicaCheck"
+    summary: The member passes /primary, /standby-leader or /sync
+  /read-only-synchronous:
+    $ref: "#/components/pathItems/ReplicaCheck"
+    summary: The member passes /primary, /standby-leader or /sync
+  /read-only-quorum:
+    $ref: "#/components/pathItems/ReplicaCheck"
+    summary: The member passes /primary, /standby-leader or /quorum
+  /health:
+    $ref: "#/components/pathItems/HealthCheck"
+    summary: PostgreSQL runs and responds
+
+  /liveness:
+    get:
+      operationId: liveness
+      summary: Whether the HA cycle runs
+      responses:
+        "200":
+          description: It does, or the cluster is paused
+        "503":
+          description: It is overdue
+
+  /readiness:
+    get:
+      operationId: readiness
+      summary: Whether the member is the leader, or streams with little lag
+      parameters:
+        - {$ref: "#/components/parameters/lag"}
+        - {name: mode, in: query, description: Count received or replayed WAL, schema: {enum: [write, apply]}}
+      responses:
+        "200":
+          description: It is ready
+        "503":
+          description: It is not ready
+
+  /patroni:
+    get:
+      operationId: getStatus
+      summary: This member's status
+      responses:
+        "200":
+          description: The status
+          content: {application/json: {schema: {$ref: "#/components/schemas/Status"}}}
+
+  /cluster:
+    get:
+      operationId: getCluster
+      summary: All members, from their DCS keys
+      responses:
+        "200":
+          description: The cluster
+          content: {application/json: {schema: {$ref: "#/components/schemas/Cluster"}}}
+        "503":
+          description: The DCS has not been read for ttl
+          content: {text/html: {schema: {type: string}}}
+
+  /history:
+    get:
+      operationId: getHistory
+      summary: The promotions
+      responses:
+        "200":
+          description: The history key
+          content: {application/json: {schema: {$ref: "#/components/schemas/History"}}}
+        "503":
+          description: The DCS has not been read yet
+          content: {text/html: {schema: {type: string}}}
+
+  /config:
+    get:
+      operationId: getConfig
+      summary: The dynamic configuration
+      responses:
+        "200":
+          description: The configuration
+          content: {application/json: {schema: {$ref: "#/components/schemas/Config"}}}
+        "502":
+          description: There is none
+          content: {text/html: {schema: {type: string}}}
+    patch:
+      operationId: patchConfig
+      summary: Merge into the dynamic configuration; null removes a key
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/Config"}}}
+      responses:
+        "200": {$ref: "#/components/responses/NewConfig"}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "409":
+          description: The write failed or conflicted
+          content: {text/html: {schema: {type: string}}}
+        "4XX": {$ref: "#/components/responses/UnreadableBody"}
+        "503":
+          description: No configuration could be read
+          content: {text/html: {schema: {type: string}}}
+    put:
+      operationId: putConfig
+      summary: Replace the dynamic configuration
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/Config"}}}
+      responses:
+        "200": {$ref: "#/components/responses/NewConfig"}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "4XX": {$ref: "#/components/responses/UnreadableBody"}
+        "502":
+          description: The write failed or conflicted
+          content: {text/html: {schema: {type: string}}}
+        "503":
+          description: The agent is busy or shutting down
+          content: {text/html: {schema: {type: string}}}
+
+  /metrics:
+    get:
+      operationId: getMetrics
+      summary: Prometheus metrics
+      responses:
+        "200":
+          description: The metrics
+          content: {text/plain: {schema: {type: string}}}
+
+  /failsafe:
+    get:
+      operationId: getFailsafe
+      summary: The failsafe key
+      responses:
+        "200":
+          description: Each member's api_url
+          content: {application/json: {schema: {$ref: "#/components/schemas/ApiUrls"}}}
+        "502":
+          description: The key does not exist
+          content: {text/html: {schema: {type: string}}}
+    post:
+      operationId: postFailsafe
+      summary: Between members; a primary that cannot reach the DCS asks to remain primary
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/FailsafeClaim"}}}
+      responses:
+        "200":
+          description: Accepted; the header lsn has this member's WAL position
+          content: {text/html: {schema: {type: string}}}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "4XX": {$ref: "#/components/responses/UnreadableBody"}
+        "500":
+          description: This or another member is the leader
+          content: {text/html: {schema: {type: string}}}
+        "502":
+          description: failsafe_mode is off
+          content: {text/html: {schema: {type: string}}}
+        "503":
+          description: The agent has just started
+          content: {text/html: {schema: {type: string}}}
+
+  /reload:
+    post:
+      operationId: reload
+      summary: Read the configuration file again
+      security: [{}, {password: []}, {certificate: []}]
+      responses:
+        "202":
+          description: The reload is scheduled
+          content: {text/html: {schema: {type: string}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "503":
+          description: The agent is busy or shutting down
+          content: {text/html: {schema: {type: string}}}
+
+  /restart:
+    post:
+      operationId: restart
+      summary: Restart PostgreSQL, now or at a scheduled time
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        required: false
+        content: {application/json: {schema: {$ref: "#/components/schemas/Restart"}}}
+      responses:
+        "200":
+          description: It has restarted
+          content: {text/html: {schema: {type: string}}}
+        "202":
+          description: It is scheduled
+          content: {text/html: {schema: {type: string}}}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "409":
+          description: Another restart is scheduled
+          content: {text/html: {schema: {type: string}}}
+        "422": {$ref: "#/components/responses/InvalidTime"}
+        "4XX": {$ref: "#/components/responses/UnreadableBody"}
+        "500":
+          description: A restart cannot be scheduled while the cluster is paused
+          content: {text/html: {schema: {type: string}}}
+        "503":
+          description: It failed, a condition is not met, or the member is busy
+          content: {text/html: {schema: {type: string}}}
+    delete:
+      operationId: cancelRestart
+      summary: Cancel the scheduled restart
+      security: [{}, {password: []}, {certificate: []}]
+      responses:
+        "200":
+          description: It is cancelled
+          content: {text/html: {schema: {type: string}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404":
+          description: There is none
+          content: {text/html: {schema: {type: string}}}
+        "503":
+          description: The agent is busy or shutting down
+          content: {text/html: {schema: {type: string}}}
+
+  /reinitialize:
+    post:
+      operationId: reinitialize
+      summary: Delete a replica's data, and take a new base backup
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        required: false
+        content: {application/json: {schema: {$ref: "#/components/schemas/Reinitialize"}}}
+      responses:
+        "200":
+          description: It has started
+          content: {text/html: {schema: {type: string}}}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "4XX": {$ref: "#/components/responses/UnreadableBody"}
+        "503":
+          description: This is the leader, no leader is running, or the member is busy
+          content: {text/html: {schema: {type: string}}}
+
+  /switchover:
+    post:
+      operationId: switchover
+      summary: Move the leader role to a replica
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/Switchover"}}}
+      responses:
+        "200":
+          description: There is a new leader
+          content: {text/html: {schema: {type: string}}}
+        "202":
+          description: It is scheduled
+          content: {text/html: {schema: {type: string}}}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "412":
+          description: The leader's name is wrong, or no candidate is eligible
+          content: {text/html: {schema: {type: string}}}
+        "422": {$ref: "#/components/responses/InvalidTime"}
+        "4XX": {$ref: "#/components/responses/UnreadableBody"}
+        "503":
+          description: It failed, its result is unknown, or the DCS is unreachable
+          content: {text/html: {schema: {type: string}}}
+    delete:
+      operationId: cancelSwitchover
+      summary: Cancel the scheduled switchover
+      security: [{}, {password: []}, {certificate: []}]
+      responses:
+        "200":
+          description: It is cancelled
+          content: {text/html: {schema: {type: string}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404":
+          description: There is none
+          content: {text/html: {schema: {type: string}}}
+        "409":
+          description: The write failed or conflicted
+          content: {text/html: {schema: {type: string}}}
+        "503":
+          description: The DCS is unreachable
+          content: {text/html: {schema: {type: string}}}
+
+  /failover:
+    post:
+      operationId: failover
+      summary: Promote a replica, even if there is no leader
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/Failover"}}}
+      responses:
+        "200":
+          description: There is a new leader
+          content: {text/html: {schema: {type: string}}}
+        "202":
+          description: With leader and scheduled_at, a switchover is scheduled
+          content: {text/html: {schema: {type: string}}}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "412":
+          description: The leader's name is wrong, or no candidate is eligible
+          content: {text/html: {schema: {type: string}}}
+        "422": {$ref: "#/components/responses/InvalidTime"}
+        "4XX": {$ref: "#/components/responses/UnreadableBody"}
+        "503":
+          description: It failed, its result is unknown, or the DCS is unreachable
+          content: {text/html: {schema: {type: string}}}
+
+  /tamada/why:
+    get:
+      operationId: getWhy
+      summary: What this member is doing, and what would help
+      responses:
+        "200":
+          description: The diagnosis
+          content: {application/json: {schema: {$ref: "#/components/schemas/Why"}}}
+
+  /tamada/progress:
+    get:
+      operationId: getProgress
+      summary: The progress of a clone or restore
+      responses:
+        "200":
+          description: The progress
+          content: {application/json: {schema: {$ref: "#/components/schemas/ProgressDocument"}}}
+
+  /tamada/backups:
+    get:
+      operationId: getBackups
+      summary: The pgBackRest repository
+      security: [{}, {password: []}, {certificate: []}]
+      parameters:
+        - {name: archive, in: query, description: With false the WAL is skipped and access is not checked, schema: {type: boolean}}
+      responses:
+        "200":
+          description: Its contents
+          content: {application/json: {schema: {$ref: "#/components/schemas/Backups"}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "409":
+          description: There is no backup.pgbackrest section
+          content: {application/json: {schema: {$ref: "#/components/schemas/Error"}}}
+        "502":
+          description: pgBackRest failed
+          content: {application/json: {schema: {$ref: "#/components/schemas/Error"}}}
+
+  /tamada/diagnostics:
+    get:
+      operationId: getDiagnostics
+      summary: The facts for tamadactl doctor, without paths
+      responses:
+        "200":
+          description: The facts
+          content: {application/json: {schema: {$ref: "#/components/schemas/Diagnostics"}}}
+    post:
+      operationId: getFullDiagnostics
+      summary: The same with paths and restricted facts; changes nothing
+      security: [{}, {password: []}, {certificate: []}]
+      responses:
+        "200":
+          description: The facts
+          content: {application/json: {schema: {$ref: "#/components/schemas/Diagnostics"}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+
+  /tamada/settings:
+    post:
+      operationId: getSettings
+      summary: The effective configuration, with secrets masked; changes nothing
+      security: [{}, {password: []}, {certificate: []}]
+      responses:
+        "200":
+          description: The settings
+          content: {application/json: {schema: {$ref: "#/components/schemas/Settings"}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+
+  /tamada/pitr:
+    post:
+      operationId: pitr
+      summary: Start, confirm, retry or abort a point-in-time recovery
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/PitrRequest"}}}
+      responses:
+        "200":
+          description: The new pitr key
+          content: {application/json: {schema: {$ref: "#/components/schemas/Pitr"}}}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403":
+          description: Access is denied, or the API requires no authentication
+          content: {text/html: {schema: {type: string}}}
+        "409":
+          description: It is refused, with the reason
+          content: {text/html: {schema: {type: string}}}
+        "4XX": {$ref: "#/components/responses/UnreadableBody"}
+        "503":
+          description: The DCS is unreachable
+          content: {text/html: {schema: {type: string}}}
+
+  /tamada/openapi.yaml:
+    get:
+      operationId: getOpenApi
+      summary: This description
+      responses:
+        "200":
+          description: The description
+          content: {application/yaml: {schema: {type: string}}}
+
+  /ui:
+    get:
+      operationId: openDashboard
+      summary: The way to the dashboard
+      responses:
+        "302":
+          description: A redirect to /ui/
+          content: {text/html: {schema: {type: string}}}
+
+  /ui/:
+    get:
+      operationId: getDashboard
+      summary: The dashboard's page
+      security: [{}, {password: []}, {certificate: []}]
+      responses:
+        "200":
+          description: The page
+          content: {text/html: {schema: {type: string}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+
+  /ui/state:
+    get:
+      operationId: getDashboardState
+      summary: What the dashboard shows; its fields may change with any release
+      security: [{}, {password: []}, {certificate: []}]
+      responses:
+        "200":
+          description: The latest overview
+          content: {application/json: {schema: {$ref: "#/components/schemas/Object"}}}
+        "202":
+          description: The first overview is being collected
+          content: {text/html: {schema: {type: string}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+
+  /ui/{file}:
+    get:
+      operationId: getDashboardFile
+      summary: A script, style or image of the dashboard
+      security: [{}, {password: []}, {certificate: []}]
+      parameters:
+        - {name: file, in: path, required: true, schema: {type: string}, example: main.js}
+      responses:
+        "200":
+          description: The file
+          content:
+            text/javascript: {schema: {type: string}}
+            text/css: {schema: {type: string}}
+            image/svg+xml: {schema: {type: string}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404":
+          description: There is no such file
+          content: {text/html: {schema: {type: string}}}
+
+components:
+  securitySchemes:
+    password: {type: http, scheme: basic, description: restapi.authentication}
+    certificate: {type: mutualTLS, description: restapi.verify_client}
+
+  parameters:
+    lag: {name: lag, in: query, description: The most that a replica may be behind, schema: {type: string}, example: 16MB}
+
+  pathItems:
+    HealthCheck:
+      description: For /health, each query parameter `tag_NAME=VALUE` also requires that tag.
+      get:
+        responses:
+          "200": {$ref: "#/components/responses/Passed"}
+          "503": {$ref: "#/components/responses/Failed"}
+      head:
+        responses: {"200": {description: The check passes}, "503": {description: The check fails}}
+      options:
+        responses: {"200": {description: The check passes}, "503": {description: The check fails}}
+    ReplicaCheck:
+      description: Each query parameter `tag_NAME=VALUE` also requires that tag.
+      parameters:
+        - {$ref: "#/components/parameters/lag"}
+        - {name: replication_state, in: query, schema: {enum: [streaming, in archive recovery]}}
+      get:
+        responses:
+          "200": {$ref: "#/components/responses/Passed"}
+          "503": {$ref: "#/components/responses/Failed"}
+      head:
+        responses: {"200": {description: The check passes}, "503": {description: The check fails}}
+      options:
+        responses: {"200": {description: The check passes}, "503": {description: The check fails}}
+
+  responses:
+    Passed:
+      description: The check passes
+      content: {application/json: {schema: {$ref: "#/components/schemas/Status"}}}
+    Failed:
+      description: The check fails
+      content: {application/json: {schema: {$ref: "#/components/schemas/Status"}}}
+    NewConfig:
+      description: The new configuration
+      headers:
+        Tamada-Warning: {description: One for each invalid value or unknown key, schema: {type: string}}
+      content: {application/json: {schema: {$ref: "#/components/schemas/Config"}}}
+    InvalidBody:
+      description: The body is not a JSON object, or a field is missing or invalid
+      content: {text/html: {schema: {type: string}}}
+    UnreadableBody:
+      description: The body took more than 10 s (408), has no Content-Length (411), or exceeds 1 MiB (413)
+      content: {text/html: {schema: {type: string}}}
+    InvalidTime:
+      description: The time cannot be parsed, or is in the past
+      content: {text/html: {schema: {type: string}}}
+    Unauthorized:
+      description: The password is missing or wrong
+      content: {text/html: {schema: {type: string}}}
+    Forbidden:
+      description: The address is not in the allowlist, or the client certificate is missing
+      content: {text/html: {schema: {type: string}}}
+
+  schemas:
+    Object: {type: object, additionalProperties: true}
+    Strings: {type: array, items: {type: string}}
+    Flag: {type: boolean, enum: [true], description: Absent instead of false}
+    Position: {type: integer, description: A WAL position as a byte offset}
+    Lsn: {type: string, description: "A WAL position such as 0/4000000, or unknown"}
+    Lag: {oneOf: [{type: integer}, {enum: [unknown]}], description: Bytes behind the leader's published position}
+    Time: {type: string, description: "ISO 8601 with a zone, and with T or a space before the time"}
+    Config: {type: object, additionalProperties: true, description: The keys of docs/reference/configuration.md}
+    ApiUrls: {type: object, additionalProperties: {type: string}}
+    Error:
+      type: object
+      required: [error]
+      properties:
+        error: {type: string}
+
+    Status:
+      type: object
+      description: The fields from postmaster_start_time to quorum_standby are absent while PostgreSQL does not respond.
+      required: [state, role, dcs_last_seen, patroni]
+      properties:
+        state: {type: string, examples: [running, starting, stopped, unknown]}
+        role: {enum: [primary, replica, standby_leader, promoted, demoted, uninitialized]}
+        postmaster_start_time: {$ref: "#/components/schemas/Time"}
+        server_version: {type: integer}
+        xlog:
+          type: object
+          description: A primary has location, and a standby the others.
+          properties:
+            location: {$ref: "#/components/schemas/Position"}
+            received_location: {$ref: "#/components/schemas/Position"}
+            replayed_location: {$ref: "#/components/schemas/Position"}
+            replayed_timestamp: {type: [string, "null"]}
+            paused: {type: boolean}
+        timeline: {type: [integer, "null"]}
+        history:
+          type: array
+          description: Tamada. The last five ancestors of the timeline, each with its switchpoint.
+          items: {type: array, items: {type: integer}}
+        origin:
+          type: object
+          description: Tamada. The timeline fingerprint.
+          properties:
+            timeline: {type: integer}
+            checksum: {type: string}
+        reads_own_wal: {$ref: "#/components/schemas/Flag"}
+        replication_state: {enum: [streaming, in archive recovery]}
+        stuck: {type: string, description: Tamada. Why this standby cannot catch up.}
+        replication:
+          type: array
+          items:
+            type: object
+            properties:
+              usename: {type: [string, "null"]}
+              application_name: {type: [string, "null"]}
+              client_addr: {type: [string, "null"]}
+              state: {type: [string, "null"]}
+              sync_state: {type: [string, "null"]}
+              sync_priority: {type: [integer, "null"]}
+        sync_standby: {$ref: "#/components/schemas/Flag"}
+        quorum_standby: {$ref: "#/components/schemas/Flag"}
+        pause: {$ref: "#/components/schemas/Flag"}
+        cluster_unlocked: {$ref: "#/components/schemas/Flag"}
+        failsafe_mode_is_active: {$ref: "#/components/schemas/Flag"}
+        failsafe_mode_is_unknown: {$ref: "#/components/schemas/Flag"}
+        dcs_last_seen: {type: integer, description: Epoch seconds}
+        tags: {$ref: "#/components/schemas/Object"}
+        database_system_identifier: {type: string}
+        pending_restart: {$ref: "#/components/schemas/Flag"}
+        pending_restart_reason: {$ref: "#/components/schemas/RestartReasons"}
+        pending_configuration: {type: object, additionalProperties: {type: string}, description: Tamada. Settings that are not applied.}
+        scheduled_restart: {$ref: "#/components/schemas/ScheduledRestart"}
+        failed_reinitialize:
+          type: object
+          properties:
+            error: {type: string}
+            at: {$ref: "#/components/schemas/Time"}
+        watchdog_failed: {$ref: "#/components/schemas/Flag"}
+        restored: {$ref: "#/components/schemas/Flag"}
+        discarded:
+          type: object
+          description: Tamada. The WAL that the last rewind discarded.
+          properties:
+            timeline: {type: integer}
+            from: {$ref: "#/components/schemas/Position"}
+            to: {$ref: "#/components/schemas/Position"}
+            transactions: {type: [integer, "null"]}
+        at_stake:
+          type: object
+          description: Tamada. Where this leader was promoted, and what the former leader last published.
+          properties:
+            from: {$ref: "#/components/schemas/Position"}
+            told: {$ref: "#/components/schemas/Position"}
+        guard: {enum: [starting, armed, disarmed, failed], description: Tamada. Absent if the guard is off.}
+        vip:
+          type: array
+          description: Tamada. The configured virtual IPs; health checks omit them.
+          items:
+            type: object
+            properties:
+              address: {type: string}
+              interface: {type: [string, "null"]}
+              role: {enum: [primary, replica]}
+              up: {type: boolean}
+              error: {type: [string, "null"]}
+        patroni:
+          type: object
+          required: [version, scope, name]
+          properties:
+            version: {type: string, description: The Patroni version whose behaviour is implemented}
+            scope: {type: string}
+            name: {type: string}
+    RestartReasons:
+      type: object
+      additionalProperties:
+        type: object
+        properties:
+          old_value: {type: string}
+          new_value: {type: string}
+    ScheduledRestart:
+      type: object
+      description: With the conditions of the request.
+      additionalProperties: true
+      properties:
+        schedule: {$ref: "#/components/schemas/Time"}
+
+    Cluster:
+      type: object
+      required: [members, scope]
+      properties:
+        members: {type: array, items: {$ref: "#/components/schemas/Member"}}
+        scope: {type: string}
+        pause: {$ref: "#/components/schemas/Flag"}
+        scheduled_switchover:
+          type: object
+          required: [at]
+          properties:
+            at: {$ref: "#/components/schemas/Time"}
+            from: {type: string}
+            to: {type: string}
+    Member:
+      type: object
+      required: [name, role, state, api_url]
+      properties:
+        name: {type: string}
+        role: {enum: [leader, standby_leader, sync_standby, quorum_standby, replica]}
+        state: {type: string}
+        api_url: {type: [string, "null"]}
+        host: {type: string}
+        port: {type: integer}
+        timeline: {type: integer}
+        pending_restart: {$ref: "#/components/schemas/Flag"}
+        pending_restart_reason: {$ref: "#/components/schemas/RestartReasons"}
+        scheduled_restart: {$ref: "#/components/schemas/ScheduledRestart"}
+        tags: {$ref: "#/components/schemas/Object"}
+        receive_lsn: {$ref: "#/components/schemas/Lsn"}
+        receive_lag: {$ref: "#/components/schemas/Lag"}
+        replay_lsn: {$ref: "#/components/schemas/Lsn"}
+        replay_lag: {$ref: "#/components/schemas/Lag"}
+        lsn: {$ref: "#/components/schemas/Lsn"}
+        lag: {$ref: "#/components/schemas/Lag"}
+        stuck: {type: string}
+    History:
+      type: array
+      items:
+        type: array
+        description: The timeline that ended, where, why and with what loss; if known, when, and the new leader.
+        prefixItems: [{type: integer}, {$ref: "#/components/schemas/Position"}, {type: string}, {type: [string, "null"]}, {type: string}]
+
+    Why:
+      type: object
+      required: [name, role, state, code, severity, status, since, seconds, cause, hint, progress, paused_since, scope, members]
+      properties:
+        name: {type: string}
+        role: {type: [string, "null"]}
+        state: {type: [string, "null"]}
+        code: {type: string, description: One of docs/troubleshoot/codes.md}
+        severity: {enum: [ok, info, warning, fatal]}
+        status: {type: [string, "null"]}
+        since: {type: [string, "null"]}
+        seconds: {type: [integer, "null"]}
+        cause: {type: [string, "null"]}
+        hint: {type: [string, "null"]}
+        progress: {$ref: "#/components/schemas/Progress"}
+        paused_since: {type: [string, "null"]}
+        scope: {type: string}
+        members: {$ref: "#/components/schemas/ApiUrls"}
+    ProgressDocument:
+      type: object
+      required: [progress]
+      properties:
+        progress: {$ref: "#/components/schemas/Progress"}
+    Progress:
+      type: [object, "null"]
+      properties:
+        program: {type: string}
+        bytes: {type: [integer, "null"]}
+        percent: {type: [integer, "null"]}
+        elapsed_seconds: {type: integer}
+
+    Backups:
+      type: object
+      description: docs/operate/backups.md has the fields of the lists.
+      properties:
+        stanza: {type: string}
+        repo: {type: integer}
+        system_id: {type: string}
+        wal_segment_size: {type: integer}
+        backups: {type: array, items: {$ref: "#/components/schemas/Object"}}
+        ranges: {type: array, items: {$ref: "#/components/schemas/Object"}}
+        timelines: {type: array, items: {$ref: "#/components/schemas/Object"}}
+        wal: {type: array, items: {$ref: "#/components/schemas/Object"}}
+    Diagnostics:
+      type: object
+      description: A part that could not be read has only the field error.
+      required: [member, received_at, sent_at, reads_dcs, peers, server, host]
+      properties:
+        member: {type: string}
+        received_at: {$ref: "#/components/schemas/Time"}
+        sent_at: {$ref: "#/components/schemas/Time"}
+        reads_dcs: {type: boolean}
+        voter: {type: [string, "null"]}
+        peers:
+          type: array
+          items:
+            type: object
+            properties:
+              member: {type: string}
+              rest_error: {type: [string, "null"]}
+              postgres_error: {type: [string, "null"]}
+        guard: {type: [string, "null"]}
+        unapplied: {$ref: "#/components/schemas/Strings"}
+        server: {$ref: "#/components/schemas/Object"}
+        host: {$ref: "#/components/schemas/Object"}
+        routing: {$ref: "#/components/schemas/Object"}
+        restricted: {type: [object, "null"], additionalProperties: true}
+    Settings:
+      type: object
+      required: [member, settings, ignored]
+      properties:
+        member: {type: string}
+        settings:
+          type: array
+          items:
+            type: object
+            properties:
+              key: {type: string}
+              value: {description: Any JSON value}
+              layer: {enum: [default, dynamic, file, environment, derived, start]}
+              source: {type: [string, "null"]}
+              note: {type: [string, "null"]}
+        ignored: {$ref: "#/components/schemas/Strings"}
+    Pitr:
+      type: object
+      description: docs/reference/dcs-keys.md has all fields. The response to start also has backup and caveat.
+      additionalProperties: true
+      properties:
+        id: {type: integer}
+        member: {type: string}
+        phase: {type: string}
+        plan: {$ref: "#/components/schemas/Object"}
+
+    Restart:
+      type: object
+      additionalProperties: false
+      properties:
+        schedule: {$ref: "#/components/schemas/Time"}
+        role: {enum: [primary, standby_leader, replica], description: Only with this role}
+        postgres_version: {type: string, description: Only if the running version is older}
+        restart_pending: {description: "If present, only if a restart is pending"}
+        timeout: {type: [number, string], description: Replaces primary_start_timeout}
+    Reinitialize:
+      type: object
+      properties:
+        force: {type: boolean, description: Cancel the job that the member is running}
+        from_leader: {type: boolean, description: Take the base backup from the leader}
+    Switchover:
+      type: object
+      required: [leader]
+      properties:
+        leader: {type: string}
+        candidate: {type: string, description: Required while the cluster is paused}
+        scheduled_at: {$ref: "#/components/schemas/Time"}
+    Failover:
+      type: object
+      required: [candidate]
+      properties:
+        candidate: {type: string}
+        leader: {type: string, description: Makes the request a switchover}
+    FailsafeClaim:
+      type: object
+      required: [name, conn_url, api_url]
+      properties:
+        name: {type: string}
+        conn_url: {type: string}
+        api_url: {type: string}
+        slots: {type: [object, "null"], additionalProperties: {$ref: "#/components/schemas/Position"}}
+        ttl: {type: number, description: Tamada. In seconds.}
+    PitrRequest:
+      type: object
+      description: start needs exactly one target, and the other actions need id.
+      required: [action]
+      properties:
+        action: {enum: [start, promote, retry, abort]}
+        id: {type: integer}
+        target_time: {$ref: "#/components/schemas/Time"}
+        target_lsn: {type: string}
+        target_name: {type: string}
+        set: {type: string, description: The backup's label}
+        timeline: {type: integer}
+        archive_wal: {type: boolean, default: true}
+        dry_run: {type: boolean, default: false}
