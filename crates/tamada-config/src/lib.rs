@@ -46,7 +46,7 @@ pub use local::{LocalConfig, Source, load};
 pub use private_file::{print_private, write_private};
 pub use probe::ListenPorts;
 pub use python::text as python_text;
-pub use redact::key as printable_key;
+pub use redact::{key as printable_key, masked_entry};
 pub use reference::reference_markdown;
 pub use restart_only::StartValues;
 pub use sample::{sample, write_sample};

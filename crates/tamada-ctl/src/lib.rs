@@ -12,6 +12,7 @@ mod dcs_kind;
 mod env;
 mod failure;
 mod format;
+mod inspect;
 mod log;
 mod members;
 mod outcome;
@@ -28,8 +29,11 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 pub use cli::definition;
+pub use commands::why::Problem;
 pub use console::Console;
+pub use context::endpoint;
 pub use env::Env;
+pub use inspect::{DcsNodeHealth, Explanation, Inspector};
 pub use password::HiddenInput;
 
 use cli::Invocation;

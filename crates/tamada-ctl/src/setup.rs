@@ -71,6 +71,11 @@ impl Setup {
         Some(tamada_model::document::scalar_text(scope)).filter(|scope| !scope.is_empty())
     }
 
+    /// The configuration of a running agent. Certificates are checked as in its other requests to members.
+    pub fn of_member(local: LocalConfig) -> Self {
+        Self { local, dcs_url: None, insecure: true, checked: None }
+    }
+
     pub fn citus_group(&self) -> Option<i64> {
         self.local.document().get("citus")?.get("group")?.as_i64()
     }

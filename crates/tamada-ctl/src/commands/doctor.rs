@@ -15,6 +15,7 @@ use tamada_wire::json;
 
 use self::checks::Limits;
 use self::finding::{Code, Outcome, Status};
+pub use self::observe::dcs_nodes;
 use crate::cli::{Args, CLUSTER, IGNORE, MAX_BACKUP_AGE};
 use crate::context::Context;
 use crate::failure::Failure;
@@ -48,6 +49,14 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         Status::Warning | Status::Unknown => Err(Failure::Reported),
         Status::Note | Status::Ignored | Status::Ok => Ok(()),
     }
+}
+
+/// The results of all checks with the default limits, the worst first, as `--format json` prints them.
+pub async fn results(ctx: &mut Context, scope: &str, group: Option<i64>) -> Result<Vec<Value>, Failure> {
+    let observed = observe::observe(ctx, scope, group).await?;
+    let mut outcomes = checks::run(&observed, Limits { backup_age: DEFAULT_MAX_BACKUP_AGE });
+    outcomes.sort_by_key(|outcome| outcome.status);
+    Ok(outcomes.iter().map(Outcome::to_json).collect())
 }
 
 fn code(text: &str) -> Result<Code, Failure> {

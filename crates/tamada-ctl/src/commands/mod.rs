@@ -2,7 +2,7 @@
 
 mod backups;
 mod cluster_role;
-mod doctor;
+pub mod doctor;
 mod dsn;
 mod edit_config;
 mod flush;
@@ -19,7 +19,7 @@ mod show_config;
 mod store;
 mod switchover;
 mod version;
-mod why;
+pub mod why;
 
 use crate::cli::Args;
 use crate::context::Context;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tamada_config::yaml;
-use tamada_model::{Code, Wall, rough_duration};
+use tamada_model::{Cluster, Code, MemberName, Wall, rough_duration};
 use tamada_wire::json;
 use tamada_wire::rest::MemberWhy;
 use tamada_wire::time::ZonedTime;
@@ -16,15 +16,16 @@ use crate::cli::{Args, CLUSTER, MEMBERS, URL};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::Format;
+use crate::inspect::Explanation;
 
 use survey::Survey;
 pub(super) use survey::ask_for_members;
 
 /// What is wrong with the cluster as a whole.
-struct Problem {
-    code: Code,
-    cause: String,
-    hint: String,
+pub struct Problem {
+    pub code: Code,
+    pub cause: String,
+    pub hint: String,
 }
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
@@ -43,6 +44,23 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         }
     }
     if members.is_empty() { Err(Failure::Reported) } else { Ok(()) }
+}
+
+/// The diagnoses of all members, as values. The DCS has only the slot name of an absent member, so `known` supplies the
+/// member's own.
+pub async fn explain(
+    ctx: &mut Context,
+    scope: &str,
+    group: Option<i64>,
+    known: &[MemberName],
+) -> Result<Explanation, Failure> {
+    let survey = Survey::take(ctx, scope, group, &[], None).await?;
+    let slots = survey.cluster().into_iter().flat_map(Cluster::absent_members);
+    let absent = slots.filter(|slot| survey.members.keys().all(|name| name.slot_name() != *slot));
+    let absent = absent.map(|slot| known.iter().find(|name| name.slot_name() == slot).map_or(slot, MemberName::as_str));
+    let names: Vec<String> = survey.members.keys().map(MemberName::as_str).chain(absent).map(str::to_owned).collect();
+    let (members, problem) = (infer::members(&survey, &names)?, infer::problem(&survey, &ctx.prog));
+    Ok(Explanation { cluster: survey.dcs.map(|named| named.cluster), problem, members })
 }
 
 fn document(survey: &Survey, problem: Option<&Problem>, members: &[MemberWhy]) -> Value {

@@ -126,7 +126,7 @@ async fn members_without_dcs(ctx: &mut Context, scope: &str) -> Option<ClusterFa
     Some(ClusterFacts { keys: Cluster::default(), settings: Settings::default(), adjustments: Vec::new(), members })
 }
 
-async fn dcs_nodes(config: &DcsConfig) -> DcsNodes {
+pub async fn dcs_nodes(config: &DcsConfig) -> DcsNodes {
     match config {
         DcsConfig::Etcd3(etcd) => etcd_nodes(etcd).await,
         DcsConfig::Raft(raft) => raft_nodes(&NodeStatuses::gather(raft.voters(), security(raft)).await, raft.voters()),
