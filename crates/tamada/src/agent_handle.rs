@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use tamada_api::client::Client;
 use tamada_api::metrics::{self, Page};
-use tamada_api::server::{AgentHandle, CatalogFuture, Inquiry, ReplyFuture};
+use tamada_api::server::{AgentHandle, CatalogFuture, DashboardReply, Inquiry, ReplyFuture};
 use tamada_clock as clock;
+use tamada_dashboard::Dashboard;
 use tamada_model::{CatalogDepth, Now, Progress, Reply, Report, Request, Timeline};
 use tamada_postgres::Postgres;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::diagnostics::Collector;
 use crate::gather::ProbeRequest;
+use crate::metrics::AgentMetrics;
 use crate::vip::VipStatus;
 
 /// A request and the channel for its reply.
@@ -28,6 +30,8 @@ pub struct ChannelHandle {
     pub client: Client,
     pub postgres: Postgres,
     pub vip: VipStatus,
+    pub dashboard: Dashboard,
+    pub agent_metrics: AgentMetrics,
     /// What the optional parts add to `GET /metrics`.
     pub metrics: Arc<[metrics::Source]>,
 }
@@ -78,7 +82,16 @@ impl AgentHandle for ChannelHandle {
     }
 
     fn add_metrics(&self, page: &mut Page) {
+        self.agent_metrics.write(page, &self.report(), clock::now());
         self.metrics.iter().for_each(|source| source(page));
+    }
+
+    fn refresh_metrics(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(self.agent_metrics.archive.clone().refresh())
+    }
+
+    fn dashboard(&self, path: &str) -> DashboardReply {
+        self.dashboard.get(path)
     }
 
     fn virtual_ips(&self) -> Option<serde_json::Value> {

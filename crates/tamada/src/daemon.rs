@@ -14,6 +14,7 @@ use tamada_api::server::{self, Listener};
 use tamada_clock as clock;
 use tamada_config::CheckedConfig;
 use tamada_core::{Agent, Exit};
+use tamada_dashboard::Dashboard;
 use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
 use tamada_log as log;
@@ -29,6 +30,7 @@ use crate::dcs_wait::DcsWait;
 use crate::diagnostics::{Collector, ProblemSource};
 use crate::drive::Driver;
 use crate::execute::Executor;
+use crate::metrics::AgentMetrics;
 use crate::router::MemberRouter;
 use crate::runtime::{self, FatalError};
 use crate::signals::Signals;
@@ -183,6 +185,7 @@ fn assemble(
         loop_wait: checked.settings.loop_wait,
         last_status: None,
         slots,
+        metrics: AgentMetrics::new(checked.postgres.data_dir.clone()),
     };
     let (probes, probe_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::spawn(gather::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
@@ -198,7 +201,18 @@ fn assemble(
     ));
     let metrics: Vec<metrics::Source> = vec![vip.metrics(), router.metrics(), pgbouncer::metrics(pgbouncers)];
     let (postgres, metrics) = (executor.postgres.clone(), metrics.into());
-    let handle = ChannelHandle { reports: latest, requests, probes, diagnostics, client, postgres, vip, metrics };
+    let handle = ChannelHandle {
+        dashboard: Dashboard::new(configuration.layers(), latest.clone()),
+        agent_metrics: executor.metrics.clone(),
+        reports: latest,
+        requests,
+        probes,
+        diagnostics,
+        client,
+        postgres,
+        vip,
+        metrics,
+    };
     serve_rest(listener, restapi_config, handle)?;
     process::notify_ready();
     Ok((

@@ -127,6 +127,9 @@ impl Driver {
         for effect in effects {
             exit = self.executor.execute(effect).or(exit);
         }
+        if self.agent.is_idle() {
+            self.executor.metrics.cycle_ended();
+        }
         exit
     }
 
@@ -134,6 +137,7 @@ impl Driver {
     fn update_from_cluster(&mut self, cluster: &Arc<Cluster>) -> Option<Exit> {
         self.executor.cluster = cluster.clone();
         self.executor.postgres.record_members(cluster);
+        self.executor.metrics.cluster_read(cluster, &self.executor.name);
         let config = cluster.config.as_ref()?;
         let change = self.configuration.update_from_dcs(config);
         self.record_last_valid_values();

@@ -18,6 +18,7 @@ use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, PgError, Po
 use tamada_wire::keys::failsafe_document;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+use crate::metrics::{AgentMetrics, DcsOperation};
 use crate::vip::Vips;
 use crate::{gather, pgbouncer};
 
@@ -50,6 +51,7 @@ pub struct Executor {
     pub last_status: Option<(String, Mono)>,
     /// The latest slot plan. Background tasks apply it concurrently with the HA cycles.
     pub slots: watch::Sender<Option<Arc<SlotPlan>>>,
+    pub metrics: AgentMetrics,
 }
 
 impl Executor {
@@ -58,20 +60,23 @@ impl Executor {
         match effect {
             Effect::Observe { timeout, leader_timeline } => {
                 self.watchdog.probe();
-                let (dcs, postgres) = (self.dcs.clone(), self.postgres.clone());
+                self.metrics.cycle_started();
+                let (dcs, postgres, metrics) = (self.dcs.clone(), self.postgres.clone(), self.metrics.clone());
                 let cancelled = gather::shutdown_timeout(self.shutdown.subscribe(), self.dcs_is_readable);
-                self.spawn(async move { gather::observe(&*dcs, &postgres, timeout, leader_timeline, cancelled).await });
+                self.spawn(async move {
+                    gather::observe(&*dcs, &postgres, &metrics, timeout, leader_timeline, cancelled).await
+                });
             }
             Effect::Gather(facts) => {
                 let (postgres, client) = (self.postgres.clone(), self.client.clone());
                 self.spawn(async move { gather::gather(facts, &postgres, &client).await });
             }
             Effect::Dcs { write, timeout } => {
-                let dcs = self.dcs.clone();
+                let (dcs, metrics) = (self.dcs.clone(), self.metrics.clone());
                 let removal = matches!(write, DcsWrite::Release { .. }).then(|| self.vips.before_release());
                 self.spawn(async move {
                     OptionFuture::from(removal).await;
-                    Event::WriteDone(write_to_dcs(&*dcs, write, timeout).await)
+                    Event::WriteDone(write_to_dcs(&*dcs, write, timeout, &metrics).await)
                 });
             }
             Effect::Command(command) => self.command(command),
@@ -97,10 +102,11 @@ impl Executor {
                 self.reports.send_replace(report);
             }
             Effect::PublishMember { record, timeout } => {
-                let dcs = self.dcs.clone();
+                let (dcs, metrics) = (self.dcs.clone(), self.metrics.clone());
                 self.spawn(async move {
                     // A failed write is repeated in the next HA cycle.
-                    let _ = dcs.touch_member(&record, timeout).await;
+                    let timer = metrics.dcs_request(DcsOperation::Member);
+                    timer.write_ended(&dcs.touch_member(&record, timeout).await);
                     Event::MemberPublished
                 });
             }
@@ -343,7 +349,8 @@ fn log(note: &Note) {
     }
 }
 
-async fn write_to_dcs(dcs: &dyn Dcs, write: DcsWrite, timeout: Duration) -> WriteOutcome {
+async fn write_to_dcs(dcs: &dyn Dcs, write: DcsWrite, timeout: Duration, metrics: &AgentMetrics) -> WriteOutcome {
+    let timer = metrics.dcs_request(DcsOperation::of(&write));
     let result = match write {
         DcsWrite::Acquire => dcs.acquire_leader(timeout).await.map(|grant| grant.version),
         DcsWrite::Renew { status, failsafe } => {
@@ -369,6 +376,7 @@ async fn write_to_dcs(dcs: &dyn Dcs, write: DcsWrite, timeout: Duration) -> Writ
         DcsWrite::SetPitr { pitr, expected_version } => dcs.set_pitr(&pitr, Some(&expected_version), timeout).await,
         DcsWrite::SetHistory(history) => dcs.set_history(&history, timeout).await,
     };
+    timer.write_ended(&result);
     match result {
         WriteResult::Done(_) => WriteOutcome::Done,
         WriteResult::Conflict => WriteOutcome::Conflict,

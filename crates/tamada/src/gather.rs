@@ -13,6 +13,8 @@ use tamada_model::{MemberName, PeerResponse, Report, Timeline};
 use tamada_postgres::{Postgres, ProbeOptions};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::metrics::{AgentMetrics, DcsOperation};
+
 /// A server that has not responded within this time is reported as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// For the divergence check against the leader. A leader that has just failed does not respond, and a standby that
@@ -38,6 +40,7 @@ pub async fn shutdown_timeout(mut shutdown: watch::Receiver<bool>, dcs_was_reada
 pub async fn observe(
     dcs: &dyn Dcs,
     postgres: &Postgres,
+    metrics: &AgentMetrics,
     timeout: Duration,
     leader: Option<Timeline>,
     cancelled: impl Future<Output = ()>,
@@ -45,10 +48,13 @@ pub async fn observe(
     let asked_at = clock::now().mono;
     let probe = ProbeOptions { leader_timeline: leader, timeout: PROBE_TIMEOUT.min(timeout) };
     let read = async {
-        tokio::select! {
+        let timer = metrics.dcs_request(DcsOperation::Read);
+        let cluster = tokio::select! {
             cluster = dcs.read(Freshness::Linearizable, timeout) => cluster.map_err(|error| error.to_string()),
             () = cancelled => Err("no response, and the agent is shutting down".to_owned()),
-        }
+        };
+        timer.ended(cluster.is_ok());
+        cluster
     };
     let (cluster, facts) = tokio::join!(read, postgres.probe(probe));
     Event::Observed { asked_at, cluster: cluster.map(Arc::new), postgres: Arc::new(facts) }

@@ -13,6 +13,7 @@ mod drive;
 mod execute;
 mod gather;
 mod generate_config;
+mod metrics;
 mod orphaned_primary;
 mod pgbouncer;
 mod pitr_requests;

@@ -119,7 +119,7 @@ fn methods_without_program(config: &PostgresConfig) -> Vec<String> {
 }
 
 /// `pg_stat_archiver` does not count a command that was killed or not found, but the `.ready` files show every failure.
-fn archive_backlog(data_dir: &Path) -> io::Result<ArchiveBacklog> {
+pub fn archive_backlog(data_dir: &Path) -> io::Result<ArchiveBacklog> {
     let mut backlog = ArchiveBacklog { files: 0, oldest_at: None };
     for entry in fs::read_dir(data_dir.join("pg_wal/archive_status"))? {
         let path = entry?.path();

@@ -1,0 +1,112 @@
+//! The `tamadactl` commands that the page offers in place of buttons.
+//!
+//! They are pasted into a shell, and names come from the DCS. So every name is quoted, and none can pass for an option.
+//! No command has `--force`: `tamadactl` checks the cluster again and asks.
+
+use std::borrow::Cow;
+
+use serde_json::{Value, json};
+
+use crate::member::MemberView;
+use crate::overview::Overview;
+
+pub struct Commands<'a> {
+    pub scope: &'a str,
+}
+
+impl Commands<'_> {
+    /// `tamadactl VERB SCOPE ARGUMENTS…`
+    pub fn line(&self, verb: &str, arguments: &[&str]) -> String {
+        let words = [&[self.scope], arguments].concat();
+        let separator = if words.iter().any(|word| word.starts_with('-')) { " --" } else { "" };
+        format!("tamadactl {verb}{separator} {}", words.into_iter().map(quoted).collect::<Vec<_>>().join(" "))
+    }
+
+    fn with_candidate(&self, verb: &str, name: &str) -> String {
+        self.line(&format!("{verb} --candidate={}", quoted(name)), &[])
+    }
+
+    pub fn for_cluster(&self, overview: &Overview<'_>, has_scheduled_switchover: bool) -> Value {
+        let pause = match overview.mode.pause {
+            true => action("Turn automatic failover on", self.line("resume", &[])),
+            false => action("Turn automatic failover off", self.line("pause", &[])),
+        };
+        let mut actions = vec![
+            pause,
+            action("Restart all members, one by one", self.line("restart --rolling", &[])),
+            action("Change the configuration", self.line("edit-config", &[])),
+            action("List the backups", self.line("backups", &[])),
+        ];
+        if has_scheduled_switchover {
+            actions.insert(0, action("Cancel the scheduled switchover", self.line("flush", &["switchover"])));
+        }
+        actions.into()
+    }
+
+    /// Every command but `why` needs the DCS, and the member's agent.
+    pub fn for_member(&self, member: &MemberView, overview: &Overview<'_>) -> Value {
+        let name = member.name();
+        let mut actions = vec![action("Explain its state", self.line("why", &[name]))];
+        if !member.responds || overview.facts.dcs_error.is_some() {
+            return actions.into();
+        }
+        let has_leader = overview.members.iter().any(|other| other.is_leader && other.responds);
+        if !member.is_leader {
+            actions.push(match has_leader {
+                true => action("Make it the leader", self.with_candidate("switchover", name)),
+                false => action("Promote it; commits that it lacks are lost", self.with_candidate("failover", name)),
+            });
+        }
+        actions.push(action("Restart PostgreSQL", self.line("restart", &[name])));
+        actions.push(action("Reload its configuration", self.line("reload", &[name])));
+        if has_leader && !member.is_leader {
+            actions.push(action("Delete its data and clone it again", self.line("reinit", &[name])));
+        }
+        actions.into()
+    }
+}
+
+fn action(label: &str, command: String) -> Value {
+    json!({"label": label, "command": command})
+}
+
+/// One word for a POSIX shell. A terminal acts on control characters even between quotes, so they are escaped.
+fn quoted(word: &str) -> Cow<'_, str> {
+    if !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "_-./:".contains(c)) {
+        return word.into();
+    }
+    let mut text = String::from("'");
+    for c in word.chars() {
+        match c {
+            '\'' => text.push_str(r"'\''"),
+            c if c.is_control() => text.extend(c.to_string().bytes().map(|byte| format!(r"'$'\x{byte:02x}''"))),
+            c => text.push(c),
+        }
+    }
+    (text + "'").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_shell_reads_any_name_as_one_word() {
+        for name in ["db-1.example", "", "a b", "it's", "$(echo x)`echo y`;*", "\"\\", "a\nb\x03\u{85}", "бд"] {
+            let word = quoted(name);
+            assert!(!word.contains(char::is_control), "{word}");
+            let output = Command::new("bash").args(["-c", &format!("printf '[%s]' {word}")]).output().unwrap();
+            assert_eq!(String::from_utf8_lossy(&output.stdout), format!("[{name}]"));
+        }
+    }
+
+    #[test]
+    fn a_name_cannot_pass_for_an_option() {
+        let commands = Commands { scope: "main" };
+        assert_eq!(commands.line("reinit", &["db1"]), "tamadactl reinit main db1");
+        assert_eq!(commands.line("reinit", &["--force"]), "tamadactl reinit -- main --force");
+        assert_eq!(commands.with_candidate("failover", "--force"), "tamadactl failover --candidate=--force main");
+    }
+}

@@ -1,0 +1,159 @@
+//! Gathers the facts for the overview. All I/O of the dashboard is here, and every request has a timeout.
+//!
+//! Three loops run side by side, so that a slow check never delays the members' states.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tamada_api::client::Client;
+use tamada_clock as clock;
+use tamada_config::Layers;
+use tamada_ctl::{DcsNodeHealth, Explanation, Inspector, endpoint};
+use tamada_model::{Cluster, MemberName};
+use tokio::time::{sleep, timeout};
+
+use crate::Dashboard;
+use crate::overview::{self, Checkup, Facts};
+
+const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(1300);
+const DCS_NODES_INTERVAL: Duration = Duration::from_secs(5);
+/// `doctor` makes every member read its backup repository. It runs once a minute, and after the cluster has changed.
+const DOCTOR_INTERVAL: Duration = Duration::from_secs(60);
+const DOCTOR_MIN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What the loops know of each other.
+#[derive(Default)]
+struct Shared {
+    condition: Condition,
+    /// The last results of `doctor`, and the condition at its start.
+    checkup: Option<(Condition, Checkup)>,
+}
+
+/// The results of `doctor` are outdated when this changes.
+#[derive(Clone, PartialEq, Default)]
+struct Condition {
+    /// `None` if the DCS cannot be read.
+    leader_and_pause: Option<(Option<MemberName>, bool)>,
+    /// Each member's name and diagnosis code.
+    codes: Vec<(String, String)>,
+    failed_dcs_nodes: Vec<String>,
+}
+
+/// Publishes overviews until it is dropped. It starts afresh when a reload changes the member's configuration.
+pub async fn run(dashboard: &Dashboard) {
+    let mut changes = dashboard.layers.clone();
+    loop {
+        let layers = changes.borrow_and_update().clone();
+        let scope = dashboard.reports.borrow().scope.clone();
+        let inspector = || Inspector::new(layers.local.clone(), &scope);
+        let (shared, nodes) = (RefCell::default(), RefCell::default());
+        tokio::select! {
+            () = watch_members(inspector(), dashboard, &layers, &shared, &nodes) => {}
+            () = watch_dcs_nodes(inspector(), &nodes) => {}
+            () = run_doctor(inspector(), &shared) => {}
+            reloaded = changes.wait_for(|new| !new.local.has_same_content(&layers.local)) => {
+                if reloaded.is_err() {
+                    return;
+                }
+            }
+        }
+    }
+}
+
+async fn watch_members(
+    mut inspector: Inspector,
+    dashboard: &Dashboard,
+    layers: &Layers,
+    shared: &RefCell<Shared>,
+    dcs_nodes: &RefCell<Vec<DcsNodeHealth>>,
+) {
+    let client = Client::for_agent(&layers.checked.ctl);
+    let mut keys = dashboard.reports.borrow().cluster.clone().unwrap_or_default();
+    let mut known = Vec::new();
+    loop {
+        known = known_names(&keys, known);
+        let (explanation, statuses) = tokio::join!(inspector.why(&known), statuses(&client, &keys));
+        let report = dashboard.reports.borrow().clone();
+        match explanation {
+            Ok(Explanation { cluster, problem, members }) => {
+                let dcs_error = cluster.map(|cluster| keys = Arc::new(cluster)).err();
+                let dcs_nodes = dcs_nodes.borrow().clone();
+                let condition = Condition {
+                    leader_and_pause: dcs_error.is_none().then(|| (keys.leader_name().cloned(), report.pause)),
+                    codes: members.iter().map(|why| (why.name.clone(), why.code.clone())).collect(),
+                    failed_dcs_nodes: failed(&dcs_nodes),
+                };
+                let checkup = shared.borrow_mut().update(condition);
+                let (dcs, keys, at) = (layers.checked.dcs.name(), &*keys, clock::now().wall);
+                let facts = Facts { at, keys, dcs, dcs_error, dcs_nodes, problem, members, statuses, checkup };
+                dashboard.publish(&overview::document(&report, facts));
+            }
+            Err(error) => dashboard.publish(&json!({"error": error})),
+        }
+        sleep(MEMBERS_INTERVAL).await;
+    }
+}
+
+impl Shared {
+    /// Records the cluster's condition, and returns the results of `doctor`, marked if they are from another one.
+    fn update(&mut self, condition: Condition) -> Option<Checkup> {
+        self.condition = condition;
+        let (checked, checkup) = self.checkup.as_ref()?;
+        Some(Checkup { is_outdated: *checked != self.condition, ..checkup.clone() })
+    }
+}
+
+fn failed(nodes: &[DcsNodeHealth]) -> Vec<String> {
+    nodes.iter().filter(|node| node.problem.is_some()).map(|node| node.address.clone()).collect()
+}
+
+/// The members, the former leaders, and the names from before that still have a slot.
+fn known_names(keys: &Cluster, before: Vec<MemberName>) -> Vec<MemberName> {
+    let former_leaders = keys.history.iter().flat_map(|key| &key.value).filter_map(|entry| entry.new_leader.clone());
+    let has_slot = |name: &MemberName| keys.status.retain_slots.iter().any(|slot| *slot == name.slot_name());
+    let absent = before.into_iter().chain(former_leaders).filter(has_slot);
+    keys.members.keys().cloned().chain(absent).collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// `GET /patroni` of every member that responds. The positions in the member keys are up to one `loop_wait` old.
+async fn statuses(client: &Client, keys: &Cluster) -> BTreeMap<String, Value> {
+    let requests = keys.members.iter().map(|(name, key)| async move {
+        let url = endpoint(key.api_url.as_deref()?, "/patroni")?;
+        let status: Value = serde_json::from_slice(&client.get(&url, STATUS_TIMEOUT).await.ok()?.body).ok()?;
+        // Another agent may have taken over the address. An old Patroni sends no name.
+        let is_own = status["patroni"]["name"].as_str().is_none_or(|theirs| theirs == name.as_str());
+        is_own.then(|| (name.to_string(), status))
+    });
+    join_all(requests).await.into_iter().flatten().collect()
+}
+
+async fn watch_dcs_nodes(mut inspector: Inspector, nodes: &RefCell<Vec<DcsNodeHealth>>) {
+    loop {
+        // An unusable configuration is reported with the members.
+        nodes.replace(inspector.dcs_nodes().await.unwrap_or_default());
+        sleep(DCS_NODES_INTERVAL).await;
+    }
+}
+
+async fn run_doctor(mut inspector: Inspector, shared: &RefCell<Shared>) {
+    let mut checked = Condition::default();
+    loop {
+        let changed = async {
+            while shared.borrow().condition == checked {
+                sleep(MEMBERS_INTERVAL / 4).await;
+            }
+        };
+        let _ = timeout(DOCTOR_INTERVAL - DOCTOR_MIN_INTERVAL, changed).await;
+        checked = shared.borrow().condition.clone();
+        if let Ok(results) = inspector.doctor().await {
+            let checkup = Checkup { at: clock::now().wall, results, is_outdated: false };
+            shared.borrow_mut().checkup = Some((checked.clone(), checkup));
+        }
+        sleep(DOCTOR_MIN_INTERVAL).await;
+    }
+}

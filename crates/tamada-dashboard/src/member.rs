@@ -1,0 +1,191 @@
+//! One member in the overview: its key, its status and its diagnosis combined, with its lag and its upstream.
+
+use serde_json::{Map, Value, json};
+use tamada_config::masked_entry;
+use tamada_ctl::endpoint;
+use tamada_model::{Cluster, Code, Lsn, MemberName, Timeline};
+use tamada_wire::rest::{ClusterMode, MemberWhy};
+
+use crate::overview::Facts;
+
+pub struct MemberView {
+    pub why: MemberWhy,
+    /// It holds the leader lock. False for all members while the DCS cannot be read.
+    pub is_leader: bool,
+    pub responds: bool,
+    /// Its PostgreSQL responds, and is not in recovery.
+    pub is_primary: bool,
+    pub timeline: Option<u64>,
+    pub pending_restart: bool,
+    /// `sync` or `quorum`, if the `sync` key lists it.
+    synchronous: Option<&'static str>,
+    /// The member that sends it WAL.
+    upstream: Option<String>,
+    address: Option<String>,
+    dashboard_url: Option<String>,
+    position: Option<Lsn>,
+    receive_lag: Option<u64>,
+    replay_lag: Option<u64>,
+    guard: Value,
+    tags: Map<String, Value>,
+}
+
+pub fn views(facts: &Facts<'_>, mode: ClusterMode) -> Vec<MemberView> {
+    let head = head_of_wal(facts);
+    facts.members.iter().map(|why| view(why, facts, mode, head)).collect()
+}
+
+/// What lag is measured against: the position of the last known leader or, if it does not respond, the last that it
+/// published.
+fn head_of_wal(facts: &Facts<'_>) -> Lsn {
+    let status = facts.keys.leader_name().and_then(|leader| facts.statuses.get(leader.as_str()));
+    status.and_then(newest_position).unwrap_or(facts.keys.status.optime)
+}
+
+/// A status has 0 for an unknown position.
+fn position(status: &Value, field: &str) -> Option<Lsn> {
+    status["xlog"][field].as_u64().filter(|bytes| *bytes > 0).map(Lsn::new)
+}
+
+fn newest_position(status: &Value) -> Option<Lsn> {
+    ["location", "received_location", "replayed_location"].into_iter().filter_map(|field| position(status, field)).max()
+}
+
+fn view(why: &MemberWhy, facts: &Facts<'_>, mode: ClusterMode, head: Lsn) -> MemberView {
+    let (keys, name) = (facts.keys, MemberName::new(&*why.name));
+    let (key, status) = (keys.member(&name), facts.statuses.get(&why.name).unwrap_or(&Value::Null));
+    let is_leader = facts.dcs_error.is_none() && keys.leader_name() == Some(&name);
+    let is_primary = position(status, "location").is_some();
+    let timeline = status["timeline"].as_u64();
+    // WAL beyond the end of an abandoned timeline does not bring a member closer to the leader.
+    let own_timeline = timeline.and_then(|number| Timeline::new(number.try_into().ok()?));
+    let lag = |at: Option<Lsn>| {
+        at.filter(|_| !is_leader && !is_primary).map(|at| head.since(keys.effective_position(own_timeline, at)).bytes())
+    };
+    let is_listed = mode.synchronous && keys.sync.as_ref().is_some_and(|sync| sync.value.lists(&name));
+    let tags = key.into_iter().flat_map(|key| &key.tags.0);
+    let is_web = |url: &String| url.starts_with("http://") || url.starts_with("https://");
+    MemberView {
+        why: why.clone(),
+        is_leader,
+        responds: ![Code::AgentUnreachable, Code::MemberAbsent].iter().any(|code| code.text() == why.code),
+        is_primary,
+        timeline,
+        pending_restart: status["pending_restart"] == true,
+        synchronous: (is_listed && !is_leader).then_some(if mode.quorum { "quorum" } else { "sync" }),
+        upstream: upstream(&why.name, facts).or_else(|| intended_upstream(&name, status, keys)),
+        address: key.and_then(|key| key.address()).map(|(host, port)| match host.contains(':') {
+            true => format!("[{host}]:{port}"),
+            false => format!("{host}:{port}"),
+        }),
+        dashboard_url: key.and_then(|key| endpoint(key.api_url.as_deref()?, "/ui/")).filter(is_web),
+        position: newest_position(status),
+        receive_lag: lag(newest_position(status)),
+        replay_lag: lag(position(status, "replayed_location")),
+        guard: status["guard"].as_str().into(),
+        tags: tags.map(|(name, value)| (name.clone(), masked_entry(name, value))).collect(),
+    }
+}
+
+fn upstream(name: &str, facts: &Facts<'_>) -> Option<String> {
+    let sends_to_it = |status: &Value| {
+        let mut senders = status["replication"].as_array().into_iter().flatten();
+        senders.any(|sender| sender["application_name"] == name)
+    };
+    facts.statuses.iter().find(|(other, status)| *other != name && sends_to_it(status)).map(|(other, _)| other.clone())
+}
+
+/// For a streaming member whose WAL sender is not found: the upstream's agent is silent, or PostgreSQL has altered the
+/// `application_name`, as it does with a long name or one that is not ASCII.
+fn intended_upstream(name: &MemberName, status: &Value, keys: &Cluster) -> Option<String> {
+    let tagged =
+        status["tags"]["replicatefrom"].as_str().map(MemberName::new).filter(|from| keys.member(from).is_some());
+    let upstream = tagged.as_ref().or(keys.leader_name()).filter(|upstream| *upstream != name)?;
+    (status["replication_state"] == "streaming").then(|| upstream.to_string())
+}
+
+impl MemberView {
+    pub fn name(&self) -> &str {
+        &self.why.name
+    }
+
+    pub fn has(&self, code: Code) -> bool {
+        self.why.code == code.text()
+    }
+
+    pub fn to_json(&self, actions: Value) -> Value {
+        json!({
+            "name": self.name(),
+            "leader": self.is_leader,
+            "primary": self.is_primary,
+            "responds": self.responds,
+            "synchronous": self.synchronous,
+            "upstream": self.upstream,
+            "address": self.address,
+            "dashboard_url": self.dashboard_url,
+            "timeline": self.timeline,
+            "lsn": self.position.map(|lsn| lsn.to_string()),
+            "receive_lag": self.receive_lag,
+            "replay_lag": self.replay_lag,
+            "pending_restart": self.pending_restart,
+            "guard": self.guard,
+            "tags": self.tags,
+            "why": self.why.to_json(),
+            "progress": self.why.progress.as_ref().map(ToString::to_string),
+            "actions": actions,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tamada_model::{HistoryEntry, KeyVersion, Versioned, Wall};
+
+    use super::*;
+
+    fn key<T>(value: T) -> Option<Versioned<T>> {
+        Some(Versioned { version: KeyVersion::new("1"), value })
+    }
+
+    /// Each member's upstream, receive lag and replay lag. The leader `a` has published 900, and timeline 1 ended at 500.
+    fn replication(statuses: Value) -> Value {
+        let promotion =
+            HistoryEntry { timeline: 1, lsn: Lsn::new(500), reason: String::new(), at: None, new_leader: None };
+        let mut keys = Cluster { leader: key("a".into()), history: key(vec![promotion]), ..Cluster::default() };
+        keys.status.optime = Lsn::new(900);
+        let statuses = statuses.as_object().unwrap();
+        let facts = Facts {
+            at: Wall::default(),
+            keys: &keys,
+            dcs: "raft",
+            dcs_error: None,
+            dcs_nodes: Vec::new(),
+            problem: None,
+            members: statuses.keys().map(|name| MemberWhy { name: name.clone(), ..MemberWhy::default() }).collect(),
+            statuses: statuses.clone().into_iter().collect(),
+            checkup: None,
+        };
+        let row = |member: &MemberView| json!([member.upstream, member.receive_lag, member.replay_lag]);
+        views(&facts, ClusterMode::default()).iter().map(row).collect()
+    }
+
+    fn standby(timeline: u32, received: u64, replayed: u64) -> Value {
+        json!({"timeline": timeline, "xlog": {"received_location": received, "replayed_location": replayed}})
+    }
+
+    #[test]
+    fn lag_is_measured_against_the_leader_also_in_a_cascade() {
+        let mut b = standby(2, 1010, 700);
+        b["replication"] = json!([{"application_name": "c"}]);
+        let a = json!({"xlog": {"location": 1000}, "replication": [{"application_name": "b"}]});
+        let found = replication(json!({"a": a, "b": b, "c": standby(2, 0, 600), "diverged": standby(1, 990, 990)}));
+        assert_eq!(found, json!([[null, null, null], ["a", 0, 300], ["b", 400, 400], [null, 500, 500]]));
+    }
+
+    #[test]
+    fn without_the_leaders_status_its_published_position_counts() {
+        let mut b = standby(2, 800, 700);
+        b["replication_state"] = "streaming".into();
+        assert_eq!(replication(json!({"b": b, "stopped": {}})), json!([["a", 100, 200], [null, null, null]]));
+    }
+}

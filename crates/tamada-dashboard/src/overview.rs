@@ -1,0 +1,89 @@
+//! The body of `GET /ui/state`, as a pure function of the collected facts. `ui/types.js` describes it for the page.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use tamada_ctl::{DcsNodeHealth, Problem};
+use tamada_model::{Cluster, Report, Wall};
+use tamada_wire::rest::{ClusterMode, MemberWhy, cluster_document};
+
+use crate::actions::Commands;
+use crate::member::{self, MemberView};
+use crate::{history, verdict};
+
+pub struct Facts<'a> {
+    pub at: Wall,
+    /// From the last read of the DCS that succeeded.
+    pub keys: &'a Cluster,
+    /// The name of the DCS's configuration section.
+    pub dcs: &'a str,
+    pub dcs_error: Option<String>,
+    pub dcs_nodes: Vec<DcsNodeHealth>,
+    pub problem: Option<Problem>,
+    pub members: Vec<MemberWhy>,
+    /// `GET /patroni` of the members that responded.
+    pub statuses: BTreeMap<String, Value>,
+    pub checkup: Option<Checkup>,
+}
+
+/// One run of `doctor`.
+#[derive(Clone)]
+pub struct Checkup {
+    pub at: Wall,
+    /// The worst comes first.
+    pub results: Vec<Value>,
+    /// The cluster has changed since.
+    pub is_outdated: bool,
+}
+
+/// The cluster as the page shows it.
+pub struct Overview<'a> {
+    pub facts: Facts<'a>,
+    pub mode: ClusterMode,
+    pub members: Vec<MemberView>,
+    pub commands: Commands<'a>,
+}
+
+impl<'a> Overview<'a> {
+    pub fn new(scope: &'a str, mode: ClusterMode, facts: Facts<'a>) -> Self {
+        Self { members: member::views(&facts, mode), facts, mode, commands: Commands { scope } }
+    }
+
+    /// `None` also while the DCS cannot be read.
+    pub fn leader(&self) -> Option<&str> {
+        self.facts.keys.leader_name().filter(|_| self.facts.dcs_error.is_none()).map(|name| name.as_str())
+    }
+}
+
+pub fn document(report: &Report, facts: Facts<'_>) -> Value {
+    let overview = Overview::new(&report.scope, ClusterMode::of_report(report), facts);
+    let Overview { facts, mode, members, commands } = &overview;
+    let scheduled_switchover = cluster_document(facts.keys, &report.scope, *mode)["scheduled_switchover"].take();
+    let leader_timeline = members.iter().find(|member| member.is_leader).and_then(|leader| leader.timeline);
+    let member = |member: &MemberView| member.to_json(commands.for_member(member, &overview));
+    let node = |node: &DcsNodeHealth| json!({"address": node.address, "problem": node.problem});
+    let doctor = |checkup: &Checkup| json!({"checked_at": millis(checkup.at), "outdated": checkup.is_outdated, "results": checkup.results});
+    json!({
+        "scope": report.scope,
+        "served_by": report.name.as_str(),
+        "version": env!("CARGO_PKG_VERSION"),
+        "collected_at": millis(facts.at),
+        "verdict": verdict::of(&overview).to_json(),
+        "leader": overview.leader(),
+        "paused": mode.pause,
+        "standby_cluster": mode.standby_cluster,
+        "synchronous_mode": if mode.quorum { "quorum" } else if mode.synchronous { "on" } else { "off" },
+        "failsafe_mode": report.failsafe_mode,
+        "ttl": report.ttl.as_secs_f64(),
+        "dcs": {"name": facts.dcs, "error": facts.dcs_error, "nodes": facts.dcs_nodes.iter().map(node).collect::<Value>()},
+        "members": members.iter().map(member).collect::<Value>(),
+        "history": history::promotions(facts.keys, leader_timeline),
+        "doctor": facts.checkup.as_ref().map(doctor),
+        "actions": commands.for_cluster(&overview, !scheduled_switchover.is_null()),
+        "scheduled_switchover": scheduled_switchover,
+    })
+}
+
+pub fn millis(at: Wall) -> i64 {
+    at.micros() / 1000
+}

@@ -1,0 +1,253 @@
+//! The top of the page: the cluster's state in one sentence, its cause, and the next step.
+//!
+//! The rules are tried from the worst state to the best. Causes and hints are those of `why` and `doctor`.
+
+use serde_json::{Value, json};
+use tamada_model::{Code, Severity};
+
+use crate::member::MemberView;
+use crate::overview::Overview;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Level {
+    /// Clients cannot write, or data is at risk.
+    Critical,
+    Warning,
+    /// A step that ends by itself.
+    Info,
+    Ok,
+}
+
+#[derive(Debug)]
+pub struct Verdict {
+    level: Level,
+    headline: String,
+    cause: Option<String>,
+    hint: Option<String>,
+    command: Option<String>,
+}
+
+impl Verdict {
+    fn new(level: Level, headline: impl Into<String>) -> Self {
+        Self { level, headline: headline.into(), cause: None, hint: None, command: None }
+    }
+
+    fn explained_by(self, member: &MemberView, overview: &Overview<'_>) -> Self {
+        let (name, why) = (member.name(), &member.why);
+        let cause = why.cause.as_ref().or(why.status.as_ref()).map(|cause| format!("{name}: {cause}"));
+        Self { cause, hint: why.hint.clone(), command: Some(overview.commands.line("why", &[name])), ..self }
+    }
+
+    pub fn to_json(&self) -> Value {
+        let level = match self.level {
+            Level::Critical => "critical",
+            Level::Warning => "warning",
+            Level::Info => "info",
+            Level::Ok => "ok",
+        };
+        let Self { headline, cause, hint, command, .. } = self;
+        json!({"level": level, "headline": headline, "cause": cause, "hint": hint, "command": command})
+    }
+}
+
+pub fn of(overview: &Overview<'_>) -> Verdict {
+    let primaries: Vec<&MemberView> = overview.members.iter().filter(|member| member.is_primary).collect();
+    if primaries.len() > 1 {
+        return Verdict {
+            hint: Some("stop the clients' writes first: a demotion discards the commits of that member".into()),
+            command: Some(overview.commands.line("why", &[])),
+            ..Verdict::new(Level::Critical, format!("More than one primary: {}", names(&primaries)))
+        };
+    }
+    let primary = primaries.first().copied();
+    if let Some(problem) = &overview.facts.problem {
+        // The texts of `why` speak of the command that could not read the DCS.
+        let for_the_page = |text: &str| Some(text.replace("this command", "the dashboard"));
+        return Verdict {
+            cause: for_the_page(&problem.cause),
+            hint: for_the_page(&problem.hint),
+            command: Some(overview.commands.line("doctor", &[])),
+            ..without_keys(problem.code, primary)
+        };
+    }
+    match overview.members.iter().find(|member| member.is_leader) {
+        Some(leader) if !leader.responds => silent_leader(leader, overview),
+        Some(leader) if leader.is_primary || overview.mode.standby_cluster && leader.has(Code::Leading) => {
+            with_leader(leader, overview)
+        }
+        Some(leader) => leader_not_serving(leader, overview),
+        None => without_leader(primary, overview),
+    }
+}
+
+fn without_keys(code: Code, primary: Option<&MemberView>) -> Verdict {
+    match primary {
+        _ if code != Code::DcsUnreachable => Verdict::new(Level::Critical, "The DCS lists no members"),
+        Some(primary) if primary.has(Code::FailsafeLeading) => {
+            let headline = format!("The DCS is unreachable; failsafe mode keeps {} the primary", primary.name());
+            Verdict::new(Level::Warning, headline)
+        }
+        Some(primary) => {
+            Verdict::new(Level::Critical, format!("The DCS is unreachable; {} is still the primary", primary.name()))
+        }
+        None => Verdict::new(Level::Critical, "The DCS is unreachable, and no primary responds"),
+    }
+}
+
+fn silent_leader(leader: &MemberView, overview: &Overview<'_>) -> Verdict {
+    let hint = match overview.mode.pause {
+        true => "the cluster is paused, so there is no automatic failover",
+        false => "if it is down, its lock expires within ttl and an eligible replica is promoted",
+    };
+    let verdict = Verdict::new(Level::Critical, format!("The leader {} does not respond", leader.name()));
+    Verdict { hint: Some(format!("check that host; {hint}")), ..verdict.explained_by(leader, overview) }
+}
+
+fn leader_not_serving(leader: &MemberView, overview: &Overview<'_>) -> Verdict {
+    let name = leader.name();
+    let headline = if leader.has(Code::TakingLock) || leader.has(Code::Promoting) {
+        format!("{name} is being promoted")
+    } else if leader.has(Code::Leading) || leader.has(Code::PostgresUnresponsive) {
+        // An overloaded primary may still serve its clients.
+        format!("PostgreSQL on the leader {name} does not respond")
+    } else {
+        format!("The leader {name} is not ready for clients")
+    };
+    Verdict::new(Level::Critical, headline).explained_by(leader, overview)
+}
+
+fn without_leader(primary: Option<&MemberView>, overview: &Overview<'_>) -> Verdict {
+    let headline = match (overview.leader(), primary) {
+        (Some(leader), _) => format!("The leader {leader} has no member key"),
+        (None, Some(primary)) => format!("No leader; {} runs as a primary without the lock", primary.name()),
+        (None, None) => "No leader, and no primary responds".to_owned(),
+    };
+    let verdict = Verdict::new(Level::Critical, headline);
+    // A member that could be promoted knows best why it is not.
+    let rank = |member: &&MemberView| (!member.responds, member.why.hint.is_none(), member.why.cause.is_none());
+    match overview.members.iter().min_by_key(rank) {
+        Some(member) => verdict.explained_by(member, overview),
+        None => verdict,
+    }
+}
+
+fn with_leader(leader: &MemberView, overview: &Overview<'_>) -> Verdict {
+    let role = if overview.mode.standby_cluster { "standby leader" } else { "primary" };
+    let state = |level, rest: &str| Verdict::new(level, format!("{} is the {role}; {rest}", leader.name()));
+    let is = |member: &MemberView, severity: Severity| member.why.severity == severity.text();
+    let results = overview.facts.checkup.iter().filter(|checkup| !checkup.is_outdated).flat_map(|run| &run.results);
+    let finding = |status: &str, level| {
+        let worst = results.clone().find(|result| result["status"] == status)?;
+        let text = |field: &str| worst[field].as_str().map(str::to_owned);
+        let verdict = state(level, &format!("doctor reports {}", text("code")?));
+        let command = Some(overview.commands.line("doctor", &[]));
+        Some(Verdict { cause: text("message"), hint: text("hint"), command, ..verdict })
+    };
+    if let Some(verdict) = finding("critical", Level::Critical) {
+        return verdict;
+    }
+    if overview.mode.pause {
+        return Verdict {
+            hint: Some("resume when the maintenance is over".into()),
+            command: Some(overview.commands.line("resume", &[])),
+            ..state(Level::Warning, "automatic failover is paused")
+        };
+    }
+    // A healthy member has a hint if it lacks its virtual IP, or could not apply a setting.
+    let needs_attention =
+        |member: &&MemberView| !is(member, Severity::Info) && (!is(member, Severity::Ok) || member.why.hint.is_some());
+    let troubled: Vec<&MemberView> = overview.members.iter().filter(needs_attention).collect();
+    if let Some(first) = troubled.first() {
+        let verb = if troubled.len() == 1 { "needs" } else { "need" };
+        return state(Level::Warning, &format!("{} {verb} attention", names(&troubled))).explained_by(first, overview);
+    }
+    if let Some(busy) = overview.members.iter().find(|member| is(member, Severity::Info)) {
+        return state(Level::Info, &format!("{} is busy", busy.name())).explained_by(busy, overview);
+    }
+    finding("warning", Level::Warning).unwrap_or_else(|| {
+        let failover = results.clone().find(|result| result["check"] == "failover" && result["status"] == "ok");
+        let cause = failover.and_then(|result| result["message"].as_str()).map(str::to_owned);
+        let replicas = match overview.members.len() - 1 {
+            0 => "it has no replica".to_owned(),
+            1 => "its replica follows".to_owned(),
+            count => format!("{count} replicas follow"),
+        };
+        Verdict { cause, ..state(Level::Ok, &replicas) }
+    })
+}
+
+/// At most three names, so that the headline stays short.
+fn names(members: &[&MemberView]) -> String {
+    let shown = members.iter().take(3).map(|member| member.name()).collect::<Vec<_>>().join(", ");
+    if members.len() > 3 { format!("{shown} and {} more", members.len() - 3) } else { shown }
+}
+
+#[cfg(test)]
+mod tests {
+    use tamada_ctl::Problem;
+    use tamada_model::{Cluster, KeyVersion, Versioned, Wall};
+    use tamada_wire::rest::{ClusterMode, MemberWhy};
+
+    use super::*;
+    use crate::overview::{Checkup, Facts};
+
+    /// Members are `name:code`, with `*` for a running primary. Other words: `lock=NAME`, `paused`, `no-dcs`, and
+    /// `doctor=STATUS` or `old-doctor=STATUS`.
+    fn verdict(words: &str) -> (Level, String) {
+        let value = |prefix: &str| words.split(' ').find_map(|word| word.strip_prefix(prefix));
+        let leader = value("lock=").map(|name| Versioned { version: KeyVersion::new("1"), value: name.into() });
+        let keys = Cluster { leader, ..Cluster::default() };
+        let checkup = |prefix, is_outdated| {
+            let results = vec![json!({"status": value(prefix)?, "code": "disk-space-low"})];
+            Some(Checkup { at: Wall::default(), results, is_outdated })
+        };
+        let problem = Problem { code: Code::DcsUnreachable, cause: String::new(), hint: String::new() };
+        let mut facts = Facts {
+            at: Wall::default(),
+            keys: &keys,
+            dcs: "raft",
+            dcs_error: value("no-dcs").map(str::to_owned),
+            dcs_nodes: Vec::new(),
+            problem: value("no-dcs").map(|_| problem),
+            members: Vec::new(),
+            statuses: Default::default(),
+            checkup: checkup("doctor=", false).or_else(|| checkup("old-doctor=", true)),
+        };
+        for (name, state) in words.split(' ').filter_map(|word| word.split_once(':')) {
+            let code = Code::ALL.iter().find(|code| code.text() == state.trim_end_matches('*')).unwrap();
+            let (code, severity) = (code.text().to_owned(), code.severity().text().to_owned());
+            facts.members.push(MemberWhy { name: name.to_owned(), code, severity, ..MemberWhy::default() });
+            facts.statuses.extend(state.ends_with('*').then(|| (name.to_owned(), json!({"xlog": {"location": 1}}))));
+        }
+        let mode = ClusterMode { pause: value("paused").is_some(), ..ClusterMode::default() };
+        let verdict = of(&Overview::new("main", mode, facts));
+        (verdict.level, verdict.headline)
+    }
+
+    #[test]
+    fn the_worst_state_makes_the_headline() {
+        use Level::{Critical, Info, Ok, Warning};
+        for (cluster, level, headline) in [
+            ("lock=a a:leading* b:following c:following", Ok, "a is the primary; 2 replicas follow"),
+            ("lock=a a:leading* b:following old-doctor=critical", Ok, "a is the primary; its replica follows"),
+            ("lock=a a:leading* b:cloning doctor=warning", Info, "a is the primary; b is busy"),
+            ("lock=a a:leading* doctor=warning", Warning, "a is the primary; doctor reports disk-space-low"),
+            ("lock=a a:leading* b:cloning c:member-absent", Warning, "a is the primary; c needs attention"),
+            ("lock=a a:leading* b:following paused", Warning, "a is the primary; automatic failover is paused"),
+            ("lock=a a:leading* paused doctor=critical", Critical, "a is the primary; doctor reports disk-space-low"),
+            ("lock=a a:starting b:following", Critical, "The leader a is not ready for clients"),
+            ("lock=a a:promoting b:following", Critical, "a is being promoted"),
+            ("lock=a a:postgres-unresponsive", Critical, "PostgreSQL on the leader a does not respond"),
+            ("lock=a a:agent-unreachable b:following", Critical, "The leader a does not respond"),
+            ("lock=a b:following", Critical, "The leader a has no member key"),
+            ("a:member-absent b:lag", Critical, "No leader, and no primary responds"),
+            ("a:paused* paused", Critical, "No leader; a runs as a primary without the lock"),
+            ("lock=a a:leading* b:paused*", Critical, "More than one primary: a, b"),
+            ("no-dcs lock=a a:leading*", Critical, "The DCS is unreachable; a is still the primary"),
+            ("no-dcs a:failsafe-leading*", Warning, "The DCS is unreachable; failsafe mode keeps a the primary"),
+            ("no-dcs lock=a a:dcs-unreachable", Critical, "The DCS is unreachable, and no primary responds"),
+        ] {
+            assert_eq!(verdict(cluster), (level, headline.to_owned()), "{cluster}");
+        }
+    }
+}

@@ -1,0 +1,87 @@
+// The body of `GET /ui/state`, which src/overview.rs writes. Only comments refer to this file, so it is not served.
+// Times are milliseconds since the epoch, and lags are bytes.
+
+/** @typedef {"ok" | "info" | "warning" | "critical" | "unknown"} Level */
+
+/** @typedef {{label: string, command: string}} Action */
+
+/**
+ * @typedef {object} Verdict
+ * @property {Level} level
+ * @property {string} headline
+ * @property {?string} cause
+ * @property {?string} hint
+ * @property {?string} command
+ */
+
+/**
+ * A member's paragraph in `tamadactl why`.
+ * @typedef {object} Why
+ * @property {?string} role
+ * @property {?string} state
+ * @property {string} code
+ * @property {string} severity
+ * @property {?string} status
+ * @property {?number} seconds
+ * @property {?string} cause
+ * @property {?string} hint
+ */
+
+/**
+ * @typedef {object} Member
+ * @property {string} name
+ * @property {boolean} leader It holds the leader lock.
+ * @property {boolean} primary Its PostgreSQL responds, and is not in recovery.
+ * @property {boolean} responds
+ * @property {?("sync" | "quorum")} synchronous
+ * @property {?string} upstream The member that sends it WAL.
+ * @property {?string} address
+ * @property {?string} dashboard_url
+ * @property {?number} timeline
+ * @property {?string} lsn
+ * @property {?number} receive_lag
+ * @property {?number} replay_lag
+ * @property {boolean} pending_restart
+ * @property {?string} guard
+ * @property {Record<string, unknown>} tags
+ * @property {Why} why
+ * @property {?string} progress
+ * @property {Action[]} actions
+ */
+
+/**
+ * @typedef {object} Promotion
+ * @property {number} from The timeline that ended.
+ * @property {number} to
+ * @property {string} lsn
+ * @property {?number} at
+ * @property {?string} leader
+ * @property {string} reason
+ * @property {"lost" | "possible" | "none" | "unrecorded"} loss
+ * @property {?string} loss_detail
+ */
+
+/** @typedef {{check: string, status: string, code: ?string, message: string, hint: ?string}} Finding */
+
+/**
+ * @typedef {object} State
+ * @property {string} scope
+ * @property {string} served_by
+ * @property {string} version
+ * @property {number} collected_at
+ * @property {Verdict} verdict
+ * @property {?string} leader
+ * @property {boolean} paused
+ * @property {boolean} standby_cluster
+ * @property {"off" | "on" | "quorum"} synchronous_mode
+ * @property {boolean} failsafe_mode
+ * @property {number} ttl In seconds.
+ * @property {{name: string, error: ?string, nodes: {address: string, problem: ?string}[]}} dcs
+ * @property {Member[]} members
+ * @property {Promotion[]} history The newest comes first.
+ * @property {?{checked_at: number, outdated: boolean, results: Finding[]}} doctor
+ * @property {Action[]} actions
+ * @property {?{at: string, from?: string, to?: string}} scheduled_switchover
+ */
+
+export {};
