@@ -1,0 +1,168 @@
+# Prometheus alert rules for Tamada. TamadaAgentDown expects the scrape job to be named "tamada".
+# After a change, run: promtool test rules alerts.test.yml
+groups:
+  - name: tamada
+    rules:
+      - alert: TamadaAgentDown
+        expr: up{job="tamada"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The agent on {{ $labels.instance }} does not respond"
+          description: "Check the host and the agent's log."
+
+      - alert: TamadaNoPrimary
+        expr: sum by (scope) ((patroni_primary + patroni_standby_leader) * patroni_postgres_running) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Cluster {{ $labels.scope }} has no running primary"
+          description: "Run: tamadactl why {{ $labels.scope }}"
+
+      - alert: TamadaMultiplePrimaries
+        expr: sum by (scope) (patroni_primary * patroni_postgres_running) > 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Cluster {{ $labels.scope }} has {{ $value }} primaries"
+          description: "Stop the clients' writes, then run: tamadactl why {{ $labels.scope }}"
+
+      - alert: TamadaClusterUnreachable
+        expr: sum by (scope) (last_over_time(patroni_version[1d])) unless sum by (scope) (patroni_version)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No member of cluster {{ $labels.scope }} responds"
+          description: "Check the hosts. If the cluster was removed on purpose, this ends after a day."
+
+      - alert: TamadaDcsUnreachable
+        expr: timestamp(patroni_dcs_last_seen) - patroni_dcs_last_seen > tamada_ttl_seconds + 5
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.name }} has not read the DCS for more than ttl"
+          description: "There is no failover without the DCS. Run: tamadactl doctor {{ $labels.scope }}"
+
+      - alert: TamadaDcsSlow
+        expr: >-
+          histogram_quantile(0.99, sum without (operation) (rate(tamada_dcs_request_duration_seconds_bucket[5m])))
+          > tamada_ttl_seconds / 5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "DCS requests of {{ $labels.name }} take more than a fifth of ttl"
+          description: "The leader may lose its lease. Check the DCS's disks and network, or raise ttl."
+
+      - alert: TamadaHaCycleStalled
+        expr: tamada_ha_cycle_overdue_seconds > tamada_ttl_seconds
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The HA cycle of {{ $labels.name }} is overdue by more than ttl"
+          description: "Check the host's disks and load, and restart the agent if it does not recover."
+
+      - alert: TamadaFailover
+        expr: sum by (scope) (increase(tamada_failovers_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.scope }} has failed over"
+          description: "See what it lost: tamadactl history {{ $labels.scope }}"
+
+      - alert: TamadaMemberNeedsAttention
+        expr: sum without (code, severity) (tamada_diagnosis{severity=~"warning|fatal", code!="paused"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} reports a problem that does not end by itself"
+          description: "Run: tamadactl why {{ $labels.scope }} {{ $labels.name }}"
+
+      - alert: TamadaPostgresDown
+        expr: >-
+          patroni_postgres_running == 0 unless ignoring (code, severity) tamada_diagnosis{code=~"cloning|restoring"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "PostgreSQL on {{ $labels.name }} does not run or does not respond"
+          description: "Run: tamadactl why {{ $labels.scope }} {{ $labels.name }}"
+
+      - alert: TamadaReplicaNotStreaming
+        expr: patroni_replica == 1 and patroni_postgres_streaming == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} does not stream WAL"
+          description: "Run: tamadactl why {{ $labels.scope }} {{ $labels.name }}"
+
+      - alert: TamadaReplicationLag
+        expr: >-
+          max by (scope) (patroni_xlog_location) - on (scope) group_right () (patroni_xlog_replayed_location > 0)
+          > 256 * 1024 * 1024
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} is more than 256 MB behind the primary"
+          description: "Check its disks, its network, and queries that delay replay."
+
+      - alert: TamadaGuardFailed
+        expr: tamada_guard_state{state=~"failed|starting"} == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The guard of {{ $labels.name }} does not run"
+          description: "Run: tamadactl doctor {{ $labels.scope }}"
+
+      - alert: TamadaArchivingStalled
+        expr: tamada_archive_oldest_ready_age_seconds > 900 and patroni_primary == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "WAL on {{ $labels.name }} has waited more than 15 minutes to be archived"
+          description: "The disk will fill, and backups lack recent commits. Read PostgreSQL's log."
+
+      - alert: TamadaPaused
+        expr: max by (scope) (patroni_is_paused) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.scope }} has had no automatic failover for an hour"
+          description: "When the maintenance is over, run: tamadactl resume {{ $labels.scope }}"
+
+      - alert: TamadaRestartPending
+        expr: patroni_pending_restart == 1
+        for: 2h
+        labels: {severity: info}
+        annotations:
+          summary: "PostgreSQL on {{ $labels.name }} needs a restart"
+          description: "Run: tamadactl restart {{ $labels.scope }} --rolling"
+
+      - alert: TamadaVirtualIpMisplaced
+        expr: sum by (scope, address) (tamada_vip_up) != 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.address }} is on {{ $value }} hosts"
+          description: "Run: tamadactl doctor {{ $labels.scope }}"
+
+      - alert: TamadaVirtualIpError
+        expr: tamada_vip_error == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} cannot manage {{ $labels.address }}"
+          description: "Run: tamadactl doctor {{ $labels.scope }}"
+
+      - alert: TamadaRouterDown
+        expr: tamada_router_up == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The router on {{ $labels.instance }} accepts no connections"
+          description: "Read its log."
+
+      - alert: TamadaPgBouncerStillPaused
+        expr: tamada_pgbouncer_resume_failing == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.name }} cannot resume PgBouncer {{ $labels.console }}"
+          description: "Run RESUME on that console."
