@@ -26,14 +26,14 @@ demo: rust-if-missing
 	@scripts/need.sh rust compiler cluster $(filter etcd3,$(DCS))
 	@scripts/demo.sh
 
-TEST_NEEDS = rust compiler cluster etcd3 zookeeper routing backup linters patch
+TEST_NEEDS = rust compiler cluster etcd3 zookeeper routing backup linters promtool patch
 
 test: rust-if-missing
 	@scripts/need.sh $(TEST_NEEDS)
 	@scripts/test.sh
 
 test-all: rust-if-missing
-	@scripts/need.sh $(TEST_NEEDS) packaging containers
+	@scripts/need.sh $(TEST_NEEDS) browser packaging containers
 	@scripts/test.sh --all
 	@scripts/package-test.sh
 

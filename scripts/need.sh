@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|rust|cluster|etcd3|zookeeper|routing|backup|linters|patch|pip|kernel …
+# Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|rust|cluster|etcd3|zookeeper|routing|backup|linters|promtool|browser|patch|pip|kernel …
 #
 #   make      GNU make
 #   compiler  a C compiler and linker, for the Rust crates that contain C, and OpenSSL with its headers
@@ -10,6 +10,8 @@
 #   routing   PgBouncer and HAProxy, for the tests
 #   backup    pgBackRest, for the tests
 #   linters   shellcheck, and what installs Python's linters
+#   promtool  Prometheus's checker, for the tests of metrics and alerts
+#   browser   Chromium and its driver, for the test of the dashboard
 #   patch     GNU patch, for the mutants
 #   pip       Python's installer, which fetches Patroni for one test
 #   bench     wrk, and a Python that can install Patroni
@@ -105,6 +107,11 @@ need() {
       want ip iproute2
       want pgrep procps
       ;;
+    promtool) want promtool promtool ;;
+    browser)
+      want chromium chromium
+      want chromedriver chromium-driver
+      ;;
     kernel) want linux.uml user-mode-linux ;;
     cluster)
       want_postgres
@@ -115,7 +122,7 @@ need() {
       want ip iproute2
       if ! [ -e /usr/share/zoneinfo/Europe/Berlin ]; then missing+=(tzdata); fi
       ;;
-    *) fail "need.sh: unknown argument '$1'; expected make, compiler, rust, cluster, etcd3, zookeeper, routing, backup, linters, pip or kernel." ;;
+    *) fail "need.sh: unknown argument '$1'; expected make, compiler, rust, cluster, etcd3, zookeeper, routing, backup, linters, promtool, browser, pip or kernel." ;;
   esac
 }
 
@@ -185,6 +192,13 @@ install_missing() {
       postgresql)
         no_main_cluster
         missing[i]=$(choose_postgres)
+        ;;
+      promtool)
+        # Before Debian 13, it is part of the server's package.
+        if ! apt-cache show promtool 2>/dev/null | grep . >/dev/null; then
+          missing[i]=prometheus
+          services+=(prometheus.service)
+        fi
         ;;
       user-mode-linux) if ! apt-cache show user-mode-linux >/dev/null 2>&1; then unset 'missing[i]'; fi ;;
     esac

@@ -41,6 +41,7 @@ mod losses;
 mod maintenance;
 mod major_upgrade;
 mod mixed;
+mod monitoring;
 mod pgbouncer;
 mod pitr;
 mod processes;
