@@ -1,6 +1,10 @@
 //! The DCS clients besides the HA cycle: the router, `tamadactl`, and the lock of a replica's virtual IP.
 
+use std::fs;
 use std::process::Command;
+
+use tamada_test_servers::ConsulServer;
+use tamada_testing::free_port;
 
 use super::{TIMING, configured, tamadactl, wait_until_tamadactl_lists};
 use crate::cluster::{TestCluster, member_name, wait};
@@ -40,9 +44,27 @@ pub fn the_router_and_tamadactl_follow_the_cluster(server: StartServer) {
     assert!(tamadactl(&cluster, &["list"]).contains("(uninitialized)"));
 
     // A leftover key would prevent a new bootstrap.
-    std::fs::remove_dir_all(cluster.data_dir(first)).expect("the member has a data directory");
+    fs::remove_dir_all(cluster.data_dir(first)).expect("the member has a data directory");
     cluster.start(first);
     ports.wait_for_routes(&cluster, "/read-write", &[first]);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_reload_gives_consuls_token_to_the_agent_and_its_router() {
+    let mut cluster = configured(|| Box::new(ConsulServer::start()), 1, TIMING);
+    cluster.write_configuration(0, &format!("router: {{read_write: '127.0.0.1:{}'}}", free_port()));
+    cluster.start(0);
+    cluster.wait_for_cluster(0);
+    let valid = fs::read_to_string(cluster.config(0)).expect("the file was written");
+    let invalid = valid.replace("\"token\":\"", "\"token\":\"unknown-");
+    for (text, line) in [(invalid, "ACL not found"), (valid, "succeed again")] {
+        fs::write(cluster.config(0), text).expect("the test directory is writable");
+        assert_eq!(cluster.post(0, "/reload", "").expect("the agent runs").0, 202);
+        let is_of_a_client = |logged: &&str| logged.contains(line) && !logged.contains("Why:");
+        wait(line, || (cluster.log(0).lines().filter(is_of_a_client).count() >= 2).then_some(()));
+    }
+    wait_until_tamadactl_lists(&cluster, cluster.wait_for_cluster(0));
 }
 
 /// All members and the server share one private network namespace, in which each member has an interface of its name.

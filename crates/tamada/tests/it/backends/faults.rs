@@ -48,15 +48,19 @@ pub fn the_cluster_recovers_from_each_fault_of_the_server(server: StartServer) {
     assert!(config.contains(&format!("ttl: {}", TIMING.ttl)), "the dynamic configuration is back: {config}");
 }
 
-/// The fault lasts until the primary has demoted itself. A replica logs the cause once, and then the recovery.
+/// The fault lasts until the primary has demoted itself and its lock has expired. A replica logs the cause once, and
+/// then the recovery.
 fn outage(harness: &mut Harness, what: &str, begin: fn(&mut TestDcs), end: fn(&mut TestDcs)) {
-    harness.round(what, ASYNC_LOSS, |Harness { cluster, .. }, leader| {
+    harness.round(what, ASYNC_LOSS, |harness, leader| {
+        let cluster = &mut harness.cluster;
         let replica = (leader + 1) % MEMBERS;
         let logged = cluster.log(replica).len();
         begin(&mut cluster.dcs);
         wait("the primary is demoted", || {
             (cluster.sql(leader, "select pg_is_in_recovery()").ok()? == "t").then_some(())
         });
+        harness.hold_for_ttls(0.5);
+        let cluster = &mut harness.cluster;
         let causes = wait("the replica logs the cause", || {
             let log = cluster.log(replica);
             let errors = log[logged..].lines().filter(|line| is_agent_error(line) && !line.contains(NO_DCS));
