@@ -73,7 +73,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("tamada_api.client.ask", "tamada_api.client.peers"),
     ("tamada_api.server.rules", "tamada_api.server.policy"),
     ("tamada_dcs.embedded.ask", "tamada_dcs.embedded.request"),
-    ("tamada_dcs.tree", "tamada_dcs.kv"),
+    ("tamada_dcs.tree", "tamada_dcs_port.kv"),
     ("tamada_etcd.tls", "tamada_net.tls.cert_reload"),
     ("tamada_postgres.inspect.origin", "tamada_postgres.inspect.timeline_fingerprint"),
     ("tamada_postgres.look", "tamada_postgres.probe"),
