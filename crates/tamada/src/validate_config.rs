@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use tamada_api::server::Listener;
 use tamada_config::{CheckedConfig, Environment, ListenPorts, Problem};
 use tamada_log as log;
+use tamada_model::DcsConfig;
 use tamada_postgres::Postgres;
 
 use crate::configuration::Configuration;
@@ -53,7 +54,8 @@ pub fn run(path: Option<&Path>, ports: ListenPorts, print: bool) -> ExitCode {
 }
 
 /// What a start would refuse on this host: the log, PostgreSQL's programs and data, the DCS client, the REST API.
-/// Parameters that PostgreSQL refuses do not stop a start, and are added to `warnings`.
+/// Parameters that PostgreSQL refuses do not stop a start, and are added to `warnings`. So are missing Kubernetes
+/// credentials outside a pod.
 fn host_errors(checked: &CheckedConfig, ports: ListenPorts, warnings: &mut Vec<String>) -> Vec<String> {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -62,10 +64,15 @@ fn host_errors(checked: &CheckedConfig, ports: ListenPorts, warnings: &mut Vec<S
     let errors = runtime.block_on(async {
         warnings.extend(Postgres::check_parameters(&checked.postgres).await);
         warnings.extend(vip::host_warnings(&checked.vip).await);
+        let mut dcs_error = dcs_error(checked);
+        // The file is often checked outside the pod whose credentials the agent will use.
+        if matches!(&checked.dcs, DcsConfig::Kubernetes(kubernetes) if kubernetes.access.service.is_none()) {
+            warnings.extend(dcs_error.take());
+        }
         [
             log::check(&checked.log).err().map(|error| error.to_string()),
             Postgres::check_setup(&checked.postgres).await.err().map(|error| error.to_string()),
-            dcs_error(checked),
+            dcs_error,
             restapi_error(checked, ports),
         ]
     });

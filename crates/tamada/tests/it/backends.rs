@@ -98,3 +98,19 @@ fn a_replica_takes_over_from_a_lost_primary(server: StartServer) {
     assert_eq!(cluster.wait_for_cluster(1), 1 - leader);
     wait_until_tamadactl_lists(&cluster, 1 - leader);
 }
+
+#[test]
+fn missing_kubernetes_credentials_fail_the_validation_only_inside_a_pod() {
+    let cluster = TestCluster::new(DcsKind::Embedded { witnesses: 0 }, 1);
+    cluster.write_configuration(0, "kubernetes: {labels: {application: tamada}, cacert: absent.crt}");
+    let validate = |service_host: &str| {
+        let mut command = cluster.command(&cluster.base.join("tamada"));
+        command.env("KUBECONFIG", "absent").env("KUBERNETES_SERVICE_HOST", service_host);
+        command.env("KUBERNETES_SERVICE_PORT", "1").arg("--validate-config").arg(cluster.config(0));
+        let out = command.output().expect("the binary was copied");
+        let text = String::from_utf8_lossy(&out.stderr);
+        let line = text.lines().find(|line| line.contains("absent")).unwrap_or_else(|| panic!("{text}"));
+        (out.status.code(), line.starts_with("WARNING: "))
+    };
+    assert_eq!([validate(""), validate("127.0.0.1")], [(Some(0), true), (Some(1), false)]);
+}

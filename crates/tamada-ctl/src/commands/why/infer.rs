@@ -119,7 +119,7 @@ fn of_response(name: &MemberName, response: &Response, survey: &Survey) -> Optio
     Some(match response {
         Response::Why(document) => completed(document.member.clone(), survey),
         Response::Status(status) => of_status(name, status, survey),
-        Response::Unreachable(error) => unreachable(name, error, survey.cluster()),
+        Response::Unreachable(error) => unreachable(name, error, survey),
         Response::NotQueried => return None,
     })
 }
@@ -183,15 +183,16 @@ fn of_status(name: &MemberName, status: &Value, survey: &Survey) -> MemberWhy {
     MemberWhy { cause: Some(cause), hint: Some(format!("read the agent's log on {name}")), ..why }
 }
 
-fn unreachable(name: &MemberName, error: &str, cluster: Option<&Cluster>) -> MemberWhy {
+fn unreachable(name: &MemberName, error: &str, survey: &Survey) -> MemberWhy {
+    let lifetime = if survey.dcs_kind == DcsKind::Kubernetes { "as long as its pod" } else { "for up to one ttl" };
     let last_key = |member: &Member| {
         let role = member.role.map_or("member", |role| role.text());
         format!(
-            "; its member key, which lasts for up to one ttl, shows a {role} that is {}",
+            "; its member key, which lasts {lifetime}, shows a {role} that is {}",
             member.state.as_deref().unwrap_or("unknown")
         )
     };
-    let key = cluster.and_then(|cluster| cluster.member(name)).map(last_key).unwrap_or_default();
+    let key = survey.cluster().and_then(|cluster| cluster.member(name)).map(last_key).unwrap_or_default();
     MemberWhy {
         cause: Some(format!("{error}{key}")),
         hint: Some(format!(
