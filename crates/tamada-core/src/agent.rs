@@ -15,6 +15,7 @@ mod arm;
 mod event;
 mod failsafe;
 mod fence;
+mod granted_ttl;
 mod jobs;
 mod log_filter;
 pub mod plan;
@@ -201,6 +202,12 @@ impl Agent {
         }
     }
 
+    /// Declares whether a member can lose its lock and its member key while its lease still runs.
+    pub fn with_early_session_ends(mut self, dcs_ends_sessions_early: bool) -> Self {
+        self.state.dcs_ends_sessions_early = dcs_ends_sessions_early;
+        self
+    }
+
     pub fn state(&self) -> &AgentState {
         &self.state
     }
@@ -220,6 +227,7 @@ impl Agent {
                 self.on_observed(sent_at, cluster, postgres, now, &mut effects)
             }
             Event::Gathered(asked) => self.on_gathered(*asked, now, &mut effects),
+            Event::TtlGranted(ttl) => self.on_ttl_granted(ttl, now, &mut effects),
             Event::WriteDone(outcome) => self.on_write_done(outcome, now, &mut effects),
             Event::CommandDone => self.on_command_done(now, &mut effects),
             Event::MemberPublished => self.on_member_published(),
@@ -276,6 +284,10 @@ impl Agent {
             self.state.sync.proof = Proof::default();
         }
         self.cycle.requested = true;
+    }
+
+    fn lock_ttl(&self) -> Duration {
+        self.state.lock_ttl(&self.setup.settings)
     }
 
     pub fn is_idle(&self) -> bool {
@@ -353,7 +365,7 @@ impl Agent {
         let cluster = match cluster {
             Ok(fact) => {
                 let last = self.dcs.last_read.as_ref().map(|last| last.requested_at);
-                let was_long_ago = last.is_none_or(|last| now.mono.since(last) >= self.setup.settings.lock_ttl());
+                let was_long_ago = last.is_none_or(|last| now.mono.since(last) >= self.lock_ttl());
                 if was_long_ago {
                     // Another member may have held the lock in between.
                     self.state.leaderless.first_request = None;

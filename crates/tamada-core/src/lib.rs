@@ -37,6 +37,6 @@ pub use types::decision::{
 };
 pub use types::failsafe::{FailsafeAcks, FailsafeQuery};
 pub use types::fencing::{GuardState, WatchdogState};
-pub use types::lease::{Grantor, HeldLease};
+pub use types::lease::{GrantedTtl, Grantor, HeldLease};
 pub use types::state::{AgentState, StateUpdate};
 pub use types::view::{CompareWith, DcsRead, Gathered, JobView, Observation, PeerQuery, View};

@@ -4,6 +4,8 @@
 //! writes, and logs failures. A backend therefore logs its attempts at debug level only, and names the endpoint and the
 //! cause in its errors. Key names are relative to the cluster's prefix.
 
+use std::time::Duration;
+
 use tamada_model::{DcsConfig, DcsTimeouts, KeyVersion, Member, ShutdownPosition};
 use tamada_net::clock::Deadline;
 use tamada_wire::keys::Entry;
@@ -103,6 +105,10 @@ pub trait KvBackend: KeyOps + MemberOps + LockOps + WatchOps + Send + Sync + 'st
 
     fn local(&self) -> &LocalState;
     fn set_times(&self, times: DcsTimeouts);
+    /// See [`Dcs::granted_ttl`](crate::Dcs::granted_ttl).
+    fn granted_ttl(&self) -> Option<Duration> {
+        None
+    }
     /// See [`Dcs::reconfigure`](crate::Dcs::reconfigure).
     fn reconfigure(&self, _config: &DcsConfig) {}
 }

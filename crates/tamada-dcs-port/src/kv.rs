@@ -293,6 +293,10 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
         self.backend.set_times(times);
     }
 
+    fn granted_ttl(&self) -> Option<Duration> {
+        self.backend.granted_ttl()
+    }
+
     fn reconfigure(&self, config: &DcsConfig) {
         self.backend.reconfigure(config);
     }

@@ -210,6 +210,12 @@ pub trait Dcs: Send + Sync {
     /// lease.
     fn set_times(&self, times: DcsTimeouts);
 
+    /// The ttl of this member's session, if the DCS has granted one for the current [`DcsTimeouts::lock_ttl`]. A DCS that
+    /// can grant less than was requested implements this, so that the agent knows before it first writes the lock.
+    fn granted_ttl(&self) -> Option<Duration> {
+        None
+    }
+
     /// Applies the settings of a reloaded configuration that this DCS can change without a restart.
     fn reconfigure(&self, _config: &DcsConfig) {}
 }

@@ -15,6 +15,7 @@ mod restore;
 pub mod rpc;
 pub mod survey;
 mod topology;
+mod translate;
 mod version;
 mod watch;
 mod writes;

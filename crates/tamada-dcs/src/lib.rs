@@ -4,6 +4,7 @@
 
 pub mod embedded;
 pub mod etcd;
+mod lock;
 
 use std::sync::Arc;
 

@@ -2,14 +2,13 @@
 //!
 //! The DCS is a single state machine with etcd's transactions, revisions and leases. It has no network of its own: a
 //! [`Request`] that is delivered late or twice is applied late or twice, and only its comparisons protect it, as in a
-//! real DCS. A [`Client`] builds requests and interprets responses in the same steps as `tamada-dcs` uses for the
-//! embedded store, where the reasons for each request are documented.
+//! real DCS. A [`Client`] builds requests and interprets responses. Its lock is that of `tamada-dcs-lock`, which the
+//! backends for etcd v3 and the embedded store also use.
 //!
 //! The model must not be more forgiving than reality, so it passes the same conformance suite as the real backends.
 
 mod changes;
 mod client;
-mod key;
 mod lease;
 mod lock;
 mod own_keys;
@@ -17,7 +16,6 @@ mod request;
 #[cfg(test)]
 mod tests;
 mod transact;
-mod txn;
 mod view;
 mod writes;
 
@@ -25,22 +23,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_dcs_lock::txn::{self, Found, Key, LeaseId, Op, Txn};
 use tamada_model::{Cluster, KeyVersion, MemberName};
 use tamada_wire::keys::{FAILSAFE, STATUS};
 
 pub use changes::{Changed, Changes};
 pub use client::{Client, NextStep};
 pub use request::Request;
-pub use txn::Revision;
+pub use tamada_dcs_lock::txn::Revision;
 
 use changes::KeyChange;
 use request::Payload;
-use transact::At;
-use txn::{Found, Key, LeaseId, Op, Outcome, Txn};
+use transact::{At, Outcome};
 use view::View;
 
 use crate::Moment;
 use crate::mutant::Mutation;
+use crate::script::TtlLimit;
 
 #[derive(Clone, Debug, Default)]
 pub struct DcsModel {
@@ -52,6 +51,7 @@ pub struct DcsModel {
     view: View,
     changes: Changes,
     mutation: Mutation,
+    ttl_limit: TtlLimit,
 }
 
 /// A key's value, revisions and lease.
@@ -92,8 +92,8 @@ pub struct WrittenAt {
 }
 
 impl DcsModel {
-    pub fn with_mutation(mutation: Mutation) -> Self {
-        Self { mutation, ..Self::default() }
+    pub fn new(mutation: Mutation, ttl_limit: TtlLimit) -> Self {
+        Self { mutation, ttl_limit, ..Self::default() }
     }
 
     pub fn handle(&mut self, request: &Request, now: Moment) -> Response {

@@ -13,6 +13,7 @@ pub struct Script {
     pub members: usize,
     pub starts: StartOrder,
     pub settings: Timeouts,
+    pub ttl_limit: TtlLimit,
     pub maximum_lag: u64,
     pub check_timeline: bool,
     pub synchronous: Synchronous,
@@ -39,6 +40,25 @@ pub struct Script {
     /// How long the cluster may take to become healthy after that.
     pub recovery_timeout: Duration,
     pub faults: Vec<PlannedFault>,
+}
+
+/// The DCS's limit on the ttl of a lease, such as ZooKeeper's `maxSessionTimeout` or Consul's `session_ttl_min`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum TtlLimit {
+    #[default]
+    None,
+    AtMost(Duration),
+    AtLeast(Duration),
+}
+
+impl TtlLimit {
+    pub fn grant(self, requested: Duration) -> Duration {
+        match self {
+            TtlLimit::None => requested,
+            TtlLimit::AtMost(limit) => requested.min(limit),
+            TtlLimit::AtLeast(limit) => requested.max(limit),
+        }
+    }
 }
 
 /// The synchronous replication settings.
@@ -127,6 +147,7 @@ impl Script {
             members: 3,
             starts: StartOrder::FirstAlone,
             settings: times,
+            ttl_limit: TtlLimit::None,
             maximum_lag: 1_048_576,
             check_timeline: false,
             synchronous: Synchronous::Off,

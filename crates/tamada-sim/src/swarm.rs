@@ -12,7 +12,7 @@ use tamada_model::FailsafeMode;
 
 use crate::fault::{Cue, DeletedKey, Fault, Operation, PlannedFault, Switch, Trigger};
 use crate::net::{Endpoint, LinkFault, Rule, Traffic};
-use crate::script::{Script, StartOrder, Synchronous, Timeouts, recovery_timeout};
+use crate::script::{Script, StartOrder, Synchronous, Timeouts, TtlLimit, recovery_timeout};
 use crate::{Host, Rng};
 
 /// A family of faults that a seed can enable.
@@ -78,6 +78,7 @@ pub fn script(seed: u64) -> Script {
     let mut script = Script {
         members,
         starts: StartOrder::Together,
+        ttl_limit: ttl_limit(seed, times),
         maximum_lag: *rng.pick(&[0, 2048, 1 << 20, 1 << 20]),
         check_timeline: rng.ratio(1, 2),
         synchronous: synchronous(seed, members),
@@ -181,6 +182,15 @@ fn sync_mode_changes(seed: u64, script: &Script) -> Vec<PlannedFault> {
         PlannedFault { at, trigger: when, duration, fault: Fault::Operator(Operation::SetSynchronous(sync_mode)) }
     };
     (0..=generator.rng.below(6)).map(|_| planned(&mut generator)).collect()
+}
+
+/// For one seed in eight, the DCS grants another ttl than the members request.
+fn ttl_limit(seed: u64, times: Timeouts) -> TtlLimit {
+    match Rng::new(seed ^ 0x6772_616e_7400).below(16) {
+        0 if times.ttl >= 5.0 => TtlLimit::AtMost(Duration::from_secs_f64(times.ttl * 0.55)),
+        1 => TtlLimit::AtLeast(Duration::from_secs_f64(times.ttl * 1.5)),
+        _ => TtlLimit::None,
+    }
 }
 
 /// Bit 42 of the seed enables `failsafe_mode: quorum`, and adds DCS, network and host faults.

@@ -202,7 +202,7 @@ impl World {
             now: Moment::default(),
             members: Vec::new(),
             pg,
-            dcs: DcsModel::with_mutation(mutation),
+            dcs: DcsModel::new(mutation, script.ttl_limit),
             net,
             ledger: Ledger::default(),
             trace,

@@ -143,7 +143,8 @@ fn assemble(
     parts: Prepared,
 ) -> Result<(Driver, Option<EmbeddedNode>), FatalError> {
     let Prepared { dcs: OpenDcs { store, embedded }, cluster, postgres, client, listener } = parts;
-    let agent = Agent::new(configuration.setup());
+    let is_consul = matches!(configuration.checked().dcs, tamada_model::DcsConfig::Consul(_));
+    let agent = Agent::new(configuration.setup()).with_early_session_ends(is_consul);
     let (events, event_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     let (requests, request_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     let (reports, latest) = watch::channel(Arc::new(agent.report(clock::now())));

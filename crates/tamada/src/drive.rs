@@ -89,6 +89,7 @@ impl Driver {
                     self.configuration.keep_cached(postgres.probe.live().is_some() && self.executor.running.is_empty());
                 }
             }
+            Event::TtlGranted(ttl) => self.executor.watchdog.set_granted_ttl(*ttl),
             Event::JobEnded { id, .. } => self.executor.job_ended(*id),
             Event::Shutdown => drop(self.executor.shutdown.send_replace(true)),
             Event::Wake

@@ -9,7 +9,7 @@ use futures_util::future::OptionFuture;
 use tamada_api::client::Client;
 use tamada_clock as clock;
 use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel, RequestId, WriteOutcome};
-use tamada_dcs::{Dcs, Renewal, WriteResult};
+use tamada_dcs::{Dcs, Grant, Renewal, WriteResult};
 use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
 use tamada_model::{Cluster, FailoverRequest, Job, MemberName, Mono, Reply, Report, Role, SlotPlan, State};
@@ -63,8 +63,12 @@ impl Executor {
                 self.metrics.cycle_started();
                 let (dcs, postgres, metrics) = (self.dcs.clone(), self.postgres.clone(), self.metrics.clone());
                 let cancelled = gather::shutdown_timeout(self.shutdown.subscribe(), self.dcs_is_readable);
+                let events = self.events.clone();
                 self.spawn(async move {
-                    gather::observe(&*dcs, &postgres, &metrics, timeout, leader_timeline, cancelled).await
+                    let observed =
+                        gather::observe(&*dcs, &postgres, &metrics, timeout, leader_timeline, cancelled).await;
+                    report_granted_ttl(&events, dcs.granted_ttl()).await;
+                    observed
                 });
             }
             Effect::Gather(facts) => {
@@ -72,11 +76,13 @@ impl Executor {
                 self.spawn(async move { gather::gather(facts, &postgres, &client).await });
             }
             Effect::Dcs { write, timeout } => {
-                let (dcs, metrics) = (self.dcs.clone(), self.metrics.clone());
+                let (dcs, metrics, events) = (self.dcs.clone(), self.metrics.clone(), self.events.clone());
                 let removal = matches!(write, DcsWrite::Release { .. }).then(|| self.vips.before_release());
                 self.spawn(async move {
                     OptionFuture::from(removal).await;
-                    Event::WriteDone(write_to_dcs(&*dcs, write, timeout, &metrics).await)
+                    let (outcome, granted) = write_to_dcs(&*dcs, write, timeout, &metrics).await;
+                    report_granted_ttl(&events, granted).await;
+                    Event::WriteDone(outcome)
                 });
             }
             Effect::Command(command) => self.command(command),
@@ -349,15 +355,33 @@ fn log(note: &Note) {
     }
 }
 
-async fn write_to_dcs(dcs: &dyn Dcs, write: DcsWrite, timeout: Duration, metrics: &AgentMetrics) -> WriteOutcome {
+async fn report_granted_ttl(events: &mpsc::Sender<Event>, ttl: Option<Duration>) {
+    if let Some(ttl) = ttl {
+        // The receiver is gone only when the process is about to end.
+        let _ = events.send(Event::TtlGranted(ttl)).await;
+    }
+}
+
+/// Also returns the granted ttl, if the write has gained or renewed the lock.
+async fn write_to_dcs(
+    dcs: &dyn Dcs,
+    write: DcsWrite,
+    timeout: Duration,
+    metrics: &AgentMetrics,
+) -> (WriteOutcome, Option<Duration>) {
     let timer = metrics.dcs_request(DcsOperation::of(&write));
+    let mut granted = None;
+    let record = |grant: Grant| {
+        granted = Some(grant.ttl);
+        grant.version
+    };
     let result = match write {
-        DcsWrite::Acquire => dcs.acquire_leader(timeout).await.map(|grant| grant.version),
+        DcsWrite::Acquire => dcs.acquire_leader(timeout).await.map(record),
         DcsWrite::Renew { status, failsafe } => {
             let failsafe = failsafe.as_ref().map(failsafe_document);
-            dcs.renew_leader(Renewal { status, failsafe }, timeout).await.map(|grant| grant.version)
+            dcs.renew_leader(Renewal { status, failsafe }, timeout).await.map(record)
         }
-        DcsWrite::Take => dcs.take_leader(timeout).await.map(|grant| grant.version),
+        DcsWrite::Take => dcs.take_leader(timeout).await.map(record),
         DcsWrite::Release { last } => dcs.release_leader(last, timeout).await,
         DcsWrite::BeginBootstrap => dcs.begin_bootstrap(timeout).await,
         DcsWrite::SetInitialize { id, expected_version } => {
@@ -377,12 +401,13 @@ async fn write_to_dcs(dcs: &dyn Dcs, write: DcsWrite, timeout: Duration, metrics
         DcsWrite::SetHistory(history) => dcs.set_history(&history, timeout).await,
     };
     timer.write_ended(&result);
-    match result {
+    let outcome = match result {
         WriteResult::Done(_) => WriteOutcome::Done,
         WriteResult::Conflict => WriteOutcome::Conflict,
         WriteResult::Indeterminate(reason) => WriteOutcome::Indeterminate(reason),
         WriteResult::Failed(error) => WriteOutcome::Failed(error.to_string()),
-    }
+    };
+    (outcome, granted)
 }
 
 #[cfg(test)]

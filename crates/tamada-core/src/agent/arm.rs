@@ -29,7 +29,7 @@ impl Agent {
     /// That deadline may stem from a longer `ttl`. If this process renews the lock with the shorter one and freezes
     /// before the response, another member could take over long before the guard acts.
     pub(super) fn limit_inherited_deadline(&mut self, now: Now, effects: &mut Vec<Effect>) {
-        let ttl = self.setup.settings.lock_ttl();
+        let ttl = self.lock_ttl();
         if self.fencing.armed.is_none() && self.fencing.inherited_ttl != Some(ttl) {
             self.fencing.inherited_ttl = Some(ttl);
             effects.insert(0, Effect::GuardAtMost(HeldLease::from_dcs(now.mono, ttl)));

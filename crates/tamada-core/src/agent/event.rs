@@ -43,6 +43,9 @@ pub enum Event {
     },
     /// The facts that [`Effect::Gather`] requested.
     Gathered(Box<Gathered>),
+    /// The DCS has granted this ttl. The driver sends it before the result of each write that gains or renews the lock,
+    /// and before an observation if it already knows the ttl.
+    TtlGranted(Duration),
     /// The DCS write in flight has ended.
     WriteDone(WriteOutcome),
     /// The command in flight has ended.

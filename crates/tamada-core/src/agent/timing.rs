@@ -54,7 +54,7 @@ impl Agent {
 
     /// The time between cycles if no event arrives: `loop_wait`, or less during a transition.
     pub(super) fn cycle_interval(&self) -> Duration {
-        let loop_wait = self.setup.settings.loop_wait;
+        let loop_wait = self.longest_cycle_interval();
         let interval = match &self.status.reason {
             None => Duration::from_millis(100),
             Some(Reason::PreparingSyncReplication) if !self.sync_preparation_is_slow() => Duration::from_millis(20),
@@ -188,7 +188,7 @@ impl Agent {
 
     /// The delay never extends past the next renewal of the lease.
     fn delay_next_cycle(&mut self, pause: Duration, now: Now) {
-        let until = now.mono + pause.min(self.setup.settings.loop_wait);
+        let until = now.mono + pause.min(self.longest_cycle_interval());
         let renewal = self.state.lease.map(|lease| lease.renew_at()).filter(|due| *due > now.mono);
         self.retry.not_before = Some(renewal.map_or(until, |due| until.min(due)));
     }

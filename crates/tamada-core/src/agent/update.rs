@@ -115,10 +115,10 @@ impl Agent {
     /// During this member's bootstrap, tracks whether others can still see it, and the version of its `/initialize`
     /// key.
     fn track_bootstrap(&mut self, cluster: &Cluster, now: Mono) {
-        let state = &mut self.state;
+        let (lock_ttl, state) = (self.lock_ttl(), &mut self.state);
         let Some(seen) = state.bootstrap.last_visible.filter(|_| state.bootstrap.stage.is_some()) else { return };
         state.bootstrap.may_be_superseded |=
-            bootstrap::may_appear_abandoned(seen, cluster, &self.setup.me, &self.setup.settings, now);
+            bootstrap::may_appear_abandoned(seen, cluster, &self.setup.me, &self.setup.settings, lock_ttl, now);
         if cluster.members.contains_key(&self.setup.me.name) {
             state.bootstrap.last_visible = Some(now);
         }
@@ -143,8 +143,7 @@ impl Agent {
             self.retry.failed_writes = 0;
         }
         let took = now.mono.since(asked_at);
-        let lease = done
-            .then_some(HeldLease { latency: took, ..HeldLease::from_dcs(asked_at, self.setup.settings.lock_ttl()) });
+        let lease = done.then_some(HeldLease { latency: took, ..HeldLease::from_dcs(asked_at, self.lock_ttl()) });
         match write {
             DcsWrite::Acquire => return self.update_from_acquire(outcome, lease, now, effects),
             DcsWrite::Renew { .. } => self.update_from_renewal(outcome, lease, now, effects),

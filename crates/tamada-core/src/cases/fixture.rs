@@ -106,6 +106,7 @@ impl Fixture {
             ("leader", "") => self.set_leader(&mut tokens),
             ("peer", name) => self.set_peer(name, &mut tokens, true),
             ("member", name) => self.set_peer(name, &mut tokens, false),
+            ("the", "DCS ends sessions early") => self.state.dcs_ends_sessions_early = true,
             ("initialize", "") => self.set_initialize(&mut tokens),
             ("request", "") => self.set_request(&mut tokens),
             ("fingerprint", "") => self.origin = Some(parse::fingerprint_or_none(&mut tokens)),

@@ -142,6 +142,7 @@ impl Scenario {
             "notification" => Some(Event::Wake),
             "guard" => Some(Event::Guard(parse::guard(&mut tokens))),
             "watchdog" => Some(Event::Watchdog(parse::watchdog(&mut tokens))),
+            "the DCS grants" => Some(Event::TtlGranted(tokens.seconds())),
             "shutdown" => Some(Event::Shutdown),
             "job ends" => {
                 let Some(id) = self.job.take() else {

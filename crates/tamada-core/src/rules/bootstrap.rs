@@ -66,8 +66,15 @@ fn may_be_bootstrapping(member: &Member) -> bool {
 
 /// Whether this member was invisible for so long that another may have restarted the bootstrap. It must then give up,
 /// or there would be two databases.
-pub fn may_appear_abandoned(seen: Mono, cluster: &Cluster, me: &Me, settings: &Settings, now: Mono) -> bool {
-    has_others(&cluster.members, me) && now.since(seen) >= abandonment_timeout(settings)
+pub fn may_appear_abandoned(
+    seen: Mono,
+    cluster: &Cluster,
+    me: &Me,
+    settings: &Settings,
+    lock_ttl: Duration,
+    now: Mono,
+) -> bool {
+    has_others(&cluster.members, me) && now.since(seen) >= abandonment_timeout(settings, lock_ttl)
 }
 
 fn has_others(members: &Members, me: &Me) -> bool {
@@ -76,15 +83,16 @@ fn has_others(members: &Members, me: &Me) -> bool {
 
 /// How long after its key was last seen a member may be taken for gone. The key has the lock's TTL, of which up to one
 /// `loop_wait` and one renewal interval had already passed at that read. The others then wait one more `ttl`.
-fn abandonment_timeout(settings: &Settings) -> Duration {
-    let lasts = settings.lock_ttl() - settings.dcs_timeouts().member_renewal_interval();
+fn abandonment_timeout(settings: &Settings, lock_ttl: Duration) -> Duration {
+    let lasts = lock_ttl.saturating_sub(settings.dcs_timeouts().member_renewal_interval());
     (lasts + settings.ttl).saturating_sub(settings.loop_wait).max(settings.ttl)
 }
 
 /// Whether a bootstrapping member that has lost the DCS must stop PostgreSQL now, before the others restart the
 /// bootstrap and a second database accepts writes.
 pub fn may_be_taken_over(view: &View<'_>) -> bool {
-    let in_time = abandonment_timeout(view.settings).saturating_sub(view.settings.retry_timeout);
+    let timeout = abandonment_timeout(view.settings, view.state.lock_ttl(view.settings));
+    let in_time = timeout.saturating_sub(view.settings.retry_timeout);
     let unseen = view.state.bootstrap.last_visible.is_some_and(|seen| view.now.mono.since(seen) >= in_time);
     unseen && has_others(&view.state.leaderless.members, view.me)
 }

@@ -41,7 +41,7 @@ pub fn query(view: &View<'_>, busy: Option<&ActiveJob<'_>>) -> Option<Fact> {
         conn_url: view.me.conn_url.clone(),
         api_url: view.me.api_url.clone(),
         slots: slots::positions(view),
-        ttl: Some(view.settings.lock_ttl()),
+        ttl: Some(view.state.lock_ttl(view.settings)),
     };
     let members = view.state.failsafe.members.others(&view.me.name);
     let timeout = query_timeout(view, lease)?;

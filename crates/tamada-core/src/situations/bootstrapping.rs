@@ -38,7 +38,10 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, stage: Bootstrap) -> Step
                 sync_step.before_leading().into()
             }
             Some(id) => Decision::new(Verdict::FinishBootstrap(id), Reason::BootstrapDone)
-                .update(StateUpdate::RequestingLock(HeldLease::from_dcs(view.now.mono, view.settings.lock_ttl())))
+                .update(StateUpdate::RequestingLock(HeldLease::from_dcs(
+                    view.now.mono,
+                    view.state.lock_ttl(view.settings),
+                )))
                 .into(),
             None => abandon(),
         },

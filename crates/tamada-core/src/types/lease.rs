@@ -34,6 +34,13 @@ pub enum Grantor {
     Voters,
 }
 
+/// The ttl that the DCS last granted to this member, and the one that the member had requested.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct GrantedTtl {
+    pub requested: Duration,
+    pub granted: Duration,
+}
+
 /// The state of a lease at an instant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaseState {
@@ -84,7 +91,7 @@ impl HeldLease {
     /// When to send SIGQUIT if PostgreSQL is still running: late enough for a fast shutdown to finish, and early enough
     /// for the backends to exit before the lease ends.
     pub fn fence_at(&self) -> Mono {
-        self.requested_at + (self.ttl - fence_margin(self.ttl))
+        self.requested_at + self.ttl.saturating_sub(fence_margin(self.ttl))
     }
 
     pub fn state(&self, now: Mono) -> LeaseState {

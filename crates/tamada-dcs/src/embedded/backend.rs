@@ -7,6 +7,7 @@ use tamada_model::{DcsScope, DcsTimeouts};
 use tamada_raft::{Client, Revision};
 
 use super::lease::Lease;
+use tamada_dcs_lock::Holder;
 use tamada_dcs_port::kv::{KvBackend, KvDcs};
 use tamada_dcs_port::local_state::LocalState;
 
@@ -15,6 +16,7 @@ pub struct Embedded {
     pub(super) client: Client,
     pub(super) local: LocalState,
     pub(super) lease: Lease,
+    pub(super) holder: Mutex<Holder>,
     times: Mutex<DcsTimeouts>,
     /// The newest revision in any reply. A monotonic read must not return an older one.
     newest: AtomicU64,
@@ -33,6 +35,7 @@ impl Embedded {
     pub(super) fn new(client: Client, scope: DcsScope) -> Self {
         Self {
             client,
+            holder: Mutex::new(Holder::new(&scope.name)),
             times: Mutex::new(scope.timeouts),
             local: LocalState::new(scope),
             lease: Lease::default(),

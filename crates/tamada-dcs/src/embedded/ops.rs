@@ -1,7 +1,7 @@
 //! Builders for the comparisons and operations of the embedded store's transactions.
 
 use bytes::Bytes;
-use tamada_model::KeyVersion;
+use tamada_dcs_port::local_state;
 use tamada_raft::{
     Compare, Delete, Is, KeyValue, Keys, LeaseId, Op, OpReply, Operand, Previous, Put, Range, Revision, Txn, TxnReply,
     Update,
@@ -9,6 +9,11 @@ use tamada_raft::{
 
 pub fn range(key: Vec<u8>) -> Range {
     Range::of(Keys::One(key.into()))
+}
+
+pub fn whole_tree(keys: &local_state::Keys) -> Keys {
+    let (from, to) = keys.whole_range();
+    Keys::Between(from.into(), to.into())
 }
 
 pub fn get(key: Vec<u8>) -> Op {
@@ -73,13 +78,4 @@ pub fn found(reply: TxnReply) -> Option<KeyValue> {
         OpReply::Range(found) => found.kvs.into_iter().next(),
         OpReply::Put { .. } | OpReply::Delete { .. } | OpReply::Txn(_) | OpReply::Lease { .. } => None,
     }
-}
-
-pub fn to_version(revision: Revision) -> KeyVersion {
-    KeyVersion::new(revision.to_string())
-}
-
-/// A version that is not a number becomes a revision that never matches.
-pub fn revision(version: &KeyVersion) -> Revision {
-    version.as_str().parse().unwrap_or(Revision::MAX)
 }

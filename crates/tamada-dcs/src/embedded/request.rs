@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
+use tamada_dcs_lock::txn::version;
 use tamada_net::clock::Deadline;
 use tamada_raft::{Consistency, Outcome, RangeReply, Refusal, Revision, StoreError as Cause, Submitted, Txn, TxnReply};
 use tracing::{debug, warn};
 
 use super::backend::Embedded;
-use super::ops::to_version;
 use crate::{DcsError, Freshness, WriteResult};
 
 /// The pause between attempts. A Raft election lasts several of them.
@@ -48,7 +48,7 @@ impl RequestError {
 }
 
 pub fn done(response: &Response) -> WriteResult {
-    WriteResult::Done(to_version(response.revision))
+    WriteResult::Done(version(response.revision))
 }
 
 pub fn write_result<T>(error: RequestError) -> WriteResult<T> {

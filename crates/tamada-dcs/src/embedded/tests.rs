@@ -11,8 +11,11 @@ use tamada_raft::{Client, KeyValue, Outcome, Refusal, Submitted, Txn, Voter, Vot
 use tamada_testing::free_port;
 
 use super::backend::Embedded;
-use super::ops::{put, range, txn};
+use super::ops::{range, txn};
+use super::translate::request;
 use crate::WriteResult;
+use crate::lock::LockTransport;
+use tamada_dcs_lock::{Next, Operation};
 use tamada_dcs_port::conformance::times;
 use tamada_dcs_port::kv::{KeyOps, KvBackend, LockOps, publish_member};
 use tamada_dcs_port::local_state::PendingWrites;
@@ -84,6 +87,24 @@ fn done<T: std::fmt::Debug>(result: WriteResult<T>) {
     assert!(matches!(result, WriteResult::Done(_)), "{result:?}");
 }
 
+/// The operation's next transaction, to be applied later.
+fn delayed(member: &Embedded, operation: &Operation, lease: u64) -> Txn {
+    request(&member.local.keys, operation.txn(&member.holder(), lease))
+}
+
+/// Runs the read of a release, and returns its write.
+async fn delayed_release(member: &Embedded, last: Option<ShutdownPosition>) -> Txn {
+    let read = Operation::release(last);
+    let Ok(response) = member.send(&read, deadline()).await else { panic!("the store answers") };
+    let Next::Send(write) = read.on_response(&mut member.holder(), &response) else { panic!("the member leads") };
+    delayed(member, &write, 0)
+}
+
+fn ended_at(position: u64) -> Option<ShutdownPosition> {
+    let end = Lsn::new(position);
+    Some(ShutdownPosition { timeline: Timeline::FIRST, checkpoint: end, publish: end })
+}
+
 /// Any write after a lock write without a reply replaces the lease.
 async fn write_member_key(member: &Embedded) {
     done(publish_member(member, &tamada_model::Member::default(), deadline()).await.0);
@@ -94,8 +115,8 @@ async fn an_abandoned_acquire_is_refused() {
     let fixture = Fixture::new();
     let a = fixture.member("a");
     let lease = a.ensure_lease(deadline()).await.expect("a lease");
-    for late in [a.acquire_txn(lease), a.overwrite_txn(lease, 0, &PendingWrites::default())] {
-        a.lease.mark_pending_lock_write();
+    for late in [delayed(&a, &Operation::acquire(), lease), delayed(&a, &Operation::take(), lease)] {
+        a.lease.state().mark_pending_lock_write();
         write_member_key(&a).await;
         assert_eq!(fixture.apply(late).await.result, Err(Refusal::LeaseNotFound));
         assert_eq!(fixture.leader().await, None);
@@ -107,9 +128,9 @@ async fn a_release_cancels_pending_acquires() {
     let fixture = Fixture::new();
     let a = fixture.member("a");
     let lease = a.ensure_lease(deadline()).await.expect("a lease");
-    let late = a.acquire_txn(lease);
+    let late = delayed(&a, &Operation::acquire(), lease);
     done(a.acquire(deadline()).await);
-    a.lease.mark_pending_lock_write();
+    a.lease.state().mark_pending_lock_write();
     done(a.release(None, deadline()).await);
     assert_eq!(fixture.apply(late).await.result, Err(Refusal::LeaseNotFound));
     assert_eq!(fixture.leader().await, None);
@@ -120,12 +141,16 @@ async fn an_acquire_whose_reply_was_lost_moves_to_the_new_lease() {
     let fixture = Fixture::new();
     let a = fixture.member("a");
     let lease = a.ensure_lease(deadline()).await.expect("a lease");
-    fixture.apply(a.acquire_txn(lease)).await.result.expect("the lease is there");
-    a.lease.mark_pending_lock_write();
+    fixture.apply(delayed(&a, &Operation::acquire(), lease)).await.result.expect("the lease is there");
+    a.lease.state().mark_pending_lock_write();
     write_member_key(&a).await;
     assert_eq!(fixture.leader().await.as_deref(), Some("a"));
     done(a.renew(&mut PendingWrites::default(), deadline()).await);
-    assert_eq!(fixture.client().lease(lease, LIMIT).await.expect("an answer"), None, "the old lease was revoked");
+    assert_eq!(
+        fixture.client().lease(lease.cast_signed(), LIMIT).await.expect("an answer"),
+        None,
+        "the old lease was revoked"
+    );
 }
 
 #[tokio::test]
@@ -133,7 +158,7 @@ async fn a_delayed_take_does_not_overwrite_a_newer_holder() {
     let fixture = Fixture::new();
     let (a, b) = (fixture.member("a"), fixture.member("b"));
     let lease = a.ensure_lease(deadline()).await.expect("a lease");
-    let late = a.overwrite_txn(lease, 0, &PendingWrites::default());
+    let late = delayed(&a, &Operation::take(), lease);
     done(b.acquire(deadline()).await);
     assert!(!fixture.apply(late).await.result.expect("not refused").succeeded);
     assert_eq!(fixture.leader().await.as_deref(), Some("b"));
@@ -144,21 +169,30 @@ async fn a_delayed_release_does_not_delete_a_newer_lock() {
     let fixture = Fixture::new();
     let a = fixture.member("a");
     done(a.acquire(deadline()).await);
-    let since = fixture.key("leader").await.expect("the lock is taken").created;
-    let late = || a.release_txn(Some(since), Some((put(b"/service/batman/status".to_vec(), "100"), 0)));
+    let write = delayed_release(&a, ended_at(100)).await;
+    let late = || write.clone();
     done(a.release(None, deadline()).await);
     done(a.acquire(deadline()).await);
     assert!(!fixture.apply(late()).await.result.expect("not refused").succeeded);
     assert_eq!(fixture.leader().await.as_deref(), Some("a"));
     assert_eq!(fixture.key("status").await, None);
 
-    let (timeline, end) = (Timeline::FIRST, Lsn::new(200));
-    let position = ShutdownPosition { timeline, checkpoint: end, publish: end };
-    done(a.release(Some(position), deadline()).await);
+    done(a.release(ended_at(200), deadline()).await);
     let status = fixture.key("status").await;
     assert!(status.is_some());
     fixture.apply(late()).await.result.expect("not refused");
     assert_eq!(fixture.key("status").await, status, "the newer status is kept");
+}
+
+#[tokio::test]
+async fn a_delayed_release_does_not_delete_a_lock_that_was_renewed_since() {
+    let fixture = Fixture::new();
+    let a = fixture.member("a");
+    done(a.acquire(deadline()).await);
+    let late = delayed_release(&a, None).await;
+    done(a.renew(&mut PendingWrites::default(), deadline()).await);
+    assert!(!fixture.apply(late).await.result.expect("not refused").succeeded);
+    assert_eq!(fixture.leader().await.as_deref(), Some("a"));
 }
 
 /// The keys are never absent, so other members see neither a free lock nor a member that leaves.
@@ -187,8 +221,8 @@ async fn a_lease_that_ended_is_replaced() {
     let fixture = Fixture::new();
     let a = fixture.member("a");
     let lease = a.ensure_lease(deadline()).await.expect("a lease");
-    fixture.apply(txn([], [tamada_raft::Op::Revoke(lease)], [])).await.result.expect("it is there");
-    a.lease.mark_pending_lock_write();
+    fixture.apply(txn([], [tamada_raft::Op::Revoke(lease.cast_signed())], [])).await.result.expect("it is there");
+    a.lease.state().mark_pending_lock_write();
     done(a.acquire(deadline()).await);
     assert_ne!(a.ensure_lease(deadline()).await.expect("a lease"), lease);
 }

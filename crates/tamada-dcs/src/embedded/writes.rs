@@ -1,15 +1,16 @@
 //! Reads from the embedded store, and writes of all keys except the leader lock.
 
 use tamada_model::{KeyVersion, Member};
-use tamada_net::clock::Deadline;
-use tamada_raft::{KeyValue, Keys, Op, Part, Range};
+use tamada_net::clock::{Deadline, mono};
+use tamada_raft::{KeyValue, Keys, Part, Range};
 
 use super::backend::Embedded;
-use super::ops::{
-    delete, found, get, has_value, is_absent, is_at, is_under, put, put_under, range, revision, to_version, txn,
-};
+use super::ops::{delete, found, get, is_absent, is_at, put, range, txn, whole_tree};
 use super::request::{RequestError, done, write_result};
+use crate::lock::LockTransport;
 use crate::{DcsError, Freshness, WriteResult};
+use tamada_dcs_lock::lease::touch_txn;
+use tamada_dcs_lock::txn::{revision, version};
 use tamada_dcs_port::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
 use tamada_dcs_port::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 
@@ -65,27 +66,16 @@ impl MemberOps for Embedded {
             Ok(lease) => lease,
             Err(error) => return WriteResult::Failed(error.into_error()),
         };
-        let is_fresh = self.lease.is_fresh(lease, self.times().member_renewal_interval());
-        if let Some(published) = unchanged.filter(|published| is_fresh && published.session == Some(lease.to_string()))
-        {
+        let is_fresh = self.lease.state().is_fresh(lease, self.times().member_renewal_interval(), mono());
+        let is_current = |published: &Published| is_fresh && published.session == Some(lease.to_string());
+        if let Some(published) = unchanged.filter(is_current) {
             return WriteResult::Done(published);
         }
-        let renewal = |lease| if is_fresh { None } else { Some(Op::KeepAlive(lease)) };
-        let key = self.local.member_key();
-        let request = |lease| {
-            let is_there = [has_value(key.clone(), value.to_owned()), is_under(lease, key.clone())];
-            let write = put_under(lease, key.clone(), value.to_owned());
-            txn(
-                is_there,
-                renewal(lease).into_iter().chain([get(key.clone())]),
-                renewal(lease).into_iter().chain([write]),
-            )
-        };
-        match self.under_lease(request, deadline).await {
-            Ok((lease, response)) => {
-                let revision = response.revision;
-                let version = to_version(found(response.reply).map_or(revision, |kv| kv.modified));
-                WriteResult::Done(Published { session: Some(lease.to_string()), version })
+        let value = value.into();
+        match self.under_lease(|lease| touch_txn(&self.holder(), lease, &value, !is_fresh), deadline).await {
+            Ok(response) => {
+                let version = version(response.reply.found().map_or(response.revision, |found| found.modified));
+                WriteResult::Done(Published { session: Some(response.lease.to_string()), version })
             }
             Err(error) => write_result(error),
         }
@@ -116,7 +106,7 @@ impl Embedded {
         let compare = match precondition {
             Precondition::None => Vec::new(),
             Precondition::Absent => vec![is_absent(key.clone())],
-            Precondition::Version(version) => vec![is_at(key.clone(), revision(version))],
+            Precondition::Version(expected) => vec![is_at(key.clone(), revision(expected))],
         };
         let write = match wanted {
             Some(value) => put(key.clone(), value.to_owned()),
@@ -134,13 +124,12 @@ impl Embedded {
     }
 
     pub(super) fn whole_tree(&self) -> Keys {
-        let (from, to) = self.local.keys.whole_range();
-        Keys::Between(from.into(), to.into())
+        whole_tree(&self.local.keys)
     }
 
     fn item(&self, kv: &KeyValue) -> Option<Item> {
         let (key, session) =
             (self.local.keys.relative(&kv.key)?.to_owned(), (kv.lease != 0).then(|| kv.lease.to_string()));
-        Some(Item { key, value: kv.value.to_vec(), version: to_version(kv.modified), session })
+        Some(Item { key, value: kv.value.to_vec(), version: version(kv.modified), session })
     }
 }

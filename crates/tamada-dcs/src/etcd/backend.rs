@@ -12,6 +12,7 @@ use super::lease::Lease;
 use super::restore::KnownLock;
 use super::rpc::HTTP2;
 use crate::DcsError;
+use tamada_dcs_lock::Holder;
 use tamada_dcs_port::kv::{KvBackend, KvDcs};
 use tamada_dcs_port::local_state::LocalState;
 
@@ -20,6 +21,7 @@ pub struct Etcd {
     pub(super) client: Arc<Client>,
     pub(super) local: LocalState,
     pub(super) lease: Lease,
+    pub(super) holder: Mutex<Holder>,
     pub(super) known_lock: Mutex<KnownLock>,
     /// The record that the agent last gave for its member key, whether or not etcd has it.
     pub(super) member_record: Mutex<Option<Member>>,
@@ -37,6 +39,7 @@ impl Etcd {
         let client = Client::new(config.clone(), times, local.keys.key(LEADER));
         Ok(KvDcs::new(Self {
             client,
+            holder: Mutex::new(Holder::new(local.me())),
             local,
             lease: Lease::default(),
             known_lock: Mutex::default(),

@@ -2,8 +2,8 @@
 //!
 //! The lease must always end first for its holder. The holder counts from when it sent the grant or keepalive, and etcd
 //! from when it received it. A fractional ttl is rounded *up* to etcd's whole seconds, which delays a failover by less
-//! than a second; rounding down would free the lock while its holder still relies on it. etcd's minimum ttl (about 2 s)
-//! is harmless for the same reason: the holder counts only the ttl that it requested.
+//! than a second; rounding down would free the lock while its holder still relies on it. etcd also raises a ttl to
+//! its minimum, which is about 2 s.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -43,6 +43,7 @@ pub struct Lease {
 struct Held {
     id: LeaseId,
     requested_seconds: i64,
+    granted: Duration,
     /// When the last successful grant or keepalive was sent.
     confirmed: Mono,
 }
@@ -72,6 +73,11 @@ impl Lease {
     /// The current lease if it has the current ttl, without checking that it is still alive.
     pub fn known(&self, client: &Client) -> Option<LeaseId> {
         self.held(whole_seconds(client.times().lock_ttl)).map(|held| held.id)
+    }
+
+    /// `None` if the lease has been lost or replaced.
+    pub fn granted_ttl(&self, id: LeaseId) -> Option<Duration> {
+        locked(&self.held).filter(|held| held.id == id).map(|held| held.granted)
     }
 
     /// Forgets a lease, so that it is not renewed again.
@@ -124,14 +130,9 @@ impl Lease {
         if !reply.error.is_empty() {
             return Err(RequestError::NotSent(format!("etcd granted no lease: {}", reply.error)));
         }
-        if reply.ttl < seconds {
-            return Err(RequestError::Refused(format!(
-                "etcd granted a lease of {} s, but {seconds} s were requested",
-                reply.ttl
-            )));
-        }
         debug!("etcd granted a lease of {} s, asked for {seconds} s", reply.ttl);
-        *locked(&self.held) = Some(Held { id: LeaseId(reply.id), requested_seconds: seconds, confirmed });
+        let granted = Duration::from_secs(reply.ttl.try_into().unwrap_or(0));
+        *locked(&self.held) = Some(Held { id: LeaseId(reply.id), requested_seconds: seconds, granted, confirmed });
         Ok(())
     }
 }

@@ -21,7 +21,7 @@ use super::client::{RequestError, locked};
 use super::lease::{KeptAlive, LeaseId};
 use super::ops::{delete, is_at, put_under, range, txn};
 use super::writes::{as_not_sent, write_result};
-use crate::{Grant, LockResult, WriteResult};
+use crate::{LockResult, WriteResult};
 use tamada_dcs_port::kv::publish_member;
 
 /// What this member knew about the leader lock before a reset.
@@ -36,18 +36,17 @@ pub struct KnownLock {
 
 impl Etcd {
     /// Runs an operation that acquires or renews the lock, and records the lease that it gives.
-    pub(super) async fn locking(&self, operation: impl Future<Output = WriteResult>, deadline: Deadline) -> LockResult {
+    pub(super) async fn locking(&self, operation: impl Future<Output = LockResult>, deadline: Deadline) -> LockResult {
         if let Err(error) = self.recover_lock(deadline).await {
             return write_result(as_not_sent(error));
         }
-        let ttl = self.client.times().lock_ttl;
-        let held_until = mono() + ttl;
+        let (started, requested) = (mono(), self.client.times().lock_ttl);
         let result = operation.await;
-        if matches!(result, WriteResult::Done(_)) {
+        if let WriteResult::Done(grant) = &result {
             let mut known = locked(&self.known_lock);
-            (known.leader, known.held_until) = (Some(self.local.name()), Some(held_until));
+            (known.leader, known.held_until) = (Some(self.local.name()), Some(started + grant.ttl.min(requested)));
         }
-        result.map(|version| Grant { version, ttl })
+        result
     }
 
     /// Records the leader that a read of the cluster shows.

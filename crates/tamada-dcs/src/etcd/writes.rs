@@ -1,8 +1,6 @@
 //! Reads from etcd, and writes of all keys except the leader lock.
 
-use tamada_etcd_proto::{
-    Call, Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, ResponseHeader,
-};
+use tamada_etcd_proto::{Call, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, ResponseHeader};
 use tamada_model::{KeyVersion, Member};
 use tamada_net::clock::Deadline;
 use tracing::error;
@@ -11,7 +9,7 @@ use super::backend::Etcd;
 use super::classify_error::{describe, is_lease_lost};
 use super::client::{RequestError, Response, locked};
 use super::lease::{EXPIRED, KeptAlive, LeaseId};
-use super::ops::{LastOp, delete, get, has_value, is_absent, is_at, last_op, put, range, revision, to_version, txn};
+use super::ops::{LastOp, delete, get, is_absent, is_at, last_op, put, range, revision, to_version, txn};
 use crate::{DcsError, Freshness, WriteResult};
 use tamada_dcs_port::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
 use tamada_dcs_port::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
@@ -226,9 +224,4 @@ pub fn as_not_sent(error: RequestError) -> RequestError {
         RequestError::Indeterminate(reason) => RequestError::NotSent(reason),
         other @ (RequestError::NotSent(_) | RequestError::Refused(_) | RequestError::Status(..)) => other,
     }
-}
-
-/// The comparisons that the key has this value and this lease.
-pub fn is_ours(compare_value: &[u8], key: Vec<u8>, lease: LeaseId) -> [Compare; 2] {
-    [has_value(key.clone(), compare_value), super::ops::is_under(lease, key)]
 }

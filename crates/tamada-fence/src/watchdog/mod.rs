@@ -34,6 +34,7 @@ pub struct Watchdog(Sender<Command>);
 
 enum Command {
     Configure(Box<WatchdogConfig>, Times),
+    GrantedTtl(Duration),
     Publish(Arm),
     Probe,
     NoClients,
@@ -45,6 +46,8 @@ struct Worker {
     events: mpsc::Sender<Event>,
     config: WatchdogConfig,
     times: Times,
+    /// The ttl that the DCS last granted.
+    granted_ttl: Duration,
     running: Option<Running>,
     /// Why the device could not be started. The start is retried only when the configuration changes.
     unusable: Option<String>,
@@ -132,6 +135,7 @@ impl Watchdog {
             events,
             config: config.clone(),
             times: Times::of(settings),
+            granted_ttl: Duration::MAX,
             running: None,
             unusable: None,
             has_no_clients: false,
@@ -153,6 +157,11 @@ impl Watchdog {
     /// `mode: off` disarms the device at once. Other changes apply with the next keepalive.
     pub fn configure(&self, config: &WatchdogConfig, settings: &Settings) {
         self.send(Command::Configure(Box::new(config.clone()), Times::of(settings)));
+    }
+
+    /// A lease that is shorter than the configured one may need an extra keepalive before the leader demotes itself.
+    pub fn set_granted_ttl(&self, ttl: Duration) {
+        self.send(Command::GrantedTtl(ttl));
     }
 
     /// Sets until when PostgreSQL may be writable, or that it is not writable.
@@ -205,6 +214,7 @@ impl Worker {
     fn execute(&mut self, command: Command) {
         match command {
             Command::Configure(config, times) => self.configure(*config, times),
+            Command::GrantedTtl(ttl) => self.granted_ttl = ttl,
             Command::Publish(arm) => self.publish(arm),
             Command::Probe => self.report_state(),
             Command::NoClients => {
@@ -248,8 +258,9 @@ impl Worker {
 
     fn schedule_keepalive(&mut self) {
         let now = clock::now().mono;
+        let times = Times { lock_ttl: self.times.lock_ttl.min(self.granted_ttl), ..self.times };
         self.next_keepalive = self.running.as_ref().and_then(|Running { timeout, ends_at, .. }| {
-            self.times.next_keepalive_in(*timeout, now, *ends_at).map(|pause| now + pause)
+            times.next_keepalive_in(*timeout, now, *ends_at).map(|pause| now + pause)
         });
     }
 

@@ -2,7 +2,7 @@
 
 use tamada_wire::keys::{CONFIG, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, MEMBERS, STATUS, SYNC};
 
-use super::txn::Key;
+use tamada_dcs_lock::txn::Key;
 
 /// A part of the cluster that changed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

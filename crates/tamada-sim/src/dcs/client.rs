@@ -11,10 +11,12 @@ use tamada_model::{Cluster, Document, FailoverRequest, KeyVersion, Member, Membe
 use tamada_wire::keys::{self, CONFIG, FAILOVER, HISTORY, INITIALIZE, SYNC, failsafe_document};
 
 use super::Response;
-use super::lease::MemberLease;
-use super::own_keys::OwnKeys;
-use super::request::{Attempt, EarlierAttempt, LeasedOp, Message, Payload, Renews, Request, Step};
-use super::txn::{Key, LeaseId, Op, Outcome, Refusal, Reply, Revision};
+use super::own_keys::{OwnKeys, Updates};
+use super::request::{Attempt, EarlierAttempt, LeasedOp, Message, Payload, Request, Step};
+use super::transact::{Outcome, Refusal};
+use tamada_dcs_lock::lease::MemberLease;
+use tamada_dcs_lock::txn::{Key, LeaseId, Op, Reply, Revision};
+use tamada_dcs_lock::{Access, Holder, Operation};
 
 /// What follows from a response.
 #[derive(Clone, Debug)]
@@ -28,7 +30,13 @@ pub enum NextStep {
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(super) own_keys: OwnKeys,
+    pub(super) holder: Holder,
     pub(super) lease: MemberLease,
+    pub(super) last_lease_id: LeaseId,
+    /// The ttl that the client requests.
+    pub(super) ttl: Duration,
+    /// The ttl in the last reply to a grant or renewal.
+    granted_ttl: Duration,
     /// The newest revision that the client has seen. It keeps a read from a lagging voter from going back in time.
     seen: Revision,
     /// See [`Client::done_at`].
@@ -51,7 +59,16 @@ impl Client {
     /// A client for a new process of this member. `id` must differ from that of every other client, including earlier
     /// ones of the same member.
     pub fn new(name: MemberName, ttl: Duration, id: u64) -> Self {
-        Self { own_keys: OwnKeys::new(&name), lease: MemberLease::new(ttl, id), seen: 0, done_at: 0 }
+        Self {
+            own_keys: OwnKeys::default(),
+            holder: Holder::new(&name),
+            lease: MemberLease::default(),
+            last_lease_id: id << 32,
+            ttl,
+            granted_ttl: ttl,
+            seen: 0,
+            done_at: 0,
+        }
     }
 
     /// A client without a lease. It must not make requests that need one.
@@ -59,13 +76,13 @@ impl Client {
         Self::new(MemberName::new(""), Duration::ZERO, id)
     }
 
-    pub fn ttl(&self) -> Duration {
-        self.lease.ttl
+    pub fn granted_ttl(&self) -> Duration {
+        self.granted_ttl
     }
 
     /// Takes effect at the next renewal or touch.
     pub fn set_ttl(&mut self, ttl: Duration) {
-        self.lease.ttl = ttl;
+        self.ttl = ttl;
     }
 
     /// Whether the last response about the lock showed that this member holds it. See
@@ -80,18 +97,18 @@ impl Client {
     }
 
     pub fn read(&self, now: Mono) -> Request {
-        let payload = Payload::Read { at_least: self.seen, member: self.own_keys.member_key.clone() };
+        let payload = Payload::Read { at_least: self.seen, member: self.holder.member_key.clone() };
         Request::new(payload, Step::Read, now)
     }
 
     pub fn write(&mut self, write: &DcsWrite, now: Mono) -> Request {
         match write {
-            DcsWrite::Acquire => self.under_lease(LeasedOp::Acquire, Attempt::First, now),
+            DcsWrite::Acquire => self.lock(Operation::acquire(), Updates::default(), now),
             DcsWrite::Renew { status, failsafe } => {
                 let failsafe = failsafe.as_ref().map(failsafe_document);
                 self.renew(status.as_ref(), failsafe.as_ref(), now)
             }
-            DcsWrite::Take => self.take(now),
+            DcsWrite::Take => self.lock(Operation::take(), Updates::default(), now),
             DcsWrite::Release { last } => self.release(*last, now),
             DcsWrite::BeginBootstrap => Request::create(Key::Known(INITIALIZE), "", now),
             DcsWrite::SetInitialize { id, expected_version } => {
@@ -119,25 +136,24 @@ impl Client {
     /// Renews the lock, and writes `status` and `failsafe` if they are given and have changed.
     pub fn renew(&mut self, status: Option<&Status>, failsafe: Option<&Document>, now: Mono) -> Request {
         let updates = self.own_keys.updates(status, failsafe);
-        self.under_lease(LeasedOp::Renew(updates), Attempt::First, now)
+        self.lock(Operation::renew(updates.values()), updates, now)
     }
 
     /// Writes the member key. `None`: the DCS already has this value, under a recently renewed lease.
     pub fn touch(&mut self, record: &Arc<Member>, now: Mono) -> Option<Request> {
-        let fresh = self.lease.fresh(now);
+        let fresh = self.fresh_lease(now);
         if let Some(at) = fresh.and_then(|lease| self.own_keys.published(lease, record)) {
             self.done_at = at;
             return None;
         }
         let value = keys::member_json(record).into();
-        let renews = fresh.map_or(Renews::Lease, |_| Renews::Nothing);
-        let op = LeasedOp::Touch { record: record.clone(), value, renews };
+        let op = LeasedOp::Touch { record: record.clone(), value, renews_lease: fresh.is_none() };
         Some(self.under_lease(op, Attempt::First, now))
     }
 
     pub fn delete_member(&mut self, now: Mono) -> Request {
         self.own_keys.publish(None);
-        Request::unconditional(Op::Delete(self.own_keys.member_key.clone()), now)
+        Request::unconditional(Op::Delete(self.holder.member_key.clone()), now)
     }
 
     /// An empty request clears the key.
@@ -227,18 +243,21 @@ impl Client {
     pub fn on_timeout(&mut self, request: &Request) -> WriteOutcome {
         let why = "the DCS did not answer".to_owned();
         match &request.message().step {
-            Step::Read | Step::BeginLease { .. } | Step::ReadBeforeRelease { .. } => return WriteOutcome::Failed(why),
-            Step::Leased { op, .. } => match op {
-                LeasedOp::Acquire | LeasedOp::Seize { .. } => self.lease.mark_indeterminate(),
-                LeasedOp::Touch { .. } => self.own_keys.publish(None),
-                LeasedOp::Renew(_) | LeasedOp::Release { .. } => {}
+            Step::Read | Step::BeginLease { .. } => return WriteOutcome::Failed(why),
+            Step::Leased { op: LeasedOp::Lock(operation, _) | LeasedOp::Release(operation), .. }
+            | Step::Release(operation) => match operation.access() {
+                Access::Read => return WriteOutcome::Failed(why),
+                Access::WriteLock => self.lease.mark_pending_lock_write(),
+                Access::ConfirmLock | Access::Write => {}
             },
-            Step::Release { .. } | Step::Create { .. } | Step::Swap { .. } | Step::Write => {}
+            Step::Leased { op: LeasedOp::Touch { .. }, .. } => self.own_keys.publish(None),
+            Step::Create { .. } | Step::Swap { .. } | Step::Write => {}
         }
         WriteOutcome::Indeterminate(why)
     }
 
     fn on_reply(&mut self, step: &Step, response: WriteReply<'_>) -> NextStep {
+        self.granted_ttl = response.reply.renewed_for.unwrap_or(self.granted_ttl);
         match step {
             Step::Read => unreachable!("a read is answered with a cluster"),
             Step::BeginLease { lease, ttl, from, then, attempt } => {
@@ -246,13 +265,12 @@ impl Client {
                 NextStep::Send(self.under_lease(then.clone(), *attempt, response.now))
             }
             Step::Leased { lease, op, .. } => {
-                if response.reply.renewed {
-                    self.lease.confirmed(*lease, response.sent_at);
+                if response.reply.renewed_for.is_some() {
+                    self.lease.renewed(*lease, response.sent_at);
                 }
                 self.on_leased_reply(*lease, op, response)
             }
-            Step::ReadBeforeRelease { last } => self.on_read_before_release(*last, response),
-            Step::Release { since } => self.released(*since, response),
+            Step::Release(operation) => self.on_lock_reply(operation, &Updates::default(), 0, response),
             Step::Create { value } => self.created(value, response),
             Step::Swap { wanted } => self.swapped(wanted.as_ref(), response),
             Step::Write => self.done(response.revision),
@@ -261,10 +279,8 @@ impl Client {
 
     fn on_leased_reply(&mut self, lease: LeaseId, op: &LeasedOp, response: WriteReply<'_>) -> NextStep {
         match op {
-            LeasedOp::Acquire => self.acquired(lease, response),
-            LeasedOp::Renew(updates) => self.renewed(updates, response),
-            LeasedOp::Seize { whose, updates, tries, .. } => self.seized(lease, *whose, updates, *tries, response),
-            LeasedOp::Release { .. } => unreachable!("a release starts with a read, which needs no lease"),
+            LeasedOp::Lock(operation, updates) => self.on_lock_reply(operation, updates, lease, response),
+            LeasedOp::Release(_) => unreachable!("a release starts with a read, which needs no lease"),
             LeasedOp::Touch { record, .. } => self.touched(lease, record, response),
         }
     }
@@ -283,12 +299,9 @@ impl Client {
             Step::Leased { lease, op, attempt } => {
                 self.lease_is_gone(*lease, op, *attempt, refused.earlier_attempt, now)
             }
-            Step::Read
-            | Step::ReadBeforeRelease { .. }
-            | Step::Release { .. }
-            | Step::Create { .. }
-            | Step::Swap { .. }
-            | Step::Write => unreachable!("{why:?} for a request without a lease"),
+            Step::Read | Step::Release(_) | Step::Create { .. } | Step::Swap { .. } | Step::Write => {
+                unreachable!("{why:?} for a request without a lease")
+            }
         }
     }
 

@@ -1,20 +1,18 @@
-//! The member's name, and a cache of what it last wrote to the DCS.
+//! A cache of what a member last wrote to the DCS.
 //!
 //! The cache only avoids writing the same value again. Every read corrects it.
 
 use std::sync::Arc;
 
-use tamada_model::{Document, Member, MemberName, Status};
+use tamada_model::{Document, Member, Status};
 use tamada_wire::json;
-use tamada_wire::keys::{FAILSAFE, STATUS, member_key, status_json};
+use tamada_wire::keys::{FAILSAFE, STATUS, status_json};
 
 use super::WrittenAt;
-use super::txn::{Found, Key, LeaseId, Op, Revision};
+use tamada_dcs_lock::txn::{LeaseId, Revision};
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct OwnKeys {
-    pub name: Arc<str>,
-    pub member_key: Key,
     /// Whether the last response about the lock showed that this member holds it.
     leading: Leading,
     /// Cleared when a read shows another revision. Otherwise a manually deleted key would be restored late.
@@ -25,9 +23,10 @@ pub(super) struct OwnKeys {
     failsafe: Option<(Arc<Document>, Revision)>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Leading {
     Yes,
+    #[default]
     No,
 }
 
@@ -47,33 +46,13 @@ pub(super) struct Updates {
 }
 
 impl Updates {
-    pub fn puts(&self) -> impl Iterator<Item = Op> {
-        let put = |key, value: &Arc<str>| Op::Put { key: Key::Known(key), value: value.clone(), lease: 0 };
-        let status = self.status.as_ref().map(|(_, value)| put(STATUS, value));
-        status.into_iter().chain(self.failsafe.as_ref().map(|(_, value)| put(FAILSAFE, value)))
+    pub fn values(&self) -> tamada_dcs_lock::Updates {
+        let status = self.status.as_ref().map(|(_, value)| (STATUS, value.clone()));
+        status.into_iter().chain(self.failsafe.as_ref().map(|(_, value)| (FAILSAFE, value.clone()))).collect()
     }
 }
 
 impl OwnKeys {
-    pub fn new(name: &MemberName) -> Self {
-        Self {
-            name: name.as_str().into(),
-            member_key: Key::made(member_key(name)),
-            leading: Leading::No,
-            member: None,
-            status: None,
-            failsafe: None,
-        }
-    }
-
-    pub fn is_me(&self, found: &Found) -> bool {
-        found.value == self.name
-    }
-
-    pub fn holds(&self, found: &Found, lease: LeaseId) -> bool {
-        self.is_me(found) && found.lease == lease
-    }
-
     pub fn is_leading(&self) -> bool {
         self.leading == Leading::Yes
     }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{KeyVersion, Member, Mono, ShutdownPosition};
+use tamada_dcs_lock::Operation;
+use tamada_model::{KeyVersion, Member, Mono};
 
-use super::lock::Overwrite;
 use super::own_keys::Updates;
-use super::txn::{Compare, Key, LeaseId, Op, Revision, Txn, is_absent, revision};
+use tamada_dcs_lock::txn::{Compare, Key, LeaseId, Op, Revision, Txn, is_absent, revision};
 
 /// One message to the DCS.
 #[derive(Clone, Debug)]
@@ -45,13 +45,8 @@ pub(super) enum Step {
         op: LeasedOp,
         attempt: Attempt,
     },
-    /// Reads the lock before releasing it.
-    ReadBeforeRelease {
-        last: Option<ShutdownPosition>,
-    },
-    Release {
-        since: Option<Revision>,
-    },
+    /// A step of a release, which needs no lease.
+    Release(Operation),
     Create {
         value: Arc<str>,
     },
@@ -66,31 +61,14 @@ pub(super) enum Step {
 /// An operation that needs a lease.
 #[derive(Clone, Debug)]
 pub(super) enum LeasedOp {
-    Acquire,
-    Renew(Updates),
-    /// Puts the lock under this member's lease, if the key still has the revision `seen`.
-    Seize {
-        seen: Revision,
-        whose: Overwrite,
-        updates: Updates,
-        tries: u32,
-    },
-    Release {
-        last: Option<ShutdownPosition>,
-    },
+    Lock(Operation, Updates),
+    /// A release that waits for the lease to be replaced.
+    Release(Operation),
     Touch {
         record: Arc<Member>,
         value: Arc<str>,
-        renews: Renews,
+        renews_lease: bool,
     },
-}
-
-/// Whether a touch also renews the lease.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Renews {
-    Lease,
-    /// The lease was renewed recently.
-    Nothing,
 }
 
 /// If the DCS no longer has the lease, the operation is tried once more under a new one.
@@ -119,15 +97,9 @@ impl Request {
             Step::Read => "read",
             Step::BeginLease { from: None, .. } => "grant a lease",
             Step::BeginLease { from: Some(_), .. } => "move to a new lease",
-            Step::Leased { op, .. } => match op {
-                LeasedOp::Acquire => "acquire",
-                LeasedOp::Renew(_) => "renew",
-                LeasedOp::Seize { .. } => "seize",
-                LeasedOp::Release { .. } => "release",
-                LeasedOp::Touch { .. } => "touch",
-            },
-            Step::ReadBeforeRelease { .. } => "read before a release",
-            Step::Release { .. } => "release",
+            Step::Leased { op: LeasedOp::Lock(operation, _) | LeasedOp::Release(operation), .. }
+            | Step::Release(operation) => operation.name(),
+            Step::Leased { op: LeasedOp::Touch { .. }, .. } => "touch",
             Step::Create { .. } => "create",
             Step::Swap { .. } => "compare and swap",
             Step::Write => "write",

@@ -9,9 +9,10 @@ use tamada_model::{
 };
 use tamada_wire::keys::{self, CONFIG, HISTORY, INITIALIZE, LEADER, STATUS, SYNC};
 
-use super::txn::{Found, Refusal, version};
+use super::transact::Refusal;
 use super::{Changed, Client, DcsModel, NextStep, Request, Response};
 use crate::{Moment, Rng};
+use tamada_dcs_lock::txn::{Found, version};
 
 const TTL: Duration = Duration::from_secs(30);
 const SECOND: Duration = Duration::from_secs(1);
@@ -44,6 +45,16 @@ impl Fixture {
 
     fn build_request(&self, client: &mut Client, write: &DcsWrite) -> Request {
         client.write(write, self.mono())
+    }
+
+    /// Exchanges the operation's first message, and returns its second.
+    fn next_request(&mut self, client: &mut Client, write: &DcsWrite) -> Request {
+        let first = self.build_request(client, write);
+        let response = self.dcs.handle(&first, self.now);
+        let NextStep::Send(second) = client.on_response(&first, response, self.mono()) else {
+            panic!("{write:?} ended")
+        };
+        second
     }
 
     /// Exchanges messages until the operation has a result.
@@ -183,6 +194,32 @@ fn lock_acquired_without_a_reply_moves_to_the_new_lease() {
     assert_ne!(after.lease, earlier_attempt.lease);
     fixture.write_ok(&mut a, &RENEW);
     assert_eq!(fixture.leader(), Some("a"));
+}
+
+#[test]
+fn late_release_does_not_delete_a_lock_that_was_confirmed_since() {
+    for confirmation in [RENEW, DcsWrite::Acquire] {
+        let mut fixture = Fixture::new();
+        let mut a = fixture.member("a");
+        fixture.write_ok(&mut a, &DcsWrite::Acquire);
+        let late = fixture.next_request(&mut a, &RELEASE);
+        a.on_timeout(&late);
+        fixture.write_ok(&mut a, &confirmation);
+        assert_eq!(fixture.apply_late(&late), Ok(false));
+        assert_eq!(fixture.leader(), Some("a"));
+    }
+}
+
+#[test]
+fn release_follows_a_lock_that_moves_to_a_new_lease() {
+    let mut fixture = Fixture::new();
+    let mut a = fixture.member("a");
+    fixture.write_ok(&mut a, &DcsWrite::Acquire);
+    let release = fixture.next_request(&mut a, &RELEASE);
+    a.set_ttl(TTL * 2);
+    fixture.touch(&mut a);
+    assert_eq!(fixture.complete(&mut a, release), WriteOutcome::Done);
+    assert_eq!(fixture.leader(), None);
 }
 
 #[test]

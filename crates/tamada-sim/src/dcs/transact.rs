@@ -6,16 +6,31 @@ use tamada_model::MemberName;
 use tamada_wire::keys::LEADER;
 
 use super::changes::KeyChange;
-use super::txn::{Compare, Key, LeaseId, Op, Outcome, Refusal, Reply, Revision, Txn};
 use super::{DcsModel, Entry, Lease};
 use crate::Moment;
 use crate::mutant::ModelMutant;
+use tamada_dcs_lock::txn::{Compare, Key, LeaseId, Op, Reply, Revision, Txn};
 
 /// The time of an operation, and the revision that it gets if it changes a key.
 #[derive(Clone, Copy)]
 pub(super) struct At {
     pub revision: Revision,
     pub now: Moment,
+}
+
+/// Why a transaction was rejected as a whole.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Refusal {
+    LeaseNotFound,
+    LeaseExists,
+}
+
+/// The result of a transaction.
+#[derive(Clone, Debug)]
+pub struct Outcome {
+    /// The revision after the transaction.
+    pub revision: Revision,
+    pub result: Result<Reply, Refusal>,
 }
 
 impl DcsModel {
@@ -86,12 +101,14 @@ impl DcsModel {
             }
             Op::Txn(txn) => branch(txn, self.holds(txn)).iter().for_each(|op| self.apply(op, reply, at)),
             Op::Grant { lease, ttl } => {
-                self.leases.insert(*lease, Lease { ttl: *ttl, end: at.now + *ttl });
+                let ttl = self.ttl_limit.grant(*ttl);
+                self.leases.insert(*lease, Lease { ttl, end: at.now + ttl });
+                reply.renewed_for = Some(ttl);
             }
             Op::KeepAlive(lease) => {
                 if let Some(lease) = self.leases.get_mut(lease) {
                     lease.end = at.now + lease.ttl;
-                    reply.renewed = true;
+                    reply.renewed_for = Some(lease.ttl);
                 }
             }
             Op::Revoke(lease) => self.end(*lease, at),

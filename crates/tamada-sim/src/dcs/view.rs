@@ -9,8 +9,8 @@ use tamada_wire::keys::{
 };
 
 use super::Entry;
-use super::txn::{Key, Revision, version};
 use crate::Moment;
+use tamada_dcs_lock::txn::{Key, Revision, version};
 
 /// How many old views are kept for lagging voters.
 const MAX_OLD_VIEWS: usize = 16;

@@ -7,23 +7,10 @@ use tamada_model::Member;
 
 use super::client::{Client, NextStep, WriteReply};
 use super::own_keys::Published;
-use super::request::{EarlierAttempt, Renews};
-use super::txn::{Compare, LeaseId, Op, Txn};
+use super::request::EarlierAttempt;
+use tamada_dcs_lock::txn::LeaseId;
 
 impl Client {
-    pub(super) fn touch_txn(&self, lease: LeaseId, value: &Arc<str>, renews: Renews) -> Txn {
-        let key = &self.own_keys.member_key;
-        let with_renewal = |op| match renews {
-            Renews::Lease => vec![Op::KeepAlive(lease), op],
-            Renews::Nothing => vec![op],
-        };
-        Txn {
-            when: vec![Compare::HasValue(key.clone(), value.clone()), Compare::HasLease(key.clone(), lease)],
-            then: with_renewal(Op::Get(key.clone())),
-            otherwise: with_renewal(Op::Put { key: key.clone(), value: value.clone(), lease }),
-        }
-    }
-
     pub(super) fn touched(&mut self, lease: LeaseId, record: &Arc<Member>, response: WriteReply<'_>) -> NextStep {
         let at = response.reply.found().map_or(response.revision, |found| found.modified);
         self.own_keys.publish(Some(Published { lease, record: record.clone(), at }));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_core::{DcsWrite, Event, WriteOutcome};
+use tamada_core::{DcsWrite, Event, GrantedTtl, WriteOutcome};
 use tamada_model::{Member as Record, Mono, PostgresFacts, Probe};
 
 use super::{SimEvent, World};
@@ -12,6 +12,7 @@ use crate::dcs::{Changed, Changes, NextStep, Request, Response};
 use crate::fault::Cue;
 use crate::member::{AgentProcess, PendingProbe, PendingRequest, RequestKind, RunState};
 use crate::net::{Delivery, Endpoint, Traffic};
+use crate::script::TtlLimit;
 
 /// If a change notification is lost, the watch reconnects after this time.
 const WATCH_RECONNECT: Duration = Duration::from_secs(5);
@@ -112,13 +113,19 @@ impl World {
             (NextStep::Send(request), kind) => self.post(to, PendingRequest { request, sent_at, deadline, kind }),
             (NextStep::Cluster(cluster), RequestKind::InitialRead) => self.on_initial_read(to, &cluster),
             (NextStep::Cluster(cluster), RequestKind::Observe { asked_at, until, facts }) => {
+                // A DCS with a limit reveals it when a client connects, as ZooKeeper does.
+                if self.script.ttl_limit != TtlLimit::None {
+                    let granted = self.script.ttl_limit.grant(member.setup.settings.lock_ttl());
+                    self.report_granted_ttl(to, granted);
+                }
                 self.observed(to, (asked_at, until), Ok(cluster), facts)
             }
             (NextStep::Written(outcome), RequestKind::Write { renews }) => {
                 self.trace.record(self.now, Some(to), || format!("DCS result: {outcome:?}"));
-                let ttl = member.setup.settings.lock_ttl();
                 if renews && outcome == WriteOutcome::Done {
-                    member.renewed = Some((sent_at, ttl));
+                    let granted = member.dcs.granted_ttl();
+                    member.renewed = Some((sent_at, granted.min(member.setup.settings.lock_ttl())));
+                    self.report_granted_ttl(to, granted);
                 }
                 self.deliver(to, Event::WriteDone(outcome));
             }
@@ -127,6 +134,15 @@ impl World {
             | (NextStep::Written(_), RequestKind::InitialRead | RequestKind::Observe { .. }) => {
                 unreachable!("a read is answered with a cluster, and a write with a result")
             }
+        }
+    }
+
+    /// Skips an event that would change nothing, to keep runs fast.
+    fn report_granted_ttl(&mut self, host: Host, granted: Duration) {
+        let member = &self.members[host.0];
+        let grant = GrantedTtl { requested: member.setup.settings.lock_ttl(), granted };
+        if member.agent().is_some_and(|agent| agent.state().granted_ttl != Some(grant)) {
+            self.deliver(host, Event::TtlGranted(granted));
         }
     }
 

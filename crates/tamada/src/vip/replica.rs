@@ -118,7 +118,8 @@ impl Lock {
 
     /// Takes or renews the lock if it is free or this member's. Returns the time until the next attempt.
     async fn compete(&mut self, Candidacy { vip, timeouts, .. }: &Candidacy) -> Duration {
-        let (ttl, requested_at) = (timeouts.lock_ttl, clock::mono());
+        let ttl = self.dcs.granted_ttl().unwrap_or(Duration::MAX).min(timeouts.lock_ttl);
+        let requested_at = clock::mono();
         let timeout = timeouts.retry_timeout.min(ttl / 4);
         // A request under a shorter ttl shortens the lease in the DCS, even if its response is lost.
         self.lease = self.lease.map(|lease| lease.at_most(ttl, requested_at));

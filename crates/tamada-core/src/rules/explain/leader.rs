@@ -7,8 +7,7 @@ use crate::types::view::View;
 
 use super::{Text, race, resume, why};
 
-const CHECK_DCS: &str = "start the DCS nodes, or repair the network to them; check with `tamadactl store status` or \
-                         `etcdctl endpoint status`";
+const CHECK_DCS: &str = "start the DCS nodes, or repair the network to them; check with `tamadactl doctor`";
 
 pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     Some(match reason {

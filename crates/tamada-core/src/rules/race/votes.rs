@@ -129,17 +129,19 @@ pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&Memb
 
 /// The queries, each with its timeout. A member in the DCS gets the full timeout, because its veto may save commits. A
 /// member whose key has expired is probably down, and is queried briefly in case it still runs as a primary.
+///
+/// If the DCS can end a session early, the former leader gets the full timeout too: its lease may still run, and its
+/// response is then all that prevents a second primary.
 pub fn peer_queries(view: &View<'_>, cluster: &Cluster, members: &Members) -> BTreeSet<PeerQuery> {
     let full = peer_timeout(view.settings.ttl);
     let brief = Duration::from_millis(100);
+    let former_leader = view.state.race.cluster_with_leader.as_ref().and_then(|cluster| cluster.leader_name());
+    let may_have_lease = |name| view.state.dcs_ends_sessions_early && former_leader == Some(name);
     members
         .iter()
         .filter_map(|(name, member)| {
-            let timeout = if cluster.members.contains_key(name) || failsafe::must_respond(view, cluster, name) {
-                full
-            } else {
-                brief
-            };
+            let may_run = cluster.members.contains_key(name) || may_have_lease(name);
+            let timeout = if may_run || failsafe::must_respond(view, cluster, name) { full } else { brief };
             Some(PeerQuery { name: name.clone(), api_url: member.api_url.clone()?, timeout })
         })
         .collect()

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, Job, KeyVersion, Lsn, MemberName, Members, Mono, Now, PotentialLoss, ScheduledRestart, ShutdownPosition,
-    SyncNames, Timeline,
+    Cluster, Job, KeyVersion, Lsn, MemberName, Members, Mono, Now, PotentialLoss, ScheduledRestart, Settings,
+    ShutdownPosition, SyncNames, Timeline,
 };
 
 use crate::types::fencing::{GuardState, WatchdogState};
-use crate::types::lease::{Grantor, HeldLease};
+use crate::types::lease::{GrantedTtl, Grantor, HeldLease};
 use crate::types::pitr::PitrState;
 
 use copy_backoff::CopyBackoff;
@@ -29,6 +29,10 @@ pub struct AgentState {
     /// The right to run a primary. Set by acquiring or renewing the lock; cleared by releasing or losing it, and by
     /// any read of the DCS that does not name this member. A stale value could cause a second primary.
     pub lease: Option<HeldLease>,
+    /// The DCS can end a session before its ttl, as Consul does when the local Consul agent stops.
+    pub dcs_ends_sessions_early: bool,
+    /// `None` until the DCS has granted a lock or a session.
+    pub granted_ttl: Option<GrantedTtl>,
     /// The `requested_at` of the lease that this member gave up when it demoted itself without the DCS. The next
     /// renewal has another `requested_at`, so the field is never cleared.
     pub abandoned_lease: Option<Mono>,
@@ -538,6 +542,12 @@ impl AgentState {
     /// killed; another member could then clone the data and take over next to an unguarded primary.
     pub fn write_lease(&self) -> Option<HeldLease> {
         self.lease.or(self.bootstrap.requested_lease.filter(|_| self.bootstrap.stage.is_some()))
+    }
+
+    /// The ttl by which this member counts a lease: what the DCS granted, but no more than it requested. Other members
+    /// wait only one `ttl` for a lease that they cannot see, as after a restore of the DCS or in failsafe mode.
+    pub fn lock_ttl(&self, settings: &Settings) -> Duration {
+        self.granted_ttl.map_or(Duration::MAX, |ttl| ttl.granted).min(settings.lock_ttl())
     }
 
     /// Whether the current lease was granted by the other members in failsafe mode.

@@ -87,8 +87,8 @@ impl Member {
     }
 
     fn lock(&self, request: impl FnOnce(&mut Client, Mono) -> Request) -> BoxFuture<'_, LockResult> {
-        let (ttl, written) = (locked(&self.client).ttl(), self.write(request));
-        Box::pin(async move { written.await.map(|version| Grant { version, ttl }) })
+        let written = self.write(request);
+        Box::pin(async move { written.await.map(|version| Grant { version, ttl: locked(&self.client).granted_ttl() }) })
     }
 
     fn write(&self, request: impl FnOnce(&mut Client, Mono) -> Request) -> BoxFuture<'_, WriteResult> {

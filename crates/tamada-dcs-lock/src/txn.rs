@@ -53,27 +53,12 @@ pub enum Op {
     Revoke(LeaseId),
 }
 
-/// Why a transaction was rejected as a whole.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Refusal {
-    LeaseNotFound,
-    LeaseExists,
-}
-
-/// The result of a transaction.
-#[derive(Clone, Debug)]
-pub struct Outcome {
-    /// The revision after the transaction.
-    pub revision: Revision,
-    pub result: Result<Reply, Refusal>,
-}
-
 #[derive(Clone, Debug, Default)]
 pub struct Reply {
-    /// All comparisons held.
+    /// All comparisons held. Not meaningful for a transaction that only reads.
     pub succeeded: bool,
-    /// The transaction renewed the lease for its full TTL.
-    pub renewed: bool,
+    /// The ttl of the lease, if the transaction granted or renewed one.
+    pub renewed_for: Option<Duration>,
     /// The results of the `Get` operations, in order.
     pub gets: Vec<Option<Found>>,
 }
@@ -108,7 +93,7 @@ pub fn version(revision: Revision) -> KeyVersion {
     KeyVersion::new(revision.to_string())
 }
 
-/// The revision in a version that this model issued. Any other version never matches.
+/// The revision in a version that [`version`] made. Any other version never matches.
 pub fn revision(version: &KeyVersion) -> Revision {
     version.as_str().parse().unwrap_or(Revision::MAX)
 }

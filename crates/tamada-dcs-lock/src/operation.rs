@@ -1,0 +1,274 @@
+//! Acquiring, renewing, taking and releasing the lock, one transaction at a time.
+
+use std::sync::Arc;
+
+use tamada_model::{MemberName, ShutdownPosition};
+use tamada_wire::keys::{LEADER, STATUS, member_key, parse_status, status_json};
+
+use crate::txn::{Compare, Found, Key, LeaseId, Op, Reply, Revision, Txn, is_absent};
+
+/// The limit on attempts when the key keeps changing between the read and the write.
+const MAX_ATTEMPTS: u32 = 5;
+const LOCK: Key = Key::Known(LEADER);
+
+/// The keys that a renewal writes together with the lock, and their values.
+pub type Updates = Vec<(&'static str, Arc<str>)>;
+
+/// One process of a member, and what it must remember between operations.
+#[derive(Clone, Debug)]
+pub struct Holder {
+    pub name: Arc<str>,
+    pub member_key: Key,
+    /// The revision of the lock for which a release was last sent. That request may still arrive, and delete the lock
+    /// under a running primary, so the key is rewritten before it counts as held again.
+    released: Option<Revision>,
+}
+
+impl Holder {
+    pub fn new(name: &MemberName) -> Self {
+        Self { name: name.as_str().into(), member_key: Key::made(member_key(name)), released: None }
+    }
+
+    pub fn is_named_in(&self, lock: &Found) -> bool {
+        lock.value == self.name
+    }
+
+    fn holds(&self, lock: &Found, lease: LeaseId) -> bool {
+        self.is_named_in(lock) && lock.lease == lease && self.released != Some(lock.modified)
+    }
+}
+
+/// An operation on the lock that awaits the response to its next transaction.
+#[derive(Clone, Debug)]
+pub struct Operation(Step);
+
+#[derive(Clone, Debug)]
+enum Step {
+    Create,
+    /// Checks that this member holds the lock under its lease.
+    Confirm(Updates),
+    /// Writes the lock under this member's lease, if the key still has the revision `seen`.
+    Rewrite {
+        seen: Revision,
+        overwrite: Overwrite,
+        updates: Updates,
+        attempts_left: u32,
+    },
+    ReadForRelease(Option<ShutdownPosition>),
+    /// `lock` is the revision of this member's lock, or `None` if the lock was free.
+    Release {
+        lock: Option<Revision>,
+        status: Option<FinalStatus>,
+        attempts_left: u32,
+    },
+}
+
+/// Whose lock may be overwritten.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Overwrite {
+    OwnOrFree,
+    Any,
+}
+
+/// `/status` with the final LSN, and the revision of the value that it replaces.
+#[derive(Clone, Debug)]
+struct FinalStatus {
+    value: Arc<str>,
+    replaces: Revision,
+}
+
+/// What the next transaction does, which decides how a client sends it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Access {
+    /// Renews the lease and reads the lock.
+    ConfirmLock,
+    /// Renews the lease and may write the lock. It is the kind that must not be applied after its sender has given up.
+    WriteLock,
+    /// Only reads, linearizably. If it fails, the operation has certainly not been applied.
+    Read,
+    /// Writes without a lease.
+    Write,
+}
+
+/// The DCS's response to [`Operation::txn`].
+#[derive(Clone, Debug)]
+pub struct Response {
+    pub reply: Reply,
+    /// The revision after the transaction.
+    pub revision: Revision,
+    /// The lease that the transaction was built with.
+    pub lease: LeaseId,
+    /// An earlier attempt to send it got no reply.
+    pub maybe_applied_earlier: bool,
+}
+
+#[derive(Clone, Debug)]
+pub enum Next {
+    Send(Operation),
+    End(LockOutcome),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LockOutcome {
+    /// The lock was written, confirmed or deleted at this revision.
+    Done(Revision),
+    Conflict,
+    /// The key changed during every attempt. Nothing was written.
+    Contended,
+}
+
+impl Operation {
+    pub fn acquire() -> Self {
+        Self(Step::Create)
+    }
+
+    pub fn renew(updates: Updates) -> Self {
+        Self(Step::Confirm(updates))
+    }
+
+    pub fn take() -> Self {
+        Self::rewrite(None, Overwrite::Any, Updates::new(), MAX_ATTEMPTS)
+    }
+
+    pub fn release(last: Option<ShutdownPosition>) -> Self {
+        Self(Step::ReadForRelease(last))
+    }
+
+    fn rewrite(found: Option<&Found>, overwrite: Overwrite, updates: Updates, attempts_left: u32) -> Self {
+        Self(Step::Rewrite { seen: found.map_or(0, |lock| lock.modified), overwrite, updates, attempts_left })
+    }
+
+    /// The same renewal without `/status` and `/failsafe`, if it has them. A full DCS refuses those writes, which must
+    /// not cost the leader its lock.
+    pub fn without_updates(&self) -> Option<Self> {
+        matches!(&self.0, Step::Confirm(updates) if !updates.is_empty()).then(|| Self::renew(Updates::new()))
+    }
+
+    pub fn access(&self) -> Access {
+        match &self.0 {
+            Step::Confirm(_) => Access::ConfirmLock,
+            Step::Create | Step::Rewrite { .. } => Access::WriteLock,
+            Step::ReadForRelease(_) => Access::Read,
+            Step::Release { .. } => Access::Write,
+        }
+    }
+
+    /// A short name of the next transaction, for a trace.
+    pub fn name(&self) -> &'static str {
+        match &self.0 {
+            Step::Create => "acquire",
+            Step::Confirm(_) => "renew",
+            Step::Rewrite { .. } => "rewrite the lock",
+            Step::ReadForRelease(_) => "read before a release",
+            Step::Release { .. } => "release",
+        }
+    }
+
+    /// The next transaction. `lease` is used only if [`Self::access`] says so. It is safe to send more than once.
+    pub fn txn(&self, holder: &Holder, lease: LeaseId) -> Txn {
+        let renew_then = |updates: &[(&'static str, Arc<str>)], last: Op| {
+            let puts = updates.iter().map(|(key, value)| put(key, value));
+            [Op::KeepAlive(lease)].into_iter().chain(puts).chain([last]).collect()
+        };
+        let write_lock = || Op::Put { key: LOCK, value: holder.name.clone(), lease };
+        match &self.0 {
+            Step::Create => Txn {
+                when: vec![is_absent(LOCK)],
+                then: renew_then(&[], write_lock()),
+                otherwise: renew_then(&[], Op::Get(LOCK)),
+            },
+            Step::Confirm(updates) => Txn {
+                when: vec![Compare::HasValue(LOCK, holder.name.clone()), Compare::HasLease(LOCK, lease)],
+                then: renew_then(updates, Op::Get(LOCK)),
+                otherwise: vec![Op::Get(LOCK)],
+            },
+            Step::Rewrite { seen, updates, .. } => Txn {
+                when: vec![Compare::ModifiedAt(LOCK, *seen)],
+                then: renew_then(updates, write_lock()),
+                otherwise: vec![Op::Get(LOCK)],
+            },
+            Step::ReadForRelease(None) => Txn::unconditional([Op::Get(LOCK)]),
+            Step::ReadForRelease(Some(_)) => Txn::unconditional([Op::Get(LOCK), Op::Get(Key::Known(STATUS))]),
+            Step::Release { lock, status, .. } => release_txn(holder, *lock, status.as_ref()),
+        }
+    }
+
+    pub fn on_response(&self, holder: &mut Holder, response: &Response) -> Next {
+        let (found, done) = (response.reply.found(), |revision| Next::End(LockOutcome::Done(revision)));
+        let held = found.filter(|lock| holder.holds(lock, response.lease)).map(|lock| lock.modified);
+        let names_another = found.is_some_and(|lock| !holder.is_named_in(lock));
+        let rewrite_own = |updates| Next::Send(Self::rewrite(found, Overwrite::OwnOrFree, updates, MAX_ATTEMPTS));
+        match (&self.0, held) {
+            (Step::Create | Step::Rewrite { .. }, _) if response.reply.succeeded => done(response.revision),
+            // For `Create`, an earlier request has succeeded.
+            (Step::Create | Step::Confirm(_), Some(revision)) => done(revision),
+            (Step::Create, None) => match found {
+                Some(lock) if !names_another && lock.lease == response.lease => rewrite_own(Updates::new()),
+                Some(_) | None => Next::End(LockOutcome::Conflict),
+            },
+            (Step::Confirm(_) | Step::Rewrite { overwrite: Overwrite::OwnOrFree, .. }, _) if names_another => {
+                Next::End(LockOutcome::Conflict)
+            }
+            // The key is missing, or has this member's name under another lease.
+            (Step::Confirm(updates), None) => rewrite_own(updates.clone()),
+            // Only an attempt that was applied has also renewed the lease.
+            (Step::Rewrite { .. }, Some(revision)) if response.maybe_applied_earlier => done(revision),
+            (Step::Rewrite { attempts_left: ..=1, .. }, _) => Next::End(LockOutcome::Contended),
+            (Step::Rewrite { overwrite, updates, attempts_left, .. }, _) => {
+                Next::Send(Self::rewrite(found, *overwrite, updates.clone(), attempts_left - 1))
+            }
+            (Step::ReadForRelease(_), _) if names_another => Next::End(LockOutcome::Conflict),
+            (Step::ReadForRelease(last), _) => {
+                let status = last.map(|last| final_status(last, response.reply.gets.get(1).and_then(Option::as_ref)));
+                Self::send_release(holder, found, status, MAX_ATTEMPTS)
+            }
+            (Step::Release { lock: None, .. }, _) => Next::End(LockOutcome::Conflict),
+            (Step::Release { .. }, _) if response.reply.succeeded => done(response.revision),
+            // The lock was moved to a new lease since it was read.
+            (Step::Release { status, attempts_left, .. }, _) if found.is_some() && !names_another => {
+                match attempts_left {
+                    ..=1 => Next::End(LockOutcome::Contended),
+                    left => Self::send_release(holder, found, status.clone(), left - 1),
+                }
+            }
+            (Step::Release { .. }, _) if response.maybe_applied_earlier => done(response.revision),
+            (Step::Release { .. }, _) => Next::End(LockOutcome::Conflict),
+        }
+    }
+
+    fn send_release(holder: &mut Holder, own: Option<&Found>, status: Option<FinalStatus>, attempts_left: u32) -> Next {
+        let lock = own.map(|lock| lock.modified);
+        holder.released = lock.or(holder.released);
+        Next::Send(Self(Step::Release { lock, status, attempts_left }))
+    }
+}
+
+/// Writes `/status` and deletes the lock in one transaction, so that a member that sees the lock free also sees the final
+/// LSN.
+///
+/// If the lock is gone, `/status` is written only if it is unchanged since it was read. Otherwise a delayed release
+/// could overwrite the LSN that a later leader published before it was lost.
+fn release_txn(holder: &Holder, lock: Option<Revision>, status: Option<&FinalStatus>) -> Txn {
+    let write = || status.map(|status| put(STATUS, &status.value)).into_iter();
+    let unchanged = status.map(|status| Compare::ModifiedAt(Key::Known(STATUS), status.replaces));
+    let when = unchanged.into_iter().chain([is_absent(LOCK)]).collect();
+    let gone = Txn { when, then: write().collect(), otherwise: Vec::new() };
+    let Some(revision) = lock else { return gone };
+    Txn {
+        when: vec![Compare::ModifiedAt(LOCK, revision), Compare::HasValue(LOCK, holder.name.clone())],
+        then: write().chain([Op::Delete(LOCK)]).collect(),
+        otherwise: vec![Op::Txn(Box::new(gone)), Op::Get(LOCK)],
+    }
+}
+
+fn final_status(last: ShutdownPosition, status: Option<&Found>) -> FinalStatus {
+    let present = status.map(|status| parse_status(status.value.as_bytes())).unwrap_or_default();
+    FinalStatus {
+        value: status_json(&present.ended(last)).into(),
+        replaces: status.map_or(0, |status| status.modified),
+    }
+}
+
+fn put(key: &'static str, value: &Arc<str>) -> Op {
+    Op::Put { key: Key::Known(key), value: value.clone(), lease: 0 }
+}
