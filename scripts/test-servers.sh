@@ -48,7 +48,7 @@ start_installing_dcs_servers() {
 leave_out() { # BACKEND
   say "NOT tested, because micromamba is not installed: the $1 backend"
   without+=(--exclude "tamada-dcs-$1")
-  skipped+=(--skip "backends::$1" --skip "vip_manager::$1")
+  skipped+=(--skip "$1")
 }
 
 # Patroni with patronictl and the client of each DCS. Sets TAMADA_TEST_PATRONI, unless the download fails.
