@@ -1,6 +1,7 @@
 //! The state of the backend, and how it is opened.
 
 use std::sync::Mutex;
+use std::time::Duration;
 
 use tamada_dcs_port::DcsError;
 use tamada_dcs_port::backend::KvBackend;
@@ -92,6 +93,10 @@ impl KvBackend for ZooKeeper {
 
     fn set_times(&self, times: DcsTimeouts) {
         *locked(&self.times) = times;
+    }
+
+    fn granted_ttl(&self) -> Option<Duration> {
+        self.negotiated_timeout()
     }
 }
 

@@ -108,7 +108,9 @@ impl ZooKeeper {
             }
             txn.fence();
             if let Some(written) = txn.commit(call).await? {
-                locked(&self.known_lock).held(link.epoch, self.local.name(), link.opened + link.granted);
+                // After a loss of data the others wait for the ttl only, even if the server has granted more.
+                let held_until = link.opened + link.granted.min(link.requested);
+                locked(&self.known_lock).held(link.epoch, self.local.name(), held_until);
                 let version = held.map_or(written, |node| key_version(node.stat.mzxid));
                 return Ok(WriteResult::Done(Grant { version, ttl: link.granted }));
             }

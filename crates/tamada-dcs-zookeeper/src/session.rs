@@ -74,7 +74,15 @@ impl ZooKeeper {
             Via::Main | Via::Lease => true,
             Via::LeaseConnectedAfter(start) => link.opened >= start,
         };
-        (is_recent && link.connection.is_open() && self.servers.all().contains(&link.server)).then_some(link)
+        let is_current = link.requested == self.times().lock_ttl && self.servers.all().contains(&link.server);
+        (is_recent && is_current && link.connection.is_open()).then_some(link)
+    }
+
+    /// The lease session's timeout. Before there is such a session, the main one shows what the server would grant: it
+    /// asks for the same timeout, and asks again when the ttl changes.
+    pub(crate) fn negotiated_timeout(&self) -> Option<Duration> {
+        let of_main = || self.resumable(Via::Main).filter(|link| link.requested == self.times().lock_ttl);
+        self.resumable(Via::Lease).map(|link| link.granted).or_else(|| Some(of_main()?.connection.timeout))
     }
 
     /// Makes one attempt on the current server.

@@ -1,21 +1,27 @@
-//! Session timeouts, reconnection, and the end of a client.
+//! Session timeouts, reconnection, lost sessions, and the end of a client.
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use tamada_dcs_port::{Freshness, Renewal};
+use tamada_dcs_port::conformance::times;
+use tamada_dcs_port::{Freshness, Renewal, WriteResult};
 use tamada_model::{Document, Member};
-use tamada_test_servers::{ZooKeeperServer, wait_until};
+use tamada_test_servers::{DcsServer as _, ZooKeeperServer, wait_until};
 use tamada_testing::free_port;
 
 use crate::relay::Relay;
-use crate::support::{TIMEOUT, config, done, eventually, leader, open, open_with_ttl};
+use crate::support::{TIMEOUT, assert_mentions, config, done, eventually, leader, open, open_with_ttl};
 
 /// The server allows 3 s to 60 s.
 pub async fn the_negotiated_timeout_is_granted(server: &ZooKeeperServer) {
     for (requested, granted) in [(1000, 3000), (20_500, 20_500), (90_000, 60_000)] {
         let base = format!("/granted/{requested}");
-        let a = open_with_ttl(&config(server.addresses()), &base, "a", Duration::from_millis(requested));
+        let a = open(&config(server.addresses()), &base, "a");
+        leader(&a).await;
+        a.set_times(times(Duration::from_millis(requested)));
+        assert_eq!(a.granted_ttl(), None);
+        leader(&a).await;
+        assert_eq!(a.granted_ttl(), Some(Duration::from_millis(granted)), "known before the first write");
         assert_eq!(done(a.acquire_leader(TIMEOUT).await).ttl, Duration::from_millis(granted));
         assert_eq!(done(a.renew_leader(Renewal::default(), TIMEOUT).await).ttl, Duration::from_millis(granted));
     }
@@ -85,4 +91,28 @@ async fn a_member_key_lasts_its_ttl_although_the_server_grants_less() {
     let is_gone = async || b.read(Freshness::Linearizable, TIMEOUT).await.unwrap().members.is_empty();
     eventually("the member key expires", is_gone).await;
     assert!(touched.elapsed() > ttl * 2 / 3, "{:?}", touched.elapsed());
+}
+
+/// Other clients have taken the empty server past the old zxid before this one is back.
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn a_wipe_is_noticed_although_the_zxid_has_grown() {
+    let mut server = ZooKeeperServer::start();
+    let (config, ttl) = (config(server.addresses()), Duration::from_secs(10));
+    let [a, b] = ["a", "b"].map(|name| open_with_ttl(&config, "/wiped/main", name, ttl));
+    done(a.acquire_leader(TIMEOUT).await);
+    done(b.touch_member(&Member::default(), TIMEOUT).await);
+    assert_eq!(leader(&b).await.as_deref(), Some("a"));
+    drop(a);
+    server.restart_empty();
+    let other = open(&config, "/wiped/other", "a");
+    for _ in 0..50 {
+        done(other.set_config(&Document::new(), None, TIMEOUT).await);
+    }
+    let noticed = Instant::now();
+    assert_mentions(b.read(Freshness::Linearizable, TIMEOUT).await, &["has lost its data; waiting up to"]);
+    assert_eq!(server.operator().children("/wiped/main/members"), ["b"]);
+    let acquires = async || matches!(b.acquire_leader(TIMEOUT).await, WriteResult::Done(_));
+    eventually("the wait ends", acquires).await;
+    assert!(noticed.elapsed() >= ttl, "{:?}", noticed.elapsed());
 }
