@@ -27,6 +27,12 @@ impl Commands<'_> {
     }
 
     pub fn for_cluster(&self, overview: &Overview<'_>, has_scheduled_switchover: bool) -> Value {
+        if overview.facts.dcs_error.is_some() {
+            return json!([
+                action("Explain the members' states", self.line("why", &[])),
+                action("Check the DCS nodes and the members", self.line("doctor", &[])),
+            ]);
+        }
         let pause = match overview.mode.pause {
             true => action("Turn automatic failover on", self.line("resume", &[])),
             false => action("Turn automatic failover off", self.line("pause", &[])),

@@ -74,14 +74,22 @@ async fn watch_members(
 ) {
     let client = Client::for_agent(&layers.checked.ctl);
     let mut keys = dashboard.reports.borrow().cluster.clone().unwrap_or_default();
-    let mut known = Vec::new();
+    let (mut known, mut read_at) = (Vec::new(), None);
     loop {
+        let started = clock::now().mono;
         known = known_names(&keys, known);
         let (explanation, statuses) = tokio::join!(inspector.why(&known), statuses(&client, &keys));
         let report = dashboard.reports.borrow().clone();
         match explanation {
             Ok(Explanation { cluster, problem, members }) => {
-                let dcs_error = cluster.map(|cluster| keys = Arc::new(cluster)).err();
+                let dcs_error = cluster.as_ref().err().cloned();
+                // The agent may read the DCS although the dashboard's own client cannot.
+                let agents_keys = report.cluster.clone().filter(|_| report.cluster_seen_at > read_at);
+                match (cluster, agents_keys) {
+                    (Ok(cluster), _) => (keys, read_at) = (Arc::new(cluster), Some(started)),
+                    (Err(_), Some(newer)) => keys = newer,
+                    (Err(_), None) => {}
+                }
                 let dcs_nodes = dcs_nodes.borrow().clone();
                 let condition = Condition {
                     leader_and_pause: dcs_error.is_none().then(|| (keys.leader_name().cloned(), report.pause)),
@@ -135,7 +143,9 @@ async fn statuses(client: &Client, keys: &Cluster) -> BTreeMap<String, Value> {
 async fn watch_dcs_nodes(mut inspector: Inspector, nodes: &RefCell<Vec<DcsNodeHealth>>) {
     loop {
         // An unusable configuration is reported with the members.
-        nodes.replace(inspector.dcs_nodes().await.unwrap_or_default());
+        let mut found = inspector.dcs_nodes().await.unwrap_or_default();
+        found.sort_by(|a, b| a.address.cmp(&b.address));
+        nodes.replace(found);
         sleep(DCS_NODES_INTERVAL).await;
     }
 }

@@ -126,6 +126,13 @@ fn without_leader(primary: Option<&MemberView>, overview: &Overview<'_>) -> Verd
     // A member that could be promoted knows best why it is not.
     let rank = |member: &&MemberView| (!member.responds, member.why.hint.is_none(), member.why.cause.is_none());
     match overview.members.iter().min_by_key(rank) {
+        // Its diagnosis is from the last cycle with a leader.
+        Some(member) if member.has(Code::Following) => Verdict {
+            cause: Some("the leader lock is free, and the members have not finished the leader race".into()),
+            hint: Some("wait a few seconds; a member that cannot be promoted then gives its reason".into()),
+            command: Some(overview.commands.line("why", &[])),
+            ..verdict
+        },
         Some(member) => verdict.explained_by(member, overview),
         None => verdict,
     }

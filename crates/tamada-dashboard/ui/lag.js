@@ -1,15 +1,15 @@
 // Keeps the replicas' lag since the page was opened, and draws it.
 
 import { html, svg } from "./dom.js";
-import { bytes, duration, shortened } from "./format.js";
+import { bytes, shortened } from "./format.js";
 
 /** @import { State } from "./types.js" */
 
 /** @typedef {"receive_lag" | "replay_lag"} Measure */
 /** @typedef {{at: number, leader: ?string, members: Map<string, Record<Measure, ?number>>}} Sample */
 
-/** The time axis grows through these lengths, in milliseconds. */
-const WINDOWS = [60_000, 120_000, 300_000, 600_000];
+/** The time axis grows from the first length to the second, in milliseconds. */
+const [MIN_SPAN, MAX_SPAN] = [60_000, 600_000];
 /** A longer time between two samples, as in a hidden tab, interrupts the line. */
 const MAX_GAP = 10_000;
 /** The smallest top of the axis, so that a few bytes do not look like a problem. */
@@ -29,7 +29,7 @@ export function record(state, at) {
   const members = new Map(
     state.members.map(({ name, receive_lag, replay_lag }) => [name, { receive_lag, replay_lag }]),
   );
-  samples = samples.filter((sample) => at - sample.at <= WINDOWS[WINDOWS.length - 1]);
+  samples = samples.filter((sample) => at - sample.at <= MAX_SPAN);
   samples.push({ at, leader: state.leader, members });
 }
 
@@ -62,7 +62,7 @@ export function lagCharts(state, width) {
  */
 function chart(measure, lines, width) {
   const end = samples[samples.length - 1].at;
-  const span = WINDOWS.find((span) => span >= end - samples[0].at) ?? WINDOWS[WINDOWS.length - 1];
+  const span = Math.max(Math.ceil((end - samples[0].at) / 30_000) * 30_000, MIN_SPAN);
   /** @type {(sample: Sample, name: string) => ?number} */
   const value = (sample, name) => sample.members.get(name)?.[measure] ?? null;
   const peak = samples.reduce(
@@ -91,7 +91,7 @@ function chart(measure, lines, width) {
       svg("path", { class: "grid", d: `M${PLOT.left} ${y(lag)}H${right}` }),
       svg("text", { class: "end", x: PLOT.left - 6, y: y(lag) + 4 }, bytes(lag)),
     ]),
-    svg("text", { x: PLOT.left, y: baseline }, `${duration(span / 1000)} ago`),
+    svg("text", { x: PLOT.left, y: baseline }, `${span / 60_000} min ago`),
     svg("text", { class: "end", x: right, y: baseline }, "now"),
     changes.map((at) => svg("path", { class: "change", d: `M${x(at)} ${PLOT.top}V${y(0)}` })),
     changes

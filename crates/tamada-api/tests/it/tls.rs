@@ -95,6 +95,17 @@ async fn verify_client_decides_which_requests_need_a_certificate() {
     }
 }
 
+/// The test's agent has no dashboard, so an admitted request gets 404.
+#[tokio::test]
+async fn the_dashboard_needs_the_client_certificate_that_writes_need() {
+    let pki = pki();
+    let server = start_with(fixture::leader(), https(&pki, VerifyClient::Optional));
+    let url = format!("https://{}/ui/state", server.address);
+    for (client, status) in [(anonymous(&pki), 403), (with_certificate(&pki), 404)] {
+        assert_eq!(Client::new(&client).get(&url, TIMEOUT).await.unwrap().status, status);
+    }
+}
+
 #[tokio::test]
 async fn a_client_certificate_of_another_ca_is_refused() {
     let (pki, other) = (pki(), pki());
