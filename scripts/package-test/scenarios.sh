@@ -54,6 +54,17 @@ kill_for_good() { # HOST OPTIONS
 
 start_again() { quietly "$1" 'rm -r /run/systemd/system/tamada.service.d; systemctl daemon-reload; systemctl start tamada'; }
 
+# `pause --wait` would give the members only `loop_wait`, which is too short on a busy machine.
+while_paused() { # COMMAND; runs on the leader
+  quietly "$leader" 'tamadactl pause'
+  for host in "${hosts[@]}"; do await "$host is paused" on "$host" 'journalctl -u tamada -n 3 | grep PAUSE:'; done
+  quietly "$leader" "$1"
+  settle "$leader" 2
+  quietly "$leader" 'tamadactl resume'
+  for host in "${hosts[@]}"; do await "$host has resumed" on "$host" '! journalctl -t tamada -t patroni -n 3 | grep PAUSE:'; done
+  settle "$leader" 2
+}
+
 follow_the_readme() {
   # db3 has had PostgreSQL before, and with it Debian's cluster on port 5432.
   quietly db3 'apt install postgresql'
@@ -111,8 +122,7 @@ upgrade_under_the_primary() {
   expect "$leader" 'apt install ./next.deb' 'keep their old version'
   [ "$(agent "$leader")" = "$old_agent" ] || fail "The upgrade restarted the agent."
   expect "$leader" "readlink /proc/$old_agent/exe" '(deleted)'
-  quietly "$leader" 'tamadactl pause --wait; systemctl restart tamada; tamadactl resume --wait'
-  settle "$leader" 2
+  while_paused 'systemctl restart tamada'
   quietly "$leader" "test /proc/$(agent "$leader")/exe -ef /usr/bin/tamada; test /proc/$(guard "$leader")/exe -ef /usr/bin/tamada"
   [ "$leader $(postmaster "$leader")" = "$was $server" ] || fail "The upgrade restarted PostgreSQL."
 }
@@ -158,9 +168,8 @@ replace_patroni() {
   quietly "$was" 'apt install ./tamada-compat_*.deb; ! dpkg -s patroni vip-manager | grep "ok installed"'
   quietly "$was" 'patroni --version | grep -xE "patroni 4\.[0-9]+\.[0-9]+"; vip-manager --version | grep Tamada'
   quietly "$was" 'systemd-analyze verify --man=no --recursive-errors=no /lib/systemd/system/{patroni,vip-manager}*'
-  quietly "$was" 'ln -s ../tamada/tamada.yml /etc/patroni/config.yml; patronictl pause --wait
-    systemctl stop tamada; systemctl start patroni; patronictl resume --wait'
-  settle "$was" 2
+  quietly "$was" 'ln -s ../tamada/tamada.yml /etc/patroni/config.yml; patronictl list'
+  while_paused 'systemctl stop tamada; systemctl start patroni'
   [ "$leader $(postmaster "$was")" = "$was $server" ] || fail "Changing to patroni.service restarted PostgreSQL."
   expect "$was" "cat /proc/$(agent "$was" patroni)/comm" patroni
   quietly "$was" 'apt remove tamada-compat; ! pgrep -x patroni'

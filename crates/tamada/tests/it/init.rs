@@ -73,6 +73,7 @@ fn nothing_is_overwritten_or_left_half_written() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn an_ipv6_cluster_with_a_witness_gets_a_third_member_and_new_certificates() {
     on_hosts(4, |mut hosts| {
         for host in 0..4 {

@@ -83,8 +83,8 @@ impl Hosts {
         self.succeeds(host, &self.install_command(host, name));
         if !self.is_witness(host) {
             let notes = self.succeeds(host, "tamada --validate-config /etc/tamada/tamada.yml 2>&1");
-            // The other hosts may not run yet.
-            assert!(notes.lines().all(|line| line.starts_with("NOTE:") && line.ends_with("not reachable")), "{notes}");
+            // Patroni's validator would object to voters that do not run yet, and to a member that does not vote.
+            assert!(notes.lines().all(|line| line.starts_with("NOTE: raft.")), "{notes}");
         }
         self.start(host);
     }
