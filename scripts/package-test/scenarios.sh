@@ -213,8 +213,33 @@ kill_everything() {
   await "the guard logs that it has removed the address" on "$was" "journalctl _PID=$old_guard | grep 10.0.0.10"
 }
 
+# SIGTERM for all processes of the unit, and an attempt to stop the guard through its own unit.
+terminate_everything() {
+  local host old_guard
+  for host in db1 db2; do quietly "$host" 'rm -rf /run/systemd/system/tamada.service.d; systemctl daemon-reload; systemctl start tamada'; done
+  settle db3 1
+  old_guard=$(guard "$leader")
+  quietly "$leader" "systemctl stop 'tamada-guard@*'; kill -0 $old_guard"
+  quietly "$leader" 'systemctl kill tamada'
+  await "the other member has the virtual IP" has_vip "$(other_than "$leader")"
+  await "the agent, PostgreSQL and the guard have exited" on "$leader" '! pgrep "tamada|postgres"'
+  if has_vip "$leader"; then fail "Both members have the virtual IP."; fi
+}
+
+# The unit of tamada-compat reads the file of variables that Debian's vip-manager has.
+replace_vip_manager() {
+  local host
+  host=$(other_than "$leader")
+  quietly "$host" "apt install ./tamada-compat_*.deb
+    printf '%s\n' VIP_IP=10.0.0.12 VIP_MASK=24 VIP_IFACE=ens3 VIP_TYPE=patroni VIP_KEY=/primary VIP_HOST=200 \
+      VIP_ENDPOINT=https://$host:8008 VIP_ETCD_CA_FILE=/etc/tamada/ca.crt >/etc/default/vip-manager
+    systemctl restart vip-manager"
+  await "vip-manager has added its address" has_vip "$host" 10.0.0.12
+}
+
 for scenario in follow_the_readme check_installed_files survive_a_power_failure reload upgrade_under_the_primary \
-  kill_the_agent remove_and_purge replace_patroni witness_vip_and_router kill_everything; do
+  kill_the_agent remove_and_purge replace_patroni witness_vip_and_router kill_everything terminate_everything \
+  replace_vip_manager; do
   say "[$SECONDS s] ${scenario//_/ }"
   "$scenario"
 done
