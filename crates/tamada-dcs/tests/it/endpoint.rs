@@ -147,3 +147,10 @@ async fn a_wrong_password_gives_a_clear_error() {
         other => panic!("{other:?}"),
     }
 }
+
+/// The endpoint answers v2 reads of single keys, and must not pass for an etcd with an empty cluster.
+#[tokio::test]
+async fn the_v2_backend_names_the_embedded_store() {
+    let three = ThreeEndpoints::new().await;
+    crate::etcd_v2::expect_no_v2(three.config(), "this is Tamada's embedded store").await;
+}

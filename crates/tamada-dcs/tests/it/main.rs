@@ -7,6 +7,7 @@ mod conformance;
 mod embedded;
 mod endpoint;
 mod etcd_proxies;
+mod etcd_v2;
 mod lost_replies;
 mod nodes;
 mod proxy;

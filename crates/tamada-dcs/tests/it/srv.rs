@@ -4,15 +4,18 @@ use std::net::SocketAddr;
 
 use simple_dns::rdata::{RData, SRV};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, ResourceRecord};
+use tamada_dcs::{Dcs, WriteResult};
+use tamada_dcs_etcd2::Etcd2;
 use tamada_dcs_http::etcd::discovery::Search;
 use tamada_dcs_http::{Client, Options};
+use tamada_model::{Etcd2Config, EtcdEndpoints};
 use tamada_net::clock::Deadline;
 use tamada_net::dns::Dns;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
-use crate::server::{Server, newest};
-use crate::support::LONG_TIMEOUT;
+use crate::server::{Server, ServerSpec, from_debian, newest};
+use crate::support::{LONG_TIMEOUT, done, scope};
 
 /// Starts a name server with one SRV record. It stops when the returned set is dropped.
 async fn name_server(name: &'static str, port: u16) -> (SocketAddr, JoinSet<()>) {
@@ -71,4 +74,23 @@ async fn peers_are_asked_for_the_clients_addresses() {
 async fn a_domain_without_records_is_an_error() {
     let reason = discovered("nothing", 1, None).await.expect_err("nothing is there");
     assert!(reason.contains("no SRV records of etcd under _tcp.example.com"), "{reason}");
+}
+
+#[tokio::test]
+async fn the_v2_backend_needs_only_srv_records() {
+    let server = ServerSpec::new(from_debian()).with(&["--enable-v2"]).start();
+    server.wait_until_ready().await;
+    let (address, _tasks) = name_server("_etcd-server-blue._tcp.example.com", server.spec.peer_port).await;
+    let acquire = async |suffix: &str| {
+        let endpoints = EtcdEndpoints { srv: Some(("example.com".into(), Some(suffix.into()))), hosts: Vec::new() };
+        let config = Etcd2Config { endpoints, ..Etcd2Config::default() };
+        let dcs = Etcd2::open_with_dns(&config, scope("srv", "a", LONG_TIMEOUT), Dns::Servers(vec![address]));
+        dcs.expect("no TLS files").acquire_leader(LONG_TIMEOUT).await
+    };
+    done(acquire("blue").await);
+    let missing = acquire("green").await;
+    assert!(
+        matches!(&missing, WriteResult::Failed(error) if error.to_string().contains("no SRV records")),
+        "{missing:?}"
+    );
 }
