@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use tamada_dcs_http::etcd::known_lock::KnownLock;
 use tamada_dcs_http::etcd::tls_options;
 use tamada_model::{DcsScope, DcsTimeouts, Etcd3Config, Member};
 use tamada_net::tls::TlsClient;
@@ -9,7 +10,6 @@ use tamada_wire::keys::LEADER;
 
 use super::client::Client;
 use super::lease::Lease;
-use super::restore::KnownLock;
 use super::rpc::HTTP2;
 use crate::DcsError;
 use tamada_dcs_lock::Holder;
