@@ -2,6 +2,7 @@
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use tamada_dcs_http::Endpoint;
 use tamada_dcs_port::DcsError;
@@ -73,6 +74,10 @@ impl KvBackend for Consul {
 
     fn set_times(&self, times: DcsTimeouts) {
         *locked(&self.times) = times;
+    }
+
+    fn granted_ttl(&self) -> Option<Duration> {
+        self.sessions.usable(self.times()).map(|session| session.lifetime)
     }
 
     fn reconfigure(&self, config: &DcsConfig) {

@@ -13,7 +13,6 @@ use tamada_dcs_http::Response;
 use tamada_dcs_port::DcsError;
 use tamada_model::{DcsTimeouts, Mono};
 use tamada_net::clock::{Deadline, mono};
-use tracing::warn;
 
 use crate::api::{Api, RequestError, json, malformed, mentions, message};
 use crate::locked;
@@ -31,9 +30,8 @@ pub struct Sessions {
     name: String,
     checks: Vec<String>,
     current: Mutex<Option<Session>>,
-    /// Held while a session is created, so that concurrent calls share one. Its value is the `ttl` that was last
-    /// warned about.
-    creating: tokio::sync::Mutex<Option<Duration>>,
+    /// Held while a session is created, so that concurrent calls share one.
+    creating: tokio::sync::Mutex<()>,
 }
 
 #[derive(Clone, Debug)]
@@ -66,21 +64,11 @@ impl Sessions {
             return Ok(session);
         }
         let waited = || DcsError::Unreachable("timed out waiting for Consul to create a session".to_owned());
-        let mut warned_for = deadline.limit(self.creating.lock()).await.ok_or_else(waited)?;
+        let _one_at_a_time = deadline.limit(self.creating.lock()).await.ok_or_else(waited)?;
         if let Some(session) = self.usable(times) {
             return Ok(session);
         }
         let session = self.create(api, times.lock_ttl, deadline).await?;
-        if session.lifetime > times.ttl && warned_for.replace(times.ttl) != Some(times.ttl) {
-            warn!(
-                "a failover can take {:?} although ttl is {:?}, because Consul's session_ttl_min is {:?}; lower it to {:?} \
-                 on the Consul servers",
-                session.lifetime,
-                times.ttl,
-                session.lifetime / TTL_MULTIPLIER,
-                session_ttl(times.lock_ttl)
-            );
-        }
         *locked(&self.current) = Some(session.clone());
         Ok(session)
     }
@@ -108,7 +96,7 @@ impl Sessions {
         *locked(&self.current) = None;
     }
 
-    fn usable(&self, times: DcsTimeouts) -> Option<Session> {
+    pub fn usable(&self, times: DcsTimeouts) -> Option<Session> {
         locked(&self.current)
             .clone()
             .filter(|session| session.requested == times.lock_ttl && !session.may_have_expired())

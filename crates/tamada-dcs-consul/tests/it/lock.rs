@@ -22,6 +22,7 @@ async fn the_session_has_half_the_ttl_but_at_least_the_servers_minimum() {
     for (ttl, session_ttl, granted) in [(29, "14500ms", 29), (4, "10000ms", 20)] {
         let dcs = open(&config(server.address()), "a", Duration::from_secs(ttl));
         assert_eq!(done(dcs.renew_leader(Renewal::default(), TIMEOUT).await).ttl, Duration::from_secs(granted));
+        assert_eq!(dcs.granted_ttl(), Some(Duration::from_secs(granted)));
         let session = session_of_the_lock(&server);
         let fields = ["Name", "TTL", "Behavior", "LockDelay", "NodeChecks"].map(|field| session[field].clone());
         assert_eq!(json!(fields), json!(["main-a", session_ttl, "delete", 0, []]));
