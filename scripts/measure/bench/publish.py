@@ -18,4 +18,4 @@ def publish(docs: Path, tables: Mapping[str, str], chart: str | None) -> None:
         text = text[: found.start(1)] + table + text[found.end(1) :]
     page.write_text(text)
     if chart:
-        (docs / "images/benchmark.svg").write_text(chart)
+        (docs / "benchmark.svg").write_text(chart)
