@@ -144,7 +144,7 @@ impl Consul {
                 matches!(commit.outcome, Outcome::Applied(_))
             }
             Err(error) => {
-                warn!("could not write the status key: {}", DcsError::from(error));
+                self.local.log_status_not_written(&DcsError::from(error).to_string());
                 pending.clear();
                 true
             }

@@ -13,7 +13,6 @@ use tamada_dcs_port::{Freshness, Grant, LockResult, WriteResult};
 use tamada_model::ShutdownPosition;
 use tamada_net::clock::mono;
 use tamada_wire::keys::{LEADER, STATUS, parse_status, status_json};
-use tracing::debug;
 
 use crate::client::CallError;
 use crate::reply::{Outcome, version};
@@ -160,7 +159,7 @@ impl Etcd2 {
                 WriteResult::Failed(error) => break error.to_string(),
             }
         };
-        debug!("could not write the {key} key: {reason}");
+        self.local.log_status_not_written(&reason);
         false
     }
 }

@@ -9,6 +9,7 @@ mod guarantees;
 mod keys;
 mod late;
 mod lock;
+mod log;
 mod member;
 mod notify;
 mod proxy;
@@ -19,7 +20,6 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, DcsTimeouts, Lsn, Member, MemberName, State};
 use tamada_net::clock::{Deadline, mono};
-use tokio::task::JoinHandle;
 
 use crate::{BoxFuture, Dcs, DcsError, Freshness, WriteResult};
 
@@ -56,7 +56,12 @@ pub async fn run(backend: Arc<impl Backend>) {
 
 pub async fn run_except(backend: Arc<impl Backend>, except: &[&str]) {
     let checks = applicable(backend.guarantees()).filter(|check| !except.contains(&check.name));
-    report(checks.map(|check| (check.name.to_owned(), tokio::spawn(check.run(backend.clone())))).collect()).await;
+    let running: Vec<_> = checks.map(|check| (check.name, tokio::spawn(check.run(backend.clone())))).collect();
+    let mut results = Vec::new();
+    for (name, check) in running {
+        results.push((name.to_owned(), check.await.unwrap_or_else(|panic| Err(panic.to_string()))));
+    }
+    assert_all(results);
 }
 
 /// Runs the whole suite: [`run`], [`run_late_writes`] and [`run_faults`].
@@ -81,14 +86,6 @@ pub async fn run_faults(server: Arc<impl Server>, faults: &[Fault]) {
     assert_all(results);
 }
 
-async fn report(running: Vec<(String, JoinHandle<CheckResult>)>) {
-    let mut results = Vec::new();
-    for (name, check) in running {
-        results.push((name, check.await.unwrap_or_else(|panic| Err(panic.to_string()))));
-    }
-    assert_all(results);
-}
-
 fn assert_all(results: Vec<(String, CheckResult)>) {
     let count = results.len();
     let failed: Vec<_> =
@@ -97,7 +94,7 @@ fn assert_all(results: Vec<(String, CheckResult)>) {
 }
 
 /// The checks that a DCS with these guarantees must pass.
-pub fn applicable(guarantees: Guarantees) -> impl Iterator<Item = Check> {
+fn applicable(guarantees: Guarantees) -> impl Iterator<Item = Check> {
     CHECKS.iter().copied().filter(move |check| (check.applies)(&guarantees))
 }
 

@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tamada_model::{DcsScope, KeyVersion, MemberName};
 use tamada_wire::keys::{Entry, FAILSAFE, STATUS, member_key, status_json};
-use tracing::{debug, error};
+use tracing::{debug, error, warn};
 
 use crate::Renewal;
 
@@ -66,6 +66,8 @@ pub struct LocalState {
     leading: AtomicBool,
     /// Whether this client has ever written a member key. The client of a virtual IP's lock never does.
     is_member: AtomicBool,
+    /// Whether a failure to write `/status` was logged since its last write.
+    status_failure_logged: AtomicBool,
     last_written: Mutex<LastWritten>,
 }
 
@@ -120,6 +122,7 @@ impl LocalState {
             me: scope.name,
             leading: AtomicBool::new(false),
             is_member: AtomicBool::new(false),
+            status_failure_logged: AtomicBool::new(false),
             last_written: Mutex::default(),
         }
     }
@@ -193,7 +196,16 @@ impl LocalState {
         }
     }
 
+    /// For a renewal that had to leave out its pending keys. Warns once, until they are written again.
+    pub fn log_status_not_written(&self, reason: &str) {
+        match self.status_failure_logged.swap(true, Ordering::Relaxed) {
+            true => debug!("could not write the status key: {reason}"),
+            false => warn!("could not write the status key: {reason}"),
+        }
+    }
+
     pub fn remember(&self, pending: &PendingWrites) {
+        self.status_failure_logged.fetch_and(pending.is_empty(), Ordering::Relaxed);
         let mut last_written = self.last_written();
         if pending.status.is_some() {
             last_written.status.clone_from(&pending.status);
@@ -228,9 +240,8 @@ mod tests {
 
     #[test]
     fn a_lease_has_keys_while_the_lock_is_held_and_once_a_member_key_was_written() {
-        let (keys, me) = (Keys::new("/service/main"), MemberName::new("a"));
-        let local =
-            LocalState { keys, me, leading: false.into(), is_member: false.into(), last_written: Mutex::default() };
+        let timeouts = tamada_model::Settings::default().dcs_timeouts();
+        let local = LocalState::new(DcsScope { base: "/service/main".into(), name: MemberName::new("a"), timeouts });
         local.set_leading(true);
         assert!(local.lease_has_keys());
         local.set_leading(false);

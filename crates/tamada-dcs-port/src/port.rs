@@ -3,6 +3,28 @@
 //! Each operation has its own timeout, and the caller decides whether to repeat it. A failed precondition
 //! ([`WriteResult::Conflict`]) and an unknown outcome ([`WriteResult::Indeterminate`]) are results of their own,
 //! distinct from an error.
+//!
+//! # What is atomic
+//!
+//! * A renewal writes `/status` and `/failsafe` only while this member holds the lock. A release writes the final
+//!   `/status` in the step that frees the lock. On etcd v2 both are separate writes.
+//! * No other write depends on the lock. A member that has lost it can still write any key.
+//!
+//! # What a late write can do
+//!
+//! An indeterminate write can be applied at any later time. The table gives the most that any DCS allows.
+//!
+//! | Write | If it is applied late |
+//! |---|---|
+//! | acquire, and a renewal that re-creates the lock | It can get a lock that is free. It never replaces another member's. |
+//! | take | It replaces only the lock that it has seen. |
+//! | renew | It can extend this member's lock, and restore an older `/status` of its own. It changes nothing of a later leader's. |
+//! | release | It deletes no lock that was acquired or renewed since, and does not overwrite a later leader's `/status`. |
+//! | with `expected_version` | It fails if the key was written since, even with the same value. |
+//! | with "must be absent" | It succeeds if the key is absent again. |
+//! | unconditional, and the member key | It overwrites the key. The writer compares the key in later HA cycles. |
+//!
+//! Each backend declares its level to the conformance suite. `docs/guarantees.md` lists what is weaker on each DCS.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -115,13 +137,13 @@ pub trait Dcs: Send + Sync {
 
     /// Creates `/leader` with this member's name, under its lease. Also `Done` if the key already has this name and
     /// lease. The same name under another lease (a duplicate name, or this member before a restart) is a `Conflict`; a
-    /// renewal takes such a key over.
+    /// renewal takes such a key over. A DCS without leases may be unable to tell the two processes apart.
     fn acquire_leader(&self, timeout: Duration) -> BoxFuture<'_, LockResult>;
     /// Renews the lease and ensures that this member holds `/leader` under it. Re-creates a missing key, but never
     /// overwrites another member's. Also writes `/status` and `/failsafe` if they have changed; a failure of those
     /// writes does not change the result.
     fn renew_leader(&self, renewal: Renewal, timeout: Duration) -> BoxFuture<'_, LockResult>;
-    /// Writes `/leader` unconditionally, at the end of a bootstrap.
+    /// Writes `/leader` whatever name it has, at the end of a bootstrap.
     fn take_leader(&self, timeout: Duration) -> BoxFuture<'_, LockResult>;
     /// Writes `last` to `/status`, keeping the slots, and deletes `/leader` if this member holds it.
     fn release_leader(&self, last: Option<ShutdownPosition>, timeout: Duration) -> BoxFuture<'_, WriteResult>;

@@ -13,7 +13,6 @@ use tamada_dcs_port::{DcsError, Grant, LockResult, WriteResult};
 use tamada_model::ShutdownPosition;
 use tamada_net::clock::{Deadline, mono};
 use tamada_wire::keys::{LEADER, STATUS, member_key, parse_status, status_json};
-use tracing::warn;
 
 use crate::backend::ZooKeeper;
 use crate::call::Call;
@@ -71,7 +70,7 @@ impl ZooKeeper {
             pending.clear();
             result = self.write_lock(&mut call, replace, pending).await;
             if matches!(result, Ok(WriteResult::Done(_))) {
-                warn!("could not write the status key: {reason}");
+                self.local.log_status_not_written(&reason);
             }
         }
         call.outcome(result)

@@ -56,7 +56,7 @@ pub async fn run(
                 let Some((reason, smaller)) = error.no_space.zip(operation.without_updates()) else {
                     return error.result;
                 };
-                warn!("could not write the status key: {reason}");
+                dcs.local().log_status_not_written(&reason);
                 pending.iter_mut().for_each(|pending| pending.clear());
                 operation = smaller;
                 continue;

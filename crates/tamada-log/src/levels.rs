@@ -102,10 +102,12 @@ pub fn severity(metadata: &Metadata<'_>) -> Option<LogLevel> {
     }
 }
 
-/// Whether `name` is `part` or a module inside it. `tamada` covers all of Tamada's crates, such as `tamada_postgres`.
+/// Whether `name` is `part` or a module inside it. `tamada` covers all of Tamada's crates, such as `tamada_postgres`,
+/// and `tamada_dcs` covers those of the DCS, such as `tamada_dcs_consul`.
 fn covers(part: &str, name: &str) -> bool {
+    let is_crate_prefix = [loggers::PROGRAM, loggers::DCS].contains(&part);
     match name.strip_prefix(part) {
-        Some(rest) => rest.is_empty() || rest.starts_with('.') || (part == loggers::PROGRAM && rest.starts_with('_')),
+        Some(rest) => rest.is_empty() || rest.starts_with('.') || (is_crate_prefix && rest.starts_with('_')),
         None => false,
     }
 }
@@ -154,6 +156,27 @@ mod tests {
             assert_eq!(levels.level_for(target), expected, "{target}");
         }
         assert_eq!(levels.most_verbose(), LevelFilter::DEBUG);
+    }
+
+    #[test]
+    fn the_dcs_loggers_reach_the_shared_code_and_each_backend() {
+        for (logger, target, is_reached) in [
+            ("patroni.dcs", "tamada_dcs_port::outage", true),
+            ("patroni.dcs", "tamada_dcs_kubernetes::lock", true),
+            ("tamada_dcs", "tamada_dcs_http::client", true),
+            ("tamada_dcs.tree", "tamada_dcs_port::outage", true),
+            ("patroni.dcs.etcd", "tamada_dcs_etcd2::client", true),
+            ("patroni.dcs.etcd", "tamada_dcs::etcd::client", true),
+            ("patroni.dcs.consul", "tamada_dcs_consul::service", true),
+            ("patroni.dcs.consul", "tamada_dcs_zookeeper::session", false),
+            ("patroni.dcs.zookeeper", "tamada_dcs_zookeeper::session", true),
+            ("patroni.dcs.exhibitor", "tamada_dcs_zookeeper::exhibitor", true),
+            ("patroni.dcs.exhibitor", "tamada_dcs_zookeeper::session", false),
+            ("patroni.dcs.kubernetes", "tamada_dcs_kubernetes::api", true),
+        ] {
+            let level = levels(LogLevel::Info, &[(logger, LogLevel::Debug)]).level_for(target);
+            assert_eq!(level == LogLevel::Debug, is_reached, "{logger}, {target}");
+        }
     }
 
     #[test]

@@ -5,6 +5,9 @@ use tamada_model::LogConfig;
 /// The prefix of all of Tamada's crate names.
 pub const PROGRAM: &str = "tamada";
 
+/// The prefix of the crates of the DCS interface and its backends.
+pub const DCS: &str = "tamada_dcs";
+
 const PATRONI: &str = "patroni";
 
 const NAMES: &[(&str, &[&str])] = &[
@@ -13,25 +16,14 @@ const NAMES: &[(&str, &[&str])] = &[
     ("patroni.api", &["tamada_api.server", "tamada_net.tls", "tamada.agent_handle", "tamada.dcs_requests"]),
     ("patroni.config", &["tamada_config", "tamada.configuration"]),
     ("patroni.daemon", &["tamada.daemon"]),
-    (
-        "patroni.dcs",
-        &[
-            "tamada_dcs",
-            "tamada_dcs_consul",
-            "tamada_dcs_etcd2",
-            "tamada_dcs_http",
-            "tamada_dcs_kubernetes",
-            "tamada_dcs_port",
-            "tamada_dcs_zookeeper",
-            "tamada_raft",
-        ],
-    ),
+    ("patroni.dcs", &["tamada_dcs", "tamada_raft"]),
     ("patroni.dcs.consul", &["tamada_dcs_consul"]),
-    ("patroni.dcs.etcd", &["tamada_dcs.etcd", "tamada_dcs_etcd2"]),
-    ("patroni.dcs.etcd3", &["tamada_dcs.etcd"]),
-    ("patroni.dcs.exhibitor", &["tamada_dcs_zookeeper"]),
+    // In Patroni, both etcd APIs log their choice of a server here.
+    ("patroni.dcs.etcd", &["tamada_dcs_etcd2", "tamada_dcs.etcd", "tamada_dcs_http"]),
+    ("patroni.dcs.etcd3", &["tamada_dcs.etcd", "tamada_dcs.lock", "tamada_dcs_http.etcd"]),
+    ("patroni.dcs.exhibitor", &["tamada_dcs_zookeeper.exhibitor"]),
     ("patroni.dcs.kubernetes", &["tamada_dcs_kubernetes"]),
-    ("patroni.dcs.raft", &["tamada_raft", "tamada_dcs.embedded"]),
+    ("patroni.dcs.raft", &["tamada_raft", "tamada_dcs.embedded", "tamada_dcs.lock"]),
     ("patroni.dcs.zookeeper", &["tamada_dcs_zookeeper"]),
     ("patroni.ha", &["tamada_core", "tamada.drive", "tamada.execute", "tamada.gather"]),
     ("patroni.log", &["tamada.log"]),
@@ -73,7 +65,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("tamada_api.client.ask", "tamada_api.client.peers"),
     ("tamada_api.server.rules", "tamada_api.server.policy"),
     ("tamada_dcs.embedded.ask", "tamada_dcs.embedded.request"),
-    ("tamada_dcs.tree", "tamada_dcs_port.kv"),
+    ("tamada_dcs.tree", "tamada_dcs_port"),
     ("tamada_etcd.tls", "tamada_net.tls.cert_reload"),
     ("tamada_postgres.inspect.origin", "tamada_postgres.inspect.timeline_fingerprint"),
     ("tamada_postgres.look", "tamada_postgres.probe"),

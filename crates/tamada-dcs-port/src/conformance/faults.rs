@@ -1,11 +1,12 @@
-//! The conformance check for a server that fails: no call claims success or outlasts its timeout, no other member gets
-//! the lock during the lease, and the same clients work again afterwards.
+//! The conformance check for a server that fails: no call claims success or outlasts its timeout, the fault is logged
+//! once, no other member gets the lock during the lease, and the same clients work again afterwards.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{Document, MemberName};
 
+use super::log::with_warnings;
 use super::{
     CheckResult, Fault, LONG_TTL, Server, TIMEOUT, done, eventually, expect, expect_eq, member_record, read_cluster,
 };
@@ -31,9 +32,12 @@ impl Fault {
         let mut changes = b.changed();
 
         server.begin(self).await;
-        let during = self.calls_fail(&a).await;
+        let (during, logged) = with_warnings(self.calls_fail(&a)).await;
         server.end(self).await;
         during?;
+        // A server may close the connections before it refuses the first request.
+        let most_lines = if self == Self::RefusingCredentials { 2 } else { 1 };
+        expect(&format!("the fault is logged once: {logged:#?}"), (1..=most_lines).contains(&logged.len()))?;
 
         if self != Self::RestartedEmpty || server.guarantees().notices_data_loss {
             let stolen = b.acquire_leader(BRIEF * 4).await;

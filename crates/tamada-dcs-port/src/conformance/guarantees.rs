@@ -12,7 +12,7 @@ pub struct Guarantees {
     pub atomic_renewal: bool,
     /// A release writes `/status` and frees the lock in one step, and leaves a later leader's `/status` alone.
     pub atomic_release: bool,
-    /// A release that arrives late does not delete a lock that the same process has acquired again.
+    /// A release that arrives late does not delete a lock that the same process has acquired or renewed since.
     pub late_release_is_harmless: bool,
     /// After the DCS has lost its data, a client that knew the leader does not acquire the lock during its lease.
     pub notices_data_loss: bool,

@@ -12,63 +12,107 @@ use super::proxy::HoldingProxy;
 use super::{CheckResult, LONG_TTL, Server, TIMEOUT, done, eventually, expect, expect_eq, leader, read_cluster};
 use crate::{Dcs, Renewal, WriteResult};
 
-/// No operation takes more requests.
-const MOST_REQUESTS: usize = 8;
-/// The timeout of the operation that is held back.
+/// No operation takes this many requests.
+const MOST_ROUNDS: usize = 20;
+/// The timeout of the operation that is held back. It doubles if the machine is too busy for it.
 const BRIEF: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 pub enum Late {
     Acquire,
     Renewal,
-    ReleaseUnderOwnLock,
+    ReleaseAfterAcquiring,
+    ReleaseAfterRenewing,
     ReleaseAfterAnotherLeader,
     Sync,
 }
 
 impl Late {
-    pub const ALL: [Self; 5] =
-        [Self::Acquire, Self::Renewal, Self::ReleaseUnderOwnLock, Self::ReleaseAfterAnotherLeader, Self::Sync];
+    pub const ALL: [Self; 6] = [
+        Self::Acquire,
+        Self::Renewal,
+        Self::ReleaseAfterAcquiring,
+        Self::ReleaseAfterRenewing,
+        Self::ReleaseAfterAnotherLeader,
+        Self::Sync,
+    ];
 
     pub async fn check(self, server: Arc<impl Server>) -> CheckResult {
-        let rounds = (0..MOST_REQUESTS).map(|passed| self.round(&*server, passed));
-        let held: Result<Vec<bool>, String> = futures_util::future::join_all(rounds).await.into_iter().collect();
-        expect("a request was held back", held?.contains(&true))
+        let (mut passed, mut timeout) = (0, BRIEF);
+        for number in 0..MOST_ROUNDS {
+            match self.round(&*server, number, passed, timeout).await? {
+                Ending::Held => passed += 1,
+                Ending::TimedOut => timeout = (timeout * 2).min(TIMEOUT),
+                Ending::Completed => return expect("a request was held back", passed > 0),
+            }
+        }
+        Err(format!("the operation has not completed after {passed} requests"))
     }
 
-    /// Returns whether a request was held.
-    async fn round(self, server: &impl Server, passed: usize) -> Result<bool, String> {
-        let scope = format!("late-{self:?}-{passed}").to_lowercase();
+    async fn round(
+        self,
+        server: &impl Server,
+        number: usize,
+        passed: usize,
+        timeout: Duration,
+    ) -> Result<Ending, String> {
+        let scope = format!("late-{self:?}-{number}").to_lowercase();
         let proxy = HoldingProxy::to(server.address()).await.map_err(|error| error.to_string())?;
         let (a, b) = (server.open_through(proxy.address, &scope, "a", LONG_TTL), server.open(&scope, "b", LONG_TTL));
-        let mut round = Round { proxy, passed, was_held: false, a, b };
+        let mut round = Round { proxy, passed, timeout, ending: Ending::TimedOut, a, b };
+        round.connect().await?;
         let guarantees = server.guarantees();
         let result = match self {
             Self::Acquire => round.acquire().await,
             Self::Renewal => round.renewal(guarantees.atomic_renewal).await,
-            Self::ReleaseUnderOwnLock => round.release_under_own_lock(guarantees.late_release_is_harmless).await,
+            Self::ReleaseAfterAcquiring => round.release_after_acquiring(guarantees.late_release_is_harmless).await,
+            Self::ReleaseAfterRenewing => round.release_after_renewing(guarantees.late_release_is_harmless).await,
             Self::ReleaseAfterAnotherLeader => round.release_after_another_leader(guarantees.atomic_release).await,
             Self::Sync => round.sync().await,
         };
-        result.map(|()| round.was_held).map_err(|reason| format!("with request {} held: {reason}", passed + 1))
+        result.map(|()| round.ending).map_err(|reason| format!("with request {} held: {reason}", passed + 1))
     }
+}
+
+/// What became of the operation whose request was to be held.
+#[derive(Clone, Copy)]
+enum Ending {
+    Held,
+    /// It needed fewer requests.
+    Completed,
+    /// Its timeout passed before it sent that request.
+    TimedOut,
 }
 
 /// Member a is behind the proxy, and member b is not.
 struct Round {
     proxy: HoldingProxy,
     passed: usize,
-    was_held: bool,
+    timeout: Duration,
+    ending: Ending,
     a: Arc<dyn Dcs>,
     b: Arc<dyn Dcs>,
 }
 
 impl Round {
-    async fn hold<T>(&mut self, operation: impl AsyncFnOnce(Arc<dyn Dcs>) -> WriteResult<T>) -> WriteResult<T> {
+    async fn hold<T>(
+        &mut self,
+        operation: impl AsyncFnOnce(Arc<dyn Dcs>, Duration) -> WriteResult<T>,
+    ) -> WriteResult<T> {
         self.proxy.hold_after(self.passed);
-        let result = operation(self.a.clone()).await;
-        self.was_held = self.proxy.reopen().await;
+        let result = operation(self.a.clone(), self.timeout).await;
+        self.ending = match (self.proxy.reopen().await, &result) {
+            (true, _) => Ending::Held,
+            (false, WriteResult::Done(_) | WriteResult::Conflict) => Ending::Completed,
+            (false, WriteResult::Indeterminate(_) | WriteResult::Failed(_)) => Ending::TimedOut,
+        };
         result
+    }
+
+    /// A client may give up at once on a connection that is slow to open, or that the proxy has closed.
+    async fn connect(&self) -> CheckResult {
+        let both_read = async || read_cluster(&self.a).await.is_ok() && read_cluster(&self.b).await.is_ok();
+        eventually("both members connect", TIMEOUT, both_read).await
     }
 
     async fn free_the_lock(&self) -> CheckResult {
@@ -97,7 +141,7 @@ impl Round {
     async fn acquire(&mut self) -> CheckResult {
         done(self.a.acquire_leader(TIMEOUT).await)?;
         self.free_the_lock().await?;
-        self.hold(async |a| a.acquire_leader(BRIEF).await).await;
+        self.hold(async |a, timeout| a.acquire_leader(timeout).await).await;
         self.lead_as_b(200).await?;
         self.proxy.deliver().await;
         self.expect_leader("b").await
@@ -105,7 +149,10 @@ impl Round {
 
     async fn renewal(&mut self, is_atomic: bool) -> CheckResult {
         done(self.a.acquire_leader(TIMEOUT).await)?;
-        self.hold(async |a| a.renew_leader(Renewal { status: Some(status(100)), failsafe: None }, BRIEF).await).await;
+        self.hold(async |a, timeout| {
+            a.renew_leader(Renewal { status: Some(status(100)), failsafe: None }, timeout).await
+        })
+        .await;
         self.lead_as_b(200).await?;
         self.proxy.deliver().await;
         self.expect_leader("b").await?;
@@ -117,11 +164,23 @@ impl Round {
         self.expect_position(200).await
     }
 
-    async fn release_under_own_lock(&mut self, is_harmless: bool) -> CheckResult {
+    async fn release_after_acquiring(&mut self, is_harmless: bool) -> CheckResult {
         done(self.a.acquire_leader(TIMEOUT).await)?;
-        self.hold(async |a| a.release_leader(None, BRIEF).await).await;
+        self.hold(async |a, timeout| a.release_leader(None, timeout).await).await;
         self.free_the_lock().await?;
         done(self.a.acquire_leader(TIMEOUT).await)?;
+        self.deliver_release_to_own_lock(is_harmless).await
+    }
+
+    async fn release_after_renewing(&mut self, is_harmless: bool) -> CheckResult {
+        done(self.a.acquire_leader(TIMEOUT).await)?;
+        self.hold(async |a, timeout| a.release_leader(None, timeout).await).await;
+        let renews = async || matches!(self.a.renew_leader(Renewal::default(), TIMEOUT).await, WriteResult::Done(_));
+        eventually("a renews the lock", TIMEOUT, renews).await?;
+        self.deliver_release_to_own_lock(is_harmless).await
+    }
+
+    async fn deliver_release_to_own_lock(&self, is_harmless: bool) -> CheckResult {
         self.proxy.deliver().await;
         if !is_harmless {
             done(self.a.renew_leader(Renewal::default(), TIMEOUT).await)?;
@@ -132,7 +191,7 @@ impl Round {
     /// On every DCS, a late release does not free another member's lock.
     async fn release_after_another_leader(&mut self, is_atomic: bool) -> CheckResult {
         done(self.a.acquire_leader(TIMEOUT).await)?;
-        self.hold(async |a| a.release_leader(Some(ended(2, 100)), BRIEF).await).await;
+        self.hold(async |a, timeout| a.release_leader(Some(ended(2, 100)), timeout).await).await;
         if is_atomic {
             let cluster = read_cluster(&self.b).await?;
             expect_eq("the lock is free with the last position", cluster.leader.is_none(), cluster.status.ended)?;
@@ -147,7 +206,7 @@ impl Round {
     async fn sync(&mut self) -> CheckResult {
         let sync = |leader: &str| SyncState { leader: Some(MemberName::from(leader)), ..SyncState::default() };
         let first = done(self.a.set_sync(&sync("b"), None, TIMEOUT).await)?;
-        let late = self.hold(async |a| a.set_sync(&sync("a"), Some(&first), BRIEF).await).await;
+        let late = self.hold(async |a, timeout| a.set_sync(&sync("a"), Some(&first), timeout).await).await;
         let read = read_cluster(&self.b).await?.sync.ok_or("no sync")?;
         let claims_failure = matches!(late, WriteResult::Failed(_) | WriteResult::Conflict);
         expect("a write that was applied is not reported as failed", !claims_failure || read.value == sync("b"))?;

@@ -22,6 +22,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Mode {
     Open,
+    /// Like `Passing`, but the next bytes begin a request in any case.
+    Starting(usize),
     /// This many more requests pass, and the next one is held.
     Passing(usize),
     /// A request was held. All further ones are held too, and new connections are closed.
@@ -53,7 +55,7 @@ impl HoldingProxy {
     }
 
     pub fn hold_after(&self, requests: usize) {
-        *locked(&self.shared.mode) = Mode::Passing(requests);
+        *locked(&self.shared.mode) = Mode::Starting(requests);
     }
 
     /// Lets new requests pass again. Returns whether a request was held.
@@ -130,6 +132,8 @@ impl Shared {
     fn holds(&self, is_new_request: bool) -> bool {
         let mut mode = locked(&self.mode);
         *mode = match *mode {
+            Mode::Starting(0) => Mode::Holding,
+            Mode::Starting(left) => Mode::Passing(left - 1),
             Mode::Passing(0) if is_new_request => Mode::Holding,
             Mode::Passing(left) if is_new_request => Mode::Passing(left - 1),
             same @ (Mode::Open | Mode::Passing(_) | Mode::Holding) => same,

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use prost::Message;
 use tamada_dcs::etcd::Endpoint;
-use tamada_dcs::etcd::rpc::Connection;
+use tamada_dcs::etcd::rpc::{Connection, Token};
 pub use tamada_etcd_proto::LeaseRevokeRequest as Revoke;
-use tamada_etcd_proto::{Call, HasHeader, ResponseHeader};
+use tamada_etcd_proto::{AuthenticateRequest, Call, HasHeader, ResponseHeader};
 use tamada_net::clock::Deadline;
 use tamada_net::resolver::Resolver;
 
@@ -15,10 +15,20 @@ pub async fn call<C: Call>(port: u16, request: C) -> C::Answer {
 }
 
 pub async fn try_call<C: Call>(port: u16, request: C) -> Result<C::Answer, tonic::Status> {
+    connect(port).await.call(request, None).await
+}
+
+pub async fn call_as<C: Call>(port: u16, user: &str, password: &str, request: C) {
+    let connection = connect(port).await;
+    let login = AuthenticateRequest { name: user.into(), password: password.into() };
+    let token = Token::new(&connection.call(login, None).await.expect("etcd knows the user").token);
+    connection.call(request, token.as_ref()).await.expect("etcd accepts the request");
+}
+
+async fn connect(port: u16) -> Connection {
     let endpoint = Endpoint { https: false, host: "127.0.0.1".into(), port };
     let limit = Deadline::after(Duration::from_secs(30));
-    let opened = Connection::open(&endpoint, &Resolver::default(), None, limit).await;
-    opened.expect("the server accepts connections").call(request, None).await
+    Connection::open(&endpoint, &Resolver::default(), None, limit).await.expect("the server accepts connections")
 }
 
 /// Declares requests of whose response only the header is decoded.
@@ -84,6 +94,7 @@ orders! {
         permission: Option<Permission>,
     }
     EnableAuth "/etcdserverpb.Auth/AuthEnable" {}
+    DisableAuth "/etcdserverpb.Auth/AuthDisable" {}
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -6,10 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tamada_dcs::{BoxFuture, Dcs, DcsError, Freshness, Renewal};
-use tamada_dcs_port::conformance::Backend;
+use tamada_dcs_port::conformance::{Backend, Guarantees};
 use tamada_etcd::{EtcdEndpoint, EtcdEndpointConfig};
 use tamada_model::{Etcd3Config, Secret};
-use tamada_net::clock::mono;
 use tamada_raft::{Op, Txn};
 use tamada_testing::free_port;
 
@@ -61,8 +60,8 @@ impl ThreeEndpoints {
 }
 
 impl Backend for ThreeEndpoints {
-    fn guarantees(&self) -> tamada_dcs_port::conformance::Guarantees {
-        tamada_dcs_port::conformance::Guarantees::ALL
+    fn guarantees(&self) -> Guarantees {
+        Guarantees::ALL
     }
 
     fn open(&self, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs> {
@@ -76,14 +75,6 @@ impl Backend for ThreeEndpoints {
 
     fn expiry_delay(&self) -> Duration {
         Duration::from_secs(3)
-    }
-
-    fn sleep(&self, time: Duration) -> BoxFuture<'_, ()> {
-        Box::pin(tokio::time::sleep(time))
-    }
-
-    fn now(&self) -> Duration {
-        mono().since_boot()
     }
 
     fn end_session(&self, session: &str) -> BoxFuture<'_, ()> {

@@ -8,6 +8,7 @@ mod embedded;
 mod endpoint;
 mod etcd_proxies;
 mod etcd_v2;
+mod faults;
 mod lost_replies;
 mod nodes;
 mod proxy;

@@ -6,6 +6,7 @@
 //! for leases that expired early.
 
 mod client;
+mod conformance;
 mod full_disk;
 mod history;
 mod killed;
