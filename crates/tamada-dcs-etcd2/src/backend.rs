@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tamada_dcs_http::etcd::http_options;
 use tamada_dcs_http::etcd::known_lock::KnownLock;
+use tamada_dcs_http::etcd::stale_response::Reset;
 use tamada_dcs_port::DcsError;
 use tamada_dcs_port::kv::{KvBackend, KvDcs};
 use tamada_dcs_port::local_state::LocalState;
@@ -27,6 +28,8 @@ pub struct Etcd2 {
     /// A lock with this member's name may have been written by this process, and not by another with the same name.
     pub(crate) may_hold_lock: AtomicBool,
     pub(crate) known_lock: Mutex<KnownLock>,
+    /// The reset after which a read has shown only the restored leader key, and no renewal of it.
+    pub(crate) restored_lock: Mutex<Option<Reset>>,
     pub(crate) member: Mutex<MemberKey>,
 }
 
@@ -56,6 +59,7 @@ impl Etcd2 {
             versions: Mutex::default(),
             may_hold_lock: AtomicBool::new(false),
             known_lock: Mutex::default(),
+            restored_lock: Mutex::default(),
             member: Mutex::default(),
         }))
     }

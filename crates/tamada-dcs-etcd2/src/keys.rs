@@ -23,6 +23,9 @@ impl KeyOps for Etcd2 {
             }
         };
         let leader = items.iter().find(|item| item.key == LEADER);
+        if let Some(lock) = leader {
+            self.saw_lock(lock);
+        }
         locked(&self.known_lock).saw(&self.local, leader.map(|item| &item.value[..]));
         Ok(items)
     }

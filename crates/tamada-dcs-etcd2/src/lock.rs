@@ -1,8 +1,8 @@
 //! The leader lock: the `leader` key, with the member's name as its value and a ttl.
 //!
-//! Every write here compares the key's index, so that a request that etcd applies late fails. Comparing the name alone
-//! is not enough. A late deletion would remove a lock that this member has acquired again. A late renewal would shorten
-//! the lock, because etcd fixes the expiry time when it receives a request, and not when it applies it.
+//! Every write to an existing key compares its index, so that a request that etcd applies late fails. Comparing the name
+//! alone is not enough. A late deletion would remove a lock that this member has acquired again. A late renewal would
+//! shorten the lock, because etcd fixes the expiry time when it receives a request, and not when it applies it.
 
 use std::sync::atomic::Ordering;
 
@@ -91,7 +91,10 @@ impl LockOps for Etcd2 {
 
 impl Etcd2 {
     async fn lock(&self, replace: Replace, deadline: Deadline) -> LockResult {
-        match self.recover_lock(deadline).await {
+        if let Err(error) = self.recover_lock(deadline).await {
+            return error.into_result(false);
+        }
+        match self.check_restored_lock() {
             Ok(()) => self.write_lock(replace, deadline).await,
             Err(error) => WriteResult::Failed(error),
         }
@@ -101,8 +104,16 @@ impl Etcd2 {
     pub(crate) async fn write_lock(&self, replace: Replace, deadline: Deadline) -> LockResult {
         let (key, name, ttl, started) = (self.local.keys.key(LEADER), self.local.name(), self.ttl(), mono());
         let last_written = locked(&self.versions).remove(LEADER);
-        let mut expected =
-            last_written.map(|version| Item { key: LEADER.into(), value: name.clone(), version, session: None });
+        let mut expected = match (last_written, replace) {
+            (Some(version), _) => Some(Item { key: LEADER.into(), value: name.clone(), version, session: None }),
+            (None, Replace::OwnProcess) => None,
+            // Guessing that the key is missing would send a creation, which could be applied after a later release.
+            (None, Replace::OwnName | Replace::Any) => match self.get(LEADER, deadline).await {
+                Ok(Some(lock)) if !self.may_replace(&lock, replace) => return WriteResult::Conflict,
+                Ok(found) => found,
+                Err(error) => return WriteResult::Failed(error),
+            },
+        };
         let mut maybe_applied = false;
         loop {
             let precondition = unchanged(expected.as_ref());

@@ -1,4 +1,4 @@
-//! Several nodes: the member list, failed nodes, and a node of another cluster.
+//! Several nodes: the member list, failed nodes, a node of another cluster, and restored data.
 
 use std::time::Duration;
 
@@ -50,4 +50,28 @@ async fn a_node_of_another_cluster_is_not_believed() {
     assert!(!matches!(b.acquire_leader(Duration::from_secs(1)).await, WriteResult::Done(_)));
     own.restart();
     assert_eq!(leader(&b, TIMEOUT).await, Ok(Some("a".into())));
+}
+
+#[tokio::test]
+async fn a_restored_lock_that_expires_early_is_not_taken() {
+    const LEADER: &str = "/v2/keys/service/main/leader";
+    let mut server = Etcd2Server::start();
+    let (a, b) = (open(&config(server.addresses()), "a"), open(&config(server.addresses()), "b"));
+    for _ in 0..20 {
+        done(a.renew_leader(Renewal::default(), TIMEOUT).await);
+    }
+    assert_eq!(leader(&b, TIMEOUT).await, Ok(Some("a".into())));
+
+    server.restart_empty();
+    server.expect("PUT", &format!("{LEADER}?value=a"), "");
+    assert_eq!(leader(&b, TIMEOUT).await, Ok(Some("a".into())));
+    server.expect("DELETE", LEADER, "");
+    let early = b.acquire_leader(TIMEOUT).await;
+    assert!(matches!(&early, WriteResult::Failed(error) if error.to_string().contains("has not renewed")), "{early:?}");
+
+    // Once the leader has written its lock again, a release frees it at once.
+    assert_eq!(leader(&a, TIMEOUT).await, Ok(Some("a".into())));
+    assert_eq!(leader(&b, TIMEOUT).await, Ok(Some("a".into())));
+    done(a.release_leader(None, TIMEOUT).await);
+    done(b.acquire_leader(TIMEOUT).await);
 }
