@@ -420,6 +420,8 @@ fn instants(tokens: &mut Tokens<'_>, state: &mut AgentState, now: Now) -> bool {
         state.bootstrap.requested_lease = ago(tokens).map(|at| HeldLease::from_dcs(at, Settings::default().lock_ttl()));
     } else if tokens.eat("request came after lock loss") {
         state.leaderless.first_request = Some(None);
+    } else if tokens.eat("agent started") {
+        state.failsafe.inherited_grant_until = ago(tokens).map(|at| at + Settings::default().ttl);
     } else if tokens.eat("race open since") {
         state.leaderless.since = ago(tokens);
     } else if tokens.eat("preparing sync since") {

@@ -100,14 +100,22 @@ fn check_earlier_grant(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> 
 ///
 /// Patroni never allows it, and has no leader if the leader fails just before listing a returning member.
 fn check_unlisted(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
-    let is_missing = is_unlisted(view, cluster, &view.me.name);
-    is_missing
-        .then(|| {
-            ineligible_unless_all_peers(does_not_lead, view, cluster, |unconfirmed| Ineligible::NotInFailsafe {
-                unreachable: unconfirmed,
-            })
-        })
-        .flatten()
+    if !is_unlisted(view, cluster, &view.me.name) {
+        return None;
+    }
+    ineligible_unless_all_peers(does_not_lead, view, cluster, |unreachable| Ineligible::NotInFailsafe { unreachable })
+        .or_else(|| check_listed_members_run(view, cluster))
+}
+
+/// For its first TTL, an unlisted agent also waits for listed members whose PostgreSQL is not running yet. Otherwise a
+/// new member that was restored from a backup would win while the former leader, which has more WAL, is starting.
+fn check_listed_members_run(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
+    let seconds_left = earlier_grant_time_left(view, cluster)?.as_secs_f64().ceil() as u64;
+    let has_position = |answer: Option<&PeerResponse>| matches!(answer, Some(PeerResponse::Answered(_)));
+    ineligible_unless_all_peers(has_position, view, cluster, |member| Ineligible::ListedMemberMayStart {
+        member,
+        seconds_left,
+    })
 }
 
 /// The check for the candidate of a manual failover. An unreachable member is no obstacle, since it may be the reason

@@ -191,6 +191,7 @@ fn race_outlook(reason: &Ineligible) -> RaceOutlook {
         | Ineligible::NotInFailsafe { .. }
         | Ineligible::PeerAckedFailsafe { .. }
         | Ineligible::MayHaveAckedFailsafe { .. }
+        | Ineligible::ListedMemberMayStart { .. }
         | Ineligible::FencingUnavailable { .. }
         | Ineligible::LagsBehindLeader { .. }
         | Ineligible::PositionUnknown

@@ -584,6 +584,11 @@ pub enum Ineligible {
     NotInFailsafe {
         unreachable: MemberName,
     },
+    /// This member is new and not in `/failsafe`, and a listed one has no WAL position to compare with yet.
+    ListedMemberMayStart {
+        member: MemberName,
+        seconds_left: u64,
+    },
     /// A peer has acknowledged a primary in failsafe mode, which this member may be unable to reach.
     PeerAckedFailsafe {
         member: MemberName,

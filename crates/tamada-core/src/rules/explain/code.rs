@@ -103,7 +103,7 @@ fn ineligible(reason: &Ineligible, view: &View<'_>) -> Code {
         I::Paused => Code::Paused,
         I::NoFailover => Code::NoFailover,
         I::CandidateIsAnother { .. } | I::OldLeaderOfSwitchover { .. } => Code::OtherCandidate,
-        I::NotInFailsafe { .. } => Code::NotInFailsafe,
+        I::NotInFailsafe { .. } | I::ListedMemberMayStart { .. } => Code::NotInFailsafe,
         I::PeerAckedFailsafe { .. } | I::MayHaveAckedFailsafe { .. } => Code::FailsafePrimary,
         I::FencingUnavailable { .. } => Code::FencingUnavailable,
         I::PrimaryAlive { .. } => Code::OtherPrimary,

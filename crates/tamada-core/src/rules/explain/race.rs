@@ -61,6 +61,9 @@ pub(super) fn cause(reason: &Ineligible, view: &View<'_>) -> String {
         I::FencingUnavailable { by, reason: Some(reason) } => fencing_unavailable(*by, reason).cause,
         I::PeerAckedFailsafe { member } => format!("{member} reports a primary that is still running in failsafe mode"),
         I::NotInFailsafe { unreachable } => not_in_failsafe(unreachable, view),
+        I::ListedMemberMayStart { member, seconds_left } => {
+            format!("this member is not in /failsafe; waiting up to {seconds_left} s for PostgreSQL on {member}")
+        }
         I::MayHaveAckedFailsafe { unreachable, seconds_left } => format!(
             "the agent has just started, and {unreachable} may be running as primary in failsafe mode; waiting up to \
              {seconds_left} s for it to respond"
@@ -188,6 +191,7 @@ fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
         | I::CandidateIsAnother { .. }
         | I::PeerAckedFailsafe { .. }
         | I::MayHaveAckedFailsafe { .. }
+        | I::ListedMemberMayStart { .. }
         | I::PositionUnknown
         | I::PeersMayReturn { .. }
         | I::OutrankedByPriority { .. }
