@@ -191,8 +191,7 @@ impl Ticker {
     pub(crate) async fn run(self, network: impl TickerNetwork) {
         let mut last = clock::boottime();
         while self.raft.metrics().borrow().running_state.is_ok() {
-            let is_leader = self.raft.server_metrics().borrow().state == ServerState::Leader;
-            let pause = if is_leader { HEARTBEAT_INTERVAL } else { self.locked().until_next_tick() };
+            let pause = self.until_next_tick();
             let is_due = tokio::select! {
                 biased;
                 () = self.leader_message.notified() => false,
@@ -204,6 +203,17 @@ impl Ticker {
             if is_due {
                 self.tick(step, &network).await;
             }
+        }
+    }
+
+    fn until_next_tick(&self) -> Duration {
+        if self.raft.server_metrics().borrow().state == ServerState::Leader {
+            HEARTBEAT_INTERVAL
+        } else if self.waits_for_disk() {
+            // The timer stands still, possibly just before it expires.
+            TICK
+        } else {
+            self.locked().until_next_tick()
         }
     }
 
