@@ -1,8 +1,8 @@
 //! The leader lock after ZooKeeper was wiped, restored or replaced.
 //!
 //! The new data says nothing about who holds the lock, and the lease from before still counts. So the member whose lease
-//! is running writes its lock again. Any other member waits until the lock names the leader that it knew, or until
-//! every old lease has ended.
+//! is running writes its lock again. Any other member waits until the leader that it knew has done so, or until every
+//! old lease has ended.
 
 use tamada_dcs_port::DcsError;
 use tamada_model::Mono;
@@ -19,6 +19,8 @@ pub struct KnownLock {
     /// The last epoch in which the lock could be trusted.
     epoch: u64,
     leader: Option<Vec<u8>>,
+    /// When that leader's lock was created, on ZooKeeper's clock.
+    ctime: i64,
     /// The end of this member's lease on the lock.
     held_until: Option<Mono>,
 }
@@ -44,7 +46,7 @@ impl ZooKeeper {
 
 impl KnownLock {
     pub fn held(&mut self, epoch: u64, me: Vec<u8>, until: Mono) {
-        *self = Self { epoch, leader: Some(me), held_until: Some(until) };
+        *self = Self { epoch, leader: Some(me), ctime: 0, held_until: Some(until) };
     }
 
     pub fn released(&mut self) {
@@ -58,9 +60,11 @@ impl KnownLock {
                 return Recovery::Reclaim;
             }
             let names_known_leader = name.is_some() && name != Some(me) && name == self.leader.as_deref();
+            // A restored lock does not count: it expires after the backup's ttl, which may be shorter than the lease.
+            let is_rewritten = names_known_leader && lock.is_some_and(|node| node.stat.ctime > self.ctime);
             // A restored lock in this member's name would promote it without a leader race. It expires by itself.
             let is_own_restored = name == Some(me) && lock.is_some_and(|node| node.stat.czxid <= reset.zxid);
-            if is_own_restored || (now < reset.old_leases_end && !names_known_leader) {
+            if is_own_restored || (now < reset.old_leases_end && !is_rewritten) {
                 return Recovery::Wait(DcsError::Unreachable(format!(
                     "ZooKeeper has lost its data; waiting up to {:.0} s for the leader to write its lock again, or for \
                      its lease to expire",
@@ -71,6 +75,7 @@ impl KnownLock {
         }
         self.held_until.take_if(|_| name != Some(me));
         self.leader = name.map(<[u8]>::to_vec);
+        self.ctime = lock.map_or(0, |node| node.stat.ctime);
         Recovery::Trusted
     }
 }
@@ -89,21 +94,24 @@ mod tests {
     #[test]
     fn after_a_reset_only_a_running_lease_or_the_known_leader_ends_the_wait_early() {
         let reset = Some(Reset { epoch: 1, zxid: 10, old_leases_end: at(30) });
-        // The member is a. The columns: known leader, end of a's lease, lock with its czxid, now, expected.
+        // The member is a. The columns: known leader, end of a's lease, lock with czxid and ctime, now, expected.
         for (known, held_until, lock, now, expected) in [
             ("a", Some(20), None, 10, "Reclaim"),
             ("a", Some(20), Some(("b", 5)), 10, "Reclaim"),
             ("a", Some(20), None, 20, "Wait"),
             ("b", None, None, 29, "Wait"),
             ("b", None, Some(("c", 5)), 29, "Wait"),
+            ("b", None, Some(("b", 5)), 29, "Wait"),
+            ("b", None, Some(("b", 9)), 1, "Trusted"),
             ("b", None, Some(("b", 11)), 1, "Trusted"),
             ("b", None, None, 30, "Trusted"),
             ("b", None, Some(("a", 5)), 31, "Wait"),
         ] {
-            let mut state = KnownLock { epoch: 0, leader: Some(known.into()), held_until: held_until.map(at) };
+            let mut state =
+                KnownLock { epoch: 0, leader: Some(known.into()), ctime: 5, held_until: held_until.map(at) };
             let node = lock.map(|(name, czxid): (&'static str, _)| Node {
                 value: name.into(),
-                stat: Stat { czxid, ..Stat::default() },
+                stat: Stat { czxid, ctime: czxid, ..Stat::default() },
             });
             let decided = format!("{:?}", state.assess(reset, node.as_ref(), b"a", at(now)));
             assert!(decided.starts_with(expected), "{known} {held_until:?} {lock:?} {now}: {decided}");
