@@ -86,6 +86,7 @@ impl Connection {
         let (stream, mut writer) = tokio::io::split(stream);
         let mut reader = PacketReader { stream, buffer: BytesMut::new() };
         writer.write_all(&protocol::connect_request(ticket, timeout)).await?;
+        writer.flush().await?;
         let closes_session = ticket.is_none();
         let response = match reader.next().await {
             Err(Broken::Eof) => return Err(Broken::NoSession),
@@ -214,6 +215,9 @@ impl Driver {
                 written = self.writer.write_buf(&mut self.output), if !self.output.is_empty() => {
                     if written? == 0 {
                         return Err(Broken::Eof);
+                    }
+                    if self.output.is_empty() {
+                        self.writer.flush().await?;
                     }
                     next_ping = Deadline::after(ping_interval);
                 }
