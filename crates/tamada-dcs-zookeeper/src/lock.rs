@@ -47,7 +47,14 @@ impl LockOps for ZooKeeper {
     async fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> WriteResult {
         locked(&self.known_lock).released();
         let mut call = Call::new(self, Via::Lease, deadline);
-        let result = self.delete_lock(&mut call, last).await;
+        let mut result = self.delete_lock(&mut call, last).await;
+        // A refused `/status` must not keep the lock held: touching the member key would renew it for ever.
+        if let (Err(DcsError::Refused(reason)), Some(_)) = (result.clone(), last) {
+            result = self.delete_lock(&mut call, None).await;
+            if matches!(result, Ok(WriteResult::Done(_))) {
+                tracing::warn!("released the lock without writing the status key: {reason}");
+            }
+        }
         call.outcome(result)
     }
 }

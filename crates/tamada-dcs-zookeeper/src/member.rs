@@ -5,14 +5,14 @@ use tamada_dcs_port::local_state::Published;
 use tamada_dcs_port::{DcsError, WriteResult};
 use tamada_model::Member;
 use tamada_net::clock::{Deadline, mono};
-use tamada_wire::keys::member_key;
+use tamada_wire::keys::{LEADER, member_key};
 
 use crate::backend::ZooKeeper;
 use crate::call::Call;
 use crate::connection::Pings;
 use crate::locked;
-use crate::protocol::Lifetime;
-use crate::session::{Link, Via};
+use crate::protocol::{Lifetime, Request, Watch};
+use crate::session::Via;
 use crate::txn::{Txn, key_version};
 
 impl MemberOps for ZooKeeper {
@@ -52,7 +52,7 @@ impl ZooKeeper {
     fn is_recently_confirmed(&self, published: &Published) -> bool {
         self.link(Via::Lease).is_some_and(|link| {
             let age = mono().since(*locked(&link.confirmed));
-            published.session == session(&link)
+            published.session == Some(link.connection.ticket.id.to_string())
                 && link.granted >= link.requested
                 && age < self.times().member_renewal_interval()
         })
@@ -68,17 +68,30 @@ impl ZooKeeper {
             *locked(&link.confirmed) = sent_at.max(link.opened);
             // The server's `maxSessionTimeout` can be shorter than `loop_wait`. Pings make up the rest of the ttl.
             link.connection.set_pings(Pings::Until(Deadline::after(link.requested.saturating_sub(link.granted))));
+            let mut owner = link.connection.ticket.id;
             let version = match txn.node(&key).filter(|node| txn.owns(node) && node.value == value.as_bytes()) {
                 Some(node) => Some(key_version(node.stat.mzxid)),
                 None => {
-                    txn.put(call, &key, value.as_bytes(), Lifetime::Ephemeral);
+                    match txn.node(&key).map(|node| node.stat.owner).filter(|other| *other != owner) {
+                        Some(other) if self.has_patronis_lock(call, other).await? => {
+                            txn.overwrite(call, &key, value.as_bytes());
+                            owner = other;
+                        }
+                        Some(_) | None => txn.put(call, &key, value.as_bytes(), Lifetime::Ephemeral),
+                    }
                     txn.commit(call).await?
                 }
             };
             if let Some(version) = version {
-                return Ok(Published { session: session(&link), version });
+                return Ok(Published { session: Some(owner.to_string()), version });
             }
         }
+    }
+
+    /// The member key stays in such a session until the lock has been taken over, because the takeover checks that key.
+    async fn has_patronis_lock(&self, call: &mut Call<'_>, session: i64) -> Result<bool, DcsError> {
+        let (_, replies) = call.read([Request::exists(&self.path(LEADER), Watch::No)]).await?;
+        Ok(replies[0].stat()?.is_some_and(|lock| lock.version == 0 && lock.owner == session))
     }
 
     async fn unpublish(&self, call: &mut Call<'_>) -> Result<WriteResult, DcsError> {
@@ -94,8 +107,4 @@ impl ZooKeeper {
             }
         }
     }
-}
-
-fn session(link: &Link) -> Option<String> {
-    Some(link.connection.ticket.id.to_string())
 }

@@ -70,6 +70,12 @@ impl Txn {
         self.operations.push(Request::set(&path, value, version.unwrap_or(0)));
     }
 
+    /// Writes the key if it existed, and leaves it in its session.
+    pub fn overwrite(&mut self, call: &Call<'_>, key: &str, value: &[u8]) {
+        let request = self.node(key).map(|node| Request::set(&call.zookeeper.path(key), value, node.stat.version));
+        self.operations.extend(request);
+    }
+
     /// Deletes the key if it existed.
     pub fn delete(&mut self, call: &Call<'_>, key: &str) {
         let request = self.node(key).map(|node| Request::delete(&call.zookeeper.path(key), node.stat.version));

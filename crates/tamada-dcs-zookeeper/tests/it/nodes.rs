@@ -1,7 +1,7 @@
 //! What is stored, and the races that come from versions that start again at 0.
 
 use tamada_dcs_port::{Freshness, Renewal, WriteResult};
-use tamada_model::{Lsn, Member, MemberName, Status, SyncState, ZooKeeperConfig};
+use tamada_model::{Lsn, Member, MemberName, ShutdownPosition, Status, SyncState, Timeline, ZooKeeperConfig};
 use tamada_test_servers::ZooKeeperServer;
 
 use crate::relay::Relay;
@@ -47,6 +47,7 @@ pub async fn a_takeover_spares_the_next_leaders_lock(server: &ZooKeeperServer) {
                 patroni_a.create_ephemeral(&format!("{base}/members/a"), "{}")
                     && patroni_a.create_ephemeral(&lock, "a")
             );
+            done(after.touch_member(&Member::default(), TIMEOUT).await);
         } else {
             done(before.acquire_leader(TIMEOUT).await);
         }
@@ -99,4 +100,9 @@ pub async fn an_unwritable_status_does_not_cost_the_lock(server: &ZooKeeperServe
     operator.delete(path);
     done(a.renew_leader(status(2), TIMEOUT).await);
     assert_eq!(operator.get(path).unwrap().0, r#"{"optime":2}"#);
+
+    operator.set_acl_recursively(path, "digest", ZooKeeperServer::ACL_ID);
+    let last = ShutdownPosition { timeline: Timeline::FIRST, checkpoint: Lsn::new(3), publish: Lsn::new(3) };
+    done(a.release_leader(Some(last), TIMEOUT).await);
+    assert_eq!(operator.get("/status/main/leader"), None);
 }
