@@ -51,6 +51,17 @@ leave_out() { # BACKEND
   skipped+=(--skip "$1")
 }
 
+# Helm, for the test of the chart. Sets TAMADA_TEST_HELM_BIN, or else adds that test to `skipped` unless helm is on PATH.
+find_helm() {
+  if conda_program >/dev/null; then
+    conda_install helm-4 kubernetes-helm=4
+    export TAMADA_TEST_HELM_BIN=$cache/helm-4/bin
+  elif ! have helm; then
+    say "NOT tested, because micromamba is not installed: the Helm chart"
+    skipped+=(--skip helm_chart)
+  fi
+}
+
 # Patroni with patronictl and the client of each DCS. Sets TAMADA_TEST_PATRONI, unless the download fails.
 find_patroni() {
   local place new

@@ -85,6 +85,7 @@ ignored=()
 if [ "${1:-}" = --all ]; then
   ignored=(--include-ignored)
   if [ -z "${TAMADA_TEST_PATRONI:-}" ]; then find_patroni; fi
+  if [ -z "${TAMADA_TEST_HELM_BIN:-}" ]; then find_helm; fi
 fi
 step cargo fmt --all --check
 step cargo xtask tidy
