@@ -546,12 +546,31 @@ impl AgentState {
 
     /// The ttl by which this member counts a lease: what the DCS granted, but no more than it requested. Other members
     /// wait only one `ttl` for a lease that they cannot see, as after a restore of the DCS or in failsafe mode.
+    ///
+    /// A request that was granted in full shows no limit, so it does not hold back a `ttl` that was raised since.
     pub fn lock_ttl(&self, settings: &Settings) -> Duration {
-        self.granted_ttl.map_or(Duration::MAX, |ttl| ttl.granted).min(settings.lock_ttl())
+        let shortened = self.granted_ttl.filter(|ttl| ttl.granted < ttl.requested);
+        shortened.map_or(Duration::MAX, |ttl| ttl.granted).min(settings.lock_ttl())
     }
 
     /// Whether the current lease was granted by the other members in failsafe mode.
     pub fn leads_by_failsafe(&self, now: Mono) -> bool {
         self.valid_lease(now).is_some_and(|lease| lease.by != Grantor::Dcs)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_shortened_grant_limits_a_raised_ttl() {
+        let seconds = Duration::from_secs;
+        let lock_ttl_after = |requested, granted| {
+            let granted_ttl = Some(GrantedTtl { requested: seconds(requested), granted: seconds(granted) });
+            AgentState { granted_ttl, ..AgentState::default() }.lock_ttl(&Settings::default())
+        };
+        assert_eq!(lock_ttl_after(4, 4), seconds(29));
+        assert_eq!(lock_ttl_after(19, 10), seconds(10));
     }
 }
