@@ -170,6 +170,17 @@ pub async fn only_a_client_that_is_no_member_trusts_the_age_of_a_record(shared: 
     assert_eq!(leader(&open(&config, "b")).await.as_deref(), Some("a"));
 }
 
+pub async fn a_lock_outlasts_the_deletion_of_its_object(shared: &Shared) {
+    let config = shared.config(ConfigMaps, "deleted");
+    let (a, b) = (open(&config, "a"), open(&config, "b"));
+    let grant = done(a.acquire_leader(TIMEOUT).await);
+    read(&b).await;
+    shared.send("DELETE", "deleted", "configmaps/db-leader", json!({}));
+    assert_eq!(b.acquire_leader(TIMEOUT).await, WriteResult::Conflict);
+    assert_eq!(done(a.renew_leader(Renewal::default(), TIMEOUT).await), grant);
+    assert_eq!(leader(&open(&config, "c")).await.as_deref(), Some("a"));
+}
+
 pub async fn an_oversized_status_does_not_cost_the_lock(shared: &Shared) {
     let a = open(&shared.config(ConfigMaps, "oversized"), "a");
     done(a.acquire_leader(TIMEOUT).await);

@@ -24,12 +24,20 @@ async fn the_backend_works_on_a_real_server() {
         objects::an_object_without_the_labels_is_reported(&shared),
         objects::removal_includes_tamadas_own_objects_and_spares_other_clusters(&shared),
         objects::only_a_client_that_is_no_member_trusts_the_age_of_a_record(&shared),
+        objects::a_lock_outlasts_the_deletion_of_its_object(&shared),
         objects::an_oversized_status_does_not_cost_the_lock(&shared),
     );
     let suite = Suite::new(shared, KubernetesKind::ConfigMaps);
     conformance::run(suite.clone()).await;
     conformance::run_late_writes(suite.clone()).await;
-    conformance::run_faults(suite, &[Fault::Frozen, Fault::RefusingCredentials, Fault::RestartedEmpty]).await;
+    conformance::run_faults(suite, &[Fault::Frozen, Fault::RefusingCredentials]).await;
+}
+
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn configmaps_conform_when_the_server_restarts() {
+    let suite = Suite::new(Shared::start(), KubernetesKind::ConfigMaps);
+    conformance::run_faults(suite, &[Fault::Killed, Fault::RestartedEmpty]).await;
 }
 
 #[tokio::test]
