@@ -13,7 +13,6 @@ use tamada_model::{ShutdownPosition, Wall};
 use tamada_net::clock::mono;
 use tamada_wire::keys::{STATUS, parse_status, status_json};
 use tamada_wire::time::ZonedTime;
-use tracing::warn;
 
 use crate::annotations::{self, Patch};
 use crate::api::ApiError;
@@ -51,7 +50,7 @@ impl LockOps for Kubernetes {
             result => return lock_result(result),
         };
         // An oversized `status` or an invalid address must not cost the leader its lock.
-        warn!("renewing only the lock, without the status and the Service's address: {}", refusal.error);
+        self.local.log_status_not_written(&refusal.error.to_string());
         pending.clear();
         let result = self.claim(Claim::Renew, None, deadline).await;
         lock_result(result.map_err(|e| ApiError { maybe_applied: e.maybe_applied || refusal.maybe_applied, ..e }))
