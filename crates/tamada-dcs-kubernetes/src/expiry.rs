@@ -75,32 +75,37 @@ pub struct LockObserver {
     object: Option<(String, u64)>,
     stored: Lock,
     /// The lock from before the object was deleted or restored. Its holder did not release it and may still be the
-    /// primary, so it counts until it expires or the record is written again.
+    /// primary, so it counts until it expires or the object names that holder again.
     lost: Option<Lock>,
 }
 
 impl LockObserver {
     /// Returns the lock that the server has just been found to have lost, if any.
     pub fn observe(&mut self, object: Option<&Object>, sighting: Sighting) -> Option<&Lock> {
-        let record = Record::of(object);
-        let is_loss = match (&self.object, object) {
-            (None, _) => false,
-            (Some((uid, revision)), Some(object)) if object.uid == *uid => object.revision < *revision,
-            // A new object that names a holder has been acquired since.
-            (Some(_), _) => record.holder.is_empty(),
-        };
+        let Sighting { now, me, default_ttl, age } = sighting;
+        // A restore of etcd lowers the revision. A restore through the API creates an object with a new UID.
+        let is_loss = self.object.as_ref().is_some_and(|(uid, revision)| {
+            object.is_none_or(|object| object.uid != *uid || object.revision < *revision)
+        });
         self.object = object.map(|object| (object.uid.clone(), object.revision));
-        if record == self.stored.record {
+        let record = Record::of(object);
+        if !is_loss && record == self.stored.record {
             return None;
         }
-        let expires_at = sighting.now + record.ttl(sighting.default_ttl).saturating_sub(sighting.age);
-        let mut previous = std::mem::replace(&mut self.stored, Lock { record, expires_at });
+        let expires_at = now + record.ttl(default_ttl).saturating_sub(age);
+        let previous = std::mem::replace(&mut self.stored, Lock { record, expires_at });
+        let earlier = self.lost.take().filter(|lost| now < lost.expires_at);
+        let is_new = earlier.is_none();
+        let mut lost = earlier.or((is_loss && !previous.record.holder.is_empty()).then_some(previous))?;
         // Another member may have renewed its lock after this client last saw it.
-        if previous.record.holder != sighting.me {
-            previous.expires_at = sighting.now + previous.record.ttl(sighting.default_ttl);
+        if is_loss && lost.record.holder != me {
+            lost.expires_at = now + lost.record.ttl(default_ttl);
         }
-        self.lost = (is_loss && !previous.record.holder.is_empty()).then_some(previous);
-        self.lost.as_ref()
+        if lost.record.holder == self.stored.record.holder {
+            self.stored.expires_at = self.stored.expires_at.max(lost.expires_at);
+            return None;
+        }
+        Some(&*self.lost.insert(lost)).filter(|_| is_new)
     }
 
     /// The lock, if a member holds it.
@@ -141,7 +146,7 @@ mod tests {
             observer.observe(object.as_ref(), Sighting { now, me: "me", default_ttl, age: Duration::ZERO });
         }
         let lock = observer.held(at(states[N - 1].0))?;
-        assert!(observer.held(lock.expires_at).is_none());
+        assert!(observer.held(lock.expires_at).is_none_or(|next| next.record != lock.record));
         Some((lock.record.holder.clone(), lock.expires_at))
     }
 
@@ -169,9 +174,23 @@ mod tests {
         let first = (100, Some(object(5, "a", "1", "10")));
         assert_eq!(lock_after([first.clone(), (120, None)]), held("a", 130));
         let restored = Some(object(4, "me", "0", "10"));
-        assert_eq!(lock_after([first.clone(), (105, restored.clone()), (106, restored)]), held("a", 115));
-        let acquired = Object { uid: "second".into(), ..object(1, "b", "2", "10") };
-        assert_eq!(lock_after([first, (105, None), (106, Some(acquired))]), held("b", 116));
+        assert_eq!(lock_after([first, (105, restored.clone()), (106, restored)]), held("a", 115));
+    }
+
+    #[test]
+    fn only_its_holder_or_its_expiry_ends_a_lost_lock() {
+        let first = || (100, Some(object(5, "a", "1", "10")));
+        let new = |revision, holder, ttl| Some(Object { uid: "second".into(), ..object(revision, holder, "0", ttl) });
+        assert_eq!(lock_after([first(), (105, new(6, "me", "10"))]), held("a", 115));
+        assert_eq!(lock_after([first(), (105, None), (106, new(6, "me", "10"))]), held("a", 115));
+        assert_eq!(lock_after([first(), (105, new(6, "c", "10")), (106, new(7, "", "10"))]), held("a", 115));
+        assert_eq!(lock_after([first(), (105, new(6, "", "10")), (106, None)]), held("a", 116));
+        assert_eq!(lock_after([first(), (105, new(6, "a", "2"))]), held("a", 115));
+        assert_eq!(lock_after([first(), (105, None), (106, new(6, "a", "10")), (107, new(7, "", "10"))]), None);
+        assert_eq!(
+            lock_after([first(), (105, None), (106, new(6, "c", "20")), (115, new(6, "c", "20"))]),
+            held("c", 126)
+        );
     }
 
     #[test]

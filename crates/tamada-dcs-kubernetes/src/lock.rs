@@ -119,6 +119,9 @@ impl Kubernetes {
             Plan::Write(Change { annotations, subsets })
         };
         let written = self.update(Place::Leader, deadline, plan).await?;
+        if claim == Claim::Take {
+            self.state().lock.forget_lost();
+        }
         Ok(written
             .map(|object| Grant { version: Record::of(Some(&object)).version(), ttl: Duration::from_secs(seconds) }))
     }

@@ -24,7 +24,7 @@ async fn the_backend_works_on_a_real_server() {
         objects::an_object_without_the_labels_is_reported(&shared),
         objects::removal_includes_tamadas_own_objects_and_spares_other_clusters(&shared),
         objects::only_a_client_that_is_no_member_trusts_the_age_of_a_record(&shared),
-        objects::a_lock_outlasts_the_deletion_of_its_object(&shared),
+        objects::a_lock_outlasts_the_deletion_and_the_restore_of_its_object(&shared),
         objects::an_oversized_status_does_not_cost_the_lock(&shared),
     );
     let suite = Suite::new(shared, KubernetesKind::ConfigMaps);
