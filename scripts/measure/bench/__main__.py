@@ -142,7 +142,7 @@ def main() -> int:
     results = Results(options.output, settings, versions(settings, scenarios, dcses))
     # The data is removed only at the end, because on some disks that takes long and would disturb the next job.
     with tempfile.TemporaryDirectory(prefix="tamada-bench-", dir=options.work) as work:
-        shutil.chown(work, settings.user)
+        os.chmod(work, 0o755)
         runner = Runner(settings, results, Path(work))
         try:
             for stage in stages:

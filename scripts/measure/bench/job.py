@@ -1,7 +1,8 @@
 """A job: one scenario on one cluster, and the environment that it runs in."""
 
 import json
-import shutil
+import os
+import pwd
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,8 +19,11 @@ class Environment:
     def write(self, name: str, text: str) -> Path:
         """Writes a file that belongs to the user of the servers."""
         path = self.network.directory / name
-        path.write_text(text)
-        shutil.chown(path, self.settings.user)
+        path.unlink(missing_ok=True)
+        # Exclusive creation, so that root never writes through a link of that user.
+        with path.open("x") as file:
+            file.write(text)
+            os.fchown(file.fileno(), pwd.getpwnam(self.settings.user).pw_uid, -1)
         return path
 
     def write_yaml(self, name: str, content: object) -> Path:

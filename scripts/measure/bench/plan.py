@@ -32,7 +32,8 @@ SHORTEST_TIMINGS = dict.fromkeys(Dcs, Timing(2, 0.5, 0.75)) | {Dcs.EMBEDDED: LOA
 def stages(scenarios: Collection[str], systems: Collection[System], dcses: Collection[Dcs]) -> list[list[Job]]:
     """The stages run one after another, and the jobs of a stage at the same time.
 
-    A job that measures fractions of a second or loads the machine has a stage to itself.
+    A job that measures fractions of a second or loads the machine has a stage to itself. The clusters of
+    `false-failovers` share one, because each is meant to suffer from the load of the others.
     """
     planned: list[list[Job]] = []
     if "failover" in scenarios:

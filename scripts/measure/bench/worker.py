@@ -3,6 +3,7 @@
 import json
 import os
 import pickle
+import pwd
 import resource
 import shutil
 import sys
@@ -21,10 +22,13 @@ def work(job: Job, settings: Settings, directory: Path, logs: Path) -> None:
     run(["mount", "-t", "tmpfs", "tmpfs", "/dev/shm"])
     if job.in_memory:
         run(["mount", "-t", "tmpfs", "tmpfs", directory])
-    shutil.chown(directory, settings.user)
+    directory.chmod(0o755)
     if settings.tamada:
         # The servers' user may have no access to the checkout.
         settings = replace(settings, tamada=Path(shutil.copy(settings.tamada, directory / "tamada")))
+    # The servers may create files here, but not replace root's.
+    os.chown(directory, 0, pwd.getpwnam(settings.user).pw_gid)
+    directory.chmod(0o1775)
     for sample in job.measure(Environment(settings, Network(directory, logs))):
         print(json.dumps(asdict(sample)), flush=True)
 
