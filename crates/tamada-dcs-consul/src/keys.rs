@@ -7,6 +7,7 @@ use tamada_model::KeyVersion;
 use tamada_net::clock::Deadline;
 
 use crate::backend::Consul;
+use crate::locked;
 use crate::store::{Entry, index, version};
 use crate::txn::{Outcome, Txn};
 
@@ -14,7 +15,13 @@ impl KeyOps for Consul {
     /// Every read is consistent. A cheaper one could not be checked against this client's own deletions, for which
     /// Consul returns no index.
     async fn list(&self, _: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
-        Ok(self.read_tree(deadline).await?.entries.into_iter().filter_map(|entry| self.item(entry)).collect())
+        Ok(self
+            .read_tree(&mut false, deadline)
+            .await?
+            .entries
+            .into_iter()
+            .filter_map(|entry| self.item(entry))
+            .collect())
     }
 
     async fn get(&self, key: &'static str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
@@ -43,7 +50,11 @@ impl KeyOps for Consul {
     }
 
     async fn delete_all(&self, deadline: Deadline) -> WriteResult {
-        self.write_unconditionally(Txn::default().delete_tree(&self.prefix), deadline).await
+        let result = self.write_unconditionally(Txn::default().delete_tree(&self.prefix), deadline).await;
+        if let WriteResult::Done(_) = result {
+            locked(&self.memory).cluster_deleted();
+        }
+        result
     }
 }
 

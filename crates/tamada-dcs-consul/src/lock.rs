@@ -74,11 +74,12 @@ impl Consul {
     ) -> Result<Option<Grant>, RequestError> {
         let key = self.key(LEADER);
         loop {
-            let tree = self.read_tree(deadline).await?;
+            let tree = self.read_tree(has_written, deadline).await?;
             let found = tree.find(&key);
             if intent != Intent::Take && found.is_some_and(|entry| !self.names_me(entry)) {
                 return Ok(None);
             }
+            locked(&self.memory).check_restored_lock(mono())?;
             let session = self.sessions.get(&self.api, self.times(), deadline).await?;
             let own = found.filter(|entry| self.names_me(entry) && entry.session.as_ref() == Some(&session.id));
             if intent == Intent::Acquire && found.is_some() && own.is_none() {
@@ -165,7 +166,7 @@ impl Consul {
         let (key, status_key) = (self.key(LEADER), self.key(STATUS));
         let mut deleted = None;
         loop {
-            let tree = self.read_tree(deadline).await?;
+            let tree = self.read_tree(has_written, deadline).await?;
             let (found, status) = (tree.find(&key), tree.find(&status_key));
             let mut txn = Txn::default().if_unchanged(&key, found);
             match (found, last) {
