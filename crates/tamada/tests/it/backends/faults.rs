@@ -32,14 +32,23 @@ pub fn a_killed_or_frozen_agent_leaves_one_writable_primary(server: StartServer)
 
 pub fn the_cluster_recovers_from_each_fault_of_the_server(server: StartServer) {
     let mut harness = running(2, server);
-    outage(&mut harness, "DCS frozen", |dcs| dcs.server().freeze(), |dcs| dcs.server().thaw());
-    outage(&mut harness, "DCS killed", |dcs| dcs.server().kill(), |dcs| dcs.server().restart());
+    outage(&mut harness, "DCS frozen", 1, |dcs| dcs.server().freeze(), |dcs| dcs.server().thaw());
+    outage(&mut harness, "DCS killed", 1, |dcs| dcs.server().kill(), |dcs| dcs.server().restart());
     let (refuse, accept) =
         (|dcs: &mut TestDcs| dcs.server().refuse_credentials(), |dcs: &mut TestDcs| dcs.server().accept_credentials());
-    outage(&mut harness, "DCS refuses the credentials", refuse, accept);
+    // A refusal is logged even if the outage began with a timeout.
+    outage(&mut harness, "DCS refuses the credentials", 2, refuse, accept);
 
     harness.round("DCS restarted empty", ASYNC_LOSS, |harness, _| {
-        harness.cluster.dcs.server().restart_empty();
+        let cluster = &mut harness.cluster;
+        let logged: Vec<_> = (0..MEMBERS).map(|member| cluster.log(member).len()).collect();
+        cluster.dcs.server().restart_empty();
+        let warning = wait("a member logs the loss of the data", || {
+            logged.iter().enumerate().find_map(|(member, &start)| {
+                cluster.log(member)[start..].lines().find(|line| reports_data_loss(line)).map(str::to_owned)
+            })
+        });
+        eprintln!("DCS restarted empty: {warning}");
         harness.hold_for_ttls(1.0);
     });
     let cluster = &harness.cluster;
@@ -48,9 +57,9 @@ pub fn the_cluster_recovers_from_each_fault_of_the_server(server: StartServer) {
     assert!(config.contains(&format!("ttl: {}", TIMING.ttl)), "the dynamic configuration is back: {config}");
 }
 
-/// The fault lasts until the primary has demoted itself and its lock has expired. A replica logs the cause once, and
-/// then the recovery.
-fn outage(harness: &mut Harness, what: &str, begin: fn(&mut TestDcs), end: fn(&mut TestDcs)) {
+/// The fault lasts until the primary has demoted itself and its lock has expired. A replica logs the cause in at most
+/// `most_lines` lines, and then the recovery.
+fn outage(harness: &mut Harness, what: &str, most_lines: usize, begin: fn(&mut TestDcs), end: fn(&mut TestDcs)) {
     harness.round(what, ASYNC_LOSS, |harness, leader| {
         let cluster = &mut harness.cluster;
         let replica = (leader + 1) % MEMBERS;
@@ -63,17 +72,22 @@ fn outage(harness: &mut Harness, what: &str, begin: fn(&mut TestDcs), end: fn(&m
         let cluster = &mut harness.cluster;
         let causes = wait("the replica logs the cause", || {
             let log = cluster.log(replica);
-            let errors = log[logged..].lines().filter(|line| is_agent_error(line) && !line.contains(NO_DCS));
+            let errors = log[logged..].lines().filter(|line| is_from_agent(line, "ERROR") && !line.contains(NO_DCS));
             Some(errors.map(str::to_owned).collect::<Vec<_>>()).filter(|errors| !errors.is_empty())
         });
-        assert_eq!(causes.len(), 1, "{what}: {causes:#?}");
-        eprintln!("{what}: {}", causes[0]);
+        assert!(causes.len() <= most_lines, "{what}: {causes:#?}");
+        eprintln!("{what}: {}", causes.join("\n"));
         end(&mut cluster.dcs);
         wait("the replica logs the recovery", || cluster.log(replica)[logged..].find("succeed again"));
     });
 }
 
+/// Each backend has its own wording, but all name a restore as a possible cause.
+fn reports_data_loss(line: &str) -> bool {
+    is_from_agent(line, "WARNING") && line.contains("restored")
+}
+
 /// PostgreSQL writes to the same file, with two spaces after the level.
-fn is_agent_error(line: &str) -> bool {
-    line.contains(" ERROR: ") && !line.contains(" ERROR:  ")
+fn is_from_agent(line: &str, level: &str) -> bool {
+    line.contains(&format!(" {level}: ")) && !line.contains(&format!(" {level}:  "))
 }
