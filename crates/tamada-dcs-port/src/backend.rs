@@ -117,7 +117,8 @@ pub trait KvBackend: KeyOps + MemberOps + LockOps + WatchOps + Send + Sync + 'st
 /// write, or `None` for a deletion; `found` is the key now.
 ///
 /// A compare-and-swap that finds its value counts as successful. A creation that finds its value is indeterminate,
-/// because another member would have written the same value.
+/// because another member would have written the same value. So is a write that finds another value, because it may
+/// have been applied and overwritten.
 pub fn after_lost_reply(
     key: &str,
     precondition: &Precondition,
@@ -125,7 +126,9 @@ pub fn after_lost_reply(
     found: Option<&Item>,
 ) -> WriteResult {
     if found.map(|item| &item.value[..]) != wanted.map(str::as_bytes) {
-        return WriteResult::Conflict;
+        return WriteResult::Indeterminate(format!(
+            "another client has changed `{key}`, before or after an earlier attempt of this request"
+        ));
     }
     match (precondition, found) {
         (Precondition::Absent, _) => WriteResult::Indeterminate(format!(

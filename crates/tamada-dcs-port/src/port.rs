@@ -42,7 +42,7 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 pub enum WriteResult<T = KeyVersion> {
     /// The write was applied. By default, the value is the key's new version.
     Done(T),
-    /// The precondition did not hold, so nothing was written.
+    /// The precondition did not hold, so nothing was written. For the lock: this member does not hold it now.
     Conflict,
     /// The request was sent, but its outcome is unknown: it may have been applied, or may still be.
     Indeterminate(String),

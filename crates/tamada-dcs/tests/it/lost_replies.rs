@@ -87,6 +87,26 @@ async fn a_swap_whose_reply_was_lost_is_done() {
     assert_eq!(config.map(|read| (read.value, read.version)), Some((document.into(), version)));
 }
 
+/// The retry cannot tell this from a swap that never applied.
+#[tokio::test]
+async fn a_swap_that_was_overwritten_after_a_lost_reply_is_indeterminate() {
+    let fixture = new_fixture().await;
+    let first = done(fixture.observer.set_config(&Document::new(), None, TIMEOUT).await);
+    fixture.proxy.set_for_existing(Mode::DropReplyTo("unclear/config"));
+    let overwrite = async {
+        let read = async || fixture.observer.read(Freshness::Linearizable, TIMEOUT).await.expect("the observer reads");
+        while read().await.config.is_some_and(|config| config.version == first) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        done(fixture.observer.set_config(&Document::new(), None, TIMEOUT).await);
+    };
+    let document: Document = [("ttl".to_owned(), 30.into())].into_iter().collect();
+    let swap = fixture.dcs.set_config(&document, Some(&first), TWO_ATTEMPTS);
+    let (reply, overwritten) = tokio::join!(swap, tokio::time::timeout(TIMEOUT, overwrite));
+    overwritten.expect("the first attempt is applied");
+    assert!(matches!(reply, WriteResult::Indeterminate(_)), "{reply:?}");
+}
+
 /// Every member writes the same value, so the writer cannot be identified.
 #[tokio::test]
 async fn a_bootstrap_whose_reply_was_lost_is_indeterminate() {
