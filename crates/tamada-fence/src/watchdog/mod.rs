@@ -45,9 +45,9 @@ enum Command {
 struct Worker {
     events: mpsc::Sender<Event>,
     config: WatchdogConfig,
-    times: Times,
-    /// The ttl that the DCS last granted.
-    granted_ttl: Duration,
+    configured: Times,
+    /// The ttl that the DCS last granted, if that was less than requested.
+    shortened_ttl: Option<Duration>,
     running: Option<Running>,
     /// Why the device could not be started. The start is retried only when the configuration changes.
     unusable: Option<String>,
@@ -88,6 +88,10 @@ const DISCONNECT_TIME: Duration = Duration::from_millis(600);
 impl Times {
     fn of(settings: &Settings) -> Self {
         Self { ttl: settings.ttl, lock_ttl: settings.lock_ttl(), loop_wait: settings.loop_wait }
+    }
+
+    fn limited_to(self, granted: Option<Duration>) -> Self {
+        Self { lock_ttl: granted.map_or(self.lock_ttl, |granted| granted.min(self.lock_ttl)), ..self }
     }
 
     /// `ttl` minus the safety margin, in whole seconds, but at least the time until the leader demotes itself. `None`
@@ -134,8 +138,8 @@ impl Watchdog {
         let mut worker = Worker {
             events,
             config: config.clone(),
-            times: Times::of(settings),
-            granted_ttl: Duration::MAX,
+            configured: Times::of(settings),
+            shortened_ttl: None,
             running: None,
             unusable: None,
             has_no_clients: false,
@@ -159,7 +163,7 @@ impl Watchdog {
         self.send(Command::Configure(Box::new(config.clone()), Times::of(settings)));
     }
 
-    /// A lease that is shorter than the configured one may need an extra keepalive before the leader demotes itself.
+    /// A lease that is shorter than the configured one needs a shorter timeout.
     pub fn set_granted_ttl(&self, ttl: Duration) {
         self.send(Command::GrantedTtl(ttl));
     }
@@ -214,7 +218,7 @@ impl Worker {
     fn execute(&mut self, command: Command) {
         match command {
             Command::Configure(config, times) => self.configure(*config, times),
-            Command::GrantedTtl(ttl) => self.granted_ttl = ttl,
+            Command::GrantedTtl(ttl) => self.shortened_ttl = (ttl < self.configured.lock_ttl).then_some(ttl),
             Command::Publish(arm) => self.publish(arm),
             Command::Probe => self.report_state(),
             Command::NoClients => {
@@ -233,7 +237,7 @@ impl Worker {
         let same_device = (&self.config.device, self.config.driver) == (&config.device, config.driver);
         self.unusable = None;
         self.config = config;
-        self.times = times;
+        self.configured = times;
         if self.config.mode == WatchdogMode::Off || !same_device {
             self.stop();
         }
@@ -258,14 +262,18 @@ impl Worker {
 
     fn schedule_keepalive(&mut self) {
         let now = clock::now().mono;
-        let times = Times { lock_ttl: self.times.lock_ttl.min(self.granted_ttl), ..self.times };
+        let times = self.times();
         self.next_keepalive = self.running.as_ref().and_then(|Running { timeout, ends_at, .. }| {
             times.next_keepalive_in(*timeout, now, *ends_at).map(|pause| now + pause)
         });
     }
 
+    fn times(&self) -> Times {
+        self.configured.limited_to(self.shortened_ttl)
+    }
+
     fn wanted(&self) -> u32 {
-        self.times.timeout(self.config.safety_margin_seconds)
+        self.times().timeout(self.config.safety_margin_seconds)
     }
 
     fn is_required(&self) -> bool {
@@ -277,7 +285,7 @@ impl Worker {
         Device::check_access(&self.config)?;
         match self.wanted() {
             0 => {
-                let ttl = self.times.ttl.as_secs_f64();
+                let ttl = self.times().ttl.as_secs_f64();
                 Err(format!("{UNSUPPORTED} because its timeout is in whole seconds, and a ttl of {ttl} s is too short"))
             }
             _ => Ok(()),
@@ -307,9 +315,9 @@ impl Worker {
     /// Checks that the timeout which the device accepted is safe for a leader.
     fn check_timeout(&self, running: &Running) -> Result<(), String> {
         let Running { device, timeout, wanted, .. } = running;
-        let loop_wait = self.times.loop_wait.as_secs_f64();
+        let loop_wait = self.times().loop_wait.as_secs_f64();
         let slack = f64::from(*timeout) - loop_wait;
-        if *timeout < self.times.min_timeout() {
+        if *timeout < self.times().min_timeout() {
             let reason = format!("loop_wait of {loop_wait} seconds is too long for watchdog {timeout} second timeout");
             tracing::error!("{reason}");
             if device.can_be_stopped() {
@@ -353,7 +361,8 @@ impl Worker {
 
     /// Called for each confirmed renewal. The timeout is shortened to what is left of the lease.
     fn keep_alive(&mut self, ends_at: Mono) {
-        let (wanted, loop_wait, is_required) = (self.wanted(), self.times.loop_wait.as_secs_f64(), self.is_required());
+        let (wanted, loop_wait, is_required) =
+            (self.wanted(), self.times().loop_wait.as_secs_f64(), self.is_required());
         let Some(running) = &mut self.running else { return };
         running.ends_at = ends_at;
         let left = u32::try_from(clock::now().mono.until(ends_at).as_secs()).unwrap_or(u32::MAX);
@@ -469,6 +478,16 @@ mod tests {
             sent_at = sent_at + pause;
         }
         sent_at + counts
+    }
+
+    #[test]
+    fn a_shorter_grant_lowers_the_longest_safe_timeout() {
+        let times = Times::of(&Settings { ttl: Duration::from_secs(60), ..Settings::default() });
+        let timeouts = |granted: Option<u64>| {
+            let times = times.limited_to(granted.map(Duration::from_secs));
+            (times.min_timeout(), times.timeout(Some(5)))
+        };
+        assert_eq!([None, Some(40), Some(90)].map(timeouts), [(45, 55), (30, 39), (45, 55)]);
     }
 
     #[test]
