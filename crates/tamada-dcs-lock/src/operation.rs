@@ -22,11 +22,24 @@ pub struct Holder {
     /// The revision of the lock for which a release was last sent. That request may still arrive, and delete the lock
     /// under a running primary, so the key is rewritten before it counts as held again.
     released: Option<Revision>,
+    /// The value of `released` before that request.
+    released_before: Option<Revision>,
 }
 
 impl Holder {
     pub fn new(name: &MemberName) -> Self {
-        Self { name: name.as_str().into(), member_key: Key::made(member_key(name)), released: None }
+        Self {
+            name: name.as_str().into(),
+            member_key: Key::made(member_key(name)),
+            released: None,
+            released_before: None,
+        }
+    }
+
+    /// Call this when the transaction of an [`Access::Write`] has certainly not been applied. The lock then needs no
+    /// rewrite, which a full DCS would refuse.
+    pub fn release_failed(&mut self) {
+        self.released = self.released_before;
     }
 
     pub fn is_named_in(&self, lock: &Found) -> bool {
@@ -238,6 +251,7 @@ impl Operation {
 
     fn send_release(holder: &mut Holder, own: Option<&Found>, status: Option<FinalStatus>, attempts_left: u32) -> Next {
         let lock = own.map(|lock| lock.modified);
+        holder.released_before = holder.released;
         holder.released = lock.or(holder.released);
         Next::Send(Self(Step::Release { lock, status, attempts_left }))
     }

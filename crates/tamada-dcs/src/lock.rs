@@ -53,6 +53,9 @@ pub async fn run(
         let response = match dcs.send(&operation, deadline).await {
             Ok(response) => response,
             Err(error) => {
+                if operation.access() == Access::Write && matches!(error.result, WriteResult::Failed(_)) {
+                    dcs.holder().release_failed();
+                }
                 let Some((reason, smaller)) = error.no_space.zip(operation.without_updates()) else {
                     return error.result;
                 };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tamada_dcs::{DcsError, Freshness, Renewal, WriteResult};
 use tamada_etcd_proto::PutRequest;
-use tamada_model::{Document, Lsn, Status};
+use tamada_model::{Document, Lsn, ShutdownPosition, Status, Timeline};
 
 use crate::admin;
 use crate::server::{ServerSpec, newest};
@@ -24,10 +24,15 @@ async fn the_leader_keeps_the_lock_when_etcd_is_full() {
     done(dcs.renew_leader(Renewal { status, failsafe: None }, TIMEOUT).await);
     let cluster = dcs.read(Freshness::Linearizable, TIMEOUT).await.expect("reading goes on");
     assert_eq!((cluster.leader.is_some(), cluster.status.optime), (true, Lsn::ZERO));
+    let (timeline, end) = (Timeline::FIRST, Lsn::new(2));
+    let last = Some(ShutdownPosition { timeline, checkpoint: end, publish: end });
     let assert_no_space = |result| match result {
         WriteResult::Failed(DcsError::Refused(reason)) => assert!(reason.contains("NOSPACE"), "{reason}"),
         other => panic!("{other:?}"),
     };
+    // A refused release leaves a lock that can still be renewed without a write.
+    assert_no_space(dcs.release_leader(last, TIMEOUT).await);
+    done(dcs.renew_leader(Renewal::default(), TIMEOUT).await);
     assert_no_space(dcs.set_config(&Document::new(), None, TIMEOUT).await);
     assert_no_space(
         open(&server.config(), "space", "b", Duration::from_secs(30))
