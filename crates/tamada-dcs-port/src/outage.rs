@@ -22,6 +22,7 @@ pub struct OutageLog(Mutex<Option<Outage>>);
 struct Outage {
     began: Mono,
     logged: Mono,
+    last_failure: Mono,
     /// A refusal needs an operator, so it is logged even during an outage that began with a timeout.
     was_refused: bool,
     failed: BTreeSet<&'static str>,
@@ -37,7 +38,7 @@ impl OutageLog {
     }
 
     pub fn succeeded(&self, operation: &'static str, dcs: &str) {
-        if let Some(began) = self.record_success(operation) {
+        if let Some(began) = self.record_success(operation, mono()) {
             info!("requests to {dcs} succeed again, after {:.1} s", mono().since(began).as_secs_f64());
         }
     }
@@ -49,10 +50,11 @@ impl OutageLog {
         // An operation that worked during the outage now fails for another cause.
         let Some(outage) = current.as_mut().filter(|outage| !outage.succeeded.contains(operation)) else {
             let (failed, succeeded) = ([operation].into(), BTreeSet::new());
-            *current = Some(Outage { began: now, logged: now, was_refused, failed, succeeded });
+            *current = Some(Outage { began: now, logged: now, last_failure: now, was_refused, failed, succeeded });
             return true;
         };
         outage.failed.insert(operation);
+        outage.last_failure = now;
         let is_due = (was_refused && !outage.was_refused) || now.since(outage.logged) >= REMINDER;
         outage.was_refused |= was_refused;
         if is_due {
@@ -62,8 +64,10 @@ impl OutageLog {
     }
 
     /// Returns the start of the outage that this success ends.
-    fn record_success(&self, operation: &'static str) -> Option<Mono> {
+    fn record_success(&self, operation: &'static str, now: Mono) -> Option<Mono> {
         let mut current = self.locked();
+        // The operation that failed was not needed again.
+        current.take_if(|outage| now.since(outage.last_failure) >= REMINDER);
         current.as_mut()?.succeeded.insert(operation);
         current.take_if(|outage| outage.failed.contains(operation)).map(|outage| outage.began)
     }
@@ -90,15 +94,22 @@ mod tests {
         assert!(log.record_failure("read", &refusal, at(3)));
         assert!(!log.record_failure("renew", &refusal, at(302)));
         assert!(log.record_failure("read", &refusal, at(303)));
-        assert_eq!(log.record_success("read"), Some(at(1)));
+        assert_eq!(log.record_success("read", at(304)), Some(at(1)));
         assert!(log.record_failure("renew", &timeout, at(304)));
+    }
+
+    #[test]
+    fn a_failure_that_is_not_repeated_is_forgotten() {
+        let log = OutageLog::default();
+        assert!(log.record_failure("acquire", &DcsError::Unreachable("timed out".into()), at(1)));
+        assert_eq!(log.record_success("acquire", at(864_000)), None);
     }
 
     #[test]
     fn successful_reads_neither_end_an_outage_of_writes_nor_hide_the_next_one() {
         let (log, full) = (OutageLog::default(), DcsError::Refused("no space".into()));
         assert!(log.record_failure("touch", &full, at(1)));
-        assert_eq!(log.record_success("read"), None);
+        assert_eq!(log.record_success("read", at(1)), None);
         assert!(!log.record_failure("touch", &full, at(2)));
         assert!(log.record_failure("read", &DcsError::Unreachable("timed out".into()), at(3)));
     }
