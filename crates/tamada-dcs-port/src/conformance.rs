@@ -152,6 +152,8 @@ pub const CHECKS: &[Check] = checks! {
         another_process_with_the_same_name_does_not_acquire [has_sessions]
         renewing_keeps_the_lock_beyond_its_ttl
         an_unrenewed_lock_expires_after_its_ttl_and_not_before
+        a_renewed_lock_expires_after_its_ttl_and_not_before
+        a_taken_lock_expires_after_its_ttl_and_not_before
         renewing_never_overwrites_another_holder
         renewing_recreates_a_lock_that_vanished
         a_restarted_holder_keeps_its_lock

@@ -14,6 +14,8 @@ use crate::{Dcs, DcsError, Freshness, Renewal, WriteResult};
 
 /// The timeout of a call during the fault.
 const BRIEF: Duration = Duration::from_millis(500);
+/// How often another member tries to acquire the lock. Its first attempts may fail on a connection that has died.
+const ATTEMPTS: u32 = 5;
 /// Longer than a server needs to accept its clients again, on a busy machine.
 const RECOVERY: Duration = Duration::from_secs(90);
 
@@ -40,10 +42,7 @@ impl Fault {
         expect(&format!("the fault is logged once: {logged:#?}"), (1..=most_lines).contains(&logged.len()))?;
 
         if self != Self::RestartedEmpty || server.guarantees().notices_data_loss {
-            let stolen = b.acquire_leader(BRIEF * 4).await;
-            let is_too_early = matches!(stolen, WriteResult::Done(_)) && server.now() < lease_ends;
-            expect("no other member gets the lock during the lease", !is_too_early)?;
-            b.release_leader(None, BRIEF * 4).await;
+            is_not_acquired(&b, || server.now() < lease_ends).await?;
         }
         let renews = async || matches!(a.renew_leader(Renewal::default(), TIMEOUT).await, WriteResult::Done(_));
         eventually("the leader renews again", RECOVERY, renews).await?;
@@ -89,4 +88,16 @@ impl Fault {
         }
         Ok(())
     }
+}
+
+async fn is_not_acquired(other: &Arc<dyn Dcs>, lease_runs: impl Fn() -> bool) -> CheckResult {
+    for _ in 0..ATTEMPTS {
+        match other.acquire_leader(BRIEF * 4).await {
+            WriteResult::Done(_) if lease_runs() => return Err("another member got the lock during the lease".into()),
+            WriteResult::Done(_) | WriteResult::Conflict => break,
+            WriteResult::Indeterminate(_) | WriteResult::Failed(_) => tokio::time::sleep(BRIEF).await,
+        }
+    }
+    other.release_leader(None, BRIEF * 4).await;
+    Ok(())
 }

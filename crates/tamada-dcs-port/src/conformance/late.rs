@@ -10,7 +10,7 @@ use tamada_model::{Lsn, MemberName, SyncState};
 use super::lock::{ended, status};
 use super::proxy::HoldingProxy;
 use super::{CheckResult, LONG_TTL, Server, TIMEOUT, done, eventually, expect, expect_eq, leader, read_cluster};
-use crate::{Dcs, Renewal, WriteResult};
+use crate::{Dcs, LockResult, Renewal, WriteResult};
 
 /// No operation takes this many requests.
 const MOST_ROUNDS: usize = 20;
@@ -20,6 +20,9 @@ const BRIEF: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 pub enum Late {
     Acquire,
+    Take,
+    /// A renewal that re-creates the lock.
+    Recreation,
     Renewal,
     ReleaseAfterAcquiring,
     ReleaseAfterRenewing,
@@ -28,8 +31,10 @@ pub enum Late {
 }
 
 impl Late {
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 8] = [
         Self::Acquire,
+        Self::Take,
+        Self::Recreation,
         Self::Renewal,
         Self::ReleaseAfterAcquiring,
         Self::ReleaseAfterRenewing,
@@ -63,7 +68,11 @@ impl Late {
         round.connect().await?;
         let guarantees = server.guarantees();
         let result = match self {
-            Self::Acquire => round.acquire().await,
+            Self::Acquire => round.create(async |a, timeout| a.acquire_leader(timeout).await).await,
+            Self::Take => round.create(async |a, timeout| a.take_leader(timeout).await).await,
+            Self::Recreation => {
+                round.create(async |a, timeout| a.renew_leader(Renewal::default(), timeout).await).await
+            }
             Self::Renewal => round.renewal(guarantees.atomic_renewal).await,
             Self::ReleaseAfterAcquiring => round.release_after_acquiring(guarantees.late_release_is_harmless).await,
             Self::ReleaseAfterRenewing => round.release_after_renewing(guarantees.late_release_is_harmless).await,
@@ -137,11 +146,11 @@ impl Round {
         expect_eq("position", read_cluster(&self.b).await?.status.optime, Lsn::new(position))
     }
 
-    /// On every DCS, a late acquisition does not take the lock from another member.
-    async fn acquire(&mut self) -> CheckResult {
+    /// On every DCS, a late write of a free lock does not take it from a later leader.
+    async fn create(&mut self, operation: impl AsyncFnOnce(Arc<dyn Dcs>, Duration) -> LockResult) -> CheckResult {
         done(self.a.acquire_leader(TIMEOUT).await)?;
         self.free_the_lock().await?;
-        self.hold(async |a, timeout| a.acquire_leader(timeout).await).await;
+        self.hold(operation).await;
         self.lead_as_b(200).await?;
         self.proxy.deliver().await;
         self.expect_leader("b").await
@@ -188,7 +197,7 @@ impl Round {
         self.expect_leader("a").await
     }
 
-    /// On every DCS, a late release does not free another member's lock.
+    /// On every DCS, a late release neither frees another member's lock nor overwrites its `/status`.
     async fn release_after_another_leader(&mut self, is_atomic: bool) -> CheckResult {
         done(self.a.acquire_leader(TIMEOUT).await)?;
         self.hold(async |a, timeout| a.release_leader(Some(ended(2, 100)), timeout).await).await;
@@ -199,7 +208,7 @@ impl Round {
         self.lead_as_b(200).await?;
         self.proxy.deliver().await;
         self.expect_leader("b").await?;
-        if is_atomic { self.expect_position(200).await } else { Ok(()) }
+        self.expect_position(200).await
     }
 
     /// On every DCS, rewriting `/sync` with its own value makes a late write fail.

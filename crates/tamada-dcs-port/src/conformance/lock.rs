@@ -1,6 +1,7 @@
 //! Conformance checks for the leader lock.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{Lsn, MemberName, ShutdownPosition, Status, Timeline, TimelineFingerprint};
@@ -9,7 +10,7 @@ use super::{
     CheckResult, Expiry, Fixture, LONG_TTL, TIMEOUT, conflict, done, expect, expect_eq, leader, member_record,
     read_cluster, times,
 };
-use crate::{Renewal, WriteResult};
+use crate::{BoxFuture, Dcs, LockResult, Renewal, WriteResult};
 
 pub async fn only_one_acquires(fixture: Fixture) -> CheckResult {
     let (a, b) = (fixture.open("a"), fixture.open("b"));
@@ -72,13 +73,35 @@ pub async fn renewing_keeps_the_lock_beyond_its_ttl(fixture: Fixture) -> CheckRe
     conflict(b.acquire_leader(TIMEOUT).await)
 }
 
-/// The holder counts the ttl from the moment it sent the request. Fencing depends on this guarantee.
 pub async fn an_unrenewed_lock_expires_after_its_ttl_and_not_before(fixture: Fixture) -> CheckResult {
-    let (a, b) = (fixture.open_with_short_ttl("a"), fixture.open("b"));
+    let a = fixture.open_with_short_ttl("a");
     done(a.touch_member(&member_record(1), TIMEOUT).await)?;
+    lasts_as_granted(fixture, a, |a| a.acquire_leader(TIMEOUT)).await
+}
+
+pub async fn a_renewed_lock_expires_after_its_ttl_and_not_before(fixture: Fixture) -> CheckResult {
+    let a = fixture.open_with_short_ttl("a");
+    done(a.acquire_leader(TIMEOUT).await)?;
+    lasts_as_granted(fixture, a, |a| a.renew_leader(Renewal::default(), TIMEOUT)).await
+}
+
+pub async fn a_taken_lock_expires_after_its_ttl_and_not_before(fixture: Fixture) -> CheckResult {
+    let a = fixture.open_with_short_ttl("a");
+    done(a.touch_member(&member_record(1), TIMEOUT).await)?;
+    lasts_as_granted(fixture, a, |a| a.take_leader(TIMEOUT)).await
+}
+
+/// The holder counts the ttl from the moment it sent the request. Fencing depends on this guarantee. Half of the
+/// session has passed by then, so the operation must renew it.
+async fn lasts_as_granted(
+    fixture: Fixture,
+    a: Arc<dyn Dcs>,
+    operation: fn(&dyn Dcs) -> BoxFuture<'_, LockResult>,
+) -> CheckResult {
+    let b = fixture.open("b");
     fixture.sleep(fixture.backend.shortest_ttl() / 2).await;
     let sent_at = fixture.backend.now();
-    let end = sent_at + done(a.acquire_leader(TIMEOUT).await)?.ttl;
+    let end = sent_at + done(operation(&*a).await)?.ttl;
     drop(a);
     loop {
         let reply = b.acquire_leader(TIMEOUT).await;
