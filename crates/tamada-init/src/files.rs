@@ -1,9 +1,13 @@
 //! Creates a batch of files and directories: all of them or none, and never over an existing file.
 
-use std::fs::{self, DirBuilder, OpenOptions, Permissions};
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, chown, fchown};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
+
+use rustix::fs::{AtFlags, Mode, OFlags, fchmod, mkdirat, open, openat, unlinkat};
 
 use crate::error::Error;
 
@@ -60,16 +64,11 @@ impl Batch {
 
     pub fn create(&self, hint: &'static str) -> Result<(), Error> {
         self.check_absent(hint)?;
-        let mut created = Vec::new();
-        self.create_each(&mut created).inspect_err(|_| {
-            for path in created.iter().rev() {
-                // The first error is the one to report.
-                let _ = fs::remove_file(path).or_else(|_| fs::remove_dir(path));
-            }
-        })
+        let mut created = Created::default();
+        self.create_each(&mut created).inspect_err(|_| created.remove())
     }
 
-    fn create_each(&self, created: &mut Vec<PathBuf>) -> Result<(), Error> {
+    fn create_each(&self, created: &mut Created) -> Result<(), Error> {
         for (path, access) in &self.directories {
             create_directory(path, *access, created).map_err(Error::io("create the directory", path))?;
         }
@@ -80,23 +79,52 @@ impl Batch {
     }
 }
 
-fn create_directory(path: &Path, access: Access, created: &mut Vec<PathBuf>) -> io::Result<()> {
-    if path.as_os_str().is_empty() || path.is_dir() {
-        return Ok(());
+/// What a batch has created, to be removed if the batch fails.
+#[derive(Default)]
+struct Created {
+    /// Each with its parent.
+    directories: Vec<(OwnedFd, OsString)>,
+    files: Vec<PathBuf>,
+}
+
+impl Created {
+    /// Ignores errors, because the one that failed the batch is the one to report.
+    fn remove(&self) {
+        for path in &self.files {
+            let _ = fs::remove_file(path);
+        }
+        for (parent, name) in self.directories.iter().rev() {
+            let _ = unlinkat(parent, name.as_os_str(), AtFlags::REMOVEDIR);
+        }
     }
-    if let Some(parent) = path.parent() {
-        create_directory(parent, PUBLIC_DIRECTORY, created)?;
-    }
-    DirBuilder::new().mode(PRIVATE_DIRECTORY.mode).create(path)?;
-    created.push(path.to_owned());
-    fs::set_permissions(path, Permissions::from_mode(access.mode))?;
-    chown(path, access.uid, access.gid)
+}
+
+/// Root creates directories inside those of `postgres`, and that user could replace a new one with a symbolic link.
+/// So a new directory is used only through its descriptor.
+fn create_directory(path: &Path, access: Access, created: &mut Created) -> io::Result<OwnedFd> {
+    let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+    let (Some(parent), Some(name), false) = (path.parent(), path.file_name(), path.is_dir()) else {
+        return Ok(open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?);
+    };
+    let parent = create_directory(parent, PUBLIC_DIRECTORY, created)?;
+    mkdirat(&parent, name, Mode::RWXU)?;
+    let directory = set_directory_access(&parent, name, access);
+    created.directories.push((parent, name.to_owned()));
+    directory
+}
+
+fn set_directory_access(parent: &OwnedFd, name: &OsStr, access: Access) -> io::Result<OwnedFd> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let directory = openat(parent, name, flags, Mode::empty())?;
+    fchmod(&directory, Mode::from_raw_mode(access.mode))?;
+    fchown(&directory, access.uid, access.gid)?;
+    Ok(directory)
 }
 
 /// The file is private until it has its owner. The mode is set explicitly, so the umask has no effect.
-fn create_file(path: &Path, text: &str, access: Access, created: &mut Vec<PathBuf>) -> io::Result<()> {
+fn create_file(path: &Path, text: &str, access: Access, created: &mut Created) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(PRIVATE.mode).open(path)?;
-    created.push(path.to_owned());
+    created.files.push(path.to_owned());
     fchown(&file, access.uid, access.gid)?;
     file.set_permissions(Permissions::from_mode(access.mode))?;
     file.write_all(text.as_bytes())?;
@@ -106,6 +134,18 @@ fn create_file(path: &Path, text: &str, access: Access, created: &mut Vec<PathBu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_link_in_place_of_a_new_directory_is_not_followed() {
+        let base = std::env::temp_dir().join(format!("tamada-link-{}", std::process::id()));
+        let mut created = Created::default();
+        let parent = create_directory(&base, PRIVATE_DIRECTORY, &mut created).unwrap();
+        create_directory(&base.join("other"), PRIVATE_DIRECTORY, &mut created).unwrap();
+        std::os::unix::fs::symlink("other", base.join("new")).unwrap();
+        assert!(set_directory_access(&parent, OsStr::new("new"), PUBLIC_DIRECTORY).is_err());
+        assert_eq!(fs::metadata(base.join("other")).unwrap().permissions().mode() & 0o777, 0o700);
+        fs::remove_dir_all(&base).unwrap();
+    }
 
     #[test]
     fn a_batch_that_fails_removes_what_it_created_and_nothing_else() {
