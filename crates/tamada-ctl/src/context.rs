@@ -78,14 +78,22 @@ impl Context {
     }
 
     /// The cluster named on the command line, else the configured scope.
-    pub fn scope(&self, named: Option<&str>) -> Result<String, Failure> {
+    pub fn scope(&mut self, named: Option<&str>) -> Result<String, Failure> {
         let scope = match named {
             Some(named) => Some(named.to_owned()),
-            None => self.configured_scope()?,
+            None => self.default_scope()?,
         };
         scope.ok_or_else(|| {
             Failure::command("No cluster name was provided, and the configuration has no scope. Name the cluster")
         })
+    }
+
+    /// For a command that needs a cluster name and was given none.
+    pub fn default_scope(&mut self) -> Result<Option<String>, Failure> {
+        if self.setup.scope().is_none() {
+            self.setup.use_fallback();
+        }
+        self.configured_scope()
     }
 
     pub fn configured_scope(&self) -> Result<Option<String>, Failure> {

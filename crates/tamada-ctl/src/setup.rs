@@ -20,6 +20,8 @@ use crate::failure::Failure;
 
 pub struct Setup {
     local: LocalConfig,
+    /// The installed file with the variables applied, if only `PATRONI_RAFT_*` variables kept it from being `local`.
+    fallback: Option<LocalConfig>,
     dcs_url: Option<String>,
     insecure: bool,
     /// The error says why the installed file could not be read. Only commands that need a configuration fail with it.
@@ -42,16 +44,29 @@ impl Setup {
         if let Some(url) = &dcs_url {
             dcs_from_url(url).map_err(|error| Failure::Command(error.to_string()))?;
         }
-        let mut setup = Self { local, dcs_url, insecure: global.flag(INSECURE), checked: None };
+        let mut setup = Self { local, fallback: None, dcs_url, insecure: global.flag(INSECURE), checked: None };
         // The installed file is the last resort, so that it changes nothing for a caller with another source.
-        let has_source = named.is_some() || user_file.is_some() || setup.names_dcs();
-        if let Some(file) = env.installed_config_file().filter(|_| !has_source) {
+        let has_source = named.is_some() || user_file.is_some() || setup.dcs_url.is_some();
+        let Some(file) = env.installed_config_file().filter(|_| !has_source) else { return Ok(setup) };
+        if names_only_raft(&setup.local) {
+            setup.fallback = load_installed(file, env).ok().filter(names_only_raft);
+            if setup.check().is_err() {
+                setup.use_fallback();
+            }
+        } else if !setup.names_dcs() {
             match load_installed(file, env) {
                 Ok(local) => setup.local = local,
                 Err(message) => setup.checked = Some(Err(message)),
             }
         }
         Ok(setup)
+    }
+
+    /// For a command that the variables alone cannot serve. Others must not see the file, which may be another cluster's.
+    pub fn use_fallback(&mut self) {
+        if let Some(local) = self.fallback.take() {
+            (self.local, self.checked) = (local, None);
+        }
     }
 
     /// Fails if the installed configuration was needed and could not be read.
@@ -71,9 +86,9 @@ impl Setup {
         Some(tamada_model::document::scalar_text(scope)).filter(|scope| !scope.is_empty())
     }
 
-    /// The configuration of a running agent. Certificates are checked as in its other requests to members.
+    /// The configuration of a running agent. Its requests carry the password, so certificates are verified as by `tamadactl`.
     pub fn of_member(local: LocalConfig) -> Self {
-        Self { local, dcs_url: None, insecure: true, checked: None }
+        Self { local, fallback: None, dcs_url: None, insecure: false, checked: None }
     }
 
     pub fn citus_group(&self) -> Option<i64> {
@@ -140,6 +155,10 @@ impl Setup {
     }
 }
 
+fn names_only_raft(local: &LocalConfig) -> bool {
+    rows::DCS_SECTIONS.iter().all(|store| local.document().contains_key(*store) == (*store == "raft"))
+}
+
 fn load_installed(file: &Path, env: &Env) -> Result<LocalConfig, String> {
     if let Err(error) = std::fs::File::open(file) {
         return Err(format!(
@@ -165,6 +184,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_dashboard_verifies_certificates_unless_ctl_insecure_is_set() {
+        for (ctl, insecure) in [("cacert: ca.crt", false), ("insecure: true", true)] {
+            let text = format!("{{scope: main, etcd3: {{host: '127.0.0.1:1'}}, ctl: {{{ctl}}}}}");
+            let local = load(None, Env::new([("PATRONI_CONFIGURATION".to_owned(), text)]).configuration());
+            assert_eq!(Setup::of_member(local.ok().unwrap()).ctl().ok().unwrap().insecure, insecure, "{ctl}");
+        }
+    }
+
+    #[test]
     fn the_installed_file_is_read_only_without_another_source() {
         let base = std::env::temp_dir().join(format!("tamadactl-installed-{}", std::process::id()));
         std::fs::create_dir_all(base.join("patroni")).unwrap();
@@ -181,6 +209,18 @@ mod tests {
         assert_eq!(setup(&[("PATRONICTL_CONFIG_FILE", own.to_str().unwrap())]).scope().as_deref(), Some("own"));
         assert_eq!(setup(&[("PATRONI_ETCD3_HOST", "127.0.0.1:1")]).scope(), None);
         assert_eq!(setup(&[("DCS_URL", "etcd3://127.0.0.1:1")]).scope(), None);
+
+        let voters = [("PATRONI_RAFT_PARTNER_ADDRS", "'127.0.0.1:1','127.0.0.1:2','127.0.0.1:3'")];
+        let mut with_voters = setup(&voters);
+        assert_eq!(with_voters.scope(), None);
+        with_voters.use_fallback();
+        assert_eq!(with_voters.scope().as_deref(), Some("installed"));
+        assert_eq!(setup(&[("PATRONI_RAFT_PASSWORD", "secret")]).scope().as_deref(), Some("installed"));
+        std::fs::write(&installed, "{scope: installed, etcd3: {host: '127.0.0.1:1'}}").unwrap();
+        let mut for_other_dcs = setup(&voters);
+        for_other_dcs.use_fallback();
+        assert_eq!(for_other_dcs.scope(), None);
+
         std::fs::write(&installed, "scope: [").unwrap();
         assert!(setup(&[]).require_usable().is_err());
         std::fs::remove_dir_all(&base).unwrap();

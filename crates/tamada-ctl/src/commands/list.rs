@@ -22,7 +22,7 @@ pub async fn topology(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 
 async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: Columns) -> Result<(), Failure> {
     let scopes = match args.texts(CLUSTER) {
-        [] => ctx.configured_scope()?.into_iter().collect::<Vec<_>>(),
+        [] => ctx.default_scope()?.into_iter().collect::<Vec<_>>(),
         named => named.to_vec(),
     };
     if scopes.is_empty() {
