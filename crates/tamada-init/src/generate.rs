@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::files::{Batch, PRIVATE, PUBLIC};
 use crate::host::{Address, HostArgument};
 use crate::record::{AUTHORITY_DIR, Record};
-use crate::render::{self, CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE};
+use crate::render::{self, CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE, REST_PORT};
 
 pub fn create(options: Options, output: Option<PathBuf>) -> Result<String, Error> {
     let directory = output.unwrap_or_else(|| PathBuf::from(&options.name));
@@ -29,13 +29,26 @@ pub fn create(options: Options, output: Option<PathBuf>) -> Result<String, Error
         _ => "\nThe cluster starts when all its voters run.",
     };
     Ok(format!(
-        "Wrote the cluster {} to {}.\n{}{note}\nKeep {} private and off the hosts. It is needed only to add a host or to \
-         renew certificates.",
+        "Wrote the cluster {} to {}.\n{}{note}\n\n{}\n\n\
+         Move {} off the hosts, to a private place: it has the CA's key and all passwords.\n\
+         It is needed only to add a host or to renew certificates.",
         cluster.options.name,
         directory.display(),
         next_steps(cluster.hosts.iter(), &directory),
+        dashboard_steps(&cluster, &directory),
         directory.join(AUTHORITY_DIR).display(),
     ))
+}
+
+fn dashboard_steps(cluster: &Cluster, directory: &Path) -> String {
+    let urls = cluster.members().take(1).map(|host| format!("https://{}/ui", host.address.with_port(REST_PORT)));
+    format!(
+        "The dashboard will be at {}, and on every other database host.\n\
+         Let your browser trust {}, and log in as admin. On a host, this shows the password:\n\n  \
+         sudo grep 'username: admin' {CONFIG_DIR}/{MEMBER_FILE}",
+        urls.collect::<String>(),
+        directory.join(AUTHORITY_DIR).join(CA_CERTIFICATE).display(),
+    )
 }
 
 pub fn add(directory: &Path, arguments: Vec<HostArgument>) -> Result<String, Error> {

@@ -93,7 +93,7 @@ raft:
 
 fn restapi(host: &Host, secrets: &Secrets) -> String {
     format!(
-        "# Health checks need only HTTPS. Changes need a certificate of this cluster, and the password.
+        "# Health checks need only HTTPS, and the dashboard the password. Changes also need a certificate of this cluster.
 restapi:
   listen: '{}'
   connect_address: '{}'

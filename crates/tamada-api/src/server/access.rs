@@ -53,6 +53,29 @@ pub(super) async fn check_costly_read(
     check_client(policy, report, peer, headers, policy.has_allowlist()).await
 }
 
+/// The same for the dashboard, except that a password makes the client certificate unnecessary. A browser would present
+/// its certificate with any request, and the cluster's CA is often trusted by PostgreSQL and the DCS too. With
+/// `verify_client: required`, the TLS handshake still demands one.
+pub(super) async fn check_dashboard(
+    policy: &Policy,
+    report: &Report,
+    peer: Peer,
+    headers: &HeaderMap,
+) -> Result<(), ApiResponse> {
+    if policy.expected_auth.is_none() {
+        return check_costly_read(policy, report, peer, headers).await;
+    }
+    if policy.has_allowlist() {
+        check_address(policy, report, peer).await?;
+    }
+    check_password(policy, headers)
+}
+
+async fn check_address(policy: &Policy, report: &Report, peer: Peer) -> Result<(), ApiResponse> {
+    let is_allowed = policy.allows(peer.address.ip()) || is_member(policy, report, peer.address.ip()).await;
+    if is_allowed { Ok(()) } else { Err(ApiResponse::text(StatusCode::FORBIDDEN, "Access is denied")) }
+}
+
 async fn check_client(
     policy: &Policy,
     report: &Report,
@@ -60,8 +83,8 @@ async fn check_client(
     headers: &HeaderMap,
     checks_address: bool,
 ) -> Result<(), ApiResponse> {
-    if checks_address && !policy.allows(peer.address.ip()) && !is_member(policy, report, peer.address.ip()).await {
-        return Err(ApiResponse::text(StatusCode::FORBIDDEN, "Access is denied"));
+    if checks_address {
+        check_address(policy, report, peer).await?;
     }
     if policy.requires_certificate() && !peer.has_certificate {
         return Err(ApiResponse::text(StatusCode::FORBIDDEN, "client certificate required"));

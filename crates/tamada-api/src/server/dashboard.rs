@@ -34,13 +34,13 @@ const HEADERS: &[(&str, &str)] = &[
 const CHALLENGE: &[(&str, &str)] = &[("www-authenticate", "Basic realm=\"Tamada dashboard\", charset=\"UTF-8\"")];
 
 impl<D: AgentHandle> Server<D> {
-    /// The dashboard shows what `POST /tamada/diagnostics` reveals, so it is protected like a write.
+    /// The dashboard shows what `POST /tamada/diagnostics` reveals, so it is not open like other reads.
     pub(super) async fn dashboard(&self, peer: access::Peer, path: &str, headers: &HeaderMap) -> ApiResponse {
         let Some((_, file)) = path.trim_start_matches('/').split_once('/') else {
             // The location is relative, so that it also works behind a proxy that adds a prefix.
             return ApiResponse::text(StatusCode::FOUND, "").with_headers(&[("location", "ui/")]);
         };
-        let response = match access::check_costly_read(&self.policy(), &self.agent.report(), peer, headers).await {
+        let response = match access::check_dashboard(&self.policy(), &self.agent.report(), peer, headers).await {
             Err(refusal @ ApiResponse::Unauthorized(_)) => refusal.with_headers(CHALLENGE),
             Err(refusal) => refusal,
             Ok(()) => match self.agent.dashboard(file) {

@@ -35,6 +35,15 @@ async fn every_path_obeys_the_allowlist() {
 }
 
 #[tokio::test]
+async fn the_password_does_not_replace_the_allowlist() {
+    let authentication = Some(BasicAuth { username: "admin".into(), password: Secret::new("s3:cret") });
+    let allowlist = vec!["10.0.0.0/8".into()];
+    let server = start_with(fixture::leader(), RestApiConfig { authentication, allowlist, ..config() });
+    let login = "Authorization: Basic YWRtaW46czM6Y3JldA==\r\n";
+    assert_eq!(server.call_with("GET", "/ui/state", login, "").await, "403 Access is denied");
+}
+
+#[tokio::test]
 async fn a_configured_header_cannot_weaken_the_content_security_policy() {
     let http_extra_headers = vec![("Content-Security-Policy".into(), "default-src *".into())];
     let authentication = Some(BasicAuth { username: "admin".into(), password: Secret::new("secret") });

@@ -97,7 +97,7 @@ async fn verify_client_decides_which_requests_need_a_certificate() {
 
 /// The test's agent has no dashboard, so an admitted request gets 404.
 #[tokio::test]
-async fn the_dashboard_needs_the_client_certificate_that_writes_need() {
+async fn without_a_password_the_dashboard_needs_a_client_certificate() {
     let pki = pki();
     let server = start_with(fixture::leader(), https(&pki, VerifyClient::Optional));
     let url = format!("https://{}/ui/state", server.address);

@@ -32,6 +32,22 @@ fn as_superuser(hosts: &Hosts, from: usize, leader: usize, options: &str, sql: &
     hosts.run(from, &format!("psql 'host={address} user=postgres password={password} {options}' -c {sql}"))
 }
 
+/// With only what a browser has: the CA's certificate and the password.
+fn open_the_dashboard(hosts: &Hosts, report_of_init: &str) {
+    let (url, show_password) = ("https://10.0.0.1:8008/ui", "sudo grep 'username: admin' /etc/tamada/tamada.yml");
+    for text in [README, report_of_init] {
+        assert!(text.contains(url) && text.contains(show_password), "{text}");
+    }
+    let line = hosts.succeeds(1, show_password);
+    let login = format!("-u admin:{}", line.split('\'').nth(1).unwrap());
+    let curl = "curl -sSL -m 30 --noproxy '*' --cacert /etc/tamada/ca.crt -o /dev/null -w '%{http_code}'";
+    let status = |arguments: &str| hosts.succeeds(1, &format!("{curl} {arguments}"));
+    assert_eq!(status(url), "401");
+    assert_eq!(status(&format!("{login} {url}")), "200");
+    wait("the dashboard has a state", || (status(&format!("{login} {url}/state")) == "200").then_some(()));
+    assert_eq!(status(&format!("{login} -X POST {}", url.replace("/ui", "/reload"))), "403");
+}
+
 fn follow_the_readme() {
     let lines: Vec<_> = commands().into_iter().flat_map(str::lines).collect();
     let [apt, init, copy, install, start, list, doctor, switchover, create_user, psql] = lines[..] else {
@@ -40,7 +56,8 @@ fn follow_the_readme() {
     assert!(apt.contains(concat!("tamada_", env!("CARGO_PKG_VERSION"), "_")), "{apt}");
     assert_eq!([copy, install], ["scp -r main/db1 10.0.0.1:", "sudo tamada init install db1"]);
     let mut hosts = Hosts::new(3);
-    assert!(hosts.succeeds(0, init).contains(start));
+    let report = hosts.succeeds(0, init);
+    assert!(report.contains(start));
     for host in 0..3 {
         hosts.set_up(host, &format!("db{}", host + 1));
     }
@@ -48,6 +65,7 @@ fn follow_the_readme() {
     assert!(hosts.succeeds(2, list).contains("Leader"));
     assert!(doctor.starts_with("sudo tamadactl doctor"));
     hosts.wait_until_healthy(1);
+    open_the_dashboard(&hosts, &report);
     let reply = hosts.succeeds(1, switchover);
     assert!(reply.contains("Successfully switched over"), "{reply}");
     let leader = index_of(&hosts.wait_for_replicas(0, 2));
