@@ -65,6 +65,7 @@ name: {name}
 restapi:
   listen: 127.0.0.1:{rest}
   connect_address: 127.0.0.1:{rest}
+  authentication: {{username: admin, password: '{password}'}}
 {dcs}{voter}
 bootstrap:
   dcs:

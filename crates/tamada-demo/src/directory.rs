@@ -10,6 +10,7 @@ use crate::configuration::{ETCD, MEMBERS, ROUTER, Settings, random_text};
 use crate::host::Owner;
 
 const PREFIX: &str = "tamada-demo.";
+const RANDOM_DIGITS: usize = 6;
 const PID_FILE: &str = "demo.pid";
 
 pub struct Directory {
@@ -23,7 +24,7 @@ impl Directory {
         let is_own =
             |metadata: fs::Metadata| metadata.is_dir() && metadata.uid() == rustix::process::geteuid().as_raw();
         entries
-            .filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX))
+            .filter(|entry| entry.file_name().to_str().is_some_and(is_demo_name))
             .filter(|entry| entry.metadata().is_ok_and(is_own))
             .map(|entry| Self { path: entry.path() })
             .collect()
@@ -41,7 +42,7 @@ impl Directory {
 
     /// Returns the directory, and the lock that marks its demo as running.
     pub fn create() -> Result<(Self, File), DemoError> {
-        let name = format!("{PREFIX}{}", &random_text()?[..6]);
+        let name = format!("{PREFIX}{}", &random_text()?[..RANDOM_DIGITS]);
         let create = || {
             let path = temp_dir()?.join(name);
             fs::create_dir(&path)?;
@@ -120,6 +121,12 @@ impl Directory {
         let lines: Vec<_> = log.lines().collect();
         lines[lines.len().saturating_sub(15)..].join("\n")
     }
+}
+
+/// Only the names that `create` gives, because a demo removes these directories. A user may have renamed one to keep it.
+fn is_demo_name(name: &str) -> bool {
+    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    name.strip_prefix(PREFIX).is_some_and(|random| random.len() == RANDOM_DIGITS && random.bytes().all(is_digit))
 }
 
 /// Canonical, because processes are recognized by the paths on their command lines.

@@ -113,7 +113,7 @@ async fn show_changes(directory: &Directory, shown: &mut BTreeMap<String, Member
 
 fn introduction(directory: &Directory, settings: &Settings, leader: usize) -> String {
     let path = directory.path.display();
-    let [read_write, read_only] = settings.router_ports;
+    let ([read_write, read_only], password) = (settings.router_ports, &settings.password);
     // The dashboard is a replica's, so that it outlives the loss of the leader's host.
     let dashboard = settings.rest_ports[(leader + 1) % MEMBERS.len()];
     let (leader, leader_port) = (MEMBERS[leader], settings.rest_ports[leader]);
@@ -129,7 +129,7 @@ fn introduction(directory: &Directory, settings: &Settings, leader: usize) -> St
     format!(
         "\
 Three members are running. Press Ctrl-C here to stop them and remove their data.
-The dashboard is at http://127.0.0.1:{dashboard}/ui
+The dashboard is at http://127.0.0.1:{dashboard}/ui (user admin, password {password})
 This leads to the primary through the router, whatever you try below (port {read_only}: to a replica):
 
   psql 'host=127.0.0.1 port={read_write} user=postgres dbname=postgres passfile={path}/pgpass'

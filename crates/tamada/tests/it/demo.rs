@@ -7,11 +7,12 @@ use std::os::fd::{FromRawFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
+use std::time::Duration;
 
 use rustix::io::{FdFlags, fcntl_setfd, ioctl_fionbio};
 use tamada_postgres::process_table;
 
-use crate::cluster::{pg_bin, wait};
+use crate::cluster::{clock, pg_bin, wait};
 use crate::testbed::machine::Machine;
 use crate::testbed::namespaces::with_machines;
 
@@ -116,11 +117,20 @@ impl Drop for TempDir {
     }
 }
 
-fn fail_over_and_clean_up(dcs: &str) {
+fn http_status(arguments: &[&str]) -> String {
+    let mut curl = Command::new("curl");
+    curl.args(["-sL", "--noproxy", "*", "-m", "30", "-o", "/dev/null", "-w", "%{http_code}"]).args(arguments);
+    String::from_utf8(curl.output().unwrap().stdout).unwrap()
+}
+
+/// Returns the time from the loss of the leader's host to the next write.
+fn fail_over_and_clean_up(dcs: &str) -> Duration {
     let machine = Machine::isolated().unwrap();
     machine.enter_network();
     let _busy_ports = [5440, 8009].map(|port| TcpListener::bind(("127.0.0.1", port)).unwrap());
     let temp = TempDir::new(dcs);
+    let kept = ["saved", "backup", "0123abc", "0123ab.old"].map(|name| temp.0.join(format!("tamada-demo.{name}")));
+    kept.iter().for_each(|path| fs::create_dir(path).unwrap());
 
     let mut killed = Demo::start(demo(&temp.0, &["--dcs", dcs]));
     killed.wait_for(": Leader, running");
@@ -134,13 +144,22 @@ fn fail_over_and_clean_up(dcs: &str) {
     let directory = PathBuf::from(running.wait_for("  cd "));
     assert_eq!(processes_in(&earlier), [""; 0]);
     assert!(!earlier.exists());
+    assert!(kept.iter().all(|path| path.exists()));
+
+    let login = running.wait_for("The dashboard is at ");
+    let (dashboard, password) = login.trim_end_matches(')').split_once(" (user admin, password ").unwrap();
+    assert_eq!(http_status(&[dashboard]), "401");
+    assert_eq!(http_status(&["-X", "POST", &dashboard.replace("/ui", "/reload")]), "401");
+    assert_eq!(http_status(&["-u", &format!("admin:{password}"), dashboard]), "200");
 
     let run = |arguments: &[&str]| Command::new(directory.join("demo")).args(arguments).output().unwrap();
     let first_primary = write_through_router(&connection);
     assert_fails(run(&["start", "a"]), "The agent of a is already running");
     let lost = wait("the leader is killed", || Some(run(&["lose-host"])).filter(|output| output.status.success()));
+    let lost_at = clock();
     let lost = String::from_utf8(lost.stdout).unwrap().split_whitespace().last().unwrap().to_owned();
     assert_ne!(write_through_router(&connection), first_primary);
+    let outage = lost_at.elapsed();
     assert_fails(run(&["kill-postgres", &lost]), "PostgreSQL is not running");
     running.wait_for(&format!("{lost}: not in the cluster"));
     running.output.clear();
@@ -151,17 +170,23 @@ fn fail_over_and_clean_up(dcs: &str) {
     assert_eq!(processes_in(&temp.0), [""; 0]);
     let left: Vec<_> = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert!(left.len() >= 4 && left.iter().all(|path| path.extension().unwrap() == "log"), "{left:?}");
+    outage
 }
 
 #[test]
 fn the_demo_fails_over_and_cleans_up_when_its_terminal_is_closed() {
-    with_machines(|| fail_over_and_clean_up("raft"));
+    with_machines(|| {
+        fail_over_and_clean_up("raft");
+    });
 }
 
 #[test]
 #[ignore = "make test-all"]
-fn the_demo_runs_on_etcd() {
-    with_machines(|| fail_over_and_clean_up("etcd3"));
+fn the_demo_fails_over_within_three_seconds_on_etcd() {
+    with_machines(|| {
+        let outage = fail_over_and_clean_up("etcd3");
+        assert!(outage <= Duration::from_secs(3), "the first write came after {outage:?}");
+    });
 }
 
 #[test]
