@@ -38,6 +38,7 @@ stage_common() { # DIR
   install -D -m 644 -t "$share/tamada/monitoring" monitoring/{alerts.yml,grafana-dashboard.json}
   install -D -m 644 -t "$doc/examples" packaging/tamada.sample.yml packaging/systemd/vip.conf
   install -m 644 CHANGELOG.md "$doc"
+  scripts/licenses.sh | gzip -9n >"$doc/THIRD-PARTY-LICENSES.gz"
   cp -r --no-preserve=mode docs "$doc/manual"
 }
 

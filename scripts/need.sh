@@ -15,7 +15,7 @@
 #   patch     GNU patch, for the mutants
 #   pip       Python's installer, which fetches Patroni for one test
 #   bench     wrk, and a Python that can install Patroni
-#   packaging   dpkg-shlibdeps and rpmbuild, for `make dist`
+#   packaging   dpkg-shlibdeps, rpmbuild and jq, for `make dist`
 #   containers  debootstrap, systemd-nspawn, lintian and rpmlint, for `make package-test`
 #   kernel    User-mode Linux, for the test of a kernel's watchdog; only where the distribution has it
 #
@@ -98,6 +98,7 @@ need() {
     packaging)
       want dpkg-shlibdeps dpkg-dev
       want rpmbuild rpm
+      want jq jq
       ;;
     containers)
       if ! [ -x /usr/sbin/debootstrap ]; then missing+=(debootstrap); fi

@@ -54,6 +54,10 @@ if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
 
 %post compat
 if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
+if [ "$1" = 1 ] && [ -e /etc/default/vip-manager.yml ]; then
+  echo "WARNING: this package does not start vip-manager. The virtual IP does not follow the leader until you run:" >&2
+  echo "systemctl enable vip-manager && systemctl restart vip-manager" >&2
+fi
 
 %preun compat
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then systemctl stop patroni.service vip-manager.service || :; fi
