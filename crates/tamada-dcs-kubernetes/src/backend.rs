@@ -121,10 +121,16 @@ impl Kubernetes {
         let leader = state.objects.get(&name).map(AsRef::as_ref);
         let age = leader.zip(date).and_then(|(leader, date)| self.age(leader, date)).unwrap_or_default();
         let sighting = Sighting { now, me: &self.me, default_ttl: state.times.ttl, age };
-        if let Some(lost) = state.lock.observe(leader, sighting).filter(|lost| now < lost.expires_at) {
-            let (holder, left) = (&lost.record.holder, now.until(lost.expires_at).as_secs_f64());
-            let object = format!("{}/{name}", self.names.resource);
-            warn!("{object} was deleted or restored from a backup; {holder} keeps the lock for up to {left:.0} s");
+        // `tamadactl remove` causes the loss itself.
+        if state.lock.observe(leader, sighting) && !self.me.is_empty() {
+            let consequence = state.lock.held(now).map_or("the lock is free".to_owned(), |lock| {
+                format!(
+                    "{} keeps the lock for up to {:.0} s",
+                    lock.record.holder,
+                    now.until(lock.expires_at).as_secs_f64()
+                )
+            });
+            warn!("{}/{name} was deleted or restored from a backup; {consequence}", self.names.resource);
         }
         self.updated.notify_one();
     }

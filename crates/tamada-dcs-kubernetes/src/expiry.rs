@@ -80,8 +80,8 @@ pub struct LockObserver {
 }
 
 impl LockObserver {
-    /// Returns the lock that the server has just been found to have lost, if any.
-    pub fn observe(&mut self, object: Option<&Object>, sighting: Sighting) -> Option<&Lock> {
+    /// Returns whether the object has been deleted or restored since it was last seen.
+    pub fn observe(&mut self, object: Option<&Object>, sighting: Sighting) -> bool {
         let Sighting { now, me, default_ttl, age } = sighting;
         // A restore of etcd lowers the revision. A restore through the API creates an object with a new UID.
         let is_loss = self.object.as_ref().is_some_and(|(uid, revision)| {
@@ -90,22 +90,24 @@ impl LockObserver {
         self.object = object.map(|object| (object.uid.clone(), object.revision));
         let record = Record::of(object);
         if !is_loss && record == self.stored.record {
-            return None;
+            return false;
         }
         let expires_at = now + record.ttl(default_ttl).saturating_sub(age);
         let previous = std::mem::replace(&mut self.stored, Lock { record, expires_at });
         let earlier = self.lost.take().filter(|lost| now < lost.expires_at);
-        let is_new = earlier.is_none();
-        let mut lost = earlier.or((is_loss && !previous.record.holder.is_empty()).then_some(previous))?;
+        let Some(mut lost) = earlier.or((is_loss && !previous.record.holder.is_empty()).then_some(previous)) else {
+            return is_loss;
+        };
         // Another member may have renewed its lock after this client last saw it.
         if is_loss && lost.record.holder != me {
             lost.expires_at = now + lost.record.ttl(default_ttl);
         }
         if lost.record.holder == self.stored.record.holder {
             self.stored.expires_at = self.stored.expires_at.max(lost.expires_at);
-            return None;
+        } else {
+            self.lost = Some(lost);
         }
-        Some(&*self.lost.insert(lost)).filter(|_| is_new)
+        is_loss
     }
 
     /// The lock, if a member holds it.
@@ -191,6 +193,15 @@ mod tests {
             lock_after([first(), (105, None), (106, new(6, "c", "20")), (115, new(6, "c", "20"))]),
             held("c", 126)
         );
+    }
+
+    #[test]
+    fn a_loss_is_reported_once_even_if_the_holder_has_written_its_lock_again() {
+        let sighting = Sighting { now: at(1), me: "me", default_ttl: Duration::ZERO, age: Duration::ZERO };
+        let (first, mut observer) = (object(5, "a", "1", "10"), LockObserver::default());
+        let second = Object { uid: "second".into(), ..object(1, "a", "2", "10") };
+        let states = [Some(&first), Some(&second), Some(&second), None, None];
+        assert_eq!(states.map(|object| observer.observe(object, sighting)), [false, true, false, true, false]);
     }
 
     #[test]
