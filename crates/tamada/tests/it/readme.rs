@@ -65,7 +65,6 @@ fn follow_the_readme() {
     assert!(hosts.succeeds(2, list).contains("Leader"));
     assert!(doctor.starts_with("sudo tamadactl doctor"));
     hosts.wait_until_healthy(1);
-    open_the_dashboard(&hosts, &report);
     let reply = hosts.succeeds(1, switchover);
     assert!(reply.contains("Successfully switched over"), "{reply}");
     let leader = index_of(&hosts.wait_for_replicas(0, 2));
@@ -95,6 +94,7 @@ fn follow_the_readme() {
     hosts.start(leader);
     assert_eq!(index_of(&hosts.wait_for_replicas(other, 2)), next);
     hosts.wait_until_healthy(leader);
+    open_the_dashboard(&hosts, &report);
 }
 
 #[test]
