@@ -65,8 +65,12 @@ fn follow_the_readme() {
     assert!(hosts.succeeds(2, list).contains("Leader"));
     assert!(doctor.starts_with("sudo tamadactl doctor"));
     hosts.wait_until_healthy(1);
-    let reply = hosts.succeeds(1, switchover);
-    assert!(reply.contains("Successfully switched over"), "{reply}");
+    // The replicas have half a second to respond, which a busy machine can miss. The switchover is then refused.
+    wait("the switchover succeeds", || {
+        let reply = hosts.run(1, switchover).unwrap_or_else(|refusal| refusal);
+        eprintln!("{reply}");
+        reply.contains("Successfully switched over").then_some(())
+    });
     let leader = index_of(&hosts.wait_for_replicas(0, 2));
     assert_ne!(leader, index_of(&first_leader));
 
