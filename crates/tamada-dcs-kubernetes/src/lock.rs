@@ -138,7 +138,7 @@ fn lock_result(result: Result<Option<Grant>, ApiError>) -> LockResult {
 /// The record that replaces `stored`. `own` is the lock that the member holds already, if any.
 fn next_record(stored: &Record, own: Option<&Record>, me: &str, ttl: u64, now: Wall) -> Record {
     let text = |at| ZonedTime::utc(at).format("%Y-%m-%dT%H:%M:%S%.6f%:z");
-    // The other members notice a renewal only if the record differs, also when the clock stands still.
+    // The other members notice a renewal only if the record differs, also when the clock does not advance.
     let renew_time = if text(now) == stored.renew_time { text(Wall::from_micros(now.micros() + 1)) } else { text(now) };
     let transitions = match (own, stored.transitions.parse::<u64>()) {
         (Some(own), _) => own.transitions.parse().unwrap_or(0),

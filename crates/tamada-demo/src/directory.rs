@@ -57,7 +57,7 @@ impl Directory {
 
     pub fn fill(&self, settings: &Settings, owner: Option<Owner>) -> io::Result<()> {
         let give_away = |path: &Path| chown(path, owner.map(|owner| owner.uid), owner.map(|owner| owner.gid));
-        // A copy, because `postgres` may have no access to the original, and a rebuild must not disturb the demo.
+        // It is copied, because `postgres` may have no access to the original, and a rebuild must not disturb the demo.
         fs::copy("/proc/self/exe", self.program())?;
         fs::set_permissions(self.program(), Permissions::from_mode(0o755))?;
         let here = "#!/bin/sh\nhere=$(cd \"$(dirname \"$0\")\" && pwd)\n";

@@ -210,7 +210,7 @@ impl Ticker {
         if self.raft.server_metrics().borrow().state == ServerState::Leader {
             HEARTBEAT_INTERVAL
         } else if self.waits_for_disk() {
-            // The timer stands still, possibly just before it expires.
+            // The timer is paused, possibly just before it expires.
             TICK
         } else {
             self.locked().until_next_tick()

@@ -71,8 +71,8 @@ pub fn check_metrics(cluster: &TestCluster, leader: usize, replica: usize) {
 
     // Patroni's names break some of Prometheus's conventions, and must stay as they are.
     let page = scrape(leader);
-    let (_, complaints) = promtool(&cluster.base, &["check", "metrics"], &page);
-    assert!(complaints.lines().all(|line| line.starts_with("patroni_")), "{complaints}");
+    let (_, problems) = promtool(&cluster.base, &["check", "metrics"], &page);
+    assert!(problems.lines().all(|line| line.starts_with("patroni_")), "{problems}");
 
     let (served, documented) = (metric_names(&page), metric_names(REFERENCE));
     for name in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
