@@ -146,8 +146,10 @@ impl Client {
             Err(Failure::Unauthorized(_) | Failure::Rejected(_)) => Verdict::Accept,
             Err(Failure::Unavailable(reason)) => Verdict::NextEndpoint { reason, maybe_applied: true },
             // `--enable-v2` is a flag of each node, so the refusal is final only when a node gets its second turn.
-            Err(Failure::NotV2(_)) if locked(&without_v2).contains(&response.endpoint) => Verdict::Accept,
-            Err(Failure::NotV2(reason)) => {
+            Err(Failure::NotV2(_) | Failure::Unrecognized(_)) if locked(&without_v2).contains(&response.endpoint) => {
+                Verdict::Accept
+            }
+            Err(Failure::NotV2(reason) | Failure::Unrecognized(reason)) => {
                 locked(&without_v2).push(response.endpoint.clone());
                 Verdict::NextEndpoint { reason, maybe_applied: response.status < 300 }
             }
@@ -157,7 +159,11 @@ impl Client {
         let tamada_dcs_http::Answer { response, maybe_applied_earlier } = answer?;
         match reply::outcome(&response) {
             Ok(outcome) => Ok(Reply { outcome, header: reply::header(&response), maybe_applied_earlier }),
-            Err(failure) => {
+            Err(mut failure) => {
+                if response.status == 404 && matches!(failure, Failure::Unrecognized(_)) {
+                    let health = self.http.send_to(&response.endpoint, &Request::get("/health"), deadline).await;
+                    failure = health.ok().as_ref().and_then(reply::without_v2).unwrap_or(failure);
+                }
                 Err(CallError { error: self.error(&response.endpoint, failure), maybe_applied: maybe_applied_earlier })
             }
         }
@@ -198,7 +204,7 @@ impl Client {
             (Failure::Unauthorized(reason), None) => DcsError::Refused(format!(
                 "etcd requires authentication ({endpoint}: {reason}); set etcd.username and etcd.password"
             )),
-            (Failure::Rejected(reason) | Failure::NotV2(reason), _) => {
+            (Failure::Rejected(reason) | Failure::NotV2(reason) | Failure::Unrecognized(reason), _) => {
                 DcsError::Refused(format!("{endpoint}: {reason}"))
             }
             (Failure::Unavailable(reason), _) => DcsError::Unreachable(format!("{endpoint}: {reason}")),

@@ -13,7 +13,8 @@ const KEY_EXISTS: u64 = 105;
 const WATCHER_CLEARED: u64 = 400;
 const INDEX_CLEARED: u64 = 401;
 
-const USE_V3: &str = "rename the section `etcd` to `etcd3`, on all members at once: v2 and v3 keys are separate";
+const USE_V3: &str = "to use the section `etcd3`, pause the cluster and copy its configuration as in \"Moving to etcd3\" \
+                      (docs/operate/etcd-v2.md): v2 and v3 keys are separate";
 
 /// What etcd's store made of a request.
 #[derive(Clone, PartialEq, Debug)]
@@ -36,6 +37,16 @@ pub enum Failure {
     Unavailable(String),
     /// This endpoint does not serve the v2 API.
     NotV2(String),
+    /// The response does not show what kind of server this is. See [`without_v2`].
+    Unrecognized(String),
+}
+
+/// The failure of an etcd client port without the v2 API, if this response to `GET /health` comes from a client port.
+/// Its 404 for `/v2/keys` is no different from that of a peer port, which serves `/version` but not `/health`.
+pub fn without_v2(health: &Response) -> Option<Failure> {
+    let body: Value = serde_json::from_slice(&health.body).ok()?;
+    let cause = "this etcd has no v2 API (3.4 and 3.5 need --enable-v2, and 3.6 has removed it)";
+    matches!(body["health"].as_str(), Some("true" | "false")).then(|| Failure::NotV2(format!("{cause}; {USE_V3}")))
 }
 
 pub fn outcome(response: &Response) -> Result<Outcome, Failure> {
@@ -56,10 +67,7 @@ pub fn outcome(response: &Response) -> Result<Outcome, Failure> {
         _ if !is_v2 && (response.header("x-etcd-index").is_some() || message().contains("Tamada")) => {
             Err(Failure::NotV2(format!("this is Tamada's embedded store, which serves etcd's v3 API; {USE_V3}")))
         }
-        (404, _) if !is_v2 => Err(Failure::NotV2(format!(
-            "this etcd has no v2 API (3.4 and 3.5 need --enable-v2, and 3.6 has removed it); {USE_V3}"
-        ))),
-        _ if !is_v2 => Err(Failure::NotV2(format!(
+        _ if !is_v2 => Err(Failure::Unrecognized(format!(
             "the response is not from etcd's v2 API ({}); check the address and etcd.protocol",
             message()
         ))),

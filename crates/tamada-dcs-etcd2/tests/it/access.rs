@@ -58,7 +58,16 @@ async fn an_etcd_without_the_v2_api_is_named_and_skipped() {
     let (without, with) = (Etcd2Server::start_with(1, &["--enable-v2=false"]), Etcd2Server::start());
     let a = open(&config(without.addresses()), "a");
     let reason = refusal(&a).await;
-    assert!(reason.contains("has no v2 API") && reason.contains("`etcd3`"), "{reason}");
+    assert!(reason.contains("has no v2 API") && reason.contains("Moving to etcd3"), "{reason}");
     assert!(matches!(a.acquire_leader(TIMEOUT).await, WriteResult::Failed(DcsError::Refused(_))));
     done(open(&config(&[without.addresses()[0], with.addresses()[0]]), "a").acquire_leader(TIMEOUT).await);
+}
+
+#[tokio::test]
+async fn a_peer_port_is_not_taken_for_an_etcd_without_the_v2_api() {
+    let server = Etcd2Server::start();
+    let members: serde_json::Value = serde_json::from_str(&server.expect("GET", "/v2/members", "")).unwrap();
+    let peer = members["members"][0]["peerURLs"][0].as_str().unwrap().trim_start_matches("http://");
+    let reason = refusal(&open(&config(&[peer.parse().unwrap()]), "a")).await;
+    assert!(reason.contains("the response is not from etcd's v2 API") && !reason.contains("etcd3"), "{reason}");
 }
