@@ -86,11 +86,12 @@ pub fn problems(section: &Document) -> Vec<Problem> {
     let has_hosts = scalars(section, "hosts").is_some_and(|hosts| !hosts.is_empty());
     let missing =
         (!has_hosts).then(|| ("", "has no address: set hosts, for example 'a:2181,b:2181,c:2181'".to_owned()));
-    missing.into_iter().chain(credential_problem(section)).collect()
+    missing.into_iter().chain(credential_problem(section)).chain(digest_problem(section)).collect()
 }
 
 pub fn exhibitor_problems(section: &Document) -> Vec<Problem> {
     let mut problems = Vec::from_iter(port_problem(section).into_iter().chain(credential_problem(section)));
+    problems.extend(digest_problem(section));
     let hosts = scalars(section, "hosts").unwrap_or_default();
     if hosts.is_empty() || at(section, "port").is_none() {
         problems.push(("", "has no address: set both hosts and port".to_owned()));
@@ -105,6 +106,20 @@ pub fn exhibitor_problems(section: &Document) -> Vec<Problem> {
 fn credential_problem(section: &Document) -> Option<Problem> {
     let is_invalid = entries(section, "auth_data").any(|(_, credential)| !is_scalar(credential));
     is_invalid.then(|| ("auth_data", "must map each scheme to a string, for example `digest: 'user:password'`".into()))
+}
+
+/// The message does not quote the entry, which probably holds a password.
+fn digest_problem(section: &Document) -> Option<Problem> {
+    let mut ids = entries(section, "set_acls").filter_map(|(principal, _)| principal.strip_prefix("digest:"));
+    let problem = "has a digest entry that is not digest:USER:HASH, with a hash of 28 characters of base64; make the \
+                   hash with: printf 'USER:PASSWORD' | openssl sha1 -binary | base64";
+    ids.any(|id| !id.split_once(':').is_some_and(|(_, hash)| is_sha1(hash))).then(|| ("set_acls", problem.into()))
+}
+
+/// 20 bytes are 27 characters of base64 and one of padding.
+fn is_sha1(hash: &str) -> bool {
+    let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"+/".contains(&byte);
+    hash.strip_suffix('=').is_some_and(|digits| digits.len() == 27 && digits.bytes().all(is_base64))
 }
 
 /// Patroni ignores an unknown permission too.

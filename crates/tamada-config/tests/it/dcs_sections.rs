@@ -143,9 +143,22 @@ fn zookeepers_hosts_may_end_in_a_chroot_path() {
 
 #[test]
 fn a_principal_without_a_scheme_is_a_certificate() {
-    let session = zookeeper("{hosts: a, set_acls: {CN=db: [ALL], 'digest:u:hash': [read, Create]}}").session;
+    let id = "u:9NsR5p2A6E1r59pOAsABJGDxP5o=";
+    let session =
+        zookeeper(&format!("{{hosts: a, set_acls: {{CN=db: [ALL], 'digest:{id}': [read, Create]}}}}")).session;
     let acls: Vec<_> = session.acls.iter().map(|acl| (acl.scheme.as_str(), acl.id.expose(), acl.permissions)).collect();
-    assert_eq!(acls, [("x509", "CN=db", 31), ("digest", "u:hash", 5)]);
+    assert_eq!(acls, [("x509", "CN=db", 31), ("digest", id, 5)]);
+}
+
+#[test]
+fn a_digest_that_is_not_a_hash_is_refused_and_not_shown() {
+    for section in ["zookeeper: {hosts: a", "exhibitor: {hosts: [a], port: 1"] {
+        for id in ["u:hush", "hush", "u:hush-hush-hush-hush-hush-hu=", "u:hushhushhushhushhushhushhush"] {
+            let errors = errors_of(&file(&format!("{section}, set_acls: {{'digest:{id}': [ALL]}}}}")), None);
+            assert!(matches!(&errors[..], [only] if only.contains(".set_acls: has a digest entry")), "{errors:?}");
+            assert!(!errors[0].contains("hush"), "{errors:?}");
+        }
+    }
 }
 
 #[test]
@@ -225,7 +238,8 @@ fn no_secret_is_shown() {
     for dcs in [
         "etcd: {url: 'http://u:hush@h', key_password: hush}",
         "consul: {token: hush}",
-        "zookeeper: {hosts: a, key_password: hush, auth_data: {digest: 'u:hush'}, set_acls: {'digest:u:hush': [ALL]}}",
+        "zookeeper: {hosts: a, key_password: hush, auth_data: {digest: 'u:hush'}}",
+        "zookeeper: {hosts: a, key_password: hush, set_acls: {'digest:u:hushhushhushhushhushhushhus=': [ALL]}}",
         "exhibitor: {hosts: [a], port: 1, auth_data: {sasl: hush}}",
     ] {
         let local = TempDir::new().load(&file(dcs));
