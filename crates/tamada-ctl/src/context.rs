@@ -159,7 +159,8 @@ impl Context {
     /// Reads the cluster's keys from the DCS.
     pub async fn read(&mut self, scope: &str, group: Option<i64>) -> Result<NamedCluster, Failure> {
         let dcs = self.dcs(scope, group)?;
-        let cluster = self.read_with_retries(&*dcs).await?;
+        let cluster = self.read_with_retries(&*dcs).await.inspect_err(|error| self.setup.record_failure(error));
+        let cluster = cluster.map_err(dcs_failure)?;
         self.prepare_client()?;
         Ok(NamedCluster { scope: scope.to_owned(), group, cluster })
     }
@@ -177,12 +178,19 @@ impl Context {
         scope: &str,
         group: Option<i64>,
         timeout: Duration,
-    ) -> Result<Result<NamedCluster, String>, Failure> {
+    ) -> Result<Result<NamedCluster, DcsError>, Failure> {
         self.prepare_client()?;
         let read = self.dcs(scope, group)?.read(Freshness::Linearizable, timeout).await;
         Ok(read
             .map(|cluster| NamedCluster { scope: scope.to_owned(), group, cluster })
-            .map_err(|error| error.to_string()))
+            .inspect_err(|error| self.setup.record_failure(error)))
+    }
+
+    /// Called last, so that the command's own error stays the first line.
+    pub fn print_dcs_advice(&mut self) {
+        for line in self.setup.dcs_advice() {
+            self.console.print_error(&line);
+        }
     }
 
     /// The other clusters in the namespace; none if they cannot be listed, as with credentials for one cluster only.
@@ -205,14 +213,14 @@ impl Context {
     }
 
     /// If the DCS is unreachable, warns once and retries until `DCS_TIMEOUT`.
-    async fn read_with_retries(&mut self, dcs: &dyn Dcs) -> Result<Cluster, Failure> {
+    async fn read_with_retries(&mut self, dcs: &dyn Dcs) -> Result<Cluster, DcsError> {
         let deadline = Deadline::after(DCS_TIMEOUT);
         let mut timeout = DCS_FIRST_READ_TIMEOUT;
         let (mut warned, mut lost_majority) = (false, None);
         loop {
             let reason = match dcs.read(Freshness::Linearizable, timeout).await {
                 Ok(cluster) => return Ok(cluster),
-                Err(DcsError::Refused(reason)) => return Err(refused(&reason)),
+                Err(error @ DcsError::Refused(_)) => return Err(error),
                 Err(DcsError::Unreachable(reason)) => reason,
             };
             if !warned {
@@ -226,7 +234,7 @@ impl Context {
             sleep(DCS_RETRY_DELAY).await;
             timeout = deadline.left();
             if timeout < DCS_RETRY_DELAY {
-                return Err(unreachable(&lost_majority.unwrap_or(reason)));
+                return Err(DcsError::Unreachable(lost_majority.unwrap_or(reason)));
             }
         }
     }
@@ -237,7 +245,11 @@ impl Context {
         F: for<'s> FnOnce(&'s dyn Dcs, Duration) -> tamada_dcs::BoxFuture<'s, WriteResult>,
     {
         let dcs = self.dcs(&named.scope, named.group)?;
-        Ok(write(&*dcs, DCS_WRITE_TIMEOUT).await)
+        let result = write(&*dcs, DCS_WRITE_TIMEOUT).await;
+        if let WriteResult::Failed(error) = &result {
+            self.setup.record_failure(error);
+        }
+        Ok(result)
     }
 
     /// Sends a request to the member's REST API.
@@ -293,17 +305,15 @@ pub fn require_done(result: WriteResult, what: &str) -> Result<(), Failure> {
         WriteResult::Indeterminate(reason) => Err(Failure::Command(format!(
             "{what}: the DCS did not confirm the write, which may still take effect ({reason})"
         ))),
-        WriteResult::Failed(DcsError::Unreachable(reason)) => Err(unreachable(&reason)),
-        WriteResult::Failed(DcsError::Refused(reason)) => Err(refused(&reason)),
+        WriteResult::Failed(error) => Err(dcs_failure(error)),
     }
 }
 
-fn unreachable(reason: &str) -> Failure {
-    Failure::Command(format!("The DCS is unreachable: {reason}"))
-}
-
-fn refused(reason: &str) -> Failure {
-    Failure::Command(format!("The DCS refused the request: {reason}"))
+fn dcs_failure(error: DcsError) -> Failure {
+    Failure::Command(match error {
+        DcsError::Unreachable(reason) => format!("The DCS is unreachable: {reason}"),
+        DcsError::Refused(reason) => format!("The DCS refused the request: {reason}"),
+    })
 }
 
 #[cfg(test)]

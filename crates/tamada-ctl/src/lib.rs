@@ -8,6 +8,7 @@ mod clock;
 mod commands;
 mod console;
 mod context;
+mod dcs_hint;
 mod dcs_kind;
 mod env;
 mod failure;
@@ -91,7 +92,9 @@ async fn execute(words: &[String], prog: &str, env: Env, mut console: Console) -
         Failure::Aborted => ctx.if_interrupted.take().unwrap_or(failure),
         other => other,
     });
-    finish(&mut ctx.console, outcome)
+    let code = finish(&mut ctx.console, outcome);
+    ctx.print_dcs_advice();
+    code
 }
 
 /// Completes on Ctrl-C, unless an editor or pager has the terminal.

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tamada_config::{
-    CtlSettings, LocalConfig, ValidationError, check_for_ctl, dcs_from_url, format_errors, load, rows,
+    CtlSettings, LocalConfig, ValidationError, check_for_ctl, dcs_from_url, format_errors, load, misspelt_dcs_keys,
+    rows,
 };
 use tamada_dcs::embedded::security;
 use tamada_dcs::{Dcs, DcsError};
@@ -14,6 +15,7 @@ use tamada_model::{CtlConfig, DcsConfig, MemberName, RaftConfig};
 use tamada_raft::transport::Security;
 
 use crate::cli::{Args, CONFIG_FILE, DCS_URL, INSECURE};
+use crate::dcs_hint;
 use crate::dcs_kind::DcsKind;
 use crate::env::Env;
 use crate::failure::Failure;
@@ -26,6 +28,9 @@ pub struct Setup {
     insecure: bool,
     /// The error says why the installed file could not be read. Only commands that need a configuration fail with it.
     checked: Option<Result<CtlSettings, String>>,
+    /// Whether the DCS could not be used, because of its settings or of an error.
+    has_failed: bool,
+    lacks_credentials: bool,
 }
 
 impl Setup {
@@ -42,9 +47,12 @@ impl Setup {
         let local = local.map_err(|failure| invalid_config(&failure.errors))?;
         let dcs_url = global.text(DCS_URL).or_else(|| env.get("DCS_URL")).map(str::to_owned);
         if let Some(url) = &dcs_url {
-            dcs_from_url(url).map_err(|error| Failure::Command(error.to_string()))?;
+            dcs_from_url(url).map_err(|error| {
+                let hint = error.hint().map(|hint| format!("\nHint: {hint}.")).unwrap_or_default();
+                Failure::Command(format!("{error}{hint}"))
+            })?;
         }
-        let mut setup = Self { local, fallback: None, dcs_url, insecure: global.flag(INSECURE), checked: None };
+        let mut setup = Self { dcs_url, insecure: global.flag(INSECURE), ..Self::of_member(local) };
         // The installed file is the last resort, so that it changes nothing for a caller with another source.
         let has_source = named.is_some() || user_file.is_some() || setup.dcs_url.is_some();
         let Some(file) = env.installed_config_file().filter(|_| !has_source) else { return Ok(setup) };
@@ -88,7 +96,15 @@ impl Setup {
 
     /// The configuration of a running agent. Its requests carry the password, so certificates are verified as by `tamadactl`.
     pub fn of_member(local: LocalConfig) -> Self {
-        Self { local, fallback: None, dcs_url: None, insecure: false, checked: None }
+        Self {
+            local,
+            fallback: None,
+            dcs_url: None,
+            insecure: false,
+            checked: None,
+            has_failed: false,
+            lacks_credentials: false,
+        }
     }
 
     pub fn citus_group(&self) -> Option<i64> {
@@ -119,6 +135,25 @@ impl Setup {
         })
     }
 
+    pub fn record_failure(&mut self, error: &DcsError) {
+        self.has_failed = true;
+        self.lacks_credentials = dcs_hint::asks_for_credentials(error);
+    }
+
+    /// The lines that may explain why the DCS could not be used. A URL replaces the file's DCS section.
+    pub fn dcs_advice(&self) -> Vec<String> {
+        match self.dcs_url {
+            Some(_) if self.lacks_credentials => vec![
+                "Hint: credentials need a file: put the DCS section in one, and name it with -c instead of -d or DCS_URL."
+                    .to_owned(),
+            ],
+            None if self.has_failed => {
+                misspelt_dcs_keys(&self.local).iter().map(|warning| format!("Warning: {warning}")).collect()
+            }
+            Some(_) | None => Vec::new(),
+        }
+    }
+
     pub fn dcs_config(&mut self) -> Result<DcsConfig, Failure> {
         Ok(self.checked()?.dcs.clone())
     }
@@ -139,7 +174,7 @@ impl Setup {
     fn checked(&mut self) -> Result<&CtlSettings, Failure> {
         let checked = match self.checked.take() {
             Some(checked) => checked,
-            None => Ok(self.check()?),
+            None => Ok(self.check().inspect_err(|_| self.has_failed = true)?),
         };
         self.checked.insert(checked).as_ref().map_err(|message| Failure::Command(message.clone()))
     }
@@ -190,6 +225,37 @@ mod tests {
             let local = load(None, Env::new([("PATRONI_CONFIGURATION".to_owned(), text)]).configuration());
             assert_eq!(Setup::of_member(local.ok().unwrap()).ctl().ok().unwrap().insecure, insecure, "{ctl}");
         }
+    }
+
+    #[test]
+    fn misspelt_dcs_keys_are_named_only_after_a_failure() {
+        let setup = |text: &str| {
+            let env = Env::new([("PATRONI_CONFIGURATION".to_owned(), text.to_owned())]);
+            Setup::load(&Args::default(), &env).ok().unwrap()
+        };
+        let mut section = setup("{consol: {host: a}, wachdog: {mode: required}}");
+        assert!(section.dcs_config().is_err());
+        let advice = section.dcs_advice();
+        assert!(matches!(&advice[..], [only] if only.ends_with("did you mean consul?")), "{advice:?}");
+
+        let mut key = setup("consul: {host: a, tokn: b}");
+        assert!(key.dcs_config().is_ok() && key.dcs_advice().is_empty());
+        key.record_failure(&DcsError::Refused("set consul.token to a token".into()));
+        let advice = key.dcs_advice();
+        assert!(matches!(&advice[..], [only] if only.ends_with("did you mean consul.token?")), "{advice:?}");
+    }
+
+    #[test]
+    fn a_url_gets_hints_about_schemes_and_credentials() {
+        let setup = |url: &str| Setup::load(&Args::default(), &Env::new([("DCS_URL".to_owned(), url.to_owned())]));
+        let Err(Failure::Command(message)) = setup("http://a") else { panic!("http is not a DCS") };
+        assert!(message.starts_with("Unknown dcs scheme: http\nHint: the schemes are zookeeper, "), "{message}");
+
+        let mut consul = setup("consul://a").unwrap();
+        consul.record_failure(&DcsError::Unreachable("timed out".into()));
+        assert!(consul.dcs_advice().is_empty());
+        consul.record_failure(&DcsError::Refused("set consul.token to a token".into()));
+        assert!(consul.dcs_advice()[0].starts_with("Hint: credentials need a file"));
     }
 
     #[test]

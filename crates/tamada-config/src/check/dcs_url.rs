@@ -21,9 +21,22 @@ pub enum DcsUrlError {
          [&scope_label=NAME][&use_endpoints=true]"
     )]
     Kubernetes,
+    #[error("the DCS url has several addresses, and {0}:// takes only one")]
+    SeveralAddresses(&'static str),
+    #[error("the list of addresses in the DCS url has an empty entry")]
+    EmptyAddress,
 }
 
-/// Converts `[scheme://][host][:port][/namespace]` into the equivalent configuration keys.
+impl DcsUrlError {
+    /// A line to print below the message, which is patronictl's.
+    pub fn hint(&self) -> Option<String> {
+        let schemes = SCHEMES.map(|(scheme, _)| scheme).join(", ");
+        matches!(self, Self::UnknownScheme(_))
+            .then(|| format!("the schemes are {schemes} and kubernetes, as in etcd3://HOST:2379"))
+    }
+}
+
+/// Converts `[scheme://][host][:port][,host[:port]…][/namespace]` into the equivalent configuration keys.
 pub fn dcs_from_url(url: &str) -> Result<Document, DcsUrlError> {
     let (scheme, rest) = match url.split_once("//") {
         Some((scheme, rest)) => (scheme.trim_end_matches(':').to_lowercase(), rest),
@@ -33,18 +46,14 @@ pub fn dcs_from_url(url: &str) -> Result<Document, DcsUrlError> {
         return kubernetes(rest).ok_or(DcsUrlError::Kubernetes);
     }
     let (address, path) = rest.find('/').map_or((rest, ""), |at| rest.split_at(at));
-    let (host, port) = crate::address::split(address);
-    let port = port
-        .filter(|port| !port.is_empty())
-        .map(str::parse)
-        .transpose()
-        .map_err(|_| DcsUrlError::InvalidPort(crate::redact::address(url)))?;
-    let (scheme, default_port) = scheme_of(&scheme, port)?;
-    let host = match host.rsplit('@').next().unwrap_or_default() {
-        "" => "localhost",
-        host => host,
-    };
-    let section = section_of(scheme, host, port.unwrap_or(default_port));
+    let servers: Option<Vec<_>> = address.split(',').map(host_and_port).collect();
+    let servers = servers.ok_or_else(|| DcsUrlError::InvalidPort(crate::redact::address(url)))?;
+    let (scheme, default_port) = scheme_of(&scheme, servers.first().and_then(|(_, port)| *port))?;
+    if servers.len() > 1 && address.split(',').any(str::is_empty) {
+        return Err(DcsUrlError::EmptyAddress);
+    }
+    let servers: Vec<_> = servers.into_iter().map(|(host, port)| (host, port.unwrap_or(default_port))).collect();
+    let section = section_of(scheme, &servers)?;
     let mut document = Document::from_iter([(scheme.to_owned(), Value::Object(section))]);
     if path.trim().len() > 1 {
         document.insert("namespace".to_owned(), Value::from(path.trim()));
@@ -84,14 +93,22 @@ fn scheme_of(scheme: &str, port: Option<u16>) -> Result<(&'static str, u16), Dcs
     }
 }
 
-fn section_of(scheme: &str, host: &str, port: u16) -> Document {
-    match scheme {
-        "exhibitor" => {
-            Document::from_iter([("hosts".to_owned(), Value::from(vec![host])), ("port".to_owned(), Value::from(port))])
-        }
-        "zookeeper" => Document::from_iter([("hosts".to_owned(), Value::from(vec![format!("{host}:{port}")]))]),
-        _ => Document::from_iter([("host".to_owned(), Value::from(format!("{host}:{port}")))]),
-    }
+/// `None` if the port is not a number.
+fn host_and_port(address: &str) -> Option<(&str, Option<u16>)> {
+    let (host, port) = crate::address::split(address);
+    let port = port.filter(|port| !port.is_empty()).map(str::parse).transpose().ok()?;
+    Some((host.rsplit('@').next().filter(|host| !host.is_empty()).unwrap_or("localhost"), port))
+}
+
+fn section_of(scheme: &'static str, servers: &[(&str, u16)]) -> Result<Document, DcsUrlError> {
+    let addresses: Vec<_> = servers.iter().map(|(host, port)| format!("{host}:{port}")).collect();
+    let entries = match (scheme, servers) {
+        ("exhibitor", &[(host, port)]) => vec![("hosts", Value::from(vec![host])), ("port", Value::from(port))],
+        ("consul" | "etcd" | "etcd3", [_]) => vec![("host", Value::from(addresses.concat()))],
+        ("consul" | "exhibitor", _) => return Err(DcsUrlError::SeveralAddresses(scheme)),
+        _ => vec![("hosts", Value::from(addresses))],
+    };
+    Ok(entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect())
 }
 
 #[cfg(test)]
@@ -110,6 +127,11 @@ mod tests {
             ("host:8500/", json!({"consul": {"host": "host:8500"}})),
             (":8181", json!({"exhibitor": {"hosts": ["localhost"], "port": 8181}})),
             ("zookeeper://z", json!({"zookeeper": {"hosts": ["z:2181"]}})),
+            (
+                "zookeeper://h:1,[::1]:2,i/a",
+                json!({"zookeeper": {"hosts": ["h:1", "[::1]:2", "i:2181"]}, "namespace": "/a"}),
+            ),
+            ("etcd3://a:1,b", json!({"etcd3": {"hosts": ["a:1", "b:2379"]}})),
             ("kubernetes://?labels=", json!({"kubernetes": {"labels": {}}})),
             (
                 "kubernetes://prod/db?labels=a=1,b%2Fc=2&use_endpoints=true",
@@ -123,6 +145,9 @@ mod tests {
         }
         assert_eq!(dcs_from_url("raft://x").unwrap_err().to_string(), "Unknown dcs scheme: raft");
         assert!(dcs_from_url("etcd3://x:y").is_err());
+        assert_eq!(dcs_from_url("zookeeper://a,"), Err(DcsUrlError::EmptyAddress));
+        assert_eq!(dcs_from_url("consul://a:1,b:2"), Err(DcsUrlError::SeveralAddresses("consul")));
+        assert_eq!(dcs_from_url("exhibitor://a,b"), Err(DcsUrlError::SeveralAddresses("exhibitor")));
         for url in ["kubernetes:///db", "kubernetes://?labels=a", "kubernetes://?labels=a=1&label=b"] {
             assert_eq!(dcs_from_url(url), Err(DcsUrlError::Kubernetes), "{url}");
         }

@@ -53,6 +53,17 @@ pub fn in_sections(local: &LocalConfig, sections: &[&str]) -> Vec<String> {
     warnings(find(&document, Layer::Local, &Document::new()), |path| local.location(path))
 }
 
+/// Warnings about the unknown keys that are in a DCS section, or resemble such a section or one of its keys.
+pub fn misspelt_dcs_keys(local: &LocalConfig) -> Vec<String> {
+    let is_of_dcs = |path: &str| path.split(['.', '?']).next().is_some_and(|first| rows::DCS_SECTIONS.contains(&first));
+    let mut findings = find(local.document(), Layer::Local, &Document::new());
+    findings.retain(|Finding { path, problem }| {
+        let suggestion = problem.split_once("did you mean ").map(|(_, known)| known);
+        problem.starts_with("unknown key") && (is_of_dcs(path) || suggestion.is_some_and(is_of_dcs))
+    });
+    warnings(findings, |path| local.location(path))
+}
+
 /// Warnings about the dynamic configuration. `local` may name custom replica methods.
 pub fn in_dynamic(dynamic: &Document, local: &Document) -> Vec<String> {
     warnings(find(dynamic, Layer::Dynamic, local), |_| Some(Location::Dynamic))

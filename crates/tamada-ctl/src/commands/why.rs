@@ -60,7 +60,11 @@ pub async fn explain(
     let absent = absent.map(|slot| known.iter().find(|name| name.slot_name() == slot).map_or(slot, MemberName::as_str));
     let names: Vec<String> = survey.members.keys().map(MemberName::as_str).chain(absent).map(str::to_owned).collect();
     let (members, problem) = (infer::members(&survey, &names)?, infer::problem(&survey, &ctx.prog));
-    Ok(Explanation { cluster: survey.dcs.map(|named| named.cluster), problem, members })
+    Ok(Explanation {
+        cluster: survey.dcs.map(|named| named.cluster).map_err(|error| error.to_string()),
+        problem,
+        members,
+    })
 }
 
 fn document(survey: &Survey, problem: Option<&Problem>, members: &[MemberWhy]) -> Value {

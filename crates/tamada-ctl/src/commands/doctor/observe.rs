@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use hyper::Method;
 use serde_json::Value;
 use tamada_api::client::Response;
+use tamada_dcs::DcsError;
 use tamada_dcs::embedded::security;
 use tamada_dcs::etcd::survey::survey;
 use tamada_model::{Cluster, DcsConfig, Etcd3Config, Member, MemberName, PeerResponse, Settings, SystemId, Wall};
@@ -35,7 +36,7 @@ pub struct Observed {
     pub scope: String,
     pub dcs: DcsNodes,
     /// Or why the DCS could not be read.
-    pub cluster: Result<ClusterFacts, String>,
+    pub cluster: Result<ClusterFacts, DcsError>,
     /// If it could not be read: the members that the local agent saw last. Keys and settings are defaults.
     pub without_dcs: Option<ClusterFacts>,
 }
@@ -111,7 +112,7 @@ pub struct Diagnosed {
 pub async fn observe(ctx: &mut Context, scope: &str, group: Option<i64>) -> Result<Observed, Failure> {
     let config = ctx.dcs_config()?;
     let (dcs, cluster) = tokio::join!(dcs_nodes(&config), cluster(ctx, scope, group, config.name()));
-    let cluster = cluster?.map_err(|error| dcs.lost_majority.clone().unwrap_or(error));
+    let cluster = cluster?.map_err(|error| dcs.lost_majority.clone().map_or(error, DcsError::Unreachable));
     let without_dcs = if cluster.is_err() { members_without_dcs(ctx, scope).await } else { None };
     Ok(Observed { scope: scope.to_owned(), dcs, cluster, without_dcs })
 }
@@ -195,7 +196,7 @@ async fn cluster(
     scope: &str,
     group: Option<i64>,
     dcs: &str,
-) -> Result<Result<ClusterFacts, String>, Failure> {
+) -> Result<Result<ClusterFacts, DcsError>, Failure> {
     let named = match ctx.read_once(scope, group, DCS_TIMEOUT).await? {
         Ok(named) => named,
         Err(error) => return Ok(Err(error)),

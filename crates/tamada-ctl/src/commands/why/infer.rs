@@ -4,6 +4,7 @@ use serde_json::Value;
 use tamada_model::{Cluster, Code, Lsn, Member, MemberName, Severity};
 use tamada_wire::rest::MemberWhy;
 
+use crate::dcs_hint;
 use crate::failure::Failure;
 use crate::store::IF_VOTERS_ARE_LOST;
 
@@ -37,6 +38,7 @@ pub fn members(survey: &Survey, wanted: &[String]) -> Result<Vec<MemberWhy>, Fai
 
 pub fn problem(survey: &Survey, prog: &str) -> Option<Problem> {
     let scope = &survey.scope;
+    let remedy = survey.dcs.as_ref().err().filter(|_| !survey.lost_majority).and_then(dcs_hint::remedy);
     let cluster = match &survey.dcs {
         Ok(named) => &named.cluster,
         Err(error) if survey.members.is_empty() => {
@@ -49,9 +51,9 @@ pub fn problem(survey: &Survey, prog: &str) -> Option<Problem> {
             return Some(Problem {
                 code: Code::DcsUnreachable,
                 cause: format!("the DCS cannot be read ({error}), and no member listed the others{first}"),
-                hint: format!(
+                hint: remedy.map_or_else(|| format!(
                     "start the DCS, or name a running member: {prog} why {scope} --url http://HOST:8008{recovery}"
-                ),
+                ), str::to_owned),
             });
         }
         Err(error) if survey.lost_majority && survey.members.iter().find_map(healthy_member).is_none() => {
@@ -65,16 +67,20 @@ pub fn problem(survey: &Survey, prog: &str) -> Option<Problem> {
             return Some(Problem {
                 code: Code::DcsUnreachable,
                 cause: format!("this command cannot read the DCS ({error}), but {member} could in its last cycle"),
-                hint: "try again; if only this command fails, check the DCS addresses and credentials in its \
-                       configuration"
+                hint: remedy
+                    .unwrap_or(
+                        "try again; if only this command fails, check the DCS addresses and credentials in its \
+                         configuration",
+                    )
                     .into(),
             });
         }
         Err(error) => {
+            let remedy = remedy.unwrap_or("start the DCS nodes, or repair the network to them");
             return Some(Problem {
                 code: Code::DcsUnreachable,
                 cause: format!("the DCS cannot be read ({error})"),
-                hint: "start the DCS nodes, or repair the network to them. The members below answered directly".into(),
+                hint: format!("{remedy}. The members below answered directly"),
             });
         }
     };
@@ -222,6 +228,7 @@ fn absent_member(name: &str, survey: &Survey) -> MemberWhy {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use tamada_dcs::DcsError;
     use tamada_wire::rest::WhyDocument;
 
     use super::*;
@@ -229,7 +236,7 @@ mod tests {
     fn without_dcs(response: Response) -> Survey {
         Survey {
             scope: "test".into(),
-            dcs: Err("timeout".into()),
+            dcs: Err(DcsError::Unreachable("timeout".into())),
             members: [(MemberName::new("a"), response)].into(),
             first_member_error: None,
             other_clusters: Vec::new(),
@@ -247,6 +254,15 @@ mod tests {
         };
         assert!(hint(Code::Leading).starts_with("try again"));
         assert!(hint(Code::DcsUnreachable).starts_with("start the DCS nodes"));
+    }
+
+    #[test]
+    fn a_dcs_that_refuses_is_not_to_be_started() {
+        let mut survey = without_dcs(Response::NotQueried);
+        survey.dcs = Err(DcsError::Refused("ACL not found".into()));
+        assert!(problem(&survey, "tamadactl").unwrap().hint.starts_with("fix the cause"));
+        survey.members.clear();
+        assert!(problem(&survey, "tamadactl").unwrap().hint.starts_with("fix the cause"));
     }
 
     #[test]

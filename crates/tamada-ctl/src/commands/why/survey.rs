@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tamada_api::client::Client;
+use tamada_dcs::DcsError;
 use tamada_dcs::embedded::security;
 use tamada_model::{Cluster, Code, MemberName};
 use tamada_net::clock::Deadline;
@@ -29,7 +30,7 @@ const STORE_ROUND: Duration = Duration::from_millis(1600);
 pub struct Survey {
     pub scope: String,
     /// `Err`: why the DCS could not be read.
-    pub dcs: Result<NamedCluster, String>,
+    pub dcs: Result<NamedCluster, DcsError>,
     pub members: BTreeMap<MemberName, Response>,
     /// Why the first member gave no list, if the DCS gave none either.
     pub first_member_error: Option<String>,
@@ -114,7 +115,7 @@ impl Survey {
             NodeStatuses::gather_within(raft.voters(), security(raft), STORE_ROUND).await.cause_of_failed_read()
         };
         if let (Some(cause), ()) = tokio::join!(cause, survey.ask_all(&client, urls, wanted)) {
-            (survey.dcs, survey.lost_majority) = (Err(cause), true);
+            (survey.dcs, survey.lost_majority) = (Err(DcsError::Unreachable(cause)), true);
         }
         survey.missing_addresses = survey.find_missing_addresses(ctx).await.unwrap_or_default();
         Ok(survey)

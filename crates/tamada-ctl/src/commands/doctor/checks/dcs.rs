@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::commands::doctor::finding::{Code, Findings, Status};
 use crate::commands::doctor::observe::{DcsNodes, Observed};
+use crate::dcs_hint;
 use crate::dcs_kind::DcsKind;
 use crate::store::IF_VOTERS_ARE_LOST;
 
@@ -13,10 +14,14 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
     if let Err(error) = &observed.cluster {
         let recovery = dcs.lost_majority.as_ref().map(|_| format!(". Start the missing voters; {IF_VOTERS_ARE_LOST}"));
         let recovery = recovery.unwrap_or_default();
-        findings.add(Status::Critical, Code::DcsUnreachable, format!("the DCS cannot be read: {error}")).hint(format!(
+        let outage = format!(
             "without a majority of the DCS there is no failover, and no primary unless failsafe_mode is on; see \
              {inspect}{recovery}"
-        ));
+        );
+        let remedy = dcs_hint::remedy(error).filter(|_| dcs.lost_majority.is_none());
+        findings
+            .add(Status::Critical, Code::DcsUnreachable, format!("the DCS cannot be read: {error}"))
+            .hint(remedy.map_or(outage, str::to_owned));
     }
     let (total, healthy) = (dcs.nodes.len(), dcs.nodes.iter().filter(|node| node.problem.is_none()).count());
     let nodes = if dcs.lists_voters || dcs.is_embedded() { "voters" } else { "endpoints" };
@@ -25,7 +30,7 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
         let Some(problem) = &node.problem else { continue };
         let remedy = match node.responds {
             true => "this node runs; start the other voters, or repair its network to them",
-            false => "start that node or repair the network to it",
+            false => dcs_hint::tls_remedy(problem).unwrap_or("start that node or repair the network to it"),
         };
         findings
             .add(Status::Warning, Code::DcsNodeDown, format!("DCS node {}: {problem}; {count}", node.address))

@@ -1,6 +1,7 @@
 //! Each test changes a healthy cluster in one way, and names all findings that must result.
 
 use serde_json::json;
+use tamada_dcs::DcsError;
 use tamada_model::{
     Cluster, FailsafeMode, Initialize, KeyVersion, Lsn, Member, PeerResponse, PeerStatus, Settings, SyncState,
     SynchronousMode, SystemId, Tags, Versioned, Wall,
@@ -148,7 +149,7 @@ fn a_check_that_lacks_facts_does_not_pass() {
     case.cluster().members[2].diagnostics = Err("it runs Patroni".to_owned());
     case.cluster().members[2].repository = Err("it runs Patroni".to_owned());
     assert_eq!(passed(&case), ["dcs", "members", "pause", "failover", "timing", "restarts"]);
-    case.0.cluster = Err("timed out".to_owned());
+    case.0.cluster = Err(DcsError::Unreachable("timed out".to_owned()));
     assert_eq!(passed(&case), NONE);
 }
 
@@ -190,6 +191,14 @@ fn the_dcs_must_survive_the_leaders_host() {
     assert_eq!(case.findings(), ["warning dcs-not-redundant"]);
     case.cluster().settings.failsafe_mode = FailsafeMode::All;
     assert_eq!(case.findings(), ["note dcs-not-redundant"]);
+}
+
+#[test]
+fn a_refusal_is_not_blamed_on_the_majority() {
+    let mut case = Case::healthy();
+    case.0.cluster = Err(DcsError::Refused("ACL not found".to_owned()));
+    let text = case.text();
+    assert!(text.contains("fix the cause") && !text.contains("without a majority"), "{text}");
 }
 
 #[test]
@@ -330,7 +339,7 @@ fn a_lost_majority_is_explained_once() {
         lost_majority: Some(cause.clone()),
         ..DcsNodes::default()
     };
-    case.0.cluster = Err(cause);
+    case.0.cluster = Err(DcsError::Unreachable(cause));
     let text = case.text();
     let counts = ["Recover from a lost majority", "this node runs", "start that node", "0 of 3 voters", "\nunknown "];
     assert_eq!(counts.map(|part| text.matches(part).count()), [1, 1, 2, 3, 1], "{text}");

@@ -1,0 +1,47 @@
+//! Hints for a DCS that runs but cannot be used, where starting it would not help.
+
+use tamada_dcs::DcsError;
+
+/// `None` if the DCS may be down.
+pub fn remedy(error: &DcsError) -> Option<&'static str> {
+    match error {
+        DcsError::Refused(_) => Some(
+            "fix the cause that the error names, in this command's configuration or in the DCS; a retry will not help",
+        ),
+        DcsError::Unreachable(reason) => tls_remedy(reason),
+    }
+}
+
+/// The clients retry after a TLS error and keep only its text, so it is recognized by the wording of `tamada_net::tls`.
+pub fn tls_remedy(reason: &str) -> Option<&'static str> {
+    let is_tls = ["TLS handshake failed", "rejected the TLS", "certificate verify failed", "does not match host name"];
+    is_tls.iter().any(|words| reason.contains(words)).then_some(
+        "fix the TLS error: check that this port of the DCS uses TLS, and cacert, cert and key in the DCS section",
+    )
+}
+
+/// Whether a backend's message asks for a token, a password or an identity.
+pub fn asks_for_credentials(error: &DcsError) -> bool {
+    let settings = ["consul.token", ".username", "NoAuth"];
+    matches!(error, DcsError::Refused(reason) if settings.iter().any(|setting| reason.contains(setting)))
+}
+
+#[cfg(test)]
+mod tests {
+    use tamada_net::tls::HandshakeError;
+
+    use super::*;
+
+    #[test]
+    fn handshake_errors_are_told_from_an_outage() {
+        let hint = |reason: String| remedy(&DcsError::Unreachable(format!("https://a:1: {reason}")));
+        for error in [
+            HandshakeError::Protocol("wrong version number".into()),
+            HandshakeError::Certificate { reason: "expired".into(), roots: "ca.crt".into() },
+            HandshakeError::HostName { host: "a".into(), names: Vec::new() },
+        ] {
+            assert!(hint(error.to_string()).is_some_and(|hint| hint.starts_with("fix the TLS error")), "{error}");
+        }
+        assert_eq!(hint("Connection refused (os error 111)".into()), None);
+    }
+}
