@@ -20,6 +20,7 @@ use crate::signals::{Signal, Signals};
 use crate::{orphaned_primary, unsupervised, vip};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct DcsWait<'a> {
     configuration: &'a mut Configuration,
@@ -41,10 +42,12 @@ impl<'a> DcsWait<'a> {
     pub async fn run(mut self, signals: &mut Signals) -> Result<Option<(OpenDcs, Cluster)>, FatalError> {
         let mut dcs = self.open().await?;
         loop {
+            let timeout =
+                read_timeout(self.checked().settings.retry_timeout, self.logged.is_some(), dcs.embedded.is_some());
             let mut signal = tokio::select! {
                 biased;
                 signal = signals.next() => Some(signal),
-                read = dcs.store.read(Freshness::Linearizable, self.limit(self.checked().settings.retry_timeout)) => {
+                read = dcs.store.read(Freshness::Linearizable, self.limit(timeout)) => {
                     match read {
                         Ok(cluster) => break Ok(Some((dcs, cluster))),
                         Err(error) => self.read_failed(error).await.map(|()| None)?,
@@ -163,5 +166,23 @@ impl<'a> DcsWait<'a> {
                 dcs
             })),
         }
+    }
+}
+
+/// A read reports its error only when its time is up, so the first one is short. The embedded store gets the full time,
+/// because it normally needs an election first.
+fn read_timeout(retry_timeout: Duration, has_warned: bool, is_embedded: bool) -> Duration {
+    if has_warned || is_embedded { retry_timeout } else { retry_timeout.min(FIRST_READ_TIMEOUT) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_read_of_an_external_dcs_is_short() {
+        let seconds = |retry, warned, embedded| read_timeout(Duration::from_secs(retry), warned, embedded).as_secs();
+        assert_eq!([seconds(10, false, false), seconds(1, false, false)], [2, 1]);
+        assert_eq!([seconds(10, true, false), seconds(10, false, true)], [10, 10]);
     }
 }
