@@ -144,7 +144,7 @@ impl Setup {
     pub fn dcs_advice(&self) -> Vec<String> {
         match self.dcs_url {
             Some(_) if self.lacks_credentials => vec![
-                "Hint: credentials need a file: put the DCS section in one, and name it with -c instead of -d or DCS_URL."
+                "Hint: credentials need a file: put the DCS section in one, and use -c instead of -d or DCS_URL."
                     .to_owned(),
             ],
             None if self.has_failed => {
