@@ -18,6 +18,13 @@ pub fn signal(pid: u32, signal: Signal) {
     let _ = pid.map(|pid| kill_process(pid, signal));
 }
 
+/// SIGSTOP reaches one thread first, so the others can still answer requests until this is true.
+pub fn is_frozen(pid: u32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let mut ids = threads.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    ids.all(|thread| stat(thread).is_none_or(|stat| stat.starts_with(['T', 't', 'Z'])))
+}
+
 /// A zombie counts as gone.
 pub fn is_gone(pid: u32) -> bool {
     stat(pid).is_none_or(|stat| stat.starts_with('Z'))

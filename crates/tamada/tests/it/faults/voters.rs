@@ -179,6 +179,8 @@ impl Voters {
 
     pub fn freeze(&self, index: usize) {
         self.signal(index, Signal::STOP);
+        let pid = self.processes[index].as_ref().expect("it runs").id();
+        crate::cluster::wait("the voter is frozen", || crate::processes::is_frozen(pid).then_some(()));
     }
 
     pub fn thaw(&self, index: usize) {
