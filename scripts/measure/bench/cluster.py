@@ -39,6 +39,12 @@ class Member:
     agent: Process | None = None
     vip_manager: Process | None = None
 
+    def kill(self) -> None:
+        self.host.kill_processes()
+        if self.agent is not None:
+            self.agent.wait()
+        self.agent = None
+
     def agent_pids(self) -> list[int]:
         """The agent, and Tamada's guard."""
         return [pid for pid in self.host.pids() if process_name(pid) in ("tamada", "tamada-guard", "patroni")]

@@ -59,5 +59,5 @@ def host_lost(case: str, setup: Setup, system: System, env: Environment) -> Iter
     cluster = setup.start(env, system)
     for _ in range(env.settings.runs):
         primary = cluster.wait_until_healthy()
-        yield Sample(case, system, measure(cluster, primary.host.kill_processes))
+        yield Sample(case, system, measure(cluster, primary.kill))
         cluster.start_member(primary)
