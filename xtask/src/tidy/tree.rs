@@ -10,7 +10,7 @@ pub struct Tree(BTreeMap<String, String>);
 
 const FOLDERS: [&str; 6] = ["crates", "xtask", "docs", "scripts", "fixtures", "mutants"];
 /// Other files, such as certificates and dumps, are not read.
-const KINDS: [&str; 6] = ["rs", "toml", "md", "txt", "sh", "patch"];
+const KINDS: [&str; 7] = ["rs", "toml", "md", "txt", "sh", "patch", "svg"];
 
 impl Tree {
     pub fn read(root: &Path) -> io::Result<Self> {
