@@ -1,6 +1,6 @@
 //! Hints for a DCS that runs but cannot be used, where starting it would not help.
 
-use tamada_dcs::DcsError;
+use tamada_dcs::{CREDENTIAL_SETTINGS, DcsError};
 
 /// `None` if the DCS may be down.
 pub fn remedy(error: &DcsError) -> Option<&'static str> {
@@ -22,8 +22,7 @@ pub fn tls_remedy(reason: &str) -> Option<&'static str> {
 
 /// Whether a backend's message asks for a token, a password or an identity.
 pub fn asks_for_credentials(error: &DcsError) -> bool {
-    let settings = ["consul.token", ".username", "NoAuth"];
-    matches!(error, DcsError::Refused(reason) if settings.iter().any(|setting| reason.contains(setting)))
+    matches!(error, DcsError::Refused(reason) if CREDENTIAL_SETTINGS.iter().any(|setting| reason.contains(setting)))
 }
 
 #[cfg(test)]
@@ -31,6 +30,14 @@ mod tests {
     use tamada_net::tls::HandshakeError;
 
     use super::*;
+
+    #[test]
+    fn only_a_refusal_that_names_a_credential_setting_asks_for_credentials() {
+        let asks = |reason: &str| asks_for_credentials(&DcsError::Refused(reason.into()));
+        assert!(asks("etcd requires authentication (user name is empty); set etcd3.username and etcd3.password"));
+        assert!(asks("the server requires authentication, which is missing or wrong; check auth_data or cert"));
+        assert!(!asks("ZooKeeper at a:1 refused to delete /service/app.username: the node has children"));
+    }
 
     #[test]
     fn handshake_errors_are_told_from_an_outage() {

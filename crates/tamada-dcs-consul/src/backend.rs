@@ -17,6 +17,9 @@ use crate::restore::Memory;
 use crate::service::Service;
 use crate::session::Sessions;
 
+/// Named by every message about a missing or insufficient token.
+pub const TOKEN_SETTING: &str = "consul.token";
+
 /// One member's access to one cluster's keys in Consul.
 pub struct Consul {
     pub(crate) api: Api,
@@ -43,7 +46,7 @@ impl Consul {
         }
         let endpoint = Endpoint { https: config.https, host: config.host.clone(), port: config.port };
         Ok(KvDcs::new(Self {
-            api: Api::new(vec![endpoint], tls, access(config), "consul.token"),
+            api: Api::new(vec![endpoint], tls, access(config), TOKEN_SETTING),
             prefix: format!("{}/", scope.base.trim_matches('/')),
             sessions: Sessions::new(format!("{}-{}", config.scope, scope.name), config.checks.clone()),
             service: Service::new(&config.scope, &scope.name, config.service.clone()),

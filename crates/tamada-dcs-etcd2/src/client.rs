@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use tamada_dcs_http::etcd::LoginSettings;
 use tamada_dcs_http::etcd::stale_response::{
     self, Consistency, EndpointSource, Reset, ResponseContext, ResponseFilter, ResponseHeader, Seen,
 };
@@ -196,18 +197,16 @@ impl Client {
     }
 
     fn error(&self, endpoint: &Endpoint, failure: Failure) -> DcsError {
-        match (failure, &*locked(&self.credentials)) {
-            (Failure::Unauthorized(reason), Some((user, _))) => DcsError::Refused(format!(
-                "etcd refuses user \"{user}\" ({endpoint}: {reason}); check etcd.username, etcd.password and the role of \
-                 that user"
-            )),
-            (Failure::Unauthorized(reason), None) => DcsError::Refused(format!(
-                "etcd requires authentication ({endpoint}: {reason}); set etcd.username and etcd.password"
-            )),
-            (Failure::Rejected(reason) | Failure::NotV2(reason) | Failure::Unrecognized(reason), _) => {
+        match failure {
+            Failure::Unauthorized(reason) => {
+                let credentials = locked(&self.credentials);
+                let user = credentials.as_ref().map(|(user, _)| user.as_str());
+                DcsError::Refused(LoginSettings::V2.refusal(user, &format!("{endpoint}: {reason}")))
+            }
+            Failure::Rejected(reason) | Failure::NotV2(reason) | Failure::Unrecognized(reason) => {
                 DcsError::Refused(format!("{endpoint}: {reason}"))
             }
-            (Failure::Unavailable(reason), _) => DcsError::Unreachable(format!("{endpoint}: {reason}")),
+            Failure::Unavailable(reason) => DcsError::Unreachable(format!("{endpoint}: {reason}")),
         }
     }
 }

@@ -9,6 +9,29 @@ use tamada_net::tls::{ClientOptions, Identity, Roots};
 
 use crate::{Endpoint, Options};
 
+/// The names of the settings with the user and the password, for hints.
+#[derive(Clone, Copy, Debug)]
+pub struct LoginSettings {
+    pub user: &'static str,
+    pub password: &'static str,
+}
+
+impl LoginSettings {
+    pub const V2: Self = Self { user: "etcd.username", password: "etcd.password" };
+    pub const V3: Self = Self { user: "etcd3.username", password: "etcd3.password" };
+
+    /// The message for a client that etcd refuses. `user` is the configured one, if any.
+    pub fn refusal(self, user: Option<&str>, reason: &str) -> String {
+        let Self { user: user_setting, password } = self;
+        match user {
+            Some(user) => format!(
+                "etcd refuses user \"{user}\" ({reason}); check {user_setting}, {password} and the role of that user"
+            ),
+            None => format!("etcd requires authentication ({reason}); set {user_setting} and {password}"),
+        }
+    }
+}
+
 /// `protocol` is the application protocol to negotiate.
 pub fn tls_options(config: &Etcd3Config, protocol: &'static str) -> ClientOptions {
     let password = config.key_password.as_ref().map(|password| password.expose().to_owned());

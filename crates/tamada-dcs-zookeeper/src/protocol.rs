@@ -11,6 +11,9 @@ use tamada_model::ZooKeeperAcl;
 /// The default of the server's `jute.maxbuffer`. It closes the connection on a longer packet.
 pub const MAX_REQUEST: usize = 0xF_FFFF;
 
+/// Named by every message about a missing or insufficient identity.
+pub const AUTH_SETTING: &str = "auth_data";
+
 /// The request IDs with a fixed meaning.
 pub const EVENT_XID: i32 = -1;
 pub const PING_XID: i32 = -2;
@@ -398,6 +401,13 @@ fn get_stat(input: &mut Bytes) -> Result<Stat, Malformed> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn errors_about_the_identity_name_its_setting() {
+        for code in [Code::NO_AUTH, Code::AUTH_FAILED, Code::AUTH_REQUIRED] {
+            assert!(code.to_string().contains(AUTH_SETTING), "{code}");
+        }
+    }
 
     fn reply(body: &[u8]) -> Reply {
         Reply { xid: 1, zxid: 1, code: Code::OK, body: Bytes::copy_from_slice(body) }

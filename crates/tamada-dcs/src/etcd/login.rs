@@ -2,6 +2,7 @@
 
 use std::sync::Mutex;
 
+use tamada_dcs_http::etcd::LoginSettings;
 use tamada_etcd_proto::AuthenticateRequest;
 use tamada_model::Secret;
 
@@ -70,13 +71,7 @@ impl Login {
 
     /// The error message for a final refusal.
     pub fn refusal(&self, reason: &str) -> String {
-        let reason = reason.trim_start_matches("etcdserver: ");
-        match &self.user {
-            Some(user) => format!(
-                "etcd refuses user \"{user}\" ({reason}); check etcd3.username, etcd3.password and the role of that user"
-            ),
-            None => format!("etcd requires authentication ({reason}); set etcd3.username and etcd3.password"),
-        }
+        LoginSettings::V3.refusal(self.user.as_deref(), reason.trim_start_matches("etcdserver: "))
     }
 
     fn known(&self) -> Option<Option<Token>> {
