@@ -158,13 +158,7 @@ impl Agent {
                 }
             }
             DcsWrite::Release { .. } => self.update_from_release(outcome, now, effects),
-            DcsWrite::BeginBootstrap if done => effects.push(Effect::LogStatus(self.status.message.clone())),
-            DcsWrite::BeginBootstrap => {
-                self.status.reason = Some(Reason::InitializeLost);
-                let lost = status_message::status_message(&Reason::InitializeLost, self.setup.me.name.as_str());
-                self.status.message = lost.unwrap_or_default();
-                effects.push(Effect::LogStatus(self.status.message.clone()));
-            }
+            DcsWrite::BeginBootstrap => self.update_from_begin_bootstrap(outcome, effects),
             // A new `/initialize` key would belong to another bootstrap, whose timeout starts afresh.
             DcsWrite::DeleteInitialize(_) => self.state.bootstrap_abandoned_since = None,
             DcsWrite::SetInitialize { .. }
@@ -194,6 +188,22 @@ impl Agent {
         if !done {
             self.back_off_after_write(now);
         }
+    }
+
+    fn update_from_begin_bootstrap(&mut self, outcome: &WriteOutcome, effects: &mut Vec<Effect>) {
+        let failure = match outcome {
+            WriteOutcome::Done => None,
+            WriteOutcome::Conflict => Some(Reason::InitializeLost),
+            WriteOutcome::Indeterminate(error) | WriteOutcome::Failed(error) => {
+                Some(Reason::InitializeWriteFailed { reason: error.clone() })
+            }
+        };
+        if let Some(reason) = failure {
+            self.status.message =
+                status_message::status_message(&reason, self.setup.me.name.as_str()).unwrap_or_default();
+            self.status.reason = Some(reason);
+        }
+        effects.push(Effect::LogStatus(self.status.message.clone()));
     }
 
     fn update_from_acquire(

@@ -391,6 +391,10 @@ pub enum Reason {
     // The data directory is empty, or belongs to another cluster.
     InitializeWon,
     InitializeLost,
+    /// The write of the empty `initialize` key failed, or its outcome is unknown.
+    InitializeWriteFailed {
+        reason: String,
+    },
     CloneFrom {
         source: String,
         is_leader: bool,

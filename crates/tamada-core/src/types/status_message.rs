@@ -145,7 +145,7 @@ fn without_leader(reason: &Reason, me: &str) -> Option<String> {
 fn without_data(reason: &Reason, me: &str) -> Option<String> {
     let text = match reason {
         Reason::InitializeWon => "trying to bootstrap a new cluster".into(),
-        Reason::InitializeLost => "failed to acquire initialize lock".into(),
+        Reason::InitializeLost | Reason::InitializeWriteFailed { .. } => "failed to acquire initialize lock".into(),
         Reason::CloneFrom { source, is_leader } => {
             format!("trying to bootstrap from {} '{source}'", if *is_leader { "leader" } else { "replica" })
         }

@@ -51,6 +51,7 @@ pub(super) fn of(reason: &Reason, view: &View<'_>) -> Option<Code> {
         R::InitializeWon | R::RecoveryAfterBootstrap | R::RunningPostBootstrap => Code::Bootstrapping,
         R::BootstrapDone | R::ClusterInitialized => Code::Bootstrapping,
         R::InitializeLost => Code::BootstrapElsewhere,
+        R::InitializeWriteFailed { .. } => Code::DcsUnreachable,
         R::BootstrapFailed if view.settings.standby_cluster.is_some() => Code::StandbyBootstrapFailed,
         R::BootstrapFailed => Code::BootstrapFailed,
         R::BootstrapAbandoned => Code::BootstrapAbandoned,

@@ -12,6 +12,8 @@ use super::{Text, ask, list, members_to_start, postgres, reinitialize, resume, w
 pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     Some(match reason {
         Reason::InitializeLost => why("another member is bootstrapping the cluster; this member will clone from it"),
+        Reason::InitializeWriteFailed { reason } => why(format!("the write of the initialize key failed: {reason}"))
+            .hint("check that the DCS has a majority and lets this member write; the agent keeps trying"),
         Reason::WaitingForLeaderToBootstrap { missing, .. } => waiting(missing, view),
         Reason::EmptyDataWhileLeader => why("the data directory of the leader was emptied or unmounted")
             .hint("find out what removed it; this member clones the next leader unless its data is back by then"),
