@@ -38,6 +38,7 @@ pub struct Kubernetes {
     pub(crate) me: String,
     pub(crate) local: LocalState,
     pub(crate) needs_config_service: AtomicBool,
+    pub(crate) missing_address_logged: AtomicBool,
     /// Wakes the watch when the state has changed.
     pub(crate) updated: Notify,
     state: Mutex<State>,
@@ -78,6 +79,7 @@ impl Kubernetes {
             bypass: Bypass::new(config.bypass_api_service),
             config: config.clone(),
             needs_config_service: names.routes_to_leader.into(),
+            missing_address_logged: AtomicBool::new(false),
             names,
             me: scope.name.to_string(),
             updated: Notify::new(),

@@ -61,13 +61,15 @@ impl Kubernetes {
             return None;
         }
         let Some(ip) = self.config.pod_ip.as_ref().or(pod.and_then(|pod| pod.ip.as_ref())) else {
-            if is_takeover {
+            // A takeover that fails is planned again in every HA cycle.
+            if is_takeover && !self.missing_address_logged.swap(true, Ordering::Relaxed) {
                 let (pod, service) = (&self.me, self.names.object(Place::Leader));
                 warn!("the pod {pod} has no known address, so the Service {service} has none; set kubernetes.pod_ip");
             }
             // The former leader's address must not stay.
             return is_takeover.then(Vec::new);
         };
+        self.missing_address_logged.store(false, Ordering::Relaxed);
         let mut address = pod.map_or_else(|| json!({}), |pod| pod.details.clone());
         address["ip"] = ip.as_str().into();
         let wanted = json!({"addresses": [address], "ports": self.config.ports.iter().map(port).collect::<Vec<_>>()});

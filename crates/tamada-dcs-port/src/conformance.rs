@@ -25,6 +25,7 @@ use crate::{BoxFuture, Dcs, DcsError, Freshness, WriteResult};
 
 pub use guarantees::{Expiry, Guarantees};
 use late::Late;
+pub use log::with_warnings;
 pub use server::{Fault, Server};
 
 /// The DCS under test, and its clock.

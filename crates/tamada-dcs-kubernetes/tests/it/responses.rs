@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use tamada_dcs_port::conformance::with_warnings;
 use tamada_dcs_port::{DcsError, WriteResult};
-use tamada_model::DcsConfig;
+use tamada_model::{DcsConfig, KubernetesConfig};
 
 use crate::scripted::{Scripted, list, object, reply, watch};
 use crate::support::{TIMEOUT, assert_contains, done, eventually, open, open_at, read, read_error};
@@ -73,6 +74,23 @@ async fn a_write_that_was_applied_before_an_error_is_recognized() {
         let result = open(&server.await.config(), "a").begin_bootstrap(TIMEOUT).await;
         assert_contains(result, if is_own_write { "Done" } else { "Indeterminate" });
     }
+}
+
+#[tokio::test]
+async fn a_pod_without_an_address_is_logged_once_while_the_takeover_fails() {
+    let server = Scripted::start(|request| match request.starts_with("GET") && !request.contains("/pods/a ") {
+        true => list(1, &[]),
+        false => reply("403 Forbidden", &status("no permission")),
+    })
+    .await;
+    let dcs = open(&KubernetesConfig { use_endpoints: true, ..server.config() }, "a");
+    let ((), warnings) = with_warnings(async {
+        for _ in 0..3 {
+            assert_contains(dcs.acquire_leader(TIMEOUT).await, "no permission");
+        }
+    })
+    .await;
+    assert_eq!(warnings.iter().filter(|line| line.contains("has no known address")).count(), 1, "{warnings:?}");
 }
 
 #[tokio::test]
