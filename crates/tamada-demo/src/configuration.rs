@@ -2,8 +2,6 @@
 
 use std::path::PathBuf;
 
-use ring::rand::{SystemRandom, generate};
-
 use crate::DemoError;
 use crate::directory::Directory;
 use crate::host::PortPicker;
@@ -127,9 +125,7 @@ router:
     }
 }
 
-/// 96 random bits, in hexadecimal.
 pub fn random_text() -> Result<String, DemoError> {
-    let random = generate::<[u8; 12]>(&SystemRandom::new());
-    let bytes = random.map_err(|_| DemoError::io("cannot read random numbers")(std::io::Error::last_os_error()))?;
-    Ok(bytes.expose().iter().map(|byte| format!("{byte:02x}")).collect())
+    tamada_init::random_text()
+        .ok_or_else(|| DemoError::io("cannot read random numbers")(std::io::Error::last_os_error()))
 }

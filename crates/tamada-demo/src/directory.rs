@@ -5,9 +5,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
+use tamada_init::Account;
+
 use crate::DemoError;
 use crate::configuration::{ETCD, MEMBERS, ROUTER, Settings, random_text};
-use crate::host::Owner;
 
 const PREFIX: &str = "tamada-demo.";
 const RANDOM_DIGITS: usize = 6;
@@ -55,7 +56,7 @@ impl Directory {
         create().map_err(DemoError::io(format!("cannot create a directory in {}", std::env::temp_dir().display())))
     }
 
-    pub fn fill(&self, settings: &Settings, owner: Option<Owner>) -> io::Result<()> {
+    pub fn fill(&self, settings: &Settings, owner: Option<Account>) -> io::Result<()> {
         let give_away = |path: &Path| chown(path, owner.map(|owner| owner.uid), owner.map(|owner| owner.gid));
         // It is copied, because `postgres` may have no access to the original, and a rebuild must not disturb the demo.
         fs::copy("/proc/self/exe", self.program())?;

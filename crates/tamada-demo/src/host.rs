@@ -3,6 +3,8 @@
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
+use tamada_init::Account;
+
 use crate::DemoError;
 
 pub fn bin_dir(given: Option<&Path>) -> Result<PathBuf, DemoError> {
@@ -15,21 +17,13 @@ pub fn bin_dir(given: Option<&Path>) -> Result<PathBuf, DemoError> {
     }
 }
 
-/// The user that the members run as, if it is not the current one.
-#[derive(Clone, Copy, Debug)]
-pub struct Owner {
-    pub uid: u32,
-    pub gid: u32,
-}
-
-/// PostgreSQL refuses to run as root, so root's demo runs as `postgres`.
-pub fn owner() -> Result<Option<Owner>, DemoError> {
+/// The user that the members run as, if it is not the current one. PostgreSQL refuses to run as root, so root's demo
+/// runs as `postgres`.
+pub fn owner() -> Result<Option<Account>, DemoError> {
     if !rustix::process::geteuid().is_root() {
         return Ok(None);
     }
-    // SAFETY: the name ends with NUL. The result is null or valid until the next call, and no other thread makes one.
-    let user = unsafe { libc::getpwnam(c"postgres".as_ptr()).as_ref() }.ok_or(DemoError::NoUser)?;
-    Ok(Some(Owner { uid: user.pw_uid, gid: user.pw_gid }))
+    Account::find("postgres").map(Some).ok_or(DemoError::NoUser)
 }
 
 /// Picks loopback ports, and holds them until it is dropped so that none is picked twice.

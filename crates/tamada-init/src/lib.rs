@@ -17,6 +17,7 @@ mod host;
 mod install;
 mod record;
 mod render;
+mod system;
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -24,6 +25,7 @@ use std::process::ExitCode;
 
 pub use cli::definition;
 pub use install::newest_bin_dir;
+pub use system::{Account, random_text};
 
 /// Runs the command. `arguments` are those after `tamada init`.
 pub fn main(arguments: Vec<OsString>) -> ExitCode {

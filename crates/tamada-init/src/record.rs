@@ -3,7 +3,6 @@
 
 use std::path::{Path, PathBuf};
 
-use ring::rand::{SecureRandom as _, SystemRandom};
 use serde_json::{Value, json};
 
 use crate::authority::{Authority, Identity};
@@ -13,6 +12,7 @@ use crate::error::Error;
 use crate::files::{Batch, PRIVATE, PUBLIC, read};
 use crate::host::HostArgument;
 use crate::render::CA_CERTIFICATE;
+use crate::system::random_text;
 
 pub const AUTHORITY_DIR: &str = "ca";
 const KEY: &str = "ca.key";
@@ -31,7 +31,7 @@ pub struct Secrets {
 
 impl Secrets {
     pub fn generate() -> Result<Self, Error> {
-        Self::from_fn(|_| password()).ok_or(Error::Random)
+        Self::from_fn(|_| random_text()).ok_or(Error::Random)
     }
 
     fn from_fn(secret: impl Fn(&str) -> Option<String>) -> Option<Self> {
@@ -48,13 +48,6 @@ impl Secrets {
         let Self { raft, rest, superuser, replication, rewind } = self;
         json!({"raft": raft, "rest": rest, "superuser": superuser, "replication": replication, "rewind": rewind})
     }
-}
-
-/// 160 bits in hexadecimal, which needs no escaping in a URL, a connection string or a shell.
-fn password() -> Option<String> {
-    let mut bytes = [0u8; 20];
-    SystemRandom::new().fill(&mut bytes).ok()?;
-    Some(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 pub struct Record {

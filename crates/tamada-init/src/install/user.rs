@@ -1,11 +1,11 @@
 //! The operating system user of the service.
 
-use std::ffi::CString;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use super::HostError;
 use crate::files::Access;
+use crate::system::Account;
 
 pub struct User {
     pub name: String,
@@ -15,14 +15,9 @@ pub struct User {
 
 impl User {
     pub fn find(name: &str) -> Result<Self, HostError> {
-        let unknown = || HostError::NoUser(name.to_owned());
-        let c_name = CString::new(name).map_err(|_| unknown())?;
-        // SAFETY: the name is NUL-terminated. The result is null or valid until the next call, and this command has one
-        // thread.
-        let entry = unsafe { libc::getpwnam(c_name.as_ptr()).as_ref() }.ok_or_else(unknown)?;
-        match entry.pw_uid {
-            0 => Err(HostError::RootUser),
-            uid => Ok(Self { name: name.to_owned(), uid, gid: entry.pw_gid }),
+        match Account::find(name).ok_or_else(|| HostError::NoUser(name.to_owned()))? {
+            Account { uid: 0, .. } => Err(HostError::RootUser),
+            Account { uid, gid } => Ok(Self { name: name.to_owned(), uid, gid }),
         }
     }
 
