@@ -23,3 +23,4 @@ mod writes;
 pub use backend::Etcd;
 pub use raw_key::EtcdKey;
 pub use tamada_dcs_http::Endpoint;
+pub use tamada_dcs_http::etcd::LoginSettings;

@@ -11,20 +11,18 @@ use std::time::Duration;
 
 use tamada_dcs::consul::ConsulKey;
 use tamada_dcs::embedded::EmbeddedKey;
-use tamada_dcs::etcd::EtcdKey;
+use tamada_dcs::etcd::{EtcdKey, LoginSettings};
 use tamada_dcs::{DcsError, RawKey};
 use tamada_model::RaftConfig;
 use tamada_net::tls::{LoadError, TlsClient};
 
 use crate::http::tls_options;
-use crate::settings::keys::CONSUL_TOKEN;
+use crate::settings::keys::{CONSUL_TOKEN, ETCD_PASSWORD, ETCD_USER};
 use crate::settings::{OnUnreachable, Source, TriggerSettings, Vip};
 use rest::Rest;
 
-/// The clients of etcd and of the embedded store name the agent's keys in their hints.
-const KEY_NAMES: [(&str, &str); 7] = [
-    ("etcd3.username", "etcd-user"),
-    ("etcd3.password", "etcd-password"),
+/// The client of the embedded store names the agent's keys in its hints.
+const KEY_NAMES: [(&str, &str); 5] = [
     ("raft.password", "raft-password"),
     ("raft.partner_addrs", "dcs-endpoints"),
     ("raft.cacert", "etcd-ca-file"),
@@ -43,7 +41,8 @@ impl Trigger {
         let (key, tls) = (&settings.key, settings.tls.clone());
         match settings.source.clone() {
             Source::Etcd { endpoints, user, password } => {
-                Self::Key(Box::new(EtcdKey::new(endpoints, user, password, tls, key)))
+                let names = LoginSettings { user: ETCD_USER.name, password: ETCD_PASSWORD.name };
+                Self::Key(Box::new(EtcdKey::new(endpoints, user, password, names, tls, key)))
             }
             Source::Consul { endpoints, token } => {
                 Self::Key(Box::new(ConsulKey::new(endpoints, token, CONSUL_TOKEN.name, &tls, key)))

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use tamada_dcs_http::etcd::known_lock::KnownLock;
-use tamada_dcs_http::etcd::tls_options;
+use tamada_dcs_http::etcd::{LoginSettings, tls_options};
 use tamada_model::{DcsScope, DcsTimeouts, Etcd3Config, Member};
 use tamada_net::tls::TlsClient;
 use tamada_wire::keys::LEADER;
@@ -36,7 +36,7 @@ impl Etcd {
         }
         let times = scope.timeouts;
         let local = LocalState::new(scope);
-        let client = Client::new(config.clone(), times, local.keys.key(LEADER));
+        let client = Client::new(config.clone(), LoginSettings::V3, times, local.keys.key(LEADER));
         Ok(KvDcs::new(Self {
             client,
             holder: Mutex::new(Holder::new(local.me())),

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tamada_dcs_http::etcd::stale_response::{
     self, Consistency, EndpointSource, Reset, ResponseContext, ResponseFilter, Seen, Verdict,
 };
-use tamada_dcs_http::etcd::{configured, tls_options};
+use tamada_dcs_http::etcd::{LoginSettings, configured, tls_options};
 use tamada_dcs_http::{Attempts, Endpoint, Endpoints};
 use tamada_etcd_proto::{Call, HasHeader, RangeRequest, ResponseHeader, StatusRequest};
 use tamada_model::{DcsTimeouts, Etcd3Config, Mono};
@@ -143,10 +143,10 @@ impl AttemptError {
 }
 
 impl Client {
-    pub fn new(config: Etcd3Config, times: DcsTimeouts, probe_key: Vec<u8>) -> Arc<Self> {
+    pub fn new(config: Etcd3Config, settings: LoginSettings, times: DcsTimeouts, probe_key: Vec<u8>) -> Arc<Self> {
         let configured = configured(&config);
         Arc::new_cyclic(|myself| Self {
-            login: Login::new(config.username.clone(), config.password.clone()),
+            login: Login::new(config.username.clone(), config.password.clone(), settings),
             tls: Reloading::lazy(tls_options(&config, HTTP2)),
             config,
             myself: myself.clone(),

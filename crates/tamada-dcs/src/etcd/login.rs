@@ -13,6 +13,7 @@ use super::rpc::{Connection, Token};
 pub struct Login {
     user: Option<String>,
     password: Option<Secret>,
+    settings: LoginSettings,
     state: Mutex<State>,
     /// Held while logging in, so that concurrent calls share one token.
     logging_in: tokio::sync::Mutex<()>,
@@ -27,8 +28,14 @@ enum State {
 }
 
 impl Login {
-    pub fn new(user: Option<String>, password: Option<Secret>) -> Self {
-        Self { user, password, state: Mutex::new(State::LoggedOut), logging_in: tokio::sync::Mutex::default() }
+    pub fn new(user: Option<String>, password: Option<Secret>, settings: LoginSettings) -> Self {
+        Self {
+            user,
+            password,
+            settings,
+            state: Mutex::new(State::LoggedOut),
+            logging_in: tokio::sync::Mutex::default(),
+        }
     }
 
     /// The token to send with a request. Logs in first if necessary.
@@ -71,7 +78,7 @@ impl Login {
 
     /// The error message for a final refusal.
     pub fn refusal(&self, reason: &str) -> String {
-        LoginSettings::V3.refusal(self.user.as_deref(), reason.trim_start_matches("etcdserver: "))
+        self.settings.refusal(self.user.as_deref(), reason.trim_start_matches("etcdserver: "))
     }
 
     fn known(&self) -> Option<Option<Token>> {

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_dcs_http::etcd::LoginSettings;
 use tamada_dcs_http::{Endpoint, Endpoints};
 use tamada_etcd_proto::{
     KeyValue, RangeRequest, WATCH_PATH, WatchCreateRequest, WatchRequest, WatchRequestKind, WatchResponse,
@@ -36,6 +37,7 @@ impl EtcdKey {
         endpoints: Vec<Endpoint>,
         username: Option<String>,
         password: Option<Secret>,
+        settings: LoginSettings,
         tls: TlsFiles,
         key: &str,
     ) -> Self {
@@ -48,7 +50,7 @@ impl EtcdKey {
             tls,
             key_password: None,
         };
-        let client = Client::new(config, TIMES, key.into());
+        let client = Client::new(config, settings, TIMES, key.into());
         *locked(&client.endpoints) = Endpoints::new(endpoints);
         Self { client, key: key.into() }
     }

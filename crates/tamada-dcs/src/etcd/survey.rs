@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tamada_dcs_http::Endpoint;
-use tamada_dcs_http::etcd::configured;
+use tamada_dcs_http::etcd::{LoginSettings, configured};
 use tamada_etcd_proto::{MemberListRequest, StatusRequest, StatusResponse};
 use tamada_model::{Etcd3Config, Settings};
 use tamada_net::clock::Deadline;
@@ -31,7 +31,7 @@ pub struct NodeStatus {
 
 /// The member list and the nodes have half of `timeout` each.
 pub async fn survey(config: &Etcd3Config, timeout: Duration) -> Survey {
-    let client = Client::new(config.clone(), Settings::default().dcs_timeouts(), Vec::new());
+    let client = Client::new(config.clone(), LoginSettings::V3, Settings::default().dcs_timeouts(), Vec::new());
     let voters = if config.fixed_endpoints { None } else { voters(&client, Deadline::after(timeout / 2)).await };
     let lists_voters = voters.is_some();
     let only = |endpoint: Endpoint| (endpoint.to_string(), vec![endpoint]);
