@@ -73,11 +73,15 @@ async fn another_cluster_is_accepted_only_after_a_ttl() {
 
     drop(known);
     proxy.set_target(other.spec.port);
-    let brief = Duration::from_secs(2);
-    match dcs.read(Freshness::Linearizable, brief).await {
-        Err(DcsError::Unreachable(reason)) => assert!(reason.contains("belongs to cluster"), "{reason}"),
-        reply => panic!("{reply:?}"),
+    // An error names only the last attempt on each node, and the deadline may cut that one short.
+    let mut reasons = String::new();
+    for _ in 0..4 {
+        match dcs.read(Freshness::Linearizable, Duration::from_secs(1)).await {
+            Err(DcsError::Unreachable(reason)) => reasons += &reason,
+            reply => panic!("{reply:?}"),
+        }
     }
+    assert!(reasons.contains("belongs to cluster"), "{reasons}");
     // No write was sent to the rejected node.
     assert!(elsewhere.read(Freshness::Linearizable, TIMEOUT).await.expect("it answers").leader.is_none());
 
