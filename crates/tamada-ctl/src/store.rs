@@ -2,6 +2,8 @@
 //!
 //! Every node is queried separately, because without a majority no node can report on the others.
 
+mod outage;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -12,12 +14,10 @@ use tokio::task::JoinSet;
 
 use crate::format::{EmptyCells, Format, Sheet};
 
+pub use outage::Outage;
+
 /// A node waits up to one second for the Raft leader before it responds.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// Ends the hints about an embedded store without a majority.
-pub const IF_VOTERS_ARE_LOST: &str =
-    "if they are lost for good, see \"Recover from a lost majority\" in the manual (docs/operate/embedded-store.md)";
 
 /// Each node's status or error, by the address at which it was queried.
 pub struct NodeStatuses {
@@ -80,12 +80,17 @@ impl NodeStatuses {
         Some(Client::remote(addresses, self.security.clone()))
     }
 
+    /// Whether nodes respond, and none of them belongs to a Raft cluster yet.
+    fn is_first_start(&self) -> bool {
+        self.responses().next().is_some() && self.responses().all(|status| status.cluster == 0)
+    }
+
     /// The error message for a missing majority.
     pub fn why_no_majority(&self) -> String {
         if self.responses().next().is_none() {
             return format!("No node of the embedded store responds: {}", self.unreachable().join("; "));
         }
-        if self.responses().all(|status| status.cluster == 0) {
+        if self.is_first_start() {
             return "The Raft cluster is not bootstrapped yet. It bootstraps once all nodes in raft.partner_addrs respond".to_owned();
         }
         "No majority of the Raft voters is reachable: the embedded store cannot be read or written until enough are back"
@@ -99,18 +104,10 @@ impl NodeStatuses {
         }
         let state = match self.responses().next() {
             None => "no node of the embedded store responds",
-            Some(_) if self.responses().all(|status| status.cluster == 0) => {
-                "the embedded store is not bootstrapped yet"
-            }
+            Some(_) if self.is_first_start() => "the embedded store is not bootstrapped yet",
             Some(_) => "the embedded store has no Raft majority",
         };
         Some([vec![state.to_owned()], self.unreachable()].concat().join("; "))
-    }
-
-    /// The cause of a failed read, whose own error names only the last node that was tried. `None` if that error is the
-    /// better one: there is a majority, or a node refuses the credentials.
-    pub fn cause_of_failed_read(&self) -> Option<String> {
-        self.lost_majority().filter(|_| self.refusal().is_none())
     }
 
     /// The error of the first node that is reachable but refused the request.
@@ -125,7 +122,11 @@ impl NodeStatuses {
     pub fn problem_of(&self, address: &str) -> Option<String> {
         match (self.responses().find(|status| status.address == address), self.by_address.get(address)) {
             (Some(status), _) | (None, Some(Ok(status))) => {
-                (!status.quorum).then(|| "it is not in contact with a majority".to_owned())
+                let problem = match status.cluster {
+                    0 => "it is waiting for the other voters",
+                    _ => "it is not in contact with a majority",
+                };
+                (!status.quorum).then(|| problem.to_owned())
             }
             (None, Some(Err(error))) => Some(error.to_string().trim_start_matches(&format!("{address}: ")).to_owned()),
             (None, None) => Some("it was not queried".to_owned()),

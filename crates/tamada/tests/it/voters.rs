@@ -16,6 +16,21 @@ fn three_voters() -> TestCluster {
 }
 
 #[test]
+fn a_first_start_names_the_voters_that_are_missing() {
+    let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 0 }, 3);
+    cluster.start(0);
+    for command in ["why", "doctor"] {
+        let output = wait("the first voter responds", || {
+            Some(cluster.ctl(0, &[command]).0).filter(|output| output.contains("not bootstrapped yet"))
+        });
+        let hint = output.lines().find(|line| line.contains("Hint:")).unwrap_or_else(|| panic!("{output}"));
+        let is_named = [0, 1, 2].map(|index| hint.contains(&cluster.voters().address(index)));
+        assert!(is_named == [false, true, true] && hint.ends_with("the first start needs all 3 voters"), "{output}");
+        assert!(!output.contains("Recover from"), "{output}");
+    }
+}
+
+#[test]
 fn status_lists_the_nodes_while_any_of_them_responds() {
     let mut cluster = three_voters();
     let address = |cluster: &TestCluster, index: usize| cluster.voters().address(index);

@@ -22,7 +22,7 @@ use crate::commands::why::ask_for_members;
 use crate::context::{Context, Request};
 use crate::dcs_kind::DcsKind;
 use crate::failure::Failure;
-use crate::store::NodeStatuses;
+use crate::store::{NodeStatuses, Outage};
 use crate::vip;
 
 const DCS_TIMEOUT: Duration = Duration::from_secs(4);
@@ -49,7 +49,7 @@ pub struct DcsNodes {
     pub nodes: Vec<DcsNode>,
     pub alarms: Vec<String>,
     /// Why the embedded store cannot be read, if it has no majority.
-    pub lost_majority: Option<String>,
+    pub outage: Option<Outage>,
 }
 
 impl DcsNodes {
@@ -112,7 +112,8 @@ pub struct Diagnosed {
 pub async fn observe(ctx: &mut Context, scope: &str, group: Option<i64>) -> Result<Observed, Failure> {
     let config = ctx.dcs_config()?;
     let (dcs, cluster) = tokio::join!(dcs_nodes(&config), cluster(ctx, scope, group, config.name()));
-    let cluster = cluster?.map_err(|error| dcs.lost_majority.clone().map_or(error, DcsError::Unreachable));
+    let cluster = cluster?
+        .map_err(|error| dcs.outage.as_ref().map_or(error, |outage| DcsError::Unreachable(outage.cause.clone())));
     let without_dcs = if cluster.is_err() { members_without_dcs(ctx, scope).await } else { None };
     Ok(Observed { scope: scope.to_owned(), dcs, cluster, without_dcs })
 }
@@ -188,7 +189,7 @@ fn raft_nodes(statuses: &NodeStatuses, configured: Vec<String>) -> DcsNodes {
     let mut alarms: Vec<String> = statuses.responses().flat_map(|status| status.warnings.clone()).collect();
     alarms.sort();
     alarms.dedup();
-    DcsNodes { kind: DcsKind::Embedded, lists_voters, nodes, alarms, lost_majority: statuses.cause_of_failed_read() }
+    DcsNodes { kind: DcsKind::Embedded, lists_voters, nodes, alarms, outage: statuses.outage() }
 }
 
 async fn cluster(

@@ -6,7 +6,6 @@ use tamada_wire::rest::MemberWhy;
 
 use crate::dcs_hint;
 use crate::failure::Failure;
-use crate::store::IF_VOTERS_ARE_LOST;
 
 use super::Problem;
 use super::survey::{Response, Survey};
@@ -38,29 +37,32 @@ pub fn members(survey: &Survey, wanted: &[String]) -> Result<Vec<MemberWhy>, Fai
 
 pub fn problem(survey: &Survey, prog: &str) -> Option<Problem> {
     let scope = &survey.scope;
-    let remedy = survey.dcs.as_ref().err().filter(|_| !survey.lost_majority).and_then(dcs_hint::remedy);
+    let remedy = survey.dcs.as_ref().err().filter(|_| survey.outage.is_none()).and_then(dcs_hint::remedy);
     let cluster = match &survey.dcs {
         Ok(named) => &named.cluster,
-        Err(error) if survey.members.is_empty() => {
+        Err(error)
+            if survey.members.is_empty() && !survey.outage.as_ref().is_some_and(|outage| outage.is_first_start) =>
+        {
             let first = survey.first_member_error.iter().map(|error| format!("; {error}")).collect::<String>();
-            let recovery = if survey.lost_majority {
-                format!(". A majority of the voters must run; {IF_VOTERS_ARE_LOST}")
-            } else {
-                String::new()
-            };
+            let with_url = format!("name a running member: {prog} why {scope} --url http://HOST:8008");
             return Some(Problem {
                 code: Code::DcsUnreachable,
                 cause: format!("the DCS cannot be read ({error}), and no member listed the others{first}"),
-                hint: remedy.map_or_else(|| format!(
-                    "start the DCS, or name a running member: {prog} why {scope} --url http://HOST:8008{recovery}"
-                ), str::to_owned),
+                hint: match (&survey.outage, remedy) {
+                    (Some(outage), _) => format!("{}. To see the members meanwhile, {with_url}", outage.remedy),
+                    (None, Some(remedy)) => remedy.to_owned(),
+                    (None, None) => format!("start the DCS, or {with_url}"),
+                },
             });
         }
-        Err(error) if survey.lost_majority && survey.members.iter().find_map(healthy_member).is_none() => {
+        Err(error)
+            if let Some(outage) = &survey.outage
+                && survey.members.iter().find_map(healthy_member).is_none() =>
+        {
             return Some(Problem {
                 code: Code::DcsUnreachable,
                 cause: format!("the DCS cannot be read ({error})"),
-                hint: format!("start the missing voters, or repair the network to them; {IF_VOTERS_ARE_LOST}"),
+                hint: outage.remedy.clone(),
             });
         }
         Err(error) if let Some(member) = survey.members.iter().find_map(healthy_member) => {
@@ -241,7 +243,7 @@ mod tests {
             first_member_error: None,
             other_clusters: Vec::new(),
             dcs_kind: DcsKind::Etcd3,
-            lost_majority: false,
+            outage: None,
             missing_addresses: Vec::new(),
         }
     }

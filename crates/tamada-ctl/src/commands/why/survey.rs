@@ -19,7 +19,7 @@ use crate::context::{Context, endpoint};
 use crate::dcs_kind::DcsKind;
 use crate::failure::Failure;
 use crate::members::NamedCluster;
-use crate::store::NodeStatuses;
+use crate::store::{NodeStatuses, Outage};
 use crate::vip::PrimaryAddresses;
 
 /// The time for each of two rounds: the DCS together with the first member, and then all members at once.
@@ -37,8 +37,8 @@ pub struct Survey {
     /// The other clusters in the namespace. They are read only if this one has no members.
     pub other_clusters: Vec<String>,
     pub dcs_kind: DcsKind,
-    /// Whether `dcs` failed because the embedded store has no majority.
-    pub lost_majority: bool,
+    /// Set if `dcs` failed because the embedded store has no majority.
+    pub outage: Option<Outage>,
     /// Each virtual IP that the running leader should have and does not, with the cause.
     pub missing_addresses: Vec<(String, String)>,
 }
@@ -89,7 +89,7 @@ impl Survey {
             first_member_error: None,
             other_clusters: Vec::new(),
             dcs_kind: DcsKind::of(&config),
-            lost_majority: false,
+            outage: None,
             missing_addresses: Vec::new(),
         };
 
@@ -110,12 +110,13 @@ impl Survey {
             urls.entry(name).or_insert(Some(url));
         }
         let raft = raft.filter(|_| survey.dcs.is_err());
-        let cause = async {
+        let outage = async {
             let raft = raft?;
-            NodeStatuses::gather_within(raft.voters(), security(raft), STORE_ROUND).await.cause_of_failed_read()
+            NodeStatuses::gather_within(raft.voters(), security(raft), STORE_ROUND).await.outage()
         };
-        if let (Some(cause), ()) = tokio::join!(cause, survey.ask_all(&client, urls, wanted)) {
-            (survey.dcs, survey.lost_majority) = (Err(DcsError::Unreachable(cause)), true);
+        if let (Some(outage), ()) = tokio::join!(outage, survey.ask_all(&client, urls, wanted)) {
+            survey.dcs = Err(DcsError::Unreachable(outage.cause.clone()));
+            survey.outage = Some(outage);
         }
         survey.missing_addresses = survey.find_missing_addresses(ctx).await.unwrap_or_default();
         Ok(survey)

@@ -6,22 +6,29 @@ use crate::commands::doctor::finding::{Code, Findings, Status};
 use crate::commands::doctor::observe::{DcsNodes, Observed};
 use crate::dcs_hint;
 use crate::dcs_kind::DcsKind;
-use crate::store::IF_VOTERS_ARE_LOST;
 
 pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
     let dcs = &observed.dcs;
     let inspect = dcs.kind.status_command();
     if let Err(error) = &observed.cluster {
-        let recovery = dcs.lost_majority.as_ref().map(|_| format!(". Start the missing voters; {IF_VOTERS_ARE_LOST}"));
-        let recovery = recovery.unwrap_or_default();
-        let outage = format!(
-            "without a majority of the DCS there is no failover, and no primary unless failsafe_mode is on; see \
-             {inspect}{recovery}"
-        );
-        let remedy = dcs_hint::remedy(error).filter(|_| dcs.lost_majority.is_none());
-        findings
-            .add(Status::Critical, Code::DcsUnreachable, format!("the DCS cannot be read: {error}"))
-            .hint(remedy.map_or(outage, str::to_owned));
+        let hint = match (&dcs.outage, dcs_hint::remedy(error)) {
+            (Some(outage), _) => outage.remedy.clone(),
+            (None, Some(remedy)) => remedy.to_owned(),
+            (None, None) => format!(
+                "without a majority of the DCS there is no failover, and no primary unless failsafe_mode is on; see \
+                 {inspect}"
+            ),
+        };
+        findings.add(Status::Critical, Code::DcsUnreachable, format!("the DCS cannot be read: {error}")).hint(hint);
+    }
+    // An alarm may be the cause of the findings about single nodes, so it comes before them.
+    for alarm in &dcs.alarms {
+        match dcs.is_embedded() {
+            true => drop(findings.add(Status::Warning, Code::DcsAlarm, alarm)),
+            false => findings
+                .add(Status::Critical, Code::DcsAlarm, format!("etcd node {alarm}"))
+                .hint("etcd refuses writes while an alarm is raised; remove the cause, then run etcdctl alarm disarm"),
+        }
     }
     let (total, healthy) = (dcs.nodes.len(), dcs.nodes.iter().filter(|node| node.problem.is_none()).count());
     let nodes = if dcs.lists_voters || dcs.is_embedded() { "voters" } else { "endpoints" };
@@ -35,14 +42,6 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
         findings
             .add(Status::Warning, Code::DcsNodeDown, format!("DCS node {}: {problem}; {count}", node.address))
             .hint(format!("{remedy}; see {inspect}"));
-    }
-    for alarm in &dcs.alarms {
-        match dcs.is_embedded() {
-            true => drop(findings.add(Status::Warning, Code::DcsAlarm, alarm)),
-            false => findings
-                .add(Status::Critical, Code::DcsAlarm, format!("etcd node {alarm}"))
-                .hint("etcd refuses writes while an alarm is raised; remove the cause, then run etcdctl alarm disarm"),
-        }
     }
     if let (Ok(cluster), DcsKind::Embedded | DcsKind::Etcd3) = (&observed.cluster, dcs.kind) {
         redundancy(dcs, cluster.settings.failsafe_mode.is_on(), findings);

@@ -336,13 +336,19 @@ fn a_lost_majority_is_explained_once() {
     case.0.dcs = DcsNodes {
         kind: crate::dcs_kind::DcsKind::Embedded,
         nodes,
-        lost_majority: Some(cause.clone()),
+        alarms: vec!["waiting for b".to_owned()],
+        outage: Some(crate::store::Outage {
+            cause: cause.clone(),
+            remedy: "start b".to_owned(),
+            is_first_start: false,
+        }),
         ..DcsNodes::default()
     };
     case.0.cluster = Err(DcsError::Unreachable(cause));
     let text = case.text();
-    let counts = ["Recover from a lost majority", "this node runs", "start that node", "0 of 3 voters", "\nunknown "];
+    let counts = ["Hint: start b\n", "this node runs", "start that node", "0 of 3 voters", "\nunknown "];
     assert_eq!(counts.map(|part| text.matches(part).count()), [1, 1, 2, 3, 1], "{text}");
+    assert!(text.find("waiting for b").unwrap() < text.find("DCS node").unwrap(), "{text}");
     assert!(text.contains("unknown   members, pause, failover, "), "{text}");
 }
 
