@@ -124,7 +124,7 @@ impl Context {
             }
             let may_recover = nodes.responses().next().is_some() && deadline.left() > DCS_RETRY_DELAY;
             if !may_recover {
-                return Err(Failure::Command(nodes.why_no_majority()));
+                return Err(nodes.failure());
             }
             sleep(DCS_RETRY_DELAY).await;
         }
@@ -159,8 +159,7 @@ impl Context {
     /// Reads the cluster's keys from the DCS.
     pub async fn read(&mut self, scope: &str, group: Option<i64>) -> Result<NamedCluster, Failure> {
         let dcs = self.dcs(scope, group)?;
-        let cluster = self.read_with_retries(&*dcs).await.inspect_err(|error| self.setup.record_failure(error));
-        let cluster = cluster.map_err(dcs_failure)?;
+        let cluster = self.read_with_retries(&*dcs).await?;
         self.prepare_client()?;
         Ok(NamedCluster { scope: scope.to_owned(), group, cluster })
     }
@@ -213,20 +212,20 @@ impl Context {
     }
 
     /// If the DCS is unreachable, warns once and retries until `DCS_TIMEOUT`.
-    async fn read_with_retries(&mut self, dcs: &dyn Dcs) -> Result<Cluster, DcsError> {
+    async fn read_with_retries(&mut self, dcs: &dyn Dcs) -> Result<Cluster, Failure> {
         let deadline = Deadline::after(DCS_TIMEOUT);
         let mut timeout = DCS_FIRST_READ_TIMEOUT;
-        let (mut warned, mut lost_majority) = (false, None);
+        let (mut warned, mut outage) = (false, None);
         loop {
             let reason = match dcs.read(Freshness::Linearizable, timeout).await {
                 Ok(cluster) => return Ok(cluster),
-                Err(error @ DcsError::Refused(_)) => return Err(error),
+                Err(error @ DcsError::Refused(_)) => return Err(self.read_failure(error, None)),
                 Err(DcsError::Unreachable(reason)) => reason,
             };
             if !warned {
                 // The error names only the last voter that was tried.
-                lost_majority = self.store_statuses().await.ok().and_then(|nodes| nodes.lost_majority());
-                let reason = lost_majority.as_ref().unwrap_or(&reason);
+                outage = self.store_statuses().await.ok().and_then(|nodes| nodes.outage());
+                let reason = outage.as_ref().map_or(&reason, |outage| &outage.cause);
                 let seconds = DCS_TIMEOUT.as_secs();
                 self.console.warn(format_args!("The DCS is unreachable ({reason}), trying for {seconds} s"));
                 warned = true;
@@ -234,9 +233,21 @@ impl Context {
             sleep(DCS_RETRY_DELAY).await;
             timeout = deadline.left();
             if timeout < DCS_RETRY_DELAY {
-                return Err(DcsError::Unreachable(lost_majority.unwrap_or(reason)));
+                let (reason, remedy) = outage.map_or((reason, None), |outage| (outage.cause, Some(outage.remedy)));
+                return Err(self.read_failure(DcsError::Unreachable(reason), remedy));
             }
         }
+    }
+
+    fn read_failure(&mut self, error: DcsError, remedy: Option<String>) -> Failure {
+        self.setup.record_failure(&error);
+        let why = match error {
+            DcsError::Unreachable(_) => {
+                Some(format!("`{} why` works without the DCS, and shows what each member is doing", self.prog))
+            }
+            DcsError::Refused(_) => None,
+        };
+        dcs_failure(error).with_hints(remedy.into_iter().chain(why))
     }
 
     /// Performs one DCS write for this cluster.

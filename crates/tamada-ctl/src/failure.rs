@@ -21,6 +21,14 @@ impl Failure {
         Failure::Command(message.into())
     }
 
+    /// Adds a `Hint:` line for each to an error message.
+    pub fn with_hints(mut self, hints: impl IntoIterator<Item = String>) -> Self {
+        if let Failure::Command(message) = &mut self {
+            message.extend(hints.into_iter().map(|hint| format!("\nHint: {hint}")));
+        }
+        self
+    }
+
     pub fn exit_code(&self) -> u8 {
         match self {
             Failure::Usage(_) | Failure::Critical => 2,

@@ -12,6 +12,7 @@ use tamada_raft::transport::Security;
 use tamada_raft::{Client, MemberStatus, StoreError, StoreStatus};
 use tokio::task::JoinSet;
 
+use crate::failure::Failure;
 use crate::format::{EmptyCells, Format, Sheet};
 
 pub use outage::Outage;
@@ -85,8 +86,12 @@ impl NodeStatuses {
         self.responses().next().is_some() && self.responses().all(|status| status.cluster == 0)
     }
 
-    /// The error message for a missing majority.
-    pub fn why_no_majority(&self) -> String {
+    /// The failure of a `store` command that needs a majority.
+    pub fn failure(&self) -> Failure {
+        Failure::Command(self.why_no_majority()).with_hints(self.outage().map(|outage| outage.remedy))
+    }
+
+    fn why_no_majority(&self) -> String {
         if self.responses().next().is_none() {
             return format!("No node of the embedded store responds: {}", self.unreachable().join("; "));
         }
@@ -98,7 +103,7 @@ impl NodeStatuses {
     }
 
     /// Why the store cannot be read, for a sentence about the DCS; `None` if there is a majority.
-    pub fn lost_majority(&self) -> Option<String> {
+    fn lost_majority(&self) -> Option<String> {
         if self.of_majority().is_some() {
             return None;
         }

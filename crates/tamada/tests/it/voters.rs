@@ -60,6 +60,8 @@ fn status_lists_the_nodes_while_any_of_them_responds() {
         code == Some(1) && output.contains("Error: The DCS is unreachable: the embedded store has no Raft majority"),
         "{output}"
     );
+    let start = "Hint: start Tamada on at least 1 of ";
+    assert!(output.contains(start) && output.contains(" why` works without the DCS"), "{output}");
     wait("it logs the lost majority", || cluster.witness_log(2).contains("reaches no majority").then_some(()));
     let (output, code) = cluster.store_command(&["status"]);
     assert_eq!(code, Some(1), "{output}");
@@ -67,6 +69,7 @@ fn status_lists_the_nodes_while_any_of_them_responds() {
         output.contains(&address(&cluster, 2)) && output.contains("No majority of the Raft voters is reachable"),
         "{output}"
     );
+    assert!(output.contains(start), "{output}");
 
     cluster.kill_witness(2);
     let (output, code) = cluster.store_command(&["status"]);

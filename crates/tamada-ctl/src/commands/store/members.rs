@@ -40,7 +40,7 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 }
 
 async fn change(ctx: &mut Context, nodes: &NodeStatuses, change: MemberChange) -> Result<(), Failure> {
-    let client = nodes.client().ok_or_else(|| Failure::Command(nodes.why_no_majority()))?;
+    let client = nodes.client().ok_or_else(|| nodes.failure())?;
     let done = client.change(change, CHANGE_TIMEOUT).await.map_err(|error| Failure::Command(error.to_string()))?;
     ctx.console.print(done);
     Ok(())

@@ -35,6 +35,6 @@ pub fn show(ctx: &mut Context, nodes: &NodeStatuses, format: Format) {
 fn require_majority(nodes: &NodeStatuses) -> Result<(), Failure> {
     match nodes.of_majority() {
         Some(_) => Ok(()),
-        None => Err(Failure::Command(nodes.why_no_majority())),
+        None => Err(nodes.failure()),
     }
 }
