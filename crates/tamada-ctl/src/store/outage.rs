@@ -2,8 +2,8 @@
 
 use super::NodeStatuses;
 
-const IF_VOTERS_ARE_LOST: &str =
-    "If they are lost for good, see \"Recover from a lost majority\" in the manual (docs/operate/embedded-store.md)";
+const IF_VOTERS_ARE_LOST: &str = "If they are lost for good, see \"Recover from a lost majority\" in the manual \
+                                  (operate/embedded-store.md in /usr/share/doc/tamada/manual or the source's docs)";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outage {
@@ -136,5 +136,13 @@ mod tests {
     #[test]
     fn voters_on_one_host_keep_their_ports() {
         assert_eq!(hosts(&["a:2", "[::1]:1"], &["a:1", "a:2", "[::1]:1"]), "a:2 and [::1]");
+    }
+
+    #[test]
+    fn the_cited_section_is_in_the_manual() {
+        let section = IF_VOTERS_ARE_LOST.split('"').nth(1).unwrap();
+        let page = IF_VOTERS_ARE_LOST.split(['(', ' ']).find(|word| word.contains(".md")).unwrap();
+        let text = std::fs::read_to_string(format!("{}/../../docs/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        assert!(text.contains(&format!("\n## {section}\n")), "{page} lacks {section}");
     }
 }
