@@ -75,6 +75,7 @@ async fn start(mut configuration: Configuration, log: log::Handle) -> Result<Exi
     // Comes first, because only the agent that holds this lock may stop a primary that it finds.
     let _lock = data_dir_lock::acquire(&data_dir).map_err(FatalError::new)?;
     let prepared = prepare(&mut configuration, &log, &mut signals).await;
+    process::notify_status("");
     let paused = configuration.checked().settings.pause;
     let built = prepared.and_then(|prepared| prepared.map(|parts| assemble(configuration, log, parts)).transpose());
     let (driver, embedded) = match built {
@@ -91,6 +92,8 @@ async fn start(mut configuration: Configuration, log: log::Handle) -> Result<Exi
         }
     };
     let result = driver.drive(signals).await;
+    // systemd would go on showing the last status for the stopped unit.
+    process::notify_status("");
     // The voter stops after the agent, which needs the DCS until it has shut down.
     if let Some(embedded) = embedded {
         embedded.stop().await;

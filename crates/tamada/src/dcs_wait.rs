@@ -17,7 +17,7 @@ use crate::configuration::Configuration;
 use crate::dcs::{self, OpenDcs};
 use crate::runtime::FatalError;
 use crate::signals::{Signal, Signals};
-use crate::{orphaned_primary, unsupervised, vip};
+use crate::{orphaned_primary, process, unsupervised, vip};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,6 +40,7 @@ impl<'a> DcsWait<'a> {
 
     /// `None` if a signal asked the agent to exit.
     pub async fn run(mut self, signals: &mut Signals) -> Result<Option<(OpenDcs, Cluster)>, FatalError> {
+        process::notify_status("waiting for the DCS");
         let mut dcs = self.open().await?;
         loop {
             let timeout =
@@ -119,6 +120,7 @@ impl<'a> DcsWait<'a> {
             DcsError::Unreachable(message) => {
                 tracing::warn!("Can not get cluster from dcs: {message}");
                 tracing::info!("waiting on {}", self.checked().dcs.name());
+                process::notify_status(&format!("waiting for the DCS: {message}"));
                 let code = Code::DcsUnreachable;
                 tracing::info!(
                     "Why: PostgreSQL and the REST API are started only after the DCS has been read [{code}]"

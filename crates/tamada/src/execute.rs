@@ -20,7 +20,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::metrics::{AgentMetrics, DcsOperation};
 use crate::vip::Vips;
-use crate::{gather, pgbouncer};
+use crate::{gather, pgbouncer, process};
 
 /// How long an HA cycle waits for a change of `synchronous_standby_names` to take effect.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -140,6 +140,7 @@ impl Executor {
         }
         let pause = if self.paused { "PAUSE: " } else { "" };
         tracing::info!("{pause}{status}");
+        process::notify_status(&format!("{pause}{status}"));
     }
 
     fn start(&mut self, id: JobId, job: Job) {

@@ -5,5 +5,5 @@ mod notify;
 mod pid_1;
 
 pub use memory::tune_allocator;
-pub use notify::{SYSTEMD, notify_ready, notify_reloading, notify_stopping};
+pub use notify::{SYSTEMD, notify_ready, notify_reloading, notify_status, notify_stopping};
 pub use pid_1::as_pid_1;

@@ -2,11 +2,12 @@
 //!
 //! A failure is only logged, because the service manager has its own timeouts.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::{Mutex, PoisonError};
 
 use tamada_clock as clock;
 use tamada_vip_manager::ServiceManager;
@@ -27,6 +28,26 @@ pub fn notify_stopping() {
     notify("STOPPING=1");
 }
 
+/// Sets the line that `systemctl status` shows; an empty text removes it.
+pub fn notify_status(status: &str) {
+    static SHOWN: Mutex<String> = Mutex::new(String::new());
+    if let Some(socket) = socket() {
+        send_status(&socket, &mut SHOWN.lock().unwrap_or_else(PoisonError::into_inner), status);
+    }
+}
+
+/// Sends only a change. A failure is not logged, because the next HA cycle tries again.
+fn send_status(socket: &OsStr, shown: &mut String, status: &str) {
+    // A newline would begin another assignment.
+    if shown != status && send(socket, &format!("STATUS={}", status.replace(char::is_control, " "))).is_ok() {
+        status.clone_into(shown);
+    }
+}
+
+fn socket() -> Option<OsString> {
+    std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty())
+}
+
 /// systemd sets the variable if the unit has `WatchdogSec`.
 fn notify_alive() {
     if std::env::var_os("WATCHDOG_USEC").is_some() {
@@ -39,7 +60,7 @@ fn reloading(monotonic_micros: i64) -> String {
 }
 
 fn notify(state: &str) {
-    let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else {
+    let Some(socket) = socket() else {
         return;
     };
     if let Err(error) = send(&socket, state) {
@@ -100,5 +121,21 @@ mod tests {
     fn reloading_carries_the_time() {
         assert_eq!(reloading(1_500_000), "RELOADING=1\nMONOTONIC_USEC=1500000");
         assert!(clock::monotonic_micros() > 0);
+    }
+
+    #[test]
+    fn a_status_is_sent_once_and_again_after_a_failure() {
+        let name = format!("tamada-status-{}", std::process::id());
+        let (socket, mut shown) = (OsString::from(format!("@{name}")), String::new());
+        send_status(&socket, &mut shown, "waiting");
+        let manager = UnixDatagram::bind_addr(&address(&socket).expect("short enough")).expect("the name is free");
+        for status in ["waiting", "waiting", "a\nREADY=1", ""] {
+            send_status(&socket, &mut shown, status);
+        }
+        manager.set_nonblocking(true).expect("an open socket");
+        let mut buffer = [0; 64];
+        let receive =
+            || manager.recv(&mut buffer).ok().map(|length| String::from_utf8_lossy(&buffer[..length]).into_owned());
+        assert_eq!(Vec::from_iter(std::iter::from_fn(receive)), ["STATUS=waiting", "STATUS=a READY=1", "STATUS="]);
     }
 }

@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::{Command, Output};
+use std::os::unix::net::UnixDatagram;
+use std::process::{Command, Output, Stdio};
 
-use crate::cluster::{TestCluster, pg_bin, wait};
+use crate::cluster::{TestCluster, in_own_session, pg_bin, signal, wait};
 use crate::dcs::DcsKind;
 
 const PASSWORD: &str = "it's: #secret";
@@ -155,4 +156,23 @@ fn every_name_of_the_binary_accepts_options_after_the_file() {
     }
     succeeds(tamada(&cluster, &["new/s.yml", "--generate-sample-config"]).env("PATRONI_SUPERUSER_PASSWORD", "x"));
     assert_eq!(fs::metadata(cluster.base.join("new/s.yml")).unwrap().permissions().mode() & 0o777, 0o600);
+}
+
+#[test]
+fn systemd_is_sent_the_status_line() {
+    let cluster = TestCluster::new(DcsKind::Etcd, 1);
+    let socket = cluster.base.join("notify");
+    let systemd = UnixDatagram::bind(&socket).unwrap();
+    fs::set_permissions(&socket, fs::Permissions::from_mode(0o666)).unwrap();
+    systemd.set_nonblocking(true).unwrap();
+    let mut command = tamada(&cluster, &["a.yml"]);
+    in_own_session(command.env("NOTIFY_SOCKET", &socket).stdout(Stdio::null()).stderr(cluster.log_file("a")));
+    let mut agent = command.spawn().unwrap();
+    let mut buffer = [0; 1024];
+    for expected in ["STATUS=waiting for the DCS", "READY=1", "STATUS=no action. I am (a), the leader with the lock"] {
+        let mut is_next = || systemd.recv(&mut buffer).ok().map(|length| &buffer[..length] == expected.as_bytes());
+        wait(expected, || std::iter::from_fn(&mut is_next).find(|found| *found));
+    }
+    signal(agent.id(), rustix::process::Signal::TERM);
+    assert_eq!(wait("the agent exits", || agent.try_wait().unwrap()).code(), Some(0));
 }
