@@ -43,10 +43,18 @@ const DUPLICATE_NAME_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many events or requests may be queued for the agent. A longer queue would mean that the agent hangs.
 const CHANNEL_CAPACITY: usize = 64;
 
-pub fn run(path: Option<PathBuf>) -> ExitCode {
+/// For a newcomer who typed `tamada` or `tamada status`. Under Patroni's name, the error stays as Patroni's.
+const NO_FILE_HINT: &str = "Hint: this command starts the agent, which needs a configuration; see `tamada --help`.\n\
+                            Hint: to inspect a cluster, use `tamadactl list` or `tamadactl why`.";
+
+/// `name` is the name under which the binary was called.
+pub fn run(path: Option<PathBuf>, name: &str) -> ExitCode {
     let data_dirs = unsupervised::configured_data_dirs(path.as_deref());
     let configuration = match Configuration::load(path.as_deref()) {
         Ok(configuration) => configuration,
+        Err(error) if name == "tamada" && path.as_ref().is_none_or(|path| matches!(path.try_exists(), Ok(false))) => {
+            return fail(format!("{error}\n{NO_FILE_HINT}"), data_dirs);
+        }
         Err(error) => return fail(error, data_dirs),
     };
     // Without a `vip` section, callbacks keep these capabilities: they may be what moves an address.

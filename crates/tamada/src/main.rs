@@ -71,7 +71,7 @@ fn start(program: Program, arguments: Vec<OsString>, name: &str) -> ExitCode {
             signals::defer();
             tamada_postgres::remember_file_limit();
             process::as_pid_1().unwrap_or_else(|| match program {
-                Program::Agent => daemon::run(config),
+                Program::Agent => daemon::run(config, name),
                 Program::Voter => voter::run(config),
                 Program::Router => router::run(config),
             })

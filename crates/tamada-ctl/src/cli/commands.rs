@@ -73,7 +73,12 @@ pub fn definition(prog: &str) -> Command {
             option(CONFIG_FILE, "FILE", "Read this configuration file").short('c'),
             option(DCS_URL, "URL", "Use this DCS instead of the configured one").short('d').visible_alias("dcs"),
             flag(INSECURE, "Do not verify the certificates of the members' REST APIs").short('k'),
-            flag("help", "Print help").action(ArgAction::Help).global(true).display_order(usize::MAX),
+            // patronictl rejects `-h`.
+            flag("help", "Print help")
+                .short((prog != "patronictl").then_some('h'))
+                .action(ArgAction::Help)
+                .global(true)
+                .display_order(usize::MAX),
         ]);
     root.build();
     root

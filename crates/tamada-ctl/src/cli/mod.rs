@@ -3,6 +3,7 @@
 mod commands;
 #[cfg(test)]
 mod reference;
+mod suggest;
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -51,7 +52,7 @@ impl Args {
 pub fn parse(prog: &str, words: &[String]) -> Result<Invocation, clap::Error> {
     let mut command = &mut definition(prog);
     let words = without_separator_before_command(command, words);
-    let matches = command.try_get_matches_from_mut(words)?;
+    let matches = command.try_get_matches_from_mut(words).map_err(|error| suggest::safely(error, prog))?;
     let (mut matches, mut path, mut args) = (&matches, Vec::new(), Args::default());
     loop {
         for arg in command.clone().get_arguments() {
@@ -151,6 +152,15 @@ mod tests {
             let Invocation { command, args } = parse("tamadactl", &words).unwrap_or_else(|error| panic!("{error}"));
             let args: String = args.0.iter().map(|(id, texts)| format!(" {id}={}", texts.join(","))).collect();
             assert_eq!(command + &args, expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn short_help_works_under_every_name_but_patronictl() {
+        for line in ["-h", "list -h", "store add -h"] {
+            let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            let is_help = |prog| parse(prog, &words).is_err_and(|error| error.kind() == ErrorKind::DisplayHelp);
+            assert_eq!(["tamadactl", "tamada ctl", "patronictl"].map(is_help), [true, true, false], "{line}");
         }
     }
 }

@@ -176,3 +176,17 @@ fn systemd_is_sent_the_status_line() {
     signal(agent.id(), rustix::process::Signal::TERM);
     assert_eq!(wait("the agent exits", || agent.try_wait().unwrap()).code(), Some(0));
 }
+
+#[test]
+fn tamada_without_a_file_points_to_the_help_and_to_tamadactl() {
+    let cluster = TestCluster::new(DcsKind::Etcd, 1);
+    let patroni = cluster.base.join("patroni");
+    std::os::unix::fs::symlink("tamada", &patroni).unwrap();
+    for (arguments, error) in [(&[][..], "Config is empty."), (&["status"][..], "file status not found")] {
+        for expected in [error, "`tamada --help`", "`tamadactl list`"] {
+            fails(&mut tamada(&cluster, arguments), 1, expected);
+        }
+        let stderr = String::from_utf8(cluster.command(&patroni).args(arguments).output().unwrap().stderr).unwrap();
+        assert!(stderr.contains(error) && !stderr.contains("Hint"), "{stderr}");
+    }
+}

@@ -1,0 +1,51 @@
+//! Corrects clap's suggestions for an unknown command, which are loose: it offers `pause` for `status`.
+
+use clap::error::{ContextKind, ContextValue};
+
+/// The commands that are harmless if they were not meant. `store` alone only prints its help.
+const READ_ONLY: [&str; 11] =
+    ["backups", "doctor", "dsn", "history", "list", "show-config", "status", "store", "topology", "version", "why"];
+
+/// Keeps the suggestion of a command that changes the cluster only if the word is one keystroke away from it.
+pub fn safely(mut error: clap::Error, prog: &str) -> clap::Error {
+    let Some(word) = error.get(ContextKind::InvalidSubcommand).map(|word| word.to_string().to_lowercase()) else {
+        return error;
+    };
+    let similar = error.remove(ContextKind::SuggestedSubcommand);
+    if word == "status" {
+        let tip = format!("'{prog} list' shows the members, and '{prog} why' explains their states");
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    } else if let Some(ContextValue::Strings(mut commands)) = similar {
+        commands.retain(|command| READ_ONLY.contains(&command.as_str()) || strsim::osa_distance(&word, command) <= 1);
+        if !commands.is_empty() {
+            error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(commands));
+        }
+    }
+    error
+}
+
+#[cfg(test)]
+mod tests {
+    fn message(line: &str) -> String {
+        let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        crate::cli::parse("tamadactl", &words).err().expect("not a command").to_string()
+    }
+
+    #[test]
+    fn a_change_is_suggested_only_for_its_typo() {
+        for (line, command, is_suggested) in [
+            ("status", "'pause'", false),
+            ("status", "'tamadactl list'", true),
+            ("start", "'restart'", false),
+            ("restore", "'restart'", false),
+            ("init", "'reinit'", false),
+            ("promote", "'promote-cluster'", false),
+            ("store restore", "'remove'", false),
+            ("puase", "'pause'", true),
+            ("swichover", "'switchover'", true),
+            ("hist", "'history'", true),
+        ] {
+            assert_eq!(message(line).contains(command), is_suggested, "{}", message(line));
+        }
+    }
+}
