@@ -43,6 +43,8 @@ pub struct Context {
     pub env: Env,
     /// Replaces `Aborted!` after Ctrl-C, once the command has started something that goes on without it.
     pub if_interrupted: Option<Failure>,
+    /// The hint for a cluster name that the DCS does not know. A command whose error says the same clears it.
+    pub unknown_cluster_hint: Option<String>,
     setup: Setup,
     child_has_terminal: ChildHasTerminal,
     client: Option<Client>,
@@ -56,6 +58,7 @@ impl Context {
             console,
             env,
             if_interrupted: None,
+            unknown_cluster_hint: None,
             setup,
             child_has_terminal,
             client: None,
@@ -161,7 +164,17 @@ impl Context {
         let dcs = self.dcs(scope, group)?;
         let cluster = self.read_with_retries(&*dcs).await?;
         self.prepare_client()?;
+        self.check_cluster_name(scope, &cluster);
         Ok(NamedCluster { scope: scope.to_owned(), group, cluster })
+    }
+
+    /// A misspelt name reads as an empty cluster, which is not an error for patronictl.
+    pub fn check_cluster_name(&mut self, scope: &str, cluster: &Cluster) {
+        let is_unknown = cluster.members.is_empty() && cluster.initialize.is_none() && cluster.config.is_none();
+        if let Some(own) = self.setup.scope().filter(|own| is_unknown && own != scope) {
+            self.unknown_cluster_hint =
+                Some(format!("Hint: the DCS has no cluster '{scope}'; the configured one is '{own}'"));
+        }
     }
 
     fn prepare_client(&mut self) -> Result<(), Failure> {
@@ -187,7 +200,7 @@ impl Context {
 
     /// Called last, so that the command's own error stays the first line.
     pub fn print_dcs_advice(&mut self) {
-        for line in self.setup.dcs_advice() {
+        for line in self.unknown_cluster_hint.take().into_iter().chain(self.setup.dcs_advice()) {
             self.console.print_error(&line);
         }
     }

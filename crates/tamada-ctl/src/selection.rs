@@ -29,6 +29,7 @@ pub async fn choose(
     let named = ctx.read(&scope, group).await?;
     let mut members = roles::members_with(&named.cluster, filter);
     if members.is_empty() {
+        ctx.unknown_cluster_hint = None;
         let hint = match ctx.configured_scope()? {
             _ if !named.cluster.members.is_empty() => format!("no member has the role {role_label}"),
             Some(own) if own != scope => {

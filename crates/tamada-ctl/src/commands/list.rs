@@ -42,8 +42,9 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
                 let (target, phase) = (&plan.target, phase.text());
                 ctx.console.print(format_args!(" Point-in-time recovery of {member} to {target}: {phase}"));
             }
+            ctx.console.flush();
+            ctx.print_dcs_advice();
         }
-        ctx.console.flush();
         let Some(interval) = interval(args).filter(|_| !ctx.console.is_broken()) else { return Ok(()) };
         tokio::time::sleep(interval).await;
         ctx.console.clear_screen();

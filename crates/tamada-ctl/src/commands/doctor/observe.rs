@@ -202,6 +202,7 @@ async fn cluster(
         Ok(named) => named,
         Err(error) => return Ok(Err(error)),
     };
+    ctx.check_cluster_name(scope, &named.cluster);
     let (settings, adjustments) = tamada_config::dynamic::shared_settings(&named.config_in_force(), dcs);
     let members = join_all(named.cluster.members.iter().map(|(name, key)| member(ctx, name, key))).await;
     Ok(Ok(ClusterFacts { keys: named.cluster, settings, adjustments, members }))
