@@ -15,11 +15,11 @@ pub struct Commands<'a> {
 }
 
 impl Commands<'_> {
-    /// `tamadactl VERB SCOPE ARGUMENTS…`
+    /// `sudo tamadactl VERB SCOPE ARGUMENTS…`. An ordinary user cannot read the installed configuration.
     pub fn line(&self, verb: &str, arguments: &[&str]) -> String {
         let words = [&[self.scope], arguments].concat();
         let separator = if words.iter().any(|word| word.starts_with('-')) { " --" } else { "" };
-        format!("tamadactl {verb}{separator} {}", words.into_iter().map(quoted).collect::<Vec<_>>().join(" "))
+        format!("sudo tamadactl {verb}{separator} {}", words.into_iter().map(quoted).collect::<Vec<_>>().join(" "))
     }
 
     fn with_candidate(&self, verb: &str, name: &str) -> String {
@@ -111,8 +111,8 @@ mod tests {
     #[test]
     fn a_name_cannot_pass_for_an_option() {
         let commands = Commands { scope: "main" };
-        assert_eq!(commands.line("reinit", &["db1"]), "tamadactl reinit main db1");
-        assert_eq!(commands.line("reinit", &["--force"]), "tamadactl reinit -- main --force");
-        assert_eq!(commands.with_candidate("failover", "--force"), "tamadactl failover --candidate=--force main");
+        assert_eq!(commands.line("reinit", &["db1"]), "sudo tamadactl reinit main db1");
+        assert_eq!(commands.line("reinit", &["--force"]), "sudo tamadactl reinit -- main --force");
+        assert_eq!(commands.with_candidate("failover", "--force"), "sudo tamadactl failover --candidate=--force main");
     }
 }

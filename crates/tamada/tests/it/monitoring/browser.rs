@@ -85,7 +85,7 @@ fn the_dashboard_follows_a_failover_and_a_dcs_outage() {
 fn names_are_text_and_secrets_are_absent(browser: &Browser) {
     browser.wait_for("#members h3", HOSTILE_NAME);
     browser.wait_for("#members .tag", &format!("<b>: {HOSTILE_TAG}"));
-    browser.wait_for("#members code", r"tamadactl why test '<img src=x onerror=document.write(1)>'\''$(id)'");
+    browser.wait_for("#members code", r"sudo tamadactl why test '<img src=x onerror=document.write(1)>'\''$(id)'");
     assert_eq!(browser.texts("main img, main script").len(), 0);
     let page = browser.evaluate("document.documentElement.outerHTML").to_string();
     assert!(page.contains("api_token: ********") && !page.contains(SECRET), "{page}");
