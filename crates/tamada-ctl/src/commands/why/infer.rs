@@ -202,7 +202,7 @@ fn unreachable(name: &MemberName, error: &str, survey: &Survey) -> MemberWhy {
     };
     let key = survey.cluster().and_then(|cluster| cluster.member(name)).map(last_key).unwrap_or_default();
     MemberWhy {
-        cause: Some(format!("{error}{key}")),
+        cause: Some(format!("this member's agent is down or unreachable: {error}{key}")),
         hint: Some(format!(
             "check the host, the network and the agent's log on {name}. An agent opens its REST API only after it has read \
              the DCS once"
@@ -220,7 +220,8 @@ fn absent_member(name: &str, survey: &Survey) -> MemberWhy {
     let retained = retained.unwrap_or_default();
     MemberWhy {
         cause: Some(format!(
-            "its member key has expired, and the last leader retained its replication slot {slot}{retained}"
+            "this member is down or unreachable: its member key has expired, and the last leader retained its \
+             replication slot {slot}{retained}"
         )),
         hint: Some(format!("start the agent on {name}; if it runs, its log says why it cannot reach the DCS")),
         ..diagnosis(name, Code::MemberAbsent)
