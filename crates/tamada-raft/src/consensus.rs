@@ -90,6 +90,12 @@ pub(crate) fn open(disk: &Disk) -> Result<(LogStore, StateMachine), String> {
     Ok((log, machine))
 }
 
+/// Returns when openraft has stopped. It watches the server metrics, because the others change with every heartbeat.
+pub(crate) async fn stopped(raft: &Raft) {
+    let mut metrics = raft.server_metrics();
+    while metrics.changed().await.is_ok() {}
+}
+
 /// A storage error stops openraft permanently. A full disk therefore never gets here: see `disk::backend`.
 fn write_error(error: &io::Error) -> StorageError {
     StorageIOError::write_logs(AnyError::new(error)).into()

@@ -3,6 +3,7 @@
 //! It knows nothing about PostgreSQL or about what the keys mean. [`txn`] defines the operations, `keyspace` applies
 //! them, [`transport`] connects and authenticates nodes, and `node::join` bootstraps or joins a Raft cluster.
 
+mod check_timer;
 mod client;
 mod codec;
 mod consensus;

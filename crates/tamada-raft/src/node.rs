@@ -21,6 +21,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
+use crate::check_timer::next_check;
 use crate::client::{Consistency, LocalStatus, ReadReply, StoreError, Watch, WatchEnd};
 use crate::clock;
 use crate::consensus::{Proposer, Raft, StateMachine, Ticker};
@@ -172,7 +173,7 @@ impl Node {
 
     async fn stops_participating(&self) {
         while self.participates() {
-            sleep(PARTICIPATION_CHECK_INTERVAL).await;
+            next_check(PARTICIPATION_CHECK_INTERVAL).await;
         }
     }
 

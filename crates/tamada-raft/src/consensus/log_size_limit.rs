@@ -9,7 +9,7 @@ use std::time::Duration;
 use openraft::LogIdOptionExt;
 use tokio::time::timeout;
 
-use super::{LogStore, Raft, StateMachine};
+use super::{LogStore, Raft, StateMachine, stopped};
 
 /// The log is compacted when it exceeds both this size and the size of the keyspace, so that a snapshot never costs
 /// more than it frees. redb's copy-on-write makes the directory a few times as large.
@@ -25,17 +25,12 @@ pub(crate) async fn limit_log_size(raft: Raft, log: LogStore, machine: StateMach
     loop {
         tokio::select! {
             () = log.appended() => {}
-            () = ended(&raft) => return,
+            () = stopped(&raft) => return,
         }
         if log.total_bytes() > LOG_BYTES_MAX.max(machine.size_bytes()) {
             compact(&raft, &log).await;
         }
     }
-}
-
-async fn ended(raft: &Raft) {
-    // An error also means that openraft has stopped.
-    let _ = raft.metrics().wait_for(|metrics| metrics.running_state.is_err()).await;
 }
 
 /// Errors are ignored: either openraft has stopped, or the next appended entry triggers another attempt.

@@ -12,15 +12,17 @@ use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 
+use crate::check_timer::next_check;
+
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Runtime;
 
 /// Longer than any timeout in `node::network`.
 const RPC_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Added to each tick. With its heartbeats and elections off, openraft needs the tick only to make a leader that was
-/// removed from the cluster step down.
-const TICK_DELAY: Duration = Duration::from_millis(450);
+/// With its heartbeats and elections off, openraft needs the tick only to make a leader that was removed from the
+/// cluster step down.
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl AsyncRuntime for Runtime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
@@ -47,8 +49,8 @@ impl AsyncRuntime for Runtime {
     }
 
     /// Only the tick uses this.
-    fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(deadline + TICK_DELAY)
+    fn sleep_until(_: Self::Instant) -> Self::Sleep {
+        next_check(TICK_INTERVAL)
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(_: Duration, future: F) -> Self::Timeout<R, F> {

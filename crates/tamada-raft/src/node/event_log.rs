@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
-
 use super::Node;
 use super::status::Leader;
+use crate::check_timer::next_check;
 use crate::clock;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,7 +43,7 @@ pub(super) async fn log_changes(node: Arc<Node>) {
             node.log_unreachable(&mut logged);
         }
         tokio::select! {
-            () = sleep(CHECK_INTERVAL) => {}
+            () = next_check(CHECK_INTERVAL) => {}
             // An error means that openraft has stopped.
             changed = metrics.changed() => if changed.is_err() { return },
         }

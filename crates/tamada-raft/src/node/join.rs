@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use super::Node;
 use super::status::even_count_advice;
 use crate::Command;
+use crate::check_timer::next_check;
 use crate::client::StoreError;
 use crate::consensus::NodeAddr;
 use crate::peers::Introduction;
@@ -48,9 +49,9 @@ pub(super) async fn stay_joined(node: Arc<Node>) {
             Ok(()) => {
                 node.set_join_error(None);
                 logged = None;
-                sleep(CHECK_INTERVAL).await;
+                next_check(CHECK_INTERVAL).await;
                 while node.is_member() && node.has_live_leader() {
-                    sleep(CHECK_INTERVAL).await;
+                    next_check(CHECK_INTERVAL).await;
                 }
             }
             Err(JoinError::Retry) => {
@@ -80,7 +81,7 @@ pub(super) async fn maintain_cluster(node: Arc<Node>) {
             node.finish_change().await;
         }
         tokio::select! {
-            () = sleep(CHECK_INTERVAL) => {}
+            () = next_check(CHECK_INTERVAL) => {}
             _ = applied.changed() => {}
         }
     }

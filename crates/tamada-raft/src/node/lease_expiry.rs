@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use super::Node;
 use super::status::Leader;
+use crate::check_timer::check_after;
 use crate::{Command, clock};
 
 /// tokio's timers pause while the host is suspended, and leases do not, so never sleep longer than this.
@@ -26,12 +27,11 @@ pub(super) async fn expire_leases(node: Arc<Node>) {
         }
         let due = node.machine.expired_leases(clock::boottime());
         if due.is_empty() {
-            let next = node
-                .machine
-                .next_expiry()
-                .map_or(SLEEP_MAX, |end| end.saturating_sub(clock::boottime()).min(SLEEP_MAX));
+            let now = clock::boottime();
+            let check = check_after(now, SLEEP_MAX);
+            let next = node.machine.next_expiry().map_or(check, |end| end.min(check));
             tokio::select! {
-                () = sleep(next) => {}
+                () = sleep(next.saturating_sub(now)) => {}
                 _ = applied.changed() => {}
             }
             continue;

@@ -204,17 +204,18 @@ fn identity_source(disk: &Disk, config: &VoterConfig) -> Arc<dyn Fn() -> Identit
 /// Resolves with the reason when the disk or openraft has failed.
 async fn failed(node: &Node) -> String {
     let mut health = node.disk.health();
-    let mut metrics = node.raft.metrics();
     loop {
         if let Health::Failed(reason) = &*health.borrow_and_update() {
             return reason.clone();
         }
-        if let Err(fatal) = &metrics.borrow_and_update().running_state {
-            return format!("the store's voter stopped: {fatal}");
-        }
         tokio::select! {
-            _ = health.changed() => {}
-            changed = metrics.changed() => if changed.is_err() { return "the store's voter stopped".to_owned() },
+            biased;
+            Ok(()) = health.changed() => {}
+            () = consensus::stopped(&node.raft) => break,
         }
+    }
+    match &node.raft.metrics().borrow().running_state {
+        Err(fatal) => format!("the store's voter stopped: {fatal}"),
+        Ok(()) => "the store's voter stopped".to_owned(),
     }
 }

@@ -18,6 +18,7 @@ use super::frame::{FrameReader, FrameType, Message, Received};
 use super::handshake::Session;
 use super::outbox::{Closed, Outbox};
 use super::{BODY_MAX_BYTES, CallError, Identity, REQUESTS_MAX, STREAM_WINDOW};
+use crate::check_timer::check_after;
 use crate::clock::{self, Deadline};
 
 /// A ping is sent when a request is pending and nothing has arrived for this long.
@@ -405,7 +406,7 @@ impl Shared {
         let due = match (requests.pinged, requests.waiting_since) {
             (Some(pinged), _) => pinged + PONG_TIMEOUT,
             (None, Some(since)) => since + PING_AFTER,
-            (None, None) => requests.last_received + IDLE_PING_INTERVAL,
+            (None, None) => check_after(requests.last_received, IDLE_PING_INTERVAL),
         };
         if now < due {
             return Keepalive::Wait(due - now);
