@@ -89,6 +89,10 @@ impl PeerClient {
         self.0.call(kind as u16, body.into(), timeout).await
     }
 
+    pub fn notify(&self, kind: Rpc, body: Vec<u8>) {
+        self.0.notify(kind as u16, body.into());
+    }
+
     /// Sends a client request. The outer error is a transport failure.
     pub async fn run(&self, envelope: &RequestEnvelope) -> Result<Result<Reply, Failure>, CallError> {
         let response = self.call(Rpc::Request, envelope.to_bytes(), envelope.timeout).await?;

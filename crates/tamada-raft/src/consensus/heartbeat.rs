@@ -19,7 +19,7 @@
 //!    leader. Every election needs x, which would deny every pre-vote while the leader's heartbeats reach it.
 //!
 //! The election timeout grows with each failed election. Wake-ups are most of an idle node's CPU time, so a follower
-//! starts to tick only when a heartbeat is overdue.
+//! starts to tick only when a heartbeat is overdue. An idle leader sends most heartbeats outside openraft (see `idle`).
 //!
 //! [`Ticker::run`] runs alongside openraft. The RPC handler calls [`Ticker::on_leader_message`] and
 //! [`Ticker::on_vote_request`], and answers a [`PreVote`] with [`Ticker::grants_pre_vote`].
@@ -32,16 +32,17 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use openraft::{LogId, LogIdOptionExt, ServerState, Vote};
-use tokio::sync::Notify;
+use openraft::{LogId, LogIdOptionExt, RaftMetrics, ServerState, Vote};
+use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 use super::config::LEADER_LEASE;
+use super::idle::{Activity, HeartbeatRoutes, Route};
 use super::{Membership, NodeAddr, Raft};
 use crate::clock;
 use crate::disk::Disk;
 
-const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
 /// The time from a leader's message to a follower's first tick. It is well below the election timeout, so that a
 /// process that was suspended reads its messages before the timer can expire.
 const FIRST_TICK: Duration = Duration::from_millis(225);
@@ -97,8 +98,15 @@ pub(crate) struct Ticker {
 pub(crate) trait TickerNetwork {
     /// Returns whether the voter grants the pre-vote. A timeout counts as a denial.
     fn request_pre_vote(&self, voter: u64, addr: NodeAddr, pre_vote: PreVote) -> impl Future<Output = bool> + Send;
-    /// Does not wait for the reply. `vote` is openraft's name for the sender's term and node ID.
+    /// Expects no reply. `vote` is openraft's name for the sender's term and node ID.
     fn send_heartbeat(&self, voter: u64, addr: &NodeAddr, vote: Vote<u64>);
+}
+
+/// What a leader keeps from one heartbeat to the next.
+struct Heartbeats {
+    routes: HeartbeatRoutes,
+    /// Marked as seen at each heartbeat through openraft.
+    metrics: watch::Receiver<RaftMetrics<u64, NodeAddr>>,
 }
 
 /// Counts the time since the last message from a leader. On a leader that no majority has acknowledged yet, it counts
@@ -190,7 +198,8 @@ impl Ticker {
     /// Ticks until openraft stops.
     pub(crate) async fn run(self, network: impl TickerNetwork) {
         let mut last = clock::boottime();
-        while self.raft.metrics().borrow().running_state.is_ok() {
+        let mut heartbeats = Heartbeats { routes: HeartbeatRoutes::default(), metrics: self.raft.metrics() };
+        while heartbeats.metrics.borrow().running_state.is_ok() {
             let pause = self.until_next_tick();
             let is_due = tokio::select! {
                 biased;
@@ -201,7 +210,7 @@ impl Ticker {
             let step = now.saturating_sub(last).min(pause + TICK_DELAY_MAX);
             last = now;
             if is_due {
-                self.tick(step, &network).await;
+                self.tick(step, &mut heartbeats, &network).await;
             }
         }
     }
@@ -217,15 +226,13 @@ impl Ticker {
         }
     }
 
-    async fn tick(&self, tick: Duration, network: &impl TickerNetwork) {
+    async fn tick(&self, tick: Duration, heartbeats: &mut Heartbeats, network: &impl TickerNetwork) {
         match self.role() {
             Role::Leader => {
                 let quorum = self.check_quorum(tick);
                 self.quorum.set(quorum);
                 if quorum == Quorum::Held {
-                    // This fails only if openraft has stopped.
-                    let _ = self.raft.trigger().heartbeat().await;
-                    self.send_heartbeats(network);
+                    self.heartbeat(heartbeats, network).await;
                 }
             }
             Role::Learner => drop(self.advance_timer(tick)),
@@ -243,6 +250,25 @@ impl Ticker {
                 {
                     self.campaign().await;
                 }
+            }
+        }
+    }
+
+    async fn heartbeat(&self, Heartbeats { routes, metrics }: &mut Heartbeats, network: &impl TickerNetwork) {
+        let openraft_runs = metrics.has_changed().unwrap_or(false);
+        let activity = Activity::of(&metrics.borrow(), openraft_runs, !self.disk.busy_for().is_zero());
+        match routes.next(activity) {
+            Route::Direct => {
+                let metrics = metrics.borrow();
+                for (node, addr) in metrics.membership_config.nodes().filter(|(node, _)| **node != self.me) {
+                    network.send_heartbeat(*node, addr, metrics.vote);
+                }
+            }
+            Route::ThroughOpenraft => {
+                metrics.mark_unchanged();
+                // This fails only if openraft has stopped.
+                let _ = self.raft.trigger().heartbeat().await;
+                self.send_heartbeats(network);
             }
         }
     }
@@ -267,11 +293,10 @@ impl Ticker {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
-        let voters: BTreeSet<u64> = membership.voter_ids().collect();
         match metrics.state {
             ServerState::Leader => Role::Leader,
-            _ if !voters.contains(&self.me) => Role::Learner,
-            _ if voters.len() == 1 => Role::SoleVoter,
+            _ if !membership.voter_ids().any(|voter| voter == self.me) => Role::Learner,
+            _ if membership.voter_ids().count() == 1 => Role::SoleVoter,
             ServerState::Candidate => Role::Candidate(membership.clone()),
             ServerState::Learner | ServerState::Follower | ServerState::Shutdown => Role::Follower(membership.clone()),
         }

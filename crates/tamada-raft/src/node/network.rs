@@ -133,9 +133,7 @@ impl TickerNetwork for Voters {
     }
 
     fn send_heartbeat(&self, voter: u64, addr: &NodeAddr, vote: Vote<u64>) {
-        let peer = self.0.peers.at(&addr.address);
-        let heartbeat = message::heartbeat_to_bytes(voter, &vote);
         // A lost heartbeat is followed by the next one.
-        tokio::spawn(async move { drop(peer.call(Rpc::Heartbeat, heartbeat, PRE_VOTE_TIMEOUT).await) });
+        self.0.peers.at(&addr.address).notify(Rpc::Heartbeat, message::heartbeat_to_bytes(voter, &vote));
     }
 }

@@ -9,7 +9,7 @@ use openraft::{LogIdOptionExt, ServerState};
 use super::Node;
 use crate::client::{LocalStatus, MemberStatus, StoreStatus};
 use crate::clock;
-use crate::consensus::{ELECTION_TIME, Membership};
+use crate::consensus::{ELECTION_TIME, Membership, REPLY_PAUSE};
 use crate::disk::Health;
 use crate::request::{Hop, Reply, Request, RequestEnvelope};
 
@@ -21,8 +21,8 @@ pub(super) enum Leader {
     Unknown,
 }
 
-/// A node without contact for longer than an election counts as unreachable.
-const CONTACT_TIMEOUT: Duration = ELECTION_TIME;
+/// A node counts as unreachable when its message or reply is overdue by longer than an election.
+const CONTACT_TIMEOUT: Duration = ELECTION_TIME.saturating_add(REPLY_PAUSE);
 /// How long a status request waits for the leader's member list.
 const LEADER_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -67,7 +67,7 @@ impl Node {
     pub(super) fn has_live_leader(&self) -> bool {
         match self.leader() {
             Leader::Me => true,
-            Leader::Other { .. } => self.ticker.since_leader_contact() < CONTACT_TIMEOUT,
+            Leader::Other { .. } => self.ticker.since_leader_contact() < ELECTION_TIME,
             Leader::Unknown => false,
         }
     }

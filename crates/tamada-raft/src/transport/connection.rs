@@ -14,7 +14,7 @@ use tokio::task::AbortHandle;
 
 use super::crypto::{Decryptor, Encryptor};
 use super::dial::Io;
-use super::frame::{FrameReader, FrameType, Message, Received};
+use super::frame::{FrameReader, FrameType, Message, NO_REPLY, Received};
 use super::handshake::Session;
 use super::outbox::{Closed, Outbox};
 use super::{BODY_MAX_BYTES, CallError, Identity, REQUESTS_MAX, STREAM_WINDOW};
@@ -46,8 +46,8 @@ struct Shared {
     /// One permit for each request that the peer accepts concurrently.
     slots: Arc<Semaphore>,
     requests: Mutex<Requests>,
-    /// Wakes the keepalive when a request starts on an idle connection.
-    request_started: Notify,
+    /// Wakes the keepalive when the first request starts, and when the last one ends, which saves a timer's wake-up.
+    waiting_changed: Notify,
 }
 
 struct Requests {
@@ -59,6 +59,13 @@ struct Requests {
     /// Set by the first request on an idle connection, and advanced whenever a frame arrives.
     waiting_since: Option<Duration>,
     pinged: Option<Duration>,
+}
+
+impl Requests {
+    fn new_id(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id - 1
+    }
 }
 
 enum Waiting {
@@ -108,6 +115,11 @@ impl Connection {
         let message = Message { frame_type: FrameType::Call, kind, id: 0, body };
         let request = self.send_request(message, Waiting::Call(sender), deadline).await?;
         request.response(receiver, deadline).await
+    }
+
+    pub fn notify(&self, kind: u16, body: Bytes) {
+        let id = self.shared.lock().new_id() | NO_REPLY;
+        self.shared.outbox.send_or_drop(Message { frame_type: FrameType::Call, kind, id, body });
     }
 
     pub async fn subscribe(self: &Arc<Self>, kind: u16, body: Bytes, deadline: Deadline) -> Result<Stream, CallError> {
@@ -274,8 +286,8 @@ async fn keepalive(shared: &Shared) -> String {
     loop {
         match shared.poll_keepalive() {
             Keepalive::Wait(wait) => {
-                let request_started = shared.request_started.notified();
-                drop(tokio::time::timeout(wait, request_started).await);
+                let waiting_changed = shared.waiting_changed.notified();
+                drop(tokio::time::timeout(wait, waiting_changed).await);
             }
             Keepalive::TimedOut => return "the peer did not answer a ping in time".to_owned(),
         }
@@ -302,7 +314,7 @@ impl Shared {
             outbox: Outbox::new(),
             slots: Arc::new(Semaphore::new(REQUESTS_MAX)),
             requests: Mutex::new(requests),
-            request_started: Notify::new(),
+            waiting_changed: Notify::new(),
         }
     }
 
@@ -312,12 +324,11 @@ impl Shared {
             drop(requests);
             return Err(CallError::NotSent(self.close_reason()));
         }
-        let id = requests.next_id;
-        requests.next_id += 1;
+        let id = requests.new_id();
         requests.waiting.insert(id, waiting);
         if requests.waiting_since.is_none() {
             requests.waiting_since = Some(clock::boottime());
-            self.request_started.notify_one();
+            self.waiting_changed.notify_one();
         }
         Ok(id)
     }
@@ -345,7 +356,7 @@ impl Shared {
         match self.lock().waiting.remove(&id) {
             Some(Waiting::Call(sender)) => drop(sender.send(Ok(body))),
             Some(Waiting::Subscription(..) | Waiting::Stream(_)) => return Err(UNEXPECTED_RESPONSE.to_owned()),
-            // The request was cancelled.
+            // The request was cancelled, or the listener does not know `NO_REPLY`.
             None => {}
         }
         Ok(())
@@ -396,7 +407,11 @@ impl Shared {
         let mut requests = self.lock();
         requests.last_received = clock::boottime();
         requests.pinged = None;
+        let was_waiting = requests.waiting_since.is_some();
         requests.waiting_since = requests.waiting.values().any(Waiting::awaits_reply).then_some(requests.last_received);
+        if was_waiting && requests.waiting_since.is_none() {
+            self.waiting_changed.notify_one();
+        }
     }
 
     /// Sends a ping if one is due, and returns how long to wait before the next check.

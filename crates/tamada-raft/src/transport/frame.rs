@@ -19,6 +19,8 @@ use super::crypto::{Decryptor, Encryptor, TAG_BYTES};
 
 /// A heartbeat waits for one batch of chunks plus the kernel's buffer: at most 112 KiB, or 10 ms at 100 Mbit/s.
 pub const CHUNK_BYTES: usize = 16 * 1024;
+/// Set in the `id` of a call whose response is not wanted. A listener of release 0.1.0 responds all the same.
+pub const NO_REPLY: u64 = 1 << 63;
 const HEADER_BYTES: usize = 12;
 const LENGTH_BYTES: usize = 4;
 const IDLE_BUFFER_BYTES: usize = 2048;

@@ -88,11 +88,14 @@ impl Outbox {
 
     /// Waits for a free slot in this message's lane.
     pub async fn reserve(&self, message: &Message) -> Result<Slot, Closed> {
-        let room = match lane(message) {
-            Lane::Priority => &self.priority_slots,
-            Lane::Bulk => &self.bulk_slots,
-        };
-        room.clone().acquire_owned().await.map(|permit| Slot { _permit: permit }).map_err(|_| Closed)
+        self.slots_for(message).acquire_owned().await.map(|permit| Slot { _permit: permit }).map_err(|_| Closed)
+    }
+
+    fn slots_for(&self, message: &Message) -> Arc<Semaphore> {
+        match lane(message) {
+            Lane::Priority => self.priority_slots.clone(),
+            Lane::Bulk => self.bulk_slots.clone(),
+        }
     }
 
     pub fn push(&self, message: Message, place: Slot) {
@@ -112,6 +115,13 @@ impl Outbox {
         let place = self.reserve(&message).await?;
         self.push(message, place);
         Ok(())
+    }
+
+    /// Drops the message if its lane is full or closed.
+    pub fn send_or_drop(&self, message: Message) {
+        if let Ok(permit) = self.slots_for(&message).try_acquire_owned() {
+            self.push(message, Slot { _permit: permit });
+        }
     }
 
     pub fn ping(&self) {

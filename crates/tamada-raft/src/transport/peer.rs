@@ -67,6 +67,15 @@ impl Peer {
         self.connection(deadline).await?.call(kind, body, deadline).await
     }
 
+    /// Sends a request that gets no response, without waiting. It is dropped if the send queue is full, or if there is
+    /// no connection; a connection is then opened for the next one.
+    pub fn notify(&self, kind: u16, body: Bytes) {
+        match self.0.connection_or_dial() {
+            Availability::Up(connection) => connection.notify(kind, body),
+            Availability::Refused(_) | Availability::Dialing(_) => {}
+        }
+    }
+
     /// Opens a stream and waits until the peer accepts it.
     pub async fn open_stream(&self, kind: u16, body: Bytes, timeout: Duration) -> Result<Stream, CallError> {
         let deadline = Deadline::after(timeout);

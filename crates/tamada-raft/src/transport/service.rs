@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 
 use super::dial::Io;
-use super::frame::{FrameReader, FrameType, Message, Received};
+use super::frame::{FrameReader, FrameType, Message, NO_REPLY, Received};
 use super::handshake::Session;
 use super::outbox::{Closed, Outbox};
 use super::{BODY_MAX_BYTES, Handler, Identity, REQUESTS_MAX, STREAM_WINDOW};
@@ -74,6 +75,9 @@ impl Service {
         match message.frame_type {
             FrameType::Call => {
                 let response = self.handler.call(&self.peer, message.kind, message.body);
+                if id & NO_REPLY != 0 {
+                    return self.begin(id, |_, _| response.map(|_| Ok(())));
+                }
                 self.begin(id, |outbox, _| reply(outbox, id, response))
             }
             FrameType::Subscribe => {

@@ -1,5 +1,7 @@
 //! Tests of bootstrap, membership changes and recovery.
 
+use std::time::Duration;
+
 use tamada_raft::{MemberChange, StoreError, StoreStatus, Voter};
 
 use crate::voters::{TIMEOUT, Voters, done, put, value};
@@ -200,4 +202,17 @@ async fn recover_makes_the_survivor_the_only_voter() {
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work).await.expect("it does not panic")
+}
+
+/// Nothing is written, so only heartbeats keep the followers from an election and renew the leader's contacts.
+#[tokio::test]
+async fn an_idle_leader_keeps_its_quorum() {
+    let voters = Voters::new(3).await;
+    let oldest_reply = |status: &StoreStatus| status.members.iter().map(|member| member.last_contact).max().flatten();
+    let two_heartbeats = Duration::from_millis(300);
+    for _ in 0..3 {
+        voters.until(0, "heartbeats go without a reply", |status| oldest_reply(status) > Some(two_heartbeats)).await;
+        let is_renewed = |status: &StoreStatus| oldest_reply(status).is_some_and(|age| age < two_heartbeats);
+        voters.until(0, "a heartbeat has replies", |status| status.quorum && is_renewed(status)).await;
+    }
 }

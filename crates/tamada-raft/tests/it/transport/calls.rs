@@ -165,3 +165,21 @@ async fn a_connection_is_driven_by_one_runtime_and_used_from_others() {
     assert_eq!(lost, CallError::Lost(format!("{}: the connection was closed locally", node.address)));
     assert_eq!(peer.call(ECHO, hello(), TIMEOUT).await, Ok(hello()));
 }
+
+#[tokio::test]
+async fn notification_is_handled_without_a_reply() {
+    let node = Node::start(&open()).await;
+    let proxy = Proxy::to(node.address).await;
+    let peer = peer(proxy.address.to_string(), &open());
+    let (notified, called) = (Bytes::from(vec![0; 2000]), Bytes::from(vec![0; 1000]));
+    peer.call(ECHO, hello(), TIMEOUT).await.unwrap();
+    node.events.gate.add_permits(1);
+    peer.notify(WAIT, notified.clone());
+    wait_for(&node.events.left, 1).await;
+    // Replies stay in order, so one to the notification would come before this one.
+    peer.call(ECHO, called.clone(), TIMEOUT).await.unwrap();
+    let longest_reply = |seen: &[(Direction, usize)]| {
+        seen.iter().filter(|(direction, _)| *direction == Direction::Down).map(|(_, length)| *length).max()
+    };
+    proxy.wait_until_seen(|seen| (Some(called.len())..Some(notified.len())).contains(&longest_reply(seen))).await;
+}

@@ -1,0 +1,99 @@
+//! Decides which heartbeats of an idle leader bypass openraft.
+//!
+//! A direct heartbeat has no reply, and so costs much less CPU time. One through openraft is still needed now and then:
+//! its replies confirm the leader's term and quorum, and it shows that openraft itself runs.
+
+use std::time::Duration;
+
+use openraft::{LogIdOptionExt, RaftMetrics};
+
+use super::NodeAddr;
+use super::heartbeat::HEARTBEAT_INTERVAL;
+
+/// Direct heartbeats between two that go through openraft.
+const DIRECT_IN_A_ROW: u32 = 3;
+/// How much longer than usual an idle leader may go without a reply.
+pub(crate) const REPLY_PAUSE: Duration = HEARTBEAT_INTERVAL.saturating_mul(DIRECT_IN_A_ROW);
+/// An older acknowledgement means that no majority has answered openraft's last heartbeat.
+const QUORUM_ACK_AGE_MAX: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Route {
+    Direct,
+    ThroughOpenraft,
+}
+
+/// What the leader knows when a heartbeat is due.
+#[derive(Clone, Copy)]
+pub(super) struct Activity {
+    /// openraft has reported since the last heartbeat that went through it. If it hangs, the heartbeats must stop.
+    pub openraft_runs: bool,
+    pub is_writing: bool,
+    pub all_caught_up: bool,
+    pub quorum_ack_age: Option<Duration>,
+}
+
+#[derive(Default)]
+pub(super) struct HeartbeatRoutes {
+    direct_left: u32,
+}
+
+impl Activity {
+    pub(super) fn of(metrics: &RaftMetrics<u64, NodeAddr>, openraft_runs: bool, is_writing: bool) -> Self {
+        let mut confirmed = metrics.replication.iter().flat_map(|nodes| nodes.values());
+        Self {
+            openraft_runs,
+            is_writing,
+            all_caught_up: confirmed.all(|last| last.index() == metrics.last_log_index),
+            quorum_ack_age: metrics.millis_since_quorum_ack.map(Duration::from_millis),
+        }
+    }
+
+    fn is_idle(self) -> bool {
+        let is_acknowledged = self.quorum_ack_age.is_some_and(|age| age < QUORUM_ACK_AGE_MAX);
+        self.openraft_runs && !self.is_writing && self.all_caught_up && is_acknowledged
+    }
+}
+
+impl HeartbeatRoutes {
+    pub(super) fn next(&mut self, activity: Activity) -> Route {
+        if self.direct_left > 0 && activity.is_idle() {
+            self.direct_left -= 1;
+            Route::Direct
+        } else {
+            self.direct_left = DIRECT_IN_A_ROW;
+            Route::ThroughOpenraft
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const IDLE: Activity =
+        Activity { openraft_runs: true, is_writing: false, all_caught_up: true, quorum_ack_age: Some(Duration::ZERO) };
+
+    fn direct_of_eight(activity: Activity) -> Vec<u32> {
+        let mut routes = HeartbeatRoutes::default();
+        (0..8).filter(|_| routes.next(activity) == Route::Direct).collect()
+    }
+
+    #[test]
+    fn every_fourth_idle_heartbeat_goes_through_openraft() {
+        assert_eq!(direct_of_eight(IDLE), [1, 2, 3, 5, 6, 7]);
+    }
+
+    #[test]
+    fn a_leader_that_is_busy_hung_or_unacknowledged_sends_none_directly() {
+        for activity in [
+            Activity { openraft_runs: false, ..IDLE },
+            Activity { is_writing: true, ..IDLE },
+            Activity { all_caught_up: false, ..IDLE },
+            Activity { quorum_ack_age: None, ..IDLE },
+            Activity { quorum_ack_age: Some(QUORUM_ACK_AGE_MAX), ..IDLE },
+        ] {
+            assert!(direct_of_eight(activity).is_empty());
+        }
+    }
+}
