@@ -71,14 +71,13 @@ follow_the_readme() {
   for host in "${hosts[@]}"; do quietly "$host" "$(readme 'apt install' | sed "s/amd64/$(dpkg --print-architecture)/")"; done
   [ -z "$(on db1 'pg_lsclusters --no-header')" ] || fail "Installing PostgreSQL with Tamada created a cluster."
   quietly db1 "$(readme 'init --name')"
-  for host in "${hosts[@]}"; do copy "$host" "$host"; done
+  for host in db2 db3; do copy "$host" "$host"; done
   expect db3 'tamada init install db3' 'sudo pg_dropcluster --stop 15 main'
   quietly db3 'test ! -e /etc/tamada && sudo pg_dropcluster --stop 15 main'
   for host in "${hosts[@]}"; do
-    quietly "$host" "$(readme 'init install' | sed "s/db1/$host/")"
-    quietly "$host" 'output=$(sudo -u postgres tamada --validate-config /etc/tamada/tamada.yml 2>&1)
+    quietly "$host" "$(readme "# on $host")"
+    quietly "$host" 'systemctl is-enabled tamada; output=$(sudo -u postgres tamada --validate-config -i /etc/tamada/tamada.yml 2>&1)
       test -z "$(grep -v "^NOTE: .* is not reachable" <<<"$output")"'
-    quietly "$host" "$(readme 'systemctl')"
   done
   settle db1 2
   healthy db2
@@ -185,10 +184,9 @@ witness_vip_and_router() {
   quietly db3 "apt purge tamada 'postgresql*'; userdel tamada
     tar -C /usr/local --strip-components=1 --no-overwrite-dir -xf tamada-*.tar.gz; systemd-sysusers"
   quietly db1 'tamada init --name main db1 db2 --witness db3 --vip 10.0.0.10/24'
-  for host in "${hosts[@]}"; do
-    copy "$host" "$host"
-    quietly "$host" "tamada init install $host | tail -n 1 | sh -e"
-  done
+  for host in "${hosts[@]}"; do copy "$host" "$host"; done
+  quietly db1 'tamada init install db1 | tail -n 1 | sh -e'
+  for host in db2 db3; do quietly "$host" "tamada init install --start $host"; done
   settle db3 1
   healthy db3
   await "the leader has the virtual IP" has_vip "$leader"
@@ -201,6 +199,21 @@ witness_vip_and_router() {
   quietly db3 'systemctl start tamada-router tamada-vip; systemctl reload tamada-router tamada-vip tamada-witness'
   await "the router leads to the primary" on db1 "PGPASSWORD='change me' psql -h db3 -p 5000 -U app postgres -c 'select 1'"
   await "tamada-vip has added its address" has_vip db3 10.0.0.11
+}
+
+# Debian's rpm knows nothing of the installed libraries, so dependencies are not checked.
+witness_from_the_rpm() {
+  local witness package='tamada-[0-9]*.rpm'
+  quietly db3 'systemctl disable --now tamada-witness tamada-router tamada-vip; find /usr/local -name "tamada*" -prune -exec rm -r {} +'
+  quietly db3 "rpm --install --nodeps $package; systemctl enable --now tamada-witness"
+  settle db3 1
+  witness=$(agent db3 tamada-witness)
+  quietly db3 "rpm --reinstall --nodeps $package; rpm --verify --nodeps tamada; systemctl is-enabled tamada-witness"
+  [ "$(agent db3 tamada-witness)" = "$witness" ] || fail "Replacing the package restarted the witness."
+  quietly db3 "rpm --erase tamada; test ! -e /proc/$witness; test ! -e /usr/bin/tamada; test -e /etc/tamada/witness.yml"
+  quietly db3 "rpm --install --nodeps $package; systemctl enable --now tamada-witness"
+  settle db3 1
+  healthy db3
 }
 
 # Killing all processes of the unit leaves the virtual IP to the guard.
@@ -238,8 +251,8 @@ replace_vip_manager() {
 }
 
 for scenario in follow_the_readme check_installed_files survive_a_power_failure reload upgrade_under_the_primary \
-  kill_the_agent remove_and_purge replace_patroni witness_vip_and_router kill_everything terminate_everything \
-  replace_vip_manager; do
+  kill_the_agent remove_and_purge replace_patroni witness_vip_and_router witness_from_the_rpm kill_everything \
+  terminate_everything replace_vip_manager; do
   say "[$SECONDS s] ${scenario//_/ }"
   "$scenario"
 done

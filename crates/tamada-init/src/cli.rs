@@ -29,6 +29,7 @@ const OUTPUT: &str = "output";
 const DIRECTORY: &str = "directory";
 const TARGET: &str = "config-dir";
 const USER: &str = "user";
+const START: &str = "start";
 const SKIP_CHECKS: &str = "skip-network-checks";
 
 const EXAMPLE: &str = "\
@@ -75,6 +76,11 @@ pub fn definition() -> Command {
 fn install() -> Command {
     Command::new(INSTALL).about("Install a host's directory on that host, as root").args([
         directory_argument("This host's directory, as `tamada init` wrote it"),
+        Arg::new(START)
+            .long(START)
+            .action(ArgAction::SetTrue)
+            .conflicts_with_all([TARGET, USER])
+            .help("Also enable and start the service with systemd"),
         bin_dir_option(),
         interface_option(),
         option(TARGET, "DIR", "Where to install").value_parser(absolute_path).default_value(CONFIG_DIR),
@@ -184,6 +190,7 @@ pub fn install_options(matches: &ArgMatches) -> InstallOptions {
         bin_dir: one(matches, BIN_DIR),
         interface: one(matches, INTERFACE),
         checks_network: !matches.get_flag(SKIP_CHECKS),
+        starts: matches.get_flag(START),
     }
 }
 

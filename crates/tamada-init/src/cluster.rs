@@ -61,6 +61,10 @@ pub enum ClusterError {
          Hint: leave a witness out."
     )]
     NeedlessWitness(usize),
+    #[error(
+        "`{name} {ip}` would be two hosts\nHint: for one host, write {name}={ip}. For two, write {name}={name} {ip}."
+    )]
+    MissingEquals { name: String, ip: IpAddr },
     #[error("{0} and {1} have the same address {2}; each needs a host of its own")]
     SameAddress(String, String, Address),
     #[error("the names {0} and {1} are the same, ignoring case and the difference between `-` and `_`; change one")]
@@ -152,6 +156,18 @@ impl Cluster {
             voters => Err(ClusterError::NeedlessWitness(voters)),
         }
     }
+}
+
+/// A short host name directly before an IP address is more likely that address's name than a host of its own.
+pub fn check_equals_signs(arguments: &[HostArgument]) -> Result<(), ClusterError> {
+    for pair in arguments.windows(2).filter(|pair| pair.iter().all(|argument| argument.name.is_none())) {
+        if let (Address::Name(name), Address::Ip(ip)) = (&pair[0].address, &pair[1].address)
+            && !name.contains('.')
+        {
+            return Err(ClusterError::MissingEquals { name: name.clone(), ip: *ip });
+        }
+    }
+    Ok(())
 }
 
 /// A host without a name is called by the first label of its host name, or else `default`.

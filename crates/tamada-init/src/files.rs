@@ -49,9 +49,17 @@ impl Batch {
     }
 
     /// Leaves out the files that exist with the planned content. Returns whether any file remains.
-    pub fn skip_identical(&mut self) -> bool {
-        self.files.retain(|(path, text, _)| !fs::read_to_string(path).is_ok_and(|found| found == *text));
-        !self.files.is_empty()
+    pub fn skip_identical(&mut self) -> Result<bool, Error> {
+        for (path, text, access) in std::mem::take(&mut self.files) {
+            match fs::read(&path) {
+                Ok(found) if found == text.as_bytes() => {}
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                    return Err(Error::io("read", &path)(error));
+                }
+                Ok(_) | Err(_) => self.files.push((path, text, access)),
+            }
+        }
+        Ok(!self.files.is_empty())
     }
 
     /// `hint` says what to do about a file that exists.

@@ -6,14 +6,16 @@ use std::path::{Path, PathBuf};
 use tamada_config::{Environment, LocalConfig, format_errors};
 
 use crate::authority::HOST_YEARS;
-use crate::cluster::{Cluster, ClusterError, Host, Options, Role};
+use crate::cluster::{Cluster, ClusterError, Host, Options, Role, check_equals_signs};
 use crate::error::Error;
 use crate::files::{Batch, PRIVATE, PUBLIC};
 use crate::host::{Address, HostArgument};
+use crate::install::is_own_address;
 use crate::record::{AUTHORITY_DIR, Record};
 use crate::render::{self, CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE, REST_PORT};
 
 pub fn create(options: Options, output: Option<PathBuf>) -> Result<String, Error> {
+    check_equals_signs(&options.members)?;
     let directory = output.unwrap_or_else(|| PathBuf::from(&options.name));
     let cluster = Cluster::new(options.clone(), &[])?;
     let record = Record::generate(&directory, options)?;
@@ -52,6 +54,7 @@ fn dashboard_steps(cluster: &Cluster, directory: &Path) -> String {
 }
 
 pub fn add(directory: &Path, arguments: Vec<HostArgument>) -> Result<String, Error> {
+    check_equals_signs(&arguments)?;
     let record = Record::read(directory)?;
     let before = Cluster::new(record.options.clone(), &record.added())?;
     let cluster = Cluster::new(record.options.clone(), &[record.added(), arguments.clone()].concat())?;
@@ -131,33 +134,24 @@ fn check(host: &Host, text: &str) -> Result<Vec<String>, String> {
 }
 
 fn next_steps<'a>(hosts: impl Iterator<Item = &'a Host>, directory: &Path) -> String {
-    let steps = |host: &Host| {
-        let target = match &host.address {
+    const INSTALL: &str = "sudo tamada init install --start";
+    let steps = |Host { name, address, .. }: &Host| {
+        let source = directory.join(name).display().to_string();
+        let target = match address {
+            Address::Ip(ip) if is_own_address(*ip) => return format!("\n{name}, this host:\n  {INSTALL} {source}\n"),
             Address::Ip(ip) if ip.is_ipv6() => format!("'[{ip}]:'"),
-            address @ (Address::Ip(_) | Address::Name(_)) => format!("{address}:"),
+            Address::Ip(_) | Address::Name(_) => format!("{address}:"),
         };
-        format!(
-            "\n{name}:\n  scp -r {source} {target}\n  # then, on that host:\n  sudo tamada init install {name}\n  {start}\n",
-            name = host.name,
-            source = directory.join(&host.name).display(),
-            start = start_command(host.role == Role::Witness),
-        )
+        format!("\n{name}:\n  scp -r {source} {target}\n  # then, on that host:\n  {INSTALL} {name}\n")
     };
     hosts.map(steps).collect()
-}
-
-/// Without `--no-block`, systemctl would wait until the other voters run too.
-pub fn start_command(is_witness: bool) -> &'static str {
-    match is_witness {
-        true => "sudo systemctl enable --now tamada-witness",
-        false => "sudo systemctl enable --now --no-block tamada",
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cluster::tests::cluster;
+    use crate::install::is_own_address;
     use crate::record::Secrets;
 
     #[test]

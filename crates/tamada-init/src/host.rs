@@ -68,13 +68,17 @@ impl FromStr for Address {
             return if is_unicast { Ok(Self::Ip(ip)) } else { Err(SyntaxError::NotUnicast(ip)) };
         }
         let host = text.strip_suffix('.').unwrap_or(text);
-        // A number as the last label is a mistyped IP address, such as 10.0.0.256.
-        let ends_in_number = host.rsplit('.').next().is_some_and(|last| last.chars().all(|c| c.is_ascii_digit()));
-        match host.len() <= 253 && !ends_in_number && host.split('.').all(|label| name(label).is_ok()) {
+        match host.len() <= 253 && !is_mistyped_ip(host) && host.split('.').all(|label| name(label).is_ok()) {
             true => Ok(Self::Name(host.to_ascii_lowercase())),
             false => Err(SyntaxError::Address(text.to_owned())),
         }
     }
+}
+
+/// The last label is a number, as in 10.0.0.256, or the three others are, as in 10.0.0.o3.
+fn is_mistyped_ip(host: &str) -> bool {
+    let is_number: Vec<bool> = host.split('.').map(|label| label.chars().all(|c| c.is_ascii_digit())).collect();
+    matches!(is_number[..], [.., true] | [true, true, true, _])
 }
 
 impl fmt::Display for Address {
@@ -123,7 +127,8 @@ mod tests {
 
     #[test]
     fn mistyped_hosts_are_refused() {
-        let addresses = ["", "10.0.0.256", "10.0.1", "10.0.0.1:5432", "10.0.0.1/24", "[fd00::1]:5432", "a..b", "a b"];
+        let addresses =
+            ["", "10.0.0.256", "10.0.0.o3", "10.0.1", "10.0.0.1:5432", "10.0.0.1/24", "[fd00::1]:5432", "a..b", "a b"];
         let special = ["0.0.0.0", "::", "224.0.0.1", "255.255.255.255", "fe80::1"];
         let names = ["=10.0.0.1", "../x=10.0.0.1", "-a=10.0.0.1", "a'b=10.0.0.1"];
         for text in [&addresses[..], &special, &names].concat() {

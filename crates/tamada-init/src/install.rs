@@ -3,6 +3,7 @@
 
 mod network;
 mod programs;
+mod service;
 mod user;
 
 use std::net::IpAddr;
@@ -14,9 +15,11 @@ use tamada_net::address::hosts_and_port;
 
 use crate::error::Error;
 use crate::files::{Access, Batch, PUBLIC, PUBLIC_DIRECTORY, read};
-use crate::generate::{load, start_command};
+use crate::generate::load;
 use crate::render::{CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE, SET_BY_INSTALL, WITNESS_FILE, quoted};
+pub use network::is_own_address;
 pub use programs::newest_bin_dir;
+use service::Service;
 use user::User;
 
 /// Gives the agent the capabilities for a virtual IP. Other agents must not have them: their children would inherit them.
@@ -31,11 +34,18 @@ pub struct InstallOptions {
     pub bin_dir: Option<String>,
     pub interface: Option<String>,
     pub checks_network: bool,
+    pub starts: bool,
 }
 
 /// The host is not ready for its configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
+    #[error(
+        "{} does not exist\nHint: copy this host's directory here. Where `tamada init` ran, it is inside the cluster's \
+         directory, such as main/db1.",
+        .0.display()
+    )]
+    NoSource(PathBuf),
     #[error("{}: {errors}", path.display())]
     Invalid { path: PathBuf, errors: String },
     #[error("PostgreSQL's server programs are not installed\nHint: install the server package, or give --bin-dir.")]
@@ -63,11 +73,35 @@ pub enum HostError {
         path.display()
     )]
     ForeignDirectory { path: PathBuf, user: String },
+    #[error("--start needs systemd and its unit {0}.service\nHint: install Tamada's package, or leave --start out.")]
+    NoUnit(&'static str),
+    #[error("the files are installed, but {unit}.service was not started: {reason}\nHint: see `journalctl -u {unit}`.")]
+    NotStarted { unit: &'static str, reason: String },
 }
 
 pub fn run(options: &InstallOptions) -> Result<String, Error> {
-    let is_witness = options.source.join(WITNESS_FILE).exists();
-    let file_name = if is_witness { WITNESS_FILE } else { MEMBER_FILE };
+    if options.source.try_exists().is_ok_and(|exists| !exists) {
+        return Err(HostError::NoSource(options.source.clone()).into());
+    }
+    let service = if options.source.join(WITNESS_FILE).exists() { Service::Witness } else { Service::Agent };
+    if !options.starts {
+        let report = install_files(options, service)?;
+        return Ok(format!("{report}\nStart the service, unless it runs:\n\n  {}", service.start_command()));
+    }
+    service.check_available()?;
+    let report = install_files(options, service)?;
+    service.start()?;
+    Ok(format!(
+        "{report}\nStarted {}.service. When all hosts run, `sudo tamadactl list` shows the members.",
+        service.unit()
+    ))
+}
+
+fn install_files(options: &InstallOptions, service: Service) -> Result<String, Error> {
+    let (file_name, default_user) = match service {
+        Service::Agent => (MEMBER_FILE, "postgres"),
+        Service::Witness => (WITNESS_FILE, "tamada"),
+    };
     let path = options.source.join(file_name);
     if path.try_exists().is_ok_and(|exists| !exists) {
         let expected = "a host's directory from `tamada init`, such as main/db1: it has no tamada.yml or witness.yml";
@@ -81,7 +115,7 @@ pub fn run(options: &InstallOptions) -> Result<String, Error> {
     let text = complete(&generated, options)?;
     let local = parse(&text)?;
     let document = local.document();
-    let user = User::find(options.user.as_deref().unwrap_or(if is_witness { "tamada" } else { "postgres" }))?;
+    let user = User::find(options.user.as_deref().unwrap_or(default_user))?;
 
     let target = Path::new(&options.config_dir);
     let mut batch = Batch::default();
@@ -99,7 +133,7 @@ pub fn run(options: &InstallOptions) -> Result<String, Error> {
     }
     // The service may read its configuration, and may not change it.
     batch.file(target.join(file_name), text, Access { uid: None, ..user.owns(0o640) });
-    if !batch.skip_identical() {
+    if !batch.skip_identical()? {
         return Ok(format!("{} is already installed in {}.", options.source.display(), target.display()));
     }
     batch.check_absent(EXISTS_HINT)?;
@@ -109,11 +143,10 @@ pub fn run(options: &InstallOptions) -> Result<String, Error> {
     batch.create(EXISTS_HINT)?;
     let programs = setting(document, "postgresql.bin_dir").map(|directory| format!(", with PostgreSQL in {directory}"));
     Ok(format!(
-        "Installed {}{}.\nThe copy in {} contains passwords and is no longer needed. Start the service:\n\n  {}",
+        "Installed {}{}.\nThe copy in {} contains passwords and is no longer needed.",
         target.join(file_name).display(),
         programs.unwrap_or_default(),
         options.source.display(),
-        start_command(is_witness)
     ))
 }
 

@@ -18,9 +18,11 @@ pub fn check_address(document: &Document) -> Result<(), HostError> {
     let Some((host, port)) = own else { return Ok(()) };
     let resolved = (host.as_str(), port).to_socket_addrs();
     let mut resolved = resolved.map_err(|error| HostError::Unresolved { host: host.clone(), error })?;
-    let interfaces = interfaces();
-    let is_local = |ip: IpAddr| ip.is_loopback() || interfaces.iter().any(|(_, net)| net.addr() == ip);
-    if resolved.any(|address| is_local(address.ip())) { Ok(()) } else { Err(HostError::OtherHost(host)) }
+    if resolved.any(|address| is_own_address(address.ip())) { Ok(()) } else { Err(HostError::OtherHost(host)) }
+}
+
+pub fn is_own_address(ip: IpAddr) -> bool {
+    ip.is_loopback() || interfaces().iter().any(|(_, net)| net.addr() == ip)
 }
 
 pub fn check_ports(document: &Document) -> Result<(), HostError> {

@@ -33,6 +33,7 @@ fn nothing_is_overwritten_or_left_half_written() {
         let home = hosts.home(0);
         let init = "tamada init --name main db1=10.0.0.1 db2=10.0.0.2";
         refused(&hosts, init, "two hosts cannot fail over");
+        refused(&hosts, &format!("{init} db3 10.0.0.3"), "for one host, write db3=10.0.0.3");
         assert!(!home.join("main").exists());
 
         fs::write(home.join("file"), "mine").unwrap();
@@ -54,7 +55,9 @@ fn nothing_is_overwritten_or_left_half_written() {
         refused(&hosts, "tamada init add main/db1 db4=10.0.0.4", "it has no file ca/cluster.json");
 
         refused(&hosts, &hosts.install_command(0, "main/db2"), "is for the host 10.0.0.2");
+        refused(&hosts, "tamada init add main db4 10.0.0.4", "write db4=10.0.0.4");
         refused(&hosts, "tamada init install main", "it has no tamada.yml");
+        refused(&hosts, "tamada init install db1", "db1 does not exist");
         let install = hosts.install_command(0, "main/db1");
         let taken = hosts.cluster.testbed.machine(0).run(|| std::net::TcpListener::bind("127.0.0.1:5432").unwrap());
         refused(&hosts, &install, "port 5432 (postgresql.listen) is in use");
@@ -67,6 +70,9 @@ fn nothing_is_overwritten_or_left_half_written() {
         }
         assert!(fs::read_to_string(home.join("etc/tamada.yml")).unwrap().contains("interface: 'net'\n"));
         assert!(hosts.succeeds(0, &install).contains("already installed"));
+        hosts.succeeds(0, "chmod 0 etc/host.key");
+        refused(&hosts, &install, "run the command with sudo");
+        hosts.succeeds(0, "chmod 600 etc/host.key");
         hosts.succeeds(0, "echo '# edited' >> etc/tamada.yml");
         refused(&hosts, &install, "etc/tamada.yml already exists");
     });

@@ -1,5 +1,5 @@
 //! The README's section "Three machines", run on three network namespaces. `scripts/package-test.sh` also runs its
-//! `apt` and `systemctl` commands, under a real systemd.
+//! `apt` and `init install --start` commands, under a real systemd.
 
 use std::fs;
 
@@ -50,14 +50,19 @@ fn open_the_dashboard(hosts: &Hosts, report_of_init: &str) {
 
 fn follow_the_readme() {
     let lines: Vec<_> = commands().into_iter().flat_map(str::lines).collect();
-    let [apt, init, copy, install, start, list, doctor, switchover, create_user, psql] = lines[..] else {
+    let [apt, init, ref set_up @ .., list, doctor, switchover, create_user, psql] = lines[..] else {
         panic!("the section has other commands than this test knows: {lines:#?}")
     };
     assert!(apt.contains(concat!("tamada_", env!("CARGO_PKG_VERSION"), "_")), "{apt}");
-    assert_eq!([copy, install], ["scp -r main/db1 10.0.0.1:", "sudo tamada init install db1"]);
     let mut hosts = Hosts::new(3);
     let report = hosts.succeeds(0, init);
-    assert!(report.contains(start));
+    // The report has the same commands to copy and install, and no others.
+    let mut in_readme: Vec<_> = set_up.iter().filter_map(|line| line.split("  #").next()).map(str::trim).collect();
+    let is_set_up = |line: &&str| line.starts_with("scp") || line.contains("init install");
+    let mut in_report: Vec<_> = report.lines().map(str::trim).filter(is_set_up).collect();
+    in_readme.sort_unstable();
+    in_report.sort_unstable();
+    assert_eq!(in_readme, in_report);
     for host in 0..3 {
         hosts.set_up(host, &format!("db{}", host + 1));
     }
