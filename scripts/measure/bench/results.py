@@ -7,7 +7,7 @@ import threading
 from dataclasses import asdict
 from pathlib import Path
 
-from . import chart, report
+from . import chart, headline, report
 from .model import Sample, Settings
 from .publish import publish
 
@@ -38,7 +38,8 @@ class Results:
         return "\n".join(f"## {section}\n\n{table}" for section, table in tables.items()) + failures
 
     def publish(self, docs: Path) -> None:
-        publish(docs, report.tables(self._samples, self._settings), chart.svg(self._samples))
+        samples = self._samples
+        publish(docs, report.tables(samples, self._settings), chart.svg(samples), headline.table(samples))
 
     def _save(self) -> None:
         content = self._header | {"samples": [asdict(sample) for sample in self._samples], "failures": self.failures}

@@ -1,0 +1,28 @@
+"""The short table of the README."""
+
+from collections.abc import Sequence
+from statistics import median
+
+from .model import Sample, System
+from .report import quantity, values
+
+# Title, case, metric and unit.
+ROWS = [
+    ("Switchover: write gap", "switchover-etcd3", "gap_s", "s"),
+    ("PostgreSQL killed: write gap", "postmaster-killed", "gap_s", "s"),
+    ("Host lost at `ttl` 20, Patroni's minimum: write gap", "host-lost-etcd3", "gap_s", "s"),
+    ("Host lost at `ttl` 5: write gap", "host-lost-synchronous-off", "gap_s", "s"),
+    ("Memory of an agent", "resources-etcd3", "pss_mib", "MiB"),
+    ("`list` command", "responses", "list_ms", "ms"),
+]
+
+
+def table(samples: Sequence[Sample]) -> str | None:
+    """None unless Tamada was measured for every row."""
+    lines = ["| On etcd | Tamada | Patroni |\n|---|---|---|\n"]
+    for title, case, metric, unit in ROWS:
+        ours, peers = (values(samples, case, metric, system) for system in (System.TAMADA, System.PEER))
+        if not ours:
+            return None
+        lines.append(f"| {title} | {quantity(median(ours), unit)} | {quantity(median(peers), unit) if peers else ''} |\n")
+    return "".join(lines)
