@@ -28,8 +28,8 @@ class Setup:
         return cluster
 
 
-def measure(cluster: Cluster, event: Callable[[], None]) -> dict[str, float]:
-    with Writer(cluster.app, cluster.addresses(), POSTGRES_PORT) as writer:
+def measure(cluster: Cluster, event: Callable[[], None], addresses: str | None = None) -> dict[str, float]:
+    with Writer(cluster.app, addresses or cluster.addresses(), POSTGRES_PORT) as writer:
         random_phase(cluster.timing.loop_wait)
         event()
         writer.wait_for_commits()

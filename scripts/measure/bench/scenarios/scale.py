@@ -17,6 +17,7 @@ from .resources import idle_usage, list_ms, usage_per_member
 MEMBER_COUNTS = (3, 30)
 CLUSTER_COUNTS = (10, 100)
 AGENTS_PER_CLUSTER = 3
+CLIENT_HOSTS = 3
 
 
 def members(count: int, env: Environment) -> Iterator[Sample]:
@@ -27,9 +28,11 @@ def members(count: int, env: Environment) -> Iterator[Sample]:
     for _ in range(env.settings.runs):
         primary = cluster.wait_until_healthy()
         values = usage_per_member(cluster) | {"list_ms": list_ms(env, System.TAMADA, cluster.app, "n1.yml")}
-        yield Sample(
-            f"members-{count}", System.TAMADA, values | measure(cluster, partial(cluster.switch_over, primary))
-        )
+        # libpq tries its hosts in turn, and each starts a backend. With all 30 listed, the gap would measure that.
+        first = cluster.members.index(primary)
+        listed = ",".join(cluster.members[(first + offset) % count].host.address for offset in range(CLIENT_HOSTS))
+        values |= measure(cluster, partial(cluster.switch_over, primary), listed)
+        yield Sample(f"members-{count}", System.TAMADA, values)
 
 
 def _start_waiting_agent(env: Environment, host: Host, etcd: Host, number: int) -> None:
