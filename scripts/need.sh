@@ -16,7 +16,7 @@
 #   pip       Python's installer, which fetches Patroni for one test
 #   bench     wrk, and a Python that can install Patroni
 #   packaging   dpkg-shlibdeps, rpmbuild and jq, for `make dist`
-#   containers  debootstrap, systemd-nspawn, lintian and rpmlint, for `make package-test`
+#   containers  debootstrap, systemd-nspawn, lintian, rpmlint and Podman, for `make package-test`
 #   kernel    User-mode Linux, for the test of a kernel's watchdog; only where the distribution has it
 #
 # Packages come from the distribution (Debian, Ubuntu), with sudo where we are not root. Nothing that the packages
@@ -105,6 +105,13 @@ need() {
       want systemd-nspawn systemd-container
       want lintian lintian
       want rpmlint rpmlint
+      want podman podman
+      want runc runc
+      want psql postgresql-client
+      want curl curl
+      if ! [ -x /usr/sbin/iptables ]; then missing+=(iptables); fi
+      if ! [ -x /usr/lib/podman/netavark ]; then missing+=(netavark); fi
+      if ! [ -x /usr/lib/podman/aardvark-dns ]; then missing+=(aardvark-dns); fi
       want ip iproute2
       want pgrep procps
       ;;

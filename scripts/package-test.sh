@@ -1,9 +1,11 @@
 #!/usr/bin/env bash
 # What `make package-test` runs: lints the packages, and then uses them on three Debian 12 containers with a real
-# systemd, starting with the README's commands. It needs root. DIST_DIR names ready packages to test.
+# systemd, starting with the README's commands. Then it builds the container image and runs the Compose example. It
+# needs root. DIST_DIR names ready packages to test.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
+. scripts/test-servers.sh
 find_cargo
 
 if [ -z "${DIST_DIR:-}" ]; then
@@ -22,3 +24,10 @@ say "rpmlint"
 rpmlint --rpmlintrc packaging/rpm/rpmlintrc "$dist"/*.rpm
 
 as_root scripts/package-test/containers.sh "$dist"
+
+if conda_program >/dev/null; then
+  conda_install docker-compose-5 docker-compose=5
+  as_root scripts/package-test/compose.sh "$dist" "$cache/docker-compose-5/bin/docker-compose"
+else
+  say "NOT tested, because micromamba is not installed: the container image and the Compose example"
+fi

@@ -6,6 +6,8 @@ x-container: &container
   pull_policy: never
   restart: unless-stopped
   cap_drop: [ALL]
+  # Podman 4.3 would otherwise kill the container at once.
+  stop_grace_period: 10s
 
 x-database: &database
   <<: *container

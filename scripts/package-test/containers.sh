@@ -4,13 +4,14 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . scripts/lib.sh
+. scripts/package-test/await.sh
 PATH=$PATH:/usr/sbin:/sbin
 
 dist=$1
 hosts=(db1 db2 db3)
 # Two layers of one file system: Debian, and what apt needs to install the test's packages without a network.
 debian=$cache/bookworm
-downloads=$cache/bookworm-downloads
+downloads=$cache/bookworm-packages
 
 prepare_layers() {
   if ! [ -d "$debian" ]; then
@@ -37,7 +38,7 @@ chmod +x /usr/sbin/policy-rc.d
 echo force-unsafe-io >/etc/dpkg/dpkg.cfg.d/unsafe-io
 echo 'APT::Install-Recommends false; APT::Get::Assume-Yes true;' >/etc/apt/apt.conf.d/unattended
 apt-get update </dev/null
-apt-get install postgresql patroni vip-manager </dev/null
+apt-get install postgresql patroni vip-manager rpm </dev/null
 apt-get purge 'postgresql*' patroni vip-manager </dev/null
 rm -rf /usr/sbin/policy-rc.d /var/{lib,log}/postgresql /etc/postgresql*
 userdel postgres
@@ -81,15 +82,6 @@ on() { # HOST COMMAND
     PATH=/usr/local/bin:/usr/sbin:/usr/bin bash -eo pipefail -c "cd; $2" </dev/null
 }
 
-# Polls until the command succeeds.
-await() { # WHAT COMMAND…
-  local deadline=$((SECONDS + 180))
-  until "${@:2}" >"$work/last-poll" 2>&1; do
-    if [ "$SECONDS" -gt "$deadline" ]; then fail "Timed out waiting until $1. Last output: $(<"$work/last-poll")"; fi
-    sleep 0.5
-  done
-}
-
 has_booted() { # HOST NSPAWN_PID
   pgrep --parent "$2" --exact systemd >"$work/$1/pid" && on "$1" 'systemctl is-active multi-user.target'
 }
@@ -118,7 +110,7 @@ create() { # HOST NUMBER
   local root=$work/$1/root
   mkdir -p "$work/$1"/{upper,work,root}
   mount -t overlay overlay -o "lowerdir=$downloads/upper:$debian,upperdir=$work/$1/upper,workdir=$work/$1/work" "$root"
-  cp "$dist"/*.deb "$dist"/*.tar.gz "$root/root"
+  cp "$dist"/*.deb "$dist"/*.rpm "$dist"/*.tar.gz "$root/root"
   say "$1" >"$root/etc/hostname"
   : >"$root/etc/machine-id"
   # As Debian's installer writes it: a host's own name resolves to a loopback address.
