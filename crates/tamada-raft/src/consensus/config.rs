@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 
-/// A voter rejects candidates for this long after a message from the leader.
+/// A voter rejects candidates for this long after a message from the leader. A heartbeat outside openraft counts only
+/// for the pre-vote.
 ///
 /// openraft's own heartbeats and elections are disabled (see `heartbeat`) and its RPC timeouts are overridden (see
 /// `runtime`), but its timer settings must still pass validation.

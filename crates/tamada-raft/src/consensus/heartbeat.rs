@@ -257,7 +257,7 @@ impl Ticker {
     async fn heartbeat(&self, Heartbeats { routes, metrics }: &mut Heartbeats, network: &impl TickerNetwork) {
         let openraft_runs = metrics.has_changed().unwrap_or(false);
         let activity = Activity::of(&metrics.borrow(), openraft_runs, !self.disk.busy_for().is_zero());
-        match routes.next(activity) {
+        match routes.next(clock::boottime(), activity) {
             Route::Direct => {
                 let metrics = metrics.borrow();
                 for (node, addr) in metrics.membership_config.nodes().filter(|(node, _)| **node != self.me) {

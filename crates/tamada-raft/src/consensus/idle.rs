@@ -10,10 +10,10 @@ use openraft::{LogIdOptionExt, RaftMetrics};
 use super::NodeAddr;
 use super::heartbeat::HEARTBEAT_INTERVAL;
 
-/// Direct heartbeats between two that go through openraft.
-const DIRECT_IN_A_ROW: u32 = 3;
-/// How much longer than usual an idle leader may go without a reply.
-pub(crate) const REPLY_PAUSE: Duration = HEARTBEAT_INTERVAL.saturating_mul(DIRECT_IN_A_ROW);
+/// How much longer than usual an idle leader may go without a reply: three heartbeats.
+pub(crate) const REPLY_PAUSE: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
+/// Timers fire a little late.
+const TIMER_SLACK: Duration = Duration::from_millis(50);
 /// An older acknowledgement means that no majority has answered openraft's last heartbeat.
 const QUORUM_ACK_AGE_MAX: Duration = Duration::from_millis(500);
 
@@ -35,7 +35,8 @@ pub(super) struct Activity {
 
 #[derive(Default)]
 pub(super) struct HeartbeatRoutes {
-    direct_left: u32,
+    /// A time and not a count, so that a leader that was suspended asks for replies at once.
+    direct_until: Duration,
 }
 
 impl Activity {
@@ -56,12 +57,11 @@ impl Activity {
 }
 
 impl HeartbeatRoutes {
-    pub(super) fn next(&mut self, activity: Activity) -> Route {
-        if self.direct_left > 0 && activity.is_idle() {
-            self.direct_left -= 1;
+    pub(super) fn next(&mut self, now: Duration, activity: Activity) -> Route {
+        if now < self.direct_until && activity.is_idle() {
             Route::Direct
         } else {
-            self.direct_left = DIRECT_IN_A_ROW;
+            self.direct_until = now + REPLY_PAUSE + TIMER_SLACK;
             Route::ThroughOpenraft
         }
     }
@@ -76,12 +76,19 @@ mod tests {
 
     fn direct_of_eight(activity: Activity) -> Vec<u32> {
         let mut routes = HeartbeatRoutes::default();
-        (0..8).filter(|_| routes.next(activity) == Route::Direct).collect()
+        (0..8).filter(|beat| routes.next(HEARTBEAT_INTERVAL * *beat, activity) == Route::Direct).collect()
     }
 
     #[test]
     fn every_fourth_idle_heartbeat_goes_through_openraft() {
         assert_eq!(direct_of_eight(IDLE), [1, 2, 3, 5, 6, 7]);
+    }
+
+    #[test]
+    fn a_leader_that_was_suspended_asks_for_replies() {
+        let mut routes = HeartbeatRoutes::default();
+        routes.next(Duration::ZERO, IDLE);
+        assert_eq!(routes.next(Duration::from_millis(1500), IDLE), Route::ThroughOpenraft);
     }
 
     #[test]

@@ -210,9 +210,11 @@ async fn an_idle_leader_keeps_its_quorum() {
     let voters = Voters::new(3).await;
     let oldest_reply = |status: &StoreStatus| status.members.iter().map(|member| member.last_contact).max().flatten();
     let two_heartbeats = Duration::from_millis(300);
-    for _ in 0..3 {
+    let term = voters.until(0, "there is a quorum", |status| status.quorum).await.term;
+    for _ in 0..5 {
         voters.until(0, "heartbeats go without a reply", |status| oldest_reply(status) > Some(two_heartbeats)).await;
         let is_renewed = |status: &StoreStatus| oldest_reply(status).is_some_and(|age| age < two_heartbeats);
-        voters.until(0, "a heartbeat has replies", |status| status.quorum && is_renewed(status)).await;
+        let status = voters.until(0, "a heartbeat has replies", is_renewed).await;
+        assert_eq!((status.term, status.quorum), (term, true));
     }
 }
