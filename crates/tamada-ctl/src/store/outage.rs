@@ -51,7 +51,7 @@ impl NodeStatuses {
             0 => {
                 "enough voters run; if they elect no leader within seconds, repair the network between them".to_owned()
             }
-            _ if down.is_empty() => format!("too many voters run without their data. {IF_VOTERS_ARE_LOST}"),
+            needed if needed > down.len() => format!("too many voters run without their data. {IF_VOTERS_ARE_LOST}"),
             needed => format!("{}: {majority} of the {total} voters must run. {IF_VOTERS_ARE_LOST}", start(needed)),
         }
     }
@@ -124,6 +124,7 @@ mod tests {
             ("VL-", "start Tamada on c, or repair the network: 2 of the 2", true),
             ("VE-", "start Tamada on c, or", true),
             ("VEE", "too many voters run without their data", true),
+            ("VEEE-", "too many voters run without their data", true),
             ("VV-", "enough voters run", false),
         ] {
             let remedy = remedy(states).unwrap();

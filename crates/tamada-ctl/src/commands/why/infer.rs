@@ -202,7 +202,7 @@ fn unreachable(name: &MemberName, error: &str, survey: &Survey) -> MemberWhy {
     };
     let key = survey.cluster().and_then(|cluster| cluster.member(name)).map(last_key).unwrap_or_default();
     MemberWhy {
-        cause: Some(format!("this member's agent is down or unreachable: {error}{key}")),
+        cause: Some(format!("this member's agent could not be queried: {error}{key}")),
         hint: Some(format!(
             "check the host, the network and the agent's log on {name}. An agent opens its REST API only after it has read \
              the DCS once"
