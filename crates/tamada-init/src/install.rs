@@ -91,9 +91,10 @@ pub fn run(options: &InstallOptions) -> Result<String, Error> {
     service.check_available()?;
     let report = install_files(options, service)?;
     service.start()?;
+    let unit = service.unit();
     Ok(format!(
-        "{report}\nStarted {}.service. When all hosts run, `sudo tamadactl list` shows the members.",
-        service.unit()
+        "{report}\n{unit}.service is enabled and starting; `systemctl status {unit}` shows its progress.\n\
+         When all hosts run, `sudo tamadactl list` shows the members."
     ))
 }
 
