@@ -53,7 +53,7 @@ def parser() -> argparse.ArgumentParser:
     add("--load-minutes", type=positive, default=15, help="of the scenario false-failovers (default: %(default)s)")
     add("--scenario", action="append", choices=plan.SCENARIOS, help="may be repeated (default: all)")
     add("--system", choices=[system.value for system in System], help="default: both")
-    add("--runs", type=positive, default=5, help="repetitions (default: %(default)s)")
+    add("--runs", type=positive, default=3, help="repetitions (default: %(default)s)")
     add("--switchovers", type=positive, default=20, help="switchovers through PgBouncer (default: %(default)s)")
     add(
         "--seconds",
