@@ -98,6 +98,14 @@ check_installed_files() {
     sudo -u postgres tamada --validate-config -i /tmp/sample.yml'
 }
 
+# Outside a checkout, and beside a running cluster.
+run_the_demo() {
+  quietly db2 'cd /tmp; sudo -u nobody env HOME=/tmp tamada demo >demo.log 2>&1 & echo $! >demo.pid'
+  await "the demo has two replicas" on db2 'test "$(grep -c "Replica, streaming" /tmp/demo.log)" -ge 2'
+  quietly db2 'kill "$(</tmp/demo.pid)"'
+  await "the demo has cleaned up" on db2 '! pgrep --uid nobody'
+}
+
 survive_a_power_failure() {
   local lost=$leader survivor
   survivor=$(other_than "$lost")
@@ -186,6 +194,8 @@ witness_vip_and_router() {
   quietly db1 'tamada init --name main db1 db2 --witness db3 --vip 10.0.0.10/24'
   for host in "${hosts[@]}"; do copy "$host" "$host"; done
   quietly db1 'tamada init install db1 | tail -n 1 | sh -e'
+  expect db2 'systemctl mask --runtime tamada; tamada init install --start db2' 'tamada.service was not started'
+  quietly db2 'systemctl unmask --runtime tamada'
   for host in db2 db3; do quietly "$host" "tamada init install --start $host"; done
   settle db3 1
   healthy db3
@@ -250,9 +260,9 @@ replace_vip_manager() {
   await "vip-manager has added its address" has_vip "$host" 10.0.0.12
 }
 
-for scenario in follow_the_readme check_installed_files survive_a_power_failure reload upgrade_under_the_primary \
-  kill_the_agent remove_and_purge replace_patroni witness_vip_and_router witness_from_the_rpm kill_everything \
-  terminate_everything replace_vip_manager; do
+for scenario in follow_the_readme check_installed_files run_the_demo survive_a_power_failure reload \
+  upgrade_under_the_primary kill_the_agent remove_and_purge replace_patroni witness_vip_and_router \
+  witness_from_the_rpm kill_everything terminate_everything replace_vip_manager; do
   say "[$SECONDS s] ${scenario//_/ }"
   "$scenario"
 done

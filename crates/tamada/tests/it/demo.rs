@@ -182,10 +182,12 @@ fn the_demo_fails_over_and_cleans_up_when_its_terminal_is_closed() {
 
 #[test]
 #[ignore = "make test-all"]
-fn the_demo_fails_over_within_three_seconds_on_etcd() {
+fn the_demo_fails_over_within_three_seconds() {
     with_machines(|| {
-        let outage = fail_over_and_clean_up("etcd3");
-        assert!(outage <= Duration::from_secs(3), "the first write came after {outage:?}");
+        for dcs in ["raft", "etcd3"] {
+            let outage = fail_over_and_clean_up(dcs);
+            assert!(outage <= Duration::from_secs(3), "{dcs}: the first write came after {outage:?}");
+        }
     });
 }
 
