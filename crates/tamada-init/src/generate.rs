@@ -151,7 +151,6 @@ fn next_steps<'a>(hosts: impl Iterator<Item = &'a Host>, directory: &Path) -> St
 mod tests {
     use super::*;
     use crate::cluster::tests::cluster;
-    use crate::install::is_own_address;
     use crate::record::Secrets;
 
     #[test]
