@@ -14,10 +14,12 @@ use crate::render::{CONFIG_DIR, DEFAULT_INTERFACE};
 
 pub const INSTALL: &str = "install";
 pub const ADD: &str = "add";
+pub const REPLACE: &str = "replace";
 pub const RENEW: &str = "renew";
 
 const NAME: &str = "name";
 const HOSTS: &str = "hosts";
+const HOST: &str = "host";
 const WITNESS: &str = "witness";
 const VIP: &str = "vip";
 const CLIENTS: &str = "clients";
@@ -67,6 +69,12 @@ pub fn definition() -> Command {
             Command::new(ADD)
                 .about("Generate the directories of further database hosts")
                 .args([cluster_directory(), hosts_argument()]),
+            Command::new(REPLACE)
+                .about("Generate a host's directory again, for a new machine or disk at its address")
+                .args([
+                    cluster_directory(),
+                    Arg::new(HOST).value_name("NAME").help("The name of the host").required(true),
+                ]),
             Command::new(RENEW)
                 .about("Generate a new key and certificate for every host")
                 .args([cluster_directory(), output_option("Where to write; default: ./NAME-renewed")]),
@@ -196,6 +204,10 @@ pub fn install_options(matches: &ArgMatches) -> InstallOptions {
 
 pub fn hosts(matches: &ArgMatches) -> Vec<HostArgument> {
     all(matches, HOSTS)
+}
+
+pub fn host_name(matches: &ArgMatches) -> String {
+    one(matches, HOST).unwrap_or_default()
 }
 
 pub fn directory(matches: &ArgMatches) -> PathBuf {

@@ -77,6 +77,8 @@ pub enum ClusterError {
     VipInUse(IpAddr, String),
     #[error("the virtual IP {0} is given twice")]
     VipTwice(IpAddr),
+    #[error("the cluster has no host {name}; its hosts are {known}\nHint: for a new host, run `tamada init add`.")]
+    UnknownHost { name: String, known: String },
     #[error("port {0} is used for Raft or the REST API; choose another for PostgreSQL")]
     Port(u16),
     #[error("the configuration of {host} would be invalid:\n{errors}")]

@@ -1,5 +1,5 @@
-//! The commands that write hosts' directories: `tamada init`, `tamada init add` and `tamada init renew`. Each returns
-//! its report for the operator.
+//! The commands that write hosts' directories: `tamada init`, and its `add`, `replace` and `renew`. Each returns its
+//! report for the operator.
 
 use std::path::{Path, PathBuf};
 
@@ -33,7 +33,7 @@ pub fn create(options: Options, output: Option<PathBuf>) -> Result<String, Error
     Ok(format!(
         "Wrote the cluster {} to {}.\n{}{note}\n\n{}\n\n\
          Move {} off the hosts, to a private place: it has the CA's key and all passwords.\n\
-         It is needed only to add a host or to renew certificates.",
+         It is needed only to add or replace a host, or to renew certificates.",
         cluster.options.name,
         directory.display(),
         next_steps(cluster.hosts.iter(), &directory),
@@ -79,6 +79,23 @@ pub fn add(directory: &Path, arguments: Vec<HostArgument>) -> Result<String, Err
     let names: Vec<_> = added.iter().map(|host| host.name.as_str()).collect();
     let steps = next_steps(added.iter().copied(), directory);
     Ok(format!("Added {} to {}.\n{admit}{}", names.join(", "), directory.display(), steps.trim_end()))
+}
+
+pub fn replace(directory: &Path, name: &str) -> Result<String, Error> {
+    let record = Record::read(directory)?;
+    let cluster = Cluster::new(record.options.clone(), &record.added())?;
+    let host = cluster.hosts.iter().find(|host| host.name == name).ok_or_else(|| {
+        let known: Vec<_> = cluster.hosts.iter().map(|host| host.name.as_str()).collect();
+        ClusterError::UnknownHost { name: name.to_owned(), known: known.join(", ") }
+    })?;
+    let mut batch = Batch::default();
+    write_host(&cluster, host, &record, directory, &mut batch)?;
+    batch.create("install that directory, or move it away to get a new key.")?;
+    Ok(format!(
+        "Wrote {}, without the edits that were made on the hosts since `tamada init`.\n{}",
+        directory.join(name).display(),
+        next_steps([host].into_iter(), directory).trim_end()
+    ))
 }
 
 pub fn renew(directory: &Path, output: Option<PathBuf>) -> Result<String, Error> {

@@ -33,6 +33,7 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
     let outcome = match matches.subcommand() {
         Some((cli::INSTALL, matches)) => install::run(&cli::install_options(matches)),
         Some((cli::ADD, matches)) => generate::add(&cli::directory(matches), cli::hosts(matches)),
+        Some((cli::REPLACE, matches)) => generate::replace(&cli::directory(matches), &cli::host_name(matches)),
         Some((cli::RENEW, matches)) => generate::renew(&cli::directory(matches), cli::output(matches)),
         Some(_) | None => generate::create(cli::options(&matches), cli::output(&matches)),
     };

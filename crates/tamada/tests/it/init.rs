@@ -52,6 +52,12 @@ fn nothing_is_overwritten_or_left_half_written() {
         assert_eq!(hosts.succeeds(0, "ls main/db1"), "ca.crt\nhost.crt\nhost.key\ntamada.yml\n");
         hosts.succeeds(0, "openssl verify -x509_strict -CAfile main/ca/ca.crt -verify_ip 10.0.0.10 main/db2/host.crt");
         refused(&hosts, "tamada init add main db2=10.0.0.4", "the names db2 and db2 are the same");
+        refused(&hosts, "tamada init replace main db4", "its hosts are db1, db2, db3");
+        refused(&hosts, "tamada init replace main db3", "main/db3/host.key already exists");
+        hosts.succeeds(0, "mv main/db3 old && tamada init replace main db3 && cmp old/tamada.yml main/db3/tamada.yml");
+        hosts.succeeds(0, r#"sed -i 's|"arguments": \[|& "--vip=10.0.0.11/24",|' main/ca/cluster.json"#);
+        hosts.succeeds(0, "tamada init renew main");
+        hosts.succeeds(0, "openssl verify -CAfile main/ca/ca.crt -verify_ip 10.0.0.11 main-renewed/db2/host.crt");
         refused(&hosts, "tamada init add main/db1 db4=10.0.0.4", "it has no file ca/cluster.json");
 
         refused(&hosts, &hosts.install_command(0, "main/db2"), "is for the host 10.0.0.2");
