@@ -117,6 +117,36 @@ survive_a_power_failure() {
   [ "$leader" != "$lost" ] || fail "$lost is still the leader."
 }
 
+# The first host must finish its boot although its agent waits for the others.
+restart_all_hosts() {
+  for host in "${hosts[@]}"; do power_off "$host"; done
+  boot db1
+  await "db1 says what it waits for" on db1 'systemctl show --property StatusText tamada | grep -i DCS'
+  for host in db2 db3; do boot "$host"; done
+  settle db1 2
+  quietly db1 "$(readme PGPASSWORD)"
+}
+
+shut_down_a_host() {
+  local was=$leader pid
+  pid=$(<"$work/$was/pid")
+  quietly "$was" 'systemd-run --on-active=1 --timer-property=AccuracySec=1ms systemctl poweroff'
+  await "$was is off" test ! -e "/proc/$pid"
+  chroot "$work/$was/root" /usr/lib/postgresql/15/bin/pg_controldata $data | grep 'state: *shut down$' >/dev/null ||
+    fail "The shutdown of $was did not stop PostgreSQL cleanly."
+  boot "$was"
+  settle "$was" 2
+}
+
+replace_a_host() {
+  quietly db2 'systemctl stop tamada; rm -r /var/lib/postgresql/main /etc/tamada db2'
+  quietly db1 'rm -r main/db?; tamada init replace main db2'
+  copy db2 db2
+  quietly db2 "$(readme '# on db2')"
+  settle db2 2
+  healthy db2
+}
+
 reload() {
   on "$leader" "sed -i 's/^    ssl: .*/&\n    work_mem: 7MB/' /etc/tamada/tamada.yml; systemctl reload tamada"
   await "the parameter is in force" on "$leader" "sudo -u postgres psql -Atc 'show work_mem' | grep -x 7MB"
@@ -260,9 +290,9 @@ replace_vip_manager() {
   await "vip-manager has added its address" has_vip "$host" 10.0.0.12
 }
 
-for scenario in follow_the_readme check_installed_files run_the_demo survive_a_power_failure reload \
-  upgrade_under_the_primary kill_the_agent remove_and_purge replace_patroni witness_vip_and_router \
-  witness_from_the_rpm kill_everything terminate_everything replace_vip_manager; do
+for scenario in follow_the_readme check_installed_files run_the_demo survive_a_power_failure restart_all_hosts \
+  shut_down_a_host replace_a_host reload upgrade_under_the_primary kill_the_agent remove_and_purge replace_patroni \
+  witness_vip_and_router witness_from_the_rpm kill_everything terminate_everything replace_vip_manager; do
   say "[$SECONDS s] ${scenario//_/ }"
   "$scenario"
 done
