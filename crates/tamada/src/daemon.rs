@@ -44,8 +44,9 @@ const DUPLICATE_NAME_TIMEOUT: Duration = Duration::from_secs(3);
 const CHANNEL_CAPACITY: usize = 64;
 
 /// For a newcomer who typed `tamada` or `tamada status`. Under Patroni's name, the error stays as Patroni's.
-const NO_FILE_HINT: &str = "Hint: this command starts the agent, which needs a configuration; see `tamada --help`.\n\
-                            Hint: to inspect a cluster, use `tamadactl list` or `tamadactl why`.";
+const NO_FILE_HINT: &str = "Hint: this command starts the agent, which needs a configuration; `tamada init` writes one.\n\
+                            Hint: to inspect a cluster, use `tamadactl list` or `tamadactl why`. \
+                            `tamada --help` lists all commands.";
 
 /// `name` is the name under which the binary was called.
 pub fn run(path: Option<PathBuf>, name: &str) -> ExitCode {

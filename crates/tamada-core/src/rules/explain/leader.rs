@@ -7,7 +7,8 @@ use crate::types::view::View;
 
 use super::{Text, race, resume, why};
 
-const CHECK_DCS: &str = "start the DCS nodes, or repair the network to them; check with `tamadactl doctor`";
+const CHECK_DCS: &str = "start the DCS nodes (with the embedded store, Tamada on the other hosts), or repair the \
+                         network to them; check with `tamadactl doctor`";
 
 pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     Some(match reason {
