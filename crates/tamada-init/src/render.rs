@@ -6,11 +6,12 @@ use crate::cluster::{Cluster, Host, Role};
 use crate::host::Address;
 use crate::record::Secrets;
 
-/// Seconds until a lost primary is replaced. `docs/operate/timeouts.md` has the trade-off.
-const TTL: f64 = 5.0;
+/// Seconds until a lost primary is replaced: twice the shortest that caused no false failover in the benchmark, which
+/// has no network delays. `docs/operate/timeouts.md` has the trade-off.
+const TTL: f64 = 3.0;
 /// `loop_wait + 2 × retry_timeout` must not exceed `ttl`.
-const LOOP_WAIT: f64 = TTL / 5.0;
-const RETRY_TIMEOUT: f64 = 2.0 * TTL / 5.0;
+const LOOP_WAIT: f64 = TTL / 3.0;
+const RETRY_TIMEOUT: f64 = TTL / 3.0;
 
 pub const RAFT_PORT: u16 = 2222;
 pub const REST_PORT: u16 = 8008;
