@@ -1,5 +1,7 @@
 //! Says why the embedded store cannot be read, and on which hosts to start Tamada. All commands use this one text.
 
+use tamada_net::address::split;
+
 use super::NodeStatuses;
 
 const IF_VOTERS_ARE_LOST: &str = "If they are lost for good, see \"Recover from a lost majority\" in the manual \
@@ -72,12 +74,9 @@ impl NodeStatuses {
 
 /// `a, b and c`. An address keeps its port only if its host has several voters.
 fn hosts(addresses: &[&str], voters: &[&str]) -> String {
-    fn host(address: &str) -> &str {
-        address.rsplit_once(':').map_or(address, |(host, _)| host)
-    }
-    let is_shared = |address: &str| voters.iter().filter(|voter| host(voter) == host(address)).count() > 1;
+    let is_shared = |address: &str| voters.iter().filter(|voter| split(voter).0 == split(address).0).count() > 1;
     let names: Vec<&str> =
-        addresses.iter().map(|&address| if is_shared(address) { address } else { host(address) }).collect();
+        addresses.iter().map(|&address| if is_shared(address) { address } else { split(address).0 }).collect();
     match names.split_last() {
         Some((last, others)) if !others.is_empty() => format!("{} and {last}", others.join(", ")),
         Some(_) | None => names.concat(),
