@@ -56,7 +56,7 @@ fn dashboard_steps(cluster: &Cluster, directory: &Path) -> String {
 pub fn add(directory: &Path, arguments: Vec<HostArgument>) -> Result<String, Error> {
     check_equals_signs(&arguments)?;
     let record = Record::read(directory)?;
-    let before = Cluster::new(record.options.clone(), &record.added())?;
+    let before = record.cluster()?;
     let cluster = Cluster::new(record.options.clone(), &[record.added(), arguments.clone()].concat())?;
     let added: Vec<&Host> = cluster.members().skip(before.members().count()).collect();
     let mut batch = Batch::default();
@@ -83,7 +83,7 @@ pub fn add(directory: &Path, arguments: Vec<HostArgument>) -> Result<String, Err
 
 pub fn replace(directory: &Path, name: &str) -> Result<String, Error> {
     let record = Record::read(directory)?;
-    let cluster = Cluster::new(record.options.clone(), &record.added())?;
+    let cluster = record.cluster()?;
     let host = cluster.hosts.iter().find(|host| host.name == name).ok_or_else(|| {
         let known: Vec<_> = cluster.hosts.iter().map(|host| host.name.as_str()).collect();
         ClusterError::UnknownHost { name: name.to_owned(), known: known.join(", ") }
@@ -100,7 +100,7 @@ pub fn replace(directory: &Path, name: &str) -> Result<String, Error> {
 
 pub fn renew(directory: &Path, output: Option<PathBuf>) -> Result<String, Error> {
     let record = Record::read(directory)?;
-    let cluster = Cluster::new(record.options.clone(), &record.added())?;
+    let cluster = record.cluster()?;
     let output = output.unwrap_or_else(|| PathBuf::from(format!("{}-renewed", cluster.options.name)));
     let mut batch = Batch::default();
     batch.private_directory(&output);

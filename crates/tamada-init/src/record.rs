@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::authority::{Authority, Identity};
 use crate::cli;
-use crate::cluster::Options;
+use crate::cluster::{Cluster, ClusterError, Options};
 use crate::error::Error;
 use crate::files::{Batch, PRIVATE, PUBLIC, read};
 use crate::host::HostArgument;
@@ -88,6 +88,11 @@ impl Record {
 
     pub fn added(&self) -> Vec<HostArgument> {
         self.additions.concat()
+    }
+
+    /// The cluster with all hosts that have been added.
+    pub fn cluster(&self) -> Result<Cluster, ClusterError> {
+        Cluster::new(self.options.clone(), &self.added())
     }
 
     pub fn write(&self, batch: &mut Batch) {
