@@ -30,7 +30,7 @@ pub struct Consul {
     pub(crate) service: Service,
     pub(crate) memory: Mutex<Memory>,
     /// The value that the agent last gave for its member key, whether or not Consul has it.
-    pub(crate) member_record: Mutex<Option<String>>,
+    pub(crate) member_record: Mutex<Option<tamada_model::Member>>,
     /// The index of the leader key for which a release was last sent.
     pub(crate) released: AtomicU64,
     pub(crate) consistency: Mutex<ConsulConsistency>,

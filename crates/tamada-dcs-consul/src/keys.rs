@@ -24,7 +24,7 @@ impl KeyOps for Consul {
             .collect())
     }
 
-    async fn get(&self, key: &'static str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
+    async fn get(&self, key: &str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
         Ok(self.api.read_key(&self.key(key), deadline).await?.and_then(|entry| self.item(entry)))
     }
 

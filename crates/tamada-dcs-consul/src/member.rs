@@ -1,6 +1,6 @@
 //! The member key, under the member's session.
 
-use tamada_dcs_port::kv::MemberOps;
+use tamada_dcs_port::kv::{Item, MemberOps};
 use tamada_dcs_port::local_state::Published;
 use tamada_dcs_port::{DcsError, WriteResult};
 use tamada_model::Member;
@@ -11,7 +11,7 @@ use crate::api::RequestError;
 use crate::backend::Consul;
 use crate::locked;
 use crate::session::Session;
-use crate::store::version;
+use crate::store::{index, version};
 use crate::txn::{Commit, Outcome, Txn};
 
 /// Patroni's line.
@@ -23,12 +23,13 @@ impl MemberOps for Consul {
         record: &Member,
         value: &str,
         unchanged: Option<Published>,
+        expected: Option<&Item>,
         deadline: Deadline,
     ) -> WriteResult<Published> {
-        *locked(&self.member_record) = Some(value.to_owned());
+        *locked(&self.member_record) = Some(record.clone());
         let service = self.service.converge(&self.api, record, self.times(), deadline);
-        let (published, ()) = tokio::join!(self.publish(value, unchanged, deadline), service);
-        published.map_or_else(RequestError::into_result, WriteResult::Done)
+        let (published, ()) = tokio::join!(self.publish(value, unchanged, expected, deadline), service);
+        published.unwrap_or_else(RequestError::into_result)
     }
 
     async fn delete_member(&self, deadline: Deadline) -> WriteResult {
@@ -39,26 +40,34 @@ impl MemberOps for Consul {
 
 impl Consul {
     /// Renews the session when that is due, and writes the key unless it is `unchanged` under that session.
-    pub(crate) async fn publish(
+    async fn publish(
         &self,
         value: &str,
         unchanged: Option<Published>,
+        expected: Option<&Item>,
         deadline: Deadline,
-    ) -> Result<Published, RequestError> {
+    ) -> Result<WriteResult<Published>, RequestError> {
+        let key = self.key(&member_key(self.local.me()));
         let mut has_written = false;
         loop {
             let session = self.live_session(deadline).await;
             let session = session.map_err(|error| RequestError::from(error).after_write(has_written))?;
             if let Some(published) = unchanged.as_ref().filter(|it| it.session.as_ref() == Some(&session.id)) {
-                return Ok(published.clone());
+                return Ok(WriteResult::Done(published.clone()));
             }
-            let txn = Txn::default().lock(&self.key(&member_key(self.local.me())), value, &session.id);
-            let commit = self.commit_under(&session, txn, deadline).await;
+            let txn = match expected {
+                Some(item) => Txn::default().if_at(&key, index(&item.version)),
+                None => Txn::default().if_absent(&key),
+            };
+            let commit = self.commit_under(&session, txn.lock(&key, value, &session.id), deadline).await;
             let commit = commit.map_err(|error| error.after_write(has_written))?;
-            if let Outcome::Applied(index) = commit.outcome {
-                return Ok(Published { session: Some(session.id), version: version(index) });
+            match commit.outcome {
+                Outcome::Applied(index) => {
+                    return Ok(WriteResult::Done(Published { session: Some(session.id), version: version(index) }));
+                }
+                Outcome::CheckFailed => return Ok(WriteResult::Conflict),
+                Outcome::SessionLost => has_written |= commit.maybe_applied(),
             }
-            has_written |= commit.maybe_applied();
         }
     }
 

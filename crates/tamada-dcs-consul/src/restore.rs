@@ -168,7 +168,8 @@ impl Consul {
                     let record = locked(&self.member_record).clone();
                     if let Some(record) = record {
                         // A failed write is repeated with the next read.
-                        let _ = self.publish(&record, None, deadline).await;
+                        self.local.forget_published();
+                        let _ = tamada_dcs_port::kv::publish_member(self, &record, deadline).await;
                     }
                     return Err(RequestError::unreachable(format!(
                         "Consul was restored or replaced; waiting up to {:.0} s for the leader to write its lock again, \

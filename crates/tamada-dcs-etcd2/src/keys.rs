@@ -30,7 +30,7 @@ impl KeyOps for Etcd2 {
         Ok(items)
     }
 
-    async fn get(&self, key: &'static str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
+    async fn get(&self, key: &str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
         let reply = self.client.call(request::get(&self.local.keys.key(key)), deadline).await?;
         Ok(reply.outcome.items(&self.local.keys).into_iter().find(|item| item.key == key))
     }
@@ -72,6 +72,7 @@ impl MemberOps for Etcd2 {
         record: &Member,
         value: &str,
         unchanged: Option<Published>,
+        expected: Option<&Item>,
         deadline: Deadline,
     ) -> WriteResult<Published> {
         let (now, ttl, interval) = (mono(), self.ttl(), self.client.times().member_renewal_interval());
@@ -83,11 +84,16 @@ impl MemberOps for Etcd2 {
         if let Some(published) = unchanged.filter(|_| is_recent) {
             return WriteResult::Done(published);
         }
-        let request = request::put(&self.local.member_key(), value.as_bytes(), Some(ttl), (&Precondition::None).into());
-        self.write_unconditionally(request, deadline).await.map(|version| {
-            locked(&self.member).written = Some((now, ttl));
-            Published { session: None, version }
-        })
+        let precondition = Precondition::unchanged(expected);
+        let request = request::put(&self.local.member_key(), value.as_bytes(), Some(ttl), (&precondition).into());
+        match self.client.call(request, deadline).await.map(|reply| reply.outcome) {
+            Ok(outcome @ Outcome::Event(_)) => {
+                locked(&self.member).written = Some((now, ttl));
+                WriteResult::Done(Published { session: None, version: version(outcome.index()) })
+            }
+            Ok(Outcome::NoMatch | Outcome::HistoryCleared) => WriteResult::Conflict,
+            Err(error) => error.into_result(false),
+        }
     }
 
     async fn delete_member(&self, deadline: Deadline) -> WriteResult {

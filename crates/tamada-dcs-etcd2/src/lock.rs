@@ -67,7 +67,9 @@ impl LockOps for Etcd2 {
             if let Some(position) = last.take().filter(|_| own_lock.is_some() || find(LEADER).is_none()) {
                 let status = find(STATUS).map(|item| parse_status(&item.value)).unwrap_or_default();
                 let value = status_json(&status.ended(position));
-                if self.put(STATUS, value, unchanged(find(STATUS)), half_of(deadline)).await == WriteResult::Conflict {
+                if self.put(STATUS, value, Precondition::unchanged(find(STATUS)), half_of(deadline)).await
+                    == WriteResult::Conflict
+                {
                     last = Some(position);
                     continue;
                 }
@@ -76,7 +78,7 @@ impl LockOps for Etcd2 {
                 self.may_hold_lock.store(false, Ordering::Relaxed);
                 return if maybe_deleted { WriteResult::Done(version(0)) } else { WriteResult::Conflict };
             };
-            let compare = Compare { precondition: &unchanged(Some(lock)), value: Some(&lock.value) };
+            let compare = Compare { precondition: &Precondition::unchanged(Some(lock)), value: Some(&lock.value) };
             match self.client.call(request::delete(&self.local.keys.key(LEADER), compare), deadline).await {
                 Ok(reply) if matches!(reply.outcome, Outcome::Event(_)) => {
                     self.may_hold_lock.store(false, Ordering::Relaxed);
@@ -116,7 +118,7 @@ impl Etcd2 {
         };
         let mut maybe_applied = false;
         loop {
-            let precondition = unchanged(expected.as_ref());
+            let precondition = Precondition::unchanged(expected.as_ref());
             let compare = Compare { precondition: &precondition, value: expected.as_ref().map(|lock| &lock.value[..]) };
             let reply = self.client.call(request::put(&key, &name, Some(ttl), compare), deadline).await;
             let is_applied = reply.as_ref().is_ok_and(|reply| matches!(reply.outcome, Outcome::Event(_)));
@@ -156,7 +158,7 @@ impl Etcd2 {
             let precondition = match last_written.take() {
                 Some(version) => Precondition::Version(version),
                 None => match self.get(key, deadline).await {
-                    Ok(found) => unchanged(found.as_ref()),
+                    Ok(found) => Precondition::unchanged(found.as_ref()),
                     Err(error) => break error.to_string(),
                 },
             };
@@ -173,10 +175,6 @@ impl Etcd2 {
         self.local.log_status_not_written(&reason);
         false
     }
-}
-
-fn unchanged(found: Option<&Item>) -> Precondition {
-    found.map_or(Precondition::Absent, |item| Precondition::Version(item.version.clone()))
 }
 
 /// The deadline of a write that must leave time for the lock.

@@ -13,15 +13,15 @@ use tamada_model::document::scalar_text;
 use tamada_model::{Document, KeyVersion};
 use tamada_wire::json;
 use tamada_wire::keys::{
-    CONFIG, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, PITR, STATUS, SYNC, parse_status, status_json,
+    CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, PITR, STATUS, SYNC, parse_status, status_json,
 };
 
 use crate::names::Place;
 use crate::object::Object;
 
 /// All keys except the lock and the member keys.
-pub const KEYS: [&str; 9] =
-    [INITIALIZE, CONFIG, HISTORY, PITR, AuxiliaryKey::PgBouncer.name(), STATUS, FAILSAFE, FAILOVER, SYNC];
+pub const KEYS: [&str; 10] =
+    [INITIALIZE, CONFIG, HISTORY, PITR, AuxiliaryKey::PgBouncer.name(), DUPLICATES, STATUS, FAILSAFE, FAILOVER, SYNC];
 
 const OWN_STATUS: &str = "tamada-status";
 const OWN_SYNC: &str = "tamada-sync";

@@ -9,7 +9,7 @@ use tamada_dcs_port::local_state::NAMESPACE_SEARCH_LIMIT;
 use tamada_dcs_port::{DcsError, Freshness, WriteResult};
 use tamada_model::{KeyVersion, Mono};
 use tamada_net::clock::mono;
-use tamada_wire::keys::{FAILOVER, INITIALIZE, PITR, parse_failover, parse_pitr};
+use tamada_wire::keys::{FAILOVER, INITIALIZE, MEMBERS, PITR, parse_failover, parse_pitr};
 
 use crate::annotations::{self, version_of};
 use crate::api::{self, ApiError, encoded};
@@ -52,7 +52,10 @@ impl KeyOps for Kubernetes {
         Ok(self.items(state, now))
     }
 
-    async fn get(&self, key: &'static str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
+    async fn get(&self, key: &str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
+        if let Some(name) = key.strip_prefix(MEMBERS) {
+            return self.get_member(name, deadline).await;
+        }
         self.refresh(Collection::Objects, deadline).await?;
         Ok(self.item(&self.state(), key))
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use serde_json::json;
-use tamada_dcs_http::Deadline;
+use tamada_dcs_http::{Deadline, Request};
 use tamada_dcs_port::kv::{Item, MemberOps};
 use tamada_dcs_port::local_state::Published;
 use tamada_dcs_port::{DcsError, WriteResult};
@@ -34,6 +34,8 @@ type Labels<'a> = BTreeMap<&'a str, Option<&'a str>>;
 pub struct Publication<'a> {
     value: &'a str,
     labels: Labels<'a>,
+    /// The `resourceVersion` that the pod must still have.
+    revision: u64,
 }
 
 /// The pod's member key. A pod whose agent has not started yet has none.
@@ -49,6 +51,7 @@ impl MemberOps for Kubernetes {
         member: &Member,
         value: &str,
         _: Option<Published>,
+        expected: Option<&Item>,
         deadline: Deadline,
     ) -> WriteResult<Published> {
         let (labels, pod) = {
@@ -56,14 +59,27 @@ impl MemberOps for Kubernetes {
             let is_leader = state.lock.held(mono()).is_some_and(|lock| lock.record.holder == self.me);
             (labels(&self.config, member, is_leader), state.pods.get(&self.me).cloned())
         };
-        let is_current = |pod: Arc<Object>| {
-            pod.annotation(ANNOTATION) == Some(value)
-                && labels.iter().all(|(name, value)| pod.labels.get(*name).map(String::as_str) == *value)
+        // The cache has only the pods with the cluster's labels, and none before the first read.
+        let pod = match pod {
+            Some(pod) => pod,
+            None => match self.get_pod(&self.me, deadline).await {
+                Ok(pod) => pod,
+                Err(error) => return WriteResult::Failed(self.explain(error).error),
+            },
         };
-        if !pod.is_some_and(is_current)
-            && let Err(error) = self.patch_pod(&self.me, Some(Publication { value, labels }), deadline).await
-        {
-            return self.explain(error).into_result();
+        if pod.annotation(ANNOTATION).map(str::as_bytes) != expected.map(|item| &item.value[..]) {
+            return WriteResult::Conflict;
+        }
+        let is_current = pod.annotation(ANNOTATION) == Some(value)
+            && pod.has_labels(&self.names.labels)
+            && labels.iter().all(|(name, value)| pod.labels.get(*name).map(String::as_str) == *value);
+        if !is_current {
+            let publication = Publication { value, labels, revision: pod.revision };
+            match self.patch_pod(&self.me, Some(publication), deadline).await {
+                Ok(()) => {}
+                Err(error) if error.status == Some(409) => return WriteResult::Conflict,
+                Err(error) => return self.explain(error).into_result(),
+            }
         }
         if self.needs_config_service.load(Ordering::Relaxed) {
             self.create_config_service(deadline).await;
@@ -80,6 +96,20 @@ impl MemberOps for Kubernetes {
 }
 
 impl Kubernetes {
+    /// A consistent read of one member key.
+    pub(crate) async fn get_member(&self, name: &str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
+        Ok(item(&*self.get_pod(name, deadline).await.map_err(|error| self.explain(error))?))
+    }
+
+    async fn get_pod(&self, name: &str, deadline: Deadline) -> Result<Arc<Object>, ApiError> {
+        let reply = self.api.send(Request::get(self.names.path("pods", name)), deadline).await?;
+        let pod = Arc::new(Object::parse(&reply.body).ok_or_else(no_revision)?);
+        if pod.has_labels(&self.names.labels) || self.state().pods.get(name).is_some() {
+            self.change_cache(Collection::Pods, None, |cache| cache.apply_write(pod.clone()));
+        }
+        Ok(pod)
+    }
+
     /// Writes a member key and its labels. `None` removes them.
     pub(crate) async fn patch_pod(
         &self,
@@ -87,11 +117,15 @@ impl Kubernetes {
         publication: Option<Publication<'_>>,
         deadline: Deadline,
     ) -> Result<(), ApiError> {
-        let (value, labels) = match publication {
-            Some(Publication { value, labels }) => (Some(value), labels),
-            None => (None, labels(&self.config, &Member::default(), false)),
+        let metadata = match publication {
+            Some(Publication { value, labels, revision }) => {
+                json!({"resourceVersion": revision.to_string(), "labels": labels, "annotations": {ANNOTATION: value}})
+            }
+            None => {
+                json!({"labels": labels(&self.config, &Member::default(), false), "annotations": {ANNOTATION: null}})
+            }
         };
-        let patch = json!({"metadata": {"labels": labels, "annotations": {ANNOTATION: value}}});
+        let patch = json!({"metadata": metadata});
         let reply = self.api.send(api::patch(self.names.path("pods", name), &patch), deadline).await?;
         let applied = |error: DcsError| ApiError { maybe_applied: true, ..error.into() };
         let pod = Object::parse(&reply.body).ok_or_else(|| applied(no_revision()))?;

@@ -38,6 +38,13 @@ pub enum Precondition {
     Version(KeyVersion),
 }
 
+impl Precondition {
+    /// The key is still as it was found.
+    pub fn unchanged(found: Option<&Item>) -> Self {
+        found.map_or(Self::Absent, |item| Self::Version(item.version.clone()))
+    }
+}
+
 /// The keys that do not expire.
 pub trait KeyOps {
     /// All keys of the cluster, including the lock and the member keys.
@@ -47,8 +54,7 @@ pub trait KeyOps {
         deadline: Deadline,
     ) -> impl Future<Output = Result<Vec<Item>, DcsError>> + Send;
     /// A linearizable read of one key.
-    fn get(&self, key: &'static str, deadline: Deadline)
-    -> impl Future<Output = Result<Option<Item>, DcsError>> + Send;
+    fn get(&self, key: &str, deadline: Deadline) -> impl Future<Output = Result<Option<Item>, DcsError>> + Send;
     /// Gives the key a new version, even if it already has this value.
     fn put(
         &self,
@@ -74,11 +80,15 @@ pub trait MemberOps {
     ///
     /// `unchanged` is the last write, if it had this value and no read or watch event has contradicted it. The backend
     /// returns it without a write if its session is still the current one.
+    ///
+    /// The write is a `Conflict` unless the key is still `expected`, or absent if that is `None`. The backend may compare
+    /// the value or the version.
     fn touch(
         &self,
         record: &Member,
         value: &str,
         unchanged: Option<Published>,
+        expected: Option<&Item>,
         deadline: Deadline,
     ) -> impl Future<Output = WriteResult<Published>> + Send;
     fn delete_member(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;

@@ -168,6 +168,8 @@ pub const CHECKS: &[Check] = checks! {
     member:
         touching_publishes_the_record
         touching_again_changes_nothing
+        of_many_agents_with_one_name_only_one_gets_the_key
+        a_member_key_is_taken_only_from_the_named_agent
         a_dead_members_key_disappears [expires_keys]
         a_deleted_member_is_gone
         a_member_key_survives_the_loss_of_its_session [has_sessions]

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, Pitr,
+    AgentId, Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, Pitr,
     ShutdownPosition, Status, SyncState, SystemId, Versioned,
 };
 use tamada_net::clock::Deadline;
@@ -17,6 +17,8 @@ use tokio::sync::watch;
 use tracing::debug;
 
 pub use crate::backend::{Item, KeyOps, KvBackend, LockOps, MemberOps, Precondition, WatchOps, after_lost_reply};
+pub use crate::member_key::publish_member;
+use crate::member_key::replace_member;
 use crate::notify::ChangeNotifier;
 use crate::outage::OutageLog;
 use crate::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, LockResult, Renewal, WriteResult};
@@ -31,24 +33,6 @@ pub struct KvDcs<T: KvBackend> {
     /// Whether a read has succeeded yet.
     was_read: AtomicBool,
     outage: OutageLog,
-}
-
-/// Writes the member key, unless it is unchanged. Also returns whether it was skipped.
-pub async fn publish_member<T: KvBackend>(backend: &T, record: &Member, deadline: Deadline) -> (WriteResult, bool) {
-    let (local, value) = (backend.local(), keys::member_json(record));
-    let unchanged = local.published(&value);
-    match backend.touch(record, &value, unchanged.clone(), deadline).await.done() {
-        // The cache is left alone, because the watch may have cleared it meanwhile.
-        Ok(published) if unchanged.as_ref() == Some(&published) => (WriteResult::Done(published.version), true),
-        Ok(published) => {
-            local.set_published(value, published.clone());
-            (WriteResult::Done(published.version), false)
-        }
-        Err(result) => {
-            local.forget_published();
-            (result, false)
-        }
-    }
 }
 
 impl<T: KvBackend> KvDcs<T> {
@@ -160,10 +144,10 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
         })
     }
 
-    fn touch_member(&self, record: &Member, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+    fn take_member(&self, record: &Member, previous: Option<AgentId>, timeout: Duration) -> BoxFuture<'_, WriteResult> {
         let (record, deadline) = (record.clone(), Deadline::after(timeout));
         Box::pin(async move {
-            match publish_member(&*self.backend, &record, deadline).await {
+            match replace_member(&*self.backend, &record, previous, deadline).await {
                 // A touch that was skipped may have sent no request, so it does not show that an outage is over.
                 (result, true) => result,
                 (result, false) => self.logged("touch_member", result),

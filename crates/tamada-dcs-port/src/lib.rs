@@ -7,6 +7,7 @@ pub mod backend;
 pub mod conformance;
 pub mod kv;
 pub mod local_state;
+mod member_key;
 pub mod notify;
 mod outage;
 pub mod port;

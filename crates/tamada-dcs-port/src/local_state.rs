@@ -11,6 +11,7 @@ use tamada_wire::keys::{Entry, FAILSAFE, STATUS, member_key, status_json};
 use tracing::{debug, error, warn};
 
 use crate::Renewal;
+use crate::backend::Item;
 
 /// How many keys of a namespace are searched for other clusters.
 pub const NAMESPACE_SEARCH_LIMIT: u16 = 10_000;
@@ -161,6 +162,12 @@ impl LocalState {
     pub fn published(&self, value: &str) -> Option<Published> {
         let last_written = self.last_written();
         last_written.member.as_ref().filter(|(written, _)| written == value).map(|(_, published)| published.clone())
+    }
+
+    /// The member key as it was last written.
+    pub fn published_item(&self) -> Option<Item> {
+        let (value, Published { session, version }) = self.last_written().member.clone()?;
+        Some(Item { key: member_key(&self.me), value: value.into_bytes(), version, session })
     }
 
     pub fn set_published(&self, value: String, published: Published) {

@@ -22,7 +22,8 @@
 //! | release | It deletes no lock that was acquired or renewed since, and does not overwrite a later leader's `/status`. |
 //! | with `expected_version` | It fails if the key was written since, even with the same value. |
 //! | with "must be absent" | It succeeds if the key is absent again. |
-//! | unconditional, and the member key | It overwrites the key. The writer compares the key in later HA cycles. |
+//! | the member key | It creates the key, or replaces the value that its sender expected. |
+//! | unconditional | It overwrites the key. The writer compares the key in later HA cycles. |
 //!
 //! Each backend declares its level to the conformance suite. `docs/guarantees.md` lists what is weaker on each DCS.
 
@@ -31,7 +32,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, Pitr,
+    AgentId, Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, Pitr,
     ShutdownPosition, Status, SyncState, SystemId, Versioned,
 };
 
@@ -109,17 +110,19 @@ pub struct Renewal {
     pub failsafe: Option<Document>,
 }
 
-/// A key of the cluster that an optional part of the agent keeps for itself. It is not part of [`Cluster`], no decision
-/// depends on it, and Patroni ignores it.
+/// A key of the cluster that one part of the agent writes for itself. No decision of the core depends on it, and Patroni
+/// ignores it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AuxiliaryKey {
     PgBouncer,
+    Duplicates,
 }
 
 impl AuxiliaryKey {
     pub const fn name(self) -> &'static str {
         match self {
             AuxiliaryKey::PgBouncer => "pgbouncer",
+            AuxiliaryKey::Duplicates => tamada_wire::keys::DUPLICATES,
         }
     }
 }
@@ -149,7 +152,12 @@ pub trait Dcs: Send + Sync {
     fn release_leader(&self, last: Option<ShutdownPosition>, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
     /// Writes the member key under the lease. The write is skipped if the key has this value and the lease is alive.
-    fn touch_member(&self, record: &Member, timeout: Duration) -> BoxFuture<'_, WriteResult>;
+    /// A key with another [`Member::agent`] than the record's is a `Conflict`.
+    fn touch_member(&self, record: &Member, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.take_member(record, record.agent, timeout)
+    }
+    /// Like [`Self::touch_member`], but also replaces a key whose agent is `previous`.
+    fn take_member(&self, record: &Member, previous: Option<AgentId>, timeout: Duration) -> BoxFuture<'_, WriteResult>;
     fn delete_member(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
     /// Creates `/initialize` with an empty value, if it is absent.
@@ -220,7 +228,7 @@ pub trait Dcs: Send + Sync {
     /// Deletes all keys of this cluster (`tamadactl remove`).
     fn delete_cluster(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
-    /// Notifies when `/leader`, `/config`, `/failover`, `/sync`, `/initialize`, `/pitr` or an auxiliary key changes, when
+    /// Notifies when `/leader`, `/config`, `/failover`, `/sync`, `/initialize`, `/pitr` or `/pgbouncer` changes, when
     /// a member key is created or deleted, when `/status` changes (except on the leader), and when the watch is
     /// restarted. The notification carries no data; the receiver reads the cluster.
     ///

@@ -31,7 +31,7 @@ pub struct ZooKeeper {
     pub(crate) data_loss: Mutex<DataLossDetector>,
     pub(crate) known_lock: Mutex<KnownLock>,
     /// The value that the agent last gave for its member key, whether or not ZooKeeper has it.
-    pub(crate) member_record: Mutex<Option<String>>,
+    pub(crate) member_record: Mutex<Option<tamada_model::Member>>,
     /// The members in the last read. The next read requests their keys without waiting for the list.
     pub(crate) member_names: Mutex<Vec<String>>,
     times: Mutex<DcsTimeouts>,

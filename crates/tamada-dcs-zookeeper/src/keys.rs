@@ -6,7 +6,7 @@ use tamada_dcs_port::{DcsError, Freshness, WriteResult};
 use tamada_model::KeyVersion;
 use tamada_net::clock::Deadline;
 use tamada_wire::keys::{
-    CONFIG, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, LEADER_OPTIME, MEMBERS, PITR, STATUS, SYNC,
+    CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, LEADER_OPTIME, MEMBERS, PITR, STATUS, SYNC,
 };
 
 use crate::backend::ZooKeeper;
@@ -18,7 +18,8 @@ use crate::session::Via;
 use crate::txn::{Txn, item, key_version};
 
 /// The keys of a cluster, besides those of its members.
-const KEYS: [&str; 10] = [LEADER, INITIALIZE, CONFIG, STATUS, LEADER_OPTIME, FAILOVER, SYNC, HISTORY, FAILSAFE, PITR];
+const KEYS: [&str; 11] =
+    [LEADER, INITIALIZE, CONFIG, STATUS, LEADER_OPTIME, FAILOVER, SYNC, HISTORY, FAILSAFE, PITR, DUPLICATES];
 
 impl KeyOps for ZooKeeper {
     async fn list(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
@@ -35,7 +36,7 @@ impl KeyOps for ZooKeeper {
         }
     }
 
-    async fn get(&self, key: &'static str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
+    async fn get(&self, key: &str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
         let requests = [Request::quorum_sync(), Request::get(&self.path(key))];
         let (_, replies) = Call::new(self, Via::Main, deadline).read(requests).await?;
         Ok(replies[1].node()?.map(|node| item(key, &node)))

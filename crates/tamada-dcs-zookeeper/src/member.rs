@@ -1,6 +1,6 @@
 //! This member's key: an ephemeral node of the lease session.
 
-use tamada_dcs_port::backend::MemberOps;
+use tamada_dcs_port::kv::{Item, MemberOps, publish_member};
 use tamada_dcs_port::local_state::Published;
 use tamada_dcs_port::{DcsError, WriteResult};
 use tamada_model::Member;
@@ -18,18 +18,19 @@ use crate::txn::{Txn, key_version};
 impl MemberOps for ZooKeeper {
     async fn touch(
         &self,
-        _record: &Member,
+        record: &Member,
         value: &str,
         unchanged: Option<Published>,
+        expected: Option<&Item>,
         deadline: Deadline,
     ) -> WriteResult<Published> {
-        *locked(&self.member_record) = Some(value.to_owned());
+        *locked(&self.member_record) = Some(record.clone());
         if let Some(published) = unchanged.filter(|published| self.is_recently_confirmed(published)) {
             return WriteResult::Done(published);
         }
         let mut call = Call::new(self, Via::Lease, deadline);
-        let result = self.publish(&mut call, value).await;
-        call.outcome(result.map(WriteResult::Done))
+        let result = self.publish(&mut call, value, expected).await;
+        call.outcome(result)
     }
 
     async fn delete_member(&self, deadline: Deadline) -> WriteResult {
@@ -46,7 +47,8 @@ impl ZooKeeper {
     pub(crate) async fn keep_member_key(&self, deadline: Deadline) {
         let Some(record) = locked(&self.member_record).clone() else { return };
         // A failed write is repeated with the next read.
-        drop(self.publish(&mut Call::new(self, Via::Lease, deadline), &record).await);
+        self.local.forget_published();
+        publish_member(self, &record, deadline).await;
     }
 
     fn is_recently_confirmed(&self, published: &Published) -> bool {
@@ -59,7 +61,12 @@ impl ZooKeeper {
     }
 
     /// The read alone renews the session.
-    async fn publish(&self, call: &mut Call<'_>, value: &str) -> Result<Published, DcsError> {
+    async fn publish(
+        &self,
+        call: &mut Call<'_>,
+        value: &str,
+        expected: Option<&Item>,
+    ) -> Result<WriteResult<Published>, DcsError> {
         let key = member_key(self.local.me());
         loop {
             let sent_at = mono();
@@ -71,6 +78,9 @@ impl ZooKeeper {
             let mut owner = link.connection.ticket.id;
             let version = match txn.node(&key).filter(|node| txn.owns(node) && node.value == value.as_bytes()) {
                 Some(node) => Some(key_version(node.stat.mzxid)),
+                None if txn.node(&key).map(|node| &node.value[..]) != expected.map(|item| &item.value[..]) => {
+                    return Ok(WriteResult::Conflict);
+                }
                 None => {
                     match txn.node(&key).map(|node| node.stat.owner).filter(|other| *other != owner) {
                         Some(other) if self.has_patronis_lock(call, other).await? => {
@@ -83,7 +93,7 @@ impl ZooKeeper {
                 }
             };
             if let Some(version) = version {
-                return Ok(Published { session: Some(owner.to_string()), version });
+                return Ok(WriteResult::Done(Published { session: Some(owner.to_string()), version }));
             }
         }
     }

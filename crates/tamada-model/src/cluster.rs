@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::{Document, Lsn, Member, MemberName, Pitr, ShutdownPosition, SystemId, Timeline, Wall};
+use crate::{Document, Duplicate, Lsn, Member, MemberName, Pitr, ShutdownPosition, SystemId, Timeline, Wall};
 
 /// The version of a key in the DCS (in etcd, `mod_revision`). It is compared for equality only: a conditional write
 /// carries the version that was read.
@@ -46,6 +46,8 @@ pub struct Cluster {
     pub failsafe: Option<BTreeMap<MemberName, String>>,
     /// The latest point-in-time recovery.
     pub pitr: Option<Versioned<Pitr>>,
+    /// See [`Self::duplicate_names`].
+    pub duplicates: Vec<Duplicate>,
 }
 
 /// The member keys. Records are large and change one at a time, so copies of the map share them.

@@ -170,6 +170,7 @@ codes! {
     AgentUnreachable "agent-unreachable" Warning,
     MemberAbsent "member-absent" Warning,
     NoMembers "no-members" Warning,
+    DuplicateName "duplicate-name" Warning,
     NoDiagnosis "no-diagnosis" Warning,
 }
 

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use crate::document::{boolean, scalar_text, truthy};
-use crate::{AgentVersion, Discarded, Document, Lsn, MemberName, Obstacle, Timeline, TimelineFingerprint, Wall};
+use crate::{
+    AgentId, AgentVersion, Discarded, Document, Lsn, MemberName, Obstacle, Timeline, TimelineFingerprint, Wall,
+};
 
 /// A `members/<name>` record as read. Fields that were absent or malformed are `None`.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -42,6 +44,8 @@ pub struct Member {
     pub supports_pitr: bool,
     /// The point-in-time recovery for which the member has stopped PostgreSQL.
     pub stopped_for_pitr: Option<u64>,
+    /// The agent process that wrote the key. Patroni and releases up to 0.2.0 publish none.
+    pub agent: Option<AgentId>,
     /// The DCS session or lease that keeps the key alive, if the DCS has one.
     pub session: Option<String>,
 }

@@ -3,6 +3,7 @@
 //! Values may come from Patroni, from older versions or from manual edits, and none may stop the agent. A parser
 //! therefore treats a malformed value as absent or empty, and ignores unknown fields.
 
+mod duplicates;
 mod member;
 mod pitr;
 #[cfg(test)]
@@ -13,6 +14,7 @@ use std::sync::Arc;
 
 use tamada_model::{Cluster, Document, Initialize, KeyVersion, MemberName, SystemId, Versioned};
 
+pub use duplicates::{duplicates_json, parse_duplicates};
 pub(crate) use member::{discarded_object, reasons_object};
 pub use member::{member_json, parse_member, parse_reasons, scheduled_restart_object};
 pub use pitr::{parse_pitr, pitr_json, pitr_object};
@@ -35,6 +37,7 @@ pub const SYNC: &str = "sync";
 pub const HISTORY: &str = "history";
 pub const FAILSAFE: &str = "failsafe";
 pub const PITR: &str = "pitr";
+pub const DUPLICATES: &str = "duplicates";
 
 /// `members/<name>`
 pub fn member_key(name: &MemberName) -> String {
@@ -79,6 +82,7 @@ pub fn parse_cluster<'a>(entries: impl IntoIterator<Item = Entry<'a>>) -> Cluste
             HISTORY => cluster.history = parse_history(entry.value).map(|history| entry.versioned(history)),
             FAILSAFE => cluster.failsafe = parse_failsafe(entry.value),
             PITR => cluster.pitr = parse_pitr(entry.value).map(|pitr| entry.versioned(pitr)),
+            DUPLICATES => cluster.duplicates = parse_duplicates(entry.value),
             other => {
                 if let Some(name) = other.strip_prefix(MEMBERS).filter(|name| !name.is_empty()) {
                     let mut member = parse_member(entry.value);

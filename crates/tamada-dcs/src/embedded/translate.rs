@@ -34,7 +34,12 @@ pub fn reply(response: &TxnReply) -> Reply {
         match op {
             OpReply::Range(range) => reply.gets.push(found(range)),
             OpReply::Lease { ttl, .. } => reply.renewed_for = Some(*ttl),
-            OpReply::Put { .. } | OpReply::Delete { .. } | OpReply::Txn(_) => {}
+            OpReply::Txn(nested) => {
+                let nested = self::reply(nested);
+                reply.gets.extend(nested.gets);
+                reply.renewed_for = nested.renewed_for.or(reply.renewed_for);
+            }
+            OpReply::Put { .. } | OpReply::Delete { .. } => {}
         }
     }
     reply

@@ -10,7 +10,7 @@ use super::request::{RequestError, done, write_result};
 use crate::lock::LockTransport;
 use crate::{DcsError, Freshness, WriteResult};
 use tamada_dcs_lock::lease::touch_txn;
-use tamada_dcs_lock::txn::{revision, version};
+use tamada_dcs_lock::txn::{Compare, Key, Op, Txn, revision, version};
 use tamada_dcs_port::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
 use tamada_dcs_port::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 
@@ -30,7 +30,7 @@ impl KeyOps for Embedded {
         Ok(self.local.keys.other_clusters(kvs.iter().map(|kv| &kv.key[..])))
     }
 
-    async fn get(&self, key: &'static str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
+    async fn get(&self, key: &str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
         let found = self.read_range(range(self.local.keys.key(key)), deadline).await;
         Ok(found.map_err(RequestError::into_error)?.kvs.first().and_then(|kv| self.item(kv)))
     }
@@ -60,6 +60,7 @@ impl MemberOps for Embedded {
         _: &Member,
         value: &str,
         unchanged: Option<Published>,
+        expected: Option<&Item>,
         deadline: Deadline,
     ) -> WriteResult<Published> {
         let lease = match self.ensure_lease(deadline).await {
@@ -72,7 +73,12 @@ impl MemberOps for Embedded {
             return WriteResult::Done(published);
         }
         let value = value.into();
-        match self.under_lease(|lease| touch_txn(&self.holder(), lease, &value, !is_fresh), deadline).await {
+        let touch = |lease| {
+            let holder = self.holder();
+            if_unchanged(&holder.member_key, expected, touch_txn(&holder, lease, &value, !is_fresh))
+        };
+        match self.under_lease(touch, deadline).await {
+            Ok(response) if !response.reply.succeeded => WriteResult::Conflict,
             Ok(response) => {
                 let version = version(response.reply.found().map_or(response.revision, |found| found.modified));
                 WriteResult::Done(Published { session: Some(response.lease.to_string()), version })
@@ -84,6 +90,12 @@ impl MemberOps for Embedded {
     async fn delete_member(&self, deadline: Deadline) -> WriteResult {
         self.delete_keys(Keys::One(self.local.member_key().into()), deadline).await
     }
+}
+
+/// Runs `then` only if the key is still `expected`, or is absent if that is `None`.
+fn if_unchanged(key: &Key, expected: Option<&Item>, then: Txn) -> Txn {
+    let is_expected = Compare::ModifiedAt(key.clone(), expected.map_or(0, |item| revision(&item.version)));
+    Txn { when: vec![is_expected], then: vec![Op::Txn(Box::new(then))], otherwise: Vec::new() }
 }
 
 impl Embedded {

@@ -1,6 +1,6 @@
 //! Reads from etcd, and writes of all keys except the leader lock.
 
-use tamada_etcd_proto::{Call, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RangeResponse, ResponseHeader};
+use tamada_etcd_proto::{Call, DeleteRangeRequest, KeyValue, RangeRequest, RangeResponse, ResponseHeader};
 use tamada_model::{KeyVersion, Member};
 use tamada_net::clock::Deadline;
 use tracing::error;
@@ -9,7 +9,9 @@ use super::backend::Etcd;
 use super::classify_error::{describe, is_lease_lost};
 use super::client::{RequestError, Response, locked};
 use super::lease::{EXPIRED, KeptAlive, LeaseId};
-use super::ops::{LastOp, delete, get, is_absent, is_at, last_op, put, range, revision, to_version, txn};
+use super::ops::{
+    LastOp, delete, get, has_value, is_absent, is_at, last_op, put, put_under, range, revision, to_version, txn,
+};
 use crate::{DcsError, Freshness, WriteResult};
 use tamada_dcs_port::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
 use tamada_dcs_port::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
@@ -35,7 +37,7 @@ impl KeyOps for Etcd {
         Ok(self.local.keys.other_clusters(kvs.iter().map(|kv| &kv.key[..])))
     }
 
-    async fn get(&self, key: &'static str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
+    async fn get(&self, key: &str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
         let response = self.client.call(range(self.local.keys.key(key)), deadline).await;
         Ok(response.map_err(RequestError::into_error)?.reply.kvs.pop().and_then(|kv| self.item(kv)))
     }
@@ -66,6 +68,7 @@ impl MemberOps for Etcd {
         record: &Member,
         value: &str,
         unchanged: Option<Published>,
+        expected: Option<&Item>,
         deadline: Deadline,
     ) -> WriteResult<Published> {
         *locked(&self.member_record) = Some(record.clone());
@@ -78,13 +81,10 @@ impl MemberOps for Etcd {
             return WriteResult::Done(published);
         }
         let key = self.local.member_key();
-        let request = |lease: LeaseId| PutRequest {
-            key: key.clone(),
-            value: value.into(),
-            lease: lease.0,
-            ..PutRequest::default()
-        };
+        let is_expected = expected.map_or_else(|| is_absent(key.clone()), |item| has_value(key.clone(), &*item.value));
+        let request = |lease| txn([is_expected.clone()], [put_under(lease, key.clone(), value)], []);
         match self.under_lease(kept_alive, deadline, request).await {
+            Ok((_, response)) if !response.reply.succeeded => WriteResult::Conflict,
             Ok((lease, response)) => done(response.reply.header.as_ref())
                 .map(|version| Published { session: Some(lease.0.to_string()), version }),
             Err(error) => write_result(error),

@@ -170,7 +170,12 @@ fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 
 async fn conforms(model: Arc<Model>, except: &[&str]) {
     // No decision depends on an auxiliary key, so the model has none.
-    conformance::run_except(model, &[except, &["an_auxiliary_key_is_compared_swapped_and_notified"]].concat()).await;
+    let not_modelled = [
+        "an_auxiliary_key_is_compared_swapped_and_notified",
+        "of_many_agents_with_one_name_only_one_gets_the_key",
+        "a_member_key_is_taken_only_from_the_named_agent",
+    ];
+    conformance::run_except(model, &[except, &not_modelled].concat()).await;
 }
 
 #[tokio::test(start_paused = true)]

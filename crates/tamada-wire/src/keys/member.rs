@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use tamada_model::document::{scalar_text, truthy};
 use tamada_model::{
-    ChangedValue, Discarded, Document, Lsn, Member, PendingRestart, RestartConditions, Role, ScheduledRestart, Tags,
-    Timeline,
+    AgentId, ChangedValue, Discarded, Document, Lsn, Member, PendingRestart, RestartConditions, Role, ScheduledRestart,
+    Tags, Timeline,
 };
 
 use super::values::{fingerprint_object, lsn, parse_fingerprint};
@@ -41,6 +41,7 @@ fn read_field(member: &mut Member, key: &str, value: Value) {
         "origin" => member.fingerprint = parse_fingerprint(&value),
         "pitr" => member.supports_pitr = truthy(&value),
         "stopped_for_pitr" => member.stopped_for_pitr = value.as_u64(),
+        "agent" => member.agent = value.as_str().and_then(AgentId::parse),
         _ => {}
     }
 }
@@ -126,6 +127,7 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_some("origin", member.fingerprint.map(fingerprint_object));
     fields.put_flag("pitr", member.supports_pitr);
     fields.put_some("stopped_for_pitr", member.stopped_for_pitr);
+    fields.put_some("agent", member.agent.map(|agent| agent.to_string()).as_deref());
 }
 
 /// The `discarded` field of the member key and the status document.

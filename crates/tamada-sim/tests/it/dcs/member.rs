@@ -138,7 +138,13 @@ impl Dcs for Member {
         self.write(|client, now| client.write(&DcsWrite::Release { last }, now))
     }
 
-    fn touch_member(&self, record: &tamada_model::Member, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
+    /// Simulated members have distinct names.
+    fn take_member(
+        &self,
+        record: &tamada_model::Member,
+        _: Option<tamada_model::AgentId>,
+        _timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult> {
         let mut client = locked(&self.client);
         let request = client.touch(&Arc::new(record.clone()), self.world.mono());
         let known = client.done_at();
