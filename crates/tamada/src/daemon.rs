@@ -6,7 +6,6 @@ use std::fmt::Display;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 
 use tamada_api::client::Client;
 use tamada_api::metrics;
@@ -26,7 +25,7 @@ use tokio::sync::{mpsc, watch};
 use crate::agent_handle::ChannelHandle;
 use crate::configuration::Configuration;
 use crate::dcs::{EmbeddedNode, OpenDcs, Opener};
-use crate::dcs_wait::DcsWait;
+use crate::dcs_wait::{DcsWait, Joined};
 use crate::diagnostics::{Collector, ProblemSource};
 use crate::drive::Driver;
 use crate::execute::Executor;
@@ -38,8 +37,6 @@ use crate::unsupervised::{self, StartupExit};
 use crate::vip::{self, Vips};
 use crate::{data_dir_lock, execute, gather, pgbouncer, process};
 
-/// How long the agent waits for a response from a running member that has the same name.
-const DUPLICATE_NAME_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many events or requests may be queued for the agent. A longer queue would mean that the agent hangs.
 const CHANNEL_CAPACITY: usize = 64;
 
@@ -112,11 +109,8 @@ async fn start(mut configuration: Configuration, log: log::Handle) -> Result<Exi
 
 /// What the agent is built from.
 struct Prepared {
-    dcs: OpenDcs,
-    cluster: Cluster,
+    joined: Joined,
     postgres: Postgres,
-    client: Client,
-    listener: Listener,
 }
 
 /// `None` if a signal asked the agent to exit.
@@ -126,27 +120,22 @@ async fn prepare(
     signals: &mut Signals,
 ) -> Result<Option<Prepared>, FatalError> {
     let postgres = Postgres::open(configuration.checked().postgres.clone()).await.map_err(FatalError::new)?;
-    let Some((dcs, cluster)) = DcsWait::new(configuration, &postgres, log).run(signals).await? else { return Ok(None) };
     let was_paused = configuration.checked().settings.pause;
-    if let Some(config) = &cluster.config {
-        configuration.update_from_dcs(config);
+    // This is the last step that can fail. The steps after it change files.
+    let Some(joined) = DcsWait::new(configuration, &postgres, log).run(signals).await? else { return Ok(None) };
+    if joined.cluster.config.is_some() {
         configuration.log_outdated_bootstrap();
     }
     let checked = configuration.checked();
-    let client = Client::for_agent(&checked.ctl);
-    refuse_duplicate_name(&cluster, configuration, &client).await?;
-    dcs.store.set_times(checked.settings.dcs_timeouts());
-    // This is the last step that can fail. The steps after it change files.
-    let listener = Listener::bind(&checked.restapi).map_err(FatalError::new)?;
     if checked.settings.pause != was_paused {
         // A later agent that cannot read the DCS learns from the cache whether it may stop a primary.
         configuration.save_cache();
     }
     postgres.set_paused(checked.settings.pause);
-    postgres.record_members(&cluster);
+    postgres.record_members(&joined.cluster);
     postgres.reconfigure(checked.postgres.clone(), false).await;
     postgres.adopt().await;
-    Ok(Some(Prepared { dcs, cluster, postgres, client, listener }))
+    Ok(Some(Prepared { joined, postgres }))
 }
 
 fn assemble(
@@ -154,7 +143,8 @@ fn assemble(
     log: log::Handle,
     parts: Prepared,
 ) -> Result<(Driver, Option<EmbeddedNode>), FatalError> {
-    let Prepared { dcs: OpenDcs { store, embedded }, cluster, postgres, client, listener } = parts;
+    let Prepared { joined: Joined { dcs: OpenDcs { store, embedded }, cluster, name, listener }, postgres } = parts;
+    let client = Client::for_agent(&configuration.checked().ctl);
     let is_consul = matches!(configuration.checked().dcs, tamada_model::DcsConfig::Consul(_));
     let agent = Agent::new(configuration.setup()).with_early_session_ends(is_consul);
     let (events, event_inbox) = mpsc::channel(CHANNEL_CAPACITY);
@@ -179,6 +169,8 @@ fn assemble(
     });
     let executor = Executor {
         name: checked.me.name.clone(),
+        claim: name,
+        duplicates: Default::default(),
         dcs: store,
         postgres,
         client: client.clone(),
@@ -256,21 +248,4 @@ fn serve_rest(
         .spawn(move || runtime.block_on(server::serve_on(listener, config, handle)))
         .map_err(FatalError::new)?;
     Ok(())
-}
-
-/// Any HTTP response from the `api_url` in this member's key means that another agent runs under the same name.
-async fn refuse_duplicate_name(
-    cluster: &Cluster,
-    configuration: &Configuration,
-    client: &Client,
-) -> Result<(), FatalError> {
-    let name = &configuration.checked().me.name;
-    let Some(url) = cluster.members.get(name).and_then(|member| member.api_url.as_deref()) else {
-        return Ok(());
-    };
-    let liveness = format!("{}/liveness", url.trim_end_matches("/patroni"));
-    match client.get(&liveness, DUPLICATE_NAME_TIMEOUT).await {
-        Ok(_) => Err(FatalError(format!("Can't start; there is already a node named '{name}' running"))),
-        Err(_) => Ok(()),
-    }
 }

@@ -1,10 +1,11 @@
-//! Waits for the first read of the DCS when the agent starts.
+//! Waits for the first read of the DCS when the agent starts, and for its member name.
 //!
 //! The wait has no timeout. Meanwhile SIGTERM ends it, SIGHUP reloads the configuration and reconnects, and a primary
 //! that an earlier agent left running is stopped before its lease can have ended (`orphaned_primary.rs`).
 
 use std::time::Duration;
 
+use tamada_api::server::Listener;
 use tamada_clock as clock;
 use tamada_config::CheckedConfig;
 use tamada_core::{HeldLease, REPEAT_EXPLANATION};
@@ -15,12 +16,24 @@ use tamada_postgres::Postgres;
 
 use crate::configuration::Configuration;
 use crate::dcs::{self, OpenDcs};
+use crate::name::{Attempt, Claimant, Name};
 use crate::runtime::FatalError;
 use crate::signals::{Signal, Signals};
 use crate::{orphaned_primary, process, unsupervised, vip};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Patroni's line.
+const DEMOTING_WITHOUT_DCS: &str = "demoting self because DCS is not accessible and I was a leader";
+
+/// What an agent has once it is a member.
+pub struct Joined {
+    pub dcs: OpenDcs,
+    pub cluster: Cluster,
+    pub name: Name,
+    pub listener: Listener,
+}
 
 pub struct DcsWait<'a> {
     configuration: &'a mut Configuration,
@@ -39,8 +52,9 @@ impl<'a> DcsWait<'a> {
     }
 
     /// `None` if a signal asked the agent to exit.
-    pub async fn run(mut self, signals: &mut Signals) -> Result<Option<(OpenDcs, Cluster)>, FatalError> {
+    pub async fn run(mut self, signals: &mut Signals) -> Result<Option<Joined>, FatalError> {
         process::notify_status("waiting for the DCS");
+        let mut claimant = Claimant::new(&self.checked().postgres.data_dir).await?;
         let mut dcs = self.open().await?;
         loop {
             let timeout =
@@ -50,14 +64,16 @@ impl<'a> DcsWait<'a> {
                 signal = signals.next() => Some(signal),
                 read = dcs.store.read(Freshness::Linearizable, self.limit(timeout)) => {
                     match read {
-                        Ok(cluster) => break Ok(Some((dcs, cluster))),
+                        Ok(cluster) => match self.claim_name(&mut claimant, &dcs, &cluster).await? {
+                            Some((name, listener)) => break Ok(Some(Joined { dcs, cluster, name, listener })),
+                            None => None,
+                        },
                         Err(error) => self.read_failed(error).await.map(|()| None)?,
                     }
                 }
             };
             if signal != Some(Signal::Stop) && self.time_left().is_zero() && self.may_stop_primary() {
-                orphaned_primary::stop(self.postgres, self.lease.fence_at()).await;
-                vip::remove_left_over(&self.checked().vip).await;
+                self.stop_primary(DEMOTING_WITHOUT_DCS).await;
             }
             if signal.is_none() {
                 signal = tokio::time::timeout(self.limit(RETRY_INTERVAL), signals.next()).await.ok();
@@ -74,6 +90,43 @@ impl<'a> DcsWait<'a> {
                 }
             }
         }
+    }
+
+    async fn claim_name(
+        &mut self,
+        claimant: &mut Claimant,
+        dcs: &OpenDcs,
+        cluster: &Cluster,
+    ) -> Result<Option<(Name, Listener)>, FatalError> {
+        if let Some(config) = &cluster.config {
+            self.configuration.update_from_dcs(config);
+        }
+        dcs.store.set_times(self.checked().settings.dcs_timeouts());
+        match claimant.attempt(&*dcs.store, cluster, self.configuration, |wait| self.limit(wait)).await? {
+            Attempt::Claimed(name, listener) => return Ok(Some((name, listener))),
+            Attempt::Waiting(message) => {
+                if !self.was_just_logged(&message) {
+                    tracing::warn!("{message}");
+                    tracing::info!(
+                        "Why: PostgreSQL and the REST API are started only after that [{}]",
+                        Code::DuplicateName
+                    );
+                    process::notify_status(&message);
+                    self.logged = Some((message, clock::now().mono));
+                }
+                if self.may_stop_primary() {
+                    self.stop_primary("demoting self because another agent has this member's name").await;
+                }
+            }
+            Attempt::Outdated => {}
+            Attempt::Failed(error) => self.read_failed(error).await?,
+        }
+        Ok(None)
+    }
+
+    async fn stop_primary(&self, message: &str) {
+        orphaned_primary::stop(self.postgres, self.lease.fence_at(), message).await;
+        vip::remove_left_over(&self.checked().vip).await;
     }
 
     fn checked(&self) -> &CheckedConfig {
@@ -140,7 +193,7 @@ impl<'a> DcsWait<'a> {
     async fn fail(&self, message: String) -> FatalError {
         while self.may_stop_primary() && orphaned_primary::is_running(self.postgres).await {
             tracing::error!("{message}");
-            orphaned_primary::stop(self.postgres, self.lease.fence_at()).await;
+            orphaned_primary::stop(self.postgres, self.lease.fence_at(), DEMOTING_WITHOUT_DCS).await;
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         FatalError(message)

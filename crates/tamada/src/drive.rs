@@ -9,7 +9,7 @@ use std::time::Duration;
 use tamada_clock as clock;
 use tamada_core::{Agent, Event, Exit, RequestId};
 use tamada_log as log;
-use tamada_model::{Cluster, LogConfig, Request, RestApiConfig};
+use tamada_model::{Cluster, Code, Duplicate, LogConfig, Request, RestApiConfig};
 use tokio::sync::{mpsc, watch};
 
 use crate::agent_handle::PendingRequest;
@@ -72,7 +72,8 @@ impl Driver {
                 self.publish_final_state().await;
                 self.executor.watchdog.flush();
                 self.executor.pgbouncers.finish().await;
-                return Ok(exit);
+                self.executor.claim.record_loss(&*self.executor.dcs).await;
+                return self.executor.claim.loss().map_or(Ok(exit), |loss| Err(io::Error::other(loss)));
             }
         }
     }
@@ -80,6 +81,9 @@ impl Driver {
     fn event(&mut self, event: Event) -> Option<Exit> {
         match &event {
             Event::Observed { cluster, postgres, .. } => {
+                if let Some(exit) = self.yield_lost_name(postgres.may_be_writable()) {
+                    return Some(exit);
+                }
                 self.executor.dcs_is_readable = cluster.is_ok();
                 if let Ok(cluster) = cluster {
                     let cluster = cluster.clone();
@@ -106,6 +110,21 @@ impl Driver {
             | Event::Watchdog(_) => {}
         }
         self.handle(event)
+    }
+
+    /// Shuts down if another agent has taken this member's name. A primary is stopped at once, because that agent may
+    /// take the lock over and start its own.
+    fn yield_lost_name(&mut self, is_writable: bool) -> Option<Exit> {
+        let loss = self.executor.claim.loss()?;
+        if is_writable && !self.executor.paused {
+            self.executor.postgres.stop_now();
+        }
+        if *self.executor.shutdown.borrow() {
+            return None;
+        }
+        tracing::error!("{loss} [{}]", Code::DuplicateName);
+        tracing::info!("Hint: {}", Duplicate::HINT);
+        self.event(Event::Shutdown)
     }
 
     /// After a panic the agent's state cannot be trusted, so it must not leave a primary running.
@@ -138,6 +157,7 @@ impl Driver {
     fn update_from_cluster(&mut self, cluster: &Arc<Cluster>) -> Option<Exit> {
         self.executor.cluster = cluster.clone();
         self.executor.postgres.record_members(cluster);
+        self.executor.duplicates.update(cluster);
         self.executor.metrics.cluster_read(cluster, &self.executor.name);
         let config = cluster.config.as_ref()?;
         let change = self.configuration.update_from_dcs(config);
@@ -289,7 +309,7 @@ impl Driver {
         let Some(record) = self.agent.final_member_record() else {
             return;
         };
-        let _ = self.executor.dcs.touch_member(&record, Duration::from_secs(1)).await;
+        let _ = self.executor.claim.publish(&*self.executor.dcs, record, Duration::from_secs(1)).await;
     }
 }
 

@@ -9,16 +9,18 @@ use futures_util::future::OptionFuture;
 use tamada_api::client::Client;
 use tamada_clock as clock;
 use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel, RequestId, WriteOutcome};
-use tamada_dcs::{Dcs, Grant, Renewal, WriteResult};
+use tamada_dcs::{Dcs, Grant, LockResult, Renewal, WriteResult};
 use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
 use tamada_model::{Cluster, FailoverRequest, Job, MemberName, Mono, Reply, Report, Role, SlotPlan, State};
+use tamada_net::clock::Deadline;
 use tamada_pgbouncer::{Pause, PgBouncers};
 use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, PgError, Postgres};
 use tamada_wire::keys::failsafe_document;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::metrics::{AgentMetrics, DcsOperation};
+use crate::name::{DuplicateLog, Name};
 use crate::vip::Vips;
 use crate::{gather, pgbouncer, process};
 
@@ -27,6 +29,9 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct Executor {
     pub name: MemberName,
+    /// This agent's claim to that name.
+    pub claim: Name,
+    pub duplicates: DuplicateLog,
     pub dcs: Arc<dyn Dcs>,
     pub postgres: Postgres,
     pub client: Client,
@@ -63,10 +68,11 @@ impl Executor {
                 self.metrics.cycle_started();
                 let (dcs, postgres, metrics) = (self.dcs.clone(), self.postgres.clone(), self.metrics.clone());
                 let cancelled = gather::shutdown_timeout(self.shutdown.subscribe(), self.dcs_is_readable);
-                let events = self.events.clone();
+                let (events, claim, own) = (self.events.clone(), self.claim.clone(), self.reports.subscribe());
                 self.spawn(async move {
+                    let read = gather::read_cluster(&*dcs, &claim, &own, timeout);
                     let observed =
-                        gather::observe(&*dcs, &postgres, &metrics, timeout, leader_timeline, cancelled).await;
+                        gather::observe(read, &postgres, &metrics, timeout, leader_timeline, cancelled).await;
                     report_granted_ttl(&events, dcs.granted_ttl()).await;
                     observed
                 });
@@ -78,9 +84,10 @@ impl Executor {
             Effect::Dcs { write, timeout } => {
                 let (dcs, metrics, events) = (self.dcs.clone(), self.metrics.clone(), self.events.clone());
                 let removal = matches!(write, DcsWrite::Release { .. }).then(|| self.vips.before_release());
+                let claim = self.claim.clone();
                 self.spawn(async move {
                     OptionFuture::from(removal).await;
-                    let (outcome, granted) = write_to_dcs(&*dcs, write, timeout, &metrics).await;
+                    let (outcome, granted) = write_to_dcs(&*dcs, &claim, write, timeout, &metrics).await;
                     report_granted_ttl(&events, granted).await;
                     Event::WriteDone(outcome)
                 });
@@ -108,11 +115,11 @@ impl Executor {
                 self.reports.send_replace(report);
             }
             Effect::PublishMember { record, timeout } => {
-                let (dcs, metrics) = (self.dcs.clone(), self.metrics.clone());
+                let (dcs, claim, metrics) = (self.dcs.clone(), self.claim.clone(), self.metrics.clone());
                 self.spawn(async move {
                     // A failed write is repeated in the next HA cycle.
                     let timer = metrics.dcs_request(DcsOperation::Member);
-                    timer.write_ended(&dcs.touch_member(&record, timeout).await);
+                    timer.write_ended(&claim.publish(&*dcs, *record, timeout).await);
                     Event::MemberPublished
                 });
             }
@@ -363,9 +370,29 @@ async fn report_granted_ttl(events: &mpsc::Sender<Event>, ttl: Option<Duration>)
     }
 }
 
+/// A new lock counts only if the member key is still this agent's. It may have expired since the last read, for example
+/// while the host was suspended, and another agent with the same name would take the lock for its own.
+async fn under_name(
+    dcs: &dyn Dcs,
+    claim: &Name,
+    timeout: Duration,
+    lock: impl Future<Output = LockResult>,
+) -> LockResult {
+    let deadline = Deadline::after(timeout);
+    let result = lock.await;
+    let WriteResult::Done(grant) = result else { return result };
+    match claim.confirm(dcs, deadline.left()).await {
+        WriteResult::Done(_) => WriteResult::Done(grant),
+        WriteResult::Conflict => WriteResult::Conflict,
+        WriteResult::Indeterminate(reason) => WriteResult::Indeterminate(reason),
+        WriteResult::Failed(error) => WriteResult::Indeterminate(error.to_string()),
+    }
+}
+
 /// Also returns the granted ttl, if the write has gained or renewed the lock.
 async fn write_to_dcs(
     dcs: &dyn Dcs,
+    claim: &Name,
     write: DcsWrite,
     timeout: Duration,
     metrics: &AgentMetrics,
@@ -377,12 +404,13 @@ async fn write_to_dcs(
         grant.version
     };
     let result = match write {
-        DcsWrite::Acquire => dcs.acquire_leader(timeout).await.map(record),
+        _ if claim.loss().is_some() => WriteResult::Conflict,
+        DcsWrite::Acquire => under_name(dcs, claim, timeout, dcs.acquire_leader(timeout)).await.map(record),
         DcsWrite::Renew { status, failsafe } => {
             let failsafe = failsafe.as_ref().map(failsafe_document);
             dcs.renew_leader(Renewal { status, failsafe }, timeout).await.map(record)
         }
-        DcsWrite::Take => dcs.take_leader(timeout).await.map(record),
+        DcsWrite::Take => under_name(dcs, claim, timeout, dcs.take_leader(timeout)).await.map(record),
         DcsWrite::Release { last } => dcs.release_leader(last, timeout).await,
         DcsWrite::BeginBootstrap => dcs.begin_bootstrap(timeout).await,
         DcsWrite::SetInitialize { id, expected_version } => {

@@ -9,11 +9,13 @@ use tamada_api::client::Client;
 use tamada_clock as clock;
 use tamada_core::{CompareWith, Event, Fact, FailsafeAcks, Gathered, PeerQuery};
 use tamada_dcs::{Dcs, Freshness};
-use tamada_model::{MemberName, PeerResponse, Report, Timeline};
+use tamada_model::{Cluster, MemberName, PeerResponse, Report, Timeline};
+use tamada_net::clock::Deadline;
 use tamada_postgres::{Postgres, ProbeOptions};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::metrics::{AgentMetrics, DcsOperation};
+use crate::name::Name;
 
 /// A server that has not responded within this time is reported as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,9 +38,23 @@ pub async fn shutdown_timeout(mut shutdown: watch::Receiver<bool>, dcs_was_reada
     tokio::time::sleep(if dcs_was_readable { READ_AT_SHUTDOWN } else { REREAD_AT_SHUTDOWN }).await;
 }
 
+/// Reads the cluster, and checks that this member's name in it stands for this agent.
+pub async fn read_cluster(
+    dcs: &dyn Dcs,
+    name: &Name,
+    own: &watch::Receiver<Arc<Report>>,
+    timeout: Duration,
+) -> Result<Cluster, String> {
+    let deadline = Deadline::after(timeout);
+    let cluster = dcs.read(Freshness::Linearizable, timeout).await.map_err(|error| error.to_string())?;
+    let own = own.borrow().clone();
+    name.check(dcs, &cluster, &own, deadline.left()).await?;
+    Ok(cluster)
+}
+
 /// `cancelled` ends the read of the DCS before the timeout.
 pub async fn observe(
-    dcs: &dyn Dcs,
+    read_cluster: impl Future<Output = Result<Cluster, String>>,
     postgres: &Postgres,
     metrics: &AgentMetrics,
     timeout: Duration,
@@ -50,7 +66,7 @@ pub async fn observe(
     let read = async {
         let timer = metrics.dcs_request(DcsOperation::Read);
         let cluster = tokio::select! {
-            cluster = dcs.read(Freshness::Linearizable, timeout) => cluster.map_err(|error| error.to_string()),
+            cluster = read_cluster => cluster,
             () = cancelled => Err("no response, and the agent is shutting down".to_owned()),
         };
         timer.ended(cluster.is_ok());

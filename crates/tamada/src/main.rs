@@ -14,6 +14,7 @@ mod execute;
 mod gather;
 mod generate_config;
 mod metrics;
+mod name;
 mod orphaned_primary;
 mod pgbouncer;
 mod pitr_requests;

@@ -23,12 +23,12 @@ pub async fn is_running(postgres: &Postgres) -> bool {
 
 /// Requests a fast shutdown. At `fence_at` the server is stopped immediately, even if an operator's script is still
 /// running.
-pub async fn stop(postgres: &Postgres, fence_at: Mono) {
+pub async fn stop(postgres: &Postgres, fence_at: Mono, message: &str) {
     if !is_running(postgres).await {
         return;
     }
     let left = clock::now().mono.until(fence_at);
-    tracing::info!("demoting self because DCS is not accessible and I was a leader");
+    tracing::info!("{message}");
     postgres.set_role(Role::Primary);
     let stop = Stop {
         mode: StopMode::Fast,

@@ -161,29 +161,39 @@ pub fn shown_state(agent: &AgentState, seen: Option<&Observation>, job: &JobView
     }
 }
 
+impl Setup {
+    /// The content of this member's key before PostgreSQL has been observed.
+    pub fn member_record(&self) -> Member {
+        Member {
+            conn_url: Some(self.me.conn_url.clone()),
+            api_url: Some(self.me.api_url.clone()),
+            proxy_url: self.me.proxy_url.clone(),
+            state: Some(State::Stopped.text().to_owned()),
+            version: Some(AgentVersion::COMPATIBLE.to_owned()),
+            tags: Tags(self.me.tags.published()),
+            pause: self.settings.pause,
+            supports_quorum_failsafe: self.settings.failsafe_mode == FailsafeMode::Quorum,
+            supports_pitr: self.me.has_backups,
+            ..Member::default()
+        }
+    }
+}
+
 /// The content of this member's key.
 pub fn member(setup: &Setup, state: &AgentState, seen: &Observation, job: &JobView) -> Member {
-    let me = &setup.me;
     let facts = &seen.postgres;
     let mut record = Member {
-        conn_url: Some(me.conn_url.clone()),
-        api_url: Some(me.api_url.clone()),
-        proxy_url: me.proxy_url.clone(),
         state: Some(shown_state(state, Some(seen), job, setup.settings.pause).text().to_owned()),
         role: Some(facts.role),
-        version: Some(AgentVersion::COMPATIBLE.to_owned()),
         tags: effective_tags(setup, state, Some(seen)),
         checkpoint_after_promote: checkpoint(state, facts.role),
         pending_restart: !facts.pending_restart.is_empty(),
         pending_restart_reason: facts.pending_restart.clone(),
         scheduled_restart: state.scheduled_restart.clone(),
-        pause: setup.settings.pause,
-        supports_quorum_failsafe: setup.settings.failsafe_mode == FailsafeMode::Quorum,
         discarded: facts.discarded,
         fingerprint: published_fingerprint(state, facts),
-        supports_pitr: me.has_backups,
         stopped_for_pitr: state.pitr.stopped_for.filter(|_| !facts.process.is_running()),
-        ..Member::default()
+        ..setup.member_record()
     };
     if publishes_wal(state, job) {
         add_wal(&mut record, seen);

@@ -42,6 +42,10 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
                 let (target, phase) = (&plan.target, phase.text());
                 ctx.console.print(format_args!(" Point-in-time recovery of {member} to {target}: {phase}"));
             }
+            let now = clock::now();
+            for refused in named.cluster.duplicate_names(now).filter(|_| format == Format::Pretty) {
+                ctx.console.print(format_args!(" Warning: {}", refused.describe(now)));
+            }
             ctx.console.flush();
             ctx.print_dcs_advice();
         }

@@ -33,5 +33,5 @@ mod alloc_counter;
 pub use addresses::{Address, AddressDeadlines};
 pub use controller::GuardController;
 pub use previous::is_armed_for;
-pub use process::command_lines;
+pub use process::{boot_id, command_lines};
 pub use run::run;

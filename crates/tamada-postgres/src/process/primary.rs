@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
+use super::pid_file::PidFile;
 use super::postmaster::{Postmaster, is_postmaster};
 use super::{child, pid_file, table};
 use crate::inspect::data_dir::recovery_configured;
@@ -22,14 +23,7 @@ pub struct RunningPrimary(Postmaster);
 impl RunningPrimary {
     /// Reads files in the data directory, and needs a Tokio runtime.
     pub fn find(data_dir: &Path) -> Option<Self> {
-        let file = pid_file::read(data_dir).filter(|file| !file.single_user && !recovery_configured(data_dir))?;
-        // A copy of a data directory may contain the pid file of its source.
-        let identity = |path: &Path| fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
-        let working_directory = identity(format!("/proc/{}/cwd", file.pid).as_ref());
-        let is_copy = working_directory.is_some() && working_directory != identity(data_dir);
-        if is_copy || !is_postmaster(&file, data_dir, "postgres") {
-            return None;
-        }
+        let file = running_server(data_dir).filter(|_| !recovery_configured(data_dir))?;
         Postmaster::watch(file.pid, file.started, file.port).map(Self)
     }
 
@@ -37,10 +31,8 @@ impl RunningPrimary {
         self.0.pid.cast_unsigned()
     }
 
-    /// Tamada and Patroni pass these options, which `pg_ctl start` and the distributions' scripts do not.
     pub fn was_started_by_an_agent(&self) -> bool {
-        let command_line = table::title(self.0.pid);
-        command_line.contains(" --config-file=") && command_line.contains(" --cluster_name=")
+        was_started_by_an_agent(self.0.pid)
     }
 
     /// A fast shutdown, then an immediate one, then SIGKILL.
@@ -54,4 +46,34 @@ impl RunningPrimary {
         child::kill_all(&table::descendants(self.0.pid));
         self.0.signal(Signal::KILL)
     }
+}
+
+/// A running server that Tamada or Patroni has started.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AgentsServer {
+    Primary,
+    Standby,
+}
+
+impl AgentsServer {
+    /// Reads files in the data directory.
+    pub fn find(data_dir: &Path) -> Option<Self> {
+        running_server(data_dir).filter(|file| was_started_by_an_agent(file.pid))?;
+        Some(if recovery_configured(data_dir) { Self::Standby } else { Self::Primary })
+    }
+}
+
+fn running_server(data_dir: &Path) -> Option<PidFile> {
+    let file = pid_file::read(data_dir).filter(|file| !file.single_user)?;
+    // A copy of a data directory may contain the pid file of its source.
+    let identity = |path: &Path| fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
+    let working_directory = identity(format!("/proc/{}/cwd", file.pid).as_ref());
+    let is_copy = working_directory.is_some() && working_directory != identity(data_dir);
+    (!is_copy && is_postmaster(&file, data_dir, "postgres")).then_some(file)
+}
+
+/// Tamada and Patroni pass these options, which `pg_ctl start` and the distributions' scripts do not.
+fn was_started_by_an_agent(postmaster: i32) -> bool {
+    let command_line = table::title(postmaster);
+    command_line.contains(" --config-file=") && command_line.contains(" --cluster_name=")
 }

@@ -1,6 +1,6 @@
 //! Whole clusters on each DCS other than etcd v3 and the embedded store. Each test is written once and runs on all.
 //!
-//! `make test` runs one failover on each real server, and `make test-all` the rest.
+//! `make test` runs one failover and one cloned member on each real server, and `make test-all` the rest.
 
 mod clients;
 mod faults;
@@ -15,7 +15,7 @@ use crate::testbed::Testbed;
 /// A leader may stall for several seconds, as it does on a busy machine.
 const TIMING: Timing = Timing { ttl: 12, loop_wait: 1, retry_timeout: 4 };
 
-/// Defines all tests for one server, in a module of that name. The attribute applies to the failover test.
+/// Defines all tests for one server, in a module of that name. The attribute applies to those of `make test`.
 macro_rules! on_server {
     ($(#[$failover:meta])? $name:ident: $start:ident::$function:ident) => {
         mod $name {
@@ -25,6 +25,20 @@ macro_rules! on_server {
             $(#[$failover])?
             fn a_replica_takes_over_from_a_lost_primary() {
                 super::a_replica_takes_over_from_a_lost_primary(START);
+            }
+
+            #[test]
+            $(#[$failover])?
+            fn a_clone_is_refused_and_a_restarted_agent_is_not() {
+                let cluster = super::configured(START, 2, super::TIMING);
+                crate::duplicate_names::a_clone_is_refused_and_a_restarted_agent_is_not(cluster);
+            }
+
+            #[test]
+            #[ignore = "make test-all"]
+            fn an_agent_that_wakes_after_its_lease_leaves_the_name_to_the_clone() {
+                let cluster = super::configured(START, 2, super::TIMING);
+                crate::duplicate_names::an_agent_that_wakes_after_its_lease_leaves_the_name_to_the_clone(cluster);
             }
 
             on_server!(@ignored faults::a_killed_or_frozen_agent_leaves_one_writable_primary);

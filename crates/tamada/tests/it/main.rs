@@ -31,6 +31,7 @@ mod dcs_outage;
 mod demo;
 mod doctor;
 mod drop_in;
+mod duplicate_names;
 mod embedded;
 mod everyday;
 mod failsafe;

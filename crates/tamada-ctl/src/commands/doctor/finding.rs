@@ -68,6 +68,7 @@ codes! {
     NoMembers = "no-members",
     NoLeader = "no-leader",
     MemberAbsent = "member-absent",
+    DuplicateName = "duplicate-name",
     AgentUnreachable = "agent-unreachable",
     PostgresNotRunning = "postgres-not-running",
     NotStreaming = "not-streaming",

@@ -1,11 +1,11 @@
 //! Diagnoses what no agent reports: members that run Patroni, do not respond or are absent, and the cluster as a whole.
 
 use serde_json::Value;
-use tamada_model::{Cluster, Code, Lsn, Member, MemberName, Severity};
+use tamada_model::{Cluster, Code, Duplicate, Lsn, Member, MemberName, Severity};
 use tamada_wire::rest::MemberWhy;
 
-use crate::dcs_hint;
 use crate::failure::Failure;
+use crate::{clock, dcs_hint};
 
 use super::Problem;
 use super::survey::{Response, Survey};
@@ -87,7 +87,10 @@ pub fn problem(survey: &Survey, prog: &str) -> Option<Problem> {
         }
     };
     if !cluster.members.is_empty() {
-        return None;
+        let now = clock::now();
+        let causes: Vec<_> = cluster.duplicate_names(now).map(|refused| refused.describe(now)).collect();
+        let (cause, hint) = (causes.join("; "), Duplicate::HINT.to_owned());
+        return (!causes.is_empty()).then_some(Problem { code: Code::DuplicateName, cause, hint });
     }
     let (cause, hint) = match &survey.other_clusters[..] {
         _ if !survey.members.is_empty() => (

@@ -1,8 +1,9 @@
 //! The checks of the members' states and of the network between them.
 
-use tamada_model::{PeerResponse, PeerStatus};
+use tamada_model::{Duplicate, PeerResponse, PeerStatus};
 
 use super::{Input, facts};
+use crate::clock;
 use crate::commands::doctor::finding::{Code, Findings, Status};
 use crate::commands::doctor::observe::MemberFacts;
 
@@ -26,6 +27,13 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
         findings
             .add(Status::Warning, Code::MemberAbsent, format!("the member that used the slot {slot} has disappeared"))
             .hint("start its agent; if it was removed on purpose, this ends after member_slots_ttl");
+    }
+    let now = clock::now();
+    for refused in keys.duplicate_names(now) {
+        findings
+            .add(Status::Warning, Code::DuplicateName, refused.describe(now))
+            .on(refused.name.as_str())
+            .hint(Duplicate::HINT);
     }
     input.cluster.members.iter().for_each(|member| state(input, member, findings));
     let leader = keys.leader_name().map(ToString::to_string).unwrap_or_default();
