@@ -208,6 +208,15 @@ impl Agent {
         self
     }
 
+    /// Declares that another agent has acted under this name. It may have confirmed commits that this data lacks, so the
+    /// data counts as restored from a backup.
+    pub fn with_outdated_data(mut self, is_outdated: bool) -> Self {
+        if is_outdated {
+            self.state.postgres.caught_up = crate::types::state::CaughtUp::NotSinceRestored;
+        }
+        self
+    }
+
     pub fn state(&self) -> &AgentState {
         &self.state
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tamada_clock as clock;
 use tamada_dcs::{Dcs, WriteResult};
-use tamada_model::{AgentId, Cluster, Member, MemberName, Mono, Report};
+use tamada_model::{AgentId, Cluster, Duplicate, Member, MemberName, Mono, Report};
 
 pub use claimant::{Attempt, Claimant};
 pub use duplicates::DuplicateLog;
@@ -44,6 +44,13 @@ impl Name {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether another agent has lately run under this name while this one, or an earlier one on its data, was refused.
+    pub fn was_refused(&self, cluster: &Cluster) -> bool {
+        let (Shared { name, agent, .. }, now) = (&*self.0, clock::now().wall);
+        let is_own = |entry: &&Duplicate| entry.name == *name && entry.agent.instance == agent.instance;
+        cluster.duplicates.iter().filter(is_own).any(|entry| entry.age(now) < Duplicate::REPORTED_FOR)
     }
 
     /// The message for the operator, if another agent has taken the name.

@@ -139,3 +139,20 @@ fn a_leader_replaces_a_restored_key_and_yields_to_an_agent_without_an_id() {
     assert_eq!(cluster.postmaster(ORIGINAL), None);
     assert_eq!(cluster.etcdctl(&["get", "--print-value-only", KEY]), other.to_string());
 }
+
+#[test]
+fn in_synchronous_mode_a_refused_clone_does_not_succeed_the_original() {
+    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
+    clone_the_leader(&mut cluster);
+    cluster.start(ORIGINAL);
+    cluster.wait_for_cluster(0);
+    cluster.configure(ORIGINAL, &json!({"synchronous_mode": true, "maximum_lag_on_failover": 1 << 30}));
+    wait("the sync key exists", || cluster.etcdctl(&["get", "/service/test/sync"]).contains("leader").then_some(()));
+    cluster.start(CLONE);
+    assert_eq!(cluster.wait_for_exit(CLONE), Some(1));
+    cluster.sql(ORIGINAL, "insert into t values (1)").expect("the primary is writable");
+    cluster.kill_host(ORIGINAL);
+    cluster.start(CLONE);
+    wait_for_log(&cluster, CLONE, "has not caught up since it was cloned or restored");
+    assert!(cluster.sql(CLONE, "insert into t values (2)").is_err());
+}
