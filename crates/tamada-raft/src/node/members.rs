@@ -141,6 +141,7 @@ impl Node {
         match membership.get_node(&node) {
             Some(known) if known.address == address => return self.finish_joining(node, addr).await,
             Some(_) => {
+                self.check_not_a_copy(node, address, PROBE_TIMEOUT).await.map_err(refused)?;
                 self.check_free(node, address)?;
                 self.change_to(ChangeMembers::SetNodes(BTreeMap::from([(node, addr)])), Retain::Yes).await?;
                 return Ok(Reply::Message("a member, at its new address".to_owned()));
@@ -192,6 +193,24 @@ impl Node {
                 Err(refused(format!("two nodes use the address {address}: give one of them another raft.self_addr")))
             }
             Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Fails if `node`, which claims to be at `address`, also runs at the address that it has as a member. A clone of a
+    /// host has the same node ID, and two nodes with one ID could both win an election.
+    pub(super) async fn check_not_a_copy(&self, node: u64, address: &str, time_limit: Duration) -> Result<(), String> {
+        let known = self.address_of(node);
+        if known.is_empty() || known == address {
+            return Ok(());
+        }
+        let own = self.introduction();
+        let original = if node == self.me { Ok(own) } else { self.peers.at(&known).introduce(&own, time_limit).await };
+        match original {
+            Ok(original) if original.node == node && original.address != address => Err(format!(
+                "the raft.data_dir of {address} is a copy of that of {known}, which is running: stop {address}, and \
+                 empty its raft.data_dir"
+            )),
+            Ok(_) | Err(_) => Ok(()),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Handles RPCs from other nodes: Raft messages, client requests, introductions and watches.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -16,6 +17,8 @@ use crate::transport::{Handler, Identity};
 
 /// The number of watch messages queued for the connection.
 const QUEUE: usize = 64;
+/// A candidate that has really moved must get its vote before its request times out.
+const COPY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Dispatches RPCs to the node. The slot is empty until the node has started.
 pub(super) struct RpcHandler(pub Arc<std::sync::OnceLock<Arc<Node>>>, pub Arc<dyn Fn() -> Identity + Send + Sync>);
@@ -87,6 +90,7 @@ impl Node {
             Rpc::Vote => {
                 let (to, request) = message::vote_from_bytes(&body).map_err(text)?;
                 self.check_recipient(to)?;
+                self.check_not_a_copy(peer.node, &peer.address, COPY_CHECK_TIMEOUT).await?;
                 self.contacts.record(peer.node);
                 self.ticker.on_vote_request();
                 let response = self.raft.vote(request).await.map_err(text)?;

@@ -218,3 +218,22 @@ async fn an_idle_leader_keeps_its_quorum() {
         assert_eq!((status.term, status.quorum), (term, true));
     }
 }
+
+#[tokio::test]
+async fn a_copy_of_a_voter_takes_its_place_only_when_the_voter_is_gone() {
+    let mut voters = Voters::new(3).await;
+    let (original, copy) = (2, voters.newcomer());
+    voters.stop(original);
+    let mut cp = std::process::Command::new("cp");
+    cp.arg("-a").arg(&voters.each[original].config.data_dir).arg(&voters.each[copy].config.data_dir);
+    assert!(cp.status().expect("cp is installed").success());
+    voters.start(original);
+    voters.start(copy);
+    let (old, new) = (voters.address(original), voters.address(copy));
+    voters.warning(copy, &format!("{new} is a copy of that of {old}")).await;
+    let status = voters.until(0, "it has a leader", |status| status.leader.is_some()).await;
+    assert!(status.members.iter().all(|member| member.address != new), "{status:?}");
+
+    voters.stop(original);
+    voters.until(0, "the voter has moved", |status| status.members.iter().any(|member| member.address == new)).await;
+}
