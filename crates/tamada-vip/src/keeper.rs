@@ -15,7 +15,7 @@ use crate::address::VirtualIp;
 use crate::announce::{Announcements, Announcer, Schedule};
 use crate::error::{Capability, VipError};
 use crate::netlink::{self, Netlink};
-use crate::plan::{self, Desired, Interface, Step};
+use crate::plan::{self, Desired, Interface, Precedence, Step};
 use crate::refuse::Refuser;
 
 /// Changes are noticed through notifications. This interval covers a lost one, and a host that was suspended.
@@ -189,6 +189,7 @@ struct Entry {
     announced: Option<([u8; 6], Schedule)>,
     announce_error: Option<VipError>,
     refuser: Option<Refuser>,
+    precedence: Precedence,
     /// Whether the last attempt failed in a way that no notification will end.
     retry: bool,
 }
@@ -203,6 +204,7 @@ impl Entry {
             announced: None,
             announce_error: None,
             refuser: None,
+            precedence: Precedence::default(),
             retry: false,
         }
     }
@@ -243,6 +245,17 @@ impl Entry {
         })?;
         let was_present = std::mem::replace(&mut self.status.present, interface.has(vip));
         let desired = self.desired.at(clock::mono());
+        if let Desired::Own { until } = desired
+            && interface.carrier
+            && self.precedence.must_give_way(vip.net(), &interface, clock::mono())
+        {
+            // Open connections survive the gap.
+            netlink.remove(vip.net(), &interface).await?;
+            netlink.put(vip, &interface, plan::lifetime(until, clock::mono())).await?;
+            tracing::info!(
+                "added virtual IP {vip} to {name} again, so that this host's own connections do not start from it"
+            );
+        }
         for step in plan::steps(vip, desired, self.applied, &interface) {
             match step {
                 Step::Add { until } => {

@@ -73,18 +73,20 @@ impl Netlink {
         let attributes = &mut add.message_mut().attributes;
         let mut lifetimes = CacheInfo::default();
         lifetimes.ifa_valid = lifetime;
+        let mut flags = AddressFlags::empty();
+        flags.set(
+            AddressFlags::Noprefixroute,
+            vip.prefix() < vip.net().max_prefix_len() && !interface.needs_route(vip.net()),
+        );
         if vip.ip().is_ipv4() {
             lifetimes.ifa_preferred = lifetime;
             self.protect_secondaries(vip.net(), interface).await?;
         } else {
             // The preferred lifetime stays 0, so that this host's own connections do not start from the address.
             // Duplicate address detection would make it unusable for a second.
-            let mut flags = AddressFlags::Nodad;
-            // The kernel would give our lifetime to the route that the host's own address relies on.
-            let is_routed = interface.in_subnet(vip.net()).any(|other| other.has_route && other.net != vip.net());
-            flags.set(AddressFlags::Noprefixroute, is_routed);
-            attributes.push(AddressAttribute::Flags(flags));
+            flags |= AddressFlags::Nodad;
         }
+        attributes.push(AddressAttribute::Flags(flags));
         attributes.push(AddressAttribute::CacheInfo(lifetimes));
         let refused = if vip.ip().is_ipv6() { &[Errno::ACCESS][..] } else { &[] };
         request(add.execute(), refused).await?.ok_or_else(|| VipError::Ipv6Disabled(vip.interface().to_owned()))
@@ -159,5 +161,7 @@ fn assigned(message: &AddressMessage) -> Option<Assigned> {
         }
     }
     let net = IpNet::new(local.or(address)?, message.header.prefix_len).ok()?;
-    Some(Assigned { net, expires: !message.header.flags.contains(AddressHeaderFlags::Permanent), has_route })
+    let flags = message.header.flags;
+    let is_virtual = flags.contains(AddressHeaderFlags::Nodad | AddressHeaderFlags::Deprecated);
+    Some(Assigned { net, expires: !flags.contains(AddressHeaderFlags::Permanent), has_route, is_virtual })
 }

@@ -1,5 +1,7 @@
 //! Decides what to do with one address, from what is desired and what its interface has. There is no I/O here.
 
+use std::time::Duration;
+
 use ipnet::IpNet;
 use tamada_model::Mono;
 
@@ -43,6 +45,8 @@ pub struct Assigned {
     pub expires: bool,
     /// Whether the kernel maintains a route to the subnet for this address.
     pub has_route: bool,
+    /// An IPv6 address that was added the way a virtual IP is, by this process or another.
+    pub is_virtual: bool,
 }
 
 impl Interface {
@@ -53,6 +57,62 @@ impl Interface {
     /// The addresses in the subnet of `net`. The kernel lists the primary IPv4 address of a subnet first.
     pub fn in_subnet(&self, net: IpNet) -> impl Iterator<Item = &Assigned> {
         self.addresses.iter().filter(move |assigned| assigned.net.trunc() == net.trunc())
+    }
+
+    /// Whether the address `net` needs a route of its own to its subnet. It gets none if the host has one without it,
+    /// which need not be the kernel's: network managers add theirs by hand.
+    ///
+    /// With IPv4, a more specific route would make `net` the source of the host's connections. In the same subnet only
+    /// the primary address has a route. With IPv6, the kernel gives the address's lifetime to the host's route, or
+    /// deletes that route when the address stops being permanent.
+    pub fn needs_route(&self, net: IpNet) -> bool {
+        !self.overlapping(net).filter(|other| other.net != net).any(|other| match net {
+            IpNet::V4(_) => other.net.prefix_len() < net.prefix_len(),
+            IpNet::V6(_) if other.is_virtual => other.has_route && other.net.contains(&net),
+            // DHCPv6 assigns a /128, and the route comes from a router advertisement.
+            IpNet::V6(_) => other.net.contains(&net) || other.net.prefix_len() == 128,
+        })
+    }
+
+    fn overlapping(&self, net: IpNet) -> impl Iterator<Item = &Assigned> {
+        self.addresses.iter().filter(move |other| other.net.contains(&net) || net.contains(&other.net))
+    }
+}
+
+/// Keeps an IPv4 address from being the source of the host's own connections.
+///
+/// The kernel takes the first address of a subnet, which is the virtual IP if it returned before the host's own after a
+/// restart of the network. Removing it and adding it again puts it last. The other addresses may all be virtual too, so
+/// it gives way to the same ones only once; otherwise two of them would take turns forever.
+#[derive(Default)]
+pub struct Precedence {
+    gave_way_to: Vec<IpNet>,
+    at: Mono,
+}
+
+impl Precedence {
+    /// An address that has stayed behind for this long is not taking turns with another.
+    const SETTLED: Duration = Duration::from_secs(10);
+
+    /// Whether the address is to be removed and added again.
+    pub fn must_give_way(&mut self, net: IpNet, interface: &Interface, now: Mono) -> bool {
+        let own = interface.addresses.iter().find(|own| own.net == net);
+        let Some(own) = own.filter(|_| net.addr().is_ipv4() && net.prefix_len() < 32) else {
+            self.gave_way_to.clear();
+            return false;
+        };
+        let mut others: Vec<_> = interface.overlapping(net).map(|other| other.net).collect();
+        let is_ahead = others.len() > 1 && others[0] == net;
+        others.sort();
+        let is_misplaced = is_ahead || own.has_route != interface.needs_route(net);
+        if others != self.gave_way_to || !is_misplaced && now.since(self.at) >= Self::SETTLED {
+            self.gave_way_to.clear();
+        }
+        let gives_way = is_misplaced && self.gave_way_to.is_empty();
+        if gives_way {
+            (self.gave_way_to, self.at) = (others, now);
+        }
+        gives_way
     }
 }
 
@@ -95,8 +155,6 @@ pub fn lifetime(until: Option<Mono>, now: Mono) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     const OWN: Desired = Desired::Own { until: None };
@@ -105,10 +163,14 @@ mod tests {
         Mono::new(Duration::from_millis(millis))
     }
 
+    fn interface(addresses: &[&str]) -> Interface {
+        let assigned =
+            |net: &&str| Assigned { net: net.parse().unwrap(), expires: false, has_route: true, is_virtual: false };
+        Interface { addresses: addresses.iter().map(assigned).collect(), ..Default::default() }
+    }
+
     fn plan(desired: Desired, carrier: bool, addresses: &[&str]) -> Vec<Step> {
-        let assigned = |net: &&str| Assigned { net: net.parse().unwrap(), expires: false, has_route: true };
-        let interface =
-            Interface { carrier, addresses: addresses.iter().map(assigned).collect(), ..Default::default() };
+        let interface = Interface { carrier, ..interface(addresses) };
         steps(&VirtualIp::parse("1.2.3.4/24", "eth0").unwrap(), desired, OWN, &interface)
     }
 
@@ -126,6 +188,25 @@ mod tests {
         assert_eq!(plan(Desired::Unknown, false, &["1.2.3.4/16"]), []);
         let until = Some(at(5000));
         assert_eq!(plan(Desired::Own { until }, true, &["1.2.3.4/24"]), [Step::SetLifetime { until }]);
+    }
+
+    #[test]
+    fn an_address_gives_way_to_the_same_others_once() {
+        let (vip, other, own) = ("1.2.3.4/24", "1.2.3.5/24", "1.2.3.1/24");
+        let mut precedence = Precedence::default();
+        for (seconds, addresses, expected) in [
+            (0, &[vip, "9.9.9.9/24"][..], false),
+            (0, &[vip, other], true),
+            (0, &[other, vip], false),
+            (0, &[vip, other], false),
+            (60, &[vip, other], false),
+            (60, &[vip, other, own], true),
+            (70, &[other, own, vip], false),
+            (70, &[vip, other, own], true),
+        ] {
+            let gives_way = precedence.must_give_way(vip.parse().unwrap(), &interface(addresses), at(seconds * 1000));
+            assert_eq!(gives_way, expected, "{addresses:?} after {seconds} s");
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The keeper against the kernel, without an agent: announcements, repairs, and what it must leave alone.
 
-use std::io::ErrorKind;
-use std::net::{IpAddr, TcpStream};
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::{IpAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use tamada_vip::{Desired, Keeper, Status, VipError, VirtualIp};
@@ -75,5 +75,73 @@ fn the_keeper_repairs_its_address_and_harms_no_other() {
         let routes = ip_output(&host, "-6 route show fd00::/64");
         assert!(routes.contains("dev net") && !routes.contains("expires"), "{routes}");
         assert!(ip_output(&host, "route get fd00::101").contains("src fd00::1 "));
+    });
+}
+
+fn host_with_link() -> Machine {
+    let host = Machine::isolated().unwrap();
+    host.ip("link set lo up\n link add net type veth peer name peer\n link set net up\n link set peer up");
+    host
+}
+
+#[test]
+fn the_hosts_own_connections_do_not_start_from_a_virtual_ip() {
+    with_machines(|| {
+        let host = host_with_link();
+        // Two keepers, as with two clusters on one host.
+        let vips = ["10.0.0.100/24", "10.0.0.101/24"];
+        let keepers = vips.map(|_| host.run(Keeper::start).unwrap());
+        let has_vips = || vips.iter().all(|vip| ip_output(&host, "-oneline address show dev net").contains(vip));
+        for (vip, keeper) in vips.iter().zip(&keepers) {
+            apply(&host, keeper, vip, "net", OWN);
+        }
+        wait("the addresses are there", || has_vips().then_some(()));
+        let listener = host.run(|| TcpListener::bind("0.0.0.0:0")).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let mut client =
+            host.run_blocking(move || wait("it connects", || TcpStream::connect(("10.0.0.100", port)).ok()));
+
+        for own in [
+            "address add 10.0.0.1/24 dev net\n route add default via 10.0.0.254",
+            "address add 10.0.0.1/16 dev net\n route add default via 10.0.0.254",
+            // As NetworkManager does it.
+            "address add 10.0.0.1/24 dev net noprefixroute\n route add 10.0.0.0/24 dev net src 10.0.0.1 metric 100\n \
+             route add default via 10.0.0.254 src 10.0.0.1 metric 100",
+        ] {
+            // The keepers are faster than the network manager. The flush may race with them.
+            ip_output(&host, "-4 address flush dev net");
+            wait("the addresses are back", || has_vips().then_some(()));
+            host.ip(own);
+            let is_own = |to| ip_output(&host, &format!("route get {to}")).contains("src 10.0.0.1 ");
+            wait(own, || (is_own("10.0.0.2") && is_own("192.0.2.1") && has_vips()).then_some(()));
+        }
+        client.write_all(b"x").unwrap();
+        listener.accept().unwrap().0.read_exact(&mut [0]).expect("the connection has survived");
+    });
+}
+
+#[test]
+fn a_pause_leaves_the_hosts_ipv6_route_alone() {
+    with_machines(|| {
+        let leased = || Desired::Own { until: Some(tamada_clock::mono() + Duration::from_secs(600)) };
+        // As NetworkManager adds a static address, and one from DHCPv6.
+        for own in ["fd00::1/64", "fd00::1/128"] {
+            let host = host_with_link();
+            host.ip(format!("address add {own} dev net nodad noprefixroute\n route add fd00::/64 dev net metric 100"));
+            let (keeper, routes) = (host.run(Keeper::start).unwrap(), || ip_output(&host, "-6 route show fd00::/64"));
+            let before = routes();
+            for desired in [leased(), OWN, leased(), OWN, leased(), OWN, Desired::Release] {
+                assert_eq!(apply(&host, &keeper, "fd00::100/64", "net", desired).error, None);
+                assert_eq!(routes(), before, "{own}, {desired:?}");
+            }
+        }
+
+        // In a subnet that has only virtual IPs, one of them keeps the route.
+        let host = host_with_link();
+        let keepers = ["fd00::100/64", "fd00::101/64"].map(|vip| (vip, host.run(Keeper::start).unwrap()));
+        for desired in [leased(), OWN, leased()] {
+            keepers.iter().for_each(|(vip, keeper)| drop(apply(&host, keeper, vip, "net", desired)));
+            assert_eq!(ip_output(&host, "-oneline address show dev net").matches("noprefixroute").count(), 1);
+        }
     });
 }
