@@ -3,15 +3,25 @@
 //! PgBouncer behaves as follows. `PAUSE` takes effect at once, and its reply comes when the last transaction has ended.
 //! The pause outlives the connection. A `RESUME` is executed while a `PAUSE` still waits, also on the same connection,
 //! and that `PAUSE` then gets no reply. Every error has the same SQLSTATE, so only its text identifies it.
+//!
+//! A pause belongs to one process. With `so_reuseport`, a load balancer or a Kubernetes Service, each connection to an
+//! address may reach another process, so such a console is not paused.
 
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use tamada_postgres::{PgError, ResultSet, Session};
 
 use crate::target::{self, Target};
 
 /// How long one attempt to resume or inspect a target may take, including the login.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The connections that test whether an address leads to one process. Two processes that are chosen at random pass as
+/// one in 4,096 tests.
+const PROBES: usize = 12;
+/// The connections that search for the paused one among several processes.
+const SEARCHES: usize = 100;
 
 /// Why a console command did not take effect, or may not have.
 #[derive(Clone, PartialEq, Debug, thiserror::Error)]
@@ -25,6 +35,8 @@ pub enum ConsoleError {
     NotAdmin,
     #[error("it is paused already")]
     AlreadyPaused,
+    #[error("its address leads to several PgBouncer processes, and a pause would reach only one")]
+    SeveralProcesses,
 }
 
 impl From<PgError> for ConsoleError {
@@ -41,7 +53,7 @@ impl From<PgError> for ConsoleError {
 
 pub(crate) struct Console {
     session: Session,
-    database: Option<String>,
+    target: Target,
     /// Whether a `PAUSE` was sent whose reply has not been read.
     is_pausing: bool,
 }
@@ -49,7 +61,7 @@ pub(crate) struct Console {
 impl Console {
     pub async fn connect(target: &Target) -> Result<Self, ConsoleError> {
         let info = target::conninfo(&target.console).map_err(|problem| ConsoleError::Refused(problem.to_string()))?;
-        Ok(Self { session: Session::connect(&info).await?, database: target.database.clone(), is_pausing: false })
+        Ok(Self { session: Session::connect(&info).await?, target: target.clone(), is_pausing: false })
     }
 
     /// Checks that the target could be paused, and changes nothing. Returns its pools in session mode, which a pause
@@ -61,9 +73,13 @@ impl Console {
             Ok(_) | Err(ConsoleError::Refused(_)) => {}
             Err(error) => return Err(error),
         }
-        if self.database.is_some() && !self.databases_where("SHOW DATABASES", "name", ("paused", "1")).await?.is_empty()
+        if self.target.database.is_some()
+            && !self.databases_where("SHOW DATABASES", "name", ("paused", "1")).await?.is_empty()
         {
             return Err(ConsoleError::AlreadyPaused);
+        }
+        if self.is_shared().await? {
+            return Err(ConsoleError::SeveralProcesses);
         }
         self.databases_where("SHOW POOLS", "database", ("pool_mode", "session")).await
     }
@@ -71,22 +87,51 @@ impl Console {
     /// Returns when the last transaction has ended. After the future is dropped, only [`Self::resume`] may follow.
     pub async fn pause(&mut self) -> Result<(), ConsoleError> {
         self.is_pausing = true;
-        let reply = self.session.execute(&command("PAUSE", self.database.as_deref())).await;
+        let reply = self.session.execute(&command("PAUSE", self.target.database.as_deref())).await;
         self.is_pausing = false;
         Ok(reply.map(drop)?)
     }
 
-    /// Also succeeds if the target is not paused.
-    pub async fn resume(mut self) -> Result<(), ConsoleError> {
-        let mut reply = self.session.execute(&command("RESUME", self.database.as_deref())).await;
+    /// Also succeeds if the target is not paused. Returns whether it was, unless a `PAUSE` was still waiting.
+    pub async fn resume(&mut self) -> Result<bool, ConsoleError> {
+        let mut reply = self.session.execute(&command("RESUME", self.target.database.as_deref())).await;
         if self.is_pausing {
             // That reply may have been the one to `PAUSE`. The next one is not sent before `RESUME` is executed.
             reply = self.session.execute("SHOW VERSION").await;
         }
         match reply.map_err(ConsoleError::from) {
-            Err(ConsoleError::Refused(why)) if why.contains("not paused") || why.contains("no such database") => Ok(()),
-            other => other.map(drop),
+            Err(ConsoleError::Refused(why)) if why.contains("not paused") || why.contains("no such database") => {
+                Ok(false)
+            }
+            other => other.map(|_| true),
         }
+    }
+
+    /// Whether other connections to the same address reach another process: one that does not list this connection.
+    async fn is_shared(&mut self) -> Result<bool, ConsoleError> {
+        if self.session.uses_unix_socket() {
+            return Ok(false);
+        }
+        let own = self.admin_clients().await?;
+        let is_direct = own.iter().any(|[address, port, ..]| self.target.is_at(address, port));
+        if is_direct && self.show("SHOW CONFIG", ("key", "so_reuseport"), ["value"]).await? != [["1"]] {
+            return Ok(false);
+        }
+        let probe = async || Console::connect(&self.target).await?.admin_clients().await;
+        let mut probes: FuturesUnordered<_> = (0..PROBES).map(|_| probe()).collect();
+        while let Some(clients) = probes.next().await {
+            // A failed connection says nothing about the number of processes.
+            if clients.is_ok_and(|clients| !clients.iter().any(|client| own.contains(client))) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The connections to this process's console, each with PgBouncer's own end first.
+    async fn admin_clients(&mut self) -> Result<Vec<[String; 5]>, ConsoleError> {
+        let columns = ["local_addr", "local_port", "addr", "port", "ptr"];
+        self.show("SHOW CLIENTS", ("database", target::CONSOLE_DATABASE), columns).await
     }
 
     /// The target's databases in the rows that have this value.
@@ -94,24 +139,46 @@ impl Console {
         &mut self,
         show: &str,
         name_column: &str,
-        (column, value): (&str, &str),
+        condition: (&str, &str),
     ) -> Result<Vec<String>, ConsoleError> {
+        let mut names = self.show(show, condition, [name_column]).await?.concat();
+        names.retain(|name| self.target.database.as_ref().is_none_or(|database| database == name));
+        names.sort();
+        names.dedup();
+        Ok(names)
+    }
+
+    /// The `wanted` columns of the rows that have this value. A missing field is empty.
+    async fn show<const N: usize>(
+        &mut self,
+        show: &str,
+        (column, value): (&str, &str),
+        wanted: [&str; N],
+    ) -> Result<Vec<[String; N]>, ConsoleError> {
         let Some(ResultSet { columns, rows }) = self.session.execute(show).await? else { return Ok(Vec::new()) };
         let field = |row: &[Option<String>], name: &str| {
             row.get(columns.iter().position(|column| column.name == name)?).cloned().flatten()
         };
         let matching = rows.iter().filter(|row| field(row, column).as_deref() == Some(value));
-        let mut names: Vec<_> = matching.filter_map(|row| field(row, name_column)).collect();
-        names.retain(|name| self.database.as_ref().is_none_or(|database| database == name));
-        names.sort();
-        names.dedup();
-        Ok(names)
+        Ok(matching.map(|row| wanted.map(|name| field(row, name).unwrap_or_default())).collect())
     }
 }
 
 /// One attempt to resume the target, on a new connection.
+///
+/// If the address leads to several processes, "not paused" may come from the wrong one. An older agent pauses such a
+/// console, and processes may have been added since the pause began.
 pub(crate) async fn resume(target: &Target) -> Result<(), ConsoleError> {
-    attempt(async { Console::connect(target).await?.resume().await }).await
+    let mut first = attempt(Console::connect(target)).await?;
+    if attempt(first.resume()).await? || !attempt(first.is_shared()).await? {
+        return Ok(());
+    }
+    for _ in 0..SEARCHES {
+        if attempt(async { Console::connect(target).await?.resume().await }).await? {
+            break;
+        }
+    }
+    Ok(())
 }
 
 pub(crate) async fn attempt<T>(work: impl Future<Output = Result<T, ConsoleError>>) -> Result<T, ConsoleError> {

@@ -100,7 +100,7 @@ async fn hold(target: &Target, command: watch::Receiver<Command>) {
             Ok(()) => send(target, &Reply::Drained),
             // The pause may be in effect.
             Err(ConsoleError::Unreachable(_)) => {}
-            Err(error @ (ConsoleError::Refused(_) | ConsoleError::NotAdmin | ConsoleError::AlreadyPaused)) => {
+            Err(error @ (ConsoleError::Refused(_) | ConsoleError::NotAdmin | ConsoleError::AlreadyPaused | ConsoleError::SeveralProcesses)) => {
                 return send(target, &Reply::Skipped(error));
             }
         },
@@ -110,7 +110,7 @@ async fn hold(target: &Target, command: watch::Receiver<Command>) {
     resume(target, console).await;
 }
 
-async fn resume(target: &Target, console: Console) {
+async fn resume(target: &Target, mut console: Console) {
     if console::attempt(console.resume()).await.is_ok() {
         return send(target, &Reply::Resumed);
     }

@@ -77,6 +77,7 @@ fn error_to_json(error: &ConsoleError) -> Value {
         ConsoleError::Refused(_) => "refused",
         ConsoleError::NotAdmin => "not admin",
         ConsoleError::AlreadyPaused => "paused",
+        ConsoleError::SeveralProcesses => "several",
     };
     json!([kind, error.to_string()])
 }
@@ -88,6 +89,7 @@ fn parse_error(details: &[String]) -> Option<ConsoleError> {
         "refused" => Some(ConsoleError::Refused(why.clone())),
         "not admin" => Some(ConsoleError::NotAdmin),
         "paused" => Some(ConsoleError::AlreadyPaused),
+        "several" => Some(ConsoleError::SeveralProcesses),
         _ => None,
     }
 }
@@ -106,6 +108,7 @@ mod tests {
             Reply::Ready(vec!["app".into()]),
             Reply::Skipped(ConsoleError::AlreadyPaused),
             Reply::Skipped(ConsoleError::NotAdmin),
+            Reply::Skipped(ConsoleError::SeveralProcesses),
             Reply::Skipped(ConsoleError::Refused("no".into())),
             Reply::Drained,
             Reply::Resumed,

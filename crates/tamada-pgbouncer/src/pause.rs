@@ -316,7 +316,10 @@ fn skip(shared: &Shared, name: &str, error: &ConsoleError) {
     shared.status().statistics.count(Outcome::Skipped);
     match error {
         ConsoleError::AlreadyPaused => tracing::warn!("PgBouncer {name} is paused already; leaving it as it is"),
-        ConsoleError::Unreachable(_) | ConsoleError::Refused(_) | ConsoleError::NotAdmin => {
+        ConsoleError::Unreachable(_)
+        | ConsoleError::Refused(_)
+        | ConsoleError::NotAdmin
+        | ConsoleError::SeveralProcesses => {
             tracing::warn!("cannot pause PgBouncer {name}, so its clients may get errors: {error}");
         }
     }

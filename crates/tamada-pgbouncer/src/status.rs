@@ -90,7 +90,12 @@ impl PgBouncers {
         match console::attempt(async { Console::connect(target).await?.inspect().await }).await {
             Ok(databases) => (!databases.is_empty()).then_some(Finding::SessionPools(databases)),
             Err(ConsoleError::AlreadyPaused) => (!self.is_recorded(target)).then_some(Finding::Paused),
-            Err(error @ (ConsoleError::Unreachable(_) | ConsoleError::Refused(_) | ConsoleError::NotAdmin)) => {
+            Err(
+                error @ (ConsoleError::Unreachable(_)
+                | ConsoleError::Refused(_)
+                | ConsoleError::NotAdmin
+                | ConsoleError::SeveralProcesses),
+            ) => {
                 let user = target::conninfo(&target.console).ok().and_then(|info| info.get("user").map(str::to_owned));
                 Some(Finding::Unusable { user, error })
             }

@@ -7,7 +7,7 @@ use tamada_model::{MemberName, Secret};
 use tamada_postgres::{ConnInfo, ConnInfoError};
 
 const DEFAULT_PORT: &str = "6432";
-const CONSOLE_DATABASE: &str = "pgbouncer";
+pub(crate) const CONSOLE_DATABASE: &str = "pgbouncer";
 
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Target {
@@ -15,6 +15,13 @@ pub(crate) struct Target {
     pub name: String,
     pub console: Secret,
     pub database: Option<String>,
+}
+
+impl Target {
+    /// Whether the console is configured with exactly this IP address and port.
+    pub fn is_at(&self, address: &str, port: &str) -> bool {
+        conninfo(&self.console).is_ok_and(|info| host(&info) == address && info.get("port") == Some(port))
+    }
 }
 
 /// An entry of `pgbouncer.consoles` that cannot be used. The entry is not quoted, because it may hold a password.

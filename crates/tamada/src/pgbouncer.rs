@@ -83,6 +83,10 @@ fn remedy(error: &ConsoleError) -> &'static str {
     match error {
         ConsoleError::Unreachable(_) => "check that it runs, and its host and port in pgbouncer.consoles",
         ConsoleError::NotAdmin => NOT_ADMIN,
+        ConsoleError::SeveralProcesses => {
+            "list each process in pgbouncer.consoles by an address of its own, not by one that a load balancer or \
+             so_reuseport shares"
+        }
         ConsoleError::Refused(why) if why.contains("not allowed") => NOT_ADMIN,
         ConsoleError::Refused(why) if why.contains("no such user") => "add that user to PgBouncer's auth_file",
         ConsoleError::Refused(why) if why.contains("authentication failed") || why.contains("password") => {

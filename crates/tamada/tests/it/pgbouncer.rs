@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::Write as _;
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpListener, TcpStream};
 
 use rustix::process::Signal;
 use tamada_testing::free_port;
@@ -300,4 +300,56 @@ fn what_cannot_be_paused_does_not_prevent_a_restart() {
     reload(&cluster, 0, &format!("'user=postgres password={PASSWORD}'"), "");
     wait_for_log(&cluster, 0, "pgbouncer.consoles, entry 1: host is missing");
     assert!(!cluster.log(0).contains(PASSWORD));
+}
+
+/// A load balancer that takes the servers in turn. Returns its port.
+fn balance(servers: Vec<(&'static str, u16)>) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let port = listener.local_addr().expect("it is bound").port();
+    std::thread::spawn(move || {
+        for (client, server) in listener.incoming().flatten().zip(servers.iter().cycle()) {
+            let Ok(server) = TcpStream::connect(server) else { return };
+            for (from, to) in [(&client, &server), (&server, &client)] {
+                let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+                std::thread::spawn(move || (std::io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+            }
+        }
+    });
+    port
+}
+
+#[test]
+fn an_address_that_several_processes_share_is_not_paused() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
+    let (port, hosts) = (free_port(), ["127.0.0.2", "127.0.0.3", "127.0.0.4", "127.0.0.5"]);
+    let processes = hosts.map(|own| PgBouncer::start_sharing(&cluster, own, port, cluster.members[0].postgres));
+    let pauses = || processes.each_ref().map(|process| process.count("PAUSE"));
+    let console = |port: u16| format!("'host=127.0.0.1 port={port} user=postgres password={PASSWORD}'");
+    let balancer = balance(hosts.map(|host| (host, port)).into());
+    cluster.write_configuration(0, &section(&[console(port), console(balancer)].join(", "), NO_LIMITS));
+    cluster.start(0);
+    cluster.wait_for_cluster(0);
+
+    restart(&cluster, 0);
+    settle(&cluster);
+    assert_eq!(pauses(), [0; 4]);
+    assert_eq!(cluster.log(0).matches("its address leads to several PgBouncer processes").count(), 2);
+    wait_for_doctor(&cluster, &["pgbouncer-unusable", "several PgBouncer processes"]);
+
+    // An older agent has paused one process, and its host is lost.
+    for (id, shared) in [(1, port), (2, balancer)] {
+        processes[2].admin("PAUSE");
+        let paused = [format!("127.0.0.1:{shared} on a")];
+        let left = serde_json::json!({"id": id, "member": "z", "paused": paused, "max_pause": 1.0, "resume": true});
+        cluster.etcdctl(&["put", "/service/test/pgbouncer", &left.to_string()]);
+        settle(&cluster);
+        assert!(!processes[2].is_paused());
+    }
+
+    // A process is paused by its own address, also through a proxy.
+    reload(&cluster, 0, &[processes[0].console(), console(balance(vec![(hosts[1], port)]))].join(", "), NO_LIMITS);
+    restart(&cluster, 0);
+    settle(&cluster);
+    assert_eq!(pauses(), [1, 1, 2, 0]);
+    assert!(!processes.iter().any(PgBouncer::is_paused));
 }

@@ -68,9 +68,33 @@ impl PgBouncer {
 
     /// The same for a server at any address. The calling thread must be in the network of the clients' machine.
     pub fn start_for(cluster: &TestCluster, address: &str, server: u16, settings: &str) -> Self {
-        let host = cluster.testbed.address(cluster.client_host());
-        let (port, base) = (free_port(), cluster.base.display());
-        let (name, server) = (format!("pgbouncer-{port}"), format!("host={address} port={server} dbname=postgres"));
+        Self::start_at(
+            (cluster.testbed.address(cluster.client_host()), free_port()),
+            cluster,
+            address,
+            server,
+            settings,
+        )
+    }
+
+    /// One of several processes that share `port` on 127.0.0.1. Each also has the loopback address `own` to itself.
+    pub fn start_sharing(cluster: &TestCluster, own: &str, port: u16, server: u16) -> Self {
+        let settings = format!("so_reuseport = 1\nlisten_addr = 127.0.0.1, {own}\nunix_socket_dir =");
+        Self::start_at((own.to_owned(), port), cluster, "127.0.0.1", server, &settings)
+    }
+
+    fn start_at(
+        (host, port): (String, u16),
+        cluster: &TestCluster,
+        address: &str,
+        server: u16,
+        settings: &str,
+    ) -> Self {
+        let base = cluster.base.display();
+        let (name, server) = (
+            format!("pgbouncer-{}-{port}", host.replace('.', "-")),
+            format!("host={address} port={server} dbname=postgres"),
+        );
         let file = cluster.base.join(format!("{name}.ini"));
         let text = format!(
             "[databases]\napp = {server}\nother = {server}\n\
