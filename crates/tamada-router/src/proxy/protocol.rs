@@ -67,7 +67,8 @@ pub(super) async fn read_packet(client: &mut (impl AsyncRead + Unpin)) -> io::Re
     Ok(Packet { kind, bytes })
 }
 
-/// Reads the start of a server's answer: at least one byte, and all of an `ErrorResponse`.
+/// Reads the start of a server's answer: at least one byte, and all of an `ErrorResponse`. A
+/// `NegotiateProtocolVersion` is read together with the message that follows it.
 pub(super) async fn read_answer(server: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     // The answer to a login without a password has hundreds of bytes. If it arrives in two pieces, PgBouncer 1.18 drops
     // the connection, and opens no other for `server_login_retry`.
@@ -76,9 +77,11 @@ pub(super) async fn read_answer(server: &mut (impl AsyncRead + Unpin)) -> io::Re
         if server.read_buf(&mut answer).await? == 0 {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the server closed the connection"));
         }
-        let is_incomplete = match answer[..] {
-            [b'E', a, b, c, d, ..] => (answer.len()..=MAX_ERROR).contains(&(u32::from_be_bytes([a, b, c, d]) as usize)),
-            [first, ..] => first == b'E',
+        let is_incomplete = match after_negotiation(&answer) {
+            rest @ &[b'E' | b'v', a, b, c, d, ..] => {
+                (rest.len()..=MAX_ERROR).contains(&(u32::from_be_bytes([a, b, c, d]) as usize))
+            }
+            [first, ..] => matches!(first, b'E' | b'v'),
             [] => true,
         };
         if !is_incomplete {
@@ -87,9 +90,16 @@ pub(super) async fn read_answer(server: &mut (impl AsyncRead + Unpin)) -> io::Re
     }
 }
 
+/// The answer without a complete `NegotiateProtocolVersion`. A server sends that first, even before an error, if the
+/// client asks for a newer minor version or for an unknown protocol option.
+fn after_negotiation(answer: &[u8]) -> &[u8] {
+    let &[b'v', a, b, c, d, ..] = answer else { return answer };
+    answer[1..].get(u32::from_be_bytes([a, b, c, d]) as usize..).unwrap_or(answer)
+}
+
 /// The message, if the answer is an error of a server that is starting up or shutting down.
 pub(super) fn unavailable(answer: &[u8]) -> Option<String> {
-    let [b'E', _, _, _, _, fields @ ..] = answer else { return None };
+    let [b'E', _, _, _, _, fields @ ..] = after_negotiation(answer) else { return None };
     let field = |tag: u8| fields.split(|byte| *byte == 0).find_map(|field| field.strip_prefix(&[tag]));
     // admin_shutdown, crash_shutdown and cannot_connect_now
     matches!(field(b'C')?, b"57P01" | b"57P02" | b"57P03")
@@ -136,10 +146,12 @@ mod tests {
 
     #[tokio::test]
     async fn an_error_is_read_whole_wherever_it_is_split() {
-        let error = error("57P03");
-        for split in 1..error.len() {
-            let answer = read_answer(&mut error[..split].chain(&error[split..])).await.unwrap();
-            assert_eq!(unavailable(&answer).as_deref(), Some("not now"), "split at {split}");
+        for negotiation in [&b""[..], b"v\0\0\0\x0c\0\x03\0\0\0\0\0\0"] {
+            let error = [negotiation, &error("57P03")].concat();
+            for split in 1..error.len() {
+                let answer = read_answer(&mut error[..split].chain(&error[split..])).await.unwrap();
+                assert_eq!(unavailable(&answer).as_deref(), Some("not now"), "split at {split}");
+            }
         }
     }
 

@@ -81,6 +81,29 @@ fn sessions_work_end_to_end_and_new_ones_survive_a_shutdown() {
 }
 
 #[test]
+fn a_client_that_asks_for_a_newer_protocol_also_survives_a_shutdown() {
+    // Version 3.2, and an option that no server knows.
+    let body = b"\0\x03\0\x02user\0postgres\0_pq_.unknown\0on\0\0";
+    let startup = [&(body.len() as u32 + 4).to_be_bytes()[..], body].concat();
+    let (bin, next) = (bin_dir(), FakeServer::start("b"));
+    let server = Server::start(&bin, "a");
+    let router = Router::start(primary(&server.backend));
+    expect(&mut router.connect(ReadWrite, &startup), b"v");
+
+    let session = psql(&bin, server.backend.address, "", SLEEP);
+    server.wait_for_sleepers(1);
+    signal(&server.postmaster, Signal::TERM);
+    wait_until("the server refuses", || server.query("").is_err_and(|error| error.contains("shutting down")));
+    let mut client = router.connect(ReadWrite, &startup);
+    router.wait_until_held(ReadWrite, 1);
+    router.set(primary(&next.backend));
+    let _next = next.answer(&startup, AUTHENTICATION_OK);
+    expect(&mut client, AUTHENTICATION_OK);
+    signal(&server.postmaster, Signal::INT);
+    assert_fails(finish(session), "terminating connection");
+}
+
+#[test]
 fn psql_shows_why_there_is_no_primary() {
     let mut router = Router::start(Routes { why_no_primary: "The lock is free.".into(), ..Routes::default() });
     router.configure(|options| options.hold_timeout = Duration::from_millis(50));
