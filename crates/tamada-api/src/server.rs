@@ -1,7 +1,7 @@
 //! The REST server: accepts connections and applies changes of the `restapi` section.
 //!
 //! It runs on its own thread and runtime, so a busy agent cannot delay a health check. All its data comes from the
-//! [`AgentHandle`]. `connection.rs` limits the number of connections and how long a slow or idle client may keep one.
+//! [`AgentHandle`]. `connection.rs` limits how long a slow or idle client may keep a connection.
 
 mod access;
 mod agent_handle;
@@ -29,6 +29,7 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use tamada_model::RestApiConfig;
+use tamada_net::connections::Connections;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
@@ -38,7 +39,6 @@ pub use dashboard::DashboardReply;
 pub use health::is_healthy_replica;
 pub use listen::{ListenError, Listener};
 
-use connection::Connections;
 use policy::Policy;
 use read::StatusCache;
 use response::DateHeader;
@@ -98,7 +98,7 @@ impl<D: AgentHandle> Server<D> {
             agent,
             policy: RwLock::new(Arc::new(Policy::new(config))),
             tls: Tls::new(config),
-            connections: Arc::new(Connections::default()),
+            connections: Connections::new(connection::CONNECTIONS_MAX),
             status: StatusCache::default(),
             refresher: refresh::Refresher::default(),
             date: DateHeader::default(),
@@ -131,7 +131,7 @@ impl<D: AgentHandle> Server<D> {
     }
 
     fn spawn_connection(self: Arc<Self>, stream: TcpStream, peer: SocketAddr) {
-        if let Some(permit) = self.connections.admit(self.agent.now().mono) {
+        if let Some(permit) = self.connections.admit() {
             tokio::spawn(connection::handle(self, stream, peer, permit));
         }
     }

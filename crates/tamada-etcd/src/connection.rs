@@ -8,7 +8,6 @@ use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use http::header::CONTENT_TYPE;
@@ -18,6 +17,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use tamada_net::connections::{Activity, InFlight, Permit};
 use tamada_net::tls::Reloading;
 use tamada_net::tls::with_rustls::Acceptor;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -48,19 +48,38 @@ const WINDOW_BYTES: u32 = 256 * 1024;
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 const HEAD_BYTES_MAX: u32 = 16 * 1024;
 
-/// Serves the connection until the client closes it or is idle for too long.
-pub async fn serve(stream: TcpStream, peer: SocketAddr, tls: Option<Reloading<Acceptor>>, server: Arc<Server>) {
+/// Serves the connection until the client closes it, is idle for too long, or has to make room.
+pub async fn serve(
+    stream: TcpStream,
+    peer: SocketAddr,
+    tls: Option<Reloading<Acceptor>>,
+    server: Arc<Server>,
+    permit: Permit,
+) {
+    tokio::select! {
+        () = serve_client(stream, peer, tls, server, permit.activity()) => {}
+        () = permit.evicted() => debug!("{peer}: closed to make room"),
+    }
+}
+
+async fn serve_client(
+    stream: TcpStream,
+    peer: SocketAddr,
+    tls: Option<Reloading<Acceptor>>,
+    server: Arc<Server>,
+    activity: &Arc<Activity>,
+) {
     // This fails only on a closed socket, which the next read detects.
     drop(stream.set_nodelay(true));
     // Allocate buffers only after the client has sent something.
     if !matches!(timeout(FIRST_REQUEST_TIMEOUT, stream.readable()).await, Ok(Ok(()))) {
         return;
     }
-    let Some(tls) = tls else { return Box::pin(serve_http(stream, peer, server)).await };
+    let Some(tls) = tls else { return Box::pin(serve_http(stream, peer, server, activity)).await };
     // This cannot fail: the certificates were loaded at startup, and stay in use if a reload fails.
     let Ok(Acceptor(acceptor)) = tls.get().await else { return };
     match timeout(FIRST_REQUEST_TIMEOUT, acceptor.accept(stream)).await {
-        Ok(Ok(stream)) => Box::pin(serve_http(stream, peer, server)).await,
+        Ok(Ok(stream)) => Box::pin(serve_http(stream, peer, server, activity)).await,
         Ok(Err(error)) => debug!("{peer}: TLS: {error}"),
         Err(_) => debug!("{peer}: TLS handshake timed out"),
     }
@@ -70,13 +89,13 @@ async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     peer: SocketAddr,
     server: Arc<Server>,
+    activity: &Arc<Activity>,
 ) {
-    let activity = Arc::new(Activity::default());
     let service = service_fn(|request| {
-        let (server, in_flight) = (server.clone(), activity.clone().begin());
+        let (server, in_flight) = (server.clone(), activity.begin());
         async move {
             let response = route(server, request).await;
-            Ok::<_, Infallible>(response.map(|body| in_flight.attach_to(body)))
+            Ok::<_, Infallible>(response.map(|body| attach(in_flight, body)))
         }
     });
     let builder = settings();
@@ -86,7 +105,7 @@ async fn serve_http(
             if let Err(error) = end { debug!("{peer}: {error}") }
             return;
         }
-        () = activity.idle() => debug!("{peer}: closing idle connection"),
+        () = idle(activity) => debug!("{peer}: closing idle connection"),
     }
     connection.as_mut().graceful_shutdown();
     drop(timeout(SHUTDOWN_GRACE, connection).await);
@@ -121,49 +140,24 @@ async fn route(server: Arc<Server>, request: Request<Incoming>) -> Response<Body
     }
 }
 
-/// Counts the requests of one connection.
-#[derive(Default)]
-struct Activity {
-    requests: AtomicU64,
-    in_flight: AtomicUsize,
-}
-
-impl Activity {
-    fn begin(self: Arc<Self>) -> InFlight {
-        self.requests.fetch_add(1, Ordering::Relaxed);
-        self.in_flight.fetch_add(1, Ordering::Relaxed);
-        InFlight(self)
-    }
-
-    /// Returns when the connection has been idle for too long.
-    async fn idle(&self) {
-        let (mut seen, mut wait) = (0, FIRST_REQUEST_TIMEOUT);
-        loop {
-            sleep(wait).await;
-            let requests = self.requests.load(Ordering::Relaxed);
-            if requests == seen && self.in_flight.load(Ordering::Relaxed) == 0 {
-                return;
-            }
-            (seen, wait) = (requests, IDLE_TIMEOUT);
+/// Returns when the connection has been idle for too long.
+async fn idle(activity: &Activity) {
+    let (mut seen, mut wait) = (0, FIRST_REQUEST_TIMEOUT);
+    loop {
+        sleep(wait).await;
+        let requests = activity.requests();
+        if requests == seen && !activity.is_busy() {
+            return;
         }
+        (seen, wait) = (requests, IDLE_TIMEOUT);
     }
 }
 
 /// Counts a request as in flight until its response body is finished.
-struct InFlight(Arc<Activity>);
-
-impl InFlight {
-    fn attach_to(self, body: Body) -> Body {
-        Body::new(body.map_frame(move |frame| {
-            // The closure owns `self`, which therefore lives as long as the body.
-            let InFlight(_) = &self;
-            frame
-        }))
-    }
-}
-
-impl Drop for InFlight {
-    fn drop(&mut self) {
-        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
-    }
+fn attach(in_flight: InFlight, body: Body) -> Body {
+    Body::new(body.map_frame(move |frame| {
+        // The closure owns `in_flight`, which therefore lives as long as the body.
+        let _owned = &in_flight;
+        frame
+    }))
 }

@@ -8,10 +8,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_net::connections::Connections;
 use tamada_net::tls::with_rustls::{Acceptor, AcceptorOptions, TlsFiles};
 use tamada_net::tls::{LoadError, Reloading};
 use tamada_raft::Client;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -106,11 +107,14 @@ async fn load_tls(files: TlsFiles) -> Result<Reloading<Acceptor>, EndpointError>
 
 /// Accepts connections until the task is aborted, which also ends all connections.
 async fn serve(listener: TcpListener, tls: Option<Reloading<Acceptor>>, server: Arc<Server>) {
-    let mut clients = JoinSet::new();
+    let (mut clients, connections) = (JoinSet::new(), Connections::new(CONNECTIONS_MAX));
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((stream, peer)) => spawn_connection(&mut clients, stream, peer, tls.as_ref(), &server),
+                Ok((stream, peer)) => match connections.admit() {
+                    Some(permit) => drop(clients.spawn(connection::serve(stream, peer, tls.clone(), server.clone(), permit))),
+                    None => warn!("etcd endpoint: refused {peer}: all {CONNECTIONS_MAX} connections are in use"),
+                },
                 Err(error) => {
                     warn!("etcd endpoint cannot accept connections: {error}");
                     sleep(ACCEPT_RETRY_DELAY).await;
@@ -118,19 +122,5 @@ async fn serve(listener: TcpListener, tls: Option<Reloading<Acceptor>>, server: 
             },
             Some(_) = clients.join_next() => {}
         }
-    }
-}
-
-fn spawn_connection(
-    clients: &mut JoinSet<()>,
-    stream: TcpStream,
-    peer: SocketAddr,
-    tls: Option<&Reloading<Acceptor>>,
-    server: &Arc<Server>,
-) {
-    if clients.len() < CONNECTIONS_MAX {
-        clients.spawn(connection::serve(stream, peer, tls.cloned(), server.clone()));
-    } else {
-        warn!("etcd endpoint: refused {peer}: the limit of {CONNECTIONS_MAX} connections is reached");
     }
 }

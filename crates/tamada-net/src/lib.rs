@@ -2,6 +2,7 @@
 
 pub mod address;
 pub mod clock;
+pub mod connections;
 pub mod dns;
 pub mod error_chain;
 pub mod http;

@@ -10,14 +10,15 @@ use hyper::service::service_fn;
 use hyper::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tamada_api::metrics::Page;
+use tamada_net::connections::{Connections, Permit};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::proxy::Port;
 use crate::status::Monitor;
 
-/// Further clients wait in the listen queue.
-const MAX_CONNECTIONS: usize = 32;
+/// Beyond this, the oldest connection is closed. A response needs no waiting, so only slow clients are affected.
+const MAX_CONNECTIONS: usize = 64;
 /// For a whole connection, which serves one request.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// `accept` fails at once while the process has no file descriptor left.
@@ -25,19 +26,25 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const HEAD_MAX: usize = 16 * 1024;
 
 pub async fn serve(listener: TcpListener, monitor: Monitor, scope: Arc<str>) {
-    let mut connections = JoinSet::new();
+    let (mut clients, connections) = (JoinSet::new(), Connections::new(MAX_CONNECTIONS));
     loop {
         tokio::select! {
-            Some(_) = connections.join_next() => {}
-            accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
-                Ok((stream, _)) => drop(connections.spawn(serve_one(stream, monitor.clone(), scope.clone()))),
+            Some(_) = clients.join_next() => {}
+            accepted = listener.accept() => match accepted {
+                Ok((stream, _)) => {
+                    if let Some(permit) = connections.admit() {
+                        clients.spawn(serve_one(stream, monitor.clone(), scope.clone(), permit));
+                    }
+                    // A request that has arrived is answered before a burst of further connections can evict it.
+                    tokio::task::yield_now().await;
+                }
                 Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
             },
         }
     }
 }
 
-async fn serve_one(stream: TcpStream, monitor: Monitor, scope: Arc<str>) {
+async fn serve_one(stream: TcpStream, monitor: Monitor, scope: Arc<str>, permit: Permit) {
     let service = service_fn(move |request| {
         let (status, body) = respond(request.uri().path(), &monitor, &scope);
         let mut response = Response::new(body);
@@ -51,7 +58,11 @@ async fn serve_one(stream: TcpStream, monitor: Monitor, scope: Arc<str>) {
         .max_buf_size(HEAD_MAX)
         .serve_connection(TokioIo::new(stream), service);
     // A client that is slow or sends no HTTP only loses its own response.
-    let _ = tokio::time::timeout(TIMEOUT, connection).await;
+    tokio::select! {
+        biased;
+        _ = tokio::time::timeout(TIMEOUT, connection) => {}
+        () = permit.evicted() => {}
+    }
 }
 
 fn respond(path: &str, monitor: &Monitor, scope: &str) -> (StatusCode, String) {

@@ -1,5 +1,6 @@
 //! Reads the JSON object in a request's body.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -7,6 +8,7 @@ use hyper::body::Incoming;
 use hyper::header::CONTENT_LENGTH;
 use hyper::{Request, StatusCode};
 use tamada_model::Document;
+use tamada_net::connections::Activity;
 use tamada_wire::json;
 use tokio::time::timeout;
 
@@ -31,8 +33,9 @@ pub(super) async fn read(request: Request<Incoming>, presence: Presence) -> Resu
     if length.as_bytes().iter().all(|digit| *digit == b'0') {
         return without_body(presence, StatusCode::BAD_REQUEST);
     }
-    let collected = timeout(BODY_TIMEOUT, Limited::new(request.into_body(), BODY_MAX).collect()).await;
-    let body = match collected {
+    let activity = request.extensions().get::<Arc<Activity>>().cloned().unwrap_or_default();
+    let collected = timeout(BODY_TIMEOUT, Limited::new(request.into_body(), BODY_MAX).collect());
+    let body = match activity.await_client(collected).await {
         Ok(Ok(body)) => body.to_bytes(),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {
             return Err(ApiResponse::ErrorPage(StatusCode::PAYLOAD_TOO_LARGE));

@@ -30,6 +30,21 @@ async fn idle_clients_do_not_delay_health_checks() {
 }
 
 #[tokio::test]
+async fn clients_that_withhold_their_body_do_not_keep_others_out() {
+    let server = start(fixture::leader());
+    let mut stalled = Vec::new();
+    // As many as the server admits. It asks for the body when it has begun to wait for it.
+    for _ in 0..500 {
+        let mut stream = TcpStream::connect(server.address).await.expect("a connection");
+        let head = b"PATCH /config HTTP/1.1\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n";
+        stream.write_all(head).await.expect("the connection is open");
+        stream.peek(&mut [0]).await.expect("the server asks for the body");
+        stalled.push(stream);
+    }
+    assert!(server.get("/primary").await.starts_with("HTTP/1.0 200 "));
+}
+
+#[tokio::test]
 async fn an_incomplete_first_request_times_out() {
     let server = start(fixture::leader());
     let until_closed = async |beginning: &'static str| {

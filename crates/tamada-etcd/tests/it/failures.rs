@@ -155,13 +155,16 @@ async fn v2_key_requires_the_password() {
 #[tokio::test]
 async fn idle_connections_are_limited_and_closed() {
     let store = Store::single_voter().await;
+    let watcher = store.client(0).await;
+    let mut events = watch(&watcher).await;
     let mut idle = Vec::new();
     for _ in 0..250 {
         idle.push(TcpStream::connect(("127.0.0.1", store.port(0))).await.expect("it listens"));
     }
-    let mut one_more = TcpStream::connect(("127.0.0.1", store.port(0))).await.expect("it listens");
-    let rejected = timeout(Duration::from_secs(5), one_more.read(&mut [0])).await;
-    assert!(matches!(rejected, Ok(Ok(0) | Err(_))), "the connection limit is reached");
+    store.client(0).await.send(put(b"1".to_vec())).await.expect("silent connections keep no client out");
+    events.message().await.expect("a watch is not closed to make room").expect("an event");
+    let evicted = timeout(Duration::from_secs(5), idle[0].read(&mut [0])).await;
+    assert!(matches!(evicted, Ok(Ok(0) | Err(_))), "the connection limit is reached");
     for stream in &mut idle {
         let closed = timeout(TIMEOUT, stream.read(&mut [0])).await.expect("it is closed in time");
         assert!(matches!(closed, Ok(0) | Err(_)));

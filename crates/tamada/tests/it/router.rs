@@ -182,6 +182,7 @@ fn clients_follow_the_cluster_through_a_router_of_their_own() {
     let error = Session::open(&cluster, ports.read_write).err().expect("there is no cluster yet");
     assert!(error.starts_with("57P03") && error.contains("the DCS cannot be read"), "{error}");
     a_second_router_on_the_same_ports_exits(&cluster);
+    silent_connections_do_not_delay_a_health_check(&cluster, &ports);
 
     // A client that comes before the cluster is held until there is a primary.
     router.reload("hold_timeout: 120, max_lag: 1MB, max_connections: 77");
@@ -221,6 +222,15 @@ fn a_second_router_on_the_same_ports_exits(cluster: &TestCluster) {
 }
 
 /// Returns the new leader.
+/// These are more than the router and its listen queue hold, and no attempt waits until the first one times out.
+fn silent_connections_do_not_delay_a_health_check(cluster: &TestCluster, ports: &Ports) {
+    let address = ([127, 0, 0, 1], ports.http).into();
+    let connect = || std::net::TcpStream::connect_timeout(&address, std::time::Duration::from_secs(4));
+    let silent: Vec<_> = (0..600).map(|_| connect().expect("the router keeps accepting")).collect();
+    assert_eq!(ports.get(cluster, "/liveness").map(|(code, _)| code), Some(200));
+    drop(silent);
+}
+
 fn a_switchover_refuses_no_connection(cluster: &TestCluster, ports: &Ports, from: usize) -> usize {
     let (to, commits, is_over) = ((from + 1) % 3, AtomicU32::new(0), AtomicBool::new(false));
     let old_session = Session::open(cluster, ports.read_write).unwrap();
