@@ -30,6 +30,11 @@ pub fn warnings(response: &Response) -> impl Iterator<Item = &str> {
     response.headers.get_all("tamada-warning").iter().filter_map(|value| value.to_str().ok())
 }
 
+/// Whether the request may have taken effect, or still may, although the status is that of a failure.
+pub fn is_indeterminate(response: &Response) -> bool {
+    response.headers.get("tamada-outcome").is_some_and(|outcome| outcome == "unknown")
+}
+
 /// Prints the cause of a failure to standard error, so that standard output stays as patronictl has it.
 pub fn print_causes(console: &mut Console, response: &Response) {
     console.flush();

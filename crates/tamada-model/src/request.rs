@@ -37,8 +37,10 @@ pub struct Reinitialize {
 pub struct Reply {
     pub status: u16,
     pub body: ReplyBody,
-    /// What was accepted but will be ignored or adjusted; sent as headers.
+    /// What was accepted but will be ignored or adjusted, or the cause of a failure; sent as headers.
     pub warnings: Vec<String>,
+    /// The status is that of a failure, but the request may have taken effect, or still may.
+    pub is_indeterminate: bool,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -52,19 +54,28 @@ pub enum ReplyBody {
 }
 
 impl Reply {
+    fn new(status: u16, body: ReplyBody) -> Self {
+        Self { status, body, warnings: Vec::new(), is_indeterminate: false }
+    }
+
     pub fn text(status: u16, text: impl Into<String>) -> Self {
-        Self { status, body: ReplyBody::Text(text.into()), warnings: Vec::new() }
+        Self::new(status, ReplyBody::Text(text.into()))
     }
 
     pub fn json(status: u16, value: Value) -> Self {
-        Self { status, body: ReplyBody::Json(value), warnings: Vec::new() }
+        Self::new(status, ReplyBody::Json(value))
     }
 
     pub fn accepted(position: Option<Lsn>) -> Self {
-        Self { status: 200, body: ReplyBody::Accepted(position), warnings: Vec::new() }
+        Self::new(200, ReplyBody::Accepted(position))
     }
 
     pub fn page(status: u16) -> Self {
-        Self { status, body: ReplyBody::Page, warnings: Vec::new() }
+        Self::new(status, ReplyBody::Page)
+    }
+
+    #[must_use]
+    pub fn indeterminate(self) -> Self {
+        Self { is_indeterminate: true, ..self }
     }
 }

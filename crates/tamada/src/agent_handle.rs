@@ -52,7 +52,7 @@ impl AgentHandle for ChannelHandle {
             if requests.try_send((request, reply)).is_err() {
                 return Reply::text(503, "the agent is busy with other requests, or shutting down");
             }
-            receiver.await.unwrap_or_else(|_| Reply::text(503, "the agent is shutting down"))
+            receiver.await.unwrap_or_else(|_| Reply::text(503, "the agent is shutting down").indeterminate())
         })
     }
 

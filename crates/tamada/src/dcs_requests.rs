@@ -25,18 +25,23 @@ pub async fn write(store: &dyn Dcs, dcs: &str, request: &Request, timeout: Durat
     })
 }
 
-fn is_done(result: &WriteResult) -> bool {
-    match result {
-        WriteResult::Done(_) => true,
-        WriteResult::Conflict | WriteResult::Indeterminate(_) | WriteResult::Failed(_) => false,
-    }
+/// `None` if the write is done. Otherwise Patroni's reply, which is the same for every outcome, with headers that tell
+/// them apart.
+fn failure(result: WriteResult, reply: Reply) -> Option<Reply> {
+    let (reply, cause) = match result {
+        WriteResult::Done(_) => return None,
+        WriteResult::Conflict => (reply, "nothing was written: the key was changed concurrently".to_owned()),
+        WriteResult::Failed(error) => (reply, format!("nothing was written: {error}")),
+        WriteResult::Indeterminate(reason) => (
+            reply.indeterminate(),
+            format!("the DCS did not confirm the write, which may still take effect ({reason})"),
+        ),
+    };
+    Some(Reply { warnings: vec![cause], ..reply })
 }
 
 async fn set_failover(store: &dyn Dcs, request: &FailoverRequest, timeout: Duration) -> Reply {
-    match is_done(&store.set_failover(request, None, timeout).await) {
-        true => Reply::text(200, "written"),
-        false => Reply::text(503, "failed to write failover key into DCS"),
-    }
+    failure(store.set_failover(request, None, timeout).await, Reply::page(503)).unwrap_or(Reply::text(200, "written"))
 }
 
 async fn clear_failover(store: &dyn Dcs, timeout: Duration) -> Reply {
@@ -47,10 +52,8 @@ async fn clear_failover(store: &dyn Dcs, timeout: Duration) -> Reply {
     let Some(request) = scheduled else {
         return Reply::text(404, "no switchover is scheduled");
     };
-    match is_done(&store.set_failover(&FailoverRequest::default(), Some(&request.version), timeout).await) {
-        true => Reply::text(200, "scheduled switchover deleted"),
-        false => Reply::page(409),
-    }
+    let cleared = store.set_failover(&FailoverRequest::default(), Some(&request.version), timeout).await;
+    failure(cleared, Reply::page(409)).unwrap_or(Reply::text(200, "scheduled switchover deleted"))
 }
 
 async fn current_config(store: &dyn Dcs, timeout: Duration) -> Option<Versioned<Document>> {
@@ -65,8 +68,10 @@ async fn patch_config(store: &dyn Dcs, dcs: &str, patch: &Document, timeout: Dur
     let mut after = before.clone();
     document::patch(&mut after, patch);
     let Resolved { to_store, warnings, .. } = review_change(&before, &after, dcs);
-    if to_store != before && !is_done(&store.set_config(&to_store, Some(&version), timeout).await) {
-        return Reply::page(409);
+    if to_store != before
+        && let Some(reply) = failure(store.set_config(&to_store, Some(&version), timeout).await, Reply::page(409))
+    {
+        return reply;
     }
     Reply { warnings, ..Reply::json(200, Value::Object(to_store)) }
 }
@@ -79,8 +84,11 @@ async fn put_config(store: &dyn Dcs, dcs: &str, config: &Document, timeout: Dura
     let same = current.as_ref().is_some_and(|current| document::same(&Value::Object(current.value.clone()), &wanted));
     // Compare-and-swap, so that a write that the DCS applies late cannot undo a newer one.
     let expected_version = current.map(|current| current.version);
-    if !same && !is_done(&store.set_config(&to_store, expected_version.as_ref(), timeout).await) {
-        return Reply::page(502);
+    if !same
+        && let Some(reply) =
+            failure(store.set_config(&to_store, expected_version.as_ref(), timeout).await, Reply::page(502))
+    {
+        return reply;
     }
     Reply { warnings, ..Reply::json(200, wanted) }
 }

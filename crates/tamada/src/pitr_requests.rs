@@ -34,7 +34,8 @@ pub async fn write(store: &dyn Dcs, request: &PitrRequest, settings: &Settings) 
             }
             WriteResult::Conflict => {}
             WriteResult::Indeterminate(reason) => {
-                return Reply::text(503, format!("the request may or may not have taken effect: {reason}"));
+                return Reply::text(503, format!("the request may or may not have taken effect: {reason}"))
+                    .indeterminate();
             }
             WriteResult::Failed(error) => return Reply::text(503, format!("the DCS refused the write: {error}")),
         }

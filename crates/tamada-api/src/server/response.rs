@@ -87,6 +87,11 @@ impl ApiResponse {
         ApiResponse::WithHeaders(Box::new(self), headers)
     }
 
+    /// Marks a failure after which the request may still take effect. Status and body stay Patroni's.
+    pub fn indeterminate(self) -> Self {
+        self.with_headers(&[("tamada-outcome", "unknown")])
+    }
+
     pub fn health_status(healthy: bool) -> StatusCode {
         if healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
     }
@@ -195,6 +200,7 @@ impl From<Reply> for ApiResponse {
             ReplyBody::Accepted(position) => ApiResponse::Accepted(position.map(Lsn::bytes)),
             ReplyBody::Page => ApiResponse::ErrorPage(status),
         };
+        let inner = if reply.is_indeterminate { inner.indeterminate() } else { inner };
         if reply.warnings.is_empty() { inner } else { ApiResponse::WithWarnings(Box::new(inner), reply.warnings) }
     }
 }

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{
     CandidateRule, Cluster, Document, FailoverKind, FailoverRequest, Live, Member, MemberName, Mono, Obstacle,
-    PeerResponse, Report, Request, RequiredWal, SyncState, WalBytes, Wall,
+    PeerResponse, Reply, ReplyBody, Report, Request, RequiredWal, SyncState, WalBytes, Wall,
 };
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -53,14 +53,18 @@ impl<D: AgentHandle> Server<D> {
             limit: 2 * report.loop_wait.max(Duration::from_secs(10)),
         };
         let reports = self.agent.reports();
-        self.write(request.clone()).await?;
+        let written = self.reply_to(Request::SetFailover(request.clone())).await;
+        if written.status != StatusCode::OK {
+            let body = ReplyBody::Text("failed to write failover key into DCS".to_owned());
+            return Err(Reply { body, ..written }.into());
+        }
         if !immediate {
             return Ok(ApiResponse::text(StatusCode::ACCEPTED, format!("{} scheduled", title(kind))));
         }
         Ok(match pending.outcome(reports, self.agent.now().mono).await {
             Outcome::NewLeader(leader) => ApiResponse::text(StatusCode::OK, pending.success(&leader)),
             Outcome::Withdrawn => self.explain_failure(&request, &cluster).await,
-            Outcome::Pending => ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, pending.unknown()),
+            Outcome::Pending => ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, pending.unknown()).indeterminate(),
         })
     }
 

@@ -9,7 +9,9 @@ use hyper::body::Incoming;
 use hyper::{Request as HttpRequest, StatusCode};
 use serde_json::Value;
 use tamada_model::document::{boolean, scalar_text};
-use tamada_model::{Document, FailoverKind, Reinitialize, Request, RestartConditions, Role, Schedule, Wall, units};
+use tamada_model::{
+    Document, FailoverKind, Reinitialize, Reply, Request, RestartConditions, Role, Schedule, Wall, units,
+};
 use tamada_wire::rest;
 use tamada_wire::time::{self, Parsed};
 use tokio::time::timeout;
@@ -64,13 +66,14 @@ impl<D: AgentHandle> Server<D> {
     }
 
     pub(super) async fn submit(&self, agent_request: Request) -> ApiResponse {
-        match timeout(REPLY_TIMEOUT, self.agent.submit(agent_request)).await {
-            Ok(reply) => reply.into(),
-            Err(_) => {
-                let text = format!("no answer within {} seconds; it may still be done", REPLY_TIMEOUT.as_secs());
-                ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, text)
-            }
-        }
+        self.reply_to(agent_request).await.into()
+    }
+
+    pub(super) async fn reply_to(&self, agent_request: Request) -> Reply {
+        timeout(REPLY_TIMEOUT, self.agent.submit(agent_request)).await.unwrap_or_else(|_| {
+            let text = format!("no answer within {} seconds; it may still be done", REPLY_TIMEOUT.as_secs());
+            Reply::text(503, text).indeterminate()
+        })
     }
 
     /// The response to an immediate restart has no timeout: it is sent when the restart has ended.

@@ -13,7 +13,7 @@ use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::format::Format;
 use crate::members::{self, Columns, NamedCluster};
-use crate::outcome::describe_call_error;
+use crate::outcome::{describe_call_error, warnings};
 use crate::selection;
 
 /// The member reads the configuration and then writes it. Each step may take `retry_timeout`, 10 s by default.
@@ -101,7 +101,10 @@ async fn configure(ctx: &Context, named: &NamedCluster, leader: &MemberName, pat
     let response = ctx.call(member, request).await.map_err(describe_call_error)?;
     match response.status {
         200 => Ok(()),
-        status => Err(format!("/config PATCH status code={status}, ({})", response.text())),
+        status => {
+            let causes: String = warnings(&response).map(|cause| format!("\n{cause}")).collect();
+            Err(format!("/config PATCH status code={status}, ({}){causes}", response.text()))
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use crate::clock;
 use crate::context::{Context, Request, require_done};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
-use crate::outcome::Outcomes;
+use crate::outcome::{Outcomes, describe_call_error, print_causes};
 use crate::selection::{self, Selection, choose_by_role, join_names};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,7 +57,9 @@ async fn flush_switchover(ctx: &mut Context, args: &Args) -> Result<(), Failure>
     for (name, member) in leader_first(&named) {
         let request = Request { method: Method::DELETE, path: "/switchover", body: None, timeout: REQUEST_TIMEOUT };
         match ctx.call(member, request).await {
-            Err(error) => ctx.console.warn(format_args!("Member {name} is not accessible: {error}")),
+            Err(error) => {
+                ctx.console.warn(format_args!("Member {name} is not accessible: {}", describe_call_error(error)))
+            }
             Ok(response) => match (response.status, response.text()) {
                 (status @ (200 | 404), body) => {
                     let outcome = if status == 200 { "Success" } else { "Failed" };
@@ -66,6 +68,7 @@ async fn flush_switchover(ctx: &mut Context, args: &Args) -> Result<(), Failure>
                 }
                 (status, body) => {
                     ctx.console.print(format_args!("Failed: member={name}, status_code={status}, ({body})"));
+                    print_causes(&mut ctx.console, &response);
                 }
             },
         }

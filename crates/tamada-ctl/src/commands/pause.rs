@@ -15,6 +15,7 @@ use crate::commands::reload::loop_wait;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
+use crate::outcome::{describe_call_error, print_causes};
 use crate::selection::join_names;
 
 /// The member needs one DCS write to change the configuration.
@@ -70,7 +71,9 @@ pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), F
     for (name, member) in leader_first(&named) {
         let request = Request { method: Method::PATCH, path: "/config", body: Some(&body), timeout: REQUEST_TIMEOUT };
         match ctx.call(member, request).await {
-            Err(error) => ctx.console.warn(format_args!("Member {name} is not accessible: {error}")),
+            Err(error) => {
+                ctx.console.warn(format_args!("Member {name} is not accessible: {}", describe_call_error(error)))
+            }
             Ok(response) => return report(ctx, args, &named, action, &response).await,
         }
     }
@@ -91,6 +94,7 @@ async fn report(
         (status, body) => {
             let verb = action.verb();
             ctx.console.print(format_args!("Failed: {verb} cluster management status code={status}, ({body})"));
+            print_causes(&mut ctx.console, response);
             if args.flag(WAIT) {
                 return Err(Failure::Reported);
             }

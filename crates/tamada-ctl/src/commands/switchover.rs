@@ -246,7 +246,7 @@ async fn execute(ctx: &mut Context, named: &NamedCluster, plan: &Plan) -> Result
             print_refusal(ctx, plan.action, &response);
             return Ok(());
         }
-        Err(error) => fall_back_to_dcs(ctx, named, plan, &error).await?,
+        Err(error) => fall_back_to_dcs(ctx, named, plan, error).await?,
     }
     let now = ctx.read_again(named).await?;
     members::show(&mut ctx.console, &now, Format::Pretty, Columns::AsNeeded);
@@ -255,7 +255,9 @@ async fn execute(ctx: &mut Context, named: &NamedCluster, plan: &Plan) -> Result
 
 fn print_refusal(ctx: &mut Context, action: Action, response: &Response) {
     let body = response.text();
-    let outcome = if body.contains("status unknown") { "result unknown" } else { "failed" };
+    // Patroni and older members say it only in the body.
+    let is_unknown = crate::outcome::is_indeterminate(response) || body.contains("status unknown");
+    let outcome = if is_unknown { "result unknown" } else { "failed" };
     ctx.console.print(format_args!("{} {outcome}, details: {}, {body}", action.title(), response.status));
     crate::outcome::print_causes(&mut ctx.console, response);
 }
@@ -299,9 +301,9 @@ async fn fall_back_to_dcs(
     ctx: &mut Context,
     named: &NamedCluster,
     plan: &Plan,
-    error: &CallError,
+    error: CallError,
 ) -> Result<(), Failure> {
-    ctx.console.warn(format_args!("The REST request failed: {error}"));
+    ctx.console.warn(format_args!("The REST request failed: {}", crate::outcome::describe_call_error(error)));
     ctx.console.warn("Failing over to DCS");
     let action = plan.action.name();
     ctx.console.print(format_args!(

@@ -1,6 +1,7 @@
 //! What members publish and what health checks answer: between HA cycles, without the DCS, and after its restore.
 
 use std::fs;
+use std::io::{Read as _, Write as _};
 
 use serde_json::{Value, json};
 
@@ -109,5 +110,24 @@ fn the_primary_stays_when_etcd_is_restored_and_when_it_is_wiped() {
             (all_there && key(&cluster, "leader") == "a").then_some(())
         });
         assert_eq!((cluster.wait_for_cluster(1), cluster.postmaster(0)), (0, postmaster));
+    }
+}
+
+/// A frozen etcd has received the write, and applies it when it continues.
+#[test]
+fn a_switchover_whose_write_is_not_confirmed_is_reported_as_unknown() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
+    cluster.set_timing(Timing { ttl: 60, loop_wait: 1, retry_timeout: 3 });
+    cluster.start_all();
+    let leader = cluster.wait_for_cluster(1);
+    cluster.freeze_dcs_for(leader);
+    let body = json!({"leader": cluster.members[leader].name}).to_string();
+    let mut stream = std::net::TcpStream::connect(("127.0.0.1", cluster.members[leader].rest)).expect("it listens");
+    write!(stream, "POST /switchover HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()).expect("it reads");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("it answers");
+    cluster.thaw_dcs_for(leader);
+    for part in ["HTTP/1.0 503 ", "Tamada-Outcome: unknown", "may still take effect", "failed to write failover key"] {
+        assert!(response.contains(part), "{response}");
     }
 }
