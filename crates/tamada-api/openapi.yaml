@@ -644,6 +644,10 @@ components:
             checksum: {type: string}
         reads_own_wal: {$ref: "#/components/schemas/Flag"}
         replication_state: {enum: [streaming, in archive recovery]}
+        logical_slots:
+          type: array
+          items: {type: string}
+          description: Tamada. The logical slots that a consumer could use after this standby's promotion.
         stuck: {type: string, description: Tamada. Why this standby cannot catch up.}
         replication:
           type: array

@@ -6,7 +6,8 @@
 use std::fmt;
 
 use crate::{
-    Cluster, Lsn, Member, MemberName, PeerResponse, PeerStatus, ShutdownPosition, SyncState, Timeline, WalBytes,
+    Cluster, Lsn, Member, MemberName, MissingSlots, PeerResponse, PeerStatus, ShutdownPosition, SyncState, Timeline,
+    WalBytes,
 };
 
 /// An upper bound on the WAL from the start of the shutdown checkpoint: one record of about 120 bytes, and possibly a
@@ -32,6 +33,8 @@ pub struct CandidateRule<'a> {
     /// `/history` does not describe the source of a standby cluster, so timelines are not compared with it.
     pub is_standby_cluster: bool,
     pub wal: RequiredWal,
+    /// The logical slots of which the candidate must have a usable copy.
+    pub slots: &'a [String],
 }
 
 /// How much WAL a candidate must have.
@@ -76,6 +79,7 @@ pub enum Obstacle {
     Restored,
     BoundByFailsafe,
     OtherHistory,
+    LacksSlots(MissingSlots),
     Lags { position: Lsn, leader: Lsn, maximum_lag: WalBytes },
     LacksLastWal { position: Lsn, needed: Lsn },
     TimelineBehind { theirs: Option<Timeline>, cluster: Timeline },
@@ -94,6 +98,7 @@ impl<'a> CandidateRule<'a> {
             checks_timeline: false,
             is_standby_cluster: false,
             wal: RequiredWal::Any,
+            slots: &[],
         }
     }
 
@@ -131,6 +136,7 @@ impl<'a> CandidateRule<'a> {
             .or((self.checks_restored && status.restored).then_some(Obstacle::Restored))
             .or(status.failsafe_active.then_some(Obstacle::BoundByFailsafe))
             .or(self.has_other_wal(status).then_some(Obstacle::OtherHistory))
+            .or_else(|| status.missing_slots(self.slots).map(Obstacle::LacksSlots))
             .or_else(|| self.missing_wal(status))
             .or_else(|| self.old_timeline(status))
     }
@@ -173,6 +179,16 @@ impl<'a> CandidateRule<'a> {
 }
 
 impl Obstacle {
+    /// What an operator can do about [`Obstacle::LacksSlots`].
+    pub const SLOTS_HINT: &'static str = "wait for the copy (tamadactl doctor shows it), name a candidate that has it, or \
+        give up the slot with: tamadactl failover --candidate NAME";
+
+    /// Whether this member rules out a switchover that names no candidate. The leader race does not compare slots, so
+    /// the member could win it.
+    pub fn blocks_open_race(&self) -> bool {
+        matches!(self, Obstacle::LacksSlots(_))
+    }
+
     /// The words that follow the member's name in the log. They are Patroni's, where Patroni has the same check.
     pub fn summary(&self) -> &'static str {
         match self {
@@ -186,6 +202,7 @@ impl Obstacle {
             Obstacle::Restored => "was restored from a backup, and has not caught up since",
             Obstacle::BoundByFailsafe => "is still bound to a primary in failsafe mode",
             Obstacle::OtherHistory => "has WAL that is not in this leader's history",
+            Obstacle::LacksSlots(_) => "has no usable copy of a logical slot",
             Obstacle::Lags { .. } | Obstacle::LacksLastWal { .. } => "exceeds maximum replication lag",
             Obstacle::TimelineBehind { .. } => "is behind the cluster timeline",
         }
@@ -196,6 +213,9 @@ impl Obstacle {
         if let Obstacle::TimelineBehind { theirs, cluster } = self {
             let theirs = theirs.map_or(0, Timeline::number);
             return format!("Timeline {theirs} of member {name} is behind the cluster timeline {cluster}");
+        }
+        if let Obstacle::LacksSlots(_) = self {
+            return format!("Member {name} {self}");
         }
         format!("Member {name} {}", self.summary())
     }
@@ -212,6 +232,7 @@ impl fmt::Display for Obstacle {
             Obstacle::NotRunning => f.write_str("reports no WAL position: its PostgreSQL is down or does not respond"),
             Obstacle::WatchdogFailed => f.write_str("cannot use its required watchdog or guard"),
             Obstacle::OtherHistory => f.write_str("has WAL that is not in the leader's history"),
+            Obstacle::LacksSlots(slots) => write!(f, "has no usable copy of {slots}"),
             Obstacle::Lags { position, leader, maximum_lag } => write!(
                 f,
                 "is {} behind the leader ({position} < {leader}); maximum_lag_on_failover is {}",

@@ -230,6 +230,9 @@ pub struct Status {
     pub optime: Lsn,
     pub slots: BTreeMap<String, Lsn>,
     pub retain_slots: Vec<String>,
+    /// The logical slots that are meant to outlive the primary: permanent ones and failover slots. Patroni does not
+    /// write this field.
+    pub logical_slots: Vec<String>,
     /// The timeline of `optime`. Neither Patroni nor a standby leader writes it.
     pub timeline: Option<Timeline>,
     /// The fingerprint of that timeline, or of the previous one if the leader stopped before publishing it.

@@ -290,6 +290,8 @@ pub struct Live {
     pub recovery: RecoveryStatus,
     pub replication: Vec<WalSender>,
     pub slots: Vec<Slot>,
+    /// The failover slots (PostgreSQL 17 and later) that are valid on a primary, or ready for a promotion on a standby.
+    pub failover_slots: Vec<String>,
     /// The current setting; empty when none. Versions before 12: from the recovery configuration.
     pub restore_command: String,
     pub synchronous: Synchronous,
@@ -331,6 +333,13 @@ impl Live {
         } else {
             None
         }
+    }
+
+    /// The logical slots that a consumer can use here, on a standby after its promotion. A former primary's own failover
+    /// slot does not count, because it is about to be dropped.
+    pub fn logical_slots(&self) -> impl Iterator<Item = &String> {
+        let others = self.slots.iter().filter(|slot| slot.logical && !slot.failover && !slot.is_lost());
+        others.map(|slot| &slot.name).chain(&self.failover_slots)
     }
 
     pub fn stuck(&self) -> Option<&Stuck> {
@@ -580,6 +589,8 @@ pub struct PeerStatus {
     pub failsafe_unknown: bool,
     /// It may have confirmed commits before it was restored from a backup, and lack them now.
     pub restored: bool,
+    /// A standby's [`Live::logical_slots`]. `None` if it does not report them, as Patroni never does.
+    pub logical_slots: Option<Vec<String>>,
     /// The body, for the log line.
     pub body: Value,
 }
@@ -589,6 +600,11 @@ impl PeerStatus {
     /// [`crate::Tags::promotion_obstacle`].
     pub fn promotion_obstacle(&self, leaderless: bool) -> Option<crate::Obstacle> {
         self.tags.promotion_obstacle(leaderless).or(self.watchdog_failed.then_some(crate::Obstacle::WatchdogFailed))
+    }
+
+    /// Those of the `required` logical slots that the peer's promotion is known to lose.
+    pub fn missing_slots(&self, required: &[String]) -> Option<crate::MissingSlots> {
+        crate::MissingSlots::among(required, self.logical_slots.as_ref()?)
     }
 
     /// Whether the peer may be bound to a primary in failsafe mode.

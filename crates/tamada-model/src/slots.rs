@@ -1,5 +1,7 @@
 //! The replication slots that a server should have. The core plans them, and `tamada-postgres` applies the plan.
 
+use std::fmt;
+
 use crate::{Document, Lsn, Timeline, TimelineFingerprint, UpstreamMember};
 
 /// The wanted slots of the local server. A listed slot is never dropped.
@@ -104,4 +106,22 @@ pub struct CopiedSlots {
     pub to_copy: Vec<String>,
     /// Copied, but the catalog rows that they need may already have been removed.
     pub unverified: Vec<String>,
+}
+
+/// Logical slots of the primary that a standby has no usable copy of. There is at least one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MissingSlots(Vec<String>);
+
+impl MissingSlots {
+    pub fn among(required: &[String], usable: &[String]) -> Option<Self> {
+        let missing: Vec<_> = required.iter().filter(|name| !usable.contains(name)).cloned().collect();
+        (!missing.is_empty()).then_some(Self(missing))
+    }
+}
+
+impl fmt::Display for MissingSlots {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let plural = if self.0.len() > 1 { "s" } else { "" };
+        write!(f, "the logical slot{plural} {}", self.0.join(", "))
+    }
 }

@@ -86,6 +86,7 @@ fn live(standing: RecoveryStatus) -> Live {
         recovery: standing,
         replication: Vec::new(),
         slots: Vec::new(),
+        failover_slots: Vec::new(),
         synchronous: tamada_model::Synchronous::default(),
         restore_command: String::new(),
     }

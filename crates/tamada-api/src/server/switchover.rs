@@ -103,20 +103,6 @@ impl<D: AgentHandle> Server<D> {
         let refusal = format!("{} is not possible: no good candidates have been found", kind.short_name());
         Err(ApiResponse::WithWarnings(Box::new(impossible(refusal)), reasons(request, report, cluster, &responses)))
     }
-
-    async fn write(&self, request: FailoverRequest) -> Result<(), ApiResponse> {
-        let failed = || ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, "failed to write failover key into DCS");
-        match self.submit(Request::SetFailover(request)).await {
-            ApiResponse::StatusOnly(status) | ApiResponse::Body { status, .. } if status.is_success() => Ok(()),
-            ApiResponse::StatusOnly(_)
-            | ApiResponse::Body { .. }
-            | ApiResponse::Accepted(_)
-            | ApiResponse::Unauthorized(_)
-            | ApiResponse::ErrorPage(_)
-            | ApiResponse::WithWarnings(..)
-            | ApiResponse::WithHeaders(..) => Err(failed()),
-        }
-    }
 }
 
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -253,6 +239,7 @@ fn leaders_rule<'a>(kind: FailoverKind, report: &Report, cluster: &'a Cluster) -
             leader: cluster.status.optime.max(own),
             maximum_lag: WalBytes::new(report.maximum_lag_on_failover),
         },
+        slots: if kind == FailoverKind::Switchover { &cluster.status.logical_slots } else { &[] },
         ..CandidateRule::new(cluster)
     }
 }
@@ -265,14 +252,20 @@ fn reasons(
     responses: &BTreeMap<MemberName, PeerResponse>,
 ) -> Vec<String> {
     let rule = leaders_rule(request.kind(), report, cluster);
+    let obstacles = requested_members(request, cluster);
+    let obstacles: Vec<_> =
+        obstacles.map(|(name, key)| (name, rule.obstacle(name, key, responses.get(name)))).collect();
+    let is_blocked = obstacles.iter().flat_map(|(_, obstacle)| obstacle).any(Obstacle::blocks_open_race);
     let mut lines = Vec::new();
-    for (name, member) in requested_members(request, cluster) {
-        match rule.obstacle(name, member, responses.get(name)) {
+    for (name, obstacle) in obstacles {
+        match obstacle {
             Some(Obstacle::IsLeader) if request.candidate.is_none() => {}
             Some(obstacle) => lines.push(format!("{name} {obstacle}")),
+            None if is_blocked => lines.push(format!("{name} can take over if it is named as the candidate")),
             None => lines.push(format!("{name} is a candidate now; the leader's log says why it did not take over")),
         }
     }
+    lines.extend(is_blocked.then(|| format!("Hint: {}", Obstacle::SLOTS_HINT)));
     lines
 }
 

@@ -128,6 +128,9 @@ impl Fixture {
                     self.cluster.status.slots.insert(name, at);
                 }
             }
+            ("logical", "slots") => {
+                self.cluster.status.logical_slots = tokens.rest().split(", ").map(Into::into).collect();
+            }
             ("kept", "slots") => self.cluster.status.retain_slots = tokens.rest().split(", ").map(Into::into).collect(),
             ("sync", "") => self.cluster.sync = parse::sync(&mut tokens),
             ("commits", "") => parse::sync_parameter(&mut tokens, &mut self.facts),

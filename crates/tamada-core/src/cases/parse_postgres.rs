@@ -75,6 +75,7 @@ struct Extra {
     replay_paused: bool,
     stuck: Option<Stuck>,
     slots: Vec<Slot>,
+    failover_slots: Vec<String>,
 }
 
 /// Parses the local PostgreSQL and this member's tags.
@@ -209,6 +210,8 @@ impl LocalPostgres {
             let name = tokens.word().to_owned();
             let restart_lsn = tokens.eat("from").then(|| tokens.lsn());
             self.live.slots.push(Slot { name, restart_lsn, ..Slot::default() });
+        } else if tokens.eat("failover slot") {
+            self.live.failover_slots.push(tokens.word().to_owned());
         } else if tokens.eat("logical slot") {
             let name = tokens.word().to_owned();
             let confirmed_flush_lsn = tokens.eat("from").then(|| tokens.lsn());
@@ -318,6 +321,7 @@ impl LocalPostgres {
             recovery: standing,
             replication: Vec::new(),
             slots: self.live.slots.clone(),
+            failover_slots: self.live.failover_slots.clone(),
             synchronous: tamada_model::Synchronous { checkpointer_idle: true, ..Default::default() },
             restore_command: if self.live.from_archive { "cp /archive/%f %p".into() } else { String::new() },
         }))
@@ -425,6 +429,8 @@ pub fn peer(name: &MemberName, tokens: &mut Tokens<'_>) -> Peer {
             status.replays_local_wal = true;
         } else if tokens.eat("restored a backup") {
             status.restored = true;
+        } else if tokens.eat("copy of slot") {
+            status.logical_slots.get_or_insert_default().push(tokens.word().to_owned());
         } else if tokens.eat("failsafe unknown") {
             status.failsafe_unknown = true;
         } else if tokens.eat("fingerprint") {

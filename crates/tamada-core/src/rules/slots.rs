@@ -3,6 +3,7 @@
 
 mod permanent;
 mod publish;
+mod survival;
 mod when_to_copy;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ use publish::may_advance_to;
 
 pub use permanent::configuration_errors;
 pub use publish::{current_member_slots, is_status_due, positions, status};
+pub use survival::{lost_by_promotion, must_survive};
 pub use when_to_copy::{copy, unproven};
 
 /// `None` if `/config` is missing, or if slots are disabled and none exist.

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use tamada_model::{
     CandidateRule, Cluster, FailoverKind, FailoverRequest, FinalPosition, Live, Lsn, MAX_SHUTDOWN_RECORD, Member,
-    MemberName, Members, PeerResponse, PeerStatus, RequiredWal, Timeline, Versioned, WalBytes,
+    MemberName, Members, Obstacle, PeerResponse, PeerStatus, RequiredWal, Timeline, Versioned, WalBytes,
 };
 
 use crate::rules::race::Candidacy;
 use crate::rules::schedule::{Due, due};
 use crate::rules::synchronous::election::sync_voters;
 use crate::rules::upstream::leads_standby_cluster;
-use crate::rules::{failsafe, race};
+use crate::rules::{failsafe, race, slots};
 use crate::types::decision::{Fact, Housekeeping, Ineligible, Note};
 use crate::types::state::CaughtUp;
 use crate::types::view::View;
@@ -415,7 +415,10 @@ pub struct SuccessorQuery<'a> {
 }
 
 pub fn find_successors(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuery<'_>) -> Successors {
-    let rule = candidate_rule(view, cluster, wanted.must_have);
+    // Slots count only before PostgreSQL is stopped. A manual failover accepts their loss.
+    let keeps_slots = wanted.kind == FailoverKind::Switchover && wanted.must_have.is_none();
+    let slots = slots::must_survive(view).filter(|_| keeps_slots).unwrap_or_default();
+    let rule = CandidateRule { slots: &slots, ..candidate_rule(view, cluster, wanted.must_have) };
     let mut candidates: Members = cluster.members.clone();
     candidates.retain(|name, member| {
         wanted.candidate.is_none_or(|named| named == name) && rule.obstacles_in_keys(name, member).next().is_none()
@@ -428,12 +431,19 @@ pub fn find_successors(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuer
         return Successors::Ask(Fact::Peers(race::peer_queries(view, cluster, &candidates)));
     };
     let mut notes = Vec::new();
-    let mut successors = 0;
+    let (mut successors, mut is_blocked) = (0, false);
     for name in candidates.keys() {
         match rule.obstacle_in_response(answers.get(name)) {
             None => successors += 1,
-            Some(obstacle) => notes.push(Note::info(obstacle.log_line(name))),
+            Some(obstacle) => {
+                is_blocked |= obstacle.blocks_open_race();
+                notes.push(Note::info(obstacle.log_line(name)));
+            }
         }
+    }
+    if is_blocked {
+        notes.push(Note::info(format!("Hint: {}", Obstacle::SLOTS_HINT)));
+        return Successors::No(notes);
     }
     if let Some(note) = quorum_missed(view, cluster, wanted, successors) {
         notes.push(note);
@@ -467,6 +477,7 @@ fn candidate_rule<'a>(view: &'a View<'_>, cluster: &'a Cluster, must_have: Optio
         is_standby_cluster: view.settings.standby_cluster.is_some(),
         wal: must_have
             .map_or(RequiredWal::Near { leader: leaders_position(view, cluster), maximum_lag }, RequiredWal::All),
+        slots: &[],
     }
 }
 

@@ -230,6 +230,7 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
         .update(StateUpdate::Promoting)
         .notes(data_loss_note(view))
         .notes(slots::unproven(view))
+        .notes(slots::lost_by_promotion(view, cluster))
         .into()
 }
 

@@ -147,7 +147,8 @@ async fn choose_candidate(
     check_candidate(named, &candidate, &candidates)?;
     warn_about_addresses(ctx, &named.cluster, action, std::slice::from_ref(&candidate)).await;
     if action == Action::Failover {
-        for line in potential_loss::describe(named, &candidate) {
+        let slots = potential_loss::slots(ctx, named, &candidate).await;
+        for line in potential_loss::describe(named, &candidate).into_iter().chain(slots) {
             ctx.console.print_error(&format!("Warning: {line}"));
         }
     }

@@ -14,7 +14,7 @@ pub(crate) async fn query(client: &mut Client) -> Result<Live, PgError> {
     let version = client.version;
     let mut sets = client.query(&sql(version.major())).await?.into_iter();
     let mut next = || sets.next().unwrap_or_default();
-    let (state, senders, slots) = (next(), next(), next());
+    let (state, senders, slots, failover_slots) = (next(), next(), next(), next());
     let row = state.into_iter().next().unwrap_or_default();
     Ok(Live {
         server_version: version,
@@ -22,6 +22,7 @@ pub(crate) async fn query(client: &mut Client) -> Result<Live, PgError> {
         recovery: role_state(&row),
         replication: senders.iter().map(sender).collect(),
         slots: slots_from(&slots),
+        failover_slots: failover_slots.iter().map(|row| row.text(0)).collect(),
         restore_command: row.text(8),
         synchronous: synchronous(&row),
     })
@@ -74,8 +75,15 @@ fn slots_sql(major: PgMajor) -> String {
     )
 }
 
+/// A standby's copy stays temporary until the primary's slot needs nothing that the standby lacks. A promotion drops
+/// temporary copies.
+const FAILOVER_SLOTS: &str = "\
+SELECT slot_name FROM pg_replication_slots
+ WHERE failover AND NOT temporary AND invalidation_reason IS NULL AND (synced OR NOT pg_is_in_recovery())";
+
 fn sql(major: PgMajor) -> String {
-    format!("{STATE}\n{SENDERS}\n{}", slots_sql(major))
+    let failover_slots = if major >= PgMajor::of(17) { FAILOVER_SLOTS } else { "" };
+    format!("{STATE}\n{SENDERS}\n{};\n{failover_slots}", slots_sql(major))
 }
 
 fn role_state(row: &Row) -> RecoveryStatus {

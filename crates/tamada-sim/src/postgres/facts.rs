@@ -171,6 +171,7 @@ impl PgModel {
             recovery: standing,
             replication: self.senders(host, node),
             slots: files.slots.values().cloned().collect(),
+            failover_slots: Vec::new(),
             synchronous: Synchronous {
                 names: node.sync.to_model(),
                 commits: SyncCommits::Flushed,

@@ -26,6 +26,7 @@ fn read_status_field(status: &mut Status, key: &str, value: Value) {
         "optime" => status.optime = lsn(&value).unwrap_or_default(),
         "slots" => status.slots = parse_slots(&value),
         "retain_slots" => status.retain_slots = parse_names(&value),
+        "logical_slots" => status.logical_slots = parse_names(&value),
         "timeline" => status.timeline = parse_timeline(&value),
         "origin" => status.fingerprint = parse_fingerprint(&value),
         "ended" => status.ended = value == Value::Bool(true),
@@ -43,6 +44,9 @@ pub fn status_json(status: &Status) -> String {
             let mut names = status.retain_slots.clone();
             names.sort();
             object.put("retain_slots", names);
+        }
+        if !status.logical_slots.is_empty() {
+            object.put("logical_slots", status.logical_slots.clone());
         }
         object.put_some("timeline", status.timeline.map(Timeline::number));
         object.put_some("origin", status.fingerprint.map(fingerprint_object));

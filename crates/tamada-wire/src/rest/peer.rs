@@ -7,6 +7,7 @@ use tamada_model::document::truthy;
 use tamada_model::{Lsn, PeerResponse, PeerStatus, Role, Tags, Timeline};
 
 use crate::keys;
+use crate::record::Json;
 
 pub fn parse_peer_status(body: &[u8]) -> PeerResponse {
     let body: Value = match serde_json::from_slice(body) {
@@ -51,6 +52,7 @@ fn peer_status(body: Value) -> Result<PeerStatus, &'static str> {
         failsafe_active: field("failsafe_mode_is_active").is_some(),
         failsafe_unknown: field("failsafe_mode_is_unknown").is_some(),
         restored: field("restored").is_some(),
+        logical_slots: body.get("logical_slots").and_then(Json::from_json),
         body,
     })
 }

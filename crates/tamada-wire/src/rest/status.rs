@@ -2,7 +2,8 @@
 
 use serde_json::{Value, json};
 use tamada_model::{
-    AgentVersion, FailedReinitialize, GuardStatus, Live, LocalWal, Lsn, Mono, Report, Standby, Timeline, WalSender,
+    AgentVersion, FailedReinitialize, GuardStatus, Live, LocalWal, Lsn, Mono, PgMajor, Report, Standby, Timeline,
+    WalSender,
 };
 
 use super::{StatusView, TimedFlags};
@@ -34,12 +35,21 @@ fn put_postgres(view: &StatusView, live: &Live, fields: &mut Fields) {
     fields.put_some("origin", view.fingerprint().map(keys::fingerprint_object));
     fields.put_flag("reads_own_wal", view.standby().is_some_and(|standby| standby.local_wal != LocalWal::Replayed));
     fields.put_some("replication_state", view.replication_state());
+    fields.put_some("logical_slots", logical_slots(view, live));
     fields.put_some("stuck", live.stuck().map(ToString::to_string));
     if !live.replication.is_empty() {
         fields.put("replication", live.replication.iter().map(wal_sender).collect::<Value>());
     }
     fields.put_flag("sync_standby", view.is_sync_standby());
     fields.put_flag("quorum_standby", view.is_quorum_standby());
+}
+
+/// A standby's usable logical slots, if the cluster can have any that must survive. A failover slot may be newer than
+/// this member's view of `/status`.
+fn logical_slots(view: &StatusView, live: &Live) -> Option<Value> {
+    let is_published = view.report().cluster.as_ref().is_some_and(|cluster| !cluster.status.logical_slots.is_empty());
+    let matters = is_published || live.server_version.major() >= PgMajor::of(17);
+    (matters && !live.is_primary()).then(|| live.logical_slots().cloned().collect())
 }
 
 /// The leader race needs this member's position on the former leader's timeline, which is at most a few promotions

@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::cluster::{TestCluster, wait};
+use crate::cluster::{TestCluster, pg_bin, wait};
 use crate::dcs::DcsKind;
 use crate::processes::signal;
 
@@ -162,4 +162,53 @@ fn an_invalidated_slot_is_logged_once_and_causes_no_restart() {
 
     cluster.sql(0, "select pg_drop_replication_slot('cdc')").expect("the slot is inactive");
     (0..2).for_each(|index| wait("it is made again, and copied", || has_slot(&cluster, index)));
+}
+
+/// A former primary drops its failover slot, and gets no usable copy while the consumer stands still.
+#[test]
+fn a_switchover_does_not_lose_a_failover_slot() {
+    let Some(programs) = std::env::var_os("TAMADA_TEST_PG17_BIN") else {
+        return assert!(std::env::var_os("CI").is_none(), "TAMADA_TEST_PG17_BIN is not set");
+    };
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
+    for index in 0..2 {
+        let text = std::fs::read_to_string(cluster.config(index)).expect("it was written");
+        let text = text.replace(&pg_bin().display().to_string(), &programs.to_string_lossy());
+        let synchronizes =
+            "wal_level: logical, sync_replication_slots: 'on', hot_standby_feedback: 'on', shared_buffers";
+        std::fs::write(cluster.config(index), text.replace("shared_buffers", synchronizes)).expect("it is writable");
+    }
+    cluster.start(0);
+    cluster.wait_for_cluster(0);
+    let create = "select pg_create_logical_replication_slot('cdc', 'test_decoding', false, false, true)";
+    cluster.sql(0, create).expect("the primary is writable");
+    cluster.start(1);
+    cluster.wait_for_cluster(1);
+    let await_copy = |primary: usize| {
+        wait("the standby has a usable copy", || {
+            cluster.sql(primary, "select pg_log_standby_snapshot()").ok()?;
+            cluster.sql(primary, "select pg_replication_slot_advance('cdc', pg_current_wal_lsn())").ok()?;
+            (cluster.status(1 - primary)?["logical_slots"] == json!(["cdc"])).then_some(())
+        });
+    };
+    let change_leader = |command, candidate| cluster.ctl(0, &[command, "--candidate", candidate, "--force"]).0;
+    await_copy(0);
+    cluster.sql(0, "create table t (n int); insert into t values (1)").expect("the primary is writable");
+    assert!(change_leader("switchover", "b").contains("Successfully switched over"));
+    assert_eq!(cluster.wait_for_cluster(1), 1);
+
+    wait("doctor names the member", || {
+        let findings = cluster.ctl(0, &["doctor"]).0;
+        findings.contains("a has no usable copy of the logical slot cdc").then_some(())
+    });
+    let (postmaster, refusal) = (cluster.postmaster(1), change_leader("switchover", "a"));
+    assert!(refusal.contains("a has no usable copy of the logical slot cdc\nHint: "), "{refusal}");
+    assert_eq!((cluster.leader(), cluster.postmaster(1)), (Some(1), postmaster));
+
+    // A manual failover gives the slot up, and says so.
+    let output = change_leader("failover", "a");
+    assert!(output.contains("Warning: a has no usable copy of the logical slot cdc"), "{output}");
+    assert_eq!(cluster.wait_for_cluster(1), 0);
+    assert!(cluster.log(0).contains("this promotion loses the logical slot cdc"));
+    assert!(!cluster.log(1).contains("this promotion loses"));
 }

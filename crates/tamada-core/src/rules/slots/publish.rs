@@ -8,7 +8,7 @@ use tamada_model::{Cluster, Lsn, Mono, Slot, Status};
 use crate::rules::divergence::timelines_collide;
 use crate::types::view::View;
 
-use super::{can_advance_slots, others, retains_member_slots};
+use super::{can_advance_slots, others, retains_member_slots, survival};
 
 pub fn status(view: &View<'_>, cluster: &Cluster) -> Option<Status> {
     let (optime, slots) = (view.wal_position()?, positions(view)?);
@@ -18,7 +18,8 @@ pub fn status(view: &View<'_>, cluster: &Cluster) -> Option<Status> {
     let origin = fingerprints.into_iter().flatten().find(|origin| Some(origin.timeline) == view.timeline());
     // A standby leader may have received WAL on a later timeline than it has replayed, so it publishes no timeline.
     let timeline = view.timeline().filter(|_| view.is_primary());
-    Some(Status { optime, slots, retain_slots: retained(view, cluster), timeline, fingerprint: origin, ended: false })
+    let (retain_slots, logical_slots) = (retained(view, cluster), survival::published(view, cluster));
+    Some(Status { optime, slots, retain_slots, logical_slots, timeline, fingerprint: origin, ended: false })
 }
 
 /// Whether the leader has to write `/status` in this cycle, although its lease needs no renewal yet.
@@ -27,7 +28,8 @@ pub fn status(view: &View<'_>, cluster: &Cluster) -> Option<Status> {
 /// writes nothing, and cycles in quick succession share one write unless the set of slots has changed.
 pub fn is_status_due(view: &View<'_>, cluster: &Cluster, last_renewal: Mono) -> bool {
     let Some(current) = status(view, cluster).filter(|current| *current != cluster.status) else { return false };
-    let same_slots = current.slots.keys().eq(cluster.status.slots.keys());
+    let same_slots =
+        current.slots.keys().eq(cluster.status.slots.keys()) && current.logical_slots == cluster.status.logical_slots;
     !same_slots || view.now.mono.since(last_renewal) >= view.settings.loop_wait / 10
 }
 

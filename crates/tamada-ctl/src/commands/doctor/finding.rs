@@ -97,6 +97,7 @@ codes! {
     BackupTooOld = "backup-too-old",
     SlotRetainsWal = "slot-retains-wal",
     SlotLost = "slot-lost",
+    SlotNotCopied = "slot-not-copied",
     DiskSpaceLow = "disk-space-low",
     CertificateExpiring = "certificate-expiring",
     CertificateUnreadable = "certificate-unreadable",

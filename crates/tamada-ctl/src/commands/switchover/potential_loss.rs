@@ -1,7 +1,12 @@
-//! What a manual failover to a candidate would lose, according to the positions in the DCS.
+//! What a manual failover to a candidate would lose: WAL, according to the positions in the DCS, and logical slots.
 
-use tamada_model::{Lsn, Member, MemberName};
+use std::time::Duration;
 
+use hyper::Method;
+use tamada_model::{Lsn, Member, MemberName, PeerResponse};
+use tamada_wire::rest::parse_peer_status;
+
+use crate::context::{Context, Request};
 use crate::members::NamedCluster;
 
 /// The warnings to show before the confirmation. A cluster that has never published a position gets none.
@@ -48,4 +53,16 @@ fn position(named: &NamedCluster, member: &Member) -> Option<Lsn> {
         true => position,
         false => named.cluster.effective_position(member.timeline, position),
     })
+}
+
+/// The logical slots that the candidate's promotion would lose. A candidate that is slow to respond is left out.
+pub async fn slots(ctx: &Context, named: &NamedCluster, candidate: &MemberName) -> Option<String> {
+    let required = &named.cluster.status.logical_slots;
+    let member = named.cluster.member(candidate).filter(|_| !required.is_empty())?;
+    let request = Request { method: Method::GET, path: "/patroni", body: None, timeout: Duration::from_secs(2) };
+    let PeerResponse::Answered(status) = parse_peer_status(&ctx.call(member, request).await.ok()?.body) else {
+        return None;
+    };
+    let slots = status.missing_slots(required)?;
+    Some(format!("{candidate} has no usable copy of {slots}. The consumer must be resynchronized after this failover"))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{WalBytes, rough_duration};
+use tamada_model::{PeerResponse, WalBytes, rough_duration};
 
 use super::{Input, elapsed, host, server};
 use crate::commands::doctor::finding::{Code, Findings, Status};
@@ -91,7 +91,25 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
     message
 }
 
+/// Every member that can be promoted needs a copy of the logical slots that are meant to outlive the primary.
+fn slot_copies(input: &Input<'_>, findings: &mut Findings) {
+    let required = &input.cluster.keys.status.logical_slots;
+    for member in input.cluster.members.iter().filter(|member| !member.key.tags.nofailover()) {
+        let (name, PeerResponse::Answered(status)) = (member.name.as_str(), &member.status) else { continue };
+        let Some(slots) = status.missing_slots(required) else { continue };
+        let message = format!(
+            "{name} has no usable copy of {slots}: a switchover to it is refused, and a failover loses the slot"
+        );
+        let hint = format!(
+            "a copy becomes usable once the consumer has advanced; a failover slot also needs sync_replication_slots \
+             and hot_standby_feedback. If this lasts, see the logs of the agent and of PostgreSQL on {name}"
+        );
+        findings.add(Status::Warning, Code::SlotNotCopied, message).on(name).hint(hint);
+    }
+}
+
 pub fn slots(input: &Input<'_>, findings: &mut Findings) -> String {
+    slot_copies(input, findings);
     let mut most = 0;
     for (name, server) in input.each(findings, server) {
         for slot in &server.slots {

@@ -1,0 +1,39 @@
+//! The logical slots that are meant to outlive the primary: permanent ones, which the agents copy to the standbys, and
+//! failover slots, which PostgreSQL copies. A switchover keeps them, and a promotion reports those that it loses.
+
+use tamada_model::{Cluster, MissingSlots, PermanentSlot};
+
+use crate::types::decision::Note;
+use crate::types::view::View;
+
+/// `None` unless PostgreSQL runs as a primary.
+pub fn must_survive(view: &View<'_>) -> Option<Vec<String>> {
+    let live = view.live().filter(|live| live.is_primary())?;
+    let is_permanent = |name: &String| {
+        view.settings.use_slots
+            && matches!(view.settings.permanent_slots.get(name), Some(PermanentSlot::Logical { .. }))
+    };
+    let names = live.logical_slots().filter(|name| is_permanent(name) || live.failover_slots.contains(name));
+    let mut names: Vec<String> = names.cloned().collect();
+    names.sort();
+    Some(names)
+}
+
+/// The list for `/status`. A lock holder keeps the former primary's until it is promoted. A standby cluster has none.
+pub fn published(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
+    must_survive(view).unwrap_or_else(|| match view.settings.standby_cluster {
+        Some(_) => Vec::new(),
+        None => cluster.status.logical_slots.clone(),
+    })
+}
+
+/// The warning for a promotion. A former primary that is promoted again still has its own failover slots.
+pub fn lost_by_promotion(view: &View<'_>, cluster: &Cluster) -> Option<Note> {
+    let live = view.live()?;
+    let own = live.slots.iter().filter(|slot| slot.failover && !slot.is_lost()).map(|slot| &slot.name);
+    let usable: Vec<String> = live.logical_slots().chain(own).cloned().collect();
+    let lost = MissingSlots::among(&cluster.status.logical_slots, &usable)?;
+    Some(Note::warning(format!(
+        "this promotion loses {lost}, of which this member has no usable copy; resynchronize the consumer"
+    )))
+}
