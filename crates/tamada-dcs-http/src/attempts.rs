@@ -38,6 +38,7 @@ pub struct Attempts {
     nodes: usize,
     done: usize,
     backoff: Backoff,
+    next_round: Deadline,
     maybe_done: bool,
     /// The most recent errors, at most as many as there are nodes.
     errors: Vec<String>,
@@ -45,7 +46,15 @@ pub struct Attempts {
 
 impl Attempts {
     pub fn new(deadline: Deadline) -> Self {
-        Self { deadline, nodes: 1, done: 0, backoff: Backoff::default(), maybe_done: false, errors: Vec::new() }
+        Self {
+            deadline,
+            nodes: 1,
+            done: 0,
+            backoff: Backoff::default(),
+            next_round: Deadline::after(Duration::ZERO),
+            maybe_done: false,
+            errors: Vec::new(),
+        }
     }
 
     /// The deadline of the next attempt; `None` if no time is left.
@@ -68,11 +77,16 @@ impl Attempts {
         self.errors.push(reason);
     }
 
+    /// For a server that has sent `Retry-After`. The other servers of this round are tried meanwhile.
+    pub fn delay_next_round(&mut self, delay: Duration) {
+        self.next_round = self.next_round.max(Deadline::after(delay.min(self.deadline.left())));
+    }
+
     /// How long to wait before the next attempt: some time after each full round of failures, so that an unreachable
     /// DCS causes no busy loop.
     pub fn next_pause(&mut self) -> Duration {
         match self.done.is_multiple_of(self.nodes) {
-            true => self.backoff.next_pause().min(self.deadline.left()),
+            true => self.backoff.next_pause().max(self.next_round.left()).min(self.deadline.left()),
             false => Duration::ZERO,
         }
     }

@@ -10,8 +10,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tamada_net::clock::Deadline;
 
-use crate::client::{AttemptError, Outstanding, TIMED_OUT};
-use crate::{Answer, Attempts, Client, Endpoint, Error, Repeat, Request, Response, Verdict};
+use crate::client::{AttemptError, Outstanding, Route, TIMED_OUT};
+use crate::{Answer, Attempts, Client, Error, Repeat, Request, Response, Verdict};
 
 /// Keeps `Retry-After: 0` from causing a busy loop.
 const SHORTEST_DELAY: Duration = Duration::from_millis(50);
@@ -20,7 +20,8 @@ const SHORTEST_DELAY: Duration = Duration::from_millis(50);
 enum Outcome {
     Accepted(Response),
     Impossible(AttemptError),
-    NextEndpoint(String),
+    /// With the time for which the server has asked to be left alone.
+    NextEndpoint(String, Option<Duration>),
     RetryAfter(String, Duration),
 }
 
@@ -38,8 +39,8 @@ impl Client {
         let mut in_flight = FuturesUnordered::new();
         for number in 0_usize.. {
             let Some(share) = attempts.next(self.endpoints().count()) else { break };
-            let endpoint = self.current().map_err(|error| outstanding.error(request, error))?;
-            let target = endpoint.clone();
+            let route = self.current().map_err(|error| outstanding.error(request, error))?;
+            let target = route.clone();
             in_flight.push(async move { (number, self.attempt(&target, request, share, outstanding).await) });
             // First wait for this attempt, then for the pause after its failure. An earlier one may answer at any time.
             let (mut until, mut has_failed) = (share, false);
@@ -55,7 +56,7 @@ impl Client {
                     if request.repeat == Repeat::Never {
                         in_flight.clear();
                     }
-                    self.attempt_failed(&mut attempts, &endpoint, format!("{endpoint}: {TIMED_OUT}"));
+                    self.attempt_failed(&mut attempts, &route, format!("{}: {TIMED_OUT}", route.endpoint));
                     break;
                 };
                 let pause = match outcome(result, &classify, outstanding) {
@@ -64,9 +65,10 @@ impl Client {
                         return Ok(Answer { response, maybe_applied_earlier: outstanding.maybe_applied(request) });
                     }
                     Outcome::Impossible(error) => return Err(outstanding.error(request, error)),
-                    Outcome::NextEndpoint(_) | Outcome::RetryAfter(..) if finished != number => continue,
-                    Outcome::NextEndpoint(reason) => {
-                        self.attempt_failed(&mut attempts, &endpoint, reason);
+                    Outcome::NextEndpoint(..) | Outcome::RetryAfter(..) if finished != number => continue,
+                    Outcome::NextEndpoint(reason, retry_after) => {
+                        self.attempt_failed(&mut attempts, &route, reason);
+                        attempts.delay_next_round(retry_after.unwrap_or_default());
                         attempts.next_pause()
                     }
                     Outcome::RetryAfter(reason, delay) => {
@@ -83,8 +85,8 @@ impl Client {
         Err(outstanding.error(request, AttemptError::Failed(attempts.reason(self.name()))))
     }
 
-    fn attempt_failed(&self, attempts: &mut Attempts, endpoint: &Endpoint, reason: String) {
-        self.give_up_on(endpoint, &reason);
+    fn attempt_failed(&self, attempts: &mut Attempts, route: &Route, reason: String) {
+        self.give_up_on(route, &reason);
         attempts.failed(reason, false);
     }
 }
@@ -107,7 +109,7 @@ fn outcome(
 ) -> Outcome {
     let response = match result {
         Ok(response) => response,
-        Err(AttemptError::Failed(reason)) => return Outcome::NextEndpoint(reason),
+        Err(AttemptError::Failed(reason)) => return Outcome::NextEndpoint(reason, None),
         Err(error @ AttemptError::Impossible(_)) => return Outcome::Impossible(error),
     };
     let verdict = classify(&response);
@@ -116,7 +118,9 @@ fn outcome(
     }
     match verdict {
         Verdict::Accept => Outcome::Accepted(response),
-        Verdict::NextEndpoint { reason, .. } => Outcome::NextEndpoint(format!("{}: {reason}", response.endpoint)),
+        Verdict::NextEndpoint { reason, .. } => {
+            Outcome::NextEndpoint(format!("{}: {reason}", response.endpoint), response.retry_after())
+        }
         Verdict::RetryAfter { reason, delay } => Outcome::RetryAfter(format!("{}: {reason}", response.endpoint), delay),
     }
 }

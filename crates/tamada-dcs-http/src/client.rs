@@ -8,10 +8,10 @@ use http::header::{HOST, USER_AGENT};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use tamada_net::Stream;
-use tamada_net::address::authority;
+use tamada_net::address::host_header;
 use tamada_net::clock::{Deadline, boottime};
 use tamada_net::error_chain::chain;
-use tamada_net::resolver::Resolver;
+use tamada_net::resolver::Dial;
 use tamada_net::tls::{ClientOptions, PeerAlert, Reloading, TlsClient};
 use tokio::sync::watch;
 use tracing::{debug, info};
@@ -22,7 +22,8 @@ use crate::{Endpoint, Endpoints, Error, Repeat, Request, Response};
 pub(crate) const TIMED_OUT: &str = "timed out";
 /// A healthy host accepts a TCP connection well within this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-const MAX_IDLE_CONNECTIONS: usize = 3;
+/// Enough for the concurrent requests of one read of Kubernetes.
+const MAX_IDLE_CONNECTIONS: usize = 8;
 const MAX_IDLE: Duration = Duration::from_secs(45);
 /// A server may close an idle connection while a request is on its way, which leaves the outcome unknown. So a request
 /// that must not be repeated takes only a connection that is too fresh for any server's idle timeout.
@@ -47,7 +48,6 @@ struct Shared {
     name: &'static str,
     server_name: Option<String>,
     tls: Reloading<TlsClient>,
-    resolver: Resolver,
     endpoints: Mutex<Endpoints>,
     /// Each with the time of its last use; the most recent is last.
     idle: Mutex<Vec<(Connection, Duration)>>,
@@ -55,6 +55,13 @@ struct Shared {
     failures: watch::Sender<()>,
     /// The endpoint that the log last named as being in use.
     announced: Mutex<Option<Endpoint>>,
+}
+
+/// Where one attempt goes.
+#[derive(Clone)]
+pub(crate) struct Route {
+    pub endpoint: Endpoint,
+    dial: Dial,
 }
 
 /// Why an attempt has no response. Whether it was sent is counted in [`Outstanding`].
@@ -104,7 +111,6 @@ impl Client {
             name: options.name,
             server_name: options.server_name,
             tls: Reloading::lazy(options.tls),
-            resolver: Resolver::default(),
             endpoints: Mutex::new(Endpoints::new(options.endpoints)),
             idle: Mutex::default(),
             failures: watch::Sender::new(()),
@@ -119,27 +125,36 @@ impl Client {
 
     /// Makes one attempt on the given endpoint. A failure does not change which endpoint is in use.
     pub async fn send_to(&self, endpoint: &Endpoint, request: &Request, deadline: Deadline) -> Result<Response, Error> {
-        let outstanding = Outstanding::default();
-        let result = deadline.limit(self.attempt(endpoint, request, deadline, &outstanding)).await;
-        result.unwrap_or_else(|| Err(failure(endpoint, TIMED_OUT))).map_err(|error| outstanding.error(request, error))
+        let (route, outstanding) = (self.route(endpoint.clone()), Outstanding::default());
+        let result = deadline.limit(self.attempt(&route, request, deadline, &outstanding)).await;
+        result.unwrap_or_else(|| Err(failure(endpoint, TIMED_OUT))).map_err(|error| {
+            route.dial.failed();
+            outstanding.error(request, error)
+        })
     }
 
     pub(crate) fn name(&self) -> &'static str {
         self.0.name
     }
 
-    pub(crate) fn current(&self) -> Result<Endpoint, AttemptError> {
+    pub(crate) fn current(&self) -> Result<Route, AttemptError> {
         let unknown = || AttemptError::Failed(format!("no {} server is known", self.name()));
-        self.endpoints().current().cloned().ok_or_else(unknown)
+        let endpoint = self.endpoints().current().cloned().ok_or_else(unknown)?;
+        Ok(self.route(endpoint))
+    }
+
+    fn route(&self, endpoint: Endpoint) -> Route {
+        Route { dial: self.endpoints().dial(&endpoint), endpoint }
     }
 
     pub(crate) fn failures(&self) -> watch::Receiver<()> {
         self.0.failures.subscribe()
     }
 
-    /// Moves on to the next endpoint, unless a concurrent call already has.
-    pub(crate) fn give_up_on(&self, endpoint: &Endpoint, reason: &str) {
+    /// Moves on to the next endpoint and to this one's next address, unless a concurrent call already has.
+    pub(crate) fn give_up_on(&self, Route { endpoint, dial }: &Route, reason: &str) {
         debug!("a request to {} failed: {reason}", self.name());
+        dial.failed();
         locked(&self.0.idle).retain(|(connection, _)| connection.endpoint != *endpoint);
         let mut endpoints = self.endpoints();
         if endpoints.current() == Some(endpoint) {
@@ -160,31 +175,33 @@ impl Client {
     /// Only connecting is limited, by `connect_by`. The caller limits the wait for the response.
     pub(crate) async fn attempt(
         &self,
-        endpoint: &Endpoint,
+        route: &Route,
         request: &Request,
         connect_by: Deadline,
         outstanding: &Outstanding,
     ) -> Result<Response, AttemptError> {
-        self.finish(self.start(endpoint, request, connect_by, outstanding).await?).await
+        self.finish(self.start(route, request, connect_by, outstanding).await?).await
     }
 
     /// Sends the request and reads the head of the response.
     pub(crate) async fn start(
         &self,
-        endpoint: &Endpoint,
+        route: &Route,
         request: &Request,
         connect_by: Deadline,
         outstanding: &Outstanding,
     ) -> Result<Started, AttemptError> {
+        let endpoint = &route.endpoint;
         let message = message(endpoint, request)?;
         if let Some(connection) = self.take_idle(endpoint, request.repeat).await {
+            route.dial.set_address(connection.peer());
             match exchange(connection, message.clone(), outstanding).await {
                 // The fault may be the old connection's alone, so the endpoint gets another chance.
                 Err(_) if request.repeat != Repeat::Never => {}
                 result => return result,
             }
         }
-        let connection = connect_by.limit(self.connect(endpoint, connect_by)).await;
+        let connection = connect_by.limit(self.connect(route, connect_by)).await;
         exchange(connection.ok_or_else(|| failure(endpoint, "connection timed out"))??, message, outstanding).await
     }
 
@@ -219,14 +236,17 @@ impl Client {
         }
     }
 
-    async fn connect(&self, endpoint: &Endpoint, connect_by: Deadline) -> Result<Connection, AttemptError> {
+    async fn connect(
+        &self,
+        Route { endpoint, dial }: &Route,
+        connect_by: Deadline,
+    ) -> Result<Connection, AttemptError> {
         let tls = match endpoint.https {
             true => Some(self.0.tls.get().await.map_err(|error| AttemptError::Impossible(error.to_string()))?),
             false => None,
         };
         let limit = connect_by.min(Deadline::after(CONNECT_TIMEOUT));
-        let tcp = self.0.resolver.connect(&endpoint.host, endpoint.port, limit).await;
-        let tcp = tcp.map_err(|error| failure(endpoint, error))?;
+        let tcp = dial.connect(limit).await.map_err(|error| failure(endpoint, error))?;
         let socket = connection::prepare(&tcp).map_err(|error| failure(endpoint, error))?;
         let name = self.0.server_name.as_ref().unwrap_or(&endpoint.host);
         let stream: Box<dyn Stream> = match tls {
@@ -256,7 +276,7 @@ fn message(endpoint: &Endpoint, request: &Request) -> Result<Message, AttemptErr
     let mut message = http::Request::builder()
         .method(request.method.clone())
         .uri(request.path.as_str())
-        .header(HOST, authority(&endpoint.host, endpoint.port))
+        .header(HOST, host_header(&endpoint.host, endpoint.port, endpoint.https))
         .header(USER_AGENT, concat!("Tamada/", env!("CARGO_PKG_VERSION")))
         .body(Full::new(request.body.clone()))
         .map_err(|error| AttemptError::Impossible(format!("could not request {endpoint}{}: {error}", request.path)))?;

@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 use std::mem::MaybeUninit;
+use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
@@ -48,6 +49,10 @@ impl Connection {
     pub async fn new(endpoint: Endpoint, stream: Box<dyn Stream>, socket: Socket) -> hyper::Result<Self> {
         let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
         Ok(Self { endpoint, sender, driver: Some(Box::pin(driver)), socket, awaits_response: false })
+    }
+
+    pub fn peer(&self) -> Option<IpAddr> {
+        Some(self.socket.peer_addr().ok()?.as_socket()?.ip())
     }
 
     /// Whether an idle connection can take a request. This asks the kernel, because the runtime may not have seen the

@@ -2,11 +2,12 @@
 //!
 //! The client stays with an endpoint until it fails, then moves it to the end of the list. The list holds the members
 //! that the DCS advertises, followed by the configured endpoints, which still work if the members' addresses are
-//! unreachable.
+//! unreachable. An endpoint whose name has several addresses counts once for each.
 
 use std::fmt;
 
 use tamada_net::address::{authority, unbracket};
+use tamada_net::resolver::{Dial, Resolver};
 
 /// One node's client address.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,24 +46,35 @@ pub struct Endpoints {
     rotation: Vec<Endpoint>,
     /// The number of voting members in the member list, once that was read.
     voters: Option<usize>,
+    resolver: Resolver,
 }
 
 impl Endpoints {
     pub fn new(configured: Vec<Endpoint>) -> Self {
-        Self { rotation: configured.clone(), configured, voters: None }
+        Self { rotation: configured.clone(), configured, voters: None, resolver: Resolver::default() }
     }
 
     pub fn current(&self) -> Option<&Endpoint> {
         self.rotation.first()
     }
 
+    /// The number of servers to try.
     pub fn count(&self) -> usize {
-        self.rotation.len()
+        self.servers_of(&self.rotation)
     }
 
-    /// The size of the DCS cluster. Without a member list, each configured endpoint counts as a member.
+    /// Prepares an attempt on the endpoint.
+    pub fn dial(&self, endpoint: &Endpoint) -> Dial {
+        self.resolver.dial(&endpoint.host, endpoint.port)
+    }
+
+    fn servers_of(&self, endpoints: &[Endpoint]) -> usize {
+        self.resolver.count(endpoints.iter().map(|endpoint| (endpoint.host.as_str(), endpoint.port)))
+    }
+
+    /// The size of the DCS cluster. Without a member list, each configured server counts as a member.
     pub fn voters(&self) -> usize {
-        self.voters.unwrap_or(self.configured.len())
+        self.voters.unwrap_or_else(|| self.servers_of(&self.configured))
     }
 
     pub fn set_voters(&mut self, voters: usize) {

@@ -73,7 +73,7 @@ impl Response {
 pub enum Verdict {
     /// The call ends with this response, whatever its status.
     Accept,
-    /// This endpoint cannot serve the request now.
+    /// This endpoint cannot serve the request now. Its `Retry-After` is obeyed once all endpoints have failed.
     NextEndpoint { reason: String, maybe_applied: bool },
     /// The request was not applied, and the same endpoint is tried again after the delay.
     RetryAfter { reason: String, delay: Duration },

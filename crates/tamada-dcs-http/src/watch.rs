@@ -7,9 +7,9 @@ use bytes::{Bytes, BytesMut};
 use tamada_net::clock::Deadline;
 use tokio::sync::watch;
 
-use crate::client::{AttemptError, Outstanding, Started, TIMED_OUT, failure};
+use crate::client::{AttemptError, Outstanding, Route, Started, TIMED_OUT, failure};
 use crate::connection::BODY_MAX;
-use crate::{Client, Endpoint, Error, Request, Response, Verdict};
+use crate::{Client, Error, Request, Response, Verdict};
 
 pub enum Opened {
     /// The status is 2xx.
@@ -30,7 +30,7 @@ pub struct Lines {
 /// The endpoint that a watch waits for.
 struct Watch {
     client: Client,
-    endpoint: Endpoint,
+    route: Route,
     failures: watch::Receiver<()>,
 }
 
@@ -44,8 +44,8 @@ impl Client {
         classify: impl Fn(&Response) -> Verdict,
     ) -> Result<Response, Error> {
         let mut watch = Watch::new(self)?;
-        let (endpoint, outstanding) = (watch.endpoint.clone(), Outstanding::default());
-        let response = watch.wait(deadline, self.attempt(&endpoint, request, deadline, &outstanding)).await?;
+        let (route, outstanding) = (watch.route.clone(), Outstanding::default());
+        let response = watch.wait(deadline, self.attempt(&route, request, deadline, &outstanding)).await?;
         watch.check(response, deadline, classify).await
     }
 
@@ -58,8 +58,8 @@ impl Client {
         classify: impl Fn(&Response) -> Verdict,
     ) -> Result<Opened, Error> {
         let mut watch = Watch::new(self)?;
-        let (endpoint, outstanding) = (watch.endpoint.clone(), Outstanding::default());
-        let started = watch.wait(deadline, self.start(&endpoint, request, deadline, &outstanding)).await?;
+        let (route, outstanding) = (watch.route.clone(), Outstanding::default());
+        let started = watch.wait(deadline, self.start(&route, request, deadline, &outstanding)).await?;
         if (200..300).contains(&started.head.status) {
             return Ok(Opened::Lines(Lines { watch, started, buffer: BytesMut::new(), searched: 0 }));
         }
@@ -104,7 +104,7 @@ impl Lines {
 impl Watch {
     fn new(client: &Client) -> Result<Self, Error> {
         let failures = client.failures();
-        Ok(Self { client: client.clone(), endpoint: client.current().map_err(read_error)?, failures })
+        Ok(Self { client: client.clone(), route: client.current().map_err(read_error)?, failures })
     }
 
     async fn wait<T>(
@@ -115,12 +115,12 @@ impl Watch {
         let result = tokio::select! {
             biased;
             _ = self.failures.changed() => {
-                return Err(read_error(failure(&self.endpoint, "another request to this server has failed")));
+                return Err(read_error(failure(&self.route.endpoint, "another request to this server has failed")));
             }
-            result = deadline.limit(read) => result.unwrap_or_else(|| Err(failure(&self.endpoint, TIMED_OUT))),
+            result = deadline.limit(read) => result.unwrap_or_else(|| Err(failure(&self.route.endpoint, TIMED_OUT))),
         };
         if let Err(AttemptError::Failed(reason)) = &result {
-            self.client.give_up_on(&self.endpoint, reason);
+            self.client.give_up_on(&self.route, reason);
         }
         result.map_err(read_error)
     }
@@ -135,7 +135,11 @@ impl Watch {
         let reason = match classify(&response) {
             Verdict::Accept => return Ok(response),
             Verdict::NextEndpoint { reason, .. } => {
-                self.client.give_up_on(&self.endpoint, &reason);
+                self.client.give_up_on(&self.route, &reason);
+                let is_only_server = self.client.endpoints().count() == 1;
+                if let Some(delay) = response.retry_after().filter(|_| is_only_server) {
+                    tokio::time::sleep(delay.min(deadline.left())).await;
+                }
                 reason
             }
             Verdict::RetryAfter { reason, delay } => {
@@ -143,7 +147,7 @@ impl Watch {
                 reason
             }
         };
-        Err(read_error(failure(&self.endpoint, reason)))
+        Err(read_error(failure(&self.route.endpoint, reason)))
     }
 }
 

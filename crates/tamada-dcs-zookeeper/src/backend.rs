@@ -8,7 +8,6 @@ use tamada_dcs_port::backend::KvBackend;
 use tamada_dcs_port::kv::KvDcs;
 use tamada_dcs_port::local_state::LocalState;
 use tamada_model::{DcsScope, DcsTimeouts, ExhibitorConfig, ZooKeeperConfig, ZooKeeperSession};
-use tamada_net::resolver::Resolver;
 use tamada_net::tls::{ClientOptions, Identity, Reloading, Roots, TlsClient, Verify};
 
 use crate::data_loss::DataLossDetector;
@@ -24,7 +23,6 @@ pub struct ZooKeeper {
     pub(crate) base: String,
     pub(crate) settings: ZooKeeperSession,
     pub(crate) servers: Servers,
-    pub(crate) resolver: Resolver,
     pub(crate) tls: Option<Reloading<TlsClient>>,
     pub(crate) main: Session,
     pub(crate) lease: Session,
@@ -64,7 +62,6 @@ impl ZooKeeper {
             local: LocalState::new(scope),
             settings: settings.clone(),
             servers,
-            resolver: Resolver::default(),
             tls: tls.map_err(|reason| DcsError::Refused(format!("{section}: {reason}")))?,
             main: Session::default(),
             lease: Session::default(),

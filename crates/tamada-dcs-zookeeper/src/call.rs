@@ -142,7 +142,7 @@ impl<'a> Call<'a> {
     /// A server that has closed the connection is tried again first, because a renewal makes it do that.
     async fn lost(&mut self, link: &Link, reason: Broken) {
         if matches!(reason, Broken::Timeout) {
-            self.zookeeper.servers.skip(&link.server);
+            self.zookeeper.servers.skip(&link.server, &link.dial);
         }
         link.connection.abandon(Broken::Abandoned);
         self.failed(link.server.clone(), reason).await;
@@ -156,7 +156,7 @@ impl<'a> Call<'a> {
         }
         self.failures += 1;
         let servers = &self.zookeeper.servers;
-        if self.failures.is_multiple_of(servers.all().len()) {
+        if self.failures.is_multiple_of(servers.count()) {
             servers.all_failed();
             drop(servers.discover(self.deadline).await);
             tokio::time::sleep(self.pause.mul_f64(1.0 + fastrand::f64() / 4.0).min(self.deadline.left())).await;

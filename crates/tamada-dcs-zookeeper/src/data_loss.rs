@@ -12,7 +12,7 @@ use std::time::Duration;
 use tamada_model::Mono;
 
 use crate::protocol::Stat;
-use crate::servers::Server;
+use crate::servers::{Peer, Servers};
 
 /// What this client has seen of the ensemble's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -60,7 +60,7 @@ pub struct Reset {
 pub struct DataLossDetector {
     seen: Seen,
     /// Since when only servers with other data have answered, and which.
-    conflict: Option<(Mono, BTreeSet<Server>)>,
+    conflict: Option<(Mono, BTreeSet<Peer>)>,
     reset: Option<Reset>,
 }
 
@@ -87,11 +87,11 @@ impl DataLossDetector {
         }
     }
 
-    /// Records that `server`, one of `listed`, has a quorum and other data. Returns whether that causes a reset.
-    pub fn record_conflict(&mut self, server: &Server, listed: usize, zxid: i64, ttl: Duration, now: Mono) -> bool {
+    /// Records that `peer`, one of `listed`, has a quorum and other data. Returns whether that causes a reset.
+    pub fn record_conflict(&mut self, peer: Peer, listed: &Servers, zxid: i64, ttl: Duration, now: Mono) -> bool {
         let (since, servers) = self.conflict.get_or_insert_with(|| (now, BTreeSet::new()));
-        servers.insert(server.clone());
-        if servers.len() * 2 <= listed && now.since(*since) < ttl {
+        servers.insert(peer);
+        if !listed.is_majority(servers) && now.since(*since) < ttl {
             return false;
         }
         let epoch = self.seen.epoch + 1;
@@ -108,12 +108,14 @@ fn identity(node: Option<Stat>) -> Option<(i64, i64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::servers::Server;
 
     const TTL: Duration = Duration::from_secs(30);
 
     fn conflict(detector: &mut DataLossDetector, port: u16, second: u64) -> bool {
-        let server = Server { host: "zk".into(), port };
-        detector.record_conflict(&server, 3, 2, TTL, Mono::new(Duration::from_secs(second)))
+        let listed = Servers::fixed(&[1, 2, 3].map(|port| ("::1".to_owned(), port)));
+        let peer = (Server { host: "::1".into(), port }, "::1".parse().ok());
+        detector.record_conflict(peer, &listed, 2, TTL, Mono::new(Duration::from_secs(second)))
     }
 
     #[test]

@@ -3,14 +3,16 @@
 //! Only the first request is waited for. Later ones run in the background and keep the old list if they fail, so an
 //! Exhibitor that is slow or down delays no renewal.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::Value;
 use tamada_model::{ExhibitorConfig, Mono};
-use tamada_net::address::{authority, unbracket};
+use tamada_net::address::{authority, host_header, unbracket};
 use tamada_net::clock::{Deadline, mono};
 use tamada_net::http;
+use tamada_net::resolver::Resolver;
 use tamada_net::tls::{ClientOptions, Reloading};
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
@@ -19,7 +21,7 @@ use crate::locked;
 use crate::servers::Server;
 
 const LIST_PATH: &str = "/exhibitor/v1/cluster/list";
-/// The timeout for one host, as in Patroni.
+/// The timeout for one address, as in Patroni.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(3100);
 /// The interval while Exhibitor or ZooKeeper is unreachable, unless `poll_interval` is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -34,6 +36,7 @@ struct Shared {
     hosts: Vec<String>,
     port: u16,
     poll_interval: Duration,
+    resolver: Resolver,
     state: Mutex<State>,
 }
 
@@ -49,7 +52,13 @@ struct State {
 impl Discovery {
     pub fn new(config: &ExhibitorConfig) -> Self {
         let (hosts, state) = (config.hosts.clone(), Mutex::default());
-        let shared = Arc::new(Shared { hosts, port: config.port, poll_interval: config.poll_interval, state });
+        let shared = Arc::new(Shared {
+            hosts,
+            port: config.port,
+            poll_interval: config.poll_interval,
+            resolver: Resolver::default(),
+            state,
+        });
         Self { shared, poll: Mutex::default() }
     }
 
@@ -112,24 +121,49 @@ impl Shared {
         fastrand::shuffle(&mut configured);
         hosts.append(&mut configured);
         let mut failures = Vec::new();
-        for (host, hosts_left) in hosts.iter().zip((1..=u32::try_from(hosts.len()).unwrap_or(u32::MAX)).rev()) {
-            let timeout =
-                deadline.map_or(REQUEST_TIMEOUT, |deadline| REQUEST_TIMEOUT.min(deadline.left() / hosts_left));
-            let address = authority(unbracket(host), self.port);
-            match request_from(&address, timeout).await {
+        for (tried, host) in hosts.iter().enumerate() {
+            let host = unbracket(host);
+            match self.request_from_any(host, share(deadline, hosts.len() - tried)).await {
                 Ok(servers) => return Ok(servers),
-                Err(reason) => failures.push(format!("{address}: {reason}")),
+                Err(reason) => failures.push(format!("{}: {reason}", authority(host, self.port))),
             }
         }
         failures.sort();
         Err(format!("could not get the server list from Exhibitor ({})", failures.join("; ")))
     }
+
+    /// Tries each address of the host, with an equal share of the remaining time.
+    async fn request_from_any(&self, host: &str, deadline: Option<Deadline>) -> Result<Vec<Server>, String> {
+        let addresses =
+            self.resolver.addresses(host, request_limit(deadline)).await.map_err(|error| error.to_string())?;
+        let mut last_error = String::new();
+        for (tried, address) in addresses.iter().enumerate() {
+            let timeout = request_limit(share(deadline, addresses.len() - tried)).left();
+            match request_from(host, SocketAddr::new(*address, self.port), timeout).await {
+                Ok(servers) => return Ok(servers),
+                Err(reason) => last_error = reason,
+            }
+            let dial = self.resolver.dial(host, self.port);
+            dial.set_address(Some(*address));
+            dial.failed();
+        }
+        Err(last_error)
+    }
 }
 
-async fn request_from(address: &str, timeout: Duration) -> Result<Vec<Server>, String> {
+fn share(deadline: Option<Deadline>, shares: usize) -> Option<Deadline> {
+    Some(Deadline::after(deadline?.left() / u32::try_from(shares).unwrap_or(u32::MAX)))
+}
+
+fn request_limit(deadline: Option<Deadline>) -> Deadline {
+    deadline.into_iter().fold(Deadline::after(REQUEST_TIMEOUT), Deadline::min)
+}
+
+async fn request_from(host: &str, address: SocketAddr, timeout: Duration) -> Result<Vec<Server>, String> {
     let url = format!("http://{address}{LIST_PATH}");
-    let request =
-        http::Request { method: ::http::Method::GET, url, headers: Default::default(), body: Default::default() };
+    let name = host_header(host, address.port(), false).parse().map_err(|_| "not a host name")?;
+    let headers = [(::http::header::HOST, name)].into_iter().collect();
+    let request = http::Request { method: ::http::Method::GET, url, headers, body: Default::default() };
     let unused_tls = Reloading::lazy(ClientOptions::default());
     let response = http::send(request, &unused_tls, timeout).await.map_err(|error| error.to_string())?;
     if response.status != 200 {

@@ -16,6 +16,7 @@ use tamada_dcs_port::DcsError;
 use tamada_model::Mono;
 use tamada_net::Stream;
 use tamada_net::clock::{Deadline, mono};
+use tamada_net::resolver::Dial;
 use tracing::{debug, warn};
 
 use crate::backend::ZooKeeper;
@@ -24,7 +25,7 @@ use crate::data_loss::{Evidence, Seen};
 use crate::locked;
 use crate::protocol::{Code, Request, Ticket, Watch};
 use crate::sasl;
-use crate::servers::Server;
+use crate::servers::{Peer, Server};
 
 /// The session and connection that a call needs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,6 +48,7 @@ pub struct Session {
 pub struct Link {
     pub connection: Connection,
     pub server: Server,
+    pub dial: Dial,
     /// When the connection was requested.
     pub opened: Mono,
     /// The session timeout that the client asked for.
@@ -97,7 +99,8 @@ impl ZooKeeper {
         // A renewal waits for this attempt, whatever deadline its caller has.
         let longest = Deadline::after((self.times().lock_ttl / 6).max(Duration::from_secs(1)));
         let limit = if via == Via::Main { share(deadline) } else { share(deadline).min(longest) };
-        match limit.limit(self.open_link(via, &server, limit)).await.unwrap_or(Err(Broken::Timeout)) {
+        let dial = self.servers.dial(&server);
+        match limit.limit(self.open_link(via, &server, &dial, limit)).await.unwrap_or(Err(Broken::Timeout)) {
             Ok(link) => {
                 let link = Arc::new(link);
                 // The old connection is closed only now: a server logs a warning if the client closes first.
@@ -108,7 +111,7 @@ impl ZooKeeper {
             }
             Err(Broken::LoginRefused(code)) => Err(ConnectError::Final(login_refused(&server, code))),
             Err(reason) => {
-                self.servers.skip(&server);
+                self.servers.skip(&server, &dial);
                 Err(ConnectError::Server(server, reason))
             }
         }
@@ -129,22 +132,22 @@ impl ZooKeeper {
         (has_ttl && link.epoch == locked(&self.data_loss).seen().epoch).then_some(link)
     }
 
-    async fn open_link(&self, via: Via, server: &Server, limit: Deadline) -> Result<Link, Broken> {
+    async fn open_link(&self, via: Via, server: &Server, dial: &Dial, limit: Deadline) -> Result<Link, Broken> {
         let (opened, seen, requested) = (mono(), locked(&self.data_loss).seen(), self.times().lock_ttl);
         let previous = self.resumable(via).filter(|link| via == Via::Main || link.requested == requested);
         let resumed = match &previous {
-            Some(link) => self.handshake(server, Some(&link.connection.ticket), requested, limit).await?,
+            Some(link) => self.handshake(server, dial, Some(&link.connection.ticket), requested, limit).await?,
             None => None,
         };
         let is_session_lost = previous.is_some() && resumed.is_none();
         let (granted_before, connection) = match resumed {
             Some(connection) => (previous.map(|link| link.granted), connection),
             None => {
-                let created = self.handshake(server, None, requested, limit).await?;
+                let created = self.handshake(server, dial, None, requested, limit).await?;
                 (None, created.ok_or(Broken::NoSession)?)
             }
         };
-        self.log_in_and_check(&connection, server, seen, is_session_lost).await?;
+        self.log_in_and_check(&connection, (server.clone(), dial.address()), seen, is_session_lost).await?;
         let (id, granted) = (connection.ticket.id, connection.timeout.min(granted_before.unwrap_or(Duration::MAX)));
         connection.set_closes_session(via == Via::Main);
         if via == Via::Main {
@@ -154,17 +157,18 @@ impl ZooKeeper {
         }
         debug!("connected to ZooKeeper at {server}: session {id:#x}, timeout {granted:?}");
         let (server, confirmed) = (server.clone(), Mutex::new(opened));
-        Ok(Link { connection, server, opened, requested, granted, epoch: seen.epoch, confirmed })
+        Ok(Link { connection, server, dial: dial.clone(), opened, requested, granted, epoch: seen.epoch, confirmed })
     }
 
     async fn handshake(
         &self,
         server: &Server,
+        dial: &Dial,
         ticket: Option<&Ticket>,
         timeout: Duration,
         limit: Deadline,
     ) -> Result<Option<Connection>, Broken> {
-        let tcp = self.resolver.connect(&server.host, server.port, limit).await.map_err(io_error)?;
+        let tcp = dial.connect(limit).await.map_err(io_error)?;
         tcp.set_nodelay(true)?;
         let stream: Box<dyn Stream> = match &self.tls {
             Some(tls) => {
@@ -179,7 +183,7 @@ impl ZooKeeper {
     async fn log_in_and_check(
         &self,
         connection: &Connection,
-        server: &Server,
+        peer: Peer,
         seen: Seen,
         is_session_lost: bool,
     ) -> Result<(), Broken> {
@@ -204,7 +208,7 @@ impl ZooKeeper {
             let evidence = Evidence { zxid: reply.zxid, base: reply.stat()?, is_session_lost };
             match seen.contradiction(&evidence) {
                 None => break,
-                Some(reason) if is_confirmation => return Err(self.reject(server, seen, reply.zxid, &reason)),
+                Some(reason) if is_confirmation => return Err(self.reject(peer, seen, reply.zxid, &reason)),
                 Some(_) => requests = vec![Request::quorum_sync()],
             }
         }
@@ -212,10 +216,10 @@ impl ZooKeeper {
     }
 
     /// The connection is rejected after a reset too: the next one gets a new session, so that restored nodes expire.
-    fn reject(&self, server: &Server, seen: Seen, zxid: i64, reason: &str) -> Broken {
-        let (listed, ttl) = (self.servers.all().len(), self.times().ttl);
+    fn reject(&self, peer: Peer, seen: Seen, zxid: i64, reason: &str) -> Broken {
+        let (server, ttl) = (peer.0.clone(), self.times().ttl);
         let mut detector = locked(&self.data_loss);
-        if detector.seen().epoch == seen.epoch && detector.record_conflict(server, listed, zxid, ttl, mono()) {
+        if detector.seen().epoch == seen.epoch && detector.record_conflict(peer, &self.servers, zxid, ttl, mono()) {
             warn!("ZooKeeper at {server} was wiped, restored or replaced ({reason}); continuing with its current data");
         }
         Broken::Io(format!("the server has lost data or belongs to another ensemble ({reason})"))

@@ -52,6 +52,12 @@ pub fn authority(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
+/// The value of a `Host` header. It omits the scheme's default port, because gateways compare it with a bare name.
+pub fn host_header(host: &str, port: u16, https: bool) -> String {
+    let authority = authority(host, port);
+    authority.strip_suffix(if https { ":443" } else { ":80" }).unwrap_or(&authority).to_owned()
+}
+
 /// The source address of the route to `peer`. Connecting a UDP socket sends no packet, and does not block.
 pub fn source_towards(peer: SocketAddr) -> io::Result<IpAddr> {
     let any: IpAddr = if peer.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
@@ -83,6 +89,19 @@ mod tests {
         ];
         for (text, default, expected) in table {
             assert_eq!(hosts_and_port(text, *default), expected.map(|(h, p)| (h.to_owned(), p)), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_host_header_omits_the_default_port_only() {
+        for (host, port, https, expected) in [
+            ("db", 80, false, "db"),
+            ("db", 443, true, "db"),
+            ("db", 443, false, "db:443"),
+            ("db", 8080, false, "db:8080"),
+            ("fd00::80", 80, false, "[fd00::80]"),
+        ] {
+            assert_eq!(host_header(host, port, https), expected);
         }
     }
 

@@ -10,6 +10,7 @@ mod url;
 
 use std::borrow::Cow;
 use std::error::Error;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use http_body_util::{BodyExt, Full, Limited};
@@ -21,6 +22,7 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
 use crate::Stream;
+use crate::clock::Deadline;
 use crate::error_chain::chain;
 use crate::tls::{PeerAlert, Reloading, TlsClient};
 use url::{Address, BadUrl};
@@ -83,7 +85,7 @@ pub async fn send_over(
     limit: Duration,
 ) -> Result<Response, RequestError> {
     let mut is_sent = false;
-    timeout(limit, attempt(family, request, tls, &mut is_sent)).await.unwrap_or_else(|_| {
+    timeout(limit, attempt(family, request, tls, Deadline::after(limit), &mut is_sent)).await.unwrap_or_else(|_| {
         let reason = format!("timed out after {:.1} seconds", limit.as_secs_f64());
         Err(if is_sent { RequestError::Unanswered(reason) } else { RequestError::Unreachable(reason) })
     })
@@ -93,6 +95,7 @@ async fn attempt(
     family: Family,
     request: Request,
     tls: &Reloading<TlsClient>,
+    deadline: Deadline,
     is_sent: &mut bool,
 ) -> Result<Response, RequestError> {
     let address = Address::parse(&request.url).map_err(|BadUrl(reason)| RequestError::Impossible(reason))?;
@@ -105,7 +108,7 @@ async fn attempt(
         .body(Full::new(request.body))
         .map_err(impossible)?;
     message.headers_mut().extend(request.headers);
-    let stream = connect(family, &address, tls).await?;
+    let stream = connect(family, &address, tls, deadline).await?;
     *is_sent = true;
     exchange(stream, message).await.map_err(|error| match PeerAlert::find(&*error) {
         Some(alert) => not_sent(alert),
@@ -113,21 +116,36 @@ async fn attempt(
     })
 }
 
-/// Connects to the first of the host's addresses that accepts. The caller's deadline covers all of them.
+/// Connects to the first of the host's addresses that accepts. Each gets a share of the time, so that one that drops
+/// packets leaves some for the others.
 async fn connect(
     family: Family,
     address: &Address,
     tls: &Reloading<TlsClient>,
+    deadline: Deadline,
 ) -> Result<Box<dyn Stream>, RequestError> {
     let tls = if address.https { Some(tls.get().await.map_err(impossible)?) } else { None };
     let resolved = lookup_host((address.host.as_str(), address.port)).await.map_err(not_sent)?;
     let candidates: Vec<_> = resolved.filter(|candidate| family == Family::Any || candidate.is_ipv4()).collect();
-    let stream = TcpStream::connect(&candidates[..]).await.map_err(not_sent)?;
+    let stream = connect_to_any(&candidates, deadline).await.map_err(not_sent)?;
     stream.set_nodelay(true).map_err(not_sent)?;
     match tls {
         Some(tls) => Ok(Box::new(tls.connect(&address.host, stream).await.map_err(not_sent)?)),
         None => Ok(Box::new(stream)),
     }
+}
+
+async fn connect_to_any(mut candidates: &[SocketAddr], deadline: Deadline) -> std::io::Result<TcpStream> {
+    while let [first, rest @ ..] = candidates
+        && !rest.is_empty()
+    {
+        let share = deadline.left() / u32::try_from(candidates.len()).unwrap_or(u32::MAX);
+        if let Ok(Ok(stream)) = timeout(share, TcpStream::connect(first)).await {
+            return Ok(stream);
+        }
+        candidates = rest;
+    }
+    TcpStream::connect(candidates).await
 }
 
 type AnyError = Box<dyn Error + Send + Sync>;

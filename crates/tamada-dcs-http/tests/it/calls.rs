@@ -1,9 +1,12 @@
 //! Which attempts a call makes, and what it says about their outcome.
 
-use tamada_dcs_http::{Error, Method, Repeat, Request};
-use tamada_testing::free_port;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
-use crate::server::Step::{Close, Hang, OkAfterRequests, OkThenClose, Status};
+use tamada_dcs_http::{Endpoint, Error, Method, Repeat, Request};
+use tamada_testing::{Pool, free_port};
+
+use crate::server::Step::{Close, Hang, OkAfterRequests, OkThenClose, Raw, Status};
 use crate::server::{Server, classify, client, endpoint, long, reached, seconds};
 
 fn put(repeat: Repeat) -> Request {
@@ -40,6 +43,40 @@ async fn a_frozen_server_leaves_time_for_the_next_which_stays_in_use() {
     let answer = client.send(&put(Repeat::Allowed), long(), classify).await.unwrap();
     assert_eq!((answer.maybe_applied_earlier, answer.response.text().as_ref()), (false, "hi"));
     assert_eq!((frozen.requests(), healthy.connections()), (1, 1));
+}
+
+#[tokio::test]
+async fn each_address_of_a_name_is_a_server() {
+    if !Pool::is_resolvable() {
+        return;
+    }
+    let server = Server::start(&[Status(200)]).await;
+    let pool = Pool::of([SocketAddr::from(([127, 0, 0, 1], server.endpoint.port)); 3]);
+    let client = client(&[&Endpoint { https: false, host: Pool::NAME.into(), port: pool.port }]);
+    let request = Request::get("/");
+    client.send(&request, long(), classify).await.unwrap();
+    assert_eq!(client.endpoints().voters(), 3);
+    for _ in 0..3 {
+        pool.freeze(pool.last_used());
+        // Concurrent failures move on by one address, and not all the way round.
+        let send = async || client.send(&request, seconds(6), classify).await.unwrap();
+        tokio::join!(send(), send(), send());
+        let answer = client.send(&put(Repeat::Never), seconds(6), classify).await.unwrap();
+        assert!(!answer.maybe_applied_earlier, "the frozen address is not tried again");
+    }
+}
+
+#[tokio::test]
+async fn retry_after_with_a_server_error_spares_that_server_only() {
+    let overloaded =
+        |seconds| Raw(format!("HTTP/1.1 503 X\r\nRetry-After: {seconds}\r\nContent-Length: 0\r\n\r\n").into());
+    let (request, started) = (Request::get("/"), Instant::now());
+    let only = Server::start(&[overloaded(2), Status(200)]).await;
+    client(&[&only.endpoint]).send(&request, long(), classify).await.unwrap();
+    assert!(started.elapsed() >= Duration::from_secs(2));
+
+    let (first, second) = (Server::start(&[overloaded(3600)]).await, Server::start(&[Status(200)]).await);
+    client(&[&first.endpoint, &second.endpoint]).send(&request, long(), classify).await.unwrap();
 }
 
 #[tokio::test]

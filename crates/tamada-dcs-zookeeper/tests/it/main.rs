@@ -5,6 +5,7 @@ mod conformance;
 mod ensemble;
 mod exhibitor;
 mod nodes;
+mod pool;
 mod relay;
 mod sessions;
 mod support;

@@ -20,7 +20,7 @@ use tamada_etcd_proto::{Call, HasHeader, RangeRequest, ResponseHeader, StatusReq
 use tamada_model::{DcsTimeouts, Etcd3Config, Mono};
 use tamada_net::clock::{Deadline, mono};
 use tamada_net::dns::Dns;
-use tamada_net::resolver::Resolver;
+use tamada_net::resolver::Dial;
 use tamada_net::tls::{Reloading, TlsClient};
 use tonic::Status;
 use tracing::{debug, info, warn};
@@ -87,7 +87,6 @@ pub struct Client {
     pub(super) config: Etcd3Config,
     pub(super) myself: Weak<Client>,
     pub(super) dns: Dns,
-    pub(super) names: Resolver,
     pub(super) tls: Reloading<TlsClient>,
     pub(super) endpoints: Mutex<Endpoints>,
     pub(super) discovery: Mutex<DiscoveryState>,
@@ -106,6 +105,7 @@ pub struct Client {
 #[derive(Clone)]
 pub struct ActiveConnection {
     pub endpoint: Endpoint,
+    dial: Dial,
     connection: Connection,
 }
 
@@ -151,7 +151,6 @@ impl Client {
             config,
             myself: myself.clone(),
             dns: Dns::System,
-            names: Resolver::default(),
             discovery: Mutex::default(),
             endpoints: Mutex::new(Endpoints::new(configured)),
             active: Mutex::default(),
@@ -213,7 +212,7 @@ impl Client {
                 }
                 Ok(Attempt::Pending(in_flight)) => {
                     attempts.failed(format!("{}: {TIMED_OUT}", in_flight.active.endpoint), true);
-                    self.next_endpoint(&in_flight.active.endpoint);
+                    self.next_endpoint(&in_flight.active.endpoint, &in_flight.active.dial);
                     self.abandon_if_unresponsive(pending.replace(in_flight));
                 }
                 Err(AttemptError::Final(error)) => {
@@ -397,7 +396,7 @@ impl Client {
         let mut in_use = locked(&self.active);
         if in_use.as_ref().is_some_and(|other| other.connection.is(&active.connection)) {
             *in_use = None;
-            if let Some(next) = self.next_endpoint(&active.endpoint) {
+            if let Some(next) = self.next_endpoint(&active.endpoint, &active.dial) {
                 info!("Retrying on {next}");
             }
         }
@@ -406,8 +405,9 @@ impl Client {
         format!("{}: {reason}", active.endpoint)
     }
 
-    /// Rotates to the next endpoint, and returns it if it differs from `from`.
-    fn next_endpoint(&self, from: &Endpoint) -> Option<Endpoint> {
+    /// Rotates to the next endpoint and to this one's next address. Returns the endpoint if it differs from `from`.
+    fn next_endpoint(&self, from: &Endpoint, dial: &Dial) -> Option<Endpoint> {
+        dial.failed();
         locked(&self.discovery).members = None;
         let mut endpoints = locked(&self.endpoints);
         endpoints.failed(from);
@@ -444,10 +444,11 @@ impl Client {
         let Some(endpoint) = locked(&self.endpoints).current().cloned() else {
             return Err(AttemptError::unsent("no etcd node is known".to_owned()));
         };
-        match self.connect(&endpoint, timeout).await {
+        let dial = locked(&self.endpoints).dial(&endpoint);
+        match self.connect(&endpoint, &dial, timeout).await {
             Ok(active) => Ok(active),
             Err(reason) => {
-                self.next_endpoint(&endpoint);
+                self.next_endpoint(&endpoint, &dial);
                 Err(AttemptError::unsent(format!("{endpoint}: {reason}")))
             }
         }
@@ -457,13 +458,13 @@ impl Client {
         locked(&self.active).clone().filter(|active| !active.connection.is_closed())
     }
 
-    async fn connect(&self, endpoint: &Endpoint, timeout: Deadline) -> Result<ActiveConnection, String> {
+    async fn connect(&self, endpoint: &Endpoint, dial: &Dial, timeout: Deadline) -> Result<ActiveConnection, String> {
         let tls = if endpoint.https { Some(super::topology::load_tls(&self.tls, timeout).await?) } else { None };
         let limit = Deadline::after((timeout.left() / 2).min(CONNECT_TIMEOUT));
-        let opened = limit.limit(Connection::open(endpoint, &self.names, tls.as_ref(), limit)).await;
+        let opened = limit.limit(Connection::open(endpoint, dial, tls.as_ref(), limit)).await;
         let connection = opened.ok_or("connection timed out")??;
         self.check_endpoint(endpoint, &connection, timeout).await?;
-        let active = ActiveConnection { endpoint: endpoint.clone(), connection };
+        let active = ActiveConnection { endpoint: endpoint.clone(), dial: dial.clone(), connection };
         *locked(&self.active) = Some(active.clone());
         info!("Selected new etcd server {endpoint}");
         self.refresh_members_if_due();

@@ -22,9 +22,10 @@ use tamada_dcs_http::Endpoint;
 use tamada_etcd_proto::{Call, LeaseKeepAliveRequest};
 use tamada_model::Mono;
 use tamada_net::Stream;
+use tamada_net::address::host_header;
 use tamada_net::clock::{Deadline, mono};
 use tamada_net::error_chain::chain;
-use tamada_net::resolver::Resolver;
+use tamada_net::resolver::Dial;
 use tamada_net::tls::TlsClient;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -74,12 +75,14 @@ pub struct Connection {
 impl Connection {
     pub async fn open(
         endpoint: &Endpoint,
-        names: &Resolver,
+        dial: &Dial,
         tls: Option<&TlsClient>,
         limit: Deadline,
     ) -> Result<Self, String> {
-        let pipe = connect_stream(endpoint, names, tls, limit).await?;
-        let origin = endpoint.to_string().parse().map_err(|e| format!("not an address: {e}"))?;
+        let pipe = connect_stream(endpoint, dial, tls, limit).await?;
+        let scheme = if endpoint.https { "https" } else { "http" };
+        let origin = format!("{scheme}://{}", host_header(&endpoint.host, endpoint.port, endpoint.https));
+        let origin = origin.parse().map_err(|e| format!("not an address: {e}"))?;
         let tasks = Arc::new(Tasks::default());
         let (sender, driver) = settings(Spawner(Arc::downgrade(&tasks)))
             .handshake(TokioIo::new(pipe))
@@ -194,11 +197,11 @@ pub fn is_unsent(status: &Status) -> bool {
 /// Opens a TCP connection to the endpoint, with TLS if `tls` is given.
 async fn connect_stream(
     endpoint: &Endpoint,
-    names: &Resolver,
+    dial: &Dial,
     tls: Option<&TlsClient>,
     limit: Deadline,
 ) -> Result<Box<dyn Stream>, String> {
-    let tcp = names.connect(&endpoint.host, endpoint.port, limit).await.map_err(|e| e.to_string())?;
+    let tcp = dial.connect(limit).await.map_err(|e| e.to_string())?;
     tcp.set_nodelay(true).map_err(|e| e.to_string())?;
     match tls {
         Some(tls) => match limit.limit(tls.connect(&endpoint.host, tcp)).await {

@@ -9,7 +9,7 @@ use tamada_etcd_proto::{MemberListRequest, StatusRequest, StatusResponse};
 use tamada_model::{Etcd3Config, Settings};
 use tamada_net::clock::Deadline;
 
-use super::client::Client;
+use super::client::{Client, locked};
 use super::rpc::Connection;
 use super::topology::load_tls;
 use super::version::fixed_in;
@@ -64,7 +64,8 @@ async fn node_status(client: &Client, endpoint: &Endpoint, deadline: Deadline) -
 
 async fn request_status(client: &Client, endpoint: &Endpoint, deadline: Deadline) -> Result<StatusResponse, String> {
     let tls = if endpoint.https { Some(load_tls(&client.tls, deadline).await?) } else { None };
-    let connection = Connection::open(endpoint, &client.names, tls.as_ref(), deadline).await?;
+    let dial = locked(&client.endpoints).dial(endpoint);
+    let connection = Connection::open(endpoint, &dial, tls.as_ref(), deadline).await?;
     let token = client.login.token(&connection).await.map_err(|error| error.into_error().to_string())?;
     connection.call(StatusRequest {}, token.as_ref()).await.map_err(|status| status.message().to_owned())
 }

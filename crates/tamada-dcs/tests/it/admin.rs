@@ -28,7 +28,8 @@ pub async fn call_as<C: Call>(port: u16, user: &str, password: &str, request: C)
 async fn connect(port: u16) -> Connection {
     let endpoint = Endpoint { https: false, host: "127.0.0.1".into(), port };
     let limit = Deadline::after(Duration::from_secs(30));
-    Connection::open(&endpoint, &Resolver::default(), None, limit).await.expect("the server accepts connections")
+    let dial = Resolver::default().dial(&endpoint.host, port);
+    Connection::open(&endpoint, &dial, None, limit).await.expect("the server accepts connections")
 }
 
 /// Declares requests of whose response only the header is decoded.

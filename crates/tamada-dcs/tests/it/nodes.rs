@@ -6,6 +6,7 @@ use std::time::Duration;
 use tamada_dcs::{Dcs, Freshness, Renewal, WriteResult};
 use tamada_etcd_proto::{MemberListRequest, StatusRequest};
 use tamada_net::clock::mono;
+use tamada_testing::Pool;
 
 use tamada_model::Document;
 
@@ -144,4 +145,19 @@ async fn nothing_succeeds_without_a_majority() {
     wait_until_serving(config(&ports)).await;
     done(leader.renew_leader(Renewal::default(), LONG_TIMEOUT).await);
     assert_eq!(rival.acquire_leader(LONG_TIMEOUT).await, WriteResult::Conflict);
+}
+
+#[tokio::test]
+async fn each_address_of_a_name_is_a_node() {
+    if !Pool::is_resolvable() {
+        return;
+    }
+    let server = Server::alone(newest()).await;
+    let pool = Pool::of([([127, 0, 0, 1], server.spec.port).into(); 3]);
+    let mut config = fixed(&[]);
+    config.endpoints.hosts.push((Pool::NAME.into(), pool.port));
+    let dcs = open_a(&config, "pool");
+    let grant = done(dcs.acquire_leader(TIMEOUT).await);
+    pool.freeze(pool.last_used());
+    assert_eq!(done(dcs.renew_leader(Renewal::default(), TIMEOUT).await), grant);
 }

@@ -2,7 +2,7 @@
 
 use hyper::Uri;
 
-use crate::address::unbracket;
+use crate::address::{host_header, unbracket};
 
 /// The parts of a URL.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -31,11 +31,12 @@ impl Address {
         let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(|| BadUrl(format!("{url}: no host")))?;
         let port = uri.port_u16().unwrap_or(default_port);
         let path_and_query = uri.path_and_query().map_or("/", |path| path.as_str());
+        let (https, host) = (uri.scheme_str() == Some("https"), unbracket(host));
         Ok(Self {
-            https: uri.scheme_str() == Some("https"),
-            host: unbracket(host).to_owned(),
+            https,
+            host: host.to_owned(),
             port,
-            authority: format!("{host}:{port}"),
+            authority: host_header(host, port, https),
             path_and_query: path_and_query.to_owned(),
         })
     }
@@ -53,7 +54,7 @@ mod tests {
         assert_eq!(address.path_and_query, "/patroni?a=b");
         assert_eq!(Address::parse("http://h").unwrap().path_and_query, "/");
         let address = Address::parse("https://h").unwrap();
-        assert_eq!((address.https, address.port), (true, 443));
+        assert_eq!((address.https, address.port, address.authority.as_str()), (true, 443, "h"));
         for bad in ["ftp://h/", "h:8008", "/patroni", ""] {
             assert!(Address::parse(bad).is_err(), "{bad}");
         }
