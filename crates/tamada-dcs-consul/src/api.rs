@@ -1,6 +1,7 @@
 //! Requests to Consul's HTTP API: the token, the datacenter, and what a status says about the outcome.
 
 use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -21,6 +22,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'
 /// With these, Consul has found no Raft leader to give the request to.
 const NOT_FORWARDED: [&str; 3] = ["No cluster leader", "No known Consul servers", NO_DATACENTER];
 const NO_DATACENTER: &str = "No path to datacenter";
+const INVALID_KEY_NAME: &str = "invalid key name";
 const RATE_LIMIT_PAUSE: Duration = Duration::from_millis(200);
 
 /// The settings that every request carries. A reload can change them.
@@ -35,6 +37,8 @@ pub struct Api {
     access: Mutex<Access>,
     /// The name of the token's setting, for hints.
     token_setting: &'static str,
+    /// The agent has refused a key's name in a path.
+    pub restricts_names: AtomicBool,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -96,7 +100,7 @@ impl From<RequestError> for DcsError {
 impl Api {
     pub fn new(endpoints: Vec<Endpoint>, tls: ClientOptions, access: Access, token_setting: &'static str) -> Self {
         let client = Client::new(Options { name: NAME, endpoints, tls, server_name: None });
-        Self { client, access: Mutex::new(access), token_setting }
+        Self { client, access: Mutex::new(access), token_setting, restricts_names: AtomicBool::new(false) }
     }
 
     pub fn access(&self) -> Access {
@@ -178,7 +182,10 @@ impl Api {
 
 fn classify(response: &Response) -> Verdict {
     match response.status {
-        429 => Verdict::RetryAfter { reason: message(response), delay: RATE_LIMIT_PAUSE },
+        429 => {
+            Verdict::RetryAfter { reason: message(response), delay: response.retry_after().unwrap_or(RATE_LIMIT_PAUSE) }
+        }
+        _ if refuses_name(response) => Verdict::Accept,
         500.. => {
             let hint = if mentions(response, &[NO_DATACENTER]) { " (check consul.dc)" } else { "" };
             let reason = format!("{}{hint}", message(response));
@@ -186,6 +193,11 @@ fn classify(response: &Response) -> Verdict {
         }
         _ => Verdict::Accept,
     }
+}
+
+/// Consul 1.21.5 answers with status 500 if a path under `kv/` has an unusual character.
+pub fn refuses_name(response: &Response) -> bool {
+    response.status == 500 && response.body.starts_with(INVALID_KEY_NAME.as_bytes())
 }
 
 pub fn mentions(response: &Response, texts: &[&str]) -> bool {

@@ -1,5 +1,6 @@
 //! Reads of Consul's KV store, and blocking queries.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -10,7 +11,7 @@ use tamada_dcs_port::DcsError;
 use tamada_model::{ConsulConsistency, KeyVersion};
 use tamada_net::clock::Deadline;
 
-use crate::api::{Api, json, malformed};
+use crate::api::{Api, json, malformed, refuses_name};
 
 /// Without this, a deposed Raft leader could answer from its old state.
 const CONSISTENT: &str = "consistent";
@@ -54,6 +55,28 @@ impl<'a> Range<'a> {
         }
     }
 
+    fn contains(self, key: &str) -> bool {
+        match self {
+            Self::Key(name) => key == name,
+            Self::Prefix(prefix) => key.starts_with(prefix),
+        }
+    }
+
+    /// The narrowest range that includes this one, and whose name Consul 1.21.5 accepts in a path. That release
+    /// refuses the colons of an IPv6 address, but only there: it lists such keys, and writes them in a transaction.
+    fn with_plain_name(self) -> Self {
+        let is_unusual = |c: char| !c.is_ascii_alphanumeric() && !",_./-?&=".contains(c);
+        self.name().split_once(is_unusual).map_or(self, |(plain, _)| Self::Prefix(plain))
+    }
+
+    fn permission(self) -> String {
+        match self {
+            Self::Key(key) => format!("read access to the key \"{key}\""),
+            // Consul denies a listing only with `enable_key_list_policy`, and `read` is not enough then.
+            Self::Prefix(prefix) => format!("list access to the keys under \"{prefix}\""),
+        }
+    }
+
     fn path_and_query(self) -> (String, Vec<&'a str>) {
         let query = match self {
             Self::Key(_) => Vec::new(),
@@ -66,9 +89,16 @@ impl<'a> Range<'a> {
 impl Api {
     /// A linearizable read. A read by prefix omits the keys that the token may not read.
     pub async fn read(&self, range: Range<'_>, deadline: Deadline) -> Result<Listing, DcsError> {
-        let (path, mut query) = range.path_and_query();
-        query.push(CONSISTENT);
-        self.listing(range, &self.get(&path, &query, deadline).await?)
+        loop {
+            let is_restricted = self.restricts_names.load(Ordering::Relaxed);
+            let (path, mut query) = self.requested(range).path_and_query();
+            query.push(CONSISTENT);
+            let response = self.get(&path, &query, deadline).await?;
+            if is_restricted || !refuses_name(&response) {
+                return self.listing(range, &response);
+            }
+            self.restricts_names.store(true, Ordering::Relaxed);
+        }
     }
 
     pub async fn read_key(&self, key: &str, deadline: Deadline) -> Result<Option<Entry>, DcsError> {
@@ -78,7 +108,7 @@ impl Api {
     /// The first `limit` names that start with `prefix`.
     pub async fn key_names(&self, prefix: &str, limit: u16, deadline: Deadline) -> Result<Vec<String>, DcsError> {
         let response = self.get(&format!("kv/{prefix}"), &["keys"], deadline).await?;
-        let names = self.array(prefix, &response)?;
+        let names = self.array(Range::Prefix(prefix), &response)?;
         Ok(names.iter().filter_map(Value::as_str).take(limit.into()).map(str::to_owned).collect())
     }
 
@@ -93,7 +123,7 @@ impl Api {
         consistency: ConsulConsistency,
         wait: Duration,
     ) -> Result<Listing, DcsError> {
-        let (path, mut query) = range.path_and_query();
+        let (path, mut query) = self.requested(range).path_and_query();
         // Index 0 would not block.
         let blocking = format!("index={}&wait={}ms", previous.index.max(1), wait.as_millis());
         query.push(&blocking);
@@ -109,21 +139,27 @@ impl Api {
         Ok(listing)
     }
 
+    fn requested<'a>(&self, range: Range<'a>) -> Range<'a> {
+        if self.restricts_names.load(Ordering::Relaxed) { range.with_plain_name() } else { range }
+    }
+
     fn listing(&self, range: Range<'_>, response: &Response) -> Result<Listing, DcsError> {
-        let entries = self.array(range.name(), response)?.iter().map(entry).collect::<Option<_>>();
+        let entries = self.array(self.requested(range), response)?;
+        let is_wanted = |found: &Option<Entry>| found.as_ref().is_none_or(|found| range.contains(&found.key));
+        let entries = entries.iter().map(entry).filter(is_wanted).collect::<Option<_>>();
         // The header also distinguishes "no such key" from the 404 of a proxy or of another server.
         let index = response.header("x-consul-index").and_then(|index| index.parse().ok());
         entries.zip(index).map(|(entries, index)| Listing { entries, index }).ok_or_else(|| malformed(response))
     }
 
-    fn array(&self, key: &str, response: &Response) -> Result<Vec<Value>, DcsError> {
+    fn array(&self, range: Range<'_>, response: &Response) -> Result<Vec<Value>, DcsError> {
         match response.status {
             404 => Ok(Vec::new()),
             200 => match json(response)? {
                 Value::Array(values) => Ok(values),
                 _ => Err(malformed(response)),
             },
-            _ => Err(self.rejection(response, &format!("read access to the key \"{key}\""))),
+            _ => Err(self.rejection(response, &range.permission())),
         }
     }
 }

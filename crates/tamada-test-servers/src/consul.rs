@@ -19,13 +19,14 @@ service_prefix "" { policy = "write" }"#;
 pub struct ConsulOptions<'a> {
     pub servers: usize,
     pub session_ttl_min: &'a str,
+    pub enable_key_list_policy: bool,
     /// Also serves HTTPS, with `server.crt`, and requires client certificates there.
     pub tls: Option<&'a Pki>,
 }
 
 impl Default for ConsulOptions<'_> {
     fn default() -> Self {
-        Self { servers: 1, session_ttl_min: "1s", tls: None }
+        Self { servers: 1, session_ttl_min: "1s", enable_key_list_policy: false, tls: None }
     }
 }
 
@@ -168,6 +169,7 @@ impl ConsulNode {
                 "serf_wan": -1, "dns": -1, "grpc": -1,
             },
         });
+        config["acl"]["enable_key_list_policy"] = options.enable_key_list_policy.into();
         if let Some((pki, https)) = options.tls.zip(https) {
             config["ports"]["https"] = https.port().into();
             config["verify_incoming_https"] = true.into();

@@ -1,6 +1,7 @@
 //! ACL tokens, the datacenter, and TLS.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tamada_dcs_consul::Consul;
@@ -8,6 +9,8 @@ use tamada_dcs_port::{DcsError, Freshness, Renewal};
 use tamada_model::{ConsulConfig, ConsulConsistency, DcsConfig, Document, Secret, TlsFiles};
 use tamada_test_servers::{ConsulOptions, ConsulServer};
 use tamada_testing::Pki;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::support::{LONG_TTL, TIMEOUT, assert_contains, config, done, eventually, failed, leader, open, scope};
 
@@ -47,6 +50,62 @@ async fn a_wrong_token_is_explained_and_a_reload_replaces_it() {
     dcs.reconfigure(&DcsConfig::Consul(config(server.address())));
     server.delete_token(OF_THE_MANUAL);
     assert_eq!(done(dcs.renew_leader(Renewal::default(), TIMEOUT).await), first, "the session outlives its token");
+}
+
+#[tokio::test]
+async fn with_the_key_list_policy_a_reader_is_told_to_get_list_access() {
+    const LISTER: &str = "00000000-0000-4000-8000-000000000004";
+    let server = ConsulServer::start_with(&ConsulOptions { enable_key_list_policy: true, ..ConsulOptions::default() });
+    server.create_token(READER, r#"key_prefix "service/main/" { policy = "read" }"#);
+    server.create_token(LISTER, r#"key_prefix "service/main/" { policy = "list" }"#);
+    let with =
+        |token| open(&ConsulConfig { token: Some(Secret::new(token)), ..config(server.address()) }, "", LONG_TTL);
+    let error = with(READER).read(Freshness::Linearizable, TIMEOUT).await.unwrap_err();
+    assert_contains(&error.to_string(), "needs list access to the keys under \"service/main/\"");
+    done(open(&config(server.address()), "a", LONG_TTL).acquire_leader(TIMEOUT).await);
+    assert_eq!(leader(&with(LISTER)).await.as_deref(), Some("a"));
+}
+
+/// Forwards to Consul, but answers like release 1.21.5 if a key's name in a path has a colon.
+async fn refuse_colons(listener: TcpListener, consul: SocketAddr) {
+    const REFUSAL: &[u8] = b"HTTP/1.1 500 X\r\nContent-Length: 37\r\n\r\ninvalid key name, keys should respect";
+    while let Ok((mut client, _)) = listener.accept().await {
+        tokio::spawn(async move {
+            let (mut server, mut buffers) = (TcpStream::connect(consul).await.ok()?, ([0; 4096], [0; 4096]));
+            loop {
+                tokio::select! {
+                    read = client.read(&mut buffers.0) => {
+                        let bytes = &buffers.0[..read.ok().filter(|length| *length > 0)?];
+                        let text = String::from_utf8_lossy(bytes);
+                        let is_refused = text.starts_with("GET /v1/kv/") && text.contains("%3A");
+                        if is_refused { client.write_all(REFUSAL).await } else { server.write_all(bytes).await }.ok()?;
+                    }
+                    read = server.read(&mut buffers.1) => match read.ok()? {
+                        0 => return Some(()),
+                        length => client.write_all(&buffers.1[..length]).await.ok()?,
+                    }
+                }
+            }
+        });
+    }
+}
+
+#[tokio::test]
+async fn the_lock_of_an_ipv6_address_works_where_a_path_may_have_no_colon() {
+    let (server, listener) = (ConsulServer::start(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let config = config(listener.local_addr().unwrap());
+    tokio::spawn(refuse_colons(listener, server.address()));
+    let lock =
+        |address, name| open(&ConsulConfig { scope: format!("main/vip/{address}"), ..config.clone() }, name, LONG_TTL);
+    let (a, b, watcher) = (lock("fd00::1", "a"), lock("fd00::11", "b"), lock("fd00::1", "c"));
+    done(b.acquire_leader(TIMEOUT).await);
+    let mut changes = watcher.changed();
+    tokio::time::timeout(TIMEOUT, changes.changed()).await.unwrap().unwrap();
+    assert_eq!(leader(&watcher).await, None);
+    let grant = done(a.acquire_leader(TIMEOUT).await);
+    tokio::time::timeout(TIMEOUT, changes.changed()).await.unwrap().unwrap();
+    assert_eq!(done(a.renew_leader(Renewal::default(), TIMEOUT).await), grant);
+    assert_eq!((leader(&watcher).await.as_deref(), leader(&b).await.as_deref()), (Some("a"), Some("b")));
 }
 
 #[tokio::test]
