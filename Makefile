@@ -11,7 +11,7 @@
 #                      TUNED=1 uses a profile-guided build, which is faster in long runs
 #   make mutants       checks that the simulator detects each deliberate bug in mutants/; MUTANT=name runs only that one
 #   make package-test  installs, upgrades and removes the packages in containers with systemd; builds and runs the image
-#   make upgrade-test  builds the first release, and upgrades a running cluster from it, member by member
+#   make upgrade-test  builds the earlier releases, and upgrades a running cluster from each, member by member
 
 .PHONY: help demo test test-all package-test dist docs bench chaos soak mutants upgrade-test rust rust-if-missing
 .DEFAULT_GOAL := help

@@ -347,6 +347,21 @@ mod tests {
     }
 
     #[test]
+    fn the_file_of_format_2_is_read() {
+        let page = blank_page();
+        let (words, _) = include_bytes!("../../../../fixtures/format-2/agent/guard").as_chunks();
+        page.iter().zip(words).for_each(|(word, bytes)| word.store(u64::from_le_bytes(*bytes), Ordering::Relaxed));
+        let shm = SharedMemory { page, boot: 10_235_482_820_757_175_129 };
+        let action = Action::Fence { at: instant(1_923_806_937_449), ends_at: instant(1_924_756_937_449) };
+        assert_eq!(shm.format(), Format::Current);
+        assert_eq!(shm.command(), Some(Command { number: 50, action, agent: Process { pid: 36, started: 164_670 } }));
+        assert_eq!(shm.active_guard(), Some(Process { pid: 112, started: 164_820 }));
+        assert_eq!(shm.ack(), Ack { received: 50, fenced: 0 });
+        let addresses: Vec<_> = shm.addresses().map(|slot| (slot.address, nanos(slot.deadline))).collect();
+        assert_eq!(addresses, [(Address::new("10.0.0.10".parse().unwrap(), 24, "vip1"), 1_923_806_937_449)]);
+    }
+
+    #[test]
     fn an_address_keeps_its_slot_until_its_last_deadline_is_freed() {
         let shm = SharedMemory::for_test();
         let v4 = Address::new("10.0.0.10".parse().unwrap(), 24, "fifteen-letters");

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::path::Path;
 
 use serde_json::{Value, json};
 use tamada_model::{PendingConfiguration, PostgresConfig, Role};
@@ -126,19 +127,22 @@ impl Postgres {
 /// The record of this member. A clone or rewind brings the source's, which names the source's paths: without a record
 /// of its own, the result is `Err` with the access files that an agent has written.
 fn read(config: &PostgresConfig) -> Result<Record, BTreeMap<AccessFile, String>> {
-    let each_file = |text: &dyn Fn(AccessFile) -> Option<String>| {
-        AccessFile::ALL.into_iter().filter_map(|file| Some((file, text(file)?))).collect()
-    };
-    let stored = fs::read(config.data_dir.join(FILE)).ok().and_then(|text| serde_json::from_slice(&text).ok());
-    let Some(stored) = stored.filter(|stored: &Value| stored["member"] == config.name.as_str()) else {
-        return Err(each_file(&|file| {
-            fs::read_to_string(file.path(config)).ok().filter(|text| files::is_written_by_agent(text))
-        }));
-    };
-    Ok(Record {
-        parameters: serde_json::from_value(stored["parameters"].clone()).unwrap_or_default(),
-        access: each_file(&|file| stored[file.name()].as_str().map(str::to_owned)),
+    read_stored(&config.data_dir, config.name.as_str()).ok_or_else(|| {
+        let written = |file: AccessFile| fs::read_to_string(file.path(config)).ok();
+        each_file(|file| written(file).filter(|text| files::is_written_by_agent(text)))
     })
+}
+
+fn read_stored(data_dir: &Path, member: &str) -> Option<Record> {
+    let stored: Value = serde_json::from_slice(&fs::read(data_dir.join(FILE)).ok()?).ok()?;
+    (stored["member"] == member).then(|| Record {
+        parameters: serde_json::from_value(stored["parameters"].clone()).unwrap_or_default(),
+        access: each_file(|file| stored[file.name()].as_str().map(str::to_owned)),
+    })
+}
+
+fn each_file(text: impl Fn(AccessFile) -> Option<String>) -> BTreeMap<AccessFile, String> {
+    AccessFile::ALL.into_iter().filter_map(|file| Some((file, text(file)?))).collect()
 }
 
 fn text(config: &PostgresConfig, record: &Record) -> String {
@@ -147,4 +151,17 @@ fn text(config: &PostgresConfig, record: &Record) -> String {
         stored[file.name()] = text.as_str().into();
     }
     stored.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_record_of_format_2_is_read() {
+        let data_dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../../fixtures/format-2/agent");
+        let record = read_stored(Path::new(data_dir), "n1").unwrap();
+        assert_eq!(record.parameters.get("port").map(String::as_str), Some("5441"));
+        assert!(record.access.values().any(|text| text.contains("host all all samehost trust")));
+    }
 }

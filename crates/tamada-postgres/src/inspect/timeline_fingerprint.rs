@@ -133,13 +133,13 @@ mod tests {
     }
 
     #[test]
-    fn the_fingerprints_of_format_1_are_read() {
-        let data_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fixtures/format-1/agent");
-        let read: Vec<_> = read_saved(&data_dir)
-            .iter()
-            .map(|fingerprint| (fingerprint.timeline.number(), fingerprint.checksum))
-            .collect();
-        assert_eq!(read, [(2, 0x8409_9B64), (3, 0x29A0_7C51)]);
+    fn the_fingerprints_of_each_format_are_read() {
+        let read = |format: &str| -> Vec<_> {
+            let data_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../fixtures/{format}/agent"));
+            read_saved(&data_dir).iter().map(|saved| (saved.timeline.number(), saved.checksum)).collect()
+        };
+        assert_eq!(read("format-1"), [(2, 0x8409_9B64), (3, 0x29A0_7C51)]);
+        assert_eq!(read("format-2"), [(2, 0xD4D4_A2DF), (3, 0x0FD7_F956), (4, 0x485B_D998)]);
     }
 
     #[test]

@@ -1,18 +1,23 @@
-//! This build reads everything that the first release stored. The files are described in `fixtures/README.md`.
+//! This build reads everything that the releases stored. The files are described in `fixtures/README.md`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
+use tamada_wire::keys;
 
 use crate::cluster::{SHORT_TTL, TestCluster, wait};
 use crate::dcs::DcsKind;
+use crate::init::hosts::Hosts;
 use crate::testbed::Testbed;
 use crate::testbed::namespaces::with_machines;
+use crate::testbed::pgbouncer::PgBouncer;
+
+const FORMATS: [&str; 2] = ["format-1", "format-2"];
 
 fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fixtures/format-1").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fixtures").join(name)
 }
 
 fn json_fixture(name: &str) -> Value {
@@ -41,12 +46,22 @@ fn comparable(key: &Value) -> Value {
 }
 
 #[test]
-fn the_embedded_store_opens_with_all_keys_revisions_and_leases() {
+fn the_embedded_store_of_format_1_opens_with_all_keys_revisions_and_leases() {
+    open_store("format-1");
+}
+
+#[test]
+fn the_embedded_store_of_format_2_opens_with_all_keys_revisions_and_leases() {
+    open_store("format-2");
+}
+
+fn open_store(format: &str) {
     // The voters' addresses are part of the store, so they need a network of their own.
     with_machines(|| {
         let cluster = TestCluster::on(Testbed::separate_machines(2), DcsKind::Embedded { witnesses: 0 }, 0, SHORT_TTL);
         let mut unpack = cluster.command(Path::new("tar"));
-        assert!(unpack.arg("-xz").stdin(fs::File::open(fixture("store.tar.gz")).unwrap()).status().unwrap().success());
+        let archive = fs::File::open(fixture(&format!("{format}/store.tar.gz"))).unwrap();
+        assert!(unpack.arg("-xz").stdin(archive).status().unwrap().success());
         let voters = [1, 2, 3].map(|voter| {
             let partners: Vec<_> = (1..=3).filter(|n| *n != voter).map(|n| format!("127.0.0.1:222{n}")).collect();
             let raft = json!({
@@ -60,7 +75,7 @@ fn the_embedded_store_opens_with_all_keys_revisions_and_leases() {
             cluster.testbed.machine(0).spawn(command).unwrap()
         });
 
-        let recorded = json_fixture("keys.json");
+        let recorded = json_fixture(&format!("{format}/keys.json"));
         for voter in 1..=3 {
             let listed = wait("the voter lists the keys", || etcdctl(&cluster, voter, &["get", "--prefix", "/"]));
             let listed: Vec<Value> = listed["kvs"].as_array().unwrap().iter().map(comparable).collect();
@@ -85,44 +100,153 @@ fn the_cached_dynamic_configuration_fills_an_empty_dcs() {
     let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 0 }, 1);
     cluster.start(0);
     cluster.wait_for_cluster(0);
-    cluster.stop(0);
-    cluster.lose_store_of(0);
-    install(&cluster, "agent/patroni.dynamic.json", &cluster.data_dir(0).join("patroni.dynamic.json"));
+    for format in FORMATS {
+        cluster.stop(0);
+        cluster.lose_store_of(0);
+        let cached = format!("{format}/agent/patroni.dynamic.json");
+        install(&cluster, &cached, &cluster.data_dir(0).join("patroni.dynamic.json"));
 
-    cluster.start(0);
-    cluster.wait_for_cluster(0);
-    let config: Value = wait("the DCS has a configuration", || {
-        let (_, body) = cluster.get(0, "/config").filter(|(status, _)| *status == 200)?;
-        serde_json::from_str(&body).ok()
-    });
-    assert_eq!(config, json_fixture("agent/patroni.dynamic.json"));
-    assert_eq!(cluster.sql(0, "show work_mem").as_deref(), Ok("7MB"));
+        cluster.start(0);
+        cluster.wait_for_cluster(0);
+        let config: Value = wait("the DCS has a configuration", || {
+            let (_, body) = cluster.get(0, "/config").filter(|(status, _)| *status == 200)?;
+            serde_json::from_str(&body).ok()
+        });
+        assert_eq!(config, json_fixture(&cached));
+        assert_eq!(cluster.sql(0, "show work_mem").as_deref(), Ok("7MB"));
+    }
 }
 
 #[test]
 fn the_markers_of_an_interrupted_clone_and_rewind_are_understood() {
-    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1 + FORMATS.len());
     cluster.start(0);
     cluster.wait_for_cluster(0);
-    let data_dir = cluster.data_dir(1);
-    let install_marker = |cluster: &TestCluster, marker: &str| {
-        install(cluster, &format!("agent/data.{marker}"), &data_dir.with_extension(marker));
-    };
+    for (format, member) in FORMATS.into_iter().zip(1..) {
+        let data_dir = cluster.data_dir(member);
+        let install_marker = |cluster: &TestCluster, marker: &str| {
+            install(cluster, &format!("{format}/agent/data.{marker}"), &data_dir.with_extension(marker));
+        };
 
-    // Without its marker, half a copy would be left for the operator.
-    let mut half_a_copy = cluster.command(Path::new("sh"));
-    half_a_copy.args(["-c", "mkdir -m 700 pg-b pg-b/base && cp pg-a/PG_VERSION pg-b"]);
-    assert!(half_a_copy.status().unwrap().success());
-    install_marker(&cluster, "copy-underway");
-    cluster.start(1);
-    cluster.wait_for_cluster(1);
-    assert!(!data_dir.with_extension("copy-underway").exists());
+        // Without its marker, half a copy would be left for the operator.
+        let mut half_a_copy = cluster.command(Path::new("sh"));
+        half_a_copy.args(["-c", r#"mkdir -m 700 "$0" "$0/base" && cp pg-a/PG_VERSION "$0""#]).arg(&data_dir);
+        assert!(half_a_copy.status().unwrap().success());
+        install_marker(&cluster, "copy-underway");
+        cluster.start(member);
+        cluster.wait_for_cluster(1);
+        assert!(!data_dir.with_extension("copy-underway").exists());
 
-    // The recorded rewind had another source, so it can be neither completed nor started.
-    cluster.stop(1);
-    install_marker(&cluster, "rewind-underway");
-    install_marker(&cluster, "rewind-source");
-    cluster.start(1);
-    wait("the log names the interrupted rewind", || cluster.log(1).contains("an interrupted pg_rewind").then_some(()));
-    assert_eq!(cluster.postmaster(1), None);
+        // The recorded rewind had another source, so it can be neither completed nor started.
+        cluster.stop(member);
+        install_marker(&cluster, "rewind-underway");
+        install_marker(&cluster, "rewind-source");
+        cluster.start(member);
+        let is_logged = || cluster.log(member).contains("an interrupted pg_rewind").then_some(());
+        wait("the log names the interrupted rewind", is_logged);
+        assert_eq!(cluster.postmaster(member), None);
+        cluster.stop(member);
+    }
+}
+
+/// The values that a key of format 2 has had.
+fn recorded_values(key: &str) -> Vec<String> {
+    let entries = json_fixture("format-2/values.json");
+    let entries = entries.as_array().unwrap().iter().filter(|entry| entry["key"].as_str().unwrap().starts_with(key));
+    let values: Vec<_> = entries.map(|entry| entry["value"].as_str().unwrap().to_owned()).collect();
+    assert!(!values.is_empty(), "{key} was not recorded");
+    values
+}
+
+/// Whether `written` has all that `recorded` has. A later format may add fields.
+fn includes(written: &Value, recorded: &Value) -> bool {
+    match recorded.as_object() {
+        Some(fields) => fields.iter().all(|(name, value)| includes(&written[name], value)),
+        None => written == recorded,
+    }
+}
+
+#[test]
+fn no_field_of_a_recorded_dcs_value_is_lost() {
+    type Rewrite = fn(&[u8]) -> String;
+    let rewrites: [(&str, Rewrite); 6] = [
+        (keys::MEMBERS, |value| keys::member_json(&keys::parse_member(value))),
+        (keys::STATUS, |value| keys::status_json(&keys::parse_status(value))),
+        (keys::SYNC, |value| keys::sync_json(&keys::parse_sync(value))),
+        (keys::HISTORY, |value| keys::history_json(&keys::parse_history(value).unwrap())),
+        (keys::FAILOVER, |value| keys::parse_failover(value).map_or("{}".into(), |key| keys::failover_json(&key))),
+        (keys::PITR, |value| keys::pitr_json(&keys::parse_pitr(value).unwrap())),
+    ];
+    for (key, rewrite) in rewrites {
+        for recorded in recorded_values(key) {
+            let written = rewrite(recorded.as_bytes());
+            let [left, right] = [&written, &recorded].map(|text| serde_json::from_str(text).unwrap());
+            assert!(includes(&left, &right), "{key}: {recorded} became {written}");
+        }
+    }
+}
+
+#[test]
+fn a_recorded_pause_of_pgbouncer_is_ended_and_an_unfinished_recovery_is_not_started() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
+    let pgbouncer = PgBouncer::start(&cluster, cluster.members[0].postgres, "");
+    cluster.write_configuration(0, &format!("pgbouncer: {{consoles: [{}]}}", pgbouncer.console()));
+    pgbouncer.admin("PAUSE");
+    assert!(pgbouncer.is_paused());
+    let record = recorded_values("pgbouncer").pop().unwrap().replace(":6432", &format!(":{}", pgbouncer.port));
+    let record = record.replace("n3", "a");
+    cluster.etcdctl(&["put", "/service/test/pgbouncer", &record]);
+    cluster.start(0);
+    cluster.wait_for_cluster(0);
+    pgbouncer.wait_until_resumed();
+
+    cluster.stop(0);
+    install(&cluster, "format-2/agent/data.pitr-underway", &cluster.data_dir(0).with_extension("pitr-underway"));
+    cluster.start(0);
+    wait("why names the restore", || cluster.ctl(0, &["why"]).0.find("unfinished restore"));
+    assert_eq!(cluster.postmaster(0), None);
+}
+
+/// Under another name, two releases would each give the address to a replica of their own.
+#[test]
+fn the_lock_of_a_replicas_address_has_the_recorded_name_and_value() {
+    with_machines(|| {
+        const KEY: &str = "vip/fd00::11/leader";
+        let mut cluster = TestCluster::on(Testbed::separate_machines(4), DcsKind::Etcd, 2, SHORT_TTL);
+        assert_eq!(recorded_values(KEY), ["n2"]);
+        cluster.start(0);
+        cluster.wait_for_cluster(0);
+        cluster.testbed.machine(1).ip("address add fd00::2/64 dev net nodad");
+        cluster.write_configuration(1, "vip: {addresses: [{address: 'fd00::11/64', interface: net, role: replica}]}");
+        cluster.start_with_capabilities(1, "+net_admin,+net_raw");
+        let owner = || cluster.etcdctl(&["get", "--print-value-only", &format!("/service/test/{KEY}")]);
+        wait("the replica has the lock", || (owner() == "b").then_some(()));
+    });
+}
+
+/// No agent is started, and no certificate's time is checked, because the recorded ones expire.
+#[test]
+fn the_directory_of_init_is_extended_and_installed() {
+    with_machines(|| {
+        let hosts = Hosts::new(1);
+        install(&hosts.cluster, "format-2/init.tar.gz", &hosts.home(0).join("init.tar.gz"));
+        hosts.succeeds(0, "tar -xzf init.tar.gz && mv main/db3 old-db3");
+        hosts
+            .succeeds(0, "tamada init add main db4=10.0.0.5 && tamada init replace main db3 && tamada init renew main");
+        for (directory, address) in
+            [("main/db3", 4), ("main/db4", 5), ("main-renewed/db1", 10), ("main-renewed/witness", 3)]
+        {
+            let verify = "openssl verify -x509_strict -no_check_time -CAfile main/db1/ca.crt";
+            hosts.succeeds(0, &format!("{verify} -verify_ip 10.0.0.{address} {directory}/host.crt"));
+        }
+        let secrets =
+            |directory| hosts.succeeds(0, &format!("grep -oE '[0-9a-f]{{40}}' {directory}/tamada.yml | sort -u"));
+        assert_eq!(secrets("old-db3").lines().count(), 5);
+        assert_eq!([secrets("main/db3"), secrets("main/db4")], [secrets("old-db3"), secrets("old-db3")]);
+        hosts.succeeds(0, "grep 10.0.0.10/24 main/db4/tamada.yml && grep 10.1.0.0/16 main/db4/tamada.yml");
+        hosts.succeeds(0, "grep 10.0.0.4/32 main/db4/tamada.yml");
+
+        hosts.succeeds(0, &hosts.install_command(0, "main/db1"));
+        hosts.succeeds(0, "cmp main/db1/host.key etc/host.key && grep \"interface: 'net'\" etc/tamada.yml");
+    });
 }

@@ -1,6 +1,6 @@
 //! A running cluster moves to this build member by member, under writes, and loses no acknowledged row.
 //!
-//! `make upgrade-test` names the binary of the first release in `TAMADA_TEST_UPGRADE_FROM`. Without that variable the
+//! `make upgrade-test` names the binary of each release in `TAMADA_TEST_UPGRADE_FROM`. Without that variable the
 //! cluster starts on a copy of this build, which still tests the procedure.
 
 use std::path::{Path, PathBuf};
