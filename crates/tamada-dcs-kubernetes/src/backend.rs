@@ -1,10 +1,9 @@
-//! The state of the Kubernetes backend: what it knows of the cluster's objects, and how it lists them.
+//! The state of the Kubernetes backend: what it knows of the cluster's objects.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tamada_dcs_http::{Deadline, Request};
 use tamada_dcs_port::DcsError;
 use tamada_dcs_port::kv::{Item, KvBackend, KvDcs};
 use tamada_dcs_port::local_state::LocalState;
@@ -14,14 +13,14 @@ use tamada_wire::keys::LEADER;
 use tokio::sync::Notify;
 use tracing::warn;
 
-use crate::api::{self, Api};
+use crate::api::Api;
 use crate::bypass::Bypass;
 use crate::cache::Cache;
 use crate::expiry::{LockObserver, Sighting};
-use crate::keys::PodFreshness;
+use crate::listing::PodFreshness;
 use crate::lock::Tenure;
 use crate::names::{Names, Place};
-use crate::object::{self, Object};
+use crate::object::Object;
 use crate::subsets::PodAddress;
 use crate::{annotations, member};
 
@@ -98,21 +97,6 @@ impl Kubernetes {
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         locked(&self.state)
-    }
-
-    /// Merges a consistent list into the cache, and returns the list's revision.
-    pub(crate) async fn refresh(&self, collection: Collection, deadline: Deadline) -> Result<u64, DcsError> {
-        let request = match collection {
-            Collection::Objects => Request::get(self.names.selection_path(self.names.resource)),
-            Collection::Pods => api::list_metadata(self.names.selection_path("pods")),
-        };
-        let known = self.state().cache(collection).revision();
-        let reply = self.api.send(request, deadline).await?;
-        let revision = object::revision(&reply.body).ok_or_else(no_revision)?;
-        let items = reply.body["items"].as_array().into_iter().flatten();
-        let objects = items.map(Object::parse).collect::<Option<_>>().ok_or_else(no_revision)?;
-        self.change_cache(collection, reply.date, |cache| cache.apply_list(known, revision, objects));
-        Ok(revision)
     }
 
     /// Every change of a cache goes through here, so that the lock's state always belongs to the cached leader object.

@@ -1,15 +1,13 @@
 //! Reads of the cluster, and writes of all keys except the lock and the member keys.
 
-use std::time::Duration;
-
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use tamada_dcs_http::{Deadline, Method, Repeat, Request};
 use tamada_dcs_port::kv::{Item, KeyOps, Precondition};
 use tamada_dcs_port::local_state::NAMESPACE_SEARCH_LIMIT;
 use tamada_dcs_port::{DcsError, Freshness, WriteResult};
-use tamada_model::{KeyVersion, Mono};
+use tamada_model::KeyVersion;
 use tamada_net::clock::mono;
-use tamada_wire::keys::{FAILOVER, INITIALIZE, MEMBERS, PITR, parse_failover, parse_pitr};
+use tamada_wire::keys::{INITIALIZE, MEMBERS};
 
 use crate::annotations::{self, version_of};
 use crate::api::{self, ApiError, encoded};
@@ -19,37 +17,11 @@ use crate::names::selector;
 use crate::object::Object;
 use crate::update::{Basis, Change, Plan, write_result};
 
-/// Bounds the age of the member keys if their watch hangs without an error.
-const POD_LIST_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Decides whether a read may take the pods from their watch.
-///
-/// Listing pods is the most expensive request. A member key reports a state that is already in the past, so the delay
-/// of a watch does no harm while the same member stays the leader. A leader race or a switchover lists them.
-#[derive(Default)]
-pub struct PodFreshness {
-    pub is_watched: bool,
-    /// When a read last listed the pods, and the version of the lock then.
-    listed: Option<(Mono, KeyVersion)>,
-}
-
 impl KeyOps for Kubernetes {
-    /// Always lists the objects, because a watch cannot show that it is up to date.
+    /// Always reads the objects from the server, because a watch cannot show that it is up to date.
     async fn list(&self, _: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
-        let lists_pods = self.must_list_pods();
-        let pods = async { if lists_pods { self.refresh(Collection::Pods, deadline).await.map(drop) } else { Ok(()) } };
-        let (objects, pods) = join(self.refresh(Collection::Objects, deadline), pods).await;
-        objects?;
-        pods?;
-        let lists_pods_now = !lists_pods && self.must_list_pods();
-        if lists_pods_now {
-            self.refresh(Collection::Pods, deadline).await?;
-        }
-        let (state, now) = (&mut *self.state(), mono());
-        if lists_pods || lists_pods_now {
-            state.pod_freshness.listed = state.lock.held(now).map(|lock| (now, lock.record.version()));
-        }
-        Ok(self.items(state, now))
+        self.refresh_all(deadline).await?;
+        Ok(self.items(&self.state(), mono()))
     }
 
     async fn get(&self, key: &str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
@@ -107,20 +79,6 @@ impl KeyOps for Kubernetes {
 }
 
 impl Kubernetes {
-    fn must_list_pods(&self) -> bool {
-        let (state, now) = (self.state(), mono());
-        let is_recent = |(at, leader): &(Mono, KeyVersion)| {
-            now.since(*at) < POD_LIST_INTERVAL
-                && state.lock.held(now).is_some_and(|lock| lock.record.version() == *leader)
-        };
-        let value = |key| self.item(&state, key).map(|item| item.value).unwrap_or_default();
-        let is_steady = state.pod_freshness.is_watched
-            && state.pod_freshness.listed.as_ref().is_some_and(is_recent)
-            && parse_failover(&value(FAILOVER)).is_none()
-            && !parse_pitr(&value(PITR)).is_some_and(|pitr| pitr.phase.is_active());
-        self.names.has_members && !is_steady
-    }
-
     /// Writes the key, or deletes it if `value` is `None`.
     async fn write_key(
         &self,

@@ -13,6 +13,7 @@ mod cache;
 mod expiry;
 mod keys;
 mod kubeconfig;
+mod listing;
 mod lock;
 mod member;
 mod names;

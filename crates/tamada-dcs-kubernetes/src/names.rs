@@ -18,6 +18,10 @@ pub enum Place {
     Sync,
 }
 
+impl Place {
+    pub const ALL: [Self; 4] = [Self::Leader, Self::Config, Self::Failover, Self::Sync];
+}
+
 pub struct Names {
     namespace: String,
     /// `configmaps` or `endpoints`
@@ -81,6 +85,12 @@ impl Names {
     /// The path of the cluster's objects of one kind. It ends with a query.
     pub fn selection_path(&self, resource: &str) -> String {
         format!("{}?labelSelector={}", self.collection_path(resource), encoded(&selector(&self.labels)))
+    }
+
+    /// The same selection, of at most one object. The server reads one key of its etcd for it, and unlike a `GET` by
+    /// name it reports its revision also if there is no such object.
+    pub fn single_selection_path(&self, resource: &str, name: &str) -> String {
+        format!("{}&fieldSelector={}", self.selection_path(resource), encoded(&format!("metadata.name={name}")))
     }
 }
 

@@ -121,6 +121,13 @@ impl KubernetesServer {
         serde_json::from_str(&response).expect("the server answers with JSON")
     }
 
+    /// How many objects of this kind the server has fetched for lists so far, from its etcd or from its cache.
+    pub fn fetched_objects(&self, resource: &str) -> u64 {
+        let (_, metrics) = curl(&self.pki, self.port, ADMIN, "GET", "/metrics", None);
+        let is_count = |line: &&str| line.contains("_list_fetched_objects_total{") && line.contains(resource);
+        metrics.lines().filter(is_count).filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
+    }
+
     /// Lists an API server at this address in the Endpoints `default/kubernetes`. The object is written to etcd,
     /// because the API refuses loopback addresses.
     pub fn advertise(&self, ip: &str, port: u16) {

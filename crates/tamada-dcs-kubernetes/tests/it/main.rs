@@ -7,4 +7,5 @@ mod objects;
 mod real_server;
 mod responses;
 mod scripted;
+mod stored_formats;
 mod support;

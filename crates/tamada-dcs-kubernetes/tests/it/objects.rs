@@ -197,3 +197,31 @@ pub async fn an_oversized_status_does_not_cost_the_lock(shared: &Shared) {
     done(a.renew_leader(Renewal { status: Some(status), failsafe: None }, TIMEOUT).await);
     assert_eq!(read(&a).await.status, Status::default());
 }
+
+pub async fn a_read_fetches_no_objects_of_other_applications(shared: &Shared) {
+    const NAMESPACE: &str = "crowded";
+    const OTHERS: u64 = 10;
+    for number in 0..OTHERS {
+        shared.add_pod(NAMESPACE, "other", &format!("other-{number}"));
+        shared.send("POST", NAMESPACE, "configmaps", json!({"metadata": {"name": format!("other-{number}")}}));
+    }
+    shared.add_pod(NAMESPACE, "db", "b");
+    let config = shared.config(ConfigMaps, NAMESPACE);
+    let (a, b) = (open(&config, "a"), open(&config, "b"));
+    done(b.begin_bootstrap(TIMEOUT).await);
+    let mut changes = a.changed();
+    tokio::time::timeout(TIMEOUT, changes.changed()).await.unwrap().unwrap();
+    read(&a).await;
+
+    let fetched = || ["configmaps", "pods"].map(|resource| shared.server().fetched_objects(resource));
+    let before = fetched();
+    assert!(before[1] > OTHERS, "the server counts a list by labels: {before:?}");
+    for state in [State::Starting, State::Running] {
+        done(b.touch_member(&member(Role::Replica, state), TIMEOUT).await);
+        let cluster = read(&a).await;
+        assert!(cluster.is_bootstrapping());
+        assert_eq!(cluster.member(&"b".into()).unwrap().state.as_deref(), Some(state.text()));
+    }
+    let after = fetched();
+    assert!(after[0] - before[0] < OTHERS && after[1] - before[1] < OTHERS, "{before:?} {after:?}");
+}

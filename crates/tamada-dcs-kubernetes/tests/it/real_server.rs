@@ -9,7 +9,7 @@ use tamada_test_servers::KubernetesKind;
 
 use crate::conformance::Suite;
 use crate::support::Shared;
-use crate::{credentials, objects};
+use crate::{credentials, objects, stored_formats};
 
 #[tokio::test]
 async fn the_backend_works_on_a_real_server() {
@@ -26,7 +26,10 @@ async fn the_backend_works_on_a_real_server() {
         objects::only_a_client_that_is_no_member_trusts_the_age_of_a_record(&shared),
         objects::a_lock_outlasts_the_deletion_and_the_restore_of_its_object(&shared),
         objects::an_oversized_status_does_not_cost_the_lock(&shared),
+        stored_formats::the_annotations_of_format_2_are_read(&shared),
     );
+    // This one counts all reads of the server.
+    objects::a_read_fetches_no_objects_of_other_applications(&shared).await;
     let suite = Suite::new(shared, KubernetesKind::ConfigMaps);
     conformance::run(suite.clone()).await;
     conformance::run_late_writes(suite.clone()).await;

@@ -143,15 +143,17 @@ async fn a_watch_that_misses_a_change_is_replaced() {
 }
 
 #[tokio::test]
-async fn pods_are_listed_only_while_the_leader_may_change() {
+async fn pods_are_read_only_while_the_leader_may_change_and_listed_once() {
     let revision = Arc::new(AtomicU64::new(10));
     let current = revision.clone();
     let server = Scripted::start(move |request| {
-        let added = json!({"type": "ADDED", "object": object("b", 11, &json!({"status": "{}"}))});
+        let pod = object("b", 11, &json!({"status": "{}"}));
+        let added = json!({"type": "ADDED", "object": pod});
         let lock = object("db-leader", 10, &json!({"leader": "a", "ttl": "600"}));
         match (request.contains("/pods"), request.contains("watch=true"), current.load(Ordering::Relaxed)) {
             (true, true, _) => watch(&[added]),
-            (true, false, _) => list(10, &[]),
+            (true, false, 10) => list(10, &[]),
+            (true, false, later) => list(later, &[pod]),
             (false, true, _) => watch(&[]),
             (false, false, 10) => list(10, &[lock]),
             (false, false, 20) => list(20, &[lock, object("db-failover", 20, &json!({"member": "b"}))]),
@@ -163,11 +165,13 @@ async fn pods_are_listed_only_while_the_leader_may_change() {
     let _changes = dcs.changed();
     eventually("the watch delivers a pod", async || read(&dcs).await.members.len() == 1).await;
     read(&dcs).await;
-    for (state, lists) in [(10, 0), (20, 2), (30, 2)] {
+    for (state, lists, reads_by_name) in [(10, 0, 0), (20, 1, 2), (30, 1, 3)] {
         revision.store(state, Ordering::Relaxed);
-        let before = server.count(POD_LIST);
-        read(&dcs).await;
-        read(&dcs).await;
-        assert_eq!(server.count(POD_LIST) - before, lists, "at revision {state}");
+        let counts = || (server.count(POD_LIST), server.count("metadata.name%3Db HTTP"));
+        let before = counts();
+        for _ in 0..3 {
+            read(&dcs).await;
+        }
+        assert_eq!(counts(), (before.0 + lists, before.1 + reads_by_name), "at revision {state}");
     }
 }
