@@ -19,7 +19,7 @@ raft:
 
 # Health checks, metrics, the dashboard, and requests of tamadactl and the other members.
 restapi:
-  listen: 0.0.0.0:8008
+  listen: '*:8008'
   connect_address: 10.0.0.1:8008
   authentication: {username: admin, password: replace this too}
 

@@ -55,7 +55,7 @@ impl Release {
 
         let (base, member) = (self.cluster.base.display(), &self.cluster.members[index]);
         let relocate = |text: &Value| {
-            let text = text.as_str().unwrap().replace("$(POD_IP)", "127.0.0.1").replace("0.0.0.0", "127.0.0.1");
+            let text = text.as_str().unwrap().replace("$(POD_IP)", "127.0.0.1").replace("*:", "127.0.0.1:");
             text.replace(":5432", &format!(":{}", member.postgres))
                 .replace(":8008", &format!(":{}", member.rest))
                 .replace("/var/lib/postgresql/data", self.cluster.data_dir(index).to_str().unwrap())
@@ -124,6 +124,11 @@ fn the_members_fail_over_on_kubernetes() {
     assert!(installed.status.success(), "{}", String::from_utf8_lossy(&installed.stderr));
 
     let template = release.get("/apis/apps/v1/namespaces/db/statefulsets/main")["spec"]["template"].take();
+    for variable in template["spec"]["containers"][0]["env"].as_array().unwrap() {
+        if variable["name"].as_str().unwrap().ends_with("_LISTEN") {
+            assert!(variable["value"].as_str().unwrap().starts_with("*:"), "a pod may have only IPv6: {variable}");
+        }
+    }
     release.start_pod(0, &template);
     release.cluster.wait_for_cluster(0);
     release.start_pod(1, &template);

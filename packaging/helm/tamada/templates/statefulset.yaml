@@ -57,9 +57,9 @@ spec:
           env:
             - {name: PATRONI_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-            - {name: PATRONI_POSTGRESQL_LISTEN, value: "0.0.0.0:5432"}
+            - {name: PATRONI_POSTGRESQL_LISTEN, value: "*:5432"}
             - {name: PATRONI_POSTGRESQL_CONNECT_ADDRESS, value: "$(POD_IP):5432"}
-            - {name: PATRONI_RESTAPI_LISTEN, value: "0.0.0.0:8008"}
+            - {name: PATRONI_RESTAPI_LISTEN, value: "*:8008"}
             - {name: PATRONI_RESTAPI_CONNECT_ADDRESS, value: "$(POD_IP):8008"}
             - {name: PATRONI_RESTAPI_USERNAME, value: admin}
             {{- range $user := list "superuser" "replication" "restapi" }}
