@@ -90,6 +90,7 @@ follow_the_readme() {
 
 check_installed_files() {
   expect db1 'cd /etc/tamada; stat -c "%n %U:%G %a" *.yml *.key | xargs' 'tamada.yml root:postgres 640 host.key postgres:postgres 600'
+  expect db1 'systemctl show --property RequiresMountsFor tamada' /var/lib/postgresql/main/data
   expect db1 'sudo -u nobody tamadactl list' 'run this with sudo'
   expect db1 'sudo -u nobody tamadactl version' 'tamadactl version'
   quietly db1 'sudo -u postgres tamadactl list'

@@ -1,6 +1,7 @@
 //! `tamada init install`: puts a host's directory in place, with the owners and modes that copying does not keep, and
 //! with the settings that only the host knows.
 
+mod mounts;
 mod network;
 mod programs;
 mod service;
@@ -24,7 +25,7 @@ use user::User;
 
 /// Gives the agent the capabilities for a virtual IP. Other agents must not have them: their children would inherit them.
 const VIP_DROP_IN: &str = include_str!("../../../packaging/systemd/vip.conf");
-const DROP_IN_DIR: &str = "/etc/systemd/system/tamada.service.d";
+const UNIT_DIR: &str = "/etc/systemd/system";
 const EXISTS_HINT: &str = "this host is already configured. To replace that configuration, move the file away first.";
 
 pub struct InstallOptions {
@@ -128,9 +129,8 @@ fn install_files(options: &InstallOptions, service: Service) -> Result<String, E
         batch.file(target.join(name), read(&options.source.join(name))?, PUBLIC);
     }
     // The packaged unit reads only the default directory.
-    if document.contains_key("vip") && options.config_dir == CONFIG_DIR {
-        batch.directory(Path::new(DROP_IN_DIR), PUBLIC_DIRECTORY);
-        batch.file(Path::new(DROP_IN_DIR).join("vip.conf"), VIP_DROP_IN.to_owned(), PUBLIC);
+    if options.config_dir == CONFIG_DIR {
+        plan_drop_ins(document, service, &mut batch);
     }
     // The service may read its configuration, and may not change it.
     batch.file(target.join(file_name), text, Access { uid: None, ..user.owns(0o640) });
@@ -138,7 +138,8 @@ fn install_files(options: &InstallOptions, service: Service) -> Result<String, E
         return Ok(format!("{} is already installed in {}.", options.source.display(), target.display()));
     }
     batch.check_absent(EXISTS_HINT)?;
-    if options.checks_network {
+    // Where only a drop-in is missing, the service itself may be using the ports.
+    if options.checks_network && !target.join(file_name).exists() {
         network::check_ports(document)?;
     }
     batch.create(EXISTS_HINT)?;
@@ -173,6 +174,22 @@ fn complete(text: &str, options: &InstallOptions) -> Result<String, HostError> {
         };
     }
     Ok(completed)
+}
+
+fn plan_drop_ins(document: &Document, service: Service, batch: &mut Batch) {
+    let directory = Path::new(UNIT_DIR).join(format!("{}.service.d", service.unit()));
+    let mut add = |name: &str, text: String| {
+        batch.directory(&directory, PUBLIC_DIRECTORY);
+        batch.file(directory.join(name), text, PUBLIC);
+    };
+    if document.contains_key("vip") {
+        add("vip.conf", VIP_DROP_IN.to_owned());
+    }
+    // A container has no systemd, or no root. An existing file may have lines of the operator's.
+    if rustix::fs::access(UNIT_DIR, rustix::fs::Access::WRITE_OK).is_ok() && !directory.join(mounts::FILE).exists() {
+        let data = ["postgresql.data_dir", "raft.data_dir"].into_iter().filter_map(|key| setting(document, key));
+        add(mounts::FILE, mounts::drop_in(data.map(Path::new)));
+    }
 }
 
 /// The agent creates its data directories, and files beside them, so it needs their parents.
