@@ -14,7 +14,7 @@ if [ -n "${SCENARIO:-}" ]; then
 else
   filters=(scenario_ vip::chaos:: mixed:: a_kernel_resets_a_machine)
   find_patroni
-  if ! have linux.uml; then say "NOT tested, because User-mode Linux is not installed: the kernel watchdog"; fi
+  if ! have linux.uml; then not_tested "User-mode Linux is not installed" "the kernel watchdog"; fi
 fi
 
 export TAMADA_CHAOS=yes
@@ -25,7 +25,7 @@ chmod 666 "$TAMADA_CHAOS_TABLE"
 trap 'rm -f "$TAMADA_CHAOS_TABLE"' EXIT
 
 result=0
-cargo test --locked -p tamada --test it -- "${filters[@]}" --nocapture --test-threads 1 || result=$?
+cargo test --locked -p tamada --test it -- "${filters[@]}" --include-ignored --nocapture --test-threads 1 || result=$?
 
 say
 say '| # | Fault | DCS, ttl | Acknowledged | Unknown | Longest gap | Writes resumed after | Lost |'

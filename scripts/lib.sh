@@ -5,6 +5,12 @@ say()  { printf '%s\n' "$*"; }
 fail() { printf '%s\n' "$*" >&2; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
+# Reports what this machine cannot test. If CI is set that is a failure, because nobody reads a run that passes.
+not_tested() { # REASON WHAT
+  if [ -n "${CI:-}" ]; then fail "Cannot test, because $1: $2. CI is set, so nothing is skipped."; fi
+  say "NOT tested, because $1: $2"
+}
+
 # Runs a command with root's rights, through sudo where we are not root.
 as_root() {
   if [ "$(id -u)" = 0 ]; then
@@ -45,11 +51,12 @@ cache=${XDG_CACHE_HOME:-${HOME:-/tmp}/.cache}/tamada
 if [ "$(id -u)" = 0 ]; then cache=/var/cache/tamada; fi
 
 fetch() { # WHAT COMMAND…; WHAT stays untested where this download fails
-  local log result=0
+  local log error result=0
   log=$(mktemp)
   "${@:2}" >"$log" 2>&1 || result=$?
-  if [ "$result" != 0 ]; then say "NOT tested, because a download failed: $1. $(grep -i -m 1 error "$log")"; fi
+  error=$(grep -i -m 1 error "$log" || true)
   rm -f "$log"
+  if [ "$result" != 0 ]; then not_tested "a download failed${error:+ ($error)}" "$1"; fi
   return "$result"
 }
 

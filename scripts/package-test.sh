@@ -29,5 +29,5 @@ if conda_program >/dev/null; then
   conda_install docker-compose-5 docker-compose=5
   as_root scripts/package-test/compose.sh "$dist" "$cache/docker-compose-5/bin/docker-compose"
 else
-  say "NOT tested, because micromamba is not installed: the container image and the Compose example"
+  not_tested "micromamba is not installed" "the container image and the Compose example"
 fi

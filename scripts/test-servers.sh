@@ -46,7 +46,7 @@ start_installing_dcs_servers() {
 }
 
 leave_out() { # BACKEND
-  say "NOT tested, because micromamba is not installed: the $1 backend"
+  not_tested "micromamba is not installed" "the $1 backend"
   without+=(--exclude "tamada-dcs-$1")
   skipped+=(--skip "$1")
 }
@@ -57,7 +57,7 @@ find_helm() {
     conda_install helm-4 kubernetes-helm=4
     export TAMADA_TEST_HELM_BIN=$cache/helm-4/bin
   elif ! have helm; then
-    say "NOT tested, because micromamba is not installed: the Helm chart"
+    not_tested "micromamba is not installed" "the Helm chart"
     skipped+=(--skip helm_chart)
   fi
 }

@@ -27,7 +27,7 @@ find_postgres_17() {
   if ! [ -e "$place/complete" ]; then
     conda=$(command -v micromamba || command -v mamba || command -v conda || true)
     if [ -z "$conda" ]; then
-      say "NOT tested, because micromamba is not installed: failover slots of PostgreSQL 17"
+      not_tested "micromamba is not installed" "failover slots of PostgreSQL 17"
       return
     fi
     rm -rf "$place"
@@ -84,6 +84,8 @@ start_installing_dcs_servers
 ignored=()
 if [ "${1:-}" = --all ]; then
   ignored=(--include-ignored)
+  # These are for `make chaos`, which has a quiet machine and installs User-mode Linux.
+  skipped+=(--skip a_kernel_resets_a_machine --skip vip::chaos:: --skip pgbouncer::scenario_36)
   if [ -z "${TAMADA_TEST_PATRONI:-}" ]; then find_patroni; fi
   if [ -z "${TAMADA_TEST_HELM_BIN:-}" ]; then find_helm; fi
 fi

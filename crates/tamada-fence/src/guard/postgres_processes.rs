@@ -384,10 +384,10 @@ mod tests {
         let program = base.join("postgres");
         let mut unshare = Command::new("unshare");
         unshare.args(["-p", "-f"]).arg(program).arg("600").current_dir(&data).stdin(Stdio::null());
-        let Ok(mut container) = unshare.spawn() else { return eprintln!("skipped: there is no unshare") };
+        let Ok(mut container) = unshare.spawn() else { return tamada_testing::skip("there is no unshare") };
         while anywhere.count() == 0 {
             if container.try_wait().unwrap().is_some() {
-                return eprintln!("skipped: only root can create namespaces");
+                return tamada_testing::skip("only root can create namespaces");
             }
             std::thread::yield_now();
         }

@@ -10,7 +10,7 @@ use crate::node::{Node, TIMEOUT, clone_from};
 fn release_17() -> Option<PathBuf> {
     let place = std::env::var_os("TAMADA_TEST_PG17_BIN").map(PathBuf::from);
     if place.is_none() {
-        eprintln!("skipped: TAMADA_TEST_PG17_BIN is not set");
+        tamada_testing::skip("TAMADA_TEST_PG17_BIN is not set");
     }
     place
 }

@@ -16,7 +16,7 @@ const SLEEP: &str = "select pg_sleep(600)";
 fn bin_dir_17() -> Option<PathBuf> {
     let directory = std::env::var_os("TAMADA_TEST_PG17_BIN").map(PathBuf::from);
     if directory.is_none() {
-        eprintln!("skipped: TAMADA_TEST_PG17_BIN is not set");
+        tamada_testing::skip("TAMADA_TEST_PG17_BIN is not set");
     }
     directory
 }

@@ -118,6 +118,6 @@ fn follow_the_page() {
 fn each_example_reaches_the_primary_before_and_after_a_switchover() {
     with_machines_if_possible(|machines| match machines {
         Machines::Separate => follow_the_page(),
-        Machines::Shared => eprintln!("skipped: this system allows no network namespaces"),
+        Machines::Shared => tamada_testing::skip("this system allows no network namespaces"),
     });
 }

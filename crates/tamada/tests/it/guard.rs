@@ -354,8 +354,7 @@ fn the_guard_works_in_a_container() {
     let namespace = ["--user", "--map-current-user", "--pid", "--fork", "--kill-child", "--mount-proc"];
     let allowed = cluster.command(Path::new("unshare")).args(namespace).arg("true").output();
     if !allowed.expect("unshare is installed").status.success() {
-        eprintln!("the_guard_works_in_a_container is skipped: this system allows no PID namespaces");
-        return;
+        return tamada_testing::skip("this system allows no PID namespaces");
     }
     let tamada = cluster.base.join("tamada");
     let arguments: Vec<&OsStr> = namespace.iter().map(OsStr::new).chain([tamada.as_os_str()]).collect();

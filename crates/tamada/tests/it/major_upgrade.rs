@@ -80,7 +80,7 @@ fn upgrade_data(cluster: &TestCluster, programs: &Path) {
 
 fn upgrade(mut cluster: TestCluster) {
     let Some(programs) = new_programs() else {
-        return eprintln!("skipped: TAMADA_TEST_PG17_BIN is not set, or PostgreSQL is not older than 17");
+        return tamada_testing::skip("TAMADA_TEST_PG17_BIN is not set, or PostgreSQL is not older than 17");
     };
     pgbackrest::configure(&mut cluster);
     let voter = start_voter(&cluster, REPLICA);

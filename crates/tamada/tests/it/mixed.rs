@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::chaos::scenario::is_full_run;
 use crate::cluster::{TestCluster, Timing, clock, wait};
 use crate::dcs::DcsKind;
 use crate::router::{Ports, Standalone};
@@ -42,9 +41,9 @@ const TAMADA: usize = 0;
 const PATRONI: usize = 1;
 
 fn packages() -> Option<OsString> {
-    let packages = std::env::var_os("TAMADA_TEST_PATRONI").filter(|_| is_full_run());
+    let packages = std::env::var_os("TAMADA_TEST_PATRONI");
     if packages.is_none() {
-        eprintln!("skipped: needs Patroni, which `make chaos` installs");
+        tamada_testing::skip("needs Patroni, which `make test-all` and `make chaos` install");
     }
     packages
 }
@@ -68,6 +67,7 @@ fn switch_over_to_patroni(cluster: &TestCluster) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn failsafe_and_failover_work_between_patroni_and_tamada() {
     let Some(packages) = packages() else { return };
     let mut cluster = mixed_cluster(&packages);
@@ -118,11 +118,13 @@ fn synchronous_failover_between_both(mode: &Value, listed_at: &str) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn synchronous_mode_works_between_patroni_and_tamada() {
     synchronous_failover_between_both(&json!({"synchronous_mode": true, "synchronous_node_count": 2}), "/sync");
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn quorum_commit_works_between_patroni_and_tamada() {
     synchronous_failover_between_both(&json!({"synchronous_mode": "quorum"}), "/quorum");
 }

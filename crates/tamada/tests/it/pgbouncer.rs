@@ -101,10 +101,9 @@ fn clients_get_no_error_from_a_switchover_a_restart_or_a_shutdown() {
 }
 
 #[test]
+#[ignore = "make chaos"]
 fn scenario_36_clients_of_pgbouncer_get_no_error_from_twenty_switchovers() {
-    if crate::chaos::scenario::is_full_run() {
-        switch_under_load(20);
-    }
+    switch_under_load(20);
 }
 
 fn switch_under_load(switchovers: usize) {

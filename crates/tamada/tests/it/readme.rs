@@ -110,7 +110,7 @@ fn follow_the_readme() {
 fn the_three_machine_example_makes_a_cluster_that_fails_over() {
     with_machines_if_possible(|machines| match machines {
         Machines::Separate => follow_the_readme(),
-        Machines::Shared => eprintln!("skipped: this system allows no network namespaces"),
+        Machines::Shared => tamada_testing::skip("this system allows no network namespaces"),
     });
 }
 

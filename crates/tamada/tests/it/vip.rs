@@ -253,6 +253,21 @@ fn without_the_dcs_the_address_stays_only_in_failsafe_mode() {
     });
 }
 
+/// The copy is on a file system of the member's own, because the test's directory may be mounted with `nosuid`.
+fn copy_with_file_capabilities(cluster: &TestCluster, member: usize) -> std::path::PathBuf {
+    let (original, directory) = (cluster.base.join("tamada"), cluster.base.join("capable"));
+    std::fs::create_dir(&directory).unwrap();
+    cluster.testbed.machine(member).mount(&directory, 4 << 30);
+    cluster.testbed.machine(member).run_blocking(move || {
+        let copy = directory.join("tamada");
+        assert!(std::process::Command::new("cp").arg(original).arg(&copy).status().unwrap().success());
+        // The attribute that `setcap cap_net_admin,cap_net_raw+ep` writes.
+        let attribute = [0x0200_0001_u32, 0x3000, 0, 0, 0].map(u32::to_le_bytes).concat();
+        rustix::fs::setxattr(&copy, "security.capability", &attribute, rustix::fs::XattrFlags::empty()).unwrap();
+        copy
+    })
+}
+
 #[test]
 fn a_missing_capability_is_reported_and_file_capabilities_suffice() {
     with_machines(|| {
@@ -267,15 +282,11 @@ fn a_missing_capability_is_reported_and_file_capabilities_suffice() {
         wait("doctor reports it", || cluster.ctl(0, &["doctor"]).0.find(finding));
         assert_eq!(cluster.stop(0), Some(0));
 
-        // The attribute that `setcap cap_net_admin,cap_net_raw+ep` writes.
-        let attribute = [0x0200_0001_u32, 0x3000, 0, 0, 0].map(u32::to_le_bytes).concat();
-        let (binary, flags) = (cluster.base.join("tamada"), rustix::fs::XattrFlags::empty());
-        let mounted = rustix::fs::statvfs(&binary).unwrap().f_flag;
-        if !rustix::process::getuid().is_root() || mounted.contains(rustix::fs::StatVfsMountFlags::NOSUID) {
-            return eprintln!("skipped: file capabilities need root, and a file system without nosuid");
+        if !rustix::process::getuid().is_root() {
+            return tamada_testing::skip("file capabilities need root");
         }
-        rustix::fs::setxattr(&binary, "security.capability", &attribute, flags).unwrap();
-        cluster.start(0);
+        let binary = copy_with_file_capabilities(&cluster, 0);
+        cluster.start_program(0, &binary, &[]);
         owners.wait_for(V4, Some(0));
         wait("the guard is armed", || (cluster.status(0)?["guard"] == "armed").then_some(()));
         assert_eq!(capabilities(cluster.postmaster(0).unwrap(), "CapPrm:"), 0);

@@ -10,7 +10,6 @@ use rustix::fs::{CWD, FileType, Mode};
 use rustix::process::Signal;
 use tamada_testing::write_script;
 
-use crate::chaos::scenario::is_full_run;
 use crate::cluster::{TestCluster, clock, pg_bin, signal, wait};
 use crate::dcs::DcsKind;
 
@@ -187,11 +186,11 @@ sleep 60
 "#;
 
 #[test]
+#[ignore = "make chaos"]
 fn a_kernel_resets_a_machine_only_if_its_leader_froze() {
     let kernel = Path::new("/usr/bin/linux.uml");
-    if !is_full_run() || !kernel.exists() {
-        eprintln!("skipped: needs `make chaos` and User-mode Linux");
-        return;
+    if !kernel.exists() {
+        return tamada_testing::skip("needs User-mode Linux, which `make chaos` installs");
     }
     let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 0 }, 1);
     cluster.start_all();

@@ -27,7 +27,7 @@ pub struct ScenarioContext {
 pub fn run_scenario(number: u32, needs: Needs, body: impl FnOnce(&ScenarioContext)) {
     with_machines_if_possible(|machines| match (needs, machines) {
         (Needs::Machines, Machines::Shared) => {
-            eprintln!("skipped: this system allows no network namespaces");
+            tamada_testing::skip("this system allows no network namespaces");
         }
         (Needs::Machines, Machines::Separate) | (Needs::Processes, _) => body(&ScenarioContext { number, machines }),
     });
@@ -50,7 +50,7 @@ impl ScenarioContext {
                 Some(harness)
             }
             Err(error) => {
-                eprintln!("scenario {} is skipped: cannot create TAP devices: {error}", self.number);
+                tamada_testing::skip(format!("scenario {} cannot create TAP devices: {error}", self.number));
                 None
             }
         }

@@ -10,13 +10,13 @@ const IN_NAMESPACE: &str = "TAMADA_TEST_IN_A_USER_NAMESPACE";
 const NAMESPACE: [&str; 3] = ["--user", "--map-current-user", "--keep-caps"];
 
 /// Runs `body` if this process may create namespaces. Otherwise runs the current test again in a user namespace. If
-/// that is forbidden too, the test is skipped with a message.
+/// that is forbidden too, the test is skipped.
 pub fn with_machines(body: impl FnOnce()) {
     let Err(error) = Machine::isolated() else { return body() };
     if user_namespaces_allowed() {
         rerun_in_user_namespace();
     } else {
-        eprintln!("skipped: this system allows no network namespaces ({error})");
+        tamada_testing::skip(format!("this system allows no network namespaces ({error})"));
     }
 }
 

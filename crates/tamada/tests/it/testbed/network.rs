@@ -133,7 +133,7 @@ mod tests {
         with_machines(|| {
             let [a, b] = [(); 2].map(|()| Machine::isolated().expect("namespaces are allowed"));
             let Ok((_hub, cables)) = connect_with_impairments(&[&a, &b]) else {
-                return eprintln!("skipped: cannot create TAP devices");
+                return tamada_testing::skip("cannot create TAP devices");
             };
             let listener = b.block_on(async { TcpListener::bind("0.0.0.0:7").await.expect("the port is free") });
             b.start(echo(listener));

@@ -9,7 +9,6 @@ use super::{
     CAPABILITIES, V4, V6, check_capabilities_of, clear_lifetime, configured_cluster, start, wait_for_removal_by_guard,
     wait_until_served,
 };
-use crate::chaos::scenario::is_full_run;
 use crate::cluster::{SHORT_TTL, TestCluster, Timing, signal, wait};
 use crate::dcs::DcsKind;
 use crate::processes::children;
@@ -18,15 +17,10 @@ use crate::testbed::pgbouncer::{Load, PgBouncer};
 
 const EMBEDDED: DcsKind = DcsKind::Embedded { witnesses: 1 };
 
-fn in_full_run(body: impl FnOnce()) {
-    if is_full_run() {
-        with_machines(body);
-    }
-}
-
 #[test]
+#[ignore = "make chaos"]
 fn scenario_36_clients_of_pgbouncer_on_a_virtual_ip_get_no_error() {
-    in_full_run(|| {
+    with_machines(|| {
         let (mut cluster, owners) = configured_cluster(EMBEDDED, 2, Timing { ttl: 30, loop_wait: 1, retry_timeout: 5 });
         cluster.client_machine().enter_network();
         let pgbouncer = PgBouncer::start_for(&cluster, V4, 5432, Load::SETTINGS);
@@ -70,8 +64,9 @@ fn scenario_36_clients_of_pgbouncer_on_a_virtual_ip_get_no_error() {
 }
 
 #[test]
+#[ignore = "make chaos"]
 fn at_the_shortest_ttl_the_address_is_never_on_two_hosts() {
-    in_full_run(|| {
+    with_machines(|| {
         let (mut cluster, owners) = configured_cluster(EMBEDDED, 2, SHORT_TTL);
         for member in 0..2 {
             let text = fs::read_to_string(cluster.config(member)).unwrap();
@@ -118,8 +113,9 @@ fn processes_in_container(cluster: &TestCluster) -> Option<[u32; 3]> {
 }
 
 #[test]
+#[ignore = "make chaos"]
 fn as_pid_1_the_agent_and_its_guard_keep_the_capabilities_and_postgresql_does_not() {
-    in_full_run(|| {
+    with_machines(|| {
         let (mut cluster, owners) = configured_cluster(DcsKind::Etcd, 1, SHORT_TTL);
         let container = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"];
         cluster.start_wrapped_with_capabilities(0, &container, CAPABILITIES);
