@@ -10,11 +10,15 @@ use crate::{Cluster, MemberName, Wall, rough_duration};
 pub struct AgentId {
     /// Identifies a data directory during one boot of its host. No file holds it, so a clone of the host has another.
     pub instance: u64,
-    /// Random.
+    /// Random; 0 in the last record of an agent that exits.
     pub process: u64,
 }
 
 impl AgentId {
+    pub fn exited(self) -> Self {
+        Self { process: 0, ..self }
+    }
+
     pub fn parse(text: &str) -> Option<Self> {
         let (instance, process) = text.split_once('-')?;
         let number = |text| u64::from_str_radix(text, 16).ok();

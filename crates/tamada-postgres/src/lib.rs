@@ -54,7 +54,7 @@ pub use inspect::upkeep::{SlotUsage, Upkeep};
 pub use job::{CancelToken, Cancellation, JobHandle, JobProgress};
 pub use probe::ProbeOptions;
 pub use process::file_limit::remember_file_limit;
-pub use process::primary::{AgentsServer, RunningPrimary};
+pub use process::primary::{RunningPrimary, RunningServer};
 pub use process::table as process_table;
 pub use shell_words::split as split_command;
 pub use storage::DiskSpace;

@@ -147,7 +147,7 @@ fn assemble(
     let client = Client::for_agent(&configuration.checked().ctl);
     let is_consul = matches!(configuration.checked().dcs, tamada_model::DcsConfig::Consul(_));
     let agent = Agent::new(configuration.setup()).with_early_session_ends(is_consul);
-    let agent = agent.with_outdated_data(name.was_refused(&cluster));
+    let agent = agent.with_outdated_data(name.may_be_outdated());
     let (events, event_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     let (requests, request_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     let (reports, latest) = watch::channel(Arc::new(agent.report(clock::now())));

@@ -104,7 +104,9 @@ impl<'a> DcsWait<'a> {
         dcs.store.set_times(self.checked().settings.dcs_timeouts());
         match claimant.attempt(&*dcs.store, cluster, self.configuration, |wait| self.limit(wait)).await? {
             Attempt::Claimed(name, listener) => return Ok(Some((name, listener))),
-            Attempt::Waiting(message) => {
+            Attempt::Waiting { message, has_primary } => {
+                // A primary that no agent has started may be a standalone server with a mistyped name.
+                self.lease = HeldLease::from_dcs(clock::now().mono, self.checked().settings.lock_ttl());
                 if !self.was_just_logged(&message) {
                     tracing::warn!("{message}");
                     tracing::info!(
@@ -114,12 +116,12 @@ impl<'a> DcsWait<'a> {
                     process::notify_status(&message);
                     self.logged = Some((message, clock::now().mono));
                 }
-                if self.may_stop_primary() {
+                if has_primary && self.may_stop_primary() {
                     self.stop_primary("demoting self because another agent has this member's name").await;
                 }
             }
             Attempt::Outdated => {}
-            Attempt::Failed(error) => self.read_failed(error).await?,
+            Attempt::Unreachable(reason) => self.read_failed(DcsError::Unreachable(reason)).await?,
         }
         Ok(None)
     }

@@ -309,7 +309,7 @@ impl Driver {
         let Some(record) = self.agent.final_member_record() else {
             return;
         };
-        let _ = self.executor.claim.publish(&*self.executor.dcs, record, Duration::from_secs(1)).await;
+        let _ = self.executor.claim.publish_exit(&*self.executor.dcs, record, Duration::from_secs(1)).await;
     }
 }
 

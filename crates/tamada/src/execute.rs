@@ -9,11 +9,10 @@ use futures_util::future::OptionFuture;
 use tamada_api::client::Client;
 use tamada_clock as clock;
 use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel, RequestId, WriteOutcome};
-use tamada_dcs::{Dcs, Grant, LockResult, Renewal, WriteResult};
+use tamada_dcs::{Dcs, Grant, Renewal, WriteResult};
 use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
 use tamada_model::{Cluster, FailoverRequest, Job, MemberName, Mono, Reply, Report, Role, SlotPlan, State};
-use tamada_net::clock::Deadline;
 use tamada_pgbouncer::{Pause, PgBouncers};
 use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, PgError, Postgres};
 use tamada_wire::keys::failsafe_document;
@@ -370,25 +369,6 @@ async fn report_granted_ttl(events: &mpsc::Sender<Event>, ttl: Option<Duration>)
     }
 }
 
-/// A new lock counts only if the member key is still this agent's. It may have expired since the last read, for example
-/// while the host was suspended, and another agent with the same name would take the lock for its own.
-async fn under_name(
-    dcs: &dyn Dcs,
-    claim: &Name,
-    timeout: Duration,
-    lock: impl Future<Output = LockResult>,
-) -> LockResult {
-    let deadline = Deadline::after(timeout);
-    let result = lock.await;
-    let WriteResult::Done(grant) = result else { return result };
-    match claim.confirm(dcs, deadline.left()).await {
-        WriteResult::Done(_) => WriteResult::Done(grant),
-        WriteResult::Conflict => WriteResult::Conflict,
-        WriteResult::Indeterminate(reason) => WriteResult::Indeterminate(reason),
-        WriteResult::Failed(error) => WriteResult::Indeterminate(error.to_string()),
-    }
-}
-
 /// Also returns the granted ttl, if the write has gained or renewed the lock.
 async fn write_to_dcs(
     dcs: &dyn Dcs,
@@ -405,12 +385,12 @@ async fn write_to_dcs(
     };
     let result = match write {
         _ if claim.loss().is_some() => WriteResult::Conflict,
-        DcsWrite::Acquire => under_name(dcs, claim, timeout, dcs.acquire_leader(timeout)).await.map(record),
+        DcsWrite::Acquire => claim.lock(dcs, timeout, dcs.acquire_leader(timeout)).await.map(record),
         DcsWrite::Renew { status, failsafe } => {
             let failsafe = failsafe.as_ref().map(failsafe_document);
             dcs.renew_leader(Renewal { status, failsafe }, timeout).await.map(record)
         }
-        DcsWrite::Take => under_name(dcs, claim, timeout, dcs.take_leader(timeout)).await.map(record),
+        DcsWrite::Take => claim.lock(dcs, timeout, dcs.take_leader(timeout)).await.map(record),
         DcsWrite::Release { last } => dcs.release_leader(last, timeout).await,
         DcsWrite::BeginBootstrap => dcs.begin_bootstrap(timeout).await,
         DcsWrite::SetInitialize { id, expected_version } => {

@@ -6,17 +6,20 @@
 mod agent_id;
 mod claimant;
 mod duplicates;
+mod ownership;
 mod rules;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tamada_clock as clock;
-use tamada_dcs::{Dcs, WriteResult};
-use tamada_model::{AgentId, Cluster, Duplicate, Member, MemberName, Mono, Report};
+use tamada_dcs::{Dcs, LockResult, WriteResult};
+use tamada_model::{AgentId, Cluster, Member, MemberName, Report};
+use tamada_net::clock::Deadline;
 
 pub use claimant::{Attempt, Claimant};
 pub use duplicates::DuplicateLog;
+use ownership::{Ownership, Sighting, Verdict};
 
 /// The name of a running agent.
 #[derive(Clone)]
@@ -25,47 +28,33 @@ pub struct Name(Arc<Shared>);
 struct Shared {
     name: MemberName,
     agent: AgentId,
-    state: Mutex<State>,
-}
-
-struct State {
-    /// What this agent last published, or tried to.
-    record: Member,
-    /// When this agent last found the key of another agent, and replaced it.
-    replaced_at: Option<Mono>,
-    /// The key of the agent that has taken the name. This agent never takes it back.
-    lost_to: Option<Member>,
+    may_be_outdated: bool,
+    ownership: Mutex<Ownership>,
 }
 
 impl Name {
-    fn new(name: MemberName, agent: AgentId, record: Member) -> Self {
-        Self(Arc::new(Shared { name, agent, state: Mutex::new(State { record, replaced_at: None, lost_to: None }) }))
+    fn ownership(&self) -> MutexGuard<'_, Ownership> {
+        self.0.ownership.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Whether another agent has lately run under this name while this one, or an earlier one on its data, was refused.
-    pub fn was_refused(&self, cluster: &Cluster) -> bool {
-        let (Shared { name, agent, .. }, now) = (&*self.0, clock::now().wall);
-        let is_own = |entry: &&Duplicate| entry.name == *name && entry.agent.instance == agent.instance;
-        cluster.duplicates.iter().filter(is_own).any(|entry| entry.age(now) < Duplicate::REPORTED_FOR)
+    /// Whether another agent has lately had this name, and may have confirmed commits that this data lacks.
+    pub fn may_be_outdated(&self) -> bool {
+        self.0.may_be_outdated
     }
 
     /// The message for the operator, if another agent has taken the name.
     pub fn loss(&self) -> Option<String> {
-        let state = self.state();
-        let (name, owner) = (&self.0.name, address(state.lost_to.as_ref()?));
-        let own = address(&state.record);
+        let ownership = self.ownership();
+        let (name, owner) = (&self.0.name, address(ownership.lost_to.as_ref()?));
+        let own = address(&ownership.record);
         Some(format!("the agent at {owner} has taken the name {name} from this agent at {own}, which therefore exits"))
     }
 
     /// Lets the other members report both agents.
     pub async fn record_loss(&self, dcs: &dyn Dcs) {
         let (own, owner) = {
-            let state = self.state();
-            (state.record.clone(), state.lost_to.clone())
+            let ownership = self.ownership();
+            (ownership.record.clone(), ownership.lost_to.clone())
         };
         if let Some(owner) = owner {
             duplicates::record(dcs, &self.0.name, self.0.agent, address(&own), address(&owner)).await;
@@ -74,53 +63,75 @@ impl Name {
 
     /// Writes the member key.
     pub async fn publish(&self, dcs: &dyn Dcs, record: Member, timeout: Duration) -> WriteResult {
-        self.state().record = Member { agent: Some(self.0.agent), ..record };
+        self.ownership().record = Member { agent: Some(self.0.agent), ..record };
         self.confirm(dcs, timeout).await
     }
 
-    /// `Done` if the member key is this agent's. That needs no request unless the key may have expired.
-    pub async fn confirm(&self, dcs: &dyn Dcs, timeout: Duration) -> WriteResult {
-        let record = {
-            let state = self.state();
-            state.lost_to.is_none().then(|| state.record.clone())
+    /// Writes the member key for the last time, so that this host need not wait for its expiry after a reboot.
+    pub async fn publish_exit(&self, dcs: &dyn Dcs, record: Member, timeout: Duration) -> WriteResult {
+        self.ownership().record = Member { agent: Some(self.0.agent.exited()), ..record };
+        self.confirm(dcs, timeout).await
+    }
+
+    /// `Done` if the member key is this agent's. That needs no request unless the key may have changed or expired.
+    async fn confirm(&self, dcs: &dyn Dcs, timeout: Duration) -> WriteResult {
+        let write = {
+            let ownership = self.ownership();
+            ownership.lost_to.is_none().then(|| (ownership.record.clone(), ownership.replaces))
         };
-        match record {
-            Some(record) => dcs.touch_member(&record, timeout).await,
-            None => WriteResult::Conflict,
+        let Some((record, replaces)) = write else { return WriteResult::Conflict };
+        let result = dcs.take_member(&record, replaces, timeout).await;
+        if let (WriteResult::Done(_), mut ownership) = (&result, self.ownership())
+            && ownership.replaces == replaces
+        {
+            ownership.replaces = Some(self.0.agent);
+        }
+        result
+    }
+
+    /// Runs a write that gets the lock. The lock counts only if the member key is still this agent's: the key may have
+    /// expired since the last read, for example while the host was suspended.
+    pub async fn lock(&self, dcs: &dyn Dcs, timeout: Duration, write: impl Future<Output = LockResult>) -> LockResult {
+        let deadline = Deadline::after(timeout);
+        let result = write.await;
+        if let WriteResult::Done(_) | WriteResult::Indeterminate(_) = result {
+            self.ownership().lock_written();
+        }
+        let WriteResult::Done(grant) = result else { return result };
+        match self.confirm(dcs, deadline.left()).await {
+            WriteResult::Done(_) => WriteResult::Done(grant),
+            WriteResult::Conflict => WriteResult::Conflict,
+            WriteResult::Indeterminate(reason) => WriteResult::Indeterminate(reason),
+            WriteResult::Failed(error) => WriteResult::Indeterminate(error.to_string()),
         }
     }
 
     /// Fails unless this member's name in `cluster` stands for this agent, so that the core never takes another agent's
     /// lock for its own.
     pub async fn check(&self, dcs: &dyn Dcs, cluster: &Cluster, own: &Report, timeout: Duration) -> Result<(), String> {
-        let Shared { name, agent, .. } = &*self.0;
-        let Some(found) = cluster.member(name).filter(|found| found.agent != Some(*agent)) else {
-            return self.loss().map_or(Ok(()), Err);
-        };
-        let now = clock::now().mono;
-        let record = {
-            let mut state = self.state();
-            let incumbent = rules::Incumbent {
-                record: &state.record,
-                is_lock_unaccounted: cluster.leader_name() == Some(name)
-                    && own.lease_until.is_none_or(|end| end <= now),
-                has_just_replaced: state.replaced_at.is_some_and(|at| now.since(at) < 2 * own.ttl),
-            };
-            if !incumbent.may_replace(found) {
-                state.lost_to.get_or_insert_with(|| found.clone());
+        let (name, now) = (&self.0.name, clock::now().mono);
+        let verdict = self.ownership().check(Sighting {
+            key: cluster.member(name),
+            is_lock_in_name: cluster.leader_name() == Some(name),
+            has_lease: own.lease_until.is_some_and(|end| now < end),
+            now,
+            ttl: own.ttl,
+        });
+        match verdict {
+            Verdict::Own => Ok(()),
+            Verdict::Lost => Err(self.loss().unwrap_or_default()),
+            Verdict::ForeignLock => Err(format!(
+                "the leader lock has the name {name}, but this agent has no lease for it; waiting for it to expire"
+            )),
+            Verdict::Replace => {
+                tracing::warn!("the member key of {name} is another agent's (was the DCS restored?); replacing it");
+                match self.confirm(dcs, timeout).await {
+                    WriteResult::Done(_) => Ok(()),
+                    WriteResult::Conflict => Err(format!("another agent is writing the member key of {name}")),
+                    WriteResult::Indeterminate(reason) => Err(reason),
+                    WriteResult::Failed(error) => Err(error.to_string()),
+                }
             }
-            state.record.clone()
-        };
-        self.loss().map_or(Ok(()), Err)?;
-        match dcs.take_member(&record, found.agent, timeout).await {
-            WriteResult::Done(_) => {
-                tracing::warn!("replaced a member key from an earlier agent of {name} (was the DCS restored?)");
-                self.state().replaced_at = Some(now);
-                Ok(())
-            }
-            WriteResult::Conflict => Err(format!("another agent is writing the member key of {name}")),
-            WriteResult::Indeterminate(reason) => Err(reason),
-            WriteResult::Failed(error) => Err(error.to_string()),
         }
     }
 }

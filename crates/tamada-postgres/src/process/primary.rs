@@ -48,18 +48,17 @@ impl RunningPrimary {
     }
 }
 
-/// A running server that Tamada or Patroni has started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AgentsServer {
-    Primary,
-    Standby,
+pub struct RunningServer {
+    pub is_standby: bool,
+    pub was_started_by_an_agent: bool,
 }
 
-impl AgentsServer {
+impl RunningServer {
     /// Reads files in the data directory.
     pub fn find(data_dir: &Path) -> Option<Self> {
-        running_server(data_dir).filter(|file| was_started_by_an_agent(file.pid))?;
-        Some(if recovery_configured(data_dir) { Self::Standby } else { Self::Primary })
+        let was_started_by_an_agent = was_started_by_an_agent(running_server(data_dir)?.pid);
+        Some(Self { is_standby: recovery_configured(data_dir), was_started_by_an_agent })
     }
 }
 

@@ -11,7 +11,7 @@ use tamada_model::AgentId;
 /// Reads the file system.
 pub fn new(data_dir: &Path) -> AgentId {
     let instance = instance(data_dir).unwrap_or_else(|| fastrand::u64(..));
-    AgentId { instance, process: fastrand::u64(..) }
+    AgentId { instance, process: fastrand::u64(1..) }
 }
 
 /// A hash of the boot ID, the root of the mount that holds the directory, and the path below that root. It stays the same

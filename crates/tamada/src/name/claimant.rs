@@ -1,7 +1,7 @@
 //! Gets the member key for an agent that is starting.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tamada_api::client::Client;
@@ -9,13 +9,15 @@ use tamada_api::server::Listener;
 use tamada_clock as clock;
 use tamada_config::CheckedConfig;
 use tamada_dcs::{Dcs, DcsError, WriteResult};
-use tamada_model::{AgentId, Cluster, DcsConfig, Duplicate, Member, Mono};
-use tamada_postgres::AgentsServer;
+use tamada_model::{AgentId, Cluster, Code, DcsConfig, Duplicate, Member, MemberName, Mono};
+use tamada_postgres::RunningServer;
 
-use super::rules::{Expiry, Newcomer};
-use super::{Name, address, agent_id, duplicates};
+use super::ownership::Ownership;
+use super::rules::{Expiry, Newcomer, ServerRole, has_same_addresses};
+use super::{Name, Shared, address, agent_id, duplicates};
 use crate::configuration::Configuration;
 use crate::runtime::FatalError;
+use crate::unsupervised::patroni_of;
 
 /// How long the agent waits for a response from a running member that has the same name.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,21 +28,27 @@ pub struct Claimant {
     agent: AgentId,
     /// The member key at the last attempt, and since when it has been so.
     seen: Option<(Option<Arc<Member>>, Mono)>,
+    /// This agent has waited for the lease of an agent at other addresses.
+    has_succeeded_another: bool,
 }
 
 pub enum Attempt {
     /// The REST API's port is bound first, so that an agent that cannot start publishes nothing.
     Claimed(Name, Listener),
     /// Another agent may be alive under this name. The text says what this agent waits for.
-    Waiting(String),
+    Waiting {
+        message: String,
+        /// An earlier agent has left a primary running.
+        has_primary: bool,
+    },
     /// The key has changed since it was read.
     Outdated,
-    Failed(DcsError),
+    Unreachable(String),
 }
 
 impl Claimant {
     pub async fn new(data_dir: &Path) -> Result<Self, FatalError> {
-        Ok(Self { agent: inspect(data_dir, agent_id::new).await?, seen: None })
+        Ok(Self { agent: inspect(data_dir, agent_id::new).await?, seen: None, has_succeeded_another: false })
     }
 
     /// Fails if another agent answers under this name. `limit` shortens the timeout of a request.
@@ -57,33 +65,36 @@ impl Claimant {
         let found = cluster.members.get(name);
         let (unchanged_for, was_rewritten) = self.observe(found);
         let found = found.map(Arc::as_ref);
+        let server = inspect(&checked.postgres.data_dir, RunningServer::find).await?;
+        let server = server.filter(|server| server.was_started_by_an_agent || checked.settings.pause);
         let newcomer = Newcomer {
             record: &own,
-            server: inspect(&checked.postgres.data_dir, AgentsServer::find).await?,
+            server: server.map(|server| if server.is_standby { ServerRole::Standby } else { ServerRole::Primary }),
             is_lock_in_name: cluster.leader_name() == Some(name),
             unchanged_for,
             ttl,
             expiry: expiry(&checked.dcs),
         };
-        if let Some(owner) = found {
-            let answers = answers(checked, owner, limit(LIVENESS_TIMEOUT)).await;
-            if answers || (!newcomer.may_claim(found) && (was_rewritten || unchanged_for > 2 * ttl)) {
-                duplicates::record(dcs, name, self.agent, address(&own), address(owner)).await;
-            }
-            if answers {
-                tracing::info!("Why: the agent at {} answers under the same name [duplicate-name]", address(owner));
+        if let Some(url) = running_namesake(checked, cluster, limit(LIVENESS_TIMEOUT)).await {
+            // A Patroni on this data directory is this member before its migration, and no second host.
+            if patroni_of(&checked.postgres.data_dir).is_none() {
+                duplicates::record(dcs, name, self.agent, address(&own), url).await;
+                tracing::info!("Why: the agent at {url} answers under the same name [{}]", Code::DuplicateName);
                 tracing::info!("Hint: {}", Duplicate::HINT);
-                return Err(FatalError(format!("Can't start; there is already a node named '{name}' running")));
             }
+            return Err(FatalError(format!("Can't start; there is already a node named '{name}' running")));
         }
         if !newcomer.may_claim(found) {
-            let holder = found
-                .map_or("the holder of the leader lock".to_owned(), |owner| format!("the agent at {}", address(owner)));
-            return Ok(Attempt::Waiting(format!(
-                "the name {name} belongs to {holder}, which may be this host before a reboot, or a clone; waiting for \
-                 its lease to end (ttl is {} s)",
-                ttl.as_secs_f64()
-            )));
+            // A pod keeps its identity when it gets a new address.
+            let is_elsewhere =
+                found.is_some_and(|key| !has_same_addresses(&own, key)) && newcomer.expiry != Expiry::Never;
+            self.has_succeeded_another |= is_elsewhere;
+            let is_overdue = unchanged_for > 2 * ttl;
+            if let Some(owner) = found.filter(|_| was_rewritten || (is_overdue && is_elsewhere)) {
+                duplicates::record(dcs, name, self.agent, address(&own), address(owner)).await;
+            }
+            let has_primary = newcomer.server == Some(ServerRole::Primary);
+            return Ok(Attempt::Waiting { message: wait_message(name, found, ttl, is_overdue), has_primary });
         }
         // While the earlier agent's server runs, its key stays true until the first HA cycle rewrites it.
         let record = match found.filter(|_| newcomer.server.is_some()) {
@@ -92,12 +103,26 @@ impl Claimant {
         };
         let listener = Listener::bind(&checked.restapi).map_err(FatalError::new)?;
         let previous = found.map_or(record.agent, |found| found.agent);
-        Ok(match dcs.take_member(&record, previous, limit(checked.settings.retry_timeout)).await {
-            WriteResult::Done(_) => Attempt::Claimed(Name::new(name.clone(), self.agent, record), listener),
-            WriteResult::Conflict => Attempt::Outdated,
-            WriteResult::Indeterminate(reason) => Attempt::Failed(DcsError::Unreachable(reason)),
-            WriteResult::Failed(error) => Attempt::Failed(error),
-        })
+        let replaces = match dcs.take_member(&record, previous, limit(checked.settings.retry_timeout)).await {
+            WriteResult::Done(_) => record.agent,
+            // A full DCS must not keep a standby down. The agent gets no lock until it has the key.
+            WriteResult::Failed(DcsError::Refused(_)) => previous,
+            WriteResult::Conflict => return Ok(Attempt::Outdated),
+            WriteResult::Indeterminate(reason) | WriteResult::Failed(DcsError::Unreachable(reason)) => {
+                return Ok(Attempt::Unreachable(reason));
+            }
+        };
+        let was_vacant = found.is_none() && cluster.leader_name() != Some(name);
+        let ownership = Mutex::new(Ownership::new(record, replaces, was_vacant.then(|| clock::now().mono)));
+        let may_be_outdated = self.has_succeeded_another || self.was_refused(cluster, name);
+        let shared = Shared { name: name.clone(), agent: self.agent, may_be_outdated, ownership };
+        Ok(Attempt::Claimed(Name(Arc::new(shared)), listener))
+    }
+
+    /// Whether this agent, or an earlier one on its data directory, was refused lately.
+    fn was_refused(&self, cluster: &Cluster, name: &MemberName) -> bool {
+        let is_own = |entry: &&Duplicate| entry.name == *name && entry.agent.instance == self.agent.instance;
+        cluster.duplicates.iter().filter(is_own).any(|entry| entry.age(clock::now().wall) < Duplicate::REPORTED_FOR)
     }
 
     /// For how long the key has been unchanged, and whether an agent has written it since the last attempt.
@@ -115,11 +140,37 @@ async fn inspect<T: Send + 'static>(data_dir: &Path, read: fn(&Path) -> T) -> Re
     result.map_err(hung)?.map_err(FatalError::new)
 }
 
-/// Any HTTP response from the key's `api_url` means that its agent runs.
-async fn answers(checked: &CheckedConfig, owner: &Member, timeout: Duration) -> bool {
-    let Some(url) = owner.api_url.as_deref() else { return false };
-    let liveness = format!("{}/liveness", url.trim_end_matches("/patroni"));
-    Client::for_agent(&checked.ctl).get(&liveness, timeout).await.is_ok()
+/// The `api_url` of another agent that answers under this name.
+///
+/// In failsafe mode a member runs on after its key has expired, so its address in `/failsafe` is tried too. That entry can
+/// be old, and the address another member's by now.
+async fn running_namesake<'c>(checked: &CheckedConfig, cluster: &'c Cluster, timeout: Duration) -> Option<&'c str> {
+    let (me, client) = (&checked.me, Client::for_agent(&checked.ctl));
+    if let Some(owner) = cluster.member(&me.name) {
+        let url = owner.api_url.as_deref()?;
+        let liveness = format!("{}/liveness", url.trim_end_matches("/patroni"));
+        return client.get(&liveness, timeout).await.is_ok().then_some(url);
+    }
+    let url = cluster.failsafe.as_ref().filter(|_| cluster.is_unlocked())?.get(&me.name)?;
+    let status = tamada_wire::json::object(client.get(url, timeout).await.ok()?.body.as_ref())?;
+    let identity = status.get("patroni")?;
+    (identity["name"] == me.name.as_str() && identity["scope"] == me.scope).then_some(url)
+}
+
+fn wait_message(name: &MemberName, owner: Option<&Member>, ttl: Duration, is_overdue: bool) -> String {
+    let holder =
+        owner.map_or("the holder of the leader lock".to_owned(), |key| format!("the agent at {}", address(key)));
+    match is_overdue {
+        false => format!(
+            "the name {name} belongs to {holder}, which may be this host before a reboot, or a clone; waiting for its \
+             lease to end (ttl is {} s)",
+            ttl.as_secs_f64()
+        ),
+        true => format!(
+            "the name {name} still belongs to {holder}, which does not answer; stop that agent or rename this one, or if \
+             there is no such agent, delete the key members/{name}"
+        ),
+    }
 }
 
 fn expiry(dcs: &DcsConfig) -> Expiry {

@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_ENTRIES: usize = 16;
 
-/// A failure is only logged by the DCS client: the entry is a report, and nothing depends on it.
+/// A failure is logged by the DCS client. The agent's next attempt to start repeats the write.
 pub async fn record(dcs: &dyn Dcs, name: &MemberName, agent: AgentId, api_url: &str, owner_api_url: &str) {
     let Ok(key) = dcs.read_auxiliary(AuxiliaryKey::Duplicates, TIMEOUT).await else { return };
     let now = clock::now().wall;

@@ -1,21 +1,26 @@
-//! When an agent may write a member key that it did not create. No I/O.
+//! When an agent that starts may take its name. No I/O.
 
 use std::time::Duration;
 
 use tamada_model::Member;
-use tamada_postgres::AgentsServer;
 
 /// What an agent knows when it starts.
 pub struct Newcomer<'a> {
     /// Its own addresses and ID.
     pub record: &'a Member,
-    /// The server that an earlier agent left running on this data directory.
-    pub server: Option<AgentsServer>,
+    /// The server that an earlier agent left running on this data directory. In a pause the operator may have started it.
+    pub server: Option<ServerRole>,
     pub is_lock_in_name: bool,
     /// For how long the member key has been as it is now, or absent.
     pub unchanged_for: Duration,
     pub ttl: Duration,
     pub expiry: Expiry,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ServerRole {
+    Primary,
+    Standby,
 }
 
 /// What ends a member key whose agent is gone.
@@ -34,12 +39,13 @@ impl Newcomer<'_> {
         let Some(found) = found else {
             // A live holder of the lock writes its member key again. A lock that outlasts this has no lease.
             return !self.is_lock_in_name
-                || self.server == Some(AgentsServer::Primary)
+                || self.server == Some(ServerRole::Primary)
                 || self.unchanged_for > 2 * self.ttl;
         };
-        // An agent without an ID (Patroni, an older release) leaves no better evidence than its addresses. That is
-        // enough only if no lock comes with the name.
-        let ran_here = self.server.is_some() || (found.agent.is_none() && !self.is_lock_in_name);
+        // The addresses are enough if the agent has exited, or has no ID (Patroni, an older release) and so leaves no better
+        // evidence, unless a lock comes with the name.
+        let is_unclaimed = found.agent.is_none_or(|agent| agent == agent.exited()) && !self.is_lock_in_name;
+        let ran_here = self.server.is_some() || is_unclaimed;
         let has_no_lease = match self.expiry {
             Expiry::Session => found.session.is_none(),
             Expiry::Ttl => false,
@@ -51,39 +57,23 @@ impl Newcomer<'_> {
     }
 }
 
-/// What a running agent knows when it finds the key of another agent under its name.
-pub struct Incumbent<'a> {
-    pub record: &'a Member,
-    /// The lock has this member's name, and this agent has no lease for it.
-    pub is_lock_unaccounted: bool,
-    pub has_just_replaced: bool,
-}
-
-impl Incumbent<'_> {
-    /// A restore of the DCS brings back the key of this member's earlier agent. A key that returns after it was replaced
-    /// has a live agent.
-    pub fn may_replace(&self, found: &Member) -> bool {
-        has_same_addresses(self.record, found) && !self.is_lock_unaccounted && !self.has_just_replaced
-    }
-}
-
 fn is_same_instance(own: &Member, found: &Member) -> bool {
     own.agent.zip(found.agent).is_some_and(|(own, found)| own.instance == found.instance)
 }
 
-fn has_same_addresses(own: &Member, found: &Member) -> bool {
+pub fn has_same_addresses(own: &Member, found: &Member) -> bool {
     own.api_url == found.api_url && own.address() == found.address()
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use tamada_model::AgentId;
 
     use super::*;
 
-    const TTL: Duration = Duration::from_secs(30);
+    pub const TTL: Duration = Duration::from_secs(30);
 
-    fn key(host: &str, instance: Option<u64>) -> Member {
+    pub fn key(host: &str, instance: Option<u64>) -> Member {
         Member {
             api_url: Some(format!("http://{host}:8008/patroni")),
             conn_url: Some(format!("postgres://{host}:5432/postgres")),
@@ -95,9 +85,10 @@ mod tests {
 
     #[test]
     fn a_name_is_claimed_only_from_an_agent_that_is_certainly_gone() {
-        use AgentsServer::{Primary, Standby};
         use Expiry::{Never, Session, Ttl};
+        use ServerRole::{Primary, Standby};
         let own = key("a", Some(1));
+        let exited = Member { agent: Some(AgentId { instance: 2, process: 0 }), ..own.clone() };
         let no_session = Member { session: None, ..key("b", Some(2)) };
         for (case, found, server, is_lock_in_name, seconds, expiry, expected) in [
             ("a free name", None, None, false, 0, Session, true),
@@ -106,6 +97,8 @@ mod tests {
             ("a restart in another mount namespace", Some(key("a", Some(2))), Some(Primary), true, 0, Session, true),
             ("a clone", Some(key("b", Some(2))), Some(Primary), false, 999, Session, false),
             ("a reboot, or a clone with the same addresses", Some(key("a", Some(2))), None, false, 999, Session, false),
+            ("a reboot after a shutdown", Some(exited.clone()), None, false, 0, Session, true),
+            ("a reboot in a pause, with the lock", Some(exited.clone()), None, true, 0, Session, false),
             ("Patroni's running standby leader", Some(key("a", None)), Some(Standby), true, 0, Session, true),
             ("Patroni's stopped replica", Some(key("a", None)), None, false, 0, Session, true),
             ("a clone of Patroni's leader", Some(key("a", None)), None, true, 0, Session, false),
@@ -122,20 +115,6 @@ mod tests {
             let unchanged_for = Duration::from_secs(seconds);
             let newcomer = Newcomer { record: &own, server, is_lock_in_name, unchanged_for, ttl: TTL, expiry };
             assert_eq!(newcomer.may_claim(found.as_ref()), expected, "{case}");
-        }
-    }
-
-    #[test]
-    fn a_running_agent_replaces_only_a_restored_key() {
-        let own = key("a", Some(1));
-        for (case, host, is_lock_unaccounted, has_just_replaced, expected) in [
-            ("a restored key", "a", false, false, true),
-            ("a clone", "b", false, false, false),
-            ("a clone with the same addresses that leads", "a", true, false, false),
-            ("a clone with the same addresses that writes again", "a", false, true, false),
-        ] {
-            let incumbent = Incumbent { record: &own, is_lock_unaccounted, has_just_replaced };
-            assert_eq!(incumbent.may_replace(&key(host, Some(2))), expected, "{case}");
         }
     }
 }

@@ -156,3 +156,48 @@ fn in_synchronous_mode_a_refused_clone_does_not_succeed_the_original() {
     wait_for_log(&cluster, CLONE, "has not caught up since it was cloned or restored");
     assert!(cluster.sql(CLONE, "insert into t values (2)").is_err());
 }
+
+/// The original keeps leading without the DCS, and its keys expire.
+#[test]
+fn a_clone_of_a_leader_in_failsafe_mode_is_refused() {
+    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
+    clone_the_leader(&mut cluster);
+    cluster.start(ORIGINAL);
+    cluster.wait_for_cluster(0);
+    // The clone reads the same keys as it would then, from a namespace that the original does not use.
+    let key = |name: &str| format!("/expired/test/{name}");
+    let id = cluster.etcdctl(&["get", "--print-value-only", "/service/test/initialize"]);
+    cluster.etcdctl(&["put", &key("initialize"), &id]);
+    cluster.etcdctl(&["put", &key("failsafe"), &json!({"a": api_url(&cluster, ORIGINAL)}).to_string()]);
+    let config = fs::read_to_string(cluster.config(CLONE)).expect("it was written");
+    fs::write(cluster.config(CLONE), config + "namespace: /expired\n").expect("it is writable");
+    cluster.start(CLONE);
+    assert_eq!(cluster.wait_for_exit(CLONE), Some(1));
+    assert!(cluster.log(CLONE).contains(REFUSED));
+}
+
+/// The data directory gets a new place, and so the agent a new ID, as it does in a reboot.
+#[test]
+fn after_a_reboot_an_agent_waits_for_its_lease_unless_it_was_shut_down() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
+    let mut data_dir = cluster.data_dir(ORIGINAL);
+    let mut reboot = |cluster: &mut TestCluster| {
+        let (config, moved) = (cluster.config(ORIGINAL), data_dir.with_added_extension("moved"));
+        let text = fs::read_to_string(&config).expect("it was written");
+        fs::write(&config, text.replace(&*data_dir.to_string_lossy(), &moved.to_string_lossy()))
+            .expect("it is writable");
+        fs::rename(&data_dir, &moved).expect("it is writable");
+        data_dir = moved;
+        cluster.start(ORIGINAL);
+        cluster.wait_for_cluster(0);
+        cluster.log(ORIGINAL).matches(WAITS).count()
+    };
+    cluster.start(ORIGINAL);
+    cluster.wait_for_cluster(0);
+    cluster.kill_host(ORIGINAL);
+    assert_eq!(reboot(&mut cluster), 1);
+    cluster.stop(ORIGINAL);
+    assert_eq!(reboot(&mut cluster), 1);
+    cluster.stop(ORIGINAL);
+    assert!(!cluster.etcdctl(&["get", "/service/test/duplicates"]).contains("agent"));
+}

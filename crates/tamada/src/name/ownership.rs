@@ -1,0 +1,119 @@
+//! What a running agent does when the DCS contradicts its claim to its name. No I/O.
+
+use std::time::Duration;
+
+use tamada_model::{AgentId, Member, Mono};
+
+use super::rules::has_same_addresses;
+
+pub struct Ownership {
+    /// What this agent last published, or tried to.
+    pub record: Member,
+    /// The agent whose key this agent may overwrite: its predecessor until a write has succeeded, and then itself.
+    pub replaces: Option<AgentId>,
+    /// The key of the agent that has taken the name. This agent never takes it back.
+    pub lost_to: Option<Member>,
+    /// When this agent last found the key of another agent, and replaced it.
+    replaced_at: Option<Mono>,
+    /// When the member key was last found to have disappeared. Another agent may have used the name and the lock then.
+    vacant_at: Option<Mono>,
+    was_absent: bool,
+}
+
+/// What one read of the DCS shows.
+#[derive(Clone, Copy)]
+pub struct Sighting<'a> {
+    pub key: Option<&'a Member>,
+    pub is_lock_in_name: bool,
+    /// This agent's lease on the lock is running.
+    pub has_lease: bool,
+    pub now: Mono,
+    pub ttl: Duration,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    Own,
+    /// The key must be written again before the name counts as this agent's.
+    Replace,
+    /// The lock has this member's name, and may be another agent's. It expires, or that agent writes the key again.
+    ForeignLock,
+    Lost,
+}
+
+impl Ownership {
+    /// `vacant_at` is the present time if the name was free when it was claimed.
+    pub fn new(record: Member, replaces: Option<AgentId>, vacant_at: Option<Mono>) -> Self {
+        Self { record, replaces, lost_to: None, replaced_at: None, vacant_at, was_absent: vacant_at.is_some() }
+    }
+
+    /// This agent has got the lock, or its request may still do so.
+    pub fn lock_written(&mut self) {
+        self.vacant_at = None;
+    }
+
+    pub fn check(&mut self, seen: Sighting<'_>) -> Verdict {
+        let is_recent = |at: Option<Mono>| at.is_some_and(|at| seen.now.since(at) < 2 * seen.ttl);
+        let is_lock_unproven = seen.is_lock_in_name && !seen.has_lease;
+        if seen.key.is_none() && !self.was_absent && !seen.has_lease {
+            self.vacant_at = Some(seen.now);
+        }
+        self.was_absent = seen.key.is_none();
+        let foreign = seen.key.filter(|key| ![self.record.agent, self.replaces].contains(&key.agent));
+        match foreign {
+            _ if self.lost_to.is_some() => Verdict::Lost,
+            None if is_lock_unproven && is_recent(self.vacant_at) => Verdict::ForeignLock,
+            None => Verdict::Own,
+            Some(key) => {
+                // A restore of the DCS brings back the key of an earlier agent, and after a wipe a clone may be the first
+                // to write one. An agent without an ID would not give way, nor does one whose key has just returned.
+                let is_restored = has_same_addresses(&self.record, key) && !is_lock_unproven;
+                let is_premature = seen.has_lease && key.agent.is_some();
+                if (is_restored || is_premature) && !is_recent(self.replaced_at) {
+                    (self.replaces, self.replaced_at) = (key.agent, Some(seen.now));
+                    return Verdict::Replace;
+                }
+                self.lost_to = Some(key.clone());
+                Verdict::Lost
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Verdict::{ForeignLock, Lost, Own, Replace};
+    use super::*;
+    use crate::name::rules::tests::{TTL, key};
+
+    fn at(second: u64) -> Mono {
+        Mono::new(Duration::from_secs(second))
+    }
+
+    #[test]
+    fn a_running_agent_keeps_its_name_only_with_proof() {
+        let (own, earlier, clone, patroni) = (key("a", Some(1)), key("a", Some(2)), key("b", Some(2)), key("b", None));
+        let (own, earlier, clone, patroni) = (Some(&own), Some(&earlier), Some(&clone), Some(&patroni));
+        // Each read: its second, the key, whether the lock has the name, whether the lease runs, and the verdict.
+        for (case, was_vacant, reads) in [
+            ("an inherited lock", false, vec![(0, own, true, false, Own)]),
+            ("a leader's deleted key", false, vec![(0, None, true, true, Own), (1, own, true, false, Own)]),
+            ("a restored key", false, vec![(0, earlier, true, true, Replace), (60, earlier, false, false, Replace)]),
+            ("a key that returns", false, vec![(0, earlier, false, false, Replace), (1, earlier, false, false, Lost)]),
+            ("a clone that leads", false, vec![(0, earlier, true, false, Lost), (1, own, false, false, Lost)]),
+            ("a clone after the lease", false, vec![(0, clone, false, false, Lost)]),
+            ("a clone after a wipe", false, vec![(0, clone, true, true, Replace)]),
+            ("the original after a wipe", true, vec![(0, own, false, false, Own), (1, own, true, false, ForeignLock)]),
+            ("Patroni", false, vec![(0, patroni, true, true, Lost)]),
+            ("a lock without a key", false, vec![(0, None, true, false, ForeignLock), (60, None, true, false, Own)]),
+        ] {
+            let record = key("a", Some(1));
+            let mut ownership = Ownership::new(record.clone(), record.agent, was_vacant.then_some(at(0)));
+            for (second, key, is_lock_in_name, has_lease, expected) in reads {
+                let seen = Sighting { key, is_lock_in_name, has_lease, now: at(second), ttl: TTL };
+                assert_eq!(ownership.check(seen), expected, "{case}, at {second}");
+                ownership.replaces = record.agent;
+            }
+        }
+    }
+}
