@@ -1,15 +1,16 @@
 //! One name with three addresses, each of which counts as a server.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use tamada_dcs_port::conformance::with_warnings;
 use tamada_dcs_port::{Dcs, Freshness, Renewal};
 use tamada_dcs_zookeeper::ZooKeeper;
 use tamada_model::{ExhibitorConfig, ZooKeeperConfig, ZooKeeperSession};
 use tamada_test_servers::{DcsServer as _, Exhibitor, ZooKeeperServer};
 use tamada_testing::Pool;
 
-use crate::support::{BRIEF, LONG_TTL, TIMEOUT, assert_mentions, done, leader, open, scope};
+use crate::support::{BRIEF, LONG_TTL, TIMEOUT, done, eventually, leader, open, scope};
 
 #[tokio::test]
 async fn a_frozen_address_is_skipped_and_a_stray_one_is_no_majority() {
@@ -32,9 +33,21 @@ async fn a_frozen_address_is_skipped_and_a_stray_one_is_no_majority() {
     assert_eq!(leader(&b).await.as_deref(), Some("a"));
     pool.redirect(0, stray.addresses()[0]);
     real.kill();
-    assert_mentions(b.read(Freshness::Linearizable, BRIEF * 2).await, &["Unreachable"]);
+    let accepts_stray = async || {
+        let (_, warnings) = with_warnings(b.read(Freshness::Linearizable, BRIEF * 2)).await;
+        warnings.iter().any(|line| line.contains("continuing with its current data"))
+    };
+    let stray_zxid = || stray.command(0, "srvr").lines().find(|line| line.starts_with("Zxid")).map(str::to_owned);
+    let unvisited = stray_zxid();
+    eventually("the client has seen the stray server", async || {
+        assert!(!accepts_stray().await, "one address of three is no majority");
+        stray_zxid() != unvisited
+    })
+    .await;
     pool.redirect(1, stray.addresses()[0]);
-    assert_eq!(b.read(Freshness::Linearizable, TIMEOUT).await.unwrap().initialize, None);
+    let redirected = Instant::now();
+    eventually("two addresses of three are a majority", accepts_stray).await;
+    assert!(redirected.elapsed() < LONG_TTL / 2, "the client has waited for the ttl instead");
 }
 
 async fn exhibitor_is_found_behind_a_frozen_address(server: &ZooKeeperServer) {
