@@ -8,8 +8,10 @@ const MAX_LINES: usize = 900;
 
 /// Attributes that switch a check off. Clippy's `ignore_without_reason` would allow an ignored test with a reason.
 const ATTRIBUTES: [&str; 2] = ["#[ignore", "allow(dead_code"];
-/// Marks a test that is too slow for `make test`. It is the only accepted reason to ignore one.
+/// Marks a test that is too slow for `make test`.
 const SLOW_TEST: &str = r#"#[ignore = "make test-all"]"#;
+/// Marks a test that needs a quiet machine or User-mode Linux. No other reason to ignore a test is accepted.
+const CHAOS_TEST: &str = r#"#[ignore = "make chaos"]"#;
 const COMMENT_MARKERS: [&str; 2] = ["FIXME", "XXX"];
 /// Tests may read a clock, and `disallowed-methods` cannot exempt them from one entry alone.
 const CLOCKS: [&str; 5] = ["Instant::now", "SystemTime::now", "Timestamp::now", "Zoned::now", "clock_gettime"];
@@ -30,7 +32,11 @@ fn forbidden_text(path: &str, text: &str) -> Vec<Violation> {
             let found = words.iter().filter(|word| part.contains(**word));
             violations.extend(found.map(|word| Violation::at(path, index + 1, format!("`{word}`: {advice}"))));
         };
-        forbid(&code.replace(SLOW_TEST, ""), &ATTRIBUTES, "fix the code or the test, or remove it");
+        forbid(
+            &code.replace(SLOW_TEST, "").replace(CHAOS_TEST, ""),
+            &ATTRIBUTES,
+            "fix the code or the test, or remove it",
+        );
         forbid(comment, &COMMENT_MARKERS, "fix it, or file an issue");
         if !may_read_clocks {
             forbid(code, &CLOCKS, "only a file named clock.rs may read a clock");
@@ -70,8 +76,9 @@ mod tests {
     }
 
     #[test]
-    fn a_test_may_be_ignored_only_for_make_test_all() {
+    fn a_test_may_be_ignored_only_for_a_target_that_runs_it() {
         assert_eq!(count("x/tests/it/main.rs", SLOW_TEST), 0);
+        assert_eq!(count("x/tests/it/main.rs", CHAOS_TEST), 0);
         assert_eq!(count("x/tests/it/main.rs", r#"#[ignore = "flaky"]"#), 1);
     }
 

@@ -168,7 +168,7 @@ fn an_invalidated_slot_is_logged_once_and_causes_no_restart() {
 #[test]
 fn a_switchover_does_not_lose_a_failover_slot() {
     let Some(programs) = std::env::var_os("TAMADA_TEST_PG17_BIN") else {
-        return assert!(std::env::var_os("CI").is_none(), "TAMADA_TEST_PG17_BIN is not set");
+        return tamada_testing::skip("TAMADA_TEST_PG17_BIN is not set");
     };
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
     for index in 0..2 {
