@@ -143,12 +143,14 @@ fn install_files(options: &InstallOptions, service: Service) -> Result<String, E
         network::check_ports(document)?;
     }
     batch.create(EXISTS_HINT)?;
-    let programs = setting(document, "postgresql.bin_dir").map(|directory| format!(", with PostgreSQL in {directory}"));
+    let bin_dir = setting(document, "postgresql.bin_dir");
+    let programs = bin_dir.map(|directory| format!(", with PostgreSQL in {directory}"));
     Ok(format!(
-        "Installed {}{}.\nThe copy in {} contains passwords and is no longer needed.",
+        "Installed {}{}.\nThe copy in {} contains passwords and is no longer needed.{}",
         target.join(file_name).display(),
         programs.unwrap_or_default(),
         options.source.display(),
+        bin_dir.and_then(programs::warning).unwrap_or_default(),
     ))
 }
 

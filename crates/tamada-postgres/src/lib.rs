@@ -59,3 +59,4 @@ pub use process::table as process_table;
 pub use shell_words::split as split_command;
 pub use storage::DiskSpace;
 pub use supervisor::Postgres;
+pub use tools::has_waldump;

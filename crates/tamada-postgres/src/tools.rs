@@ -64,6 +64,11 @@ impl Tools {
     }
 }
 
+/// Fedora and its derivatives have pg_waldump in another package than the server.
+pub fn has_waldump(config: &PostgresConfig) -> bool {
+    Tools::new(config).has(Tool::PgWaldump)
+}
+
 /// Whether a program exists and may be executed; a bare name is looked for in `PATH`.
 pub(crate) fn can_run(program: &Path) -> bool {
     if program.components().count() > 1 {

@@ -66,6 +66,8 @@ records! {
         watchdog: Option<Watchdog>,
         /// The entries of `create_replica_methods` whose program is missing or not executable.
         methods_without_program: Vec<String>,
+        /// `None` from a version that does not check it.
+        has_waldump: Option<bool>,
         archive_backlog: Result<ArchiveBacklog, String>,
     }
 

@@ -17,6 +17,16 @@ pub fn bin_dir(given: Option<&str>) -> Result<String, HostError> {
     newest_bin_dir().map(|directory| directory.display().to_string()).ok_or(HostError::NoPostgres)
 }
 
+/// A line for the report of the installation, if the directory lacks pg_waldump.
+pub fn warning(bin_dir: &str) -> Option<String> {
+    (!Path::new(bin_dir).join("pg_waldump").is_file()).then(|| {
+        format!(
+            "\nWarning: {bin_dir} has no pg_waldump, which the agent needs to compare timelines and to count lost \
+             transactions.\nHint: on RHEL and Fedora, install postgresql-contrib."
+        )
+    })
+}
+
 /// The programs of the newest packaged version, else the first in `PATH`.
 pub fn newest_bin_dir() -> Option<PathBuf> {
     let packaged = PACKAGED.iter().flat_map(|(parent, prefix)| versions(Path::new(parent), prefix)).max();
@@ -36,4 +46,20 @@ fn versions(parent: &Path, prefix: &str) -> Vec<(u32, PathBuf)> {
 /// A client package has the same directory, without these two.
 fn has_server(directory: &Path) -> bool {
     ["postgres", "initdb"].iter().all(|program| directory.join(program).is_file())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_pg_waldump_is_named_with_its_package() {
+        let directory = std::env::temp_dir().join(format!("tamada-programs-{}", std::process::id()));
+        fs::create_dir_all(&directory).unwrap();
+        let bin_dir = directory.to_str().unwrap();
+        assert!(warning(bin_dir).is_some_and(|line| line.contains("postgresql-contrib")));
+        fs::write(directory.join("pg_waldump"), "").unwrap();
+        assert_eq!(warning(bin_dir), None);
+        fs::remove_dir_all(directory).unwrap();
+    }
 }

@@ -35,6 +35,7 @@ impl Inspector {
                     certificates: certificates(config, postgres_files),
                     watchdog: watchdog(&config.watchdog),
                     methods_without_program: methods_without_program(&config.postgres),
+                    has_waldump: Some(tamada_postgres::has_waldump(&config.postgres)),
                     archive_backlog: archive_backlog(&config.postgres.data_dir).map_err(|error| error.to_string()),
                 }
             });

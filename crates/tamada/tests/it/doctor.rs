@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tamada_testing::Pki;
 
-use crate::cluster::{TestCluster, Timing, signal, wait};
+use crate::cluster::{TestCluster, Timing, pg_bin, signal, wait};
 use crate::dcs::DcsKind;
 use crate::testbed::pgbackrest;
 
@@ -56,7 +56,13 @@ fn well_set_up_cluster() -> TestCluster {
     // The key of a frozen member must outlive the checks.
     cluster.set_timing(Timing { ttl: 200, loop_wait: 1, retry_timeout: 5 });
     pgbackrest::configure(&mut cluster);
+    let bin_dir = cluster.base.join("bin");
+    fs::create_dir(&bin_dir).unwrap();
+    for program in fs::read_dir(pg_bin()).unwrap().map(Result::unwrap) {
+        std::os::unix::fs::symlink(program.path(), bin_dir.join(program.file_name())).unwrap();
+    }
     for index in 0..3 {
+        edit_file(&cluster, index, pg_bin().to_str().unwrap(), bin_dir.to_str().unwrap());
         edit_file(&cluster, index, "password: word", &format!("password: {RAFT_PASSWORD}"));
         edit_file(&cluster, index, "restapi: {", &format!("restapi: {{{REST_PASSWORD}"));
     }
@@ -89,6 +95,7 @@ fn a_well_set_up_cluster_passes_and_each_neglect_is_found() {
     edit_file(&cluster, careless, "scope:", &neglect);
     edit_file(&cluster, careless, REST_PASSWORD, "");
     edit_file(&cluster, other, "  basebackup:", "  create_replica_methods: [no-such-tool]\n  basebackup:");
+    fs::remove_file(cluster.base.join("bin/pg_waldump")).unwrap();
     edit_file(&cluster, other, "scope:", "tags: {nofailover: true}\nscope:");
     edit_file(&cluster, leader, "archive_command: '", "archive_command: 'false && ");
     (0..3).for_each(|index| reload(&cluster, index));
@@ -104,7 +111,7 @@ fn a_well_set_up_cluster_passes_and_each_neglect_is_found() {
     let on_careless = ["no-fencing", "watchdog-unusable", "certificate-expiring", "setting-ignored", "rest-api-open"];
     let on_leader = ["restart-pending", "setting-not-applied", "archiving-fails", "slot-retains-wal"];
     let mut expected = vec!["timing-adjusted".to_owned(), "failover-impossible".to_owned()];
-    expected.push(format!("replica-method-missing {}", name(other)));
+    expected.extend(["replica-method-missing", "pg-waldump-missing"].map(|code| format!("{code} {}", name(other))));
     expected.extend(on_careless.map(|code| format!("{code} {}", name(careless))));
     expected.extend(on_leader.map(|code| format!("{code} {}", name(leader))));
     let output = wait_for_findings(&cluster, leader, 1, &expected);

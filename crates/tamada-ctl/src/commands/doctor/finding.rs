@@ -90,6 +90,7 @@ codes! {
     SettingNotApplied = "setting-not-applied",
     ReloadRejected = "reload-rejected",
     ReplicaMethodMissing = "replica-method-missing",
+    WaldumpMissing = "pg-waldump-missing",
     ArchivingFails = "archiving-fails",
     ArchivingOff = "archiving-off",
     BackupsNotConfigured = "backups-not-configured",

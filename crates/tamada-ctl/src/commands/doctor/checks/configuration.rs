@@ -54,6 +54,14 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
                     let hint = format!("install the program, or correct postgresql.{method}.command");
                     findings.add(Status::Warning, Code::ReplicaMethodMissing, message).on(name).hint(hint);
                 }
+                if host.has_waldump == Some(false) {
+                    let message = format!(
+                        "{name} has no pg_waldump, so it cannot compare timelines by their WAL, count lost \
+                         transactions, or find the last archived commit"
+                    );
+                    let hint = "install it in postgresql.bin_dir; on RHEL and Fedora it is in postgresql-contrib";
+                    findings.add(Status::Warning, Code::WaldumpMissing, message).on(name).hint(hint);
+                }
             }
         }
         if facts.restricted.is_none() {

@@ -47,6 +47,7 @@ fn member(name: &str) -> MemberFacts {
             certificates: Vec::new(),
             watchdog: None,
             methods_without_program: Vec::new(),
+            has_waldump: Some(true),
             archive_backlog: Ok(ArchiveBacklog { files: 0, oldest_at: None }),
         }),
         routing: None,
