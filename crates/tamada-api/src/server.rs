@@ -34,7 +34,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
-pub use agent_handle::{AgentHandle, CatalogFuture, Inquiry, ReplyFuture};
+pub use agent_handle::{AgentHandle, CatalogFuture, CheckFuture, Inquiry, ReplyFuture};
 pub use dashboard::DashboardReply;
 pub use health::is_healthy_replica;
 pub use listen::{ListenError, Listener};

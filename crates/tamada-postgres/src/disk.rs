@@ -19,6 +19,8 @@ pub(crate) struct Disk {
     pub polls: ThreadLimit,
     /// For work that every HA cycle may start again.
     pub cycle_work: ThreadLimit,
+    /// For the record of the tablespace locations, whose updates must stay in order.
+    pub records: ThreadLimit,
 }
 
 /// Limits the number of threads, so that work which is repeated while a volume hangs cannot exhaust the host.
@@ -27,7 +29,7 @@ pub(crate) struct ThreadLimit(Arc<Semaphore>);
 impl Default for Disk {
     fn default() -> Self {
         let limit = |count| ThreadLimit(Arc::new(Semaphore::new(count)));
-        Self { probes: limit(1), polls: limit(1), cycle_work: limit(4) }
+        Self { probes: limit(1), polls: limit(1), cycle_work: limit(4), records: limit(1) }
     }
 }
 

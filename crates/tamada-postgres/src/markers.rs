@@ -36,6 +36,8 @@ pub(crate) enum Marker {
     UnfinishedRestore,
     /// The `restore_command` that came with the data. It stays until the data is replaced.
     RestoreCommand,
+    /// The tablespace locations that this member uses and has used, as JSON. It is never erased.
+    Tablespaces,
 }
 
 impl Marker {
@@ -48,6 +50,7 @@ impl Marker {
             Marker::Preserved => "preserved-list",
             Marker::UnfinishedRestore => "pitr-underway",
             Marker::RestoreCommand => "restore-command",
+            Marker::Tablespaces => "tablespaces",
         }
     }
 }
@@ -72,8 +75,16 @@ impl Markers {
         self.0.iter().map(move |place| place.with_added_extension(suffix))
     }
 
+    /// The permanent record is a hidden file, so that it is not taken for the remains of a copy.
+    fn files(&self, marker: Marker) -> impl Iterator<Item = PathBuf> {
+        self.paths(marker.suffix()).map(move |path| match path.file_name().filter(|_| marker == Marker::Tablespaces) {
+            Some(name) => path.with_file_name(format!(".{}", name.to_string_lossy())),
+            None => path,
+        })
+    }
+
     pub fn find(&self, marker: Marker) -> Option<PathBuf> {
-        self.paths(marker.suffix()).find(|path| path.exists())
+        self.files(marker).find(|path| path.exists())
     }
 
     pub fn read(&self, marker: Marker) -> Option<String> {
@@ -87,7 +98,7 @@ impl Markers {
     /// Writes the marker to the first location that works.
     pub fn write_text(&self, marker: Marker, text: &str) -> io::Result<()> {
         let mut result = Err(io::Error::other("there is no directory for the marker file"));
-        for path in self.paths(marker.suffix()) {
+        for path in self.files(marker) {
             result =
                 fs::create_dir_all(path.parent().unwrap_or(Path::new("/"))).and_then(|()| write_durably(&path, text));
             if result.is_ok() {
@@ -107,7 +118,7 @@ impl Markers {
     }
 
     pub fn erase(&self, marker: Marker) {
-        for path in self.paths(marker.suffix()) {
+        for path in self.files(marker) {
             if let Err(error) = fs::remove_file(&path)
                 && error.kind() != io::ErrorKind::NotFound
             {

@@ -4,16 +4,19 @@
 
 mod archive;
 mod info;
+mod manifest;
 mod tail;
 
 use std::time::Duration;
 
 use serde_json::Value;
-use tamada_model::{Catalog, CatalogDepth, CatalogError, PgBackRestConfig};
+use tamada_model::{Catalog, CatalogDepth, CatalogError, PgBackRestConfig, RestorePlan};
 use tamada_net::clock::Deadline;
 
 use crate::process::{child, pasteable};
 use crate::{PgError, Postgres};
+pub(crate) use archive::ArchivedHistory;
+pub(crate) use manifest::Manifest;
 
 /// An object store may need this long to list a large archive.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,6 +40,26 @@ impl Postgres {
             }
             error => CatalogError::Unreadable(error.with_causes()),
         })
+    }
+
+    /// The manifest of the plan's backup, and what the archive has of its timeline's history.
+    pub(crate) async fn read_backup(&self, plan: &RestorePlan) -> Result<(Manifest, ArchivedHistory), PgError> {
+        let mut repository = Repository { config: self.pgbackrest()?, deadline: Deadline::after(TIMEOUT) };
+        let (catalog, archive_id) = info::parse(&repository.json(&["info"]).await?, &repository.config.stanza)?;
+        repository.config.repo = Some(catalog.repo);
+        let path = format!("backup/{}/{}/backup.manifest", catalog.stanza, plan.backup);
+        let (text, data_dir) = (repository.run(&["repo-get", &path]).await?, self.data_dir());
+        // The manifest lists every file of the backup, so parsing it must not hold up the HA loop.
+        let manifest = self.0.disk.run(TIMEOUT, move || manifest::parse(&text, &data_dir)).await?;
+        let manifest = manifest.ok_or_else(|| {
+            PgError::Misconfigured(format!("{path} in the repository is damaged: choose another backup with --set"))
+        })?;
+        Ok((manifest, archive::history(&repository, &archive_id, plan.timeline).await?))
+    }
+
+    pub(crate) fn pgbackrest(&self) -> Result<PgBackRestConfig, PgError> {
+        let configured = self.config().pgbackrest.clone();
+        configured.ok_or_else(|| PgError::Misconfigured(CatalogError::NotConfigured.to_string()))
     }
 
     async fn read_catalog(&self, mut repository: Repository, depth: CatalogDepth) -> Result<Catalog, PgError> {

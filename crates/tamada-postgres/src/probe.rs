@@ -44,18 +44,22 @@ impl Postgres {
         let watched = self.shared().schedule.watched();
         let read = move || {
             let files = data_dir::scan(&config.data_dir, &markers);
-            ((files, bootstrap_record::method(&config)), converge::fingerprint(&watched))
+            let tablespaces = crate::storage::locations::linked(&config.data_dir);
+            ((files, bootstrap_record::method(&config), tablespaces), converge::fingerprint(&watched))
         };
         let read = self.0.disk.probes.run(options.timeout / 2, read).await;
         let fingerprint = read.as_ref().ok().map(|(_, fingerprint)| *fingerprint);
         let files = read.map(|(files, _)| files);
         let (data, process, status) = match files {
-            Ok((Files::Present(contents), method)) => self.probe_existing_data(*contents, method, deadline).await,
-            Ok((Files::Empty, _)) => {
+            Ok((Files::Present(contents), method, tablespaces)) => {
+                self.record_tablespaces(tablespaces);
+                self.probe_existing_data(*contents, method, deadline).await
+            }
+            Ok((Files::Empty, ..)) => {
                 self.forget_data();
                 (DataDir::Empty, self.known_process(), Status::Unknown)
             }
-            Ok((Files::Unreadable(why), _)) => (DataDir::Unreadable(why), self.known_process(), Status::Unknown),
+            Ok((Files::Unreadable(why), ..)) => (DataDir::Unreadable(why), self.known_process(), Status::Unknown),
             Err(error) => (DataDir::Unreadable(error.to_string()), self.known_process(), Status::Unknown),
         };
         let answers = self.query_server(status, options.leader_timeline, deadline).await;

@@ -113,6 +113,8 @@ pub(crate) struct SharedState {
     pub stopped_recovery: Option<StoppedRecovery>,
     /// The storage layout before the last bootstrap or copy began; taken when that is rolled back.
     pub copy_layout: Option<crate::storage::Layout>,
+    /// The tablespace locations as they were last recorded.
+    pub recorded_tablespaces: Option<std::collections::BTreeSet<std::path::PathBuf>>,
     /// The program that is copying or restoring the data directory.
     pub current_run: CurrentRun,
     /// The callback to run when the starting server is ready. Cleared when it runs.
@@ -224,6 +226,7 @@ impl Postgres {
             adopted_unfinished_bootstrap: false,
             stopped_recovery: None,
             copy_layout: None,
+            recorded_tablespaces: None,
             current_run: CurrentRun::default(),
             pending_callback: None,
             system_id: None,

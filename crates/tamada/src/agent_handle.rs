@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use tamada_api::client::Client;
 use tamada_api::metrics::{self, Page};
-use tamada_api::server::{AgentHandle, CatalogFuture, DashboardReply, Inquiry, ReplyFuture};
+use tamada_api::server::{AgentHandle, CatalogFuture, CheckFuture, DashboardReply, Inquiry, ReplyFuture};
 use tamada_clock as clock;
 use tamada_dashboard::Dashboard;
-use tamada_model::{CatalogDepth, Now, Progress, Reply, Report, Request, Timeline};
+use tamada_model::{CatalogDepth, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
 use tamada_postgres::Postgres;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -70,6 +70,11 @@ impl AgentHandle for ChannelHandle {
     fn backups(&self, depth: CatalogDepth) -> CatalogFuture {
         let postgres = self.postgres.clone();
         Box::pin(async move { postgres.backup_catalog(depth).await })
+    }
+
+    fn check_restore(&self, plan: RestorePlan, primary: Option<(String, u16)>) -> CheckFuture {
+        let postgres = self.postgres.clone();
+        Box::pin(async move { postgres.check_restore(&plan, primary).await.map_err(|error| error.with_causes()) })
     }
 
     fn inquire(&self, inquiry: Inquiry) -> Pin<Box<dyn Future<Output = Option<serde_json::Value>> + Send>> {

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use serde_json::Value;
-use tamada_model::{Catalog, CatalogDepth, CatalogError, Now, Progress, Reply, Report, Request, Timeline};
+use tamada_model::{Catalog, CatalogDepth, CatalogError, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
 use tokio::sync::watch;
 
 use super::DashboardReply;
@@ -16,6 +16,9 @@ use crate::metrics::Page;
 pub type ReplyFuture = Pin<Box<dyn Future<Output = Reply> + Send>>;
 
 pub type CatalogFuture = Pin<Box<dyn Future<Output = Result<Catalog, CatalogError>> + Send>>;
+
+/// The error is a sentence for the operator.
+pub type CheckFuture = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 /// A document that the agent collects on request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,6 +53,11 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
     /// Reads the pgBackRest repository, which takes up to a minute.
     fn backups(&self, _depth: CatalogDepth) -> CatalogFuture {
         Box::pin(std::future::ready(Err(CatalogError::NotConfigured)))
+    }
+
+    /// Checks that this member can carry out the plan. `primary` is the address of the cluster's primary, if one runs.
+    fn check_restore(&self, _plan: RestorePlan, _primary: Option<(String, u16)>) -> CheckFuture {
+        Box::pin(std::future::ready(Ok(())))
     }
 
     /// Collects a document within a few seconds. `None` if this handle has none.

@@ -1,12 +1,12 @@
 //! `POST /tamada/pitr`: starts, confirms, retries or aborts a point-in-time recovery.
 //!
 //! A request names a target and never a command. The member that receives a `start` request is the one to be restored,
-//! and checks the target against its own backup repository.
+//! and checks the target against its own backup repository and its own disks.
 
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use tamada_model::{
-    CatalogDepth, Cluster, Coverage, Document, PitrRequest, PitrStart, RecoveryTarget, ReplyBody, Request,
+    CatalogDepth, Cluster, Coverage, Document, Member, PitrRequest, PitrStart, RecoveryTarget, ReplyBody, Request,
     RestoreRequest, Role, Timeline, Uncovered,
 };
 use tamada_wire::backups::{lsn_target, name_target, time_target};
@@ -61,6 +61,8 @@ impl<D: AgentHandle> Server<D> {
             covered => covered.map_err(|uncovered| refusal(uncovered.to_string()))?,
         };
         let Coverage { plan, backup, caveat } = coverage;
+        let checked = self.agent.check_restore(plan.clone(), cluster.and_then(primary).and_then(Member::address)).await;
+        checked.map_err(|why| refusal(format!("{} cannot restore backup {}: {why}", report.name, plan.backup)))?;
         let archived_timeline = catalog.newest_timeline();
         let start = PitrStart { member: report.name.clone(), plan, archived_timeline, archive_wal, dry_run };
         let mut reply = self.agent.submit(Request::Pitr(PitrRequest::Start(Box::new(start)))).await;
@@ -72,10 +74,13 @@ impl<D: AgentHandle> Server<D> {
     }
 }
 
+fn primary(cluster: &Cluster) -> Option<&Member> {
+    cluster.leader_member().filter(|leader| leader.is_running() && leader.role == Some(Role::Primary))
+}
+
 /// Whether a running primary can supply the WAL that the archive lacks.
 fn primary_has_wal_for(cluster: &Cluster, target: &RecoveryTarget) -> bool {
-    let primary = cluster.leader_member().filter(|leader| leader.is_running() && leader.role == Some(Role::Primary));
-    primary.filter(|_| cluster.active_pitr().is_none()).is_some_and(|primary| match target {
+    primary(cluster).filter(|_| cluster.active_pitr().is_none()).is_some_and(|primary| match target {
         RecoveryTarget::Lsn(lsn) => primary.xlog_location.unwrap_or_default().max(cluster.status.optime) >= *lsn,
         RecoveryTarget::Time(_) | RecoveryTarget::Name(_) => true,
     })

@@ -1,5 +1,7 @@
 //! Finds in PostgreSQL's log how far a recovery to a target came, and why it ended.
 
+use std::path::PathBuf;
+
 use tamada_model::{SegmentSize, WalBytes};
 
 /// Options for the postmaster that send the messages read here to its stderr, in English.
@@ -56,6 +58,12 @@ impl RecoveryLog {
     pub fn missing_segment(&self, size: SegmentSize) -> Option<String> {
         let (timeline, start) = size.parse_file_name(self.last_segment.as_ref()?)?;
         Some(size.file_name(timeline, start + WalBytes::new(size.bytes())))
+    }
+
+    /// The location of a tablespace that could not be created, because its directory does not exist.
+    pub fn missing_directory(&self) -> Option<PathBuf> {
+        let (_, rest) = self.fatal.as_ref()?.split_once("directory \"")?;
+        Some(PathBuf::from(rest.strip_suffix("\" does not exist")?)).filter(|path| path.is_absolute())
     }
 
     /// One sentence on why the recovery ended; `None` if the log does not say.

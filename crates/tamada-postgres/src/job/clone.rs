@@ -201,7 +201,11 @@ impl Postgres {
     /// The OID and location of each tablespace of the source. A copy fills those locations before it links to them, so
     /// after a failure nothing else leads to its files.
     pub(super) async fn source_tablespaces(&self, source: &Source) -> Vec<(String, PathBuf)> {
-        let Some((host, port)) = self.resolve_host(&source.server).await else { return Vec::new() };
+        self.tablespaces_at(self.resolve_host(&source.server).await).await
+    }
+
+    pub(super) async fn tablespaces_at(&self, server: Option<(String, u16)>) -> Vec<(String, PathBuf)> {
+        let Some((host, port)) = server else { return Vec::new() };
         let sql = "SELECT oid, pg_tablespace_location(oid) FROM pg_tablespace";
         match async { self.connect_to(&host, port).await?.query(sql).await }.await {
             Ok(results) => {

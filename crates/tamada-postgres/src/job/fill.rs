@@ -36,6 +36,17 @@ pub(super) enum CopyMethod {
     Script,
     /// A custom method with `keep_data`: whatever is there.
     ScriptKeepingData,
+    /// The agent's own delta restore: whatever is there, except the host's files.
+    Delta,
+}
+
+impl CopyMethod {
+    fn keeps_data(self) -> bool {
+        match self {
+            Self::Tool | Self::Script => false,
+            Self::ScriptKeepingData | Self::Delta => true,
+        }
+    }
 }
 
 impl Postgres {
@@ -70,7 +81,7 @@ impl Postgres {
         if handle.cancel.is_cancelled() {
             return Err(PgError::Cancelled);
         }
-        if filler == CopyMethod::ScriptKeepingData {
+        if filler.keeps_data() {
             self.remove_stale_pid_file().await?;
         }
         let layout = self.begin_copy(filler, destinations.clone()).await?;
@@ -85,17 +96,21 @@ impl Postgres {
             Ok::<_, PgError>((exit, layout, targets))
         };
         let ended = run.await;
-        let markers = self.0.markers.clone();
+        let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
+        let destinations = destinations.clone();
         self.files(move |config| {
             if !ended.as_ref().is_ok_and(|(exit, ..)| exit.is_success()) {
                 markers.kill_leftover_processes(Marker::Copy);
             }
             preserve::restore(&markers)?;
-            let (exit, layout, targets) = ended?;
+            let (exit, mut layout, targets) = ended?;
             if exit.is_success() {
                 markers::mark_inside(&targets.data_dir);
                 layout.unstage(&targets)?;
                 layout.complete()?;
+                if filler != CopyMethod::Tool {
+                    layout.clear_leftovers(&destinations, major, &markers)?;
+                }
                 markers.erase(Marker::RestoreCommand);
                 finish(config)?;
                 erase_markers(&config.data_dir, &markers)?;
@@ -143,12 +158,11 @@ impl Postgres {
             preserve::restore_interrupted(&markers)?;
             let mut layout = Layout::survey(config, &markers)?;
             layout.exclude_shared(major);
-            match filler {
-                CopyMethod::Tool => layout.check_destinations(&destinations, major)?,
-                CopyMethod::ScriptKeepingData if data_dir::is_complete(&config.data_dir, &markers) => {
-                    layout.take_fingerprint();
-                }
-                CopyMethod::Script | CopyMethod::ScriptKeepingData => {}
+            if filler == CopyMethod::Tool {
+                layout.check_destinations(&destinations, major)?;
+            }
+            if filler.keeps_data() && data_dir::is_complete(&config.data_dir, &markers) {
+                layout.take_fingerprint();
             }
             layout.claim(&destinations, major);
             layout.save(&markers);
@@ -184,6 +198,11 @@ impl Postgres {
                     markers::mark_inside(&config.data_dir);
                     in_place
                 }
+                CopyMethod::Delta => {
+                    layout.prepare_delta(config, major, &markers)?;
+                    markers::mark_inside(&config.data_dir);
+                    in_place
+                }
             };
             Ok((layout, targets))
         })
@@ -198,7 +217,7 @@ impl Postgres {
         self.files(move |config| {
             // The marker no longer names a process group, whose number may be reused.
             write_marker(&markers);
-            if filler != CopyMethod::ScriptKeepingData {
+            if !filler.keeps_data() {
                 return layout.roll_back(major, &markers);
             }
             tracing::info!("Leaving data directory uncleaned");

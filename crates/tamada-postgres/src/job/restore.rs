@@ -8,20 +8,22 @@
 //! The target and the `restore_command` are given on the command line, so nothing remains in the configuration files.
 //! An interrupted job is run again from the restore, which then copies only the files that the replay has changed.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use tamada_model::{
-    CatalogDepth, CatalogError, JobEnd, PgBackRestConfig, RecoveryPoint, RecoveryTarget, RestorePlan, RestoreRequest,
-    Role, State, Uncovered, Upstream, Wall,
+    CatalogDepth, JobEnd, PgBackRestConfig, RecoveryPoint, RecoveryTarget, RestorePlan, RestoreRequest, Role, State,
+    Uncovered, Upstream, Wall,
 };
 use tamada_net::clock::Deadline;
 use tokio::process::Command;
 
 use super::fill::CopyMethod;
 use super::remove::immediately;
+use super::restore_plan::PreparedRestore;
 use super::start::Start;
 use super::stop::RunCallback;
 use super::{JobHandle, Outcome};
@@ -30,9 +32,12 @@ use crate::client::Row;
 use crate::configure::recovery::{Recovery, Signal};
 use crate::configure::{controlled, files};
 use crate::connect::StatementTimeout;
+use crate::inspect::history;
 use crate::inspect::recovery_log::{self, RecoveryEnd, RecoveryLog};
 use crate::process::{child, pasteable};
+use crate::storage::placement::Placement;
 use crate::storage::staging::Destinations;
+use crate::storage::{leftovers, locations};
 use crate::tools::Tool;
 use crate::{PgError, Postgres, pgbackrest};
 
@@ -50,7 +55,7 @@ impl Postgres {
             self.discover().await?.is_some() && self.is_paused_at(plan).await.is_ok_and(|is| is == Some(true));
         if !is_done {
             let tool = self.pgbackrest()?;
-            self.restore_and_replay(&tool, plan, handle).await?;
+            self.restore_and_replay(&tool, plan, self.prepare_restore(plan, Vec::new()).await?, handle).await?;
             self.start_paused(&tool, plan, handle).await?;
         }
         let RecoveryPoint { lsn, last_commit } = self.recovery_point().await?;
@@ -69,7 +74,15 @@ impl Postgres {
             Ok(plan) => plan,
             Err(why) => return Ok(JobEnd::Deferred(format!("not restored yet: {why}"))),
         };
-        self.restore_and_replay(&tool, &plan, handle).await?;
+        let prepared =
+            self.prepare_restore(&plan, self.tablespaces_at(self.resolve_host(upstream).await).await).await?;
+        if let Some(location) = &prepared.placement.abandoned {
+            return Ok(JobEnd::Deferred(format!(
+                "not restored: the tablespace in {location:?} is newer than the backup, and the replay would create it \
+                 in the primary's location"
+            )));
+        }
+        self.restore_and_replay(&tool, &plan, prepared, handle).await?;
         self.follow(upstream, Role::Replica, None, handle).await
     }
 
@@ -80,11 +93,6 @@ impl Postgres {
         let row = self.query_recovery(query).await?;
         let lsn = row.lsn(0).ok_or_else(|| PgError::Misconfigured("PostgreSQL has replayed no WAL".to_owned()))?;
         Ok(RecoveryPoint { lsn, last_commit: row.timestamp(1) })
-    }
-
-    fn pgbackrest(&self) -> Result<PgBackRestConfig, PgError> {
-        let configured = self.config().pgbackrest.clone();
-        configured.ok_or_else(|| PgError::Misconfigured(CatalogError::NotConfigured.to_string()))
     }
 
     async fn plan_for_standby(&self, backup: &str, upstream: &Upstream) -> Result<RestorePlan, String> {
@@ -109,57 +117,104 @@ impl Postgres {
         &self,
         tool: &PgBackRestConfig,
         plan: &RestorePlan,
+        prepared: PreparedRestore,
         handle: &JobHandle,
     ) -> Result<(), PgError> {
         if self.discover().await?.is_some() {
             self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::Yes, handle).await?;
         }
-        let done = async {
-            self.restore(tool, plan, handle).await?;
-            self.replay(tool, plan, handle).await
-        };
-        let done = done.await;
+        let done = self.restore_until_clean(tool, plan, prepared, handle).await;
         self.enter_state(State::Stopped, handle);
         done
     }
 
-    async fn restore(&self, tool: &PgBackRestConfig, plan: &RestorePlan, handle: &JobHandle) -> Result<(), PgError> {
+    /// Only the replay shows every tablespace that the WAL creates. If it has adopted old files in a location that this
+    /// member did not know, they are set aside and the restore is repeated. That happens once for each location.
+    async fn restore_until_clean(
+        &self,
+        tool: &PgBackRestConfig,
+        plan: &RestorePlan,
+        PreparedRestore { placement, missing_history }: PreparedRestore,
+        handle: &JobHandle,
+    ) -> Result<(), PgError> {
+        let (mut clean, major) = (placement.clean.clone(), self.0.program_version.major());
+        loop {
+            self.restore(tool, plan, &placement, handle).await?;
+            let (history, name) = (missing_history.clone(), history::file_name(plan.timeline));
+            self.shared().recovery.clear();
+            let began = self.files(move |config| {
+                if let Some(text) = history {
+                    tracing::info!("the archive lacks {name}, so it is written to pg_wal");
+                    files::write(config, &config.data_dir.join("pg_wal").join(name), &text)?;
+                }
+                let recovery = Recovery { parameters: Default::default(), signal: Signal::Recovery, passwords: vec![] };
+                files::write_recovery(config, &recovery)?;
+                // File times come from a coarser clock than the agent's, so a file tells the time.
+                let signal = config.data_dir.join("recovery.signal");
+                let began = fs::metadata(&signal).and_then(|signal| signal.modified());
+                Ok((began.map_err(PgError::file("reading", &signal))?, locations::linked(&config.data_dir)))
+            });
+            let (began, restored) = began.await?;
+            clean.extend(restored);
+            let replayed = self.replay(tool, plan, handle).await;
+            let checked = self.files(move |config| {
+                Ok((leftovers::set_aside_adopted(&config.data_dir, &mut clean, began, major)?, clean))
+            });
+            match checked.await? {
+                (true, now_clean) => clean = now_clean,
+                (false, _) => return replayed,
+            }
+            tracing::warn!("the replay has found files of other data in a tablespace location; restoring again");
+        }
+    }
+
+    async fn restore(
+        &self,
+        tool: &PgBackRestConfig,
+        plan: &RestorePlan,
+        placement: &Placement,
+        handle: &JobHandle,
+    ) -> Result<(), PgError> {
         self.enter_state(State::CreatingReplica, handle);
         self.forget_data();
-        let wal_dir = self.files(|config| {
-            let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&config.data_dir);
-            created.map_err(PgError::file("creating", &config.data_dir))?;
-            Ok(fs::read_link(config.data_dir.join("pg_wal")).ok())
-        });
-        let command = restore_command(tool, plan, &self.data_dir(), wal_dir.await?);
-        let (filler, destinations) = (CopyMethod::ScriptKeepingData, Destinations::default());
-        self.run_replica_method(filler, &destinations, |_| command, handle).await?.into_result()?;
+        self.files(|config| create_directory(&config.data_dir)).await?;
+        let command = restore_command(tool, plan, &self.data_dir(), placement);
+        let destinations = Destinations { source_tablespaces: placement.tablespaces.clone(), ..Default::default() };
+        self.run_replica_method(CopyMethod::Delta, &destinations, |_| command, handle).await?.into_result()?;
         self.after_copy().await?;
         self.set_role(Role::Replica);
         Ok(())
     }
 
+    /// The replay fails at a `CREATE TABLESPACE` whose location has been removed since. The directory is then created,
+    /// as pgBackRest creates those of the backup, and the replay continues.
     async fn replay(&self, tool: &PgBackRestConfig, plan: &RestorePlan, handle: &JobHandle) -> Result<(), PgError> {
         self.enter_state(State::Starting, handle);
-        let recovery = Recovery { parameters: Default::default(), signal: Signal::Recovery, passwords: Vec::new() };
-        self.shared().recovery.clear();
-        self.files(move |config| files::write_recovery(config, &recovery)).await?;
-        let parameters = self.prepare(&self.config(), Role::Replica).await?;
+        let mut created = BTreeSet::new();
+        loop {
+            let parameters = self.prepare(&self.config(), Role::Replica).await?;
+            let mut command = child::command(&self.tools().path(Tool::Postgres));
+            command.arg("-D").arg(self.data_dir()).arg(format!("--config-file={}", self.conf_path().display()));
+            command.args(controlled::command_line(&parameters)).args(recovery_log::SERVER_OPTIONS).args(NO_CLIENTS);
+            command.args(recovery_options(tool, plan, &self.data_dir(), "shutdown"));
+            let exit = self.run_tool("replaying the archived WAL", command, &handle.cancel, |_| {}).await?;
 
-        let mut command = child::command(&self.tools().path(Tool::Postgres));
-        command.arg("-D").arg(self.data_dir()).arg(format!("--config-file={}", self.conf_path().display()));
-        command.args(controlled::command_line(&parameters)).args(recovery_log::SERVER_OPTIONS).args(NO_CLIENTS);
-        command.args(recovery_options(tool, plan, &self.data_dir(), "shutdown"));
-        let exit = self.run_tool("replaying the archived WAL", command, &handle.cancel, |_| {}).await?;
-
-        let mut log = RecoveryLog { target: Some(plan.target.to_string()), ..RecoveryLog::default() };
-        exit.last_lines.iter().for_each(|line| log.read_line(line));
-        let why = match self.explain_recovery(&log, handle).await {
-            _ if exit.is_success() && log.end == Some(RecoveryEnd::AtTarget) => return Ok(()),
-            Some(why) => why,
-            None => format!("PostgreSQL exited with code {} before it reached the target {}", exit.code, plan.target),
-        };
-        Err(PgError::Misconfigured(format!("{why}; the restored data is kept")))
+            let mut log = RecoveryLog { target: Some(plan.target.to_string()), ..RecoveryLog::default() };
+            exit.last_lines.iter().for_each(|line| log.read_line(line));
+            if let Some(location) = log.missing_directory().filter(|location| created.insert(location.clone())) {
+                tracing::info!("creating {}, which the replay needs for a tablespace", location.display());
+                self.files(move |_| create_directory(&location)).await?;
+                continue;
+            }
+            let why = match self.explain_recovery(&log, handle).await {
+                _ if exit.is_success() && log.end == Some(RecoveryEnd::AtTarget) => return Ok(()),
+                Some(why) => why,
+                None => {
+                    format!("PostgreSQL exited with code {} before it reached the target {}", exit.code, plan.target)
+                }
+            };
+            return Err(PgError::Misconfigured(format!("{why}; the restored data is kept")));
+        }
     }
 
     async fn start_paused(
@@ -214,14 +269,20 @@ impl Postgres {
     }
 }
 
-/// `--type=standby` makes sure that the restored files cannot become a primary by themselves. pgBackRest would replace
-/// a linked `pg_wal` with a directory, so the link is named.
-fn restore_command(tool: &PgBackRestConfig, plan: &RestorePlan, data_dir: &Path, wal_dir: Option<PathBuf>) -> Command {
+fn create_directory(path: &Path) -> Result<(), PgError> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(PgError::file("creating", path))
+}
+
+/// `--type=standby` makes sure that the restored files cannot become a primary by themselves. The replay gets the
+/// timeline from the agent; for any other than the backup's, newer versions of pgBackRest demand a history file.
+fn restore_command(tool: &PgBackRestConfig, plan: &RestorePlan, data_dir: &Path, placement: &Placement) -> Command {
     let mut command = child::command(&tool.program);
     command.args(pgbackrest::options(tool)).arg(format!("--pg1-path={}", data_dir.display()));
-    command.args([format!("--set={}", plan.backup), format!("--target-timeline={}", plan.timeline)]);
-    command.args(wal_dir.map(|path| format!("--link-map=pg_wal={}", path.display())));
-    command.args(["--type=standby", "--delta", "restore"]);
+    command.arg(format!("--set={}", plan.backup)).args(placement.has_links.then_some("--no-link-all"));
+    for (option, map) in [("link-map", &placement.link_map), ("tablespace-map", &placement.tablespace_map)] {
+        command.args(map.iter().map(|(name, path)| format!("--{option}={name}={}", path.display())));
+    }
+    command.args(["--target-timeline=current", "--type=standby", "--delta", "restore"]);
     command
 }
 
@@ -234,6 +295,8 @@ fn target_parameter(target: &RecoveryTarget) -> (&'static str, String) {
 }
 
 /// The postmaster's options for a recovery to the target.
+///
+/// Before pgBackRest 2.59, an asynchronous `archive-get` can time out at a timeline switch, which ends the recovery.
 fn recovery_options(tool: &PgBackRestConfig, plan: &RestorePlan, data_dir: &Path, action: &str) -> Vec<String> {
     let mut words = vec![tool.program.display().to_string()];
     words.extend(pgbackrest::options(tool));
@@ -241,7 +304,7 @@ fn recovery_options(tool: &PgBackRestConfig, plan: &RestorePlan, data_dir: &Path
     let words: Vec<String> = words.iter().map(|word| pasteable::quote(word).replace('%', "%%")).collect();
     let (parameter, target) = target_parameter(&plan.target);
     vec![
-        format!("--restore_command={} --log-level-console=warn archive-get %f %p", words.join(" ")),
+        format!("--restore_command={} --log-level-console=warn --no-archive-async archive-get %f %p", words.join(" ")),
         format!("--{parameter}={target}"),
         format!("--recovery_target_timeline={}", plan.timeline),
         format!("--recovery_target_action={action}"),

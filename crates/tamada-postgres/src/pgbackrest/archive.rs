@@ -18,8 +18,50 @@ pub(super) async fn read(repository: &Repository, archive_id: &str, catalog: &mu
     let directory = format!("archive/{}/{archive_id}", catalog.stanza);
     let listing = repository.json(&["repo-ls", "--recurse", &directory]).await?;
     catalog.wal = runs(&listing, catalog.segment_size);
+    catalog.branches = read_branches(repository, &directory, &listing).await?.into_values().collect();
+    Ok(())
+}
 
-    let archived: BTreeMap<Timeline, Wall> = files(&listing)
+/// What the archive has of one timeline's history file.
+pub(crate) enum ArchivedHistory {
+    /// The file itself. Timeline 1 needs none.
+    Complete,
+    /// Its entries, which the file of a later timeline repeats.
+    FromDescendant(String),
+    Missing,
+}
+
+pub(super) async fn history(
+    repository: &Repository,
+    archive_id: &str,
+    timeline: Timeline,
+) -> Result<ArchivedHistory, PgError> {
+    if timeline == Timeline::FIRST {
+        return Ok(ArchivedHistory::Complete);
+    }
+    let directory = format!("archive/{}/{archive_id}", repository.config.stanza);
+    let listing = repository.json(&["repo-ls", &directory]).await?;
+    let known = read_branches(repository, &directory, &listing).await?;
+    Ok(match known.get(&timeline) {
+        None => ArchivedHistory::Missing,
+        Some(branch) if branch.archived_at.is_some() => ArchivedHistory::Complete,
+        Some(branch) => {
+            let parent = |child: &&Branch| known.get(&child.parent).filter(|parent| parent.timeline < child.timeline);
+            let text = std::iter::successors(Some(branch), parent).fold(String::new(), |later, branch| {
+                let reason = if branch.is_restore { "at a recovery target" } else { NO_TARGET };
+                format!("{}\t{}\t{reason}\n{later}", branch.parent, branch.at)
+            });
+            ArchivedHistory::FromDescendant(text)
+        }
+    })
+}
+
+async fn read_branches(
+    repository: &Repository,
+    directory: &str,
+    listing: &Value,
+) -> Result<BTreeMap<Timeline, Branch>, PgError> {
+    let archived: BTreeMap<Timeline, Wall> = files(listing)
         .filter(|(name, _)| name.ends_with(".history"))
         .filter_map(|(name, time)| Some((history::timeline_of(Path::new(name))?, time)))
         .collect();
@@ -33,8 +75,7 @@ pub(super) async fn read(repository: &Repository, archive_id: &str, catalog: &mu
             }
         }
     }
-    catalog.branches = known.into_values().collect();
-    Ok(())
+    Ok(known)
 }
 
 /// The name and the modification time of each file in the output of `repo-ls`.

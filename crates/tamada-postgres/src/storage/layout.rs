@@ -51,7 +51,11 @@ impl Layout {
         let unfinished = markers.is_unfinished_copy(data_dir);
         let saved = Self::load(config, markers).filter(|_| unfinished || !data_dir::has_control_file(data_dir));
         let (tablespace_links, host_entries) = match saved {
-            Some(saved) if unfinished && !saved.rolled_back => return Ok(Self { fingerprint: None, ..saved }),
+            Some(mut saved) if unfinished && !saved.rolled_back => {
+                // The next attempt may replace the links that this one has created.
+                saved.follow_links();
+                return Ok(Self { fingerprint: None, ..saved });
+            }
             Some(saved) if unfinished => (saved.tablespace_links, ownership::unmanaged_entries(data_dir)?),
             Some(saved) => (saved.tablespace_links, ownership::host_entries(config)?),
             None => (ownership::tablespace_links(data_dir).into_iter().collect(), ownership::host_entries(config)?),
@@ -85,8 +89,8 @@ impl Layout {
             return;
         }
         for server in other_servers::running(&self.data_dir) {
-            let mut is_shared = self.wal_dirs.remove(&server.wal_dir);
-            if self.linked_wal_dir().as_ref() == Some(&server.wal_dir) {
+            let mut is_shared = server.wal_dir.as_ref().is_some_and(|wal_dir| self.wal_dirs.remove(wal_dir));
+            if self.linked_wal_dir() == server.wal_dir {
                 self.wal_link = None;
             }
             for location in server.tablespaces.iter().filter(|_| server.major == Some(major)) {
@@ -247,9 +251,11 @@ impl Layout {
         if !self.data_dir.exists() || (pg_wal.is_symlink() && tree::resolved(&pg_wal) != target) {
             return Ok(());
         }
+        if !pg_wal.is_symlink() {
+            tree::entries_named(&target, ownership::is_wal)?.iter().try_for_each(|file| tree::remove(file))?;
+        }
         if tree::is_directory(&pg_wal) {
             fs::create_dir_all(&target).map_err(PgError::file("creating directory", &target))?;
-            tree::entries_named(&target, ownership::is_wal)?.iter().try_for_each(|file| tree::remove(file))?;
             tree::merge(&pg_wal, &target)?;
         }
         tree::link(link, &pg_wal)

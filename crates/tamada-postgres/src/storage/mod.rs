@@ -7,8 +7,11 @@
 mod failed;
 mod fingerprint;
 mod layout;
+pub(crate) mod leftovers;
+pub(crate) mod locations;
 mod other_servers;
 mod ownership;
+pub(crate) mod placement;
 pub(crate) mod preserve;
 pub(crate) mod staging;
 mod tree;

@@ -14,8 +14,14 @@ use crate::process::{pid_file, table};
 pub(super) struct OtherServer {
     pub data_dir: PathBuf,
     pub major: Option<PgMajor>,
-    pub wal_dir: PathBuf,
+    pub wal_dir: Option<PathBuf>,
     pub tablespaces: Vec<PathBuf>,
+}
+
+/// The data directory of another running server that keeps files of this major version in the location.
+pub(super) fn using_tablespace(own_data_dir: &Path, location: &Path, major: PgMajor) -> Option<PathBuf> {
+    let uses = |server: &OtherServer| server.tablespaces.iter().any(|used| tree::is_same(used, location));
+    running(own_data_dir).into_iter().find(|server| server.major == Some(major) && uses(server)).map(|it| it.data_dir)
 }
 
 /// The servers of the agent's user, except the one in `own_data_dir`.
@@ -25,11 +31,16 @@ pub(super) fn running(own_data_dir: &Path) -> Vec<OtherServer> {
         // A postmaster's working directory is its data directory.
         let directory = table::working_directory(pid).filter(|directory| *directory != own)?;
         pid_file::read(&directory).filter(|file| file.pid == pid)?;
-        let links = ownership::tablespace_links(&directory);
+        let locations = ownership::tablespace_links(&directory).into_iter().map(|(_, link)| tree::resolved(&link));
+        // A server in another mount namespace may have a different directory under the same path.
+        let is_visible = |path: &PathBuf| {
+            let as_seen_there = PathBuf::from(format!("/proc/{pid}/root{}", path.display()));
+            !as_seen_there.exists() || tree::is_same(path, &as_seen_there)
+        };
         Some(OtherServer {
             major: data_dir::major(&directory),
-            wal_dir: tree::resolved(&directory.join("pg_wal")),
-            tablespaces: links.iter().map(|(_, location)| tree::resolved(location)).collect(),
+            wal_dir: Some(tree::resolved(&directory.join("pg_wal"))).filter(is_visible),
+            tablespaces: locations.filter(is_visible).collect(),
             data_dir: directory,
         })
     };

@@ -1,6 +1,8 @@
 //! Which entries of a data, WAL or tablespace directory belong to PostgreSQL, and which to the host.
 
 use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use tamada_model::{PgMajor, PostgresConfig};
@@ -55,6 +57,10 @@ pub(super) fn is_tablespace_data(name: &str, major: PgMajor) -> bool {
     name.starts_with(&format!("PG_{major}_"))
 }
 
+pub(super) fn tablespace_data(location: &Path, major: PgMajor) -> Result<Vec<PathBuf>, PgError> {
+    tree::entries_named(location, |name| is_tablespace_data(name, major))
+}
+
 /// The names in the data directory that a clone or restore keeps: `lost+found`, hidden files, links, mount points and
 /// the files that the configuration refers to.
 pub(super) fn host_entries(config: &PostgresConfig) -> Result<BTreeSet<String>, PgError> {
@@ -91,6 +97,27 @@ fn configured_paths(config: &PostgresConfig) -> impl Iterator<Item = PathBuf> {
 pub(super) fn tablespace_links(data_dir: &Path) -> Vec<(String, PathBuf)> {
     let links = tree::entries(&data_dir.join("pg_tblspc")).unwrap_or_default();
     links.iter().filter_map(|link| Some((tree::name(link).into_owned(), link_target(link)?))).collect()
+}
+
+/// The same with the entries of `tablespace_map`, from which PostgreSQL creates the links at a backup's first start.
+pub(super) fn restored_tablespaces(data_dir: &Path) -> Vec<(String, PathBuf)> {
+    let mut tablespaces = tablespace_links(data_dir);
+    let mut bytes = std::fs::read(data_dir.join("tablespace_map")).unwrap_or_default().into_iter().chain([b'\n']);
+    let mut line = Vec::new();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => line.extend(bytes.next()),
+            b'\n' | b'\r' => {
+                if let Some(at) = line.iter().position(|byte| *byte == b' ') {
+                    let location = data_dir.join("pg_tblspc").join(OsStr::from_bytes(&line[at + 1..]));
+                    tablespaces.push((String::from_utf8_lossy(&line[..at]).into_owned(), location));
+                }
+                line.clear();
+            }
+            byte => line.push(byte),
+        }
+    }
+    tablespaces
 }
 
 /// Where a link points to, as an absolute path; the target need not exist.

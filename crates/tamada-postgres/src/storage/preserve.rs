@@ -66,7 +66,7 @@ pub(crate) fn before_rewind(data_dir: &Path, major: PgMajor, markers: &Markers) 
 /// pg_rewind would change or delete the files of a server that shares a directory, and moving them would break it too.
 fn check_not_shared(data_dir: &Path, directories: &BTreeSet<PathBuf>) -> Result<(), PgError> {
     for server in other_servers::running(data_dir) {
-        if let Some(shared) = server.tablespaces.iter().chain([&server.wal_dir]).find(|d| directories.contains(*d)) {
+        if let Some(shared) = server.tablespaces.iter().chain(&server.wal_dir).find(|d| directories.contains(*d)) {
             return Err(PgError::Misconfigured(format!(
                 "{shared:?} is also used by the server running in {:?}: stop that server, or reinitialize this member",
                 server.data_dir

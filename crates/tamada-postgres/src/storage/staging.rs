@@ -37,29 +37,30 @@ pub(crate) struct Targets {
 impl Layout {
     /// Checks that the tool would not meet another cluster's files. Called before anything is removed.
     pub fn check_destinations(&self, destinations: &Destinations, major: PgMajor) -> Result<(), PgError> {
-        let occupied = |what: &str, file: &Path| {
-            Err(PgError::Misconfigured(format!(
-                "the {what} holds {file:?}, which does not belong to the data directory {:?}: remove it if no server \
-                 needs it, or choose another directory",
-                self.data_dir
-            )))
-        };
         if let Some(directory) = &destinations.wal_dir {
             let pg_wal = self.data_dir.join("pg_wal");
             if tree::is_mount_point(&pg_wal) {
                 return Err(PgError::Misconfigured(format!("{pg_wal:?} is a mount point: remove the option waldir")));
             }
             if let Some(file) = self.foreign_wal(directory)? {
-                return occupied("WAL directory", &file);
+                return Err(self.occupied("WAL directory", &file));
             }
         }
         let locations = self.tablespace_locations(destinations);
         for (_, source) in &destinations.source_tablespaces {
             if let Some(file) = self.foreign_tablespace(locations.get(source).unwrap_or(source), major)? {
-                return occupied("tablespace location", &file);
+                return Err(self.occupied("tablespace location", &file));
             }
         }
         Ok(())
+    }
+
+    pub(super) fn occupied(&self, what: &str, file: &Path) -> PgError {
+        PgError::Misconfigured(format!(
+            "the {what} holds {file:?}, which does not belong to the data directory {:?}: remove it if no server needs \
+             it, or choose another directory",
+            self.data_dir
+        ))
     }
 
     /// Records the destinations that hold no PostgreSQL files yet, so that any found there after a failure may be
@@ -80,8 +81,8 @@ impl Layout {
         Ok(files.into_iter().find(holds_wal).filter(|_| !includes(&self.wal_dirs, directory)))
     }
 
-    fn foreign_tablespace(&self, location: &Path, major: PgMajor) -> Result<Option<PathBuf>, PgError> {
-        let files = tree::entries_named(location, |name| ownership::is_tablespace_data(name, major))?;
+    pub(super) fn foreign_tablespace(&self, location: &Path, major: PgMajor) -> Result<Option<PathBuf>, PgError> {
+        let files = ownership::tablespace_data(location, major)?;
         Ok(files.into_iter().next().filter(|_| !includes(&self.tablespaces, location)))
     }
 

@@ -34,6 +34,12 @@ pub(super) fn resolved(path: &Path) -> PathBuf {
     fs::canonicalize(path).unwrap_or_else(|_| path.to_owned())
 }
 
+/// Whether both paths lead to one entry, also through a bind mount.
+pub(super) fn is_same(one: &Path, other: &Path) -> bool {
+    let identity = |path| fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
+    identity(one).is_some_and(|one| Some(one) == identity(other))
+}
+
 /// `/a/b` becomes `/a/b.suffix`.
 pub(super) fn sibling(path: &Path, suffix: &str) -> PathBuf {
     path.with_file_name(format!("{}.{suffix}", name(path)))
@@ -161,6 +167,6 @@ pub(super) fn size(path: &Path) -> u64 {
     }
 }
 
-fn sync(path: &Path) -> Result<(), PgError> {
+pub(super) fn sync(path: &Path) -> Result<(), PgError> {
     fs::File::open(path).and_then(|file| file.sync_all()).map_err(PgError::file("syncing", path))
 }

@@ -19,6 +19,7 @@ mod member_names;
 mod pending_restart;
 mod promote;
 mod restore;
+mod restore_storage;
 mod rewind;
 mod rewind_idle_primary;
 mod session;

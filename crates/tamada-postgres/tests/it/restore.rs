@@ -8,10 +8,10 @@ use std::time::Duration;
 use tamada_model::*;
 use tamada_postgres::{JobHandle, PgError, Postgres};
 
-use crate::node::{Node, TIMEOUT};
+use crate::node::{Node, TIMEOUT, fast_stop};
 
 /// The name of the configuration file needs quoting for the shell and for `restore_command`.
-fn use_repository(config: &mut PostgresConfig, dir: &Path, repository: &Path) {
+pub fn use_repository(config: &mut PostgresConfig, dir: &Path, repository: &Path) {
     let (file, dir, repository) = (dir.join("back rest %f.conf"), dir.display(), repository.display());
     let text = format!(
         "[global]\nrepo1-path={repository}\nrepo1-bundle=y\ncompress-type=lz4\nstart-fast=y\nlog-level-file=off\n\
@@ -29,7 +29,7 @@ fn use_repository(config: &mut PostgresConfig, dir: &Path, repository: &Path) {
         Some(PgBackRestConfig { stanza: "test".into(), program: "pgbackrest".into(), config: Some(file), repo: None });
 }
 
-fn pgbackrest(node: &Node, command: &str) {
+pub fn pgbackrest(node: &Node, command: &str) {
     let config = node.config.pgbackrest.as_ref().and_then(|tool| tool.config.as_ref()).unwrap();
     let mut pgbackrest = Command::new("pgbackrest");
     pgbackrest.current_dir(node.dir()).arg(format!("--config={}", config.display())).args(["--stanza=test", command]);
@@ -42,12 +42,12 @@ async fn now(node: &Node) -> Wall {
     Wall::from_micros(micros.unwrap().parse().unwrap())
 }
 
-async fn plan(node: &Node, target: RecoveryTarget) -> RestorePlan {
+pub async fn plan(node: &Node, target: RecoveryTarget) -> RestorePlan {
     let catalog = node.postgres.backup_catalog(CatalogDepth::WithArchive).await.unwrap();
     catalog.cover(&RestoreRequest { target, set: None, timeline: None }, None, now(node).await).unwrap().plan
 }
 
-async fn restore(postgres: &Postgres, plan: &RestorePlan) -> Result<JobEnd, PgError> {
+pub async fn restore(postgres: &Postgres, plan: &RestorePlan) -> Result<JobEnd, PgError> {
     let handle = JobHandle::new(State::Running);
     tokio::time::timeout(TIMEOUT, postgres.restore_to_target(plan, &handle)).await.unwrap()
 }
@@ -114,4 +114,41 @@ async fn a_cluster_goes_back_in_time_and_forth_again() {
     assert_eq!(to_second.timeline, Timeline::FIRST, "the first restore has abandoned that time");
     assert_eq!(restore(&b.postgres, &to_second).await.unwrap(), JobEnd::Done);
     assert_eq!(rows(&b).await, "1 2");
+}
+
+#[tokio::test]
+async fn a_timeline_whose_history_file_is_not_archived_is_restored() {
+    let a = Node::primary_with("a", |config, dir| use_repository(config, dir, &dir.join("repo"))).await;
+    let b = Node::with("b", |config, dir| use_repository(config, dir, &a.dir().join("repo"))).await;
+    let next_timeline = async || {
+        a.run(Job::Stop(fast_stop())).await;
+        a.run(Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None }).await;
+        assert_eq!(a.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    };
+    let restore_point = async |name: &str, row: u32| {
+        a.sql(&format!("INSERT INTO t VALUES ({row})")).await;
+        a.sql(&format!("SELECT pg_create_restore_point('{name}')")).await;
+        pgbackrest(&a, "check");
+    };
+    pgbackrest(&a, "stanza-create");
+    a.sql("CREATE TABLE t (n int)").await;
+    pgbackrest(&a, "backup");
+    next_timeline().await;
+    restore_point("first", 1).await;
+    let to_first = plan(&a, RecoveryTarget::Name("first".into())).await;
+    pgbackrest(&a, "backup");
+    restore_point("second", 2).await;
+    let archive = a.dir().join("repo/archive/test").join(format!("{}-1", a.read("PG_VERSION").trim()));
+    fs::remove_file(archive.join("00000002.history")).unwrap();
+
+    // The backup is on that timeline, and b has no copy of the file either.
+    let to_second = plan(&a, RecoveryTarget::Name("second".into())).await;
+    assert_eq!(restore(&b.postgres, &to_second).await.unwrap(), JobEnd::Done);
+    assert_eq!(rows(&b).await, "1 2");
+
+    // The backup is on timeline 1, and only the file of timeline 3 says where timeline 2 began.
+    next_timeline().await;
+    pgbackrest(&a, "check");
+    assert_eq!(restore(&b.postgres, &to_first).await.unwrap(), JobEnd::Done);
+    assert_eq!(rows(&b).await, "1");
 }

@@ -43,7 +43,7 @@ pub async fn use_script(node: &Node, script: &str, keep_data: bool) {
     use_method(node, json!({"command": command, "no_params": true, "keep_data": keep_data})).await;
 }
 
-async fn use_method(node: &Node, section: Value) {
+pub async fn use_method(node: &Node, section: Value) {
     let mut config = node.config.clone();
     config.create_replica_methods = vec!["own".into()];
     config.methods.insert("own".into(), document(section));

@@ -1,0 +1,66 @@
+//! Finds out what the restore of a plan needs on this host, without changing anything. The same code answers the
+//! operator's request and prepares the restore, so that a plan is refused before the cluster stops.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tamada_model::{Lsn, RestorePlan, Timeline};
+
+use crate::inspect::{control, history};
+use crate::options::{Program, options};
+use crate::pgbackrest::ArchivedHistory;
+use crate::storage::placement::{Placement, RestoreSource};
+use crate::{PgError, Postgres};
+
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) struct PreparedRestore {
+    pub placement: Placement,
+    /// The history file of the plan's timeline, if the archive lacks it. PostgreSQL refuses a timeline without one, and
+    /// archives the file only at the promotion, when archiving may still have been off.
+    pub missing_history: Option<String>,
+}
+
+impl Postgres {
+    /// Checks that this member can carry out the plan. `primary` is the address of the cluster's primary, if one runs.
+    pub async fn check_restore(&self, plan: &RestorePlan, primary: Option<(String, u16)>) -> Result<(), PgError> {
+        let of_primary = self.tablespaces_at(primary).await;
+        self.prepare_restore(plan, of_primary).await.map(drop)
+    }
+
+    pub(super) async fn prepare_restore(
+        &self,
+        plan: &RestorePlan,
+        of_primary: Vec<(String, PathBuf)>,
+    ) -> Result<PreparedRestore, PgError> {
+        let (manifest, archived) = self.read_backup(plan).await?;
+        let is_ancestor = self.descends_from(manifest.start).await;
+        let timeline = plan.timeline;
+        let missing_history = match archived {
+            ArchivedHistory::Complete => None,
+            ArchivedHistory::FromDescendant(text) => Some(text),
+            // No other timeline is known to lead to this one, so the backup is on it, and the replay needs no entry.
+            ArchivedHistory::Missing => {
+                let file = self.data_dir().join("pg_wal").join(history::file_name(timeline));
+                let local = self.files(move |_| Ok(std::fs::read_to_string(file).ok())).await?;
+                let unknown = || format!("# The history file of timeline {timeline} was not archived.\n");
+                Some(local.filter(|_| is_ancestor == Some(true)).unwrap_or_else(unknown))
+            }
+        };
+        let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
+        let mapping = options(&self.config().basebackup, Program::BaseBackup(major)).tablespace_mapping();
+        // An interrupted restore has no `pg_control`, and its links are those that it has chosen.
+        let source = RestoreSource { manifest, is_ancestor: is_ancestor.unwrap_or(true), mapping, of_primary };
+        let placement = self.files(move |config| Placement::choose(&source, config, major, &markers)).await?;
+        Ok(PreparedRestore { placement, missing_history })
+    }
+
+    /// Whether the position lies in the history of the local data; `None` if its timeline cannot be read.
+    async fn descends_from(&self, position: (Timeline, Lsn)) -> Option<bool> {
+        let data = control::run_pg_controldata(self.tools(), &self.data_dir(), CONTROL_TIMEOUT).await.ok()?;
+        let local = data.control.timeline()?;
+        let file = self.files(move |config| Ok(history::read(&config.data_dir, local))).await.ok()?;
+        let parents = file.map(|file| history::parents_in(&file.lines)).unwrap_or_default();
+        Some(history::contains_position(&parents, local, position))
+    }
+}
