@@ -4,6 +4,7 @@
 
 mod archive;
 mod info;
+mod last_transaction;
 mod manifest;
 mod tail;
 

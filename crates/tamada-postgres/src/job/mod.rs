@@ -22,6 +22,7 @@ mod recovery_watch;
 mod remove;
 mod restart;
 mod restore;
+mod restore_overshoot;
 mod restore_plan;
 mod rewind;
 pub(crate) mod stale_histories;

@@ -54,9 +54,10 @@ impl Postgres {
         let is_done =
             self.discover().await?.is_some() && self.is_paused_at(plan).await.is_ok_and(|is| is == Some(true));
         if !is_done {
-            let tool = self.pgbackrest()?;
-            self.restore_and_replay(&tool, plan, self.prepare_restore(plan, Vec::new()).await?, handle).await?;
-            self.start_paused(&tool, plan, handle).await?;
+            self.restore_and_pause(plan, handle).await?;
+        }
+        if let Some(exact) = self.plan_without_overshoot(plan, handle).await? {
+            self.restore_and_pause(&exact, handle).await?;
         }
         let RecoveryPoint { lsn, last_commit } = self.recovery_point().await?;
         let commit = last_commit.map_or(String::new(), |at| format!("; the last commit is from {}", at.utc()));
@@ -93,6 +94,12 @@ impl Postgres {
         let row = self.query_recovery(query).await?;
         let lsn = row.lsn(0).ok_or_else(|| PgError::Misconfigured("PostgreSQL has replayed no WAL".to_owned()))?;
         Ok(RecoveryPoint { lsn, last_commit: row.timestamp(1) })
+    }
+
+    async fn restore_and_pause(&self, plan: &RestorePlan, handle: &JobHandle) -> Result<(), PgError> {
+        let tool = self.pgbackrest()?;
+        self.restore_and_replay(&tool, plan, self.prepare_restore(plan, Vec::new()).await?, handle).await?;
+        self.start_paused(&tool, plan, handle).await
     }
 
     async fn plan_for_standby(&self, backup: &str, upstream: &Upstream) -> Result<RestorePlan, String> {

@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tamada_model::{Catalog, Lsn, SegmentSize, WalRun, WalTail, Wall};
 
@@ -26,19 +26,29 @@ impl Postgres {
         }
     }
 
-    async fn try_read_tails(&self, repository: &Repository, catalog: &mut Catalog) -> Result<(), PgError> {
+    /// Creates an empty directory for WAL segments next to the data directory.
+    pub(super) async fn scratch_directory(&self, suffix: &'static str) -> Result<PathBuf, PgError> {
         let markers = self.0.markers.clone();
-        let directory = self.files(move |config| {
+        self.files(move |config| {
             let create = |path: &Path| {
                 // An earlier agent may have been killed while it used the directory.
                 let _ = fs::remove_dir_all(path);
                 fs::DirBuilder::new().mode(0o700).create(path).is_ok()
             };
-            markers.paths("archived-wal").find(|path| create(path)).ok_or_else(|| {
+            markers.paths(suffix).find(|path| create(path)).ok_or_else(|| {
                 PgError::Misconfigured(format!("cannot create a temporary directory next to {:?}", config.data_dir))
             })
-        });
-        let directory = directory.await?;
+        })
+        .await
+    }
+
+    pub(super) async fn fetch_segment(&self, repository: &Repository, name: &str, to: &Path) -> Result<(), PgError> {
+        let data_dir = format!("--pg1-path={}", self.data_dir().display());
+        repository.run(&["archive-get", "--no-archive-async", &data_dir, name, &to.to_string_lossy()]).await.map(drop)
+    }
+
+    async fn try_read_tails(&self, repository: &Repository, catalog: &mut Catalog) -> Result<(), PgError> {
+        let directory = self.scratch_directory("archived-wal").await?;
         let read = async {
             for range in catalog.ranges().iter().rev().take(MAX_RANGES) {
                 let is_last = |run: &&mut WalRun| (run.timeline, run.end) == (range.end.timeline, range.end.lsn);
@@ -65,8 +75,7 @@ impl Postgres {
         for start in (run.start.bytes()..=last).rev().step_by(size.bytes() as usize).take(MAX_SEGMENTS) {
             let name = size.file_name(run.timeline, Lsn::new(start));
             let file = directory.join(&name);
-            let data_dir = format!("--pg1-path={}", self.data_dir().display());
-            repository.run(&["archive-get", "--no-archive-async", &data_dir, &name, &file.to_string_lossy()]).await?;
+            self.fetch_segment(repository, &name, &file).await?;
             if start == last {
                 tail.switch = switch(&self.dump_segment(repository, &file, "XLOG").await?);
             }
@@ -88,7 +97,7 @@ impl Postgres {
 }
 
 /// The position and the description of each record, the last one first.
-fn records(dump: &str) -> impl Iterator<Item = (Lsn, &str)> {
+pub(super) fn records(dump: &str) -> impl Iterator<Item = (Lsn, &str)> {
     dump.lines().rev().filter_map(|line| {
         let (lsn, rest) = line.split_once(" lsn: ")?.1.split_once(',')?;
         Some((Lsn::parse(lsn)?, rest.split_once("desc: ")?.1.trim_end()))
@@ -99,14 +108,18 @@ fn switch(dump: &str) -> Option<Lsn> {
     records(dump).next().filter(|(_, description)| *description == "SWITCH").map(|(lsn, _)| lsn)
 }
 
-/// Reads `COMMIT 2025-09-24 12:00:00.123456 UTC; …`. A prepared transaction has its ID before the time.
 fn last_commit(dump: &str) -> Option<(Lsn, Wall)> {
     let ends_transaction = |(_, text): &(Lsn, &str)| text.starts_with("COMMIT") || text.starts_with("ABORT");
     let (lsn, description) = records(dump).find(ends_transaction)?;
+    Some((lsn, time_of(description)?))
+}
+
+/// Reads `COMMIT 2025-09-24 12:00:00.123456 UTC; …`. A prepared transaction has its ID before the time.
+pub(super) fn time_of(description: &str) -> Option<Wall> {
     let mut words = description.split_once(" UTC")?.0.rsplit(' ');
     let (time, date) = (words.next()?, words.next()?);
     let at: jiff::Timestamp = format!("{date}T{time}Z").parse().ok()?;
-    Some((lsn, Wall::from_micros(at.as_microsecond())))
+    Some(Wall::from_micros(at.as_microsecond()))
 }
 
 #[cfg(test)]

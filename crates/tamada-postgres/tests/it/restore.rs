@@ -152,3 +152,42 @@ async fn a_timeline_whose_history_file_is_not_archived_is_restored() {
     assert_eq!(restore(&b.postgres, &to_first).await.unwrap(), JobEnd::Done);
     assert_eq!(rows(&b).await, "1");
 }
+
+#[tokio::test]
+async fn a_time_before_a_command_on_a_database_or_tablespace_undoes_it() {
+    let a = Node::primary_with("a", |config, dir| use_repository(config, dir, &dir.join("repo"))).await;
+    let create_tablespace = async |name: &str| {
+        fs::create_dir(a.dir().join(name)).unwrap();
+        a.sql(&format!("CREATE TABLESPACE {name} LOCATION '{}'", a.dir().join(name).display())).await;
+    };
+    pgbackrest(&a, "stanza-create");
+    a.sql("CREATE DATABASE shop").await;
+    create_tablespace("dropped").await;
+    pgbackrest(&a, "backup");
+    a.sql("SELECT pg_sleep(1)").await;
+    let without_commit = now(&a).await;
+    a.sql("DROP TABLESPACE dropped").await;
+    a.sql("CREATE TABLE t AS SELECT 1 AS n").await;
+    // The last commit is two segments before the drop.
+    for _ in 0..2 {
+        a.sql("SELECT pg_switch_wal() FROM pg_logical_emit_message(false, 'test', '')").await;
+    }
+    let before_drop = now(&a).await;
+    a.sql("DROP DATABASE shop").await;
+    let before_create = now(&a).await;
+    create_tablespace("created").await;
+    pgbackrest(&a, "check");
+
+    let mut plans = Vec::new();
+    for time in [before_create, before_drop, without_commit] {
+        plans.push(plan(&a, RecoveryTarget::Time(time)).await);
+    }
+    let links = || fs::read_dir(a.config.data_dir.join("pg_tblspc")).unwrap().count();
+    assert_eq!(restore(&a.postgres, &plans[0]).await.unwrap(), JobEnd::Done);
+    assert_eq!((links(), a.sql("SELECT count(*) FROM pg_database").await.as_deref()), (0, Some("3")));
+    assert_eq!(restore(&a.postgres, &plans[1]).await.unwrap(), JobEnd::Done);
+    a.connect_to("shop").await.simple_query("TABLE pg_class").await.unwrap();
+    assert_eq!(rows(&a).await, "1");
+    assert_eq!(restore(&a.postgres, &plans[2]).await.unwrap(), JobEnd::Done);
+    assert_eq!(links(), 1);
+}

@@ -1,0 +1,88 @@
+//! Finds the last transaction before a target time, by reading the archive backwards from where the replay has paused.
+
+use std::fs;
+use std::path::Path;
+
+use tamada_model::{CatalogDepth, Lsn, RestorePlan, SegmentSize, Timeline, WalBytes, Wall};
+use tamada_net::clock::Deadline;
+
+use super::{Repository, TIMEOUT, one_line, tail};
+use crate::inspect::history;
+use crate::process::child;
+use crate::tools::Tool;
+use crate::{PgError, Postgres};
+
+/// The WAL that a recovery has replayed.
+struct Replayed {
+    timeline: Timeline,
+    /// The ancestors of that timeline, each with its end.
+    parents: Vec<(Timeline, Lsn)>,
+    size: SegmentSize,
+    /// The end of the backup, before which no recovery can stop.
+    start: Lsn,
+    end: Lsn,
+}
+
+impl Replayed {
+    /// The segment in which a timeline begins is read from that timeline.
+    fn archived_name(&self, segment: Lsn) -> String {
+        let mut owner = self.timeline;
+        for (parent, end) in self.parents.iter().rev() {
+            if self.size.start_of(*end) <= segment {
+                break;
+            }
+            owner = *parent;
+        }
+        self.size.file_name(owner, segment)
+    }
+}
+
+impl Postgres {
+    /// The position of the last commit, abort or `PREPARE TRANSACTION` up to `time`, or else the end of the backup.
+    pub(crate) async fn last_transaction(&self, plan: &RestorePlan, time: Wall, end: Lsn) -> Result<Lsn, PgError> {
+        let catalog = self.backup_catalog(CatalogDepth::BackupsOnly).await;
+        let catalog = catalog.map_err(|error| PgError::Misconfigured(error.to_string()))?;
+        let backup = catalog.backups.iter().find(|backup| backup.label == plan.backup);
+        let start = backup.ok_or_else(|| PgError::Misconfigured(format!("{} has expired", plan.backup)))?.stop_lsn;
+        let timeline = plan.timeline;
+        let file = self.files(move |config| Ok(history::read(&config.data_dir, timeline))).await?;
+        let parents = file.map(|file| history::parents_in(&file.lines)).unwrap_or_default();
+        let replayed = Replayed { timeline, parents, size: catalog.segment_size, start, end };
+
+        let directory = self.scratch_directory("replayed-wal").await?;
+        let found = self.search_backwards(&replayed, time, &directory).await;
+        self.files(move |_| fs::remove_dir_all(&directory).map_err(PgError::file("removing", &directory))).await?;
+        Ok(found?.map_or(start, |lsn| lsn.max(start)))
+    }
+
+    /// Each segment is read together with the next one, in which its last record may end. Both are stored under one
+    /// timeline's names, because pg_waldump does not change timelines.
+    async fn search_backwards(&self, wal: &Replayed, time: Wall, directory: &Path) -> Result<Option<Lsn>, PgError> {
+        let length = wal.size.bytes();
+        let (first, last) = (wal.size.start_of(wal.start).bytes(), wal.end.bytes().saturating_sub(1));
+        for segment in (first / length..=last / length).rev().map(|number| Lsn::new(number * length)) {
+            let repository = Repository { config: self.pgbackrest()?, deadline: Deadline::after(TIMEOUT) };
+            let path = |segment| directory.join(wal.size.file_name(wal.timeline, segment));
+            self.fetch_segment(&repository, &wal.archived_name(segment), &path(segment)).await?;
+            let after_next = segment + WalBytes::new(2 * length);
+
+            let mut command = child::command(&self.tools().path(Tool::PgWaldump));
+            command.env("TZ", "UTC").arg("--rmgr=Transaction").arg("--path").arg(directory);
+            command.args([format!("--timeline={}", wal.timeline), format!("--start={segment}")]);
+            command.arg(format!("--end={}", after_next.min(wal.end)));
+            let dump = child::output(command, repository.deadline.left()).await?;
+            // A segment may hold nothing but the end of a record.
+            if !dump.ok() && !dump.stderr.contains("could not find a valid record after") {
+                let (code, detail) = (dump.code.to_string(), one_line(&dump.stderr));
+                return Err(PgError::Exited { tool: "pg_waldump".to_owned(), code, detail });
+            }
+            let is_in_time = |(_, text): &(Lsn, &str)| tail::time_of(text).is_some_and(|at| at <= time);
+            if let Some((lsn, _)) = tail::records(&dump.stdout).find(is_in_time) {
+                return Ok(Some(lsn));
+            }
+            let next = path(segment + WalBytes::new(length));
+            self.files(move |_| crate::configure::files::remove(&next)).await?;
+        }
+        Ok(None)
+    }
+}
