@@ -47,6 +47,7 @@ mod mixed;
 mod monitoring;
 mod pgbouncer;
 mod pitr;
+mod pitr_history;
 mod processes;
 mod readme;
 mod recipes;

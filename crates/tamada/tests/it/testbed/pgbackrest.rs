@@ -52,7 +52,9 @@ pub fn configure(cluster: &mut TestCluster) {
 pub fn run(cluster: &TestCluster, member: usize, arguments: &[&str]) -> String {
     let mut command = cluster.command("pgbackrest".as_ref());
     command.arg(format!("--config={}", config(cluster, member).display())).arg(format!("--stanza={STANZA}"));
-    let output = command.args(arguments).output().expect("pgbackrest is installed; see make test");
+    command.args(arguments);
+    let output = cluster.testbed.machine(member).run_blocking(move || command.output());
+    let output = output.expect("pgbackrest is installed; see make test");
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "pgbackrest {arguments:?} failed:\n{stdout}{stderr}");
     stdout.into_owned()
