@@ -100,7 +100,7 @@ impl World {
             |host: &Host| named.is_none_or(|name| self.pg.system_id(*host).is_none_or(|id| id.to_string() == name));
         let with_data: Vec<Host> = self.hosts().filter(|host| self.pg.has_intact_data(*host)).filter(is_ours).collect();
         let rank = |host: &Host| {
-            (!self.is_on_colliding_timeline(*host), self.is_within_lag(*host), self.timeline_and_end(*host))
+            (!self.is_on_colliding_timeline(*host), self.is_within_lag(*host), self.ranked_position(*host))
         };
         let best = with_data.iter().copied().max_by_key(rank)?;
         // Without `/initialize`, the agents of standbys refuse to start. If they are running, the next leader rewrites
@@ -177,15 +177,15 @@ impl World {
             // The key may have been written in another mode.
             Synchronous::Off | Synchronous::On { .. } if !sync.needs_votes() => includes(&host),
             Synchronous::Off | Synchronous::On { .. } | Synchronous::Quorum { .. } => {
-                let own = self.timeline_and_end(host);
+                let own = self.ranked_position(host);
                 let has_less = |(remote, end)| own.is_some_and(|(mine, ours)| remote <= mine && end <= ours);
                 // Positions on two timelines with the same ID cannot be compared.
                 let is_comparable = |other: Host| {
-                    let both = self.pg.data(host).zip(self.pg.data(other));
+                    let both = self.ranked_point(host).zip(self.ranked_point(other));
                     both.is_some_and(|(own, remote)| !self.pg.wal().have_id_collision(own, remote))
                 };
                 let not_ahead = |other: &Host| {
-                    let has_less = self.timeline_and_end(*other).is_some_and(has_less);
+                    let has_less = self.ranked_position(*other).is_some_and(has_less);
                     self.pg.has_intact_data(*other)
                         && has_less
                         && is_comparable(*other)
@@ -207,6 +207,22 @@ impl World {
     fn will_write_initialize_key(&self, host: Host) -> bool {
         let is_standby = self.pg.is_running(host) && !self.pg.is_primary(host);
         self.members[host.0].agent().is_some() && (self.may_lead(host) || !is_standby)
+    }
+
+    /// The WAL that counts in an election. Under quorum commit, a timeline from a manual promotion holds no
+    /// acknowledged commit, so its member has only what it shares with the timeline in `/sync`.
+    fn ranked_point(&self, host: Host) -> Option<Point> {
+        let (wal, own) = (self.pg.wal(), self.pg.data(host)?);
+        let led = self.leader_branch().map(|branch| wal.timeline(branch));
+        let recorded = self.sync_key().and_then(|sync| sync.leader_timeline);
+        let recorded = recorded.filter(|key| key.promoted_from.is_none() && led <= Some(key.timeline));
+        let shared = recorded.and_then(|key| wal.path(own).find(|(branch, _)| wal.timeline(*branch) <= key.timeline));
+        Some(shared.filter(|(branch, _)| *branch != own.0).unwrap_or(own))
+    }
+
+    fn ranked_position(&self, host: Host) -> Option<(u32, Lsn)> {
+        let (branch, end) = self.ranked_point(host)?;
+        Some((self.pg.wal().timeline(branch).number(), end))
     }
 
     fn timeline_and_end(&self, host: Host) -> Option<(u32, Lsn)> {

@@ -116,9 +116,11 @@ pub fn collides_with_cluster(cluster: &Cluster, status: &PeerStatus) -> bool {
     cluster.collides_with(status.fingerprint)
 }
 
-/// The peer's timeline has the local ID but another fingerprint.
-pub(super) fn collides_with_local(view: &View<'_>, status: &PeerStatus) -> bool {
-    timelines_collide(view.fingerprint(), status.fingerprint)
+/// The peer's timeline has the local ID but another fingerprint, and a compared point lies on one of the two. Two members
+/// that were promoted manually can be compared by their [`acknowledged_point`], which precedes both promotions.
+pub(super) fn collides_with_local(view: &View<'_>, status: &PeerStatus, theirs: WalPoint, mine: WalPoint) -> bool {
+    let are_earlier = theirs.timeline < status.timeline && mine.timeline < view.timeline();
+    !are_earlier && timelines_collide(view.fingerprint(), status.fingerprint)
 }
 
 /// Whether a peer on this timeline passes `check_timeline`.

@@ -211,7 +211,7 @@ fn vote(
         return Vote::None;
     };
     // Positions on colliding timelines are not comparable: no vote and no veto.
-    if by_votes && collides_with_local(view, status) {
+    if by_votes && collides_with_local(view, status, theirs, mine) {
         return Vote::None;
     }
     match compare_timelines(cluster, theirs, mine) {
@@ -270,11 +270,11 @@ fn vote_of_ineligible(
     mine: WalPoint,
 ) -> Vote {
     let votes = sync_voters(view, cluster).is_some_and(|voters| voters.is_quorum() && voters.includes(peer));
-    let collides = collides_with_cluster(cluster, status) || collides_with_local(view, status);
-    if !votes || !status.in_recovery || status.position.is_zero() || collides {
+    if !votes || !status.in_recovery || status.position.is_zero() || collides_with_cluster(cluster, status) {
         return Vote::None;
     }
-    let Some(theirs) = peer_point(view, cluster, status) else { return Vote::None };
+    let theirs = peer_point(view, cluster, status).filter(|theirs| !collides_with_local(view, status, *theirs, mine));
+    let Some(theirs) = theirs else { return Vote::None };
     match compare_timelines(cluster, theirs, mine) {
         ByTimeline::Mine => vote_from_older_timeline(view, cluster, status, theirs, mine),
         ByTimeline::Neither if theirs.position <= mine.position && theirs.timeline <= mine.timeline => Vote::NotAhead,
