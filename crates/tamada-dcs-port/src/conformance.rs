@@ -11,6 +11,7 @@ mod late;
 mod lock;
 mod log;
 mod member;
+mod names;
 mod notify;
 mod proxy;
 mod server;
@@ -188,6 +189,8 @@ pub const CHECKS: &[Check] = checks! {
         deleting_a_cluster_spares_one_with_a_longer_name
         reads_never_go_back
         a_linearizable_read_sees_all_acknowledged_writes;
+    names:
+        a_name_with_special_characters_is_read_back [expires_keys];
     notify:
         relevant_changes_are_notified
         the_leaders_own_status_is_not_notified

@@ -116,11 +116,10 @@ impl Dsn {
         while !rest.is_empty() {
             let (key, tail) = rest.split_once('=')?;
             let key = key.trim();
-            // The WAL receiver shows a value with a space unquoted, so its second half looks like the start of a key.
             if key.contains(char::is_whitespace) {
                 return None;
             }
-            let (value, tail) = value(tail.trim_start())?;
+            let (value, tail) = value(tail.trim_start_matches(is_space))?;
             pairs.insert(key.to_owned(), value);
             rest = tail.trim_start();
         }
@@ -132,13 +131,18 @@ fn known(key: &str, major: PgMajor) -> bool {
     KEYS.iter().any(|(name, since)| *name == key && *since <= major)
 }
 
+/// What ends a value for libpq: C's `isspace`.
+fn is_space(c: char) -> bool {
+    c.is_ascii_whitespace() || c == '\x0b'
+}
+
 fn escape(value: &str) -> String {
     if value.is_empty() {
         return "''".to_owned();
     }
     let mut escaped = String::with_capacity(value.len());
     for c in value.chars() {
-        if c == '\'' || c == '\\' || c.is_ascii_whitespace() {
+        if c == '\'' || c == '\\' || is_space(c) {
             escaped.push('\\');
         }
         escaped.push(c);
@@ -155,7 +159,7 @@ fn value(text: &str) -> Option<(String, &str)> {
         match c {
             '\\' => value.push(chars.next()?.1),
             '\'' if quoted => return Some((value, &body[at + 1..])),
-            c if !quoted && c.is_whitespace() => return Some((value, &body[at..])),
+            c if !quoted && is_space(c) => return Some((value, &body[at..])),
             other => value.push(other),
         }
     }
@@ -213,7 +217,7 @@ mod tests {
     #[test]
     fn text_and_parse_round_trip() {
         let mut dsn = Dsn::default();
-        dsn.set("user", "re pl'x\\");
+        dsn.set("user", "\u{a0}re pl'x\\\x0b\u{a0}");
         dsn.set("host", "h");
         assert_eq!(Dsn::parse(&dsn.text(PgMajor::of(15))), Some(dsn));
     }
@@ -226,7 +230,7 @@ mod tests {
         assert_eq!(dsn.get("options"), Some("-c 'x'"));
         assert!(Dsn::parse("user='open").is_none());
         assert!(Dsn::parse("nonsense").is_none());
-        assert!(Dsn::parse("passfile=/srv/pg data/pgpass host=x").is_none(), "as the WAL receiver shows it");
+        assert!(Dsn::parse("passfile=/srv/pg data/pgpass host=x").is_none());
     }
 
     #[test]

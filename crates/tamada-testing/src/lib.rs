@@ -1,12 +1,14 @@
 //! Test helpers that several crates share: certificates, race-free ports and scripts, a name with several addresses,
-//! and skipping.
+//! member names, and skipping.
 
+mod names;
 mod pki;
 mod pool;
 mod ports;
 mod scripts;
 mod skip;
 
+pub use names::odd_names;
 pub use pki::Pki;
 pub use pool::Pool;
 pub use ports::free_port;

@@ -65,6 +65,7 @@ pub fn missing_or_conflicting(local: &LocalConfig, effective: &Document) -> Vec<
     }
     errors.extend(incomplete_credentials(local, effective));
     errors.extend(name_is_reserved(local, effective));
+    errors.extend(name_is_no_key(local, effective));
     errors.extend(dcs_errors(local, effective));
     if at(effective, "citus.group").is_some() && at(effective, "citus.database").is_some() {
         errors.push(error_at(local, "citus", "is not supported: remove the section".to_owned()));
@@ -102,6 +103,26 @@ pub fn incomplete_credentials(local: &LocalConfig, effective: &Document) -> Vec<
 fn name_is_reserved(local: &LocalConfig, effective: &Document) -> Option<ValidationError> {
     let reserved = text(effective, "name").as_deref() == Some(RESERVED_NAME);
     reserved.then(|| error_at(local, "name", format!("Node 'name' can't be set to '{RESERVED_NAME}'")))
+}
+
+/// A member whose key cannot be written or read back under its name is invisible to the others.
+fn name_is_no_key(local: &LocalConfig, effective: &Document) -> Option<ValidationError> {
+    let name = text(effective, "name")?;
+    let is_relative = |part: &str| ["", ".", ".."].contains(&part);
+    let zookeeper_refuses = |c: char| c == '/' || c.is_control() || matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
+    let problem = match chosen_dcs(effective)? {
+        _ if name.is_empty() => "is empty: set a member name that is unique in the cluster",
+        "zookeeper" | "exhibitor" if is_relative(&name) || name.contains(zookeeper_refuses) => {
+            "is not valid as a ZooKeeper node: choose a name without slashes, control characters and emoji, other than \
+             `.` and `..`"
+        }
+        "etcd" if name.split('/').any(is_relative) => {
+            "would be changed by etcd v2, which treats it as a path: choose a name without slashes, other than `.` and \
+             `..`"
+        }
+        _ => return None,
+    };
+    Some(error_at(local, "name", problem.to_owned()))
 }
 
 /// Checks that a DCS is configured and has an address.

@@ -130,3 +130,20 @@ fn numbers_and_booleans_may_be_text() {
     assert_eq!(checked.restapi.request_queue_size, 7);
     assert_eq!(checked.restapi.authentication.expect("set").username, "1");
 }
+
+#[test]
+fn a_name_that_the_dcs_cannot_hold_is_refused() {
+    for (dcs, name, problem) in [
+        ("etcd3", "''", Some("is empty")),
+        ("etcd3", "a/../b", None),
+        ("etcd", "a/../b", Some("would be changed by etcd v2")),
+        ("etcd", "rack/a", None),
+        ("zookeeper", "rack/a", Some("is not valid as a ZooKeeper node")),
+        ("zookeeper", "db 😀", Some("is not valid as a ZooKeeper node")),
+        ("zookeeper", "db rack=ö", None),
+    ] {
+        let errors = errors_of(&format!("name: {name}\n{dcs}: {{hosts: ['a:1']}}\n"), None);
+        let found = errors.iter().find_map(|error| error.strip_prefix("patroni.yml:1: name: "));
+        assert_eq!(found.and_then(|found| found.split([':', ',']).next()), problem, "{dcs} {name}: {errors:?}");
+    }
+}
