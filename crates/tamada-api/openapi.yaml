@@ -660,6 +660,7 @@ components:
               state: {type: [string, "null"]}
               sync_state: {type: [string, "null"]}
               sync_priority: {type: [integer, "null"]}
+              name_conflict: {type: string, description: Tamada. Why this is not the member whose name it has.}
         sync_standby: {$ref: "#/components/schemas/Flag"}
         quorum_standby: {$ref: "#/components/schemas/Flag"}
         pause: {$ref: "#/components/schemas/Flag"}

@@ -88,15 +88,16 @@ fn view(why: &MemberWhy, facts: &Facts<'_>, mode: ClusterMode, head: Lsn) -> Mem
 }
 
 fn upstream(name: &str, facts: &Facts<'_>) -> Option<String> {
+    let application_name = MemberName::new(name).application_name().into_owned();
     let sends_to_it = |status: &Value| {
         let mut senders = status["replication"].as_array().into_iter().flatten();
-        senders.any(|sender| sender["application_name"] == name)
+        senders.any(|sender| sender["application_name"] == *application_name && sender["name_conflict"].is_null())
     };
     facts.statuses.iter().find(|(other, status)| *other != name && sends_to_it(status)).map(|(other, _)| other.clone())
 }
 
-/// For a streaming member whose WAL sender is not found: the upstream's agent is silent, or PostgreSQL has altered the
-/// `application_name`, as it does with a long name or one that is not ASCII.
+/// For a streaming member whose WAL sender is not found: the upstream's agent is silent, or the member is Patroni's and
+/// PostgreSQL has altered its `application_name`, as it does with a long name or one that is not ASCII.
 fn intended_upstream(name: &MemberName, status: &Value, keys: &Cluster) -> Option<String> {
     let tagged =
         status["tags"]["replicatefrom"].as_str().map(MemberName::new).filter(|from| keys.member(from).is_some());

@@ -31,6 +31,8 @@ pub struct PostgresFacts {
     pub discarded: Option<Discarded>,
     /// Only for a standby with permanent logical slots. `None`: not checked since it was started.
     pub copied_slots: Option<CopiedSlots>,
+    /// The name under which the running primary has led, if the member was renamed since.
+    pub former_name: Option<MemberName>,
 }
 
 /// The potential data loss of a failover: whatever the former leader wrote after `from`.
@@ -342,6 +344,12 @@ impl Live {
         others.map(|slot| &slot.name).chain(&self.failover_slots)
     }
 
+    /// Another client streams under this member's name, so a confirmation with that name proves nothing.
+    pub fn has_name_conflict(&self, name: &MemberName) -> bool {
+        let mut foreign = self.replication.iter().filter(|sender| sender.name_conflict.is_some());
+        foreign.any(|sender| name.is_application(&sender.application_name))
+    }
+
     pub fn stuck(&self) -> Option<&Stuck> {
         self.standby()?.stuck.as_ref()
     }
@@ -432,6 +440,11 @@ pub struct WalSender {
     pub written: Option<Lsn>,
     pub flushed: Option<Lsn>,
     pub replayed: Option<Lsn>,
+    /// The slot that the connection holds.
+    pub slot: Option<String>,
+    pub is_logical: bool,
+    /// Why the connection is not taken for the member whose name it has, with the addresses of both.
+    pub name_conflict: Option<String>,
 }
 
 /// One row of `pg_replication_slots`.

@@ -6,13 +6,21 @@ use tamada_model::{ControlState, Live, Role, State};
 use tamada_net::clock::Deadline;
 
 use crate::address::Addresses;
+use crate::client::Client;
 use crate::configure::files;
-use crate::inspect::data_dir::{self, Files};
+use crate::inspect::data_dir::{self, Contents, Files};
 use crate::markers::Marker;
 use crate::{PgError, Postgres, bootstrap_record};
 
 /// A server that does not respond within this time is adopted anyway; later probes keep trying to reach it.
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// PostgreSQL shows a promotion that still replays WAL only by refusing to pause or resume the replay. Resuming one
+/// that is not paused has no effect, and a promotion ends a pause.
+const FAILS_IF_PROMOTING: &str =
+    "SELECT CASE WHEN NOT pg_catalog.pg_is_wal_replay_paused() THEN pg_catalog.pg_wal_replay_resume() END";
+/// "object_not_in_prerequisite_state": the promotion is ongoing, or has just ended.
+const NOT_A_STANDBY: &str = "55000";
 
 impl Postgres {
     pub async fn adopt(&self) {
@@ -33,7 +41,7 @@ impl Postgres {
                     tracing::warn!("cannot read the existing configuration files: {}", error.with_causes());
                 }
                 match self.track_postmaster(contents.pid_file.as_ref()) {
-                    Some(_) => self.adopt_running(contents.recovery_configured).await,
+                    Some(_) => self.adopt_running(&contents).await,
                     None => self.adopt_stopped(contents.recovery_configured).await,
                 }
             }
@@ -54,6 +62,8 @@ impl Postgres {
             // A promoted server still runs with the recovery target settings from its start. If they were removed
             // from the file, PostgreSQL would log at every reload that they cannot be changed without a restart.
             recovery.retain(|name, _| is_standby || name.starts_with("recovery_target"));
+            let conninfo = recovery.get("primary_conninfo").map_or("", String::as_str);
+            self.shared().source_name.adopt(conninfo, &self.config().name);
             self.shared().recovery = recovery;
         }
         let mut shared = self.shared();
@@ -76,7 +86,8 @@ impl Postgres {
         });
     }
 
-    async fn adopt_running(&self, recovery_configured: bool) {
+    async fn adopt_running(&self, contents: &Contents) {
+        self.load_leader_name().await;
         self.refresh_control(Deadline::after(TIMEOUT)).await;
         self.adopt_addresses().await;
         let is_unfinished = self.shared().adopted_unfinished_bootstrap;
@@ -84,6 +95,9 @@ impl Postgres {
             tracing::warn!("cannot record that bootstrap.method must not overwrite this data: {}", error.with_causes());
         }
         let Some(postmaster) = self.postmaster() else { return };
+        self.set_role(if contents.recovery_configured { Role::Replica } else { Role::Primary });
+        // The jobs that finish a restore decide about its promotion.
+        self.shared().may_be_promoting = !is_unfinished && !contents.unfinished_restore;
         let result = tokio::time::timeout(TIMEOUT, self.query_once(&postmaster)).await;
         match result.unwrap_or(Err(PgError::TimedOut(TIMEOUT))) {
             Ok(live) => self.adopt_live_server(&live).await,
@@ -91,9 +105,27 @@ impl Postgres {
                 tracing::warn!("the running PostgreSQL server does not respond yet: {}", error.with_causes());
                 let starting = matches!(error, PgError::Rejecting { .. });
                 self.set_state(if starting { State::Starting } else { State::Running });
-                self.set_role(if recovery_configured { Role::Replica } else { Role::Primary });
             }
         }
+    }
+
+    /// Gives an adopted standby the role `promoted` if it was told to promote. It becomes a primary without any further
+    /// step, so it has to keep its lock or be stopped. PostgreSQL removes the file `promote` when it has seen it.
+    pub(crate) async fn adopt_promotion(&self, client: &mut Client, live: &Live) -> Result<(), PgError> {
+        if self.shared().may_be_promoting && !live.is_primary() {
+            let is_requested = self.files_quick(|config| Ok(config.data_dir.join("promote").exists())).await;
+            let has_begun = match client.query(FAILS_IF_PROMOTING).await {
+                Ok(_) => false,
+                Err(PgError::Refused { sqlstate, .. }) => sqlstate == NOT_A_STANDBY,
+                Err(error) => return Err(error),
+            };
+            if has_begun || is_requested.unwrap_or(false) {
+                tracing::info!("PostgreSQL was told to promote before this agent started, and has not finished");
+                self.set_role(Role::Promoted);
+            }
+        }
+        self.shared().may_be_promoting = false;
+        Ok(())
     }
 
     /// The port comes from the pid file, the socket directories from the configuration.
@@ -104,9 +136,10 @@ impl Postgres {
     }
 
     async fn adopt_live_server(&self, live: &Live) {
-        let role = if live.is_primary() { Role::Primary } else { Role::Replica };
         self.set_state(State::Running);
-        self.set_role(role);
+        if self.role() != Role::Promoted {
+            self.set_role(if live.is_primary() { Role::Primary } else { Role::Replica });
+        }
         if let Err(error) = self.adopt_configuration(live).await {
             tracing::warn!("cannot adopt the configuration of the running PostgreSQL server: {}", error.with_causes());
         }

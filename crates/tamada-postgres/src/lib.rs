@@ -26,6 +26,7 @@ mod error;
 mod inspect;
 mod job;
 mod keywords;
+mod leader_name;
 mod markers;
 mod options;
 mod pgbackrest;

@@ -25,6 +25,8 @@ use crate::process::table;
 pub(crate) enum Marker {
     /// initdb, a custom bootstrap, or a replica method.
     Copy,
+    /// The running primary, and the member name under which it leads.
+    LeaderName,
     Rewind,
     /// Accompanies `Rewind`: the source's timeline and its start position.
     RewindSource,
@@ -44,6 +46,7 @@ impl Marker {
     fn suffix(self) -> &'static str {
         match self {
             Marker::Copy => "copy-underway",
+            Marker::LeaderName => "leader-name",
             Marker::Rewind => "rewind-underway",
             Marker::RewindSource => "rewind-source",
             Marker::Layout => "copy-layout",

@@ -13,6 +13,7 @@ use tamada_net::clock::{Deadline, mono};
 
 use crate::configure::converge;
 use crate::inspect::data_dir::{self, Contents, Files};
+use crate::inspect::sender_names::Local;
 use crate::inspect::{control, history, monitor, replication_commands, timeline_fingerprint};
 use crate::process::pid_file::Status;
 use crate::process::postmaster::Postmaster;
@@ -69,6 +70,7 @@ impl Postgres {
         }
         let data = self.with_fingerprint(data, &answers, deadline).await;
         let can_rewind = self.can_rewind(deadline).await;
+        let former_name = self.former_name();
         let shared = self.shared();
         PostgresFacts {
             observed_at: mono(),
@@ -83,6 +85,7 @@ impl Postgres {
             can_rewind,
             discarded: shared.discarded,
             copied_slots: shared.slot_copies.proofs.found().cloned(),
+            former_name,
         }
     }
 
@@ -318,11 +321,15 @@ impl Postgres {
             true => PendingNames::BeingWritten,
             false => self.pending_sync_names(&live),
         };
+        self.adopt_promotion(&mut client, &live).await?;
         self.keep_heartbeat(postmaster.pid, client);
         if let RecoveryStatus::Standby(standby) = &mut live.recovery {
             self.check_local_wal(standby, mono()).await;
         }
+        let config = self.config();
         let mut shared = self.shared();
+        let local = Local { name: &config.name, use_slots: config.use_slots };
+        shared.sender_names.mark(&mut live.replication, local, mono());
         shared.server_version = Some(live.server_version);
         shared.slots = Some(live.slots.clone());
         shared.receiver = live.standby().and_then(|standby| standby.receiver.clone());

@@ -20,11 +20,14 @@ use crate::configure::last_good::LastGood;
 use crate::configure::parameters::role_class;
 use crate::configure::pending::Pending;
 use crate::configure::reload::ReloadState;
+use crate::configure::source_name::SourceName;
 use crate::configure::upstream::RecoveryCache;
 use crate::configure::validate::Validator;
 use crate::disk::Disk;
 use crate::inspect::catch_up::Standstill;
 use crate::inspect::local_wal::ReplayProgress;
+use crate::inspect::sender_names::SenderNames;
+use crate::leader_name::LeaderName;
 use crate::markers::Markers;
 use crate::process::postmaster::Postmaster;
 use crate::process::tool_run::CurrentRun;
@@ -99,6 +102,14 @@ pub(crate) struct SharedState {
     pub launched_with: Option<BTreeMap<String, String>>,
     /// `application_name` → member, for the members whose name is not their `application_name`.
     pub aliases: BTreeMap<String, MemberName>,
+    /// Updated by each DCS read and each probe. If stale, a connection is taken for a member, or the reverse.
+    pub sender_names: SenderNames,
+    /// Updated while this member follows the source of a standby cluster.
+    pub source_name: SourceName,
+    /// Read at adoption, and replaced whenever the primary leads under another name or with another postmaster.
+    pub leader_name: Option<LeaderName>,
+    /// An adopted standby may have been told to promote. Cleared when it has answered whether it was.
+    pub may_be_promoting: bool,
     /// Set by the first callback event, never cleared.
     pub callback_called: bool,
     /// Set from the start of a bootstrap to the end of `post_bootstrap`. Suppresses callbacks.
@@ -220,6 +231,10 @@ impl Postgres {
             last_good: LastGood::default(),
             launched_with: None,
             aliases: BTreeMap::new(),
+            sender_names: SenderNames::default(),
+            source_name: SourceName::default(),
+            leader_name: None,
+            may_be_promoting: false,
             callback_called: false,
             bootstrapping: false,
             custom_bootstrap: None,

@@ -7,7 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tamada_model::{Cluster, Live, MemberName, PendingNames, SyncNames};
-use tamada_net::clock::Deadline;
+use tamada_net::clock::{Deadline, mono};
 
 use crate::client::Client;
 use crate::configure::files;
@@ -123,8 +123,11 @@ impl Postgres {
         if is_pending { PendingNames::NotReloaded } else { PendingNames::Nothing }
     }
 
-    /// Remembers which members the aliases in `synchronous_standby_names` stand for.
-    pub fn record_members(&self, cluster: &Cluster) {
+    /// Remembers which members the names of replication connections and in `synchronous_standby_names` stand for, and
+    /// under which name this server leads.
+    pub fn record_members(&self, cluster: &Cluster, ttl: Duration) {
+        self.shared().sender_names.record(cluster, ttl, mono());
+        self.record_leader_name(cluster);
         self.record_aliases(cluster.members.keys().chain(cluster.sync.iter().flat_map(|sync| &sync.value.standbys)));
     }
 

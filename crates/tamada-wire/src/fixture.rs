@@ -76,6 +76,7 @@ fn facts(live: Live, role: Role) -> PostgresFacts {
         discarded: None,
         can_rewind: false,
         copied_slots: None,
+        former_name: None,
     }
 }
 

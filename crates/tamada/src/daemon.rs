@@ -132,7 +132,7 @@ async fn prepare(
         configuration.save_cache();
     }
     postgres.set_paused(checked.settings.pause);
-    postgres.record_members(&joined.cluster);
+    postgres.record_members(&joined.cluster, checked.settings.ttl);
     postgres.reconfigure(checked.postgres.clone(), false).await;
     postgres.adopt().await;
     Ok(Some(Prepared { joined, postgres }))

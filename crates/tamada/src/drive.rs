@@ -156,7 +156,7 @@ impl Driver {
     /// Applies the dynamic configuration of a cluster that was just read, before the core decides anything.
     fn update_from_cluster(&mut self, cluster: &Arc<Cluster>) -> Option<Exit> {
         self.executor.cluster = cluster.clone();
-        self.executor.postgres.record_members(cluster);
+        self.executor.postgres.record_members(cluster, self.configuration.checked().settings.ttl);
         self.executor.duplicates.update(cluster);
         self.executor.metrics.cluster_read(cluster, &self.executor.name);
         let config = cluster.config.as_ref()?;

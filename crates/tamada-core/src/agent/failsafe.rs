@@ -100,7 +100,7 @@ impl Agent {
     pub(super) fn update_failsafe_members(&mut self, cluster: &Cluster, after_dcs_outage: bool, now: Now) {
         let ttl = self.setup.settings.ttl;
         self.state.failsafe.inherited_grant_until.get_or_insert(now.mono + ttl);
-        self.state.failsafe.members.learn(cluster, &self.setup.me.name, ttl, after_dcs_outage, now.mono);
+        self.state.failsafe.members.learn(cluster, &self.setup.me, ttl, after_dcs_outage, now.mono);
         let sync = cluster.sync.as_ref().map(|sync| &sync.value).filter(|_| all_support_quorum_failsafe(cluster));
         self.state.failsafe.voters.learn_key(sync, &self.setup.me.name);
     }

@@ -314,7 +314,11 @@ impl Agent {
         self.state.leader.preparing_since = None;
         // The former leader may have sent a write of `/sync` that has not arrived yet.
         self.state.sync.key_indeterminate = true;
-        let names = self.cluster().map(|cluster| cluster.status.retain_slots.clone()).unwrap_or_default();
+        let mut names = self.cluster().map(|cluster| cluster.status.retain_slots.clone()).unwrap_or_default();
+        // No member returns to the slot of this one's former name.
+        if let Some(former) = self.observed.as_ref().and_then(|seen| seen.postgres.former_name.as_ref()) {
+            names.retain(|slot| *slot != former.slot_name());
+        }
         self.state.leader.retained_slots = names.into_iter().map(|name| (name, now.mono)).collect();
     }
 

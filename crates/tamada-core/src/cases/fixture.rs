@@ -279,7 +279,7 @@ impl Fixture {
         self.state.race.cluster_with_leader = self.cluster_with_leader();
         let request = || self.cluster.failover.as_ref().map(|request| request.version.clone());
         self.state.leaderless.first_request.get_or_insert_with(request);
-        self.state.failsafe.members.learn(&self.cluster, &self.me.name, self.settings.ttl, false, self.now.mono);
+        self.state.failsafe.members.learn(&self.cluster, &self.me, self.settings.ttl, false, self.now.mono);
         // The core relies on a `synchronous_standby_names` value only after two probes have shown it.
         for _ in 0..2 {
             self.facts.probe.live().into_iter().for_each(|live| self.state.sync.proof.observe(live));

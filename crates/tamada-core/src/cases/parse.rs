@@ -197,7 +197,7 @@ pub fn sync_parameter(tokens: &mut Tokens<'_>, facts: &mut PostgresFacts) {
     }
 }
 
-/// `quorum at 0/5000`: a row of `pg_stat_replication`, with its `sync_state`.
+/// `quorum at 0/5000`: a row of `pg_stat_replication`, with its `sync_state`. `foreign` may follow.
 pub fn sender(name: &str, tokens: &mut Tokens<'_>, facts: &mut PostgresFacts) {
     let sync_state = tokens.word().to_owned();
     let state = if tokens.eat("catches up") { "catchup" } else { "streaming" };
@@ -210,6 +210,7 @@ pub fn sender(name: &str, tokens: &mut Tokens<'_>, facts: &mut PostgresFacts) {
         written: at,
         flushed: at,
         replayed: at,
+        name_conflict: tokens.eat("foreign").then(|| "it does not use the member's slot".to_owned()),
         ..WalSender::default()
     };
     live(facts).replication.push(sender);

@@ -36,6 +36,7 @@ struct LocalPostgres {
     data: Data,
     live: Extra,
     adopted: bool,
+    former_name: Option<tamada_model::MemberName>,
     can_rewind: bool,
     pending_restart: bool,
     backup_label: bool,
@@ -91,6 +92,7 @@ pub fn local_postgres(tokens: &mut Tokens<'_>, me: &mut Me) -> PostgresFacts {
         data: Data::Present,
         live: Extra::default(),
         adopted: false,
+        former_name: None,
         can_rewind: false,
         pending_restart: false,
         backup_label: false,
@@ -257,6 +259,8 @@ impl LocalPostgres {
     fn misc(&mut self, tokens: &mut Tokens<'_>) -> bool {
         if tokens.eat("role") {
             self.role = Some(tokens.role());
+        } else if tokens.eat("led as") {
+            self.former_name = Some(tokens.member());
         } else if tokens.eat("just adopted") {
             self.adopted = true;
         } else if tokens.eat("can rewind") {
@@ -302,6 +306,7 @@ impl LocalPostgres {
             discarded: None,
             can_rewind: self.can_rewind,
             copied_slots: self.copied_slots.clone(),
+            former_name: self.former_name.clone(),
             data: self.data(),
         }
     }

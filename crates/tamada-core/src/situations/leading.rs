@@ -29,8 +29,9 @@ const MIN_LEASE_TO_PROMOTE: Duration = Duration::from_millis(200);
 
 pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     // A promotion in progress keeps the lock even in pause. PostgreSQL may replay for minutes and then become a
-    // primary, by which time another member could have taken a released lock.
-    let promotion_in_progress = view.is_promoting() && !is_named(view, cluster);
+    // primary, by which time another member could have taken a released lock. A standby that does not answer may
+    // have been told to promote by the previous agent process.
+    let promotion_in_progress = (view.is_promoting() || view.live().is_none()) && !is_named(view, cluster);
     let source = view.settings.standby_cluster.as_ref();
     if view.settings.pause && !view.is_primary() && !promotion_in_progress && source.is_none() {
         return paused_standby(view, cluster);

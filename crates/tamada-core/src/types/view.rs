@@ -167,6 +167,11 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Whether the running primary has led under this name before the member was renamed.
+    pub fn was_named(&self, name: &MemberName) -> bool {
+        self.postgres().former_name.as_ref() == Some(name)
+    }
+
     pub fn has_lock(&self) -> bool {
         self.cluster().and_then(|cluster| cluster.leader_name()) == Some(&self.me.name)
     }

@@ -12,6 +12,7 @@ pub(crate) mod parameters;
 pub(crate) mod pending;
 pub(crate) mod recovery;
 pub(crate) mod reload;
+pub(crate) mod source_name;
 pub(crate) mod upstream;
 pub(crate) mod validate;
 pub(crate) mod verify;

@@ -6,6 +6,7 @@ use serde_json::Value;
 use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{Document, PgMajor, PostgresConfig, RemoteMember, Upstream};
 
+use super::source_name::SourceName;
 use crate::client::defaults;
 use crate::dsn::{self, Dsn};
 use crate::pgpass;
@@ -81,7 +82,12 @@ pub(crate) struct Recovery {
 }
 
 /// The recovery configuration of a standby that follows `upstream`.
-pub(crate) fn for_standby(config: &PostgresConfig, upstream: &Upstream, major: PgMajor) -> Recovery {
+pub(crate) fn for_standby(
+    config: &PostgresConfig,
+    upstream: &Upstream,
+    at_source: &SourceName,
+    major: PgMajor,
+) -> Recovery {
     let mut parameters = configured_parameters(config, major);
     parameters.retain(|name, _| {
         !name.starts_with("recovery_target") && name != "primary_conninfo" && name != "primary_slot_name"
@@ -104,7 +110,7 @@ pub(crate) fn for_standby(config: &PostgresConfig, upstream: &Upstream, major: P
                 parameters.insert("primary_slot_name".into(), config.name.slot_name());
             }
         }
-        Upstream::Remote(remote) => passwords = follow_remote(config, remote, major, &mut parameters),
+        Upstream::Remote(remote) => passwords = follow_remote(config, remote, at_source, major, &mut parameters),
     }
     Recovery { parameters, signal: Signal::Standby, passwords }
 }
@@ -139,6 +145,7 @@ fn stream_from(
 fn follow_remote(
     config: &PostgresConfig,
     remote: &RemoteMember,
+    at_source: &SourceName,
     major: PgMajor,
     parameters: &mut BTreeMap<String, String>,
 ) -> Vec<String> {
@@ -153,7 +160,7 @@ fn follow_remote(
     let Some(host) = &remote.host else { return Vec::new() };
     let mut conninfo = dsn::to_server(host, remote.port.unwrap_or(5432), &config.replication);
     conninfo.set("dbname", &config.database);
-    conninfo.set("application_name", config.name.application_name());
+    conninfo.set("application_name", at_source.of(config, remote).application_name());
     conninfo.add_defaults(major);
     if let Some(slot) = remote.primary_slot_name.as_ref().filter(|_| config.use_slots) {
         parameters.insert("primary_slot_name".into(), tamada_model::MemberName::new(slot).slot_name());
@@ -229,6 +236,10 @@ mod tests {
             Value::Object(map) => map,
             other => panic!("not an object: {other}"),
         }
+    }
+
+    fn for_standby(config: &PostgresConfig, upstream: &Upstream, major: PgMajor) -> Recovery {
+        super::for_standby(config, upstream, &SourceName::default(), major)
     }
 
     fn leader() -> Upstream {

@@ -62,7 +62,8 @@ impl Postgres {
     /// The recovery configuration for `upstream`. An invalid delay would stop the server at start, so the previous one
     /// is kept.
     pub(crate) fn wanted_recovery(&self, upstream: &Upstream) -> Recovery {
-        let mut wanted = recovery::for_standby(&self.config(), upstream, self.major());
+        let (config, major) = (self.config(), self.major());
+        let mut wanted = recovery::for_standby(&config, upstream, &self.shared().source_name, major);
         let is_valid = |name: &str, value: &str| match name {
             DELAY => units::integer(value, Some("ms")).is_some_and(|ms| (0..=i64::from(i32::MAX)).contains(&ms)),
             _ => !value.contains('\0'),
@@ -86,6 +87,9 @@ impl Postgres {
     }
 
     pub async fn recovery_match(&self, upstream: &Upstream) -> RecoveryMatch {
+        if let Upstream::Remote(source) = upstream {
+            self.check_name_at(source);
+        }
         let wanted = self.wanted_recovery(upstream);
         let passwords = wanted.passwords.clone();
         let seen = self.files_quick(move |config| {
@@ -226,7 +230,9 @@ fn compare(
             continue;
         }
         let same = match name.as_str() {
-            "primary_conninfo" => same_upstream(wanted_value, &current.value, receiver, major),
+            "primary_conninfo" => {
+                same_upstream(wanted_value, &current.value, receiver, major) && same_name(wanted_value, &current.value)
+            }
             "primary_slot_name" => {
                 let slot =
                     receiver.filter(|receiver| !receiver.conninfo.is_empty()).map(|receiver| &receiver.slot_name);
@@ -265,26 +271,33 @@ fn same_delay(wanted: &str, current: &str) -> bool {
     milliseconds(wanted) == milliseconds(current)
 }
 
-/// Every wanted key must have the wanted value; other keys are ignored.
+fn same_name(wanted: &str, configured: &str) -> bool {
+    let name = |text| Some(Dsn::parse(text)?.get("application_name")?.to_owned());
+    name(wanted) == name(configured)
+}
+
+/// Every wanted key but `application_name` must have the wanted value; other keys are ignored.
+///
+/// The WAL receiver shows its values without quotes, so its text cannot be parsed. It is searched for the wanted pairs,
+/// after removing the name, which may look like further pairs.
 fn same_upstream(wanted: &str, configured: &str, receiver: Option<&WalReceiver>, major: PgMajor) -> bool {
     if wanted.is_empty() || configured.is_empty() {
         return wanted.is_empty() == configured.is_empty();
     }
     let (Some(wanted), Some(configured)) = (Dsn::parse(wanted), Dsn::parse(configured)) else { return false };
-    let mut current = receiver
-        .filter(|receiver| !receiver.conninfo.is_empty())
-        .and_then(|receiver| Dsn::parse(&receiver.conninfo))
-        .unwrap_or_else(|| configured.clone());
-    // The WAL receiver masks the passwords and replaces `dbname`.
-    for key in ["password", "sslpassword", "dbname"] {
-        current.remove(key);
-        if let Some(value) = configured.get(key) {
-            current.set(key, value);
+    let name = format!(" application_name={} ", configured.get("application_name").unwrap_or_default());
+    let shown = receiver.filter(|receiver| !receiver.conninfo.is_empty());
+    let shown = shown.map(|receiver| format!(" {} ", receiver.conninfo).replacen(&name, " ", 1));
+    wanted.iter().all(|(key, value)| {
+        let is_default = DEFAULTS.contains(&(key, value));
+        // The WAL receiver masks the passwords, replaces `dbname`, and omits empty values.
+        let is_shown = !["password", "sslpassword", "dbname"].contains(&key) && !value.is_empty();
+        match shown.as_ref().filter(|_| is_shown) {
+            _ if key == "application_name" || key == "dbname" && major < PgMajor::of(17) => true,
+            Some(shown) if shown.contains(&format!(" {key}=")) => shown.contains(&format!(" {key}={value} ")),
+            Some(_) => is_default,
+            None => configured.get(key).map_or(is_default, |configured| configured == value),
         }
-    }
-    wanted.iter().filter(|(key, _)| *key != "dbname" || major >= PgMajor::of(17)).all(|(key, value)| {
-        let assumed = || DEFAULTS.iter().find(|(name, _)| *name == key).map(|(_, value)| *value);
-        current.get(key).or_else(assumed) == Some(value)
     })
 }
 
@@ -343,6 +356,24 @@ mod tests {
         assert_eq!(found(WANTED, ""), RecoveryMatch::Reload(ConfiguredUpstream::None));
         assert_eq!(found(WANTED, "host=10.0.0.3"), RecoveryMatch::Reload(ConfiguredUpstream::Another));
         assert_eq!(found("", WANTED), RecoveryMatch::Reload(ConfiguredUpstream::Another));
+    }
+
+    #[test]
+    fn another_name_is_not_another_upstream() {
+        let now = active_settings(&[("primary_conninfo", &WANTED.replace("name=a", "name=a@south"), false)]);
+        let found = compare(&wanted(&[("primary_conninfo", WANTED)]), &now, None, PgMajor::of(15));
+        assert_eq!(found, RecoveryMatch::Reload(ConfiguredUpstream::Wanted));
+    }
+
+    #[test]
+    fn a_name_does_not_pass_for_the_receivers_host() {
+        let conninfo = r"host=new application_name=a\ host=new\ b";
+        let shows = |host: &str| {
+            let shown = format!("host={host} application_name=a host=new b sslmode=prefer");
+            let receiver = WalReceiver { conninfo: shown, ..WalReceiver::default() };
+            same_upstream(conninfo, conninfo, Some(&receiver), PgMajor::of(15))
+        };
+        assert!(shows("new") && !shows("old"));
     }
 
     #[test]

@@ -9,6 +9,7 @@ pub(crate) mod local_wal;
 pub(crate) mod monitor;
 pub(crate) mod recovery_log;
 pub(crate) mod replication_commands;
+pub(crate) mod sender_names;
 pub(crate) mod timeline_fingerprint;
 pub(crate) mod upkeep;
 pub(crate) mod wal_sample;

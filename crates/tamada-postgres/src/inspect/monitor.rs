@@ -59,8 +59,11 @@ SELECT CASE WHEN pg_is_in_recovery() THEN 0
        THEN (SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'checkpointer') END
   FROM pg_stat_get_wal_receiver();";
 
+/// A walsender takes its slot before it streams, so the slots are read after the senders.
 const SENDERS: &str = "\
-SELECT pid, usename, application_name, client_addr, state, sync_state, sync_priority, write_lsn, flush_lsn, replay_lsn
+SELECT pid, usename, application_name, client_addr, state, sync_state, sync_priority, write_lsn, flush_lsn, replay_lsn,
+       (SELECT max(slot_name::text) FROM pg_replication_slots WHERE active_pid = pid),
+       (SELECT bool_or(slot_type = 'logical') FROM pg_replication_slots WHERE active_pid = pid)
   FROM pg_stat_replication;";
 
 /// Omits the slots that PostgreSQL's own slot synchronization manages.
@@ -132,6 +135,9 @@ fn sender(row: &Row) -> WalSender {
         written: row.lsn(7),
         flushed: row.lsn(8),
         replayed: row.lsn(9),
+        slot: row.get(10).map(str::to_owned),
+        is_logical: row.boolean(11),
+        name_conflict: None,
     }
 }
 

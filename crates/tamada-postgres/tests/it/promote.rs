@@ -245,3 +245,33 @@ async fn promotion_segment_is_switched_once_by_the_checkpoint() {
     b.postgres.checkpoint_after_promote().await.unwrap();
     assert_eq!(segment().await, next);
 }
+
+#[tokio::test]
+async fn a_new_agent_recognizes_a_promotion_that_still_replays() {
+    let primary = Node::primary("a").await;
+    let mut standby = Node::standby_with(&primary, "b", |config, dir| {
+        let command = format!("while test -e {}/hold; do sleep 0.05; done; exit 1", dir.display());
+        config.recovery_conf.insert("restore_command".into(), json!(command));
+    })
+    .await;
+    let (hold, request) = (standby.dir().join("hold"), standby.config.data_dir.join("promote"));
+    standby.sql("SELECT pg_wal_replay_pause()").await;
+    assert_eq!(standby.restarted_agent().await.role(), Role::Replica);
+    assert_eq!(standby.sql("SELECT pg_is_wal_replay_paused()").await.as_deref(), Some("t"));
+    standby.sql("SELECT pg_wal_replay_resume()").await;
+    assert_eq!(standby.restarted_agent().await.role(), Role::Replica);
+
+    // PostgreSQL has not seen the request yet.
+    std::fs::write(&request, "").unwrap();
+    assert_eq!(standby.restarted_agent().await.role(), Role::Promoted);
+
+    // It has, and waits for the archive.
+    std::fs::write(&hold, "").unwrap();
+    assert_eq!(standby.run(Job::Promote { wait: Duration::ZERO }).await, JobEnd::StillStarting);
+    standby.until("PostgreSQL has removed the request", |_| !request.exists()).await;
+    standby.postgres = standby.restarted_agent().await;
+    let facts = standby.probe().await;
+    assert_eq!((facts.role, Node::is_primary(&facts)), (Role::Promoted, false));
+    std::fs::remove_file(hold).unwrap();
+    standby.until("it is the primary", Node::is_primary).await;
+}

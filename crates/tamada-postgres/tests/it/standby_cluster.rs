@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 use tamada_model::*;
 
-use crate::node::{Node, fast_stop};
+use crate::node::{Node, TIMEOUT, fast_stop};
 
 /// The node as a remote upstream, listed after a host on which nothing listens.
 fn remote(node: &Node) -> RemoteMember {
@@ -68,4 +68,52 @@ async fn sites_swap_roles_through_the_archive_without_a_rewind() {
     let found = first.postgres.divergence(&Upstream::Remote(remote(&second).into()), Duration::from_secs(60)).await;
     let Divergence::Compared(facts) = found else { panic!("{found:?}") };
     assert_eq!((facts.leader_unready, facts.leader_timeline), (None, facts.local_timeline));
+}
+
+/// The source lists the name of the standby leader b. After `change`, b must take that for a member of the source.
+async fn gives_up_the_plain_name(rewind_user: &str, change: impl AsyncFnOnce(&Node, &Node)) {
+    let source = Node::primary_with("a", |config, _| {
+        config.parameters.insert("synchronous_standby_names".into(), json!("b"));
+        config.parameters.insert("synchronous_commit".into(), json!("local"));
+    })
+    .await;
+    let leader = Node::with("b", |config, _| config.rewind = Some(crate::node::credentials(rewind_user))).await;
+    let upstream = Upstream::Remote(remote(&source).into());
+    let copy = Job::Clone { source: CloneSource::Remote(remote(&source).into()), then_follow: upstream.clone() };
+    assert_eq!(leader.run(copy).await, JobEnd::Done);
+    assert!(leader.read("postgresql.conf").contains("application_name=b@batman "));
+    let follows_as = async |name: &str| {
+        while !leader.read("postgresql.conf").contains(&format!("application_name={name} ")) {
+            leader.probe().await;
+            if leader.postgres.recovery_match(&upstream).await != RecoveryMatch::Same {
+                leader.postgres.change_upstream_by_reload(&upstream, Role::StandbyLeader).await.unwrap();
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, follows_as("b")).await.expect("the listed name is used");
+    change(&source, &leader).await;
+    tokio::time::timeout(TIMEOUT, follows_as("b@batman")).await.expect("a member's name is not used");
+}
+
+#[tokio::test]
+async fn a_name_that_synchronous_mode_has_listed_is_not_used() {
+    gives_up_the_plain_name("postgres", async |source, _| {
+        let dynamic = json!({"synchronous_mode": "quorum"}).to_string();
+        std::fs::write(source.config.data_dir.join("patroni.dynamic.json"), dynamic).unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn without_sql_access_a_listed_name_that_has_a_slot_is_not_used() {
+    gives_up_the_plain_name("unknown", async |source, leader| {
+        source.make_slot(leader).await;
+        // An older server does not show its slots to a replication connection.
+        if source.probe().await.probe.live().unwrap().server_version.major() < PgMajor::of(15) {
+            source.sql("ALTER SYSTEM SET synchronous_standby_names = ''").await;
+            source.sql("SELECT pg_reload_conf()").await;
+        }
+    })
+    .await;
 }

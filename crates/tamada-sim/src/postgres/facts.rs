@@ -30,6 +30,7 @@ pub(super) struct Local {
 impl PgModel {
     /// The agent's own probe, which also saves the timeline fingerprints.
     pub fn probe(&mut self, host: Host, at: Now, leader_timeline: Option<Timeline>) -> PostgresFacts {
+        self.adopt_promotion(host);
         let facts = self.facts(host, at, leader_timeline);
         if let Some(live) = facts.probe.live() {
             self.node_mut(host).supervisor.copies.observe(live, at.mono);
@@ -59,6 +60,7 @@ impl PgModel {
             probe: answers,
             state: supervisor.state,
             role: supervisor.role,
+            former_name: None,
             pending_restart: PendingRestart::new(),
             pending_configuration: Default::default(),
             callback_called: supervisor.callback_called,
@@ -244,6 +246,7 @@ impl PgModel {
                 written: link.confirmed,
                 flushed: link.confirmed,
                 replayed: link.confirmed,
+                ..WalSender::default()
             })
         };
         connected.iter().filter_map(row).collect()

@@ -234,6 +234,8 @@ pub(crate) struct Supervisor {
     pub role: Role,
     pub state: State,
     pub callback_called: bool,
+    /// The adopted server has not answered yet whether it was told to promote.
+    pub may_be_promoting: bool,
     pub bootstrapping: bool,
     /// A callback is due when the starting server becomes ready.
     pub pending_callback: bool,
@@ -263,6 +265,7 @@ impl Supervisor {
             role: Role::Uninitialized,
             state: State::Stopped,
             callback_called: false,
+            may_be_promoting: false,
             bootstrapping: false,
             pending_callback: false,
             control: None,

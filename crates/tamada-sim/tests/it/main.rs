@@ -2,6 +2,7 @@
 
 mod dcs;
 mod partitions;
+mod promotions;
 mod seeds;
 
 use std::sync::Mutex;

@@ -70,14 +70,18 @@ fn xlog(view: &StatusView) -> Value {
 }
 
 fn wal_sender(sender: &WalSender) -> Value {
-    json!({
+    let mut object = json!({
         "usename": sender.usename,
         "application_name": sender.application_name,
         "client_addr": sender.client_addr,
         "state": sender.state,
         "sync_state": sender.sync_state,
         "sync_priority": sender.sync_priority,
-    })
+    });
+    if let Some(conflict) = &sender.name_conflict {
+        object["name_conflict"] = conflict.as_str().into();
+    }
+    object
 }
 
 fn put_cluster(view: &StatusView, fields: &mut Fields) {

@@ -45,6 +45,7 @@ mod maintenance;
 mod major_upgrade;
 mod mixed;
 mod monitoring;
+mod names;
 mod pgbouncer;
 mod pitr;
 mod pitr_history;

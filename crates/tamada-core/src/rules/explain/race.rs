@@ -2,6 +2,7 @@
 
 use tamada_model::{Live, LocalWal, Lsn, MemberName, PeerResponse, Role, Timeline, WalBytes};
 
+use crate::rules::synchronous::election::sync_voters;
 use crate::types::decision::{Ineligible, Reason};
 use crate::types::fencing::FencingDevice;
 use crate::types::state::CaughtUp;
@@ -21,6 +22,12 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
         }
         Reason::PausedWithoutUpstream { ineligible: None } => {
             why("the cluster is paused, so the agent does not change this member's upstream").hint(resume(view))
+        }
+        Reason::PausedPrimaryWithoutLock { ineligible: None }
+            if let Some(former) = view.cluster()?.leader_name().filter(|leader| view.was_named(leader)) =>
+        {
+            why(format!("the leader lock has this member's former name {former}; it takes the lock when that expires"))
+                .hint("resume the cluster only after `tamadactl list` shows this member as the leader")
         }
         Reason::PausedPrimaryWithoutLock { ineligible: None } => {
             why("the cluster is paused; without the leader lock this primary is demoted when the cluster is resumed")
@@ -134,6 +141,11 @@ pub(super) fn cause(reason: &Ineligible, view: &View<'_>) -> String {
     }
 }
 
+fn is_sync_leader(view: &View<'_>) -> bool {
+    let voters = view.cluster().and_then(|cluster| sync_voters(view, cluster));
+    voters.is_some_and(|voters| voters.was_leader(&view.me.name))
+}
+
 fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
     use Ineligible as I;
     let failover = format!("tamadactl failover {} --candidate {}", view.me.scope, view.me.name);
@@ -181,6 +193,11 @@ fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
         I::Starting => format!("if this lasts, the WAL that this member needs is elsewhere: {}", start()),
         I::PrimaryAlive { member } => format!("to see why {member} does not take the lock: {}", ask(member, view)),
         I::Paused => format!("{}. To promote this member now: {failover}", resume(view)),
+        I::NoFailover if is_sync_leader(view) => {
+            "this member was the last leader; if no other member takes over, remove the tag and reload this member, \
+             which loses no commit"
+                .into()
+        }
         I::NoFailover => format!("{}, or remove the tag and reload this member", start()),
         I::PrePromoteFailedRecently { .. } => FIX_PRE_PROMOTE.into(),
         I::FencingUnavailable { by, reason } => return fencing_unavailable(*by, reason.as_ref()?).hint,

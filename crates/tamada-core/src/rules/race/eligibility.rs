@@ -61,15 +61,15 @@ pub(super) fn running_primary(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     }
 }
 
-/// In synchronous mode a primary retakes the lock only if `/sync` names it as the leader. Another member may have been
-/// promoted, acknowledged commits and failed before it could update `/history`. The exception is a primary that was
-/// manually promoted to a newer timeline, unless a quorum failsafe lease may exist.
+/// In synchronous mode a primary retakes the lock only if `/sync` names it as the leader, by its present or its former
+/// name. Another member may have been promoted, acknowledged commits and failed before it could update `/history`. The
+/// exception is a primary that was manually promoted to a newer timeline, unless a quorum failsafe lease may exist.
 fn later_leader<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c MemberName> {
     sync_voters(view, cluster)?;
     let sync = &cluster.sync.as_ref()?.value;
     let is_new = view.timeline().is_some_and(|mine| mine > cluster_timeline(cluster).unwrap_or(Timeline::FIRST));
     let may_be = is_new && !failsafe::is_quorum_failsafe(cluster);
-    sync.leader.as_ref().filter(|leader| **leader != view.me.name && !may_be)
+    sync.leader.as_ref().filter(|leader| **leader != view.me.name && !view.was_named(leader) && !may_be)
 }
 
 fn system_id_matches(view: &View<'_>, cluster: &Cluster) -> bool {

@@ -46,7 +46,11 @@ fn candidate<'a>(
 ) -> Option<(i64, &'a str, Candidate<'a>)> {
     let (name, member) = cluster.members.iter().find(|(name, _)| name.is_application(&sender.application_name))?;
     let lsn = live.synchronous.confirmed_by(sender)?;
-    if *name == view.me.name || !is_eligible(member) || cascades(view, cluster, live, member) {
+    if *name == view.me.name
+        || live.has_name_conflict(name)
+        || !is_eligible(member)
+        || cascades(view, cluster, live, member)
+    {
         return None;
     }
     let waits_for_all = live.synchronous.names.waits_for_all();
@@ -72,7 +76,8 @@ fn cascades(view: &View<'_>, cluster: &Cluster, live: &Live, member: &Member) ->
     for _ in 0..cluster.members.len() {
         let Some(name) = upstream.filter(|name| *name != view.me.name) else { return false };
         let Some(next) = cluster.member(&name).filter(|next| is_eligible(next)) else { return false };
-        if streaming(live).any(|sender| name.is_application(&sender.application_name)) {
+        if streaming(live).any(|sender| name.is_application(&sender.application_name)) && !live.has_name_conflict(&name)
+        {
             return true;
         }
         upstream = next.tags.replicatefrom();

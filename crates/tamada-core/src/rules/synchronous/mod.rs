@@ -327,7 +327,7 @@ impl SyncView<'_> {
             ));
             return self.key(0, Names::new(), note);
         }
-        if let Some(step) = self.strict(way) {
+        if let Some(step) = self.without_name_conflicts().or_else(|| self.strict(way)) {
             return step;
         }
         if way == SyncMethod::Quorum {
@@ -339,6 +339,20 @@ impl SyncView<'_> {
             return self.quorum(&self.picked());
         }
         self.priority()
+    }
+
+    /// Removes the standbys from the key whose name another client uses, because that client may have confirmed commits
+    /// that they lack. If a standby needs votes, all are removed: the commits may be on none of them. They return once
+    /// they have caught up.
+    fn without_name_conflicts(&self) -> Option<SyncStep> {
+        let live = self.view.live()?;
+        let (doubtful, mut others): (Names, Names) =
+            self.key_standbys().into_iter().partition(|name| live.has_name_conflict(name));
+        if self.key.quorum > 0 {
+            others.clear();
+        }
+        let text = format!("Removing [{}] from /sync: another client streams under that name", listed(&doubtful));
+        (!doubtful.is_empty()).then(|| self.key(0, others, Note::warning(text)))
     }
 
     /// In strict mode without an eligible standby, commits block instead of becoming asynchronous.

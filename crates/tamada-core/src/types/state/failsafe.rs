@@ -29,7 +29,7 @@ impl FailsafeMembers {
     ///
     /// Patroni drops it at once. After a long DCS outage all member keys have expired, so the leader would list only
     /// itself, and no member could replace it if it then failed.
-    pub fn learn(&mut self, cluster: &Cluster, me: &MemberName, ttl: Duration, after_dcs_outage: bool, now: Mono) {
+    pub fn learn(&mut self, cluster: &Cluster, me: &Me, ttl: Duration, after_dcs_outage: bool, now: Mono) {
         if after_dcs_outage {
             self.known.values_mut().for_each(|entry| entry.seen = now);
         }
@@ -46,10 +46,12 @@ impl FailsafeMembers {
                 }
             }
         }
-        self.in_force = in_key.clone().any(|(name, _)| name == me);
+        self.in_force = in_key.clone().any(|(name, _)| *name == me.name);
         let is_in_key = |name: &MemberName| in_key.clone().any(|(other, _)| other == name);
         let long = 2 * ttl;
         self.known.retain(|name, entry| now.since(entry.seen) < long || is_in_key(name));
+        // This member's former name. A request to it would reach this member, which refuses it as the leader.
+        self.known.retain(|name, entry| entry.api_url != me.api_url || cluster.members.contains_key(name));
     }
 
     /// The value that `/failsafe` should have.

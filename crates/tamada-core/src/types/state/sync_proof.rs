@@ -58,7 +58,13 @@ impl Proof {
 
     fn observe_standbys(&mut self, live: &Live) {
         let now = &live.synchronous;
-        self.since = self.since.or_else(|| self.in_force.then(|| live.wal_position()));
+        // While another client uses a listed name, commits may reach no standby but those that each commit waits for.
+        let has_conflict = self.names.names.iter().any(|name| live.has_name_conflict(name));
+        if has_conflict {
+            self.ready.retain(|name| now.names.waits_for_all() && !live.has_name_conflict(name));
+        }
+        let since = self.since.or_else(|| self.in_force.then(|| live.wal_position()));
+        self.since = since.filter(|_| !has_conflict);
         self.awaits = false;
         for sender in live.replication.iter().filter(|sender| sender.state == "streaming") {
             let listed = self.names.names.iter().find(|name| name.is_application(&sender.application_name));

@@ -1,6 +1,7 @@
 //! The list of checks. Each adds its findings, and returns the message that is shown if there are none.
 
 mod configuration;
+mod connection_names;
 mod data;
 mod dcs;
 mod failover;

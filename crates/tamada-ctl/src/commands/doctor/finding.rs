@@ -74,6 +74,7 @@ codes! {
     NotStreaming = "not-streaming",
     OtherPrimary = "other-primary",
     LeaderInRecovery = "leader-in-recovery",
+    ConnectionNameConflict = "connection-name-conflict",
     ReplayPaused = "replay-paused",
     Pitr = "pitr",
     Paused = "paused",

@@ -26,6 +26,17 @@ impl PgModel {
                 (state, if signal { Role::Replica } else { Role::Primary })
             }
         };
+        supervisor.may_be_promoting = phase.is_some();
+        self.adopt_promotion(host);
+    }
+
+    /// An adopted standby reveals that it was told to promote as soon as it answers.
+    pub(in crate::postgres) fn adopt_promotion(&mut self, host: Host) {
+        let node = self.node_mut(host);
+        let is_promoting = node.recovery().is_some_and(|recovery| recovery.promote);
+        if node.is_responsive() && std::mem::take(&mut node.supervisor.may_be_promoting) && is_promoting {
+            node.supervisor.role = Role::Promoted;
+        }
     }
 
     /// Updates the state while no job runs, for example after an unattended startup has succeeded or failed.

@@ -36,6 +36,7 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
             .hint(Duplicate::HINT);
     }
     input.cluster.members.iter().for_each(|member| state(input, member, findings));
+    super::connection_names::conflicts(input, findings);
     let leader = keys.leader_name().map(ToString::to_string).unwrap_or_default();
     format!("{leader} is the leader, and every member is running ({} in all)", keys.members.len())
 }

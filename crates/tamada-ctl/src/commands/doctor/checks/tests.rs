@@ -141,6 +141,15 @@ fn findings(change: impl FnOnce(&mut Case)) -> Vec<String> {
 }
 
 #[test]
+fn a_name_on_two_connections_is_found_on_a_leader_that_reports_no_conflicts() {
+    let sender = |name, address| json!({"application_name": name, "client_addr": address, "state": "streaming"});
+    let mut case = Case::healthy();
+    case.status(0).body["replication"] = json!([sender("b", "10.0.0.2"), sender("B", "10.1.0.2"), sender("c", "::1")]);
+    assert_eq!(case.findings(), ["warning connection-name-conflict"]);
+    assert!(case.message("members").contains("from 10.0.0.2 and 10.1.0.2 have the name of the member b"));
+}
+
+#[test]
 fn a_check_that_lacks_facts_does_not_pass() {
     let passed = |case: &Case| -> Vec<&str> {
         case.outcomes().iter().filter(|outcome| outcome.status == Status::Ok).map(|outcome| outcome.check).collect()
