@@ -107,7 +107,7 @@ fn name_is_reserved(local: &LocalConfig, effective: &Document) -> Option<Validat
 
 /// A member whose key cannot be written or read back under its name is invisible to the others.
 fn name_is_no_key(local: &LocalConfig, effective: &Document) -> Option<ValidationError> {
-    let name = text(effective, "name")?;
+    let name = text(effective, "name").or_else(|| (at(effective, "name")? == "").then(String::new))?;
     let is_relative = |part: &str| ["", ".", ".."].contains(&part);
     let zookeeper_refuses = |c: char| c == '/' || c.is_control() || matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
     let problem = match chosen_dcs(effective)? {
