@@ -107,11 +107,12 @@ fn name_is_reserved(local: &LocalConfig, effective: &Document) -> Option<Validat
 
 /// A member whose key cannot be written or read back under its name is invisible to the others.
 fn name_is_no_key(local: &LocalConfig, effective: &Document) -> Option<ValidationError> {
-    let name = text(effective, "name").or_else(|| (at(effective, "name")? == "").then(String::new))?;
+    // Merging turns an empty string, 0 and false into an empty section.
+    let name = text(effective, "name").or_else(|| section(effective, "name")?.is_empty().then(String::new))?;
     let is_relative = |part: &str| ["", ".", ".."].contains(&part);
     let zookeeper_refuses = |c: char| c == '/' || c.is_control() || matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
     let problem = match chosen_dcs(effective)? {
-        _ if name.is_empty() => "is empty: set a member name that is unique in the cluster",
+        _ if name.is_empty() => "is empty, or an unquoted 0 or false: set a name that is unique in the cluster",
         "zookeeper" | "exhibitor" if is_relative(&name) || name.contains(zookeeper_refuses) => {
             "is not valid as a ZooKeeper node: choose a name without slashes, control characters and emoji, other than \
              `.` and `..`"

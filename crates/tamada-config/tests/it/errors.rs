@@ -135,6 +135,8 @@ fn numbers_and_booleans_may_be_text() {
 fn a_name_that_the_dcs_cannot_hold_is_refused() {
     for (dcs, name, problem) in [
         ("etcd3", "''", Some("is empty")),
+        ("etcd3", "0", Some("is empty")),
+        ("etcd3", "'0'", None),
         ("etcd3", "a/../b", None),
         ("etcd", "a/../b", Some("would be changed by etcd v2")),
         ("etcd", "rack/a", None),
