@@ -113,7 +113,7 @@ fn the_primary_stays_when_etcd_is_restored_and_when_it_is_wiped() {
     }
 }
 
-/// A frozen etcd has received the write, and applies it when it continues.
+/// A frozen etcd has received the write, and may apply it when it continues.
 #[test]
 fn a_switchover_whose_write_is_not_confirmed_is_reported_as_unknown() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
