@@ -19,9 +19,15 @@ use crate::update::{Basis, Change, Plan, write_result};
 
 impl KeyOps for Kubernetes {
     /// Always reads the objects from the server, because a watch cannot show that it is up to date.
+    ///
+    /// A member sees the lock free only if it had expired before the read began. Otherwise the holder could have
+    /// changed the synchronous standbys after the revision that was read, and a candidate would act on the old ones.
     async fn list(&self, _: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
+        let started = mono();
         self.refresh_all(deadline).await?;
-        Ok(self.items(&self.state(), mono()))
+        // For other clients, a record that is too old expires at the moment at which it arrives.
+        let at = if self.me.is_empty() { mono() } else { started };
+        Ok(self.items(&self.state(), at))
     }
 
     async fn get(&self, key: &str, deadline: Deadline) -> Result<Option<Item>, DcsError> {

@@ -10,7 +10,7 @@ use tamada_dcs_port::{DcsError, WriteResult};
 use tamada_model::{DcsConfig, KubernetesConfig};
 
 use crate::scripted::{Scripted, list, object, reply, watch};
-use crate::support::{TIMEOUT, assert_contains, done, eventually, open, open_at, read, read_error};
+use crate::support::{TIMEOUT, assert_contains, done, eventually, leader, open, open_at, read, read_error};
 
 /// A list of pods, as opposed to a watch.
 const POD_LIST: &str = "/pods?labelSelector=cluster-name%3Ddb HTTP";
@@ -140,6 +140,27 @@ async fn a_watch_that_misses_a_change_is_replaced() {
     revision.store(20, Ordering::Relaxed);
     read(&dcs).await;
     eventually("the watch starts again", async || server.count("resourceVersion=20&") > 0).await;
+}
+
+#[tokio::test]
+async fn a_lock_that_expires_during_a_read_is_free_only_in_the_next_one() {
+    let mut reads = 0;
+    let server = Scripted::start(move |request| {
+        let is_sync = request.contains("db-sync");
+        reads += u32::from(is_sync);
+        if is_sync && reads == 2 {
+            reply("429 Too Many Requests\r\nRetry-After: 5", &status("slow down"))
+        } else if request.contains("db-leader") {
+            list(10, &[object("db-leader", 10, &json!({"leader": "a", "ttl": "4"}))])
+        } else {
+            list(10, &[])
+        }
+    })
+    .await;
+    let dcs = open(&server.config(), "b");
+    for expected in [Some("a"), Some("a"), None] {
+        assert_eq!(leader(&dcs).await.as_deref(), expected);
+    }
 }
 
 #[tokio::test]
