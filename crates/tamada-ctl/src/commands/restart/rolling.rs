@@ -4,6 +4,7 @@
 
 mod plan;
 mod status;
+mod successor;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -337,10 +338,15 @@ impl Rolling<'_> {
         Ok(())
     }
 
-    /// Names no candidate, so that positions and `failover_priority` decide. Returns the new leader.
+    /// Names no candidate unless logical slots need one, so that positions and `failover_priority` decide. Returns the
+    /// new leader.
     async fn switch_over(&self, ctx: &mut Context) -> Result<MemberName, String> {
         self.wait_for_synchronous_candidate(ctx).await?;
-        let (body, timeout) = (json!({"leader": self.leader.as_str()}), switchover::request_timeout(self.named));
+        let (mut body, timeout) = (json!({"leader": self.leader.as_str()}), switchover::request_timeout(self.named));
+        let now = self.read_unchanged_cluster(ctx).await?;
+        if let Some(candidate) = successor::for_slots(&now, &statuses(ctx, &now).await?) {
+            body["candidate"] = candidate.as_str().into();
+        }
         let response = self.post(ctx, self.leader, "/switchover", &body, timeout).await?;
         if response.status != 200 {
             return Err(refusal(self.leader, &response));

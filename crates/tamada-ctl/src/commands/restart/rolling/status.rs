@@ -13,7 +13,7 @@ use crate::members::NamedCluster;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-pub struct Status(Value);
+pub struct Status(pub(super) Value);
 
 impl Status {
     /// The error is in the words that follow the member's name.
@@ -60,6 +60,12 @@ impl Status {
             let is_synchronous = sender["sync_state"] == "sync" || sender["sync_state"] == "quorum";
             is_synchronous && scalar_text(&sender["application_name"]) == name.application_name()
         })
+    }
+
+    /// Whether this standby has a usable copy of each of these slots. `None` if it does not report its copies.
+    pub fn has_logical_slots(&self, required: &[String]) -> Option<bool> {
+        let usable = self.0["logical_slots"].as_array()?;
+        Some(required.iter().all(|name| usable.iter().any(|slot| slot.as_str() == Some(name.as_str()))))
     }
 
     /// The end of the WAL that a primary has written or a standby has received.

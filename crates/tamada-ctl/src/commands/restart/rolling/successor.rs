@@ -1,0 +1,65 @@
+//! The candidate of a rolling restart's switchover.
+//!
+//! The leader refuses a switchover without a candidate while any member that could take over lacks a logical slot. Some
+//! members never get a copy: those tagged `nostream`, and for a failover slot the cascading ones.
+
+use tamada_model::{CandidateRule, MemberName};
+
+use super::Statuses;
+use crate::members::NamedCluster;
+
+/// The best member that has every logical slot, if another lacks one. `None` leaves the choice to the leader race.
+pub fn for_slots(named: &NamedCluster, statuses: &Statuses) -> Option<MemberName> {
+    let cluster = &named.cluster;
+    let listed_in = cluster.sync.as_ref().map(|sync| &sync.value).filter(|_| named.mode().synchronous);
+    let rule = CandidateRule { listed_in, ..CandidateRule::new(cluster) };
+    let (mut holders, mut is_blocked) = (Vec::new(), false);
+    for (name, status) in statuses {
+        let Some(key) = cluster.member(name) else { continue };
+        if rule.obstacles_in_keys(name, key).next().is_some() {
+            continue;
+        }
+        match status.has_logical_slots(&cluster.status.logical_slots) {
+            Some(true) => holders.push((key.tags.failover_priority(), status.position(), name)),
+            Some(false) => is_blocked = true,
+            None => {}
+        }
+    }
+    holders.into_iter().max().filter(|_| is_blocked).map(|(_, _, name)| name.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tamada_wire::fixture;
+
+    use super::super::status::Status;
+    use super::*;
+
+    /// `a` leads, and `c` has a higher priority than `b` and `d`. The `holders` have a copy of the slot.
+    fn candidate(holders: &str) -> Option<String> {
+        let member = |priority: i64| json!({"api_url": "http://h/patroni", "tags": {"failover_priority": priority}});
+        let mut cluster = fixture::cluster(&[
+            ("leader", json!("a")),
+            ("members/a", member(1)),
+            ("members/b", member(1)),
+            ("members/c", member(2)),
+            ("members/d", member(1)),
+        ]);
+        cluster.status.logical_slots = vec!["cdc".to_owned()];
+        let mut statuses = Statuses::new();
+        for name in ["a", "b", "c", "d"] {
+            let slots = if holders.contains(name) { json!(["cdc"]) } else { json!([]) };
+            statuses.insert(MemberName::new(name), Status(json!({"logical_slots": slots})));
+        }
+        for_slots(&NamedCluster { scope: "demo".into(), group: None, cluster }, &statuses).map(|name| name.to_string())
+    }
+
+    #[test]
+    fn a_candidate_is_named_only_if_another_lacks_a_slot() {
+        assert_eq!(candidate("bcd"), None);
+        assert_eq!(candidate("cd").as_deref(), Some("c"));
+        assert_eq!(candidate("b").as_deref(), Some("b"));
+        assert_eq!(candidate(""), None);
+    }
+}
