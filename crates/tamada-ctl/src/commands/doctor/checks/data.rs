@@ -100,10 +100,20 @@ fn slot_copies(input: &Input<'_>, findings: &mut Findings) {
         let message = format!(
             "{name} has no usable copy of {slots}: a switchover to it is refused, and a failover loses the slot"
         );
-        let hint = format!(
-            "a copy becomes usable once the consumer has advanced; a failover slot also needs sync_replication_slots \
-             and hot_standby_feedback. If this lasts, see the logs of the agent and of PostgreSQL on {name}"
-        );
+        let hint = if member.key.tags.nostream() {
+            format!("a member tagged nostream gets no copy: tag {name} nofailover, or remove nostream")
+        } else if member.key.tags.replicatefrom().is_some() {
+            format!(
+                "PostgreSQL copies no failover slot to a cascading replica: tag {name} nofailover, or remove \
+                 replicatefrom. For a permanent slot, see the agent's log on {name}"
+            )
+        } else {
+            format!(
+                "a copy becomes usable once the consumer has advanced; a failover slot also needs \
+                 sync_replication_slots and hot_standby_feedback. If this lasts, see the logs of the agent and of \
+                 PostgreSQL on {name}"
+            )
+        };
         findings.add(Status::Warning, Code::SlotNotCopied, message).on(name).hint(hint);
     }
 }
