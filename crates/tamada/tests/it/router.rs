@@ -221,7 +221,6 @@ fn a_second_router_on_the_same_ports_exits(cluster: &TestCluster) {
     assert!(log.contains("router.read_write: could not listen"), "{log}");
 }
 
-/// Returns the new leader.
 /// These are more than the router and its listen queue hold, and no attempt waits until the first one times out.
 fn silent_connections_do_not_delay_a_health_check(cluster: &TestCluster, ports: &Ports) {
     let address = ([127, 0, 0, 1], ports.http).into();
@@ -231,6 +230,7 @@ fn silent_connections_do_not_delay_a_health_check(cluster: &TestCluster, ports: 
     drop(silent);
 }
 
+/// Returns the new leader.
 fn a_switchover_refuses_no_connection(cluster: &TestCluster, ports: &Ports, from: usize) -> usize {
     let (to, commits, is_over) = ((from + 1) % 3, AtomicU32::new(0), AtomicBool::new(false));
     let old_session = Session::open(cluster, ports.read_write).unwrap();
