@@ -3,7 +3,8 @@
 //! A restore tool cleans only the tablespaces of its backup. The replay of a later `CREATE TABLESPACE` accepts a
 //! location with all the files in it, so pages from after the recovery target would become part of the tables.
 //!
-//! Files that the replaced data linked to are removed. Any others are only renamed, and a running server's stay.
+//! Files that the replaced data linked to are removed. Any others are only renamed, and a running server's stay. A
+//! former WAL directory is left alone: PostgreSQL does not read it, and it may hold segments that were never archived.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -27,9 +28,6 @@ impl Layout {
         markers: &Markers,
     ) -> Result<(), PgError> {
         self.exclude_shared(major);
-        for directory in self.wal_dirs.iter().filter(|wal| !tree::is_same(wal, &self.data_dir.join("pg_wal"))) {
-            remove(directory, &tree::entries_named(directory, ownership::is_wal)?)?;
-        }
         let restored = ownership::restored_tablespaces(&self.data_dir);
         for location in &self.tablespaces {
             remove(location, &unused_data(location, &restored, major)?)?;

@@ -204,3 +204,15 @@ async fn a_keep_data_method_loses_an_unlinked_tablespace_only_when_it_succeeds()
     assert_eq!(node.run(job).await, JobEnd::Done);
     assert!(names(&node.dir().join("ts")).is_empty());
 }
+
+#[tokio::test]
+async fn a_keep_data_method_that_links_another_wal_directory_keeps_the_former_one() {
+    let (node, job, _) = with_script_method().await;
+    let former = node.dir().join("former-wal");
+    move_and_link(&node.config.data_dir.join("pg_wal"), &former);
+    let before = names(&former);
+    let script = "set -e; cp -a $1/../former-wal $1/../new-wal; rm $1/pg_wal; ln -s ../new-wal $1/pg_wal";
+    use_keep_data_script(&node, script).await;
+    assert_eq!(node.run(job).await, JobEnd::Done);
+    assert_eq!(names(&former), before);
+}
