@@ -11,6 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use rustix::fs::Access;
 use tamada_model::PgMajor;
 
 use super::locations::Locations;
@@ -29,7 +30,7 @@ impl Layout {
     ) -> Result<(), PgError> {
         self.exclude_shared(major);
         let restored = ownership::restored_tablespaces(&self.data_dir);
-        for location in &self.tablespaces {
+        for location in self.tablespaces.iter().filter(|location| can_clear(location)) {
             remove(location, &unused_data(location, &restored, major)?)?;
         }
         self.set_aside_earlier_data(major, markers)?;
@@ -47,7 +48,8 @@ impl Layout {
         let in_use = ownership::restored_tablespaces(&self.data_dir);
         for location in Locations::load(markers).with_own_files() {
             let is_linked = self.tablespaces.contains(&tree::resolved(location));
-            if !is_linked && other_servers::using_tablespace(&self.data_dir, location, major).is_none() {
+            let is_shared = || other_servers::using_tablespace(&self.data_dir, location, major).is_some();
+            if !is_linked && !is_shared() && can_clear(location) {
                 unused_data(location, &in_use, major)?.iter().try_for_each(|data| set_aside(data))?;
             }
         }
@@ -82,6 +84,16 @@ pub(crate) fn set_aside_adopted(
         }
     }
     Ok(has_adopted)
+}
+
+/// A tablespace may have been moved off a disk that has become read-only, which must not make every restore fail. The
+/// replay cannot create a tablespace there either.
+fn can_clear(location: &Path) -> bool {
+    let access = rustix::fs::access(location, Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK);
+    if access.is_err() && tree::exists(location) {
+        tracing::warn!("cannot write in the tablespace location {}, so the files there stay", location.display());
+    }
+    access.is_ok()
 }
 
 /// The data in a location that none of the tablespaces leads to, by whatever path.

@@ -216,3 +216,17 @@ async fn a_keep_data_method_that_links_another_wal_directory_keeps_the_former_on
     assert_eq!(node.run(job).await, JobEnd::Done);
     assert_eq!(names(&former), before);
 }
+
+#[tokio::test]
+async fn a_keep_data_method_moves_a_tablespace_off_a_read_only_location() {
+    let (node, job, data) = with_script_method().await;
+    let set_mode = |mode| fs::set_permissions(node.dir().join("ts"), fs::Permissions::from_mode(mode)).unwrap();
+    let script = "set -e; mkdir $1/../new; cp -a $1/../ts/PG_* $1/../new; \
+                  for link in $1/pg_tblspc/*; do ln -sfn ../../new $link; done";
+    use_keep_data_script(&node, script).await;
+    set_mode(0o500);
+    let end = node.run(job).await;
+    set_mode(0o700);
+    assert_eq!(end, JobEnd::Done);
+    assert!(!names(&data).is_empty());
+}
