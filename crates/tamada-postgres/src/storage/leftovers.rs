@@ -29,6 +29,12 @@ impl Layout {
         markers: &Markers,
     ) -> Result<(), PgError> {
         self.exclude_shared(major);
+        // Links that cannot be read would make the restored tablespaces look unused.
+        tree::entries(&self.data_dir.join("pg_tblspc"))?;
+        let map = self.data_dir.join("tablespace_map");
+        if tree::exists(&map) {
+            fs::read(&map).map_err(PgError::file("reading", &map))?;
+        }
         let restored = ownership::restored_tablespaces(&self.data_dir);
         for location in self.tablespaces.iter().filter(|location| can_clear(location)) {
             remove(location, &unused_data(location, &restored, major)?)?;

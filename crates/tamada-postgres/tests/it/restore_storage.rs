@@ -230,3 +230,13 @@ async fn a_keep_data_method_moves_a_tablespace_off_a_read_only_location() {
     assert_eq!(end, JobEnd::Done);
     assert!(!names(&data).is_empty());
 }
+
+#[tokio::test]
+async fn no_tablespace_is_removed_if_the_restored_links_cannot_be_read() {
+    let (node, job, data) = with_script_method().await;
+    use_keep_data_script(&node, "chmod 0 $1/pg_tblspc").await;
+    let end = node.run(job).await;
+    fs::set_permissions(node.config.data_dir.join("pg_tblspc"), fs::Permissions::from_mode(0o700)).unwrap();
+    assert_ne!(end, JobEnd::Done);
+    assert!(data.exists());
+}
