@@ -59,6 +59,7 @@ impl Placement {
         check_data_dir(&config.data_dir, markers)?;
         let mut layout = Layout::survey(config, markers)?;
         layout.exclude_shared(major);
+        check_mount_points(&layout, &source.manifest)?;
         let survey = Survey { layout, recorded: Locations::load(markers), major };
         let in_backup = &source.manifest.tablespaces;
         let tablespaces: Vec<(String, PathBuf)> =
@@ -137,6 +138,19 @@ fn check_data_dir(data_dir: &Path, markers: &Markers) -> Result<(), PgError> {
     match in_the_way(data_dir).find(|directory| tree::entries(directory).is_err()) {
         Some(directory) => Err(PgError::Misconfigured(format!(
             "pgBackRest cannot restore beside {directory:?}, which is not readable: give it to the agent's user"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// A volume cannot be set aside. If the backup lacks its directory, pgBackRest deletes the files on it, and then fails
+/// to remove the mount point.
+fn check_mount_points(layout: &Layout, manifest: &Manifest) -> Result<(), PgError> {
+    let not_in_backup = layout.host_entries.difference(&manifest.entries);
+    match not_in_backup.map(|name| layout.data_dir.join(name)).find(|entry| tree::contains_mount_point(entry)) {
+        Some(entry) => Err(PgError::Misconfigured(format!(
+            "{entry:?} is or contains a mount point and is not in the backup, so pgBackRest would delete its files: \
+             unmount it for the restore"
         ))),
         None => Ok(()),
     }
