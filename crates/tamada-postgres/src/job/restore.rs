@@ -58,6 +58,12 @@ impl Postgres {
         }
         if let Some(exact) = self.plan_without_overshoot(plan, handle).await? {
             self.restore_and_pause(&exact, handle).await?;
+            if let Some(damage) = self.find_damage().await? {
+                tracing::warn!(
+                    "the replay has still {damage}: that command began before the target; to undo it, choose an \
+                     earlier time"
+                );
+            }
         }
         let RecoveryPoint { lsn, last_commit } = self.recovery_point().await?;
         let commit = last_commit.map_or(String::new(), |at| format!("; the last commit is from {}", at.utc()));

@@ -32,15 +32,7 @@ impl Postgres {
         handle: &JobHandle,
     ) -> Result<Option<RestorePlan>, PgError> {
         let RecoveryTarget::Time(time) = plan.target else { return Ok(None) };
-        let query =
-            async { self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?.query(CATALOG).await };
-        let results =
-            tokio::time::timeout(QUERY_TIMEOUT, query).await.map_err(|_| PgError::TimedOut(QUERY_TIMEOUT))??;
-        let damage = self.files(move |config| match results.as_slice() {
-            [databases, tablespaces] => Ok(damage(&config.data_dir, databases, tablespaces)),
-            _ => Err(PgError::Misconfigured("PostgreSQL did not list its databases and tablespaces".to_owned())),
-        });
-        let Some(damage) = damage.await? else { return Ok(None) };
+        let Some(damage) = self.find_damage().await? else { return Ok(None) };
         let paused_at = self.recovery_point().await?.lsn;
         let found = tokio::select! {
             found = self.last_transaction(plan, time, paused_at) => found,
@@ -55,6 +47,19 @@ impl Postgres {
         })?;
         tracing::warn!("the replay has {damage}, which was not committed at the target; restoring again, to {lsn}");
         Ok(Some(RestorePlan { target: RecoveryTarget::Lsn(lsn), ..plan.clone() }))
+    }
+
+    /// What the replay of a paused server has done to its directories, but not to its catalog.
+    pub(super) async fn find_damage(&self) -> Result<Option<String>, PgError> {
+        let query =
+            async { self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?.query(CATALOG).await };
+        let results =
+            tokio::time::timeout(QUERY_TIMEOUT, query).await.map_err(|_| PgError::TimedOut(QUERY_TIMEOUT))??;
+        self.files(move |config| match results.as_slice() {
+            [databases, tablespaces] => Ok(damage(&config.data_dir, databases, tablespaces)),
+            _ => Err(PgError::Misconfigured("PostgreSQL did not list its databases and tablespaces".to_owned())),
+        })
+        .await
     }
 }
 
