@@ -141,8 +141,11 @@ impl Postgres {
         done
     }
 
-    /// Only the replay shows every tablespace that the WAL creates. If it has adopted old files in a location that this
-    /// member did not know, they are set aside and the restore is repeated. That happens once for each location.
+    /// Only the replay shows every tablespace that the WAL creates. Old files that it has adopted in an unknown location
+    /// are set aside, and a location that has been removed is created. Each happens once for a location.
+    ///
+    /// The restore is then repeated. A replay that merely continued would go back to its last restartpoint, and could
+    /// not drop a tablespace again whose location a later one has filled.
     async fn restore_until_clean(
         &self,
         tool: &PgBackRestConfig,
@@ -151,6 +154,7 @@ impl Postgres {
         handle: &JobHandle,
     ) -> Result<(), PgError> {
         let (mut clean, major) = (placement.clean.clone(), self.0.program_version.major());
+        let mut created = BTreeSet::new();
         loop {
             self.restore(tool, plan, &placement, handle).await?;
             let (history, name) = (missing_history.clone(), history::file_name(plan.timeline));
@@ -173,11 +177,25 @@ impl Postgres {
             let checked = self.files(move |config| {
                 Ok((leftovers::set_aside_adopted(&config.data_dir, &mut clean, began, major)?, clean))
             });
-            match checked.await? {
-                (true, now_clean) => clean = now_clean,
-                (false, _) => return replayed,
+            let has_adopted;
+            (has_adopted, clean) = checked.await?;
+            let (log, code) = replayed?;
+            if let Some(location) = log.missing_directory().filter(|location| created.insert(location.clone())) {
+                tracing::warn!(
+                    "creating {}, which the replay needs for a tablespace; restoring again",
+                    location.display()
+                );
+                self.files(move |_| create_directory(&location)).await?;
+            } else if has_adopted {
+                tracing::warn!("the replay has found files of other data in a tablespace location; restoring again");
+            } else if code == 0 && log.end == Some(RecoveryEnd::AtTarget) {
+                return Ok(());
+            } else {
+                let exited =
+                    || format!("PostgreSQL exited with code {code} before it reached the target {}", plan.target);
+                let why = self.explain_recovery(&log, handle).await.unwrap_or_else(exited);
+                return Err(PgError::Misconfigured(format!("{why}; the restored data is kept")));
             }
-            tracing::warn!("the replay has found files of other data in a tablespace location; restoring again");
         }
     }
 
@@ -199,35 +217,23 @@ impl Postgres {
         Ok(())
     }
 
-    /// The replay fails at a `CREATE TABLESPACE` whose location has been removed since. The directory is then created,
-    /// as pgBackRest creates those of the backup, and the replay continues.
-    async fn replay(&self, tool: &PgBackRestConfig, plan: &RestorePlan, handle: &JobHandle) -> Result<(), PgError> {
+    /// Returns the server's log and its exit code.
+    async fn replay(
+        &self,
+        tool: &PgBackRestConfig,
+        plan: &RestorePlan,
+        handle: &JobHandle,
+    ) -> Result<(RecoveryLog, i32), PgError> {
         self.enter_state(State::Starting, handle);
-        let mut created = BTreeSet::new();
-        loop {
-            let parameters = self.prepare(&self.config(), Role::Replica).await?;
-            let mut command = child::command(&self.tools().path(Tool::Postgres));
-            command.arg("-D").arg(self.data_dir()).arg(format!("--config-file={}", self.conf_path().display()));
-            command.args(controlled::command_line(&parameters)).args(recovery_log::SERVER_OPTIONS).args(NO_CLIENTS);
-            command.args(recovery_options(tool, plan, &self.data_dir(), "shutdown"));
-            let exit = self.run_tool("replaying the archived WAL", command, &handle.cancel, |_| {}).await?;
-
-            let mut log = RecoveryLog { target: Some(plan.target.to_string()), ..RecoveryLog::default() };
-            exit.last_lines.iter().for_each(|line| log.read_line(line));
-            if let Some(location) = log.missing_directory().filter(|location| created.insert(location.clone())) {
-                tracing::info!("creating {}, which the replay needs for a tablespace", location.display());
-                self.files(move |_| create_directory(&location)).await?;
-                continue;
-            }
-            let why = match self.explain_recovery(&log, handle).await {
-                _ if exit.is_success() && log.end == Some(RecoveryEnd::AtTarget) => return Ok(()),
-                Some(why) => why,
-                None => {
-                    format!("PostgreSQL exited with code {} before it reached the target {}", exit.code, plan.target)
-                }
-            };
-            return Err(PgError::Misconfigured(format!("{why}; the restored data is kept")));
-        }
+        let parameters = self.prepare(&self.config(), Role::Replica).await?;
+        let mut command = child::command(&self.tools().path(Tool::Postgres));
+        command.arg("-D").arg(self.data_dir()).arg(format!("--config-file={}", self.conf_path().display()));
+        command.args(controlled::command_line(&parameters)).args(recovery_log::SERVER_OPTIONS).args(NO_CLIENTS);
+        command.args(recovery_options(tool, plan, &self.data_dir(), "shutdown"));
+        let exit = self.run_tool("replaying the archived WAL", command, &handle.cancel, |_| {}).await?;
+        let mut log = RecoveryLog { target: Some(plan.target.to_string()), ..RecoveryLog::default() };
+        exit.last_lines.iter().for_each(|line| log.read_line(line));
+        Ok((log, exit.code))
     }
 
     async fn start_paused(

@@ -70,6 +70,8 @@ async fn later_pages_are_gone_and_the_hosts_layout_stays() {
     write(data_dir.join("log/today"), "old");
     pgbackrest(&node, "backup");
     drop_tablespace(&node, "first").await;
+    create_tablespace(&node, "brief", &dir.join("later")).await;
+    drop_tablespace(&node, "brief").await;
     for (name, location) in [("second", "reused"), ("later", "later"), ("dropped", "dropped")] {
         create_tablespace(&node, name, &dir.join(location)).await;
     }
@@ -101,6 +103,7 @@ async fn later_pages_are_gone_and_the_hosts_layout_stays() {
         .for_each(|name| assert_eq!(fs::read_link(data_dir.join(name)).unwrap(), dir.join(format!("linked-{name}"))));
     files.iter().for_each(|file| assert_eq!(fs::read_to_string(dir.join(file)).unwrap(), "the host's", "{file}"));
     assert_eq!(fs::read_link(data_dir.join("pg_tblspc").join(&oid)).unwrap(), dir.join("new"));
+    assert_eq!(names(&data_dir.join("pg_tblspc")).len(), tables.len());
     assert!(names(&dir.join("abandoned")).is_empty() && !dir.join("old").exists());
     assert!(!dir.join("linked-pg_wal/00000001000000FF00000000").exists());
 }
