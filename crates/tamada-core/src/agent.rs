@@ -384,6 +384,7 @@ impl Agent {
                 let was_unreachable = self.dcs.unreachable_since.take().is_some();
                 self.update_failsafe_members(&fact, was_unreachable || was_long_ago, now);
                 let fact = self.apply_failsafe_grant(fact, sent_at, now);
+                self.track_unseen_lease(&fact, &postgres, now);
                 self.update_from_cluster(&fact, now);
                 DcsRead::Fresh { at: sent_at, fact }
             }
@@ -491,6 +492,10 @@ impl Agent {
                 effects.push(Effect::LogStatus(status_message));
             }
         }
+        // A point-in-time recovery takes the lock without a race, and so without asking the holder.
+        let won =
+            self.cluster().filter(|cluster| decision.reason == Reason::LockIsFree && cluster.active_pitr().is_none());
+        effects.extend(won.and_then(|cluster| cluster.lost_lock.clone()).map(Effect::DismissLostLock));
         self.status.reason = Some(decision.reason);
         self.status.changed = changed;
         self.stage = Stage::Acting(Box::new(Acting {

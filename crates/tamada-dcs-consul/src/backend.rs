@@ -29,8 +29,6 @@ pub struct Consul {
     pub(crate) sessions: Sessions,
     pub(crate) service: Service,
     pub(crate) memory: Mutex<Memory>,
-    /// The value that the agent last gave for its member key, whether or not Consul has it.
-    pub(crate) member_record: Mutex<Option<tamada_model::Member>>,
     /// The index of the leader key for which a release was last sent.
     pub(crate) released: AtomicU64,
     pub(crate) consistency: Mutex<ConsulConsistency>,
@@ -51,7 +49,6 @@ impl Consul {
             sessions: Sessions::new(format!("{}-{}", config.scope, scope.name), config.checks.clone()),
             service: Service::new(&config.scope, &scope.name, config.service.clone()),
             memory: Mutex::default(),
-            member_record: Mutex::default(),
             released: AtomicU64::new(0),
             consistency: Mutex::new(config.consistency),
             times: Mutex::new(scope.timeouts),
@@ -73,6 +70,10 @@ impl KvBackend for Consul {
 
     fn local(&self) -> &LocalState {
         &self.local
+    }
+
+    fn timeouts(&self) -> DcsTimeouts {
+        self.times()
     }
 
     fn set_times(&self, times: DcsTimeouts) {

@@ -15,13 +15,7 @@ impl KeyOps for Consul {
     /// Every read is consistent. A cheaper one could not be checked against this client's own deletions, for which
     /// Consul returns no index.
     async fn list(&self, _: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
-        Ok(self
-            .read_tree(&mut false, deadline)
-            .await?
-            .entries
-            .into_iter()
-            .filter_map(|entry| self.item(entry))
-            .collect())
+        Ok(self.read_tree(deadline).await?.entries.into_iter().filter_map(|entry| self.item(entry)).collect())
     }
 
     async fn get(&self, key: &str, deadline: Deadline) -> Result<Option<Item>, DcsError> {

@@ -8,17 +8,17 @@ use std::sync::atomic::Ordering;
 
 use tamada_dcs_port::kv::LockOps;
 use tamada_dcs_port::local_state::PendingWrites;
-use tamada_dcs_port::{DcsError, Grant, LockResult, WriteResult};
+use tamada_dcs_port::{DcsError, Grant, LockResult, Reset, WriteResult, interrupted};
 use tamada_model::ShutdownPosition;
-use tamada_net::clock::{Deadline, mono};
-use tamada_wire::keys::{LEADER, STATUS, parse_status, status_json};
+use tamada_net::clock::Deadline;
+use tamada_wire::keys::{LEADER, RENEWAL, STATUS, parse_status, status_json};
 use tracing::warn;
 
-use crate::api::RequestError;
+use crate::api::{NAME, RequestError};
 use crate::backend::Consul;
 use crate::locked;
 use crate::session::Session;
-use crate::store::{Entry, version};
+use crate::store::{Entry, Listing, version};
 use crate::txn::{Commit, Outcome, Txn};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,35 +29,34 @@ enum Intent {
 }
 
 impl LockOps for Consul {
-    async fn acquire(&self, deadline: Deadline) -> LockResult {
-        self.lock(Intent::Acquire, &mut PendingWrites::default(), deadline).await
+    async fn acquire(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.lock(Intent::Acquire, pending, deadline).await
     }
 
     async fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
         self.lock(Intent::Renew, pending, deadline).await
     }
 
-    async fn take(&self, deadline: Deadline) -> LockResult {
-        self.lock(Intent::Take, &mut PendingWrites::default(), deadline).await
+    async fn take(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.lock(Intent::Take, pending, deadline).await
     }
 
-    async fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> WriteResult {
-        locked(&self.memory).lock_released();
+    async fn release(&self, last: Option<ShutdownPosition>, renewal: &str, deadline: Deadline) -> WriteResult {
         let mut has_written = false;
-        let result = self.delete_lock(last, &mut has_written, deadline).await;
+        let result = self.delete_lock(last, renewal, &mut has_written, deadline).await;
         result.unwrap_or_else(|error| error.after_write(has_written).into_result())
+    }
+
+    fn last_reset(&self) -> Reset {
+        locked(&self.memory).reset
     }
 }
 
 impl Consul {
     async fn lock(&self, intent: Intent, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        let (started, mut has_written) = (mono(), false);
+        let mut has_written = false;
         match self.hold(intent, pending, &mut has_written, deadline).await {
-            Ok(Some(grant)) => {
-                locked(&self.memory)
-                    .lock_granted(self.local.me().as_str(), started + grant.ttl.min(self.times().lock_ttl));
-                WriteResult::Done(grant)
-            }
+            Ok(Some(grant)) => WriteResult::Done(grant),
             Ok(None) => WriteResult::Conflict,
             Err(error) => error.after_write(has_written).into_result(),
         }
@@ -72,14 +71,13 @@ impl Consul {
         has_written: &mut bool,
         deadline: Deadline,
     ) -> Result<Option<Grant>, RequestError> {
-        let key = self.key(LEADER);
+        let (key, reset) = (self.key(LEADER), self.last_reset());
         loop {
-            let tree = self.read_tree(has_written, deadline).await?;
+            let tree = self.read_tree_since(reset, deadline).await?;
             let found = tree.find(&key);
             if intent != Intent::Take && found.is_some_and(|entry| !self.names_me(entry)) {
                 return Ok(None);
             }
-            locked(&self.memory).check_restored_lock(mono())?;
             let session = self.sessions.get(&self.api, self.times(), deadline).await?;
             let own = found.filter(|entry| self.names_me(entry) && entry.session.as_ref() == Some(&session.id));
             if intent == Intent::Acquire && found.is_some() && own.is_none() {
@@ -107,14 +105,20 @@ impl Consul {
             if !self.renew_session(&session, deadline).await? {
                 continue;
             }
-            if self.write_pending(&held, pending, has_written, deadline).await {
+            if self.write_pending(&held, pending, has_written, deadline).await? {
                 return Ok(Some(Grant { version: version(held.index), ttl: session.lifetime }));
             }
         }
     }
 
+    /// Fails after a restore, because the leader key in the new data cannot be trusted yet.
+    async fn read_tree_since(&self, reset: Reset, deadline: Deadline) -> Result<Listing, RequestError> {
+        let tree = self.read_tree(deadline).await?;
+        if self.last_reset() == reset { Ok(tree) } else { Err(RequestError::unreachable(interrupted(NAME))) }
+    }
+
     /// Replaces the key as it was `found`, in one transaction, so that the lock is never free meanwhile.
-    pub(crate) async fn write_lock(
+    async fn write_lock(
         &self,
         found: Option<&Entry>,
         session: &Session,
@@ -125,31 +129,31 @@ impl Consul {
         self.commit_under(session, txn, deadline).await
     }
 
-    /// Writes `/status` and `/failsafe`, and returns false if the lock is no longer `held`. Any other failure must not
-    /// cost the leader its lock, so the write gets only half of the remaining time.
+    /// Returns false if the lock is no longer `held`. A refusal of the keys must not cost the leader its lock.
     async fn write_pending(
         &self,
         held: &Entry,
         pending: &mut PendingWrites,
         has_written: &mut bool,
         deadline: Deadline,
-    ) -> bool {
-        if pending.is_empty() {
-            return true;
-        }
-        let txn = Txn::default().if_unchanged(&held.key, Some(held));
-        let txn = pending.values().fold(txn, |txn, (key, value)| txn.set(&self.key(key), value));
-        match self.api.commit(txn, Deadline::after(deadline.left() / 2)).await {
-            Ok(commit) => {
-                *has_written |= commit.maybe_applied();
-                matches!(commit.outcome, Outcome::Applied(_))
+    ) -> Result<bool, RequestError> {
+        while pending.values().next().is_some() {
+            let txn = Txn::default().if_unchanged(&held.key, Some(held));
+            let txn = pending.values().fold(txn, |txn, (key, value)| txn.set(&self.key(key), value));
+            match self.api.commit(txn, deadline).await {
+                Ok(commit) => {
+                    *has_written |= commit.maybe_applied();
+                    return Ok(matches!(commit.outcome, Outcome::Applied(_)));
+                }
+                Err(RequestError::NotApplied(DcsError::Refused(reason))) => {
+                    self.local.log_status_not_written(&reason);
+                    pending.shrink();
+                }
+                // The session has been renewed.
+                Err(error) => return Err(error.after_write(true)),
             }
-            Err(error) => {
-                self.local.log_status_not_written(&DcsError::from(error).to_string());
-                pending.clear();
-                true
-            }
         }
+        Ok(true)
     }
 
     /// Writes `/status` and deletes the key in one transaction, so that a member that sees the lock free also sees the
@@ -160,19 +164,20 @@ impl Consul {
     async fn delete_lock(
         &self,
         last: Option<ShutdownPosition>,
+        renewal: &str,
         has_written: &mut bool,
         deadline: Deadline,
     ) -> Result<WriteResult, RequestError> {
         let (key, status_key) = (self.key(LEADER), self.key(STATUS));
-        let mut deleted = None;
+        let (mut deleted, reset) = (None, self.last_reset());
         loop {
-            let tree = self.read_tree(has_written, deadline).await?;
+            let tree = self.read_tree_since(reset, deadline).await?;
             let (found, status) = (tree.find(&key), tree.find(&status_key));
             let mut txn = Txn::default().if_unchanged(&key, found);
             match (found, last) {
                 (Some(entry), _) if self.names_me(entry) => {
                     self.released.store(entry.index, Ordering::Relaxed);
-                    txn = txn.delete(&key);
+                    txn = txn.delete(&key).set(&self.key(RENEWAL), renewal);
                 }
                 (None, Some(_)) if deleted.is_none() => txn = txn.if_unchanged(&status_key, status),
                 (Some(_) | None, _) => break,

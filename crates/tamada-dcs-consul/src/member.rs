@@ -9,7 +9,6 @@ use tamada_wire::keys::member_key;
 
 use crate::api::RequestError;
 use crate::backend::Consul;
-use crate::locked;
 use crate::session::Session;
 use crate::store::{index, version};
 use crate::txn::{Commit, Outcome, Txn};
@@ -26,14 +25,12 @@ impl MemberOps for Consul {
         expected: Option<&Item>,
         deadline: Deadline,
     ) -> WriteResult<Published> {
-        *locked(&self.member_record) = Some(record.clone());
         let service = self.service.converge(&self.api, record, self.times(), deadline);
         let (published, ()) = tokio::join!(self.publish(value, unchanged, expected, deadline), service);
         published.unwrap_or_else(RequestError::into_result)
     }
 
     async fn delete_member(&self, deadline: Deadline) -> WriteResult {
-        *locked(&self.member_record) = None;
         self.write_unconditionally(Txn::default().delete(&self.key(&member_key(self.local.me()))), deadline).await
     }
 }

@@ -7,6 +7,7 @@ use tamada_dcs_port::DcsError;
 use tamada_dcs_port::kv::WatchOps;
 use tamada_dcs_port::notify::{ChangeSender, KeyEvent};
 use tamada_net::clock::Deadline;
+use tamada_wire::keys::RENEWAL;
 use tracing::debug;
 
 use crate::backend::Consul;
@@ -33,6 +34,9 @@ impl Consul {
             let wait = self.times().retry_timeout.clamp(SHORTEST_WAIT, LONGEST_WAIT);
             let consistency = *locked(&self.consistency);
             let present = self.api.read_after(range, &previous, consistency, wait).await?;
+            if let Some(renewal) = present.find(&self.key(RENEWAL)) {
+                sender.saw_renewal(&renewal.value);
+            }
             let events = events(&previous, &present);
             sender.handle_relative(
                 &self.local,

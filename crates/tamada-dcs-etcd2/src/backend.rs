@@ -6,12 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tamada_dcs_http::etcd::http_options;
-use tamada_dcs_http::etcd::known_lock::KnownLock;
-use tamada_dcs_http::etcd::stale_response::Reset;
 use tamada_dcs_port::DcsError;
 use tamada_dcs_port::kv::{KvBackend, KvDcs};
 use tamada_dcs_port::local_state::LocalState;
-use tamada_model::{DcsConfig, DcsScope, DcsTimeouts, Etcd2Config, KeyVersion, Member, Mono};
+use tamada_model::{DcsConfig, DcsScope, DcsTimeouts, Etcd2Config, KeyVersion, Mono};
 use tamada_net::dns::Dns;
 use tamada_net::tls::TlsClient;
 
@@ -22,21 +20,16 @@ use crate::locked;
 pub struct Etcd2 {
     pub(crate) client: Arc<Client>,
     pub(crate) local: LocalState,
-    /// The versions that this client last gave to `/leader`, `/status` and `/failsafe`. They save a read before the
-    /// next compare-and-swap; a wrong one costs a round trip.
+    /// The versions that this client last gave to `/leader` and the keys that it writes with it. They save a read
+    /// before the next compare-and-swap; a wrong one costs a round trip.
     pub(crate) versions: Mutex<BTreeMap<&'static str, KeyVersion>>,
     /// A lock with this member's name may have been written by this process, and not by another with the same name.
     pub(crate) may_hold_lock: AtomicBool,
-    pub(crate) known_lock: Mutex<KnownLock>,
-    /// The reset after which a read has shown only the restored leader key, and no renewal of it.
-    pub(crate) restored_lock: Mutex<Option<Reset>>,
     pub(crate) member: Mutex<MemberKey>,
 }
 
 #[derive(Default)]
 pub(crate) struct MemberKey {
-    /// The record that the agent last gave, whether or not etcd has it.
-    pub record: Option<Member>,
     /// When the last successful write was sent, and its ttl.
     pub written: Option<(Mono, Duration)>,
 }
@@ -58,8 +51,6 @@ impl Etcd2 {
             local: LocalState::new(scope),
             versions: Mutex::default(),
             may_hold_lock: AtomicBool::new(false),
-            known_lock: Mutex::default(),
-            restored_lock: Mutex::default(),
             member: Mutex::default(),
         }))
     }
@@ -75,6 +66,10 @@ impl KvBackend for Etcd2 {
 
     fn local(&self) -> &LocalState {
         &self.local
+    }
+
+    fn timeouts(&self) -> DcsTimeouts {
+        self.client.times()
     }
 
     fn set_times(&self, times: DcsTimeouts) {

@@ -6,11 +6,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use tamada_dcs_http::etcd::LoginSettings;
 use tamada_dcs_http::etcd::stale_response::{
-    self, Consistency, EndpointSource, Reset, ResponseContext, ResponseFilter, ResponseHeader, Seen,
+    self, Consistency, EndpointSource, ResponseContext, ResponseFilter, ResponseHeader, Seen,
 };
 use tamada_dcs_http::header::AUTHORIZATION;
 use tamada_dcs_http::{Deadline, Endpoint, Error, HeaderValue, Options, Repeat, Request, Response, Verdict};
-use tamada_dcs_port::{DcsError, WriteResult};
+use tamada_dcs_port::{DcsError, Reset, WriteResult};
 use tamada_model::{DcsTimeouts, Etcd2Config, Secret};
 use tamada_net::clock::mono;
 use tamada_net::dns::Dns;
@@ -92,7 +92,7 @@ impl Client {
         locked(&self.filter).seen()
     }
 
-    pub fn last_reset(&self) -> Option<Reset> {
+    pub fn last_reset(&self) -> Reset {
         locked(&self.filter).last_reset()
     }
 

@@ -6,7 +6,6 @@ use tamada_dcs_port::local_state::Published;
 use tamada_dcs_port::{DcsError, Freshness, WriteResult};
 use tamada_model::{KeyVersion, Member};
 use tamada_net::clock::mono;
-use tamada_wire::keys::LEADER;
 
 use crate::backend::MemberKey;
 use crate::reply::{Outcome, version};
@@ -14,20 +13,7 @@ use crate::{Etcd2, locked, request};
 
 impl KeyOps for Etcd2 {
     async fn list(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
-        let items = loop {
-            let epoch = self.client.seen().epoch;
-            self.recover_lock(deadline).await?;
-            let items = self.read_tree(freshness, deadline).await;
-            if self.client.seen().epoch == epoch {
-                break items?;
-            }
-        };
-        let leader = items.iter().find(|item| item.key == LEADER);
-        if let Some(lock) = leader {
-            self.saw_lock(lock);
-        }
-        locked(&self.known_lock).saw(&self.local, leader.map(|item| &item.value[..]));
-        Ok(items)
+        self.read_tree(freshness, deadline).await
     }
 
     async fn get(&self, key: &str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
@@ -69,7 +55,7 @@ impl KeyOps for Etcd2 {
 impl MemberOps for Etcd2 {
     async fn touch(
         &self,
-        record: &Member,
+        _: &Member,
         value: &str,
         unchanged: Option<Published>,
         expected: Option<&Item>,
@@ -77,8 +63,7 @@ impl MemberOps for Etcd2 {
     ) -> WriteResult<Published> {
         let (now, ttl, interval) = (mono(), self.ttl(), self.client.times().member_renewal_interval());
         let is_recent = {
-            let mut member = locked(&self.member);
-            member.record = Some(record.clone());
+            let member = locked(&self.member);
             member.written.is_some_and(|(at, written_ttl)| written_ttl == ttl && now.since(at) < interval)
         };
         if let Some(published) = unchanged.filter(|_| is_recent) {

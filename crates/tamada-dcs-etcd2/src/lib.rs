@@ -10,7 +10,6 @@ mod keys;
 mod lock;
 mod reply;
 mod request;
-mod restore;
 mod topology;
 mod watch;
 

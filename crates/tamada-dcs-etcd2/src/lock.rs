@@ -9,10 +9,9 @@ use std::sync::atomic::Ordering;
 use tamada_dcs_http::Deadline;
 use tamada_dcs_port::kv::{Item, KeyOps, LockOps, Precondition};
 use tamada_dcs_port::local_state::PendingWrites;
-use tamada_dcs_port::{Freshness, Grant, LockResult, WriteResult};
+use tamada_dcs_port::{DcsError, Freshness, Grant, LockResult, Reset, WriteResult};
 use tamada_model::ShutdownPosition;
-use tamada_net::clock::mono;
-use tamada_wire::keys::{LEADER, STATUS, parse_status, status_json};
+use tamada_wire::keys::{LEADER, RENEWAL, STATUS, parse_status, status_json};
 
 use crate::client::CallError;
 use crate::reply::{Outcome, version};
@@ -21,7 +20,7 @@ use crate::{Etcd2, locked};
 
 /// Which existing lock a write may replace.
 #[derive(Clone, Copy)]
-pub enum Replace {
+enum Replace {
     /// One that this process has written.
     OwnProcess,
     OwnName,
@@ -29,32 +28,25 @@ pub enum Replace {
 }
 
 impl LockOps for Etcd2 {
-    async fn acquire(&self, deadline: Deadline) -> LockResult {
-        self.lock(Replace::OwnProcess, deadline).await
+    async fn acquire(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.lock(Replace::OwnProcess, pending, deadline).await
     }
 
-    /// The other keys follow the lock, so that only its holder writes them.
     async fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        let lease_end = Deadline::after(self.ttl());
-        let result = self.lock(Replace::OwnName, deadline).await;
-        if let WriteResult::Done(_) = result {
-            let limit = half_of(deadline.min(lease_end));
-            let writes = pending.values().map(|(key, value)| self.publish(key, value, limit));
-            if futures_util::future::join_all(writes).await.contains(&false) {
-                pending.clear();
-            }
-        }
-        result
+        self.lock(Replace::OwnName, pending, deadline).await
     }
 
-    async fn take(&self, deadline: Deadline) -> LockResult {
-        self.lock(Replace::Any, deadline).await
+    async fn take(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.lock(Replace::Any, pending, deadline).await
+    }
+
+    fn last_reset(&self) -> Reset {
+        self.client.last_reset()
     }
 
     /// Writes `/status` first, so that a member that sees the lock free also sees the final LSN. `/status` is also
     /// written if the lock has expired and there is no new leader.
-    async fn release(&self, mut last: Option<ShutdownPosition>, deadline: Deadline) -> WriteResult {
-        self.local.set_leading(false);
+    async fn release(&self, mut last: Option<ShutdownPosition>, renewal: &str, deadline: Deadline) -> WriteResult {
         locked(&self.versions).clear();
         let mut maybe_deleted = false;
         loop {
@@ -78,6 +70,8 @@ impl LockOps for Etcd2 {
                 self.may_hold_lock.store(false, Ordering::Relaxed);
                 return if maybe_deleted { WriteResult::Done(version(0)) } else { WriteResult::Conflict };
             };
+            // Without this record the other members wait for the lease, which is no reason to keep the lock.
+            self.put(RENEWAL, renewal.to_owned(), Precondition::unchanged(find(RENEWAL)), half_of(deadline)).await;
             let compare = Compare { precondition: &Precondition::unchanged(Some(lock)), value: Some(&lock.value) };
             match self.client.call(request::delete(&self.local.keys.key(LEADER), compare), deadline).await {
                 Ok(reply) if matches!(reply.outcome, Outcome::Event(_)) => {
@@ -92,19 +86,30 @@ impl LockOps for Etcd2 {
 }
 
 impl Etcd2 {
-    async fn lock(&self, replace: Replace, deadline: Deadline) -> LockResult {
-        if let Err(error) = self.recover_lock(deadline).await {
-            return error.into_result(false);
+    /// The other keys follow the lock, so that only its holder writes them.
+    async fn lock(&self, replace: Replace, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        let limit = deadline.min(Deadline::after(self.ttl()));
+        let result = self.write_lock(replace, deadline).await;
+        let WriteResult::Done(_) = result else { return result };
+        let writes = pending.values().map(async |(key, value)| {
+            (key, self.publish(key, value, if key == RENEWAL { limit } else { half_of(limit) }).await)
+        });
+        for (key, written) in futures_util::future::join_all(writes).await {
+            match written {
+                Ok(()) => {}
+                Err(DcsError::Unreachable(reason)) if key == RENEWAL => return WriteResult::Indeterminate(reason),
+                Err(error) => {
+                    self.local.log_status_not_written(&error.to_string());
+                    pending.clear_status();
+                }
+            }
         }
-        match self.check_restored_lock() {
-            Ok(()) => self.write_lock(replace, deadline).await,
-            Err(error) => WriteResult::Failed(error),
-        }
+        result
     }
 
     /// `Done` only for a write of this call, whose ttl has therefore started after the call did.
-    pub(crate) async fn write_lock(&self, replace: Replace, deadline: Deadline) -> LockResult {
-        let (key, name, ttl, started) = (self.local.keys.key(LEADER), self.local.name(), self.ttl(), mono());
+    async fn write_lock(&self, replace: Replace, deadline: Deadline) -> LockResult {
+        let (key, name, ttl) = (self.local.keys.key(LEADER), self.local.name(), self.ttl());
         let last_written = locked(&self.versions).remove(LEADER);
         let mut expected = match (last_written, replace) {
             (Some(version), _) => Some(Item { key: LEADER.into(), value: name.clone(), version, session: None }),
@@ -128,7 +133,6 @@ impl Etcd2 {
                 Ok(reply) if is_applied => {
                     let version = version(reply.outcome.index());
                     locked(&self.versions).insert(LEADER, version.clone());
-                    locked(&self.known_lock).acquired(&self.local, started + ttl);
                     return WriteResult::Done(Grant { version, ttl });
                 }
                 Ok(_) => {}
@@ -150,30 +154,25 @@ impl Etcd2 {
         }
     }
 
-    /// Overwrites a key of the leader, and returns whether that has succeeded. The write compares the key's index, so
-    /// that it cannot overwrite a later leader's value if it arrives late.
-    async fn publish(&self, key: &'static str, value: String, deadline: Deadline) -> bool {
+    /// Overwrites a key of the leader. The write compares the key's index, so that it cannot overwrite a later leader's
+    /// value if it arrives late.
+    async fn publish(&self, key: &'static str, value: String, deadline: Deadline) -> Result<(), DcsError> {
         let mut last_written = locked(&self.versions).remove(key);
-        let reason = loop {
+        loop {
             let precondition = match last_written.take() {
                 Some(version) => Precondition::Version(version),
-                None => match self.get(key, deadline).await {
-                    Ok(found) => Precondition::unchanged(found.as_ref()),
-                    Err(error) => break error.to_string(),
-                },
+                None => Precondition::unchanged(self.get(key, deadline).await?.as_ref()),
             };
             match self.put(key, value.clone(), precondition, deadline).await {
                 WriteResult::Done(version) => {
                     locked(&self.versions).insert(key, version);
-                    return true;
+                    return Ok(());
                 }
                 WriteResult::Conflict => {}
-                WriteResult::Indeterminate(reason) => break reason,
-                WriteResult::Failed(error) => break error.to_string(),
+                WriteResult::Indeterminate(reason) => return Err(DcsError::Unreachable(reason)),
+                WriteResult::Failed(error) => return Err(error),
             }
-        };
-        self.local.log_status_not_written(&reason);
-        false
+        }
     }
 }
 

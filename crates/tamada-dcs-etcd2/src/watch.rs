@@ -8,7 +8,7 @@ use tamada_dcs_http::{Deadline, Verdict};
 use tamada_dcs_port::DcsError;
 use tamada_dcs_port::kv::WatchOps;
 use tamada_dcs_port::notify::{ChangeSender, KeyEvent};
-use tamada_wire::keys::LEADER;
+use tamada_wire::keys::{LEADER, RENEWAL};
 use tracing::debug;
 
 use crate::reply::{self, Outcome};
@@ -75,6 +75,9 @@ impl Etcd2 {
             (true, true) => KeyEvent::Changed,
         };
         let is_renewal = self.local.keys.relative(key) == Some(LEADER) && node["value"] == previous["value"];
+        if let (Some(RENEWAL), Some(value)) = (self.local.keys.relative(key), node["value"].as_str()) {
+            sender.saw_renewal(value.as_bytes());
+        }
         if node["dir"] == true {
             // A directory is deleted with all its keys in one event.
             self.local.forget_published();

@@ -1,7 +1,6 @@
 //! What the clients of etcd's v2 and v3 APIs share: settings, SRV discovery, and the handling of stale or restored data.
 
 pub mod discovery;
-pub mod known_lock;
 pub mod stale_response;
 
 use tamada_model::Etcd3Config;

@@ -13,15 +13,26 @@ use tamada_model::document::scalar_text;
 use tamada_model::{Document, KeyVersion};
 use tamada_wire::json;
 use tamada_wire::keys::{
-    CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, PITR, STATUS, SYNC, parse_status, status_json,
+    CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, PITR, RENEWAL, STATUS, SYNC, parse_status, status_json,
 };
 
 use crate::names::Place;
 use crate::object::Object;
 
 /// All keys except the lock and the member keys.
-pub const KEYS: [&str; 10] =
-    [INITIALIZE, CONFIG, HISTORY, PITR, AuxiliaryKey::PgBouncer.name(), DUPLICATES, STATUS, FAILSAFE, FAILOVER, SYNC];
+pub const KEYS: [&str; 11] = [
+    INITIALIZE,
+    CONFIG,
+    HISTORY,
+    PITR,
+    AuxiliaryKey::PgBouncer.name(),
+    DUPLICATES,
+    STATUS,
+    FAILSAFE,
+    RENEWAL,
+    FAILOVER,
+    SYNC,
+];
 
 const OWN_STATUS: &str = "tamada-status";
 const OWN_SYNC: &str = "tamada-sync";
@@ -38,7 +49,7 @@ pub type Patch = Document;
 
 pub fn place(key: &str) -> Place {
     match key {
-        STATUS | FAILSAFE => Place::Leader,
+        STATUS | FAILSAFE | RENEWAL => Place::Leader,
         FAILOVER => Place::Failover,
         SYNC => Place::Sync,
         _ => Place::Config,

@@ -106,17 +106,10 @@ impl Kubernetes {
         let (name, now) = (self.names.object(Place::Leader), mono());
         let leader = state.objects.get(&name).map(AsRef::as_ref);
         let age = leader.zip(date).and_then(|(leader, date)| self.age(leader, date)).unwrap_or_default();
-        let sighting = Sighting { now, me: &self.me, default_ttl: state.times.ttl, age };
+        let sighting = Sighting { now, default_ttl: state.times.ttl, age };
         // `tamadactl remove` causes the loss itself.
         if state.lock.observe(leader, sighting) && !self.me.is_empty() {
-            let consequence = state.lock.held(now).map_or("the lock is free".to_owned(), |lock| {
-                format!(
-                    "{} keeps the lock for up to {:.0} s",
-                    lock.record.holder,
-                    now.until(lock.expires_at).as_secs_f64()
-                )
-            });
-            warn!("{}/{name} was deleted or restored from a backup; {consequence}", self.names.resource);
+            warn!("{}/{name} was deleted or restored from a backup", self.names.resource);
         }
         self.updated.notify_one();
     }
@@ -151,6 +144,10 @@ impl KvBackend for Kubernetes {
 
     fn local(&self) -> &LocalState {
         &self.local
+    }
+
+    fn timeouts(&self) -> DcsTimeouts {
+        self.state().times
     }
 
     fn set_times(&self, times: DcsTimeouts) {

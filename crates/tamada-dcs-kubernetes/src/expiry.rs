@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use tamada_dcs_port::Reset;
 use tamada_model::{KeyVersion, Mono};
 
 use crate::annotations::version_of;
@@ -59,10 +60,9 @@ pub struct Lock {
 
 /// The circumstances in which the leader object was seen.
 #[derive(Clone, Copy)]
-pub struct Sighting<'a> {
+pub struct Sighting {
     /// After the response arrived.
     pub now: Mono,
-    pub me: &'a str,
     /// For a record without a usable `ttl`.
     pub default_ttl: Duration,
     /// How long ago the record was written at least.
@@ -74,55 +74,38 @@ pub struct LockObserver {
     /// The UID and the revision of the leader object.
     object: Option<(String, u64)>,
     stored: Lock,
-    /// The lock from before the object was deleted or restored. Its holder did not release it and may still be the
-    /// primary, so it counts until it expires or the object names that holder again.
-    lost: Option<Lock>,
+    /// The last time that the object was deleted or restored while it named a holder.
+    pub reset: Reset,
 }
 
 impl LockObserver {
-    /// Returns whether the object has been deleted or restored since it was last seen.
+    /// Returns whether the object has been deleted or restored since it was last seen with a holder.
     pub fn observe(&mut self, object: Option<&Object>, sighting: Sighting) -> bool {
-        let Sighting { now, me, default_ttl, age } = sighting;
+        let Sighting { now, default_ttl, age } = sighting;
         // A restore of etcd lowers the revision. A restore through the API creates an object with a new UID.
         let is_loss = self.object.as_ref().is_some_and(|(uid, revision)| {
             object.is_none_or(|object| object.uid != *uid || object.revision < *revision)
         });
         self.object = object.map(|object| (object.uid.clone(), object.revision));
+        let is_reset = is_loss && !self.stored.record.holder.is_empty();
+        if is_reset {
+            self.reset = self.reset.next(now + self.stored.record.ttl(default_ttl).max(default_ttl));
+        }
         let record = Record::of(object);
-        if !is_loss && record == self.stored.record {
-            return false;
+        if is_loss || record != self.stored.record {
+            self.stored = Lock { expires_at: now + record.ttl(default_ttl).saturating_sub(age), record };
         }
-        let expires_at = now + record.ttl(default_ttl).saturating_sub(age);
-        let previous = std::mem::replace(&mut self.stored, Lock { record, expires_at });
-        let earlier = self.lost.take().filter(|lost| now < lost.expires_at);
-        let Some(mut lost) = earlier.or((is_loss && !previous.record.holder.is_empty()).then_some(previous)) else {
-            return is_loss;
-        };
-        // Another member may have renewed its lock after this client last saw it.
-        if is_loss && lost.record.holder != me {
-            lost.expires_at = now + lost.record.ttl(default_ttl);
-        }
-        if lost.record.holder == self.stored.record.holder {
-            self.stored.expires_at = self.stored.expires_at.max(lost.expires_at);
-        } else {
-            self.lost = Some(lost);
-        }
-        is_loss
+        is_reset
     }
 
     /// The lock, if a member holds it.
     pub fn held(&self, now: Mono) -> Option<&Lock> {
-        self.lost.iter().chain([&self.stored]).find(|lock| !lock.record.holder.is_empty() && now < lock.expires_at)
+        Some(&self.stored).filter(|lock| !lock.record.holder.is_empty() && now < lock.expires_at)
     }
 
     /// The record that the leader object has, even if it has expired.
     pub fn stored(&self) -> &Record {
         &self.stored.record
-    }
-
-    /// For a loss that this client has caused or accepted.
-    pub fn forget_lost(&mut self) {
-        self.lost = None;
     }
 }
 
@@ -140,12 +123,12 @@ mod tests {
         Object { uid: "first".into(), revision, annotations, ..Object::default() }
     }
 
-    /// Shows each state to the member `me` at its second, and returns the holder and the end of its lock.
+    /// Shows each state to a client at its second, and returns the holder and the end of its lock.
     fn lock_after<const N: usize>(states: [(u64, Option<Object>); N]) -> Option<(String, Mono)> {
         let mut observer = LockObserver::default();
         for (second, object) in &states {
             let (now, default_ttl) = (at(*second), Duration::from_secs(30));
-            observer.observe(object.as_ref(), Sighting { now, me: "me", default_ttl, age: Duration::ZERO });
+            observer.observe(object.as_ref(), Sighting { now, default_ttl, age: Duration::ZERO });
         }
         let lock = observer.held(at(states[N - 1].0))?;
         assert!(observer.held(lock.expires_at).is_none_or(|next| next.record != lock.record));
@@ -172,40 +155,28 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_outlasts_the_loss_of_its_object() {
-        let first = (100, Some(object(5, "a", "1", "10")));
-        assert_eq!(lock_after([first.clone(), (120, None)]), held("a", 130));
-        let restored = Some(object(4, "me", "0", "10"));
-        assert_eq!(lock_after([first, (105, restored.clone()), (106, restored)]), held("a", 115));
-    }
-
-    #[test]
-    fn only_its_holder_or_its_expiry_ends_a_lost_lock() {
-        let first = || (100, Some(object(5, "a", "1", "10")));
-        let new = |revision, holder, ttl| Some(Object { uid: "second".into(), ..object(revision, holder, "0", ttl) });
-        assert_eq!(lock_after([first(), (105, new(6, "me", "10"))]), held("a", 115));
-        assert_eq!(lock_after([first(), (105, None), (106, new(6, "me", "10"))]), held("a", 115));
-        assert_eq!(lock_after([first(), (105, new(6, "c", "10")), (106, new(7, "", "10"))]), held("a", 115));
-        assert_eq!(lock_after([first(), (105, new(6, "", "10")), (106, None)]), held("a", 116));
-        assert_eq!(lock_after([first(), (105, new(6, "a", "2"))]), held("a", 115));
-        assert_eq!(lock_after([first(), (105, None), (106, new(6, "a", "10")), (107, new(7, "", "10"))]), None);
-        assert_eq!(
-            lock_after([first(), (105, None), (106, new(6, "c", "20")), (115, new(6, "c", "20"))]),
-            held("c", 126)
-        );
+    fn the_loss_of_an_object_with_a_holder_is_a_reset_for_the_longest_ttl() {
+        let recreated = Object { uid: "second".into(), ..object(6, "b", "0", "10") };
+        for (holder, ttl, after, ends) in [
+            ("a", "10", None, Some(130)),
+            ("a", "60", Some(object(4, "a", "0", "10")), Some(160)),
+            ("a", "10", Some(recreated), Some(130)),
+            ("", "10", None, None),
+        ] {
+            let sighting = Sighting { now: at(100), default_ttl: Duration::from_secs(30), age: Duration::ZERO };
+            let mut observer = LockObserver::default();
+            observer.observe(Some(&object(5, holder, "1", ttl)), sighting);
+            observer.observe(after.as_ref(), sighting);
+            assert_eq!(observer.reset, ends.map_or(Reset::default(), |ends| Reset::default().next(at(ends))));
+        }
     }
 
     #[test]
     fn a_loss_is_reported_once_even_if_the_holder_has_written_its_lock_again() {
-        let sighting = Sighting { now: at(1), me: "me", default_ttl: Duration::ZERO, age: Duration::ZERO };
+        let sighting = Sighting { now: at(1), default_ttl: Duration::ZERO, age: Duration::ZERO };
         let (first, mut observer) = (object(5, "a", "1", "10"), LockObserver::default());
         let second = Object { uid: "second".into(), ..object(1, "a", "2", "10") };
         let states = [Some(&first), Some(&second), Some(&second), None, None];
         assert_eq!(states.map(|object| observer.observe(object, sighting)), [false, true, false, true, false]);
-    }
-
-    #[test]
-    fn the_loss_of_the_object_does_not_extend_this_members_lock() {
-        assert_eq!(lock_after([(100, Some(object(5, "me", "1", "10"))), (105, None)]), held("me", 110));
     }
 }

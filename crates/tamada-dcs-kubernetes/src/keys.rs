@@ -124,8 +124,7 @@ impl Kubernetes {
     async fn finish_removal(&self, deadline: Deadline) -> Result<(), DcsError> {
         self.refresh(Collection::Objects, deadline).await?;
         let members: Vec<_> = {
-            let mut state = self.state();
-            state.lock.forget_lost();
+            let state = self.state();
             state.pods.objects().filter(|pod| member::item(pod).is_some()).map(|pod| pod.name.clone()).collect()
         };
         let removals = members.iter().map(|name| self.patch_pod(name, None, deadline));

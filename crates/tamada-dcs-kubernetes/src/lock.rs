@@ -8,10 +8,10 @@ use std::time::Duration;
 use tamada_dcs_http::Deadline;
 use tamada_dcs_port::kv::LockOps;
 use tamada_dcs_port::local_state::PendingWrites;
-use tamada_dcs_port::{Grant, LockResult, WriteResult};
+use tamada_dcs_port::{Grant, LockResult, Reset, WriteResult};
 use tamada_model::{ShutdownPosition, Wall};
 use tamada_net::clock::mono;
-use tamada_wire::keys::{STATUS, parse_status, status_json};
+use tamada_wire::keys::{RENEWAL, STATUS, parse_status, status_json};
 use tamada_wire::time::ZonedTime;
 
 use crate::annotations::{self, Patch};
@@ -39,38 +39,34 @@ pub struct Tenure {
 }
 
 impl LockOps for Kubernetes {
-    async fn acquire(&self, deadline: Deadline) -> LockResult {
-        lock_result(self.claim(Claim::Acquire, Some(&Patch::new()), deadline).await)
+    async fn acquire(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.lock(Claim::Acquire, pending, deadline).await
     }
 
     async fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        let keys = pending.values().flat_map(|(key, value)| annotations::write(key, Some(&value))).collect();
-        let refusal = match self.claim(Claim::Renew, Some(&keys), deadline).await {
-            Err(error) if matches!(error.status, Some(413 | 422)) => error,
-            result => return lock_result(result),
-        };
-        // An oversized `status` or an invalid address must not cost the leader its lock.
-        self.local.log_status_not_written(&refusal.error.to_string());
-        pending.clear();
-        let result = self.claim(Claim::Renew, None, deadline).await;
-        lock_result(result.map_err(|e| ApiError { maybe_applied: e.maybe_applied || refusal.maybe_applied, ..e }))
+        self.lock(Claim::Renew, pending, deadline).await
     }
 
-    async fn take(&self, deadline: Deadline) -> LockResult {
-        lock_result(self.claim(Claim::Take, Some(&Patch::new()), deadline).await)
+    async fn take(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.lock(Claim::Take, pending, deadline).await
+    }
+
+    fn last_reset(&self) -> Reset {
+        self.state().lock.reset
     }
 
     /// Also releases a record that has expired, so that a client that has not been counting sees the lock free.
-    async fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> WriteResult {
+    async fn release(&self, last: Option<ShutdownPosition>, renewal: &str, deadline: Deadline) -> WriteResult {
+        let reset = self.last_reset();
         let plan = |Basis { state, object, maybe_applied }: Basis| {
-            if state.lock.held(mono()).is_some_and(|lock| lock.record.holder != self.me) {
+            if state.lock.reset != reset {
                 return if maybe_applied { Plan::Applied } else { Plan::Conflict };
             }
-            state.lock.forget_lost();
             let Some(object) = object.filter(|_| state.lock.stored().holder == self.me) else {
                 return if maybe_applied { Plan::Applied } else { Plan::Conflict };
             };
             let mut annotations = Patch::from_iter([(HOLDER.to_owned(), ().into())]);
+            annotations.extend(annotations::write(RENEWAL, Some(renewal)));
             if let Some(last) = last {
                 let status =
                     parse_status(&annotations::read(STATUS, object).map(|item| item.value).unwrap_or_default());
@@ -83,9 +79,29 @@ impl LockOps for Kubernetes {
 }
 
 impl Kubernetes {
-    /// Writes a new record, with `keys` and this member's address. Without `keys`, it writes the record alone. Returns
-    /// `None` if another client holds the lock.
-    async fn claim(&self, claim: Claim, keys: Option<&Patch>, deadline: Deadline) -> Result<Option<Grant>, ApiError> {
+    async fn lock(&self, claim: Claim, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        let refusal = match self.claim(claim, pending, true, deadline).await {
+            Err(error) if claim == Claim::Renew && matches!(error.status, Some(413 | 422)) => error,
+            result => return lock_result(result),
+        };
+        // An oversized `status` or an invalid address must not cost the leader its lock.
+        self.local.log_status_not_written(&refusal.error.to_string());
+        pending.clear_status();
+        let result = self.claim(claim, pending, false, deadline).await;
+        lock_result(result.map_err(|e| ApiError { maybe_applied: e.maybe_applied || refusal.maybe_applied, ..e }))
+    }
+
+    /// Writes a new record and the `pending` keys. Returns `None` if another client holds the lock, or if the object
+    /// turns out to have been deleted or restored.
+    async fn claim(
+        &self,
+        claim: Claim,
+        pending: &PendingWrites,
+        with_address: bool,
+        deadline: Deadline,
+    ) -> Result<Option<Grant>, ApiError> {
+        let reset = self.last_reset();
+        let keys: Patch = pending.values().flat_map(|(key, value)| annotations::write(key, Some(&value))).collect();
         self.learn_own_address(deadline).await;
         // Patroni reads only whole seconds, and uses its own ttl for anything else.
         let seconds = self.state().times.lock_ttl.as_secs_f64().ceil().max(1.0) as u64;
@@ -100,7 +116,7 @@ impl Kubernetes {
                 Claim::Renew => held.is_none() || own.is_some(),
                 Claim::Take => true,
             };
-            if !is_allowed {
+            if !is_allowed || state.lock.reset != reset {
                 return Plan::Conflict;
             }
             let stored = state.lock.stored();
@@ -110,18 +126,15 @@ impl Kubernetes {
             }
             let is_takeover = stored.holder != self.me;
             state.tenure = Some(Tenure { acquire_time: record.acquire_time.clone(), replaces: stored.clone() });
-            let mut annotations = keys.cloned().unwrap_or_default();
+            let mut annotations = keys.clone();
             annotations.extend(record_patch(record));
-            let subsets = match keys {
-                Some(_) => self.leader_subsets(state.own_pod.as_ref(), object, is_takeover),
-                None => (is_takeover && self.names.routes_to_leader).then(Vec::new),
+            let subsets = match with_address {
+                true => self.leader_subsets(state.own_pod.as_ref(), object, is_takeover),
+                false => (is_takeover && self.names.routes_to_leader).then(Vec::new),
             };
             Plan::Write(Change { annotations, subsets })
         };
         let written = self.update(Place::Leader, deadline, plan).await?;
-        if claim == Claim::Take {
-            self.state().lock.forget_lost();
-        }
         Ok(written
             .map(|object| Grant { version: Record::of(Some(&object)).version(), ttl: Duration::from_secs(seconds) }))
     }

@@ -14,6 +14,7 @@ use tamada_dcs_port::kv::WatchOps;
 use tamada_dcs_port::notify::{ChangeSender, KeyEvent};
 use tamada_model::{KeyVersion, Mono};
 use tamada_net::clock::mono;
+use tamada_wire::keys::RENEWAL;
 use tracing::debug;
 
 use crate::api;
@@ -76,6 +77,8 @@ impl Kubernetes {
                 Some(at) => drop(tokio::time::timeout(mono().until(at), self.updated.notified()).await),
                 None => self.updated.notified().await,
             }
+            let renewal = self.item(&self.state(), RENEWAL);
+            renewal.inspect(|renewal| sender.saw_renewal(&renewal.value));
             let current;
             (current, expires_at) = self.versions();
             sender.handle_relative(&self.local, events(&known, &current));

@@ -1,4 +1,5 @@
-//! The leader lock on a DCS with etcd's transactions and leases, without I/O.
+//! The leader lock, without I/O: on every DCS, when a vanished lock may be taken ([`known`]); and on a DCS with etcd's
+//! transactions and leases, how it is written.
 //!
 //! An [`Operation`] yields a transaction, takes the response, and yields the next one or its result. The backends for
 //! etcd v3 and the embedded store, and the simulator, only carry the messages.
@@ -20,6 +21,7 @@
 //! | release | It deletes only the revision of the key that was read. A member never relies on that revision again. |
 
 mod key;
+pub mod known;
 pub mod lease;
 mod operation;
 pub mod txn;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tamada_model::{MemberName, ShutdownPosition};
-use tamada_wire::keys::{LEADER, STATUS, member_key, parse_status, status_json};
+use tamada_wire::keys::{LEADER, RENEWAL, STATUS, member_key, parse_status, status_json};
 
 use crate::txn::{Compare, Found, Key, LeaseId, Op, Reply, Revision, Txn, is_absent};
 
@@ -11,7 +11,7 @@ use crate::txn::{Compare, Found, Key, LeaseId, Op, Reply, Revision, Txn, is_abse
 const MAX_ATTEMPTS: u32 = 5;
 const LOCK: Key = Key::Known(LEADER);
 
-/// The keys that a renewal writes together with the lock, and their values.
+/// The keys that are written together with the lock, and their values.
 pub type Updates = Vec<(&'static str, Arc<str>)>;
 
 /// One process of a member, and what it must remember between operations.
@@ -57,7 +57,7 @@ pub struct Operation(Step);
 
 #[derive(Clone, Debug)]
 enum Step {
-    Create,
+    Create(Updates),
     /// Checks that this member holds the lock under its lease.
     Confirm(Updates),
     /// Writes the lock under this member's lease, if the key still has the revision `seen`.
@@ -67,11 +67,12 @@ enum Step {
         updates: Updates,
         attempts_left: u32,
     },
-    ReadForRelease(Option<ShutdownPosition>),
+    ReadForRelease(Option<ShutdownPosition>, Updates),
     /// `lock` is the revision of this member's lock, or `None` if the lock was free.
     Release {
         lock: Option<Revision>,
         status: Option<FinalStatus>,
+        updates: Updates,
         attempts_left: u32,
     },
 }
@@ -131,37 +132,44 @@ pub enum LockOutcome {
 }
 
 impl Operation {
-    pub fn acquire() -> Self {
-        Self(Step::Create)
+    pub fn acquire(updates: Updates) -> Self {
+        Self(Step::Create(updates))
     }
 
     pub fn renew(updates: Updates) -> Self {
         Self(Step::Confirm(updates))
     }
 
-    pub fn take() -> Self {
-        Self::rewrite(None, Overwrite::Any, Updates::new(), MAX_ATTEMPTS)
+    pub fn take(updates: Updates) -> Self {
+        Self::rewrite(None, Overwrite::Any, updates, MAX_ATTEMPTS)
     }
 
-    pub fn release(last: Option<ShutdownPosition>) -> Self {
-        Self(Step::ReadForRelease(last))
+    /// `renewal` is the record of the release. It is written only if this member's lock is deleted.
+    pub fn release(last: Option<ShutdownPosition>, renewal: Arc<str>) -> Self {
+        Self(Step::ReadForRelease(last, vec![(RENEWAL, renewal)]))
     }
 
     fn rewrite(found: Option<&Found>, overwrite: Overwrite, updates: Updates, attempts_left: u32) -> Self {
         Self(Step::Rewrite { seen: found.map_or(0, |lock| lock.modified), overwrite, updates, attempts_left })
     }
 
-    /// The same renewal without `/status` and `/failsafe`, if it has them. A full DCS refuses those writes, which must
-    /// not cost the leader its lock.
+    /// The same renewal without `/status` and `/failsafe`, or else the same renewal or release without its record. A
+    /// full DCS refuses those writes, which must not cost the leader its lock, nor keep it from releasing it.
     pub fn without_updates(&self) -> Option<Self> {
-        matches!(&self.0, Step::Confirm(updates) if !updates.is_empty()).then(|| Self::renew(Updates::new()))
+        let mut smaller = self.clone();
+        let (Step::Confirm(updates) | Step::Release { updates, status: None, .. }) = &mut smaller.0 else {
+            return None;
+        };
+        let count = updates.len();
+        updates.retain(|(key, _)| *key == RENEWAL && count > 1);
+        (count > 0).then_some(smaller)
     }
 
     pub fn access(&self) -> Access {
         match &self.0 {
             Step::Confirm(_) => Access::ConfirmLock,
-            Step::Create | Step::Rewrite { .. } => Access::WriteLock,
-            Step::ReadForRelease(_) => Access::Read,
+            Step::Create(_) | Step::Rewrite { .. } => Access::WriteLock,
+            Step::ReadForRelease(..) => Access::Read,
             Step::Release { .. } => Access::Write,
         }
     }
@@ -169,10 +177,10 @@ impl Operation {
     /// A short name of the next transaction, for a trace.
     pub fn name(&self) -> &'static str {
         match &self.0 {
-            Step::Create => "acquire",
+            Step::Create(_) => "acquire",
             Step::Confirm(_) => "renew",
             Step::Rewrite { .. } => "rewrite the lock",
-            Step::ReadForRelease(_) => "read before a release",
+            Step::ReadForRelease(..) => "read before a release",
             Step::Release { .. } => "release",
         }
     }
@@ -185,9 +193,9 @@ impl Operation {
         };
         let write_lock = || Op::Put { key: LOCK, value: holder.name.clone(), lease };
         match &self.0 {
-            Step::Create => Txn {
+            Step::Create(updates) => Txn {
                 when: vec![is_absent(LOCK)],
-                then: renew_then(&[], write_lock()),
+                then: renew_then(updates, write_lock()),
                 otherwise: renew_then(&[], Op::Get(LOCK)),
             },
             Step::Confirm(updates) => Txn {
@@ -200,9 +208,9 @@ impl Operation {
                 then: renew_then(updates, write_lock()),
                 otherwise: vec![Op::Get(LOCK)],
             },
-            Step::ReadForRelease(None) => Txn::unconditional([Op::Get(LOCK)]),
-            Step::ReadForRelease(Some(_)) => Txn::unconditional([Op::Get(LOCK), Op::Get(Key::Known(STATUS))]),
-            Step::Release { lock, status, .. } => release_txn(holder, *lock, status.as_ref()),
+            Step::ReadForRelease(None, _) => Txn::unconditional([Op::Get(LOCK)]),
+            Step::ReadForRelease(Some(_), _) => Txn::unconditional([Op::Get(LOCK), Op::Get(Key::Known(STATUS))]),
+            Step::Release { lock, status, updates, .. } => release_txn(holder, *lock, status.as_ref(), updates),
         }
     }
 
@@ -212,11 +220,12 @@ impl Operation {
         let names_another = found.is_some_and(|lock| !holder.is_named_in(lock));
         let rewrite_own = |updates| Next::Send(Self::rewrite(found, Overwrite::OwnOrFree, updates, MAX_ATTEMPTS));
         match (&self.0, held) {
-            (Step::Create | Step::Rewrite { .. }, _) if response.reply.succeeded => done(response.revision),
-            // For `Create`, an earlier request has succeeded.
-            (Step::Create | Step::Confirm(_), Some(revision)) => done(revision),
-            (Step::Create, None) => match found {
-                Some(lock) if !names_another && lock.lease == response.lease => rewrite_own(Updates::new()),
+            (Step::Create(_) | Step::Rewrite { .. }, _) if response.reply.succeeded => done(response.revision),
+            // An earlier request has succeeded. This one extends the lease, so its record must be written too.
+            (Step::Create(updates), Some(_)) => Next::Send(Self::renew(updates.clone())),
+            (Step::Confirm(_), Some(revision)) => done(revision),
+            (Step::Create(updates), None) => match found {
+                Some(lock) if !names_another && lock.lease == response.lease => rewrite_own(updates.clone()),
                 Some(_) | None => Next::End(LockOutcome::Conflict),
             },
             (Step::Confirm(_) | Step::Rewrite { overwrite: Overwrite::OwnOrFree, .. }, _) if names_another => {
@@ -230,18 +239,18 @@ impl Operation {
             (Step::Rewrite { overwrite, updates, attempts_left, .. }, _) => {
                 Next::Send(Self::rewrite(found, *overwrite, updates.clone(), attempts_left - 1))
             }
-            (Step::ReadForRelease(_), _) if names_another => Next::End(LockOutcome::Conflict),
-            (Step::ReadForRelease(last), _) => {
+            (Step::ReadForRelease(..), _) if names_another => Next::End(LockOutcome::Conflict),
+            (Step::ReadForRelease(last, updates), _) => {
                 let status = last.map(|last| final_status(last, response.reply.gets.get(1).and_then(Option::as_ref)));
-                Self::send_release(holder, found, status, MAX_ATTEMPTS)
+                Self::send_release(holder, found, status, updates.clone(), MAX_ATTEMPTS)
             }
             (Step::Release { lock: None, .. }, _) => Next::End(LockOutcome::Conflict),
             (Step::Release { .. }, _) if response.reply.succeeded => done(response.revision),
             // The lock was moved to a new lease since it was read.
-            (Step::Release { status, attempts_left, .. }, _) if found.is_some() && !names_another => {
+            (Step::Release { status, updates, attempts_left, .. }, _) if found.is_some() && !names_another => {
                 match attempts_left {
                     ..=1 => Next::End(LockOutcome::Contended),
-                    left => Self::send_release(holder, found, status.clone(), left - 1),
+                    left => Self::send_release(holder, found, status.clone(), updates.clone(), left - 1),
                 }
             }
             (Step::Release { .. }, _) if response.maybe_applied_earlier => done(response.revision),
@@ -249,11 +258,17 @@ impl Operation {
         }
     }
 
-    fn send_release(holder: &mut Holder, own: Option<&Found>, status: Option<FinalStatus>, attempts_left: u32) -> Next {
+    fn send_release(
+        holder: &mut Holder,
+        own: Option<&Found>,
+        status: Option<FinalStatus>,
+        updates: Updates,
+        attempts_left: u32,
+    ) -> Next {
         let lock = own.map(|lock| lock.modified);
         holder.released_before = holder.released;
         holder.released = lock.or(holder.released);
-        Next::Send(Self(Step::Release { lock, status, attempts_left }))
+        Next::Send(Self(Step::Release { lock, status, updates, attempts_left }))
     }
 }
 
@@ -262,7 +277,7 @@ impl Operation {
 ///
 /// If the lock is gone, `/status` is written only if it is unchanged since it was read. Otherwise a delayed release
 /// could overwrite the LSN that a later leader published before it was lost.
-fn release_txn(holder: &Holder, lock: Option<Revision>, status: Option<&FinalStatus>) -> Txn {
+fn release_txn(holder: &Holder, lock: Option<Revision>, status: Option<&FinalStatus>, updates: &Updates) -> Txn {
     let write = || status.map(|status| put(STATUS, &status.value)).into_iter();
     let unchanged = status.map(|status| Compare::ModifiedAt(Key::Known(STATUS), status.replaces));
     let when = unchanged.into_iter().chain([is_absent(LOCK)]).collect();
@@ -270,7 +285,7 @@ fn release_txn(holder: &Holder, lock: Option<Revision>, status: Option<&FinalSta
     let Some(revision) = lock else { return gone };
     Txn {
         when: vec![Compare::ModifiedAt(LOCK, revision), Compare::HasValue(LOCK, holder.name.clone())],
-        then: write().chain([Op::Delete(LOCK)]).collect(),
+        then: write().chain(updates.iter().map(|(key, value)| put(key, value))).chain([Op::Delete(LOCK)]).collect(),
         otherwise: vec![Op::Txn(Box::new(gone)), Op::Get(LOCK)],
     }
 }

@@ -12,7 +12,7 @@ use tamada_wire::keys::Entry;
 
 use crate::local_state::{LocalState, PendingWrites, Published};
 use crate::notify::ChangeSender;
-use crate::{DcsError, Freshness, LockResult, WriteResult};
+use crate::{DcsError, Freshness, LockResult, Reset, WriteResult};
 
 /// One key as the DCS returned it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -95,17 +95,28 @@ pub trait MemberOps {
 }
 
 /// The leader lock. [`Dcs`](crate::Dcs) documents the meaning of each operation.
+///
+/// A write of the lock also writes the `pending` keys, and is `Done` without them only if the DCS refuses them. The
+/// backend then shrinks `pending`, so that the next renewal tries again. A write that notices a reset should end
+/// without changing the lock.
 pub trait LockOps {
-    fn acquire(&self, deadline: Deadline) -> impl Future<Output = LockResult> + Send;
-    /// Also writes the `pending` keys. A backend that renews the lock without them clears `pending`, so that the next
-    /// renewal tries again.
+    fn acquire(&self, pending: &mut PendingWrites, deadline: Deadline) -> impl Future<Output = LockResult> + Send;
     fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> impl Future<Output = LockResult> + Send;
-    fn take(&self, deadline: Deadline) -> impl Future<Output = LockResult> + Send;
-    fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
+    fn take(&self, pending: &mut PendingWrites, deadline: Deadline) -> impl Future<Output = LockResult> + Send;
+    /// Writes `renewal` to the key of that name if it deletes this member's lock, and no later than that.
+    fn release(
+        &self,
+        last: Option<ShutdownPosition>,
+        renewal: &str,
+        deadline: Deadline,
+    ) -> impl Future<Output = WriteResult> + Send;
+    /// When the backend last noticed that the DCS was restored from a backup, wiped or replaced.
+    fn last_reset(&self) -> Reset;
 }
 
 pub trait WatchOps {
-    /// Runs one watch until it breaks. Notifies once when the watch has started.
+    /// Runs one watch until it breaks. Notifies once when the watch has started, and passes each new value of the
+    /// `renewal` key to [`ChangeSender::saw_renewal`].
     fn watch(&self, sender: &ChangeSender) -> impl Future<Output = ()> + Send;
 }
 
@@ -114,6 +125,7 @@ pub trait KvBackend: KeyOps + MemberOps + LockOps + WatchOps + Send + Sync + 'st
     const NAME: &'static str;
 
     fn local(&self) -> &LocalState;
+    fn timeouts(&self) -> DcsTimeouts;
     fn set_times(&self, times: DcsTimeouts);
     /// See [`Dcs::granted_ttl`](crate::Dcs::granted_ttl).
     fn granted_ttl(&self) -> Option<Duration> {

@@ -15,6 +15,7 @@ mod names;
 mod notify;
 mod proxy;
 mod server;
+mod vanish;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +45,10 @@ pub trait Backend: Send + Sync + 'static {
     /// The time since a fixed instant.
     fn now(&self) -> Duration {
         mono().since_boot()
+    }
+    /// Deletes the leader key, and nothing else, as an operator would. Called only by [`CHECKS`].
+    fn delete_lock<'a>(&'a self, scope: &'a str) -> BoxFuture<'a, ()> {
+        panic!("cannot delete the lock of {scope}: the backend does not implement `delete_lock`")
     }
     /// Ends the `session` of a member. Called only if the DCS declares [`Guarantees::sessions`].
     fn end_session(&self, session: &str) -> BoxFuture<'_, ()> {
@@ -166,6 +171,13 @@ pub const CHECKS: &[Check] = checks! {
         status_is_written_again_after_reacquiring
         a_new_ttl_holds_from_the_next_renewal
         a_lock_survives_the_loss_of_its_session [has_sessions];
+    vanish:
+        a_deleted_lock_is_not_taken_during_its_lease
+        the_lock_of_an_ended_session_is_not_taken_during_its_lease [has_sessions]
+        the_lock_of_a_deleted_cluster_is_not_taken_during_its_lease
+        a_new_client_waits_for_a_vanished_lock_until_that_is_dismissed
+        the_holder_retakes_a_vanished_lock_and_releases_it
+        the_watch_dates_a_renewal_without_a_notification;
     member:
         touching_publishes_the_record
         touching_again_changes_nothing
@@ -251,6 +263,11 @@ async fn eventually(what: &str, timeout: Duration, mut attempt: impl AsyncFnMut(
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     Ok(())
+}
+
+/// No member holds the lock, and no lease on it can be running.
+fn is_free(cluster: &Cluster) -> bool {
+    cluster.leader.is_none() && cluster.lost_lock.is_none()
 }
 
 fn done<T: std::fmt::Debug>(result: WriteResult<T>) -> Result<T, String> {

@@ -4,19 +4,20 @@
 //! all backends: key names, serialization, deadlines, skipping unchanged writes, and logging of failures.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tamada_model::{
-    AgentId, Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, Pitr,
-    ShutdownPosition, Status, SyncState, SystemId, Versioned,
+    AgentId, Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, LostLock, Member,
+    Pitr, ShutdownPosition, Status, SyncState, SystemId, Versioned,
 };
-use tamada_net::clock::Deadline;
+use tamada_net::clock::{Deadline, mono};
 use tamada_wire::keys;
 use tokio::sync::watch;
 use tracing::debug;
 
 pub use crate::backend::{Item, KeyOps, KvBackend, LockOps, MemberOps, Precondition, WatchOps, after_lost_reply};
+use crate::lock::{Claim, ReadError, SharedLock};
 pub use crate::member_key::publish_member;
 use crate::member_key::replace_member;
 use crate::notify::ChangeNotifier;
@@ -33,12 +34,21 @@ pub struct KvDcs<T: KvBackend> {
     /// Whether a read has succeeded yet.
     was_read: AtomicBool,
     outage: OutageLog,
+    lock: SharedLock,
+    /// The record that the agent last gave for its member key, whether or not the DCS has it.
+    member_record: Mutex<Option<Member>>,
 }
 
 impl<T: KvBackend> KvDcs<T> {
     pub fn new(backend: T) -> Self {
-        let backend = Arc::new(backend);
-        Self { backend, notifier: OnceLock::new(), was_read: AtomicBool::new(false), outage: OutageLog::default() }
+        Self {
+            lock: SharedLock::new(backend.local().me().clone()),
+            backend: Arc::new(backend),
+            notifier: OnceLock::new(),
+            was_read: AtomicBool::new(false),
+            outage: OutageLog::default(),
+            member_record: Mutex::default(),
+        }
     }
 
     pub fn backend(&self) -> &Arc<T> {
@@ -76,14 +86,25 @@ impl<T: KvBackend> KvDcs<T> {
         self.write(name, self.backend.put(key, value, precondition, Deadline::after(timeout)))
     }
 
-    /// Records whether this member holds the lock, if the result shows that.
-    fn record_ownership(&self, result: LockResult) -> LockResult {
-        match &result {
-            WriteResult::Done(_) => self.backend.local().set_leading(true),
-            WriteResult::Conflict => self.backend.local().set_leading(false),
-            WriteResult::Indeterminate(_) | WriteResult::Failed(_) => {}
+    fn claim(&self, name: &'static str, claim: Claim, timeout: Duration) -> BoxFuture<'_, LockResult> {
+        self.write(name, self.lock.claim(&*self.backend, claim, Deadline::after(timeout)))
+    }
+
+    /// The agent does not write its member key while reads fail, so that is done here during the wait after a reset. A
+    /// candidate waits only briefly for a member without a key, and could be promoted although that member has more WAL.
+    async fn read_cluster(&self, freshness: Freshness, deadline: Deadline) -> Result<Cluster, DcsError> {
+        let result = self.lock.read(&*self.backend, freshness, deadline).await;
+        if let Err(ReadError::Recovering(_)) = result
+            && let Some(record) = { self.member_record().clone() }
+        {
+            // A failed write is repeated with the next read.
+            let _ = publish_member(&*self.backend, &record, deadline).await;
         }
-        result
+        result.map_err(ReadError::into_error)
+    }
+
+    fn member_record(&self) -> MutexGuard<'_, Option<Member>> {
+        self.member_record.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -95,7 +116,7 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
     fn read(&self, freshness: Freshness, timeout: Duration) -> BoxFuture<'_, Result<Cluster, DcsError>> {
         let deadline = Deadline::after(timeout);
         Box::pin(async move {
-            let items = self.backend.list(freshness, deadline).await.inspect_err(|error| {
+            let cluster = self.read_cluster(freshness, deadline).await.inspect_err(|error| {
                 match self.was_read.load(Ordering::Relaxed) {
                     true => self.outage.failed(READ, error),
                     // At startup the embedded store may still be electing its leader. The caller reports the wait.
@@ -104,9 +125,7 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
             })?;
             self.was_read.store(true, Ordering::Relaxed);
             self.outage.succeeded(READ, T::NAME);
-            let entries: Vec<_> = items.iter().map(Item::entry).collect();
-            self.backend.local().forget_overwritten(&entries);
-            Ok(keys::parse_cluster(entries))
+            Ok(cluster)
         })
     }
 
@@ -115,36 +134,27 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
     }
 
     fn acquire_leader(&self, timeout: Duration) -> BoxFuture<'_, LockResult> {
-        let acquired = self.backend.acquire(Deadline::after(timeout));
-        self.write("attempt_to_acquire_leader", async move { self.record_ownership(acquired.await) })
+        self.claim("attempt_to_acquire_leader", Claim::Acquire, timeout)
     }
 
     fn renew_leader(&self, renewal: Renewal, timeout: Duration) -> BoxFuture<'_, LockResult> {
-        let deadline = Deadline::after(timeout);
-        self.write("update_leader", async move {
-            let mut pending = self.backend.local().pending_writes(&renewal);
-            let result = self.record_ownership(self.backend.renew(&mut pending, deadline).await);
-            if let WriteResult::Done(_) = &result {
-                self.backend.local().remember(&pending);
-            }
-            result
-        })
+        self.claim("update_leader", Claim::Renew(renewal), timeout)
     }
 
     fn take_leader(&self, timeout: Duration) -> BoxFuture<'_, LockResult> {
-        let taken = self.backend.take(Deadline::after(timeout));
-        self.write("take_leader", async move { self.record_ownership(taken.await) })
+        self.claim("take_leader", Claim::Take, timeout)
+    }
+
+    fn dismiss_lost_lock(&self, lost: &LostLock) {
+        self.lock.known().dismiss(lost, mono());
     }
 
     fn release_leader(&self, last: Option<ShutdownPosition>, timeout: Duration) -> BoxFuture<'_, WriteResult> {
-        let deadline = Deadline::after(timeout);
-        self.write("delete_leader", async move {
-            self.backend.local().set_leading(false);
-            self.backend.release(last, deadline).await
-        })
+        self.write("delete_leader", self.lock.release(&*self.backend, last, Deadline::after(timeout)))
     }
 
     fn take_member(&self, record: &Member, previous: Option<AgentId>, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        *self.member_record() = Some(record.clone());
         let (record, deadline) = (record.clone(), Deadline::after(timeout));
         Box::pin(async move {
             match replace_member(&*self.backend, &record, previous, deadline).await {
@@ -157,6 +167,7 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
 
     fn delete_member(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {
         self.backend.local().forget_published();
+        *self.member_record() = None;
         self.write("delete_member", self.backend.delete_member(Deadline::after(timeout)))
     }
 
@@ -266,11 +277,18 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
 
     fn delete_cluster(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {
         self.backend.local().forget_published();
-        self.write("delete_cluster", self.backend.delete_all(Deadline::after(timeout)))
+        let deleted = self.backend.delete_all(Deadline::after(timeout));
+        self.write("delete_cluster", async move {
+            let result = deleted.await;
+            if let WriteResult::Done(_) = result {
+                self.lock.known().on_cluster_deleted(self.backend.last_reset(), mono());
+            }
+            result
+        })
     }
 
     fn changed(&self) -> watch::Receiver<u64> {
-        self.notifier.get_or_init(|| ChangeNotifier::start(self.backend.clone())).subscribe()
+        self.notifier.get_or_init(|| ChangeNotifier::start(self.backend.clone(), self.lock.clone())).subscribe()
     }
 
     fn set_times(&self, times: DcsTimeouts) {

@@ -7,11 +7,14 @@ pub mod backend;
 pub mod conformance;
 pub mod kv;
 pub mod local_state;
+mod lock;
 mod member_key;
 pub mod notify;
 mod outage;
 pub mod port;
 pub mod raw_key;
 
+pub use lock::interrupted;
 pub use port::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Grant, LockResult, Renewal, WriteResult};
 pub use raw_key::RawKey;
+pub use tamada_dcs_lock::known::Reset;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tamada_model::{DcsScope, KeyVersion, MemberName};
-use tamada_wire::keys::{Entry, FAILSAFE, STATUS, member_key, status_json};
+use tamada_wire::keys::{Entry, FAILSAFE, RENEWAL, STATUS, member_key, status_json};
 use tracing::{debug, error, warn};
 
 use crate::Renewal;
@@ -92,27 +92,39 @@ pub struct Published {
     pub version: KeyVersion,
 }
 
-/// The changed keys that a renewal writes together with the lock.
+/// The keys that are written together with the lock: its record, and those of a renewal that have changed.
 #[derive(Clone, Default, Debug)]
 pub struct PendingWrites {
+    renewal: Option<String>,
     status: Option<String>,
     failsafe: Option<String>,
 }
 
 impl PendingWrites {
-    pub fn is_empty(&self) -> bool {
-        self.status.is_none() && self.failsafe.is_none()
+    pub(crate) fn set_renewal(&mut self, record: String) {
+        self.renewal = Some(record);
     }
 
-    pub fn clear(&mut self) {
-        *self = Self::default();
+    fn has_status(&self) -> bool {
+        self.status.is_some() || self.failsafe.is_some()
+    }
+
+    /// After the DCS has refused the keys: leaves out `/status` and `/failsafe`, or else the record. Returns false if
+    /// there was nothing left.
+    pub fn shrink(&mut self) -> bool {
+        let had_status = self.has_status();
+        self.clear_status();
+        had_status || self.renewal.take().is_some()
+    }
+
+    pub fn clear_status(&mut self) {
+        (self.status, self.failsafe) = (None, None);
     }
 
     /// The keys, relative to the cluster's prefix, and their values.
     pub fn values(&self) -> impl Iterator<Item = (&'static str, String)> + use<> {
-        let status = self.status.clone().map(|value| (STATUS, value));
-        let failsafe = self.failsafe.clone().map(|value| (FAILSAFE, value));
-        status.into_iter().chain(failsafe)
+        let keys = [(RENEWAL, self.renewal.clone()), (STATUS, self.status.clone()), (FAILSAFE, self.failsafe.clone())];
+        keys.into_iter().filter_map(|(key, value)| Some((key, value?)))
     }
 }
 
@@ -198,6 +210,7 @@ impl LocalState {
         let status = renewal.status.as_ref().map(status_json);
         let failsafe = renewal.failsafe.as_ref().map(|members| tamada_wire::json::compact(&members.clone().into()));
         PendingWrites {
+            renewal: None,
             status: status.filter(|value| last_written.status.as_ref() != Some(value)),
             failsafe: failsafe.filter(|value| last_written.failsafe.as_ref() != Some(value)),
         }
@@ -212,7 +225,7 @@ impl LocalState {
     }
 
     pub fn remember(&self, pending: &PendingWrites) {
-        self.status_failure_logged.fetch_and(pending.is_empty(), Ordering::Relaxed);
+        self.status_failure_logged.fetch_and(!pending.has_status(), Ordering::Relaxed);
         let mut last_written = self.last_written();
         if pending.status.is_some() {
             last_written.status.clone_from(&pending.status);

@@ -14,6 +14,7 @@ use tokio::task::AbortHandle;
 use crate::AuxiliaryKey;
 use crate::kv::KvBackend;
 use crate::local_state::LocalState;
+use crate::lock::SharedLock;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 /// While the DCS is unreachable, the watch is retried at about this interval.
@@ -26,9 +27,9 @@ pub struct ChangeNotifier {
 
 impl ChangeNotifier {
     /// Starts a task that watches the cluster's keys until the notifier is dropped.
-    pub fn start<T: KvBackend>(backend: Arc<T>) -> Self {
+    pub(crate) fn start<T: KvBackend>(backend: Arc<T>, lock: SharedLock) -> Self {
         let (sender, receiver) = watch::channel(0);
-        let watcher = tokio::spawn(watch_forever(backend, ChangeSender(sender))).abort_handle();
+        let watcher = tokio::spawn(watch_forever(backend, ChangeSender { sender, lock })).abort_handle();
         Self { receiver, watcher }
     }
 
@@ -63,11 +64,19 @@ pub enum KeyEvent {
     Deleted,
 }
 
-pub struct ChangeSender(watch::Sender<u64>);
+pub struct ChangeSender {
+    sender: watch::Sender<u64>,
+    lock: SharedLock,
+}
 
 impl ChangeSender {
     pub fn notify(&self) {
-        self.0.send_modify(|count| *count = count.wrapping_add(1));
+        self.sender.send_modify(|count| *count = count.wrapping_add(1));
+    }
+
+    /// Records when this value of the `renewal` key arrived. That wakes no HA cycle.
+    pub fn saw_renewal(&self, value: &[u8]) {
+        self.lock.known().on_watched(value, mono());
     }
 
     /// Sends one notification if any of the events is relevant to this member.

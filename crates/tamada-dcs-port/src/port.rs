@@ -10,6 +10,11 @@
 //!   `/status` in the step that frees the lock. On etcd v2 both are separate writes.
 //! * No other write depends on the lock. A member that has lost it can still write any key.
 //!
+//! # A lock that vanishes
+//!
+//! A lock can disappear while its holder's lease runs. A read then shows [`Cluster::lost_lock`], and a write of the lock
+//! is a `Conflict` until that lease has ended. This needs a read of the cluster at some time before the write.
+//!
 //! # What a late write can do
 //!
 //! An indeterminate write can be applied at any later time. The table gives the most that any DCS allows.
@@ -32,8 +37,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use tamada_model::{
-    AgentId, Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, Member, Pitr,
-    ShutdownPosition, Status, SyncState, SystemId, Versioned,
+    AgentId, Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, LostLock, Member,
+    Pitr, ShutdownPosition, Status, SyncState, SystemId, Versioned,
 };
 
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -148,6 +153,8 @@ pub trait Dcs: Send + Sync {
     fn renew_leader(&self, renewal: Renewal, timeout: Duration) -> BoxFuture<'_, LockResult>;
     /// Writes `/leader` whatever name it has, at the end of a bootstrap.
     fn take_leader(&self, timeout: Duration) -> BoxFuture<'_, LockResult>;
+    /// Ends the wait that a read has shown, because the caller knows that taking the lock makes no second primary.
+    fn dismiss_lost_lock(&self, lost: &LostLock);
     /// Writes `last` to `/status`, keeping the slots, and deletes `/leader` if this member holds it.
     fn release_leader(&self, last: Option<ShutdownPosition>, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 

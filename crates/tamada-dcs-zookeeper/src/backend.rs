@@ -12,7 +12,6 @@ use tamada_net::tls::{ClientOptions, Identity, Reloading, Roots, TlsClient, Veri
 
 use crate::data_loss::DataLossDetector;
 use crate::locked;
-use crate::recovery::KnownLock;
 use crate::servers::Servers;
 use crate::session::Session;
 
@@ -27,9 +26,6 @@ pub struct ZooKeeper {
     pub(crate) main: Session,
     pub(crate) lease: Session,
     pub(crate) data_loss: Mutex<DataLossDetector>,
-    pub(crate) known_lock: Mutex<KnownLock>,
-    /// The value that the agent last gave for its member key, whether or not ZooKeeper has it.
-    pub(crate) member_record: Mutex<Option<tamada_model::Member>>,
     /// The members in the last read. The next read requests their keys without waiting for the list.
     pub(crate) member_names: Mutex<Vec<String>>,
     times: Mutex<DcsTimeouts>,
@@ -66,8 +62,6 @@ impl ZooKeeper {
             main: Session::default(),
             lease: Session::default(),
             data_loss: Mutex::default(),
-            known_lock: Mutex::default(),
-            member_record: Mutex::default(),
             member_names: Mutex::default(),
         }))
     }
@@ -86,6 +80,10 @@ impl KvBackend for ZooKeeper {
 
     fn local(&self) -> &LocalState {
         &self.local
+    }
+
+    fn timeouts(&self) -> DcsTimeouts {
+        self.times()
     }
 
     fn set_times(&self, times: DcsTimeouts) {

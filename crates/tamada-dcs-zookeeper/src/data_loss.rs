@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tamada_dcs_port::Reset;
 use tamada_model::Mono;
 
 use crate::protocol::Stat;
@@ -46,22 +47,12 @@ impl Seen {
     }
 }
 
-/// The client has accepted that ZooKeeper was wiped, restored or replaced.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Reset {
-    pub epoch: u64,
-    /// The ensemble's zxid at that moment.
-    pub zxid: i64,
-    /// By then every lease on the old data has ended.
-    pub old_leases_end: Mono,
-}
-
 #[derive(Default)]
 pub struct DataLossDetector {
     seen: Seen,
     /// Since when only servers with other data have answered, and which.
     conflict: Option<(Mono, BTreeSet<Peer>)>,
-    reset: Option<Reset>,
+    reset: Reset,
 }
 
 impl DataLossDetector {
@@ -69,7 +60,7 @@ impl DataLossDetector {
         self.seen
     }
 
-    pub fn last_reset(&self) -> Option<Reset> {
+    pub fn last_reset(&self) -> Reset {
         self.reset
     }
 
@@ -95,7 +86,7 @@ impl DataLossDetector {
             return false;
         }
         let epoch = self.seen.epoch + 1;
-        let reset = Some(Reset { epoch, zxid, old_leases_end: now + ttl });
+        let reset = Reset { epoch, old_leases_end: now + ttl };
         *self = Self { seen: Seen { epoch, zxid, base: None }, conflict: None, reset };
         true
     }

@@ -6,34 +6,25 @@ use tamada_dcs_port::{DcsError, Freshness, WriteResult};
 use tamada_model::KeyVersion;
 use tamada_net::clock::Deadline;
 use tamada_wire::keys::{
-    CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, LEADER_OPTIME, MEMBERS, PITR, STATUS, SYNC,
+    CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, LEADER_OPTIME, MEMBERS, PITR, RENEWAL, STATUS,
+    SYNC,
 };
 
 use crate::backend::ZooKeeper;
 use crate::call::Call;
 use crate::locked;
 use crate::protocol::{ANY_VERSION, Lifetime, Node, Request, Watch};
-use crate::recovery::Recovery;
 use crate::session::Via;
 use crate::txn::{Txn, item, key_version};
 
 /// The keys of a cluster, besides those of its members.
-const KEYS: [&str; 11] =
-    [LEADER, INITIALIZE, CONFIG, STATUS, LEADER_OPTIME, FAILOVER, SYNC, HISTORY, FAILSAFE, PITR, DUPLICATES];
+const KEYS: [&str; 12] =
+    [LEADER, INITIALIZE, CONFIG, STATUS, LEADER_OPTIME, FAILOVER, SYNC, HISTORY, FAILSAFE, PITR, DUPLICATES, RENEWAL];
 
 impl KeyOps for ZooKeeper {
     async fn list(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
-        loop {
-            let (epoch, nodes) = self.snapshot(&mut Call::new(self, Via::Main, deadline), freshness).await?;
-            match self.assess_lock(epoch, nodes.iter().find(|(key, _)| key == LEADER).map(|(_, node)| node)) {
-                Recovery::Trusted => return Ok(nodes.iter().map(|(key, node)| item(key, node)).collect()),
-                Recovery::Reclaim => self.reclaim_lock(deadline).await?,
-                Recovery::Wait(error) => {
-                    self.keep_member_key(deadline).await;
-                    return Err(error);
-                }
-            }
-        }
+        let nodes = self.snapshot(&mut Call::new(self, Via::Main, deadline), freshness).await?;
+        Ok(nodes.iter().map(|(key, node)| item(key, node)).collect())
     }
 
     async fn get(&self, key: &str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
@@ -83,15 +74,11 @@ impl KeyOps for ZooKeeper {
 }
 
 impl ZooKeeper {
-    /// Reads all keys, normally in one round trip. Returns the epoch of the data too.
+    /// Reads all keys, normally in one round trip.
     ///
     /// The server can apply writes between the requests, so the read is repeated until it shows one moment. Only the
     /// values of member keys, which change all the time, may be newer than the rest.
-    async fn snapshot(
-        &self,
-        call: &mut Call<'_>,
-        freshness: Freshness,
-    ) -> Result<(u64, Vec<(String, Node)>), DcsError> {
+    async fn snapshot(&self, call: &mut Call<'_>, freshness: Freshness) -> Result<Vec<(String, Node)>, DcsError> {
         loop {
             let names = locked(&self.member_names).clone();
             let members = names.iter().map(|name| format!("{MEMBERS}{name}"));
@@ -114,7 +101,7 @@ impl ZooKeeper {
                 && nodes.iter().all(|(key, node)| key.starts_with(MEMBERS) || node.stat.mzxid <= moment);
             if is_one_moment && listed == names {
                 locked(&self.data_loss).record_base(link.epoch, base);
-                return Ok((link.epoch, nodes));
+                return Ok(nodes);
             }
             *locked(&self.member_names) = listed;
         }

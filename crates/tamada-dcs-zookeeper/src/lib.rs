@@ -12,7 +12,6 @@ mod keys;
 mod lock;
 mod member;
 mod protocol;
-mod recovery;
 mod sasl;
 mod servers;
 mod session;

@@ -7,18 +7,17 @@
 //! 2. It commits a transaction over that connection, so that leader still had a quorum. Any later leader restarts the
 //!    timeout once more.
 
-use tamada_dcs_port::backend::LockOps;
+use tamada_dcs_port::backend::{KvBackend, LockOps};
 use tamada_dcs_port::local_state::PendingWrites;
-use tamada_dcs_port::{DcsError, Grant, LockResult, WriteResult};
+use tamada_dcs_port::{DcsError, Grant, LockResult, Reset, WriteResult, interrupted};
 use tamada_model::ShutdownPosition;
 use tamada_net::clock::{Deadline, mono};
-use tamada_wire::keys::{LEADER, STATUS, member_key, parse_status, status_json};
+use tamada_wire::keys::{LEADER, RENEWAL, STATUS, member_key, parse_status, status_json};
 
 use crate::backend::ZooKeeper;
 use crate::call::Call;
 use crate::locked;
 use crate::protocol::{Lifetime, Request, Watch};
-use crate::recovery::Recovery;
 use crate::session::Via;
 use crate::txn::{Txn, key_version};
 
@@ -32,50 +31,47 @@ enum Replace {
 }
 
 impl LockOps for ZooKeeper {
-    async fn acquire(&self, deadline: Deadline) -> LockResult {
-        self.lock(Replace::Nothing, &mut PendingWrites::default(), deadline).await
+    async fn acquire(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.lock(Replace::Nothing, pending, deadline).await
     }
 
     async fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
         self.lock(Replace::OwnName, pending, deadline).await
     }
 
-    async fn take(&self, deadline: Deadline) -> LockResult {
-        self.lock(Replace::Anything, &mut PendingWrites::default(), deadline).await
+    async fn take(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.lock(Replace::Anything, pending, deadline).await
     }
 
-    async fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> WriteResult {
-        locked(&self.known_lock).released();
+    async fn release(&self, last: Option<ShutdownPosition>, renewal: &str, deadline: Deadline) -> WriteResult {
         let mut call = Call::new(self, Via::Lease, deadline);
-        let mut result = self.delete_lock(&mut call, last).await;
+        let mut result = self.delete_lock(&mut call, last, Some(renewal)).await;
         // A refused `/status` must not keep the lock held: touching the member key would renew it for ever.
-        if let (Err(DcsError::Refused(reason)), Some(_)) = (result.clone(), last) {
-            result = self.delete_lock(&mut call, None).await;
+        for renewal in [Some(renewal), None] {
+            let Err(DcsError::Refused(reason)) = result.clone() else { break };
+            result = self.delete_lock(&mut call, None, renewal).await;
             if matches!(result, Ok(WriteResult::Done(_))) {
                 tracing::warn!("released the lock without writing the status key: {reason}");
             }
         }
         call.outcome(result)
     }
+
+    fn last_reset(&self) -> Reset {
+        locked(&self.data_loss).last_reset()
+    }
 }
 
 impl ZooKeeper {
-    /// Writes the lock again after ZooKeeper has lost its data.
-    pub(crate) async fn reclaim_lock(&self, deadline: Deadline) -> Result<(), DcsError> {
-        match self.lock(Replace::OwnName, &mut PendingWrites::default(), deadline).await {
-            WriteResult::Done(_) | WriteResult::Conflict => Ok(()),
-            WriteResult::Indeterminate(reason) => Err(DcsError::Unreachable(reason)),
-            WriteResult::Failed(error) => Err(error),
-        }
-    }
-
     async fn lock(&self, replace: Replace, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
         let mut call = Call::new(self, Via::LeaseConnectedAfter(mono()), deadline);
-        let mut result = self.write_lock(&mut call, replace, pending).await;
+        let epoch = self.last_reset().epoch;
+        let mut result = self.write_lock(&mut call, replace, pending, epoch).await;
         // A quota or an ACL that refuses `/status` must not cost the leader its lock.
-        if let (Err(DcsError::Refused(reason)), false) = (result.clone(), pending.is_empty()) {
-            pending.clear();
-            result = self.write_lock(&mut call, replace, pending).await;
+        while let Err(DcsError::Refused(reason)) = result.clone()
+            && pending.shrink()
+        {
+            result = self.write_lock(&mut call, replace, pending, epoch).await;
             if matches!(result, Ok(WriteResult::Done(_))) {
                 self.local.log_status_not_written(&reason);
             }
@@ -88,16 +84,15 @@ impl ZooKeeper {
         call: &mut Call<'_>,
         replace: Replace,
         pending: &PendingWrites,
+        epoch: u64,
     ) -> Result<LockResult, DcsError> {
         let keys: Vec<_> = [LEADER].into_iter().chain(pending.values().map(|(key, _)| key)).collect();
         loop {
             let mut txn = Txn::begin(call, &keys).await?;
             let (link, found) = (txn.link.clone(), txn.node(LEADER).cloned());
-            let replace = match self.assess_lock(link.epoch, found.as_ref()) {
-                Recovery::Trusted => replace,
-                Recovery::Reclaim => Replace::Anything,
-                Recovery::Wait(error) => return Err(error),
-            };
+            if link.epoch != epoch {
+                return Err(DcsError::Unreachable(interrupted(Self::NAME)));
+            }
             let has_own_name = found.as_ref().is_some_and(|node| self.local.is_me(&node.value));
             let held = found.as_ref().filter(|node| has_own_name && txn.owns(node));
             match (held, &found, replace) {
@@ -114,9 +109,6 @@ impl ZooKeeper {
             }
             txn.fence();
             if let Some(written) = txn.commit(call).await? {
-                // After a loss of data the others wait for the ttl only, even if the server has granted more.
-                let held_until = link.opened + link.granted.min(link.requested);
-                locked(&self.known_lock).held(link.epoch, self.local.name(), held_until);
                 let version = held.map_or(written, |node| key_version(node.stat.mzxid));
                 return Ok(WriteResult::Done(Grant { version, ttl: link.granted }));
             }
@@ -125,9 +117,16 @@ impl ZooKeeper {
 
     /// Writes `/status` and deletes the lock in one transaction, so that a member that sees the lock free also sees the
     /// final LSN. `/status` is also written if the lock has expired and there is no new leader.
-    async fn delete_lock(&self, call: &mut Call<'_>, last: Option<ShutdownPosition>) -> Result<WriteResult, DcsError> {
+    async fn delete_lock(
+        &self,
+        call: &mut Call<'_>,
+        last: Option<ShutdownPosition>,
+        renewal: Option<&str>,
+    ) -> Result<WriteResult, DcsError> {
+        let keys: Vec<_> =
+            [Some(LEADER), last.and(Some(STATUS)), renewal.and(Some(RENEWAL))].into_iter().flatten().collect();
         loop {
-            let mut txn = Txn::begin(call, if last.is_some() { &[LEADER, STATUS] } else { &[LEADER] }).await?;
+            let mut txn = Txn::begin(call, &keys).await?;
             let is_held = match txn.node(LEADER) {
                 Some(node) if self.local.is_me(&node.value) => true,
                 Some(_) | None if call.maybe_applied => return Ok(WriteResult::Done(key_version(0))),
@@ -138,6 +137,9 @@ impl ZooKeeper {
             if let Some(last) = last {
                 let status = parse_status(txn.node(STATUS).map_or(&[][..], |node| &node.value));
                 txn.put(call, STATUS, status_json(&status.ended(last)).as_bytes(), Lifetime::Persistent);
+            }
+            if let Some(renewal) = renewal.filter(|_| is_held) {
+                txn.put(call, RENEWAL, renewal.as_bytes(), Lifetime::Persistent);
             }
             txn.delete(call, LEADER);
             txn.fence();

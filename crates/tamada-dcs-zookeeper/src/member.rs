@@ -1,6 +1,6 @@
 //! This member's key: an ephemeral node of the lease session.
 
-use tamada_dcs_port::kv::{Item, MemberOps, publish_member};
+use tamada_dcs_port::kv::{Item, MemberOps};
 use tamada_dcs_port::local_state::Published;
 use tamada_dcs_port::{DcsError, WriteResult};
 use tamada_model::Member;
@@ -18,13 +18,12 @@ use crate::txn::{Txn, key_version};
 impl MemberOps for ZooKeeper {
     async fn touch(
         &self,
-        record: &Member,
+        _: &Member,
         value: &str,
         unchanged: Option<Published>,
         expected: Option<&Item>,
         deadline: Deadline,
     ) -> WriteResult<Published> {
-        *locked(&self.member_record) = Some(record.clone());
         if let Some(published) = unchanged.filter(|published| self.is_recently_confirmed(published)) {
             return WriteResult::Done(published);
         }
@@ -34,7 +33,6 @@ impl MemberOps for ZooKeeper {
     }
 
     async fn delete_member(&self, deadline: Deadline) -> WriteResult {
-        *locked(&self.member_record) = None;
         let mut call = Call::new(self, Via::Lease, deadline);
         let result = self.unpublish(&mut call).await;
         call.outcome(result)
@@ -42,15 +40,6 @@ impl MemberOps for ZooKeeper {
 }
 
 impl ZooKeeper {
-    /// Keeps the member key while reads fail, which the agent does not do. A candidate waits only briefly for a member
-    /// without a key, and could be promoted although that member has more WAL.
-    pub(crate) async fn keep_member_key(&self, deadline: Deadline) {
-        let Some(record) = locked(&self.member_record).clone() else { return };
-        // A failed write is repeated with the next read.
-        self.local.forget_published();
-        publish_member(self, &record, deadline).await;
-    }
-
     fn is_recently_confirmed(&self, published: &Published) -> bool {
         self.link(Via::Lease).is_some_and(|link| {
             let age = mono().since(*locked(&link.confirmed));

@@ -9,7 +9,7 @@ use tamada_dcs_port::backend::WatchOps;
 use tamada_dcs_port::notify::{ChangeSender, KeyEvent};
 use tamada_dcs_port::{AuxiliaryKey, DcsError};
 use tamada_net::clock::Deadline;
-use tamada_wire::keys::{CONFIG, FAILOVER, INITIALIZE, LEADER, MEMBERS, PITR, STATUS, SYNC};
+use tamada_wire::keys::{CONFIG, FAILOVER, INITIALIZE, LEADER, MEMBERS, PITR, RENEWAL, STATUS, SYNC};
 use tracing::debug;
 
 use crate::backend::ZooKeeper;
@@ -17,8 +17,8 @@ use crate::call::Call;
 use crate::protocol::{Request, Watch};
 use crate::session::Via;
 
-const WATCHED: [&str; 9] =
-    [LEADER, CONFIG, FAILOVER, SYNC, INITIALIZE, PITR, STATUS, AuxiliaryKey::PgBouncer.name(), MEMBERS];
+const WATCHED: [&str; 10] =
+    [LEADER, CONFIG, FAILOVER, SYNC, INITIALIZE, PITR, STATUS, RENEWAL, AuxiliaryKey::PgBouncer.name(), MEMBERS];
 
 impl WatchOps for ZooKeeper {
     async fn watch(&self, sender: &ChangeSender) {
@@ -39,12 +39,14 @@ impl ZooKeeper {
         sender.notify();
         while let Ok(path) = events.recv().await {
             let Some(key) = WATCHED.into_iter().find(|key| self.path(key) == path) else { continue };
-            if call().read_from(&link, self.watch_requests(&[key])).await?.is_none() {
-                break;
-            }
+            let Some(replies) = call().read_from(&link, self.watch_requests(&[key])).await? else { break };
             match key {
                 // The event does not say which member has joined or left.
                 MEMBERS => sender.notify(),
+                RENEWAL => {
+                    let found = replies.last().and_then(|reply| reply.node().ok()?);
+                    found.inspect(|node| sender.saw_renewal(&node.value));
+                }
                 key => sender.handle_relative(&self.local, [(key, KeyEvent::Changed)]),
             }
         }
@@ -54,6 +56,7 @@ impl ZooKeeper {
     /// Only `exists` can watch a node that is missing.
     fn watch_requests(&self, keys: &[&str]) -> Arc<[Request]> {
         let children = keys.contains(&MEMBERS).then(|| Request::children(&self.path(MEMBERS), Watch::Once));
-        keys.iter().map(|key| Request::exists(&self.path(key), Watch::Once)).chain(children).collect()
+        let renewal = (keys == [RENEWAL]).then(|| Request::get(&self.path(RENEWAL)));
+        keys.iter().map(|key| Request::exists(&self.path(key), Watch::Once)).chain(children).chain(renewal).collect()
     }
 }

@@ -11,7 +11,6 @@ mod lease;
 mod login;
 mod ops;
 mod raw_key;
-mod restore;
 pub mod rpc;
 pub mod survey;
 mod topology;

@@ -3,7 +3,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tamada_dcs_lock::txn::{LeaseId, version};
-use tamada_dcs_lock::{Access, Holder, LockOutcome, Next, Operation, Response};
+use tamada_dcs_lock::{Access, Holder, LockOutcome, Next, Operation, Response, Updates};
 use tamada_dcs_port::kv::KvBackend;
 use tamada_dcs_port::local_state::PendingWrites;
 use tamada_model::KeyVersion;
@@ -38,11 +38,11 @@ pub trait LockTransport: KvBackend + Sized {
     }
 }
 
-pub fn renewal(pending: &PendingWrites) -> Operation {
-    Operation::renew(pending.values().map(|(key, value)| (key, value.into())).collect())
+pub fn updates(pending: &PendingWrites) -> Updates {
+    pending.values().map(|(key, value)| (key, value.into())).collect()
 }
 
-/// Sends transactions until the operation has a result. Clears `pending` if a renewal had to leave those keys out.
+/// Sends transactions until the operation has a result. Shrinks `pending` if a renewal had to leave keys out.
 pub async fn run(
     dcs: &impl LockTransport,
     mut operation: Operation,
@@ -53,14 +53,16 @@ pub async fn run(
         let response = match dcs.send(&operation, deadline).await {
             Ok(response) => response,
             Err(error) => {
-                if operation.access() == Access::Write && matches!(error.result, WriteResult::Failed(_)) {
-                    dcs.holder().release_failed();
-                }
                 let Some((reason, smaller)) = error.no_space.zip(operation.without_updates()) else {
+                    if operation.access() == Access::Write && matches!(error.result, WriteResult::Failed(_)) {
+                        dcs.holder().release_failed();
+                    }
                     return error.result;
                 };
                 dcs.local().log_status_not_written(&reason);
-                pending.iter_mut().for_each(|pending| pending.clear());
+                if let Some(pending) = &mut pending {
+                    pending.shrink();
+                }
                 operation = smaller;
                 continue;
             }

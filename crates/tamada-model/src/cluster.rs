@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::{Document, Duplicate, Lsn, Member, MemberName, Pitr, ShutdownPosition, SystemId, Timeline, Wall};
+use crate::{Document, Duplicate, Lsn, Member, MemberName, Mono, Pitr, ShutdownPosition, SystemId, Timeline, Wall};
 
 /// The version of a key in the DCS (in etcd, `mod_revision`). It is compared for equality only: a conditional write
 /// carries the version that was read.
@@ -48,6 +48,17 @@ pub struct Cluster {
     pub pitr: Option<Versioned<Pitr>>,
     /// See [`Self::duplicate_names`].
     pub duplicates: Vec<Duplicate>,
+    /// Not a key: what the reader knows about a lock that is free.
+    pub lost_lock: Option<LostLock>,
+}
+
+/// The leader lock has vanished without a release, and its holder's lease may still run.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LostLock {
+    /// `None`: the DCS has lost data, so any member may be the holder.
+    pub holder: Option<MemberName>,
+    /// By then the lease has certainly ended.
+    pub until: Mono,
 }
 
 /// The member keys. Records are large and change one at a time, so copies of the map share them.

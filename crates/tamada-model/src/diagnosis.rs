@@ -137,6 +137,7 @@ codes! {
     PrePromoteFailed "pre-promote-failed" Warning,
     Paused "paused" Warning,
     RaceBackoff "race-backoff" Info,
+    LockVanished "lock-vanished" Warning,
     LostRace "lost-race" Info,
 
     // The leader, and the DCS.

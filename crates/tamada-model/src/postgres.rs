@@ -600,6 +600,8 @@ pub struct PeerStatus {
     pub failsafe_active: bool,
     /// Its previous agent process may have acknowledged such a primary.
     pub failsafe_unknown: bool,
+    /// It has read the DCS, and neither holds nor knows a leader lock.
+    pub has_no_lease: bool,
     /// It may have confirmed commits before it was restored from a backup, and lack them now.
     pub restored: bool,
     /// A standby's [`Live::logical_slots`]. `None` if it does not report them, as Patroni never does.

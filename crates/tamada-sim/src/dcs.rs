@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use tamada_dcs_lock::txn::{self, Found, Key, LeaseId, Op, Txn};
 use tamada_model::{Cluster, KeyVersion, MemberName};
-use tamada_wire::keys::{FAILSAFE, STATUS};
+use tamada_wire::keys::{FAILSAFE, RENEWAL, STATUS};
 
 pub use changes::{Changed, Changes};
 pub use client::{Client, NextStep};
@@ -77,6 +77,7 @@ pub enum Response {
     Cluster {
         cluster: Arc<Cluster>,
         revision: Revision,
+        renewal: Option<Arc<str>>,
         /// The revisions of the keys that the reader writes. `None` in the response of a lagging voter.
         ours: Option<WrittenAt>,
     },
@@ -108,7 +109,9 @@ impl DcsModel {
     pub fn handle_lagging(&mut self, request: &Request, lag: Duration, now: Moment) -> Response {
         match &request.message().payload {
             Payload::Read { at_least, .. } => match self.view.at(now - lag, *at_least) {
-                Some((revision, cluster)) => Response::Cluster { cluster, revision, ours: None },
+                Some((revision, cluster)) => {
+                    Response::Cluster { cluster, revision, renewal: self.renewal(), ours: None }
+                }
                 None => self.handle(request, now),
             },
             Payload::Write(_) => self.handle(request, now),
@@ -160,7 +163,16 @@ impl DcsModel {
     fn read(&mut self, member: &Key) -> Response {
         let at = |key: &str| self.entries.get(key).map_or(0, |entry| entry.modified);
         let ours = WrittenAt { member: at(member), status: at(STATUS), failsafe: at(FAILSAFE) };
-        Response::Cluster { cluster: self.cluster(), revision: self.revision, ours: Some(ours) }
+        Response::Cluster {
+            cluster: self.cluster(),
+            revision: self.revision,
+            renewal: self.renewal(),
+            ours: Some(ours),
+        }
+    }
+
+    pub fn renewal(&self) -> Option<Arc<str>> {
+        self.entries.get(RENEWAL).map(|entry| entry.value.clone())
     }
 }
 
@@ -189,6 +201,13 @@ impl DcsModel {
     pub fn end_session(&mut self, session: &str, now: Moment) {
         if let Ok(lease) = session.parse() {
             self.execute(&Txn::unconditional([Op::Revoke(lease)]), now);
+        }
+    }
+
+    /// Revokes the lease of the lock, as Consul does when it deregisters the holder's node.
+    pub fn end_lock_session(&mut self, now: Moment) {
+        if let Some((_, lease)) = self.holder.as_ref().filter(|(_, lease)| *lease != 0) {
+            self.execute(&Txn::unconditional([Op::Revoke(*lease)]), now);
         }
     }
 

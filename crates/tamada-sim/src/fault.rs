@@ -85,6 +85,8 @@ pub enum Fault {
     LoseData(Host),
     // The network
     Net(Rule),
+    /// The holder of the lock reaches neither the DCS nor the other members, but keeps its clients.
+    IsolateLeader,
     // The DCS
     DcsDown,
     DcsSlow(Duration),
@@ -92,6 +94,11 @@ pub enum Fault {
     DcsDropsReplies,
     DcsElection,
     DeleteKey(DeletedKey),
+    /// The lease of the lock is revoked, its session is destroyed, or a step of the DCS's clock ends it.
+    EndLockSession,
+    WipeDcs,
+    /// A backup of the DCS is taken when the fault begins, and restored when it ends.
+    RestoreDcs,
     // The remote site
     RemoteSiteFault(RemoteSiteFault),
     // Operators
@@ -179,6 +186,10 @@ impl Fault {
             | Fault::DcsSlow(_)
             | Fault::DcsDropsReplies
             | Fault::DeleteKey(_)
+            | Fault::IsolateLeader
+            | Fault::EndLockSession
+            | Fault::WipeDcs
+            | Fault::RestoreDcs
             | Fault::Operator(
                 Operation::Switchover { .. }
                 | Operation::Failover { .. }
@@ -188,6 +199,11 @@ impl Fault {
                 | Operation::DemoteCluster,
             ) => AffectedHosts::All,
         }
+    }
+
+    /// Whether the fault can remove the key's present value.
+    pub fn deletes(&self, key: DeletedKey) -> bool {
+        [Fault::DeleteKey(key), Fault::WipeDcs, Fault::RestoreDcs].contains(self)
     }
 
     /// Whether the fault can only occur in a script with a remote site.
@@ -229,6 +245,10 @@ impl Fault {
             | Fault::DcsDropsReplies
             | Fault::DcsElection
             | Fault::DeleteKey(_)
+            | Fault::IsolateLeader
+            | Fault::EndLockSession
+            | Fault::WipeDcs
+            | Fault::RestoreDcs
             | Fault::RemoteSiteFault(_)
             | Fault::Operator(
                 Operation::Switchover { .. }

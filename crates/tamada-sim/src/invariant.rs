@@ -199,14 +199,25 @@ impl Invariants {
         self.best_candidate.operator_intervened(world);
     }
 
-    /// An operator has deleted a DCS key, promoted a member manually or ended a pause. Some invariants are suspended
-    /// for a while.
+    /// An operator has promoted a member manually or ended a pause. Some invariants are suspended for a while.
     pub fn operator_intervened(&mut self, world: &World) {
         self.one_primary.operator_intervened(world);
-        self.no_loss.operator_intervened();
         self.lease_kept.operator_intervened(world);
+        self.on_keys_removed(world);
+    }
+
+    /// Without the keys, a worse candidate can win. That makes no second primary, even if the lock is among them.
+    pub fn on_keys_removed(&mut self, world: &World) {
+        self.no_loss.operator_intervened();
         self.bounded_loss.operator_intervened(world);
         self.best_candidate.operator_intervened(world);
+    }
+
+    /// The DCS is about to be wiped or restored.
+    pub fn on_dcs_data_lost(&mut self, world: &World) {
+        self.one_primary.on_dcs_data_lost(world);
+        // The restored key can name any member.
+        self.lease_kept.operator_intervened(world);
     }
 
     /// An operator has run `pg_ctl promote`. The member is exempt until its agent, if it has one, has demoted it.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tamada_core::{Agent, Arm, Event, JobId, Setup};
+use tamada_core::{Agent, Arm, DcsWrite, Event, JobId, Setup};
 use tamada_model::{Cluster, KeyVersion, Mono, PostgresFacts, Reply, Report};
 
 use crate::dcs::{Client, Request};
@@ -90,6 +90,8 @@ pub enum RequestKind {
     Write {
         renews: bool,
     },
+    /// The client reads the cluster before it sends this write of the lock.
+    ReadBefore(Box<DcsWrite>),
     Touch,
 }
 

@@ -105,6 +105,10 @@ impl Network {
         }
     }
 
+    pub fn is_faultless(&self, from: Endpoint, to: Endpoint, traffic: Traffic) -> bool {
+        !self.rules.iter().any(|(_, rule)| rule.matches(from, to, traffic))
+    }
+
     /// `None` if the request or the reply is lost.
     pub fn round_trip(&mut self, from: Endpoint, to: Endpoint, traffic: Traffic) -> Option<Duration> {
         let there = self.one_way(from, to, traffic)?;

@@ -103,7 +103,7 @@ impl Timeouts {
 impl Script {
     /// Whether a fault deletes this key, as an operator or a restore of the DCS might.
     pub fn deletes_key(&self, key: DeletedKey) -> bool {
-        self.faults.iter().any(|planned| planned.fault == Fault::DeleteKey(key))
+        self.faults.iter().any(|planned| planned.fault.deletes(key))
     }
 
     /// Whether failsafe mode is on at any time in the run.

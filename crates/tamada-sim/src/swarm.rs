@@ -3,6 +3,7 @@
 //! A run in which everything fails all the time finds little, because the cluster never reaches a state with something
 //! to lose. So each seed picks a few kinds of faults and their rate, and leaves the other kinds out.
 
+mod lost_locks;
 mod rare;
 mod sites;
 
@@ -118,6 +119,7 @@ pub fn script(seed: u64) -> Script {
     if seed >> 45 & 1 == 1 {
         rare::add(seed, &mut script);
     }
+    script.faults.extend(lost_locks::faults(seed, &script));
     script.faults.retain(|planned| planned.at < faults_end);
     // No agent warns the consumer about a manual promotion.
     let manual = |planned: &PlannedFault| matches!(planned.fault, Fault::Operator(Operation::PgCtlPromote(_)));

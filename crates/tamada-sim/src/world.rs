@@ -152,11 +152,13 @@ pub enum Resume {
 }
 
 /// The active DCS faults. The counters count overlapping faults.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct DcsFaults {
     pub down: u32,
     pub drops_replies: u32,
     pub slow: Duration,
+    /// The backups that will be restored, each with the number of its fault.
+    pub backups: Vec<(usize, crate::dcs::Snapshot)>,
 }
 
 /// The result of a run.

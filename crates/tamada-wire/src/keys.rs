@@ -6,6 +6,7 @@
 mod duplicates;
 mod member;
 mod pitr;
+mod renewal;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -18,6 +19,7 @@ pub use duplicates::{duplicates_json, parse_duplicates};
 pub(crate) use member::{discarded_object, reasons_object};
 pub use member::{member_json, parse_member, parse_reasons, scheduled_restart_object};
 pub use pitr::{parse_pitr, pitr_json, pitr_object};
+pub use renewal::{RenewalRecord, parse_renewal, renewal_json};
 pub use values::{
     config_json, failover_json, failsafe_document, history_json, parse_failover, parse_history, parse_status,
     parse_sync, status_json, sync_json,
@@ -38,6 +40,7 @@ pub const HISTORY: &str = "history";
 pub const FAILSAFE: &str = "failsafe";
 pub const PITR: &str = "pitr";
 pub const DUPLICATES: &str = "duplicates";
+pub const RENEWAL: &str = "renewal";
 
 /// `members/<name>`
 pub fn member_key(name: &MemberName) -> String {

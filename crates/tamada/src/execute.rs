@@ -91,6 +91,7 @@ impl Executor {
                     Event::WriteDone(outcome)
                 });
             }
+            Effect::DismissLostLock(lost) => self.dcs.dismiss_lost_lock(&lost),
             Effect::Command(command) => self.command(command),
             Effect::Start(id, job) => self.start(id, job),
             Effect::Cancel(id) => self.cancel(id),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, Document, Job, JobEnd, Me, Member, Mono, PostgresFacts, Reply, Report, Request, Settings,
+    Cluster, Document, Job, JobEnd, LostLock, Me, Member, Mono, PostgresFacts, Reply, Report, Request, Settings,
     ShutdownPosition, State, Timeline,
 };
 
@@ -110,4 +110,6 @@ pub enum Effect {
     Exit(Exit),
     /// Log the `Why:` and `Hint:` lines that explain the status message.
     LogExplanation(String),
+    /// The leader race has found that this lease cannot make a second primary, so the DCS client need not wait for it.
+    DismissLostLock(LostLock),
 }

@@ -46,6 +46,10 @@ impl Agent {
         // This member's failsafe acknowledgement expires.
         let grant = self.state.failsafe.grant.as_ref().map(|grant| grant.until).filter(|until| *until > last);
         wake = grant.map_or(wake, |until| wake.min(until));
+        // The lease on a vanished lock ends.
+        let lost = self.cluster().and_then(|cluster| cluster.lost_lock.as_ref()).map(|lost| lost.until);
+        let ends = lost.into_iter().chain(self.state.race.unseen_lease_until);
+        wake = ends.filter(|until| *until > last).fold(wake, Mono::min);
         if let Some(at) = self.next_schedule(last_wall) {
             wake = wake.min(now.mono + Duration::from_secs_f64(at.seconds_from(now.wall).max(0.0)));
         }

@@ -51,6 +51,18 @@ impl Agent {
         }
     }
 
+    /// Call this before [`Self::update_from_cluster`].
+    pub(super) fn track_unseen_lease(&mut self, cluster: &Cluster, postgres: &PostgresFacts, now: Now) {
+        let (race, settings) = (&mut self.state.race, &self.setup.settings);
+        if !cluster.is_unlocked() {
+            race.unseen_lease_until = None;
+        } else if race.cluster_with_leader.is_none() && cluster.status.optime.is_zero() {
+            let is_standby = postgres.data.present().is_some_and(|present| present.recovery_configured);
+            let had_primary = is_standby && settings.standby_cluster.is_none();
+            race.unseen_lease_until = had_primary.then_some(now.mono + settings.ttl);
+        }
+    }
+
     pub(super) fn update_from_postgres(&mut self, postgres: &PostgresFacts, now: Now) {
         match postgres.probe.live().is_some_and(Live::is_primary) {
             true => self.state.leader.release_indeterminate = false,

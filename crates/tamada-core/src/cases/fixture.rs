@@ -179,6 +179,10 @@ impl Fixture {
             self.lease = Some(self.now.mono - Duration::from_secs(1));
         }
         self.cluster.leader = leader.map(versioned);
+        self.cluster.lost_lock = tokens.eat("lease ends in").then(|| {
+            let until = self.now.mono + tokens.seconds();
+            tamada_model::LostLock { holder: self.former_leader.clone(), until }
+        });
     }
 
     fn set_peer(&mut self, name: &str, tokens: &mut Tokens<'_>, answers: bool) {

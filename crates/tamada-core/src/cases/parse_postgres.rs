@@ -436,6 +436,8 @@ pub fn peer(name: &MemberName, tokens: &mut Tokens<'_>) -> Peer {
             status.restored = true;
         } else if tokens.eat("copy of slot") {
             status.logical_slots.get_or_insert_default().push(tokens.word().to_owned());
+        } else if tokens.eat("without a lease") {
+            status.has_no_lease = true;
         } else if tokens.eat("failsafe unknown") {
             status.failsafe_unknown = true;
         } else if tokens.eat("fingerprint") {

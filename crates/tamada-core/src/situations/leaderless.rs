@@ -197,6 +197,7 @@ fn race_outlook(reason: &Ineligible) -> RaceOutlook {
         | Ineligible::PositionUnknown
         | Ineligible::TimelineUnknown
         | Ineligible::PrimaryAlive { .. }
+        | Ineligible::LeaseMayRun { .. }
         | Ineligible::PeersMayReturn { .. }
         | Ineligible::NeedsReinitialize
         | Ineligible::OutrankedByTimeline { .. }

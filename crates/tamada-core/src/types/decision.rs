@@ -617,6 +617,11 @@ pub enum Ineligible {
     PrimaryAlive {
         member: MemberName,
     },
+    // The lock has vanished without a release. `None`: the DCS has lost the holder's name too.
+    LeaseMayRun {
+        holder: Option<MemberName>,
+        seconds_left: u64,
+    },
     // Members that are still starting may have more WAL.
     PeersMayReturn {
         seconds_left: u64,

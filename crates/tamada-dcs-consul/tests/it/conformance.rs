@@ -41,6 +41,11 @@ impl Backend for Consul {
         Duration::from_secs(2)
     }
 
+    fn delete_lock<'a>(&'a self, scope: &'a str) -> BoxFuture<'a, ()> {
+        let path = format!("kv/service/{scope}/leader");
+        self.change(move |server| drop(server.expect("DELETE", &path, "")))
+    }
+
     fn end_session(&self, session: &str) -> BoxFuture<'_, ()> {
         let path = format!("session/destroy/{session}");
         self.change(move |server| drop(server.expect("PUT", &path, "")))

@@ -11,7 +11,7 @@ use tamada_test_servers::ConsulServer;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::{LONG_TTL, TIMEOUT, assert_contains, config, done, eventually, failed, leader, open, record};
+use crate::support::{LONG_TTL, TIMEOUT, assert_contains, config, done, eventually, leader, open, record};
 
 fn snapshot(server: &ConsulServer) -> Vec<u8> {
     let (status, snapshot) = server.admin("GET", "snapshot", "");
@@ -75,7 +75,7 @@ async fn a_restore_is_noticed_although_a_write_has_raised_the_index() {
     server.expect("PUT", "snapshot", snapshot);
     done(b.touch_member(&record(Role::Replica, State::Running), TIMEOUT).await);
 
-    assert_contains(&failed(b.acquire_leader(TIMEOUT).await), "Consul was restored or replaced; waiting");
+    assert_eq!(b.acquire_leader(TIMEOUT).await, WriteResult::Conflict);
     done(a.renew_leader(Renewal::default(), TIMEOUT).await);
     server.expect("PUT", "kv/service/main/initialize", "1");
     assert_eq!(leader(&b).await.as_deref(), Some("a"));
@@ -100,7 +100,7 @@ async fn a_restored_lock_that_ends_early_is_not_taken_during_the_lease() {
     server.expect("PUT", &format!("session/destroy/{}", key[0]["Session"].as_str().unwrap()), "");
     assert_eq!(leader(&b).await, None);
     for result in [b.acquire_leader(TIMEOUT).await, b.take_leader(TIMEOUT).await] {
-        assert_contains(&failed(result), "the leader has not written its lock since");
+        assert_eq!(result, WriteResult::Conflict);
     }
 
     done(a.renew_leader(Renewal::default(), TIMEOUT).await);

@@ -31,6 +31,11 @@ impl Backend for UnderTest {
         open_scope(&config(&[self.address()]), scope, member, ttl)
     }
 
+    fn delete_lock<'a>(&'a self, scope: &'a str) -> BoxFuture<'a, ()> {
+        self.server.lock().unwrap().expect("DELETE", &format!("/v2/keys/service/{scope}/leader"), "");
+        Box::pin(async {})
+    }
+
     /// etcd accepts 1 s, but a test on a busy machine can stall for longer.
     fn shortest_ttl(&self) -> Duration {
         Duration::from_secs(4)

@@ -66,8 +66,7 @@ async fn a_restored_lock_that_expires_early_is_not_taken() {
     server.expect("PUT", &format!("{LEADER}?value=a"), "");
     assert_eq!(leader(&b, TIMEOUT).await, Ok(Some("a".into())));
     server.expect("DELETE", LEADER, "");
-    let early = b.acquire_leader(TIMEOUT).await;
-    assert!(matches!(&early, WriteResult::Failed(error) if error.to_string().contains("has not renewed")), "{early:?}");
+    assert_eq!(b.acquire_leader(TIMEOUT).await, WriteResult::Conflict);
 
     // Once the leader has written its lock again, a release frees it at once.
     assert_eq!(leader(&a, TIMEOUT).await, Ok(Some("a".into())));

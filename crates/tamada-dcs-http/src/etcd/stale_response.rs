@@ -8,7 +8,7 @@
 //! saw (a reset). It does so in two cases. Only linearizable responses count, because only they prove a quorum:
 //!
 //! * A majority of etcd's members serves the new data. The old cluster then has no quorum and renews no lease any more.
-//!   Leases that it granted may still run: the backend deals with them.
+//!   Leases that it granted may still run: `tamada_dcs_lock::known` deals with them.
 //! * No node has served the old data for a whole ttl.
 //!
 //! Only a configured endpoint can cause a reset. An address from etcd's member list may be as vague as `localhost`, and
@@ -17,6 +17,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tamada_dcs_port::Reset;
 use tamada_model::Mono;
 
 /// Conflicting responses in a row before a reset. Each comes over a new connection, so that a load balancer in front of
@@ -40,16 +41,6 @@ pub struct Seen {
     pub revision: i64,
     /// The number of resets so far. Terms and revisions compare only within an epoch.
     pub epoch: u64,
-}
-
-/// The client has accepted that etcd was restored, wiped or replaced.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Reset {
-    pub epoch: u64,
-    /// etcd's revision at that moment.
-    pub revision: i64,
-    /// By then every lease that the old cluster granted has expired.
-    pub old_leases_end: Mono,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -91,7 +82,7 @@ pub struct ResponseFilter {
     seen: Seen,
     /// Set by a conflicting linearizable response, cleared by a consistent one.
     conflict: Option<Conflict>,
-    reset: Option<Reset>,
+    reset: Reset,
 }
 
 #[derive(Debug)]
@@ -107,7 +98,7 @@ impl ResponseFilter {
         self.seen
     }
 
-    pub fn last_reset(&self) -> Option<Reset> {
+    pub fn last_reset(&self) -> Reset {
         self.reset
     }
 
@@ -153,7 +144,7 @@ impl ResponseFilter {
         }
         let epoch = self.seen.epoch + 1;
         let old_leases_end = if by_timeout { context.now } else { context.now + context.ttl };
-        let reset = Some(Reset { epoch, revision: header.revision, old_leases_end });
+        let reset = Reset { epoch, old_leases_end };
         *self = Self { seen: Seen { epoch, ..Seen::default() }, conflict: None, reset };
         self.advance(header);
         Verdict::Reset(reason)
@@ -256,7 +247,7 @@ mod tests {
         let local = ResponseContext { consistency: Consistency::Serializable, ..context_at(&filter, 20) };
         assert_eq!(filter.check(&header(7, 2, 19), local), Verdict::Accepted);
         assert!(matches!(check_at(&mut filter, header(7, 2, 19), 31), Verdict::Reset(_)));
-        assert_eq!(filter.last_reset(), Some(Reset { epoch: 1, revision: 19, old_leases_end: at(31) }));
+        assert_eq!(filter.last_reset(), Reset { epoch: 1, old_leases_end: at(31) });
     }
 
     #[test]
@@ -271,7 +262,7 @@ mod tests {
         assert!(matches!(check_at(&mut filter, unidentified, 1), Verdict::Rejected(_)));
         let second = ResponseHeader { member_id: 2, ..header(7, 2, 19) };
         assert!(matches!(check_at(&mut filter, second, 2), Verdict::Reset(_)));
-        assert_eq!(filter.last_reset(), Some(Reset { epoch: 1, revision: 19, old_leases_end: at(32) }));
+        assert_eq!(filter.last_reset(), Reset { epoch: 1, old_leases_end: at(32) });
         assert!(matches!(filter.check(&header(7, 2, 101), in_flight), Verdict::Rejected(_)));
         assert_eq!(filter.seen().revision, 19);
     }

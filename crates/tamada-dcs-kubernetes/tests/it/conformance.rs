@@ -47,6 +47,15 @@ impl Backend for Suite {
         open_at(&self.shared.config(self.kind, &namespace(scope)), "/db", member, ttl)
     }
 
+    fn delete_lock<'a>(&'a self, scope: &'a str) -> BoxFuture<'a, ()> {
+        let object = if self.kind == KubernetesKind::Endpoints { "endpoints/db" } else { "configmaps/db-leader" };
+        let patch = serde_json::json!({"metadata": {"annotations": {"leader": null}}});
+        let (shared, namespace) = (self.shared.clone(), namespace(scope));
+        Box::pin(async move {
+            tokio::task::spawn_blocking(move || shared.send("PATCH", &namespace, object, patch)).await.unwrap()
+        })
+    }
+
     /// One second works, but on a busy machine more than that can pass between two calls.
     fn shortest_ttl(&self) -> Duration {
         Duration::from_secs(6)

@@ -171,23 +171,24 @@ pub async fn only_a_client_that_is_no_member_trusts_the_age_of_a_record(shared: 
 }
 
 pub async fn a_lock_outlasts_the_deletion_and_the_restore_of_its_object(shared: &Shared) {
+    const WAITING: &str = "Kubernetes was restored or replaced; waiting up to";
     let config = shared.config(ConfigMaps, "deleted");
     let (a, b) = (open(&config, "a"), open(&config, "b"));
-    let grant = done(a.acquire_leader(TIMEOUT).await);
+    done(a.acquire_leader(TIMEOUT).await);
     read(&b).await;
     shared.send("DELETE", "deleted", "configmaps/db-leader", json!({}));
-    assert_eq!(b.acquire_leader(TIMEOUT).await, WriteResult::Conflict);
-    assert_eq!(done(a.renew_leader(Renewal::default(), TIMEOUT).await), grant);
+    assert_contains(b.acquire_leader(TIMEOUT).await, WAITING);
+    done(a.renew_leader(Renewal::default(), TIMEOUT).await);
     assert_eq!(leader(&open(&config, "c")).await.as_deref(), Some("a"));
 
     read(&b).await;
     shared.send("DELETE", "deleted", "configmaps/db-leader", json!({}));
     shared.send("POST", "deleted", "configmaps", labelled("db-leader", json!({"leader": "b", "ttl": "120"})));
+    assert_contains(b.renew_leader(Renewal::default(), TIMEOUT).await, WAITING);
+    done(a.renew_leader(Renewal::default(), TIMEOUT).await);
     assert_eq!(leader(&b).await.as_deref(), Some("a"));
-    assert_eq!(b.renew_leader(Renewal::default(), TIMEOUT).await, WriteResult::Conflict);
-    assert_eq!(b.release_leader(None, TIMEOUT).await, WriteResult::Conflict);
-    assert_eq!(done(a.renew_leader(Renewal::default(), TIMEOUT).await), grant);
     done(a.release_leader(None, TIMEOUT).await);
+    done(b.acquire_leader(TIMEOUT).await);
 }
 
 pub async fn an_oversized_status_does_not_cost_the_lock(shared: &Shared) {

@@ -41,9 +41,7 @@ impl Fault {
         let most_lines = if self == Self::RefusingCredentials { 2 } else { 1 };
         expect(&format!("the fault is logged once: {logged:#?}"), (1..=most_lines).contains(&logged.len()))?;
 
-        if self != Self::RestartedEmpty || server.guarantees().notices_data_loss {
-            is_not_acquired(&b, || server.now() < lease_ends).await?;
-        }
+        is_not_acquired(&b, || server.now() < lease_ends).await?;
         let renews = async || matches!(a.renew_leader(Renewal::default(), TIMEOUT).await, WriteResult::Done(_));
         eventually("the leader renews again", RECOVERY, renews).await?;
         eventually("the other member sees the leader and its member key", RECOVERY, async || {

@@ -14,8 +14,6 @@ pub struct Guarantees {
     pub atomic_release: bool,
     /// A release that arrives late does not delete a lock that the same process has acquired or renewed since.
     pub late_release_is_harmless: bool,
-    /// After the DCS has lost its data, a client that knew the leader does not acquire the lock during its lease.
-    pub notices_data_loss: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,6 +34,5 @@ impl Guarantees {
         atomic_renewal: true,
         atomic_release: true,
         late_release_is_harmless: true,
-        notices_data_loss: true,
     };
 }

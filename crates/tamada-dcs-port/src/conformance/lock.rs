@@ -7,7 +7,7 @@ use std::time::Duration;
 use tamada_model::{Lsn, MemberName, ShutdownPosition, Status, Timeline, TimelineFingerprint};
 
 use super::{
-    CheckResult, Expiry, Fixture, LONG_TTL, TIMEOUT, conflict, done, expect, expect_eq, leader, member_record,
+    CheckResult, Expiry, Fixture, LONG_TTL, TIMEOUT, conflict, done, expect, expect_eq, is_free, leader, member_record,
     read_cluster, times,
 };
 use crate::{BoxFuture, Dcs, LockResult, Renewal, WriteResult};
@@ -122,7 +122,7 @@ async fn lasts_as_granted(
 pub async fn renewing_never_overwrites_another_holder(fixture: Fixture) -> CheckResult {
     let (a, b) = (fixture.open_with_short_ttl("a"), fixture.open("b"));
     done(a.acquire_leader(TIMEOUT).await)?;
-    fixture.wait_until("the lock is free", &b, |cluster| cluster.leader.is_none()).await?;
+    fixture.wait_until("the lock is free", &b, is_free).await?;
     done(b.acquire_leader(TIMEOUT).await)?;
     let renewal = Renewal { status: Some(status(77)), failsafe: None };
     conflict(a.renew_leader(renewal, TIMEOUT).await)?;
@@ -221,7 +221,7 @@ pub async fn a_new_ttl_holds_from_the_next_renewal(fixture: Fixture) -> CheckRes
     done(a.renew_leader(Renewal::default(), TIMEOUT).await)?;
     done(a.touch_member(&member_record(1), TIMEOUT).await)?;
     drop(a);
-    fixture.wait_until("the lock is free", &b, |cluster| cluster.leader.is_none()).await?;
+    fixture.wait_until("the lock is free", &b, is_free).await?;
     if fixture.backend.guarantees().expiry == Expiry::ByServer {
         fixture.wait_until("the member is gone", &b, |cluster| cluster.members.is_empty()).await?;
     }

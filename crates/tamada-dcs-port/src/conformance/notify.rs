@@ -11,7 +11,7 @@ use crate::{AuxiliaryKey, Dcs, Renewal};
 
 impl Fixture {
     /// Subscribes, and consumes the notification that is sent when the watch starts.
-    async fn subscribe(&self, of: &Arc<dyn Dcs>) -> Result<Receiver<u64>, String> {
+    pub(super) async fn subscribe(&self, of: &Arc<dyn Dcs>) -> Result<Receiver<u64>, String> {
         let mut changes = of.changed();
         self.expect_change("when the watch started", &mut changes).await?;
         Ok(changes)

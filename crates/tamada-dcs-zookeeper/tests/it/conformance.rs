@@ -58,6 +58,11 @@ impl Backend for UnderTest {
         ZooKeeperServer::TICK * 2
     }
 
+    fn delete_lock<'a>(&'a self, scope: &'a str) -> BoxFuture<'a, ()> {
+        self.server.lock().unwrap().operator().delete(&format!("/service/{scope}/leader"));
+        Box::pin(async {})
+    }
+
     fn end_session(&self, session: &str) -> BoxFuture<'_, ()> {
         let id = session.parse().unwrap();
         self.relays.iter().find(|relay| relay.sessions().contains(&id)).unwrap().end_session(id);

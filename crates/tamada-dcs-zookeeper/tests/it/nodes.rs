@@ -23,7 +23,7 @@ pub async fn the_layout_is_patronis_under_a_chroot(server: &ZooKeeperServer) {
 
     let mut operator = server.operator();
     let main = "/apps/pg/service/main";
-    assert_eq!(operator.children(main), ["initialize", "leader", "members", "status", "vip"]);
+    assert_eq!(operator.children(main), ["initialize", "leader", "members", "renewal", "status", "vip"]);
     assert_eq!(operator.get(&format!("{main}/status")), Some((r#"{"optime":7}"#.into(), 0)));
     let (name, session) = operator.get(&format!("{main}/leader")).unwrap();
     assert!(name == "a" && session != 0);

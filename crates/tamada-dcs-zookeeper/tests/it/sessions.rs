@@ -110,7 +110,7 @@ async fn a_wipe_is_noticed_although_the_zxid_has_grown() {
         done(other.set_config(&Document::new(), None, TIMEOUT).await);
     }
     let noticed = Instant::now();
-    assert_mentions(b.read(Freshness::Linearizable, TIMEOUT).await, &["has lost its data; waiting up to"]);
+    assert_mentions(b.read(Freshness::Linearizable, TIMEOUT).await, &["was restored or replaced; waiting up to"]);
     assert_eq!(server.operator().children("/wiped/main/members"), ["b"]);
     let acquires = async || matches!(b.acquire_leader(TIMEOUT).await, WriteResult::Done(_));
     eventually("the wait ends", acquires).await;

@@ -1,13 +1,15 @@
 //! The state of the embedded backend: its client, its lease, and the newest revision seen.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tamada_model::{DcsScope, DcsTimeouts};
+use tamada_net::clock::mono;
 use tamada_raft::{Client, Revision};
 
 use super::lease::Lease;
 use tamada_dcs_lock::Holder;
+use tamada_dcs_port::Reset;
 use tamada_dcs_port::kv::{KvBackend, KvDcs};
 use tamada_dcs_port::local_state::LocalState;
 
@@ -18,6 +20,7 @@ pub struct Embedded {
     pub(super) lease: Lease,
     pub(super) holder: Mutex<Holder>,
     times: Mutex<DcsTimeouts>,
+    reset: Mutex<Reset>,
     /// The newest revision in any reply. A monotonic read must not return an older one.
     newest: AtomicU64,
     /// The revision up to which the watch has delivered all events; 0 if it must start over.
@@ -37,6 +40,7 @@ impl Embedded {
             client,
             holder: Mutex::new(Holder::new(&scope.name)),
             times: Mutex::new(scope.timeouts),
+            reset: Mutex::default(),
             local: LocalState::new(scope),
             lease: Lease::default(),
             newest: AtomicU64::new(0),
@@ -49,6 +53,10 @@ impl Embedded {
         *self.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn reset(&self) -> MutexGuard<'_, Reset> {
+        self.reset.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn newest_revision(&self) -> Revision {
         self.newest.load(Ordering::Relaxed)
     }
@@ -59,6 +67,8 @@ impl Embedded {
 
     /// Accepts a lower revision that a linearizable read returned, as after a restore.
     pub(super) fn reset_revision(&self, revision: Revision) {
+        let mut reset = self.reset();
+        *reset = reset.next(mono() + self.times().ttl);
         self.newest.store(revision, Ordering::Relaxed);
         self.rolled_back.notify_one();
     }
@@ -69,6 +79,10 @@ impl KvBackend for Embedded {
 
     fn local(&self) -> &LocalState {
         &self.local
+    }
+
+    fn timeouts(&self) -> DcsTimeouts {
+        self.times()
     }
 
     fn set_times(&self, times: DcsTimeouts) {

@@ -3,7 +3,8 @@
 use std::sync::Mutex;
 
 use tamada_dcs_lock::txn::{Op, Reply};
-use tamada_dcs_lock::{Access, Holder, Operation, Response};
+use tamada_dcs_lock::{Access, Holder, Operation, Response, Updates};
+use tamada_dcs_port::Reset;
 use tamada_dcs_port::kv::LockOps;
 use tamada_dcs_port::local_state::PendingWrites;
 use tamada_model::ShutdownPosition;
@@ -18,23 +19,27 @@ use crate::lock::{self, LockTransport, SendError};
 use crate::{Freshness, Grant, LockResult, WriteResult};
 
 impl LockOps for Embedded {
-    async fn acquire(&self, deadline: Deadline) -> LockResult {
-        self.lock(Operation::acquire(), None, deadline).await
+    async fn acquire(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.lock(Operation::acquire, pending, deadline).await
     }
 
     async fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(lock::renewal(pending), Some(pending), deadline).await
+        self.lock(Operation::renew, pending, deadline).await
     }
 
-    async fn take(&self, deadline: Deadline) -> LockResult {
-        self.lock(Operation::take(), None, deadline).await
+    async fn take(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.lock(Operation::take, pending, deadline).await
     }
 
-    async fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> WriteResult {
+    async fn release(&self, last: Option<ShutdownPosition>, renewal: &str, deadline: Deadline) -> WriteResult {
         if let Err(error) = self.cancel_pending_lock_writes(deadline).await {
             return write_result(as_not_sent(error));
         }
-        lock::run(self, Operation::release(last), None, deadline).await.map(|(version, _)| version)
+        lock::run(self, Operation::release(last, renewal.into()), None, deadline).await.map(|(version, _)| version)
+    }
+
+    fn last_reset(&self) -> Reset {
+        *self.reset()
     }
 }
 
@@ -65,9 +70,14 @@ impl LockTransport for Embedded {
 
 impl Embedded {
     /// The store grants every ttl that it is asked for. That may change during the operation.
-    async fn lock(&self, operation: Operation, pending: Option<&mut PendingWrites>, deadline: Deadline) -> LockResult {
+    async fn lock(
+        &self,
+        begin: fn(Updates) -> Operation,
+        pending: &mut PendingWrites,
+        deadline: Deadline,
+    ) -> LockResult {
         let requested = self.times().lock_ttl;
-        let result = lock::run(self, operation, pending, deadline).await;
+        let result = lock::run(self, begin(lock::updates(pending)), Some(pending), deadline).await;
         result.map(|(version, _)| Grant { version, ttl: requested.min(self.times().lock_ttl) })
     }
 

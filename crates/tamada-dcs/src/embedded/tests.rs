@@ -20,6 +20,7 @@ use tamada_dcs_port::conformance::times;
 use tamada_dcs_port::kv::{KeyOps, KvBackend, LockOps, publish_member};
 use tamada_dcs_port::local_state::PendingWrites;
 
+const RELEASED: &str = r#"{"holder":"a","sequence":1,"released":true}"#;
 /// Only prevents a test from hanging.
 const LIMIT: Duration = Duration::from_secs(60);
 /// Longer than any test takes.
@@ -94,7 +95,7 @@ fn delayed(member: &Embedded, operation: &Operation, lease: u64) -> Txn {
 
 /// Runs the read of a release, and returns its write.
 async fn delayed_release(member: &Embedded, last: Option<ShutdownPosition>) -> Txn {
-    let read = Operation::release(last);
+    let read = Operation::release(last, RELEASED.into());
     let Ok(response) = member.send(&read, deadline()).await else { panic!("the store answers") };
     let Next::Send(write) = read.on_response(&mut member.holder(), &response) else { panic!("the member leads") };
     delayed(member, &write, 0)
@@ -115,7 +116,8 @@ async fn an_abandoned_acquire_is_refused() {
     let fixture = Fixture::new();
     let a = fixture.member("a");
     let lease = a.ensure_lease(deadline()).await.expect("a lease");
-    for late in [delayed(&a, &Operation::acquire(), lease), delayed(&a, &Operation::take(), lease)] {
+    for late in [delayed(&a, &Operation::acquire(Vec::new()), lease), delayed(&a, &Operation::take(Vec::new()), lease)]
+    {
         a.lease.state().mark_pending_lock_write();
         write_member_key(&a).await;
         assert_eq!(fixture.apply(late).await.result, Err(Refusal::LeaseNotFound));
@@ -128,10 +130,10 @@ async fn a_release_cancels_pending_acquires() {
     let fixture = Fixture::new();
     let a = fixture.member("a");
     let lease = a.ensure_lease(deadline()).await.expect("a lease");
-    let late = delayed(&a, &Operation::acquire(), lease);
-    done(a.acquire(deadline()).await);
+    let late = delayed(&a, &Operation::acquire(Vec::new()), lease);
+    done(a.acquire(&mut PendingWrites::default(), deadline()).await);
     a.lease.state().mark_pending_lock_write();
-    done(a.release(None, deadline()).await);
+    done(a.release(None, RELEASED, deadline()).await);
     assert_eq!(fixture.apply(late).await.result, Err(Refusal::LeaseNotFound));
     assert_eq!(fixture.leader().await, None);
 }
@@ -141,7 +143,7 @@ async fn an_acquire_whose_reply_was_lost_moves_to_the_new_lease() {
     let fixture = Fixture::new();
     let a = fixture.member("a");
     let lease = a.ensure_lease(deadline()).await.expect("a lease");
-    fixture.apply(delayed(&a, &Operation::acquire(), lease)).await.result.expect("the lease is there");
+    fixture.apply(delayed(&a, &Operation::acquire(Vec::new()), lease)).await.result.expect("the lease is there");
     a.lease.state().mark_pending_lock_write();
     write_member_key(&a).await;
     assert_eq!(fixture.leader().await.as_deref(), Some("a"));
@@ -158,8 +160,8 @@ async fn a_delayed_take_does_not_overwrite_a_newer_holder() {
     let fixture = Fixture::new();
     let (a, b) = (fixture.member("a"), fixture.member("b"));
     let lease = a.ensure_lease(deadline()).await.expect("a lease");
-    let late = delayed(&a, &Operation::take(), lease);
-    done(b.acquire(deadline()).await);
+    let late = delayed(&a, &Operation::take(Vec::new()), lease);
+    done(b.acquire(&mut PendingWrites::default(), deadline()).await);
     assert!(!fixture.apply(late).await.result.expect("not refused").succeeded);
     assert_eq!(fixture.leader().await.as_deref(), Some("b"));
 }
@@ -168,16 +170,16 @@ async fn a_delayed_take_does_not_overwrite_a_newer_holder() {
 async fn a_delayed_release_does_not_delete_a_newer_lock() {
     let fixture = Fixture::new();
     let a = fixture.member("a");
-    done(a.acquire(deadline()).await);
+    done(a.acquire(&mut PendingWrites::default(), deadline()).await);
     let write = delayed_release(&a, ended_at(100)).await;
     let late = || write.clone();
-    done(a.release(None, deadline()).await);
-    done(a.acquire(deadline()).await);
+    done(a.release(None, RELEASED, deadline()).await);
+    done(a.acquire(&mut PendingWrites::default(), deadline()).await);
     assert!(!fixture.apply(late()).await.result.expect("not refused").succeeded);
     assert_eq!(fixture.leader().await.as_deref(), Some("a"));
     assert_eq!(fixture.key("status").await, None);
 
-    done(a.release(ended_at(200), deadline()).await);
+    done(a.release(ended_at(200), RELEASED, deadline()).await);
     let status = fixture.key("status").await;
     assert!(status.is_some());
     fixture.apply(late()).await.result.expect("not refused");
@@ -188,7 +190,7 @@ async fn a_delayed_release_does_not_delete_a_newer_lock() {
 async fn a_delayed_release_does_not_delete_a_lock_that_was_renewed_since() {
     let fixture = Fixture::new();
     let a = fixture.member("a");
-    done(a.acquire(deadline()).await);
+    done(a.acquire(&mut PendingWrites::default(), deadline()).await);
     let late = delayed_release(&a, None).await;
     done(a.renew(&mut PendingWrites::default(), deadline()).await);
     assert!(!fixture.apply(late).await.result.expect("not refused").succeeded);
@@ -201,7 +203,7 @@ async fn a_new_ttl_moves_the_keys_to_a_new_lease() {
     let fixture = Fixture::new();
     let a = fixture.member("a");
     write_member_key(&a).await;
-    done(a.acquire(deadline()).await);
+    done(a.acquire(&mut PendingWrites::default(), deadline()).await);
     let old = fixture.key("leader").await.expect("the lock is taken");
     a.set_times(times(TTL * 2));
     done(a.renew(&mut PendingWrites::default(), deadline()).await);
@@ -223,21 +225,24 @@ async fn a_lease_that_ended_is_replaced() {
     let lease = a.ensure_lease(deadline()).await.expect("a lease");
     fixture.apply(txn([], [tamada_raft::Op::Revoke(lease.cast_signed())], [])).await.result.expect("it is there");
     a.lease.state().mark_pending_lock_write();
-    done(a.acquire(deadline()).await);
+    done(a.acquire(&mut PendingWrites::default(), deadline()).await);
     assert_ne!(a.ensure_lease(deadline()).await.expect("a lease"), lease);
 }
 
 #[tokio::test]
 async fn the_watch_starts_over_when_the_revision_goes_back() {
     let fixture = Fixture::new();
-    let member = std::sync::Arc::new(fixture.member("a"));
+    let dcs = tamada_dcs_port::kv::KvDcs::new(fixture.member("a"));
+    let member = dcs.backend();
     // As after a restore: the member has seen a revision that the store has not reached.
     member.observe_revision(1_000_000);
-    let watch = tamada_dcs_port::notify::ChangeNotifier::start(member.clone());
-    let mut changed = watch.subscribe();
+    let mut changed = crate::Dcs::changed(&dcs);
     deadline().limit(changed.changed()).await.expect("the watch begins").expect("it runs");
     member.list(crate::Freshness::Linearizable, deadline()).await.expect("the store answers");
     deadline().limit(changed.changed()).await.expect("the watch begins again").expect("it runs");
-    assert!(matches!(fixture.member("b").acquire(deadline()).await, WriteResult::Done(_)));
+    assert!(matches!(
+        fixture.member("b").acquire(&mut PendingWrites::default(), deadline()).await,
+        WriteResult::Done(_)
+    ));
     deadline().limit(changed.changed()).await.expect("the new leader is noticed").expect("it runs");
 }

@@ -6,6 +6,7 @@
 use std::sync::atomic::Ordering;
 
 use tamada_raft::{Change, ChangeKind, StoreError, Watch, WatchEnd};
+use tamada_wire::keys::RENEWAL;
 use tracing::debug;
 
 use super::backend::Embedded;
@@ -51,6 +52,10 @@ impl Embedded {
                     // The read that follows the notification must be at least as new as this change.
                     self.observe_revision(changes.revision);
                     self.watched.store(changes.revision, Ordering::Relaxed);
+                    let mut written = changes.changes.iter().map(|change| &change.now);
+                    if let Some(renewal) = written.rfind(|kv| self.local.keys.relative(&kv.key) == Some(RENEWAL)) {
+                        sender.saw_renewal(&renewal.value);
+                    }
                     sender.handle_events(
                         &self.local,
                         changes.changes.iter().map(|change| (&*change.now.key, key_event(change))),

@@ -2,9 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use tamada_dcs_http::etcd::known_lock::KnownLock;
 use tamada_dcs_http::etcd::{LoginSettings, tls_options};
-use tamada_model::{DcsScope, DcsTimeouts, Etcd3Config, Member};
+use tamada_model::{DcsScope, DcsTimeouts, Etcd3Config};
 use tamada_net::tls::TlsClient;
 use tamada_wire::keys::LEADER;
 
@@ -22,9 +21,6 @@ pub struct Etcd {
     pub(super) local: LocalState,
     pub(super) lease: Lease,
     pub(super) holder: Mutex<Holder>,
-    pub(super) known_lock: Mutex<KnownLock>,
-    /// The record that the agent last gave for its member key, whether or not etcd has it.
-    pub(super) member_record: Mutex<Option<Member>>,
 }
 
 impl Etcd {
@@ -37,14 +33,7 @@ impl Etcd {
         let times = scope.timeouts;
         let local = LocalState::new(scope);
         let client = Client::new(config.clone(), LoginSettings::V3, times, local.keys.key(LEADER));
-        Ok(KvDcs::new(Self {
-            client,
-            holder: Mutex::new(Holder::new(local.me())),
-            local,
-            lease: Lease::default(),
-            known_lock: Mutex::default(),
-            member_record: Mutex::default(),
-        }))
+        Ok(KvDcs::new(Self { client, holder: Mutex::new(Holder::new(local.me())), local, lease: Lease::default() }))
     }
 }
 
@@ -53,6 +42,10 @@ impl KvBackend for Etcd {
 
     fn local(&self) -> &LocalState {
         &self.local
+    }
+
+    fn timeouts(&self) -> DcsTimeouts {
+        self.client.times()
     }
 
     fn set_times(&self, times: DcsTimeouts) {

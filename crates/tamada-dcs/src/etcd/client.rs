@@ -12,10 +12,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use tamada_dcs_http::etcd::stale_response::{
-    self, Consistency, EndpointSource, Reset, ResponseContext, ResponseFilter, Seen, Verdict,
+    self, Consistency, EndpointSource, ResponseContext, ResponseFilter, Seen, Verdict,
 };
 use tamada_dcs_http::etcd::{LoginSettings, configured, tls_options};
 use tamada_dcs_http::{Attempts, Endpoint, Endpoints};
+use tamada_dcs_port::Reset;
 use tamada_etcd_proto::{Call, HasHeader, RangeRequest, ResponseHeader, StatusRequest};
 use tamada_model::{DcsTimeouts, Etcd3Config, Mono};
 use tamada_net::clock::{Deadline, mono};
@@ -175,7 +176,7 @@ impl Client {
         locked(&self.response_filter).seen()
     }
 
-    pub fn last_reset(&self) -> Option<Reset> {
+    pub fn last_reset(&self) -> Reset {
         locked(&self.response_filter).last_reset()
     }
 

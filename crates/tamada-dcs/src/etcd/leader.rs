@@ -8,7 +8,8 @@ use std::sync::Mutex;
 
 use futures_util::future::try_join_all;
 use tamada_dcs_lock::txn::{Op, Reply, Txn};
-use tamada_dcs_lock::{Access, Holder, Operation, Response};
+use tamada_dcs_lock::{Access, Holder, Operation, Response, Updates};
+use tamada_dcs_port::Reset;
 use tamada_dcs_port::kv::LockOps;
 use tamada_dcs_port::local_state::PendingWrites;
 use tamada_etcd_proto::TxnResponse;
@@ -28,20 +29,24 @@ use crate::{Grant, LockResult, WriteResult};
 const NO_LEASE: LeaseId = LeaseId(0);
 
 impl LockOps for Etcd {
-    async fn acquire(&self, deadline: Deadline) -> LockResult {
-        self.locking(self.lock(Operation::acquire(), None, deadline), deadline).await
+    async fn acquire(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.lock(Operation::acquire, pending, deadline).await
     }
 
     async fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.locking(self.lock(lock::renewal(pending), Some(pending), deadline), deadline).await
+        self.lock(Operation::renew, pending, deadline).await
     }
 
-    async fn take(&self, deadline: Deadline) -> LockResult {
-        self.locking(self.lock(Operation::take(), None, deadline), deadline).await
+    async fn take(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.lock(Operation::take, pending, deadline).await
     }
 
-    async fn release(&self, last: Option<ShutdownPosition>, deadline: Deadline) -> WriteResult {
-        lock::run(self, Operation::release(last), None, deadline).await.map(|(version, _)| version)
+    async fn release(&self, last: Option<ShutdownPosition>, renewal: &str, deadline: Deadline) -> WriteResult {
+        lock::run(self, Operation::release(last, renewal.into()), None, deadline).await.map(|(version, _)| version)
+    }
+
+    fn last_reset(&self) -> Reset {
+        self.client.last_reset()
     }
 }
 
@@ -73,12 +78,18 @@ impl Etcd {
     ///
     /// A Raft leader that was frozen can acknowledge a keepalive before it learns of its successor. The successor has
     /// not seen that keepalive, and would expire the lease earlier than this member expects.
-    async fn lock(&self, operation: Operation, pending: Option<&mut PendingWrites>, deadline: Deadline) -> LockResult {
+    async fn lock(
+        &self,
+        begin: fn(Updates) -> Operation,
+        pending: &mut PendingWrites,
+        deadline: Deadline,
+    ) -> LockResult {
         let term = self.client.seen().raft_term;
-        let (version, lease) = match lock::run(self, operation, pending, deadline).await.done() {
-            Ok((version, lease)) => (version, LeaseId(lease.cast_signed())),
-            Err(result) => return result,
-        };
+        let (version, lease) =
+            match lock::run(self, begin(lock::updates(pending)), Some(pending), deadline).await.done() {
+                Ok((version, lease)) => (version, LeaseId(lease.cast_signed())),
+                Err(result) => return result,
+            };
         if self.client.seen().raft_term != term
             && let Err(error) = self.lease.ensure(&self.client, &self.local, KeptAlive::Now, deadline).await
         {

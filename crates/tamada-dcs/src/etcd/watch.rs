@@ -8,6 +8,7 @@ use tamada_etcd_proto::{
     WATCH_PATH, WatchCreateRequest, WatchEvent, WatchEventKind, WatchRequest, WatchRequestKind, WatchResponse,
 };
 use tamada_net::clock::Deadline;
+use tamada_wire::keys::RENEWAL;
 use tracing::debug;
 
 use super::backend::Etcd;
@@ -79,6 +80,10 @@ fn handle_cancel(etcd: &Etcd, active: &ActiveConnection, reply: &WatchResponse) 
 fn handle_events(etcd: &Etcd, active: &ActiveConnection, sender: &ChangeSender, reply: &WatchResponse) {
     let before = etcd.client.seen();
     drop(etcd.client.check_header(&active.endpoint, reply.header.as_ref(), before, Consistency::Serializable));
+    let mut written = reply.events.iter().filter_map(|event| event.kv.as_ref());
+    if let Some(renewal) = written.rfind(|kv| etcd.local.keys.relative(&kv.key) == Some(RENEWAL)) {
+        sender.saw_renewal(&renewal.value);
+    }
     sender.handle_events(&etcd.local, reply.events.iter().filter_map(key_event));
 }
 

@@ -7,7 +7,7 @@ use tracing::error;
 
 use super::backend::Etcd;
 use super::classify_error::{describe, is_lease_lost};
-use super::client::{RequestError, Response, locked};
+use super::client::{RequestError, Response};
 use super::lease::{EXPIRED, KeptAlive, LeaseId};
 use super::ops::{
     LastOp, delete, get, has_value, is_absent, is_at, last_op, put, put_under, range, revision, to_version, txn,
@@ -19,14 +19,11 @@ use tamada_dcs_port::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 impl KeyOps for Etcd {
     /// Reads all keys of the cluster in one range.
     async fn list(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
-        let kvs = loop {
-            let epoch = self.client.seen().epoch;
-            match self.read_tree(freshness, deadline).await {
-                Err(_) if self.client.seen().epoch != epoch => {}
-                response => break response.map_err(RequestError::into_error)?.kvs,
-            }
+        let response = match freshness {
+            Freshness::Linearizable => self.read_linearizable(deadline).await,
+            Freshness::Monotonic => self.read_monotonic(deadline).await,
         };
-        self.remember_leader(&kvs);
+        let kvs = response.map_err(RequestError::into_error)?.kvs;
         Ok(kvs.into_iter().filter_map(|kv| self.item(kv)).collect())
     }
 
@@ -65,13 +62,12 @@ impl KeyOps for Etcd {
 impl MemberOps for Etcd {
     async fn touch(
         &self,
-        record: &Member,
+        _: &Member,
         value: &str,
         unchanged: Option<Published>,
         expected: Option<&Item>,
         deadline: Deadline,
     ) -> WriteResult<Published> {
-        *locked(&self.member_record) = Some(record.clone());
         let kept_alive = KeptAlive::Within(self.client.times().member_renewal_interval());
         let lease = match self.lease.ensure(&self.client, &self.local, kept_alive, deadline).await {
             Ok(lease) => lease,
@@ -92,7 +88,6 @@ impl MemberOps for Etcd {
     }
 
     async fn delete_member(&self, deadline: Deadline) -> WriteResult {
-        *locked(&self.member_record) = None;
         self.delete_range(
             DeleteRangeRequest { key: self.local.member_key(), ..DeleteRangeRequest::default() },
             deadline,
@@ -102,14 +97,6 @@ impl MemberOps for Etcd {
 }
 
 impl Etcd {
-    async fn read_tree(&self, freshness: Freshness, deadline: Deadline) -> Result<RangeResponse, RequestError> {
-        self.recover_lock(deadline).await?;
-        match freshness {
-            Freshness::Linearizable => self.read_linearizable(deadline).await,
-            Freshness::Monotonic => self.read_monotonic(deadline).await,
-        }
-    }
-
     async fn read_linearizable(&self, deadline: Deadline) -> Result<RangeResponse, RequestError> {
         Ok(self.client.call(self.whole_tree(), deadline).await?.reply)
     }

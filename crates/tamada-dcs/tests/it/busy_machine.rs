@@ -40,6 +40,10 @@ impl<B: Backend> Backend for Round<B> {
         self.bench.expiry_delay()
     }
 
+    fn delete_lock<'a>(&'a self, scope: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async move { self.bench.delete_lock(&format!("{scope}-{}", self.number)).await })
+    }
+
     fn end_session(&self, session: &str) -> BoxFuture<'_, ()> {
         self.bench.end_session(session)
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tamada_dcs::{BoxFuture, Dcs};
 use tamada_dcs_port::conformance::{self, Backend, Guarantees};
+use tamada_etcd_proto::DeleteRangeRequest;
 
 use crate::admin::{self, Revoke};
 use crate::server::{self, Server};
@@ -33,6 +34,13 @@ impl Backend for Etcd {
     /// machine.
     fn expiry_delay(&self) -> Duration {
         Duration::from_secs(3)
+    }
+
+    fn delete_lock<'a>(&'a self, scope: &'a str) -> BoxFuture<'a, ()> {
+        let key = format!("/service/{scope}/leader").into_bytes();
+        Box::pin(async move {
+            admin::call(self.server.spec.port, DeleteRangeRequest { key, ..Default::default() }).await;
+        })
     }
 
     fn end_session(&self, session: &str) -> BoxFuture<'_, ()> {

@@ -11,13 +11,13 @@ use tamada_raft::{Client, Op, Txn};
 
 use crate::busy_machine::conforms;
 use crate::support::scope;
-use crate::voters::{Voters, done, security};
+use crate::voters::{Voters, delete_lock, done, security};
 
 struct EmbeddedBackend(Client);
 
 impl Backend for EmbeddedBackend {
     fn guarantees(&self) -> Guarantees {
-        Guarantees { notices_data_loss: false, ..Guarantees::ALL }
+        Guarantees::ALL
     }
 
     fn open(&self, name: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs> {
@@ -32,6 +32,10 @@ impl Backend for EmbeddedBackend {
     /// The Raft leader notices the expiry at once, but must commit it to the log.
     fn expiry_delay(&self) -> Duration {
         Duration::from_millis(500)
+    }
+
+    fn delete_lock<'a>(&'a self, scope: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(delete_lock(&self.0, scope))
     }
 
     fn end_session(&self, session: &str) -> BoxFuture<'_, ()> {

@@ -14,7 +14,7 @@ use tamada_testing::free_port;
 
 use crate::busy_machine::conforms;
 use crate::support::{LONG_TIMEOUT, config, done, expect_change, open, open_a, record};
-use crate::voters::{Voters, done as done_at};
+use crate::voters::{Voters, delete_lock, done as done_at};
 
 const PASSWORD: &str = "of all voters";
 
@@ -75,6 +75,10 @@ impl Backend for ThreeEndpoints {
 
     fn expiry_delay(&self) -> Duration {
         Duration::from_secs(3)
+    }
+
+    fn delete_lock<'a>(&'a self, scope: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async move { delete_lock(&self.voters.client(0), scope).await })
     }
 
     fn end_session(&self, session: &str) -> BoxFuture<'_, ()> {

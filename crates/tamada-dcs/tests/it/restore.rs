@@ -6,7 +6,7 @@ use std::time::Duration;
 use tamada_dcs::{Dcs, DcsError, Freshness, Renewal, WriteResult};
 use tamada_dcs_port::conformance::times;
 use tamada_model::Document;
-use tamada_net::clock::mono;
+use tamada_net::clock::{Deadline, mono};
 
 use crate::proxy::Proxy;
 use crate::server::{Server, from_debian, newest};
@@ -121,6 +121,34 @@ async fn without_the_leader_a_restored_lock_is_dropped_after_a_ttl() {
     let leader = tokio::time::timeout(LONG_TIMEOUT, first_read).await.expect("the wait ends");
     assert_eq!(leader, None, "b must go through the leader race");
     assert!(mono().since(restored) >= ttl);
+    done(b.acquire_leader(TIMEOUT).await);
+}
+
+#[tokio::test]
+async fn a_restored_lock_that_ends_early_is_not_taken_during_the_lease() {
+    let mut server = Server::alone(newest()).await;
+    let a = open(&server.config(), "early", "a", Duration::from_secs(10));
+    let b = open(&server.config(), "early", "b", LONG);
+    done(a.renew_leader(Renewal::default(), TIMEOUT).await);
+    server.snapshot();
+    a.set_times(times(LONG));
+    done(a.renew_leader(Renewal::default(), TIMEOUT).await);
+    write_often(&a).await;
+    assert_eq!(leader(&b).await, Ok(Some("a".to_owned())));
+
+    // The lease in the snapshot has the shorter TTL.
+    server.restore().await;
+    let deadline = Deadline::after(LONG_TIMEOUT);
+    while leader(&b).await == Ok(Some("a".to_owned())) {
+        assert!(!deadline.has_passed(), "the restored lock expires");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    for result in [b.acquire_leader(TIMEOUT).await, b.take_leader(TIMEOUT).await] {
+        assert!(matches!(result, WriteResult::Conflict | WriteResult::Failed(_)), "{result:?}");
+    }
+
+    done(a.renew_leader(Renewal::default(), TIMEOUT).await);
+    done(a.release_leader(None, TIMEOUT).await);
     done(b.acquire_leader(TIMEOUT).await);
 }
 

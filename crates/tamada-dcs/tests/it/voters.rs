@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tamada_raft::transport::{Password, Security};
-use tamada_raft::{Client, Outcome, StoreStatus, Submitted, Txn, Voter, VoterConfig};
+use tamada_raft::{Client, Delete, Keys, Op, Outcome, Previous, StoreStatus, Submitted, Txn, Voter, VoterConfig};
 use tamada_testing::free_port;
 
 /// Only prevents a test from hanging.
@@ -99,4 +99,9 @@ pub async fn done(client: &Client, txn: Txn) -> Outcome {
         Submitted::Done(outcome) => outcome,
         other @ (Submitted::Indeterminate(_) | Submitted::Failed(_)) => panic!("expected success: {other:?}"),
     }
+}
+
+pub async fn delete_lock(client: &Client, scope: &str) {
+    let keys = Keys::One(format!("/service/{scope}/leader").into_bytes().into());
+    done(client, Txn { then: vec![Op::Delete(Delete { keys, previous: Previous::Omit })], ..Txn::default() }).await;
 }

@@ -1,6 +1,6 @@
 //! Which keys have changed, for change notifications.
 
-use tamada_wire::keys::{CONFIG, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, MEMBERS, STATUS, SYNC};
+use tamada_wire::keys::{CONFIG, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, MEMBERS, RENEWAL, STATUS, SYNC};
 
 use tamada_dcs_lock::txn::Key;
 
@@ -19,6 +19,7 @@ pub enum Changed {
     Status,
     Failsafe,
     History,
+    Renewal,
     Other,
 }
 
@@ -66,6 +67,7 @@ fn part(key: &str, change: KeyChange) -> Changed {
         INITIALIZE => Changed::Initialize,
         STATUS => Changed::Status,
         FAILSAFE => Changed::Failsafe,
+        RENEWAL => Changed::Renewal,
         HISTORY => Changed::History,
         member if member.starts_with(MEMBERS) => match change {
             KeyChange::Created | KeyChange::Deleted => Changed::Members,

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_core::{DcsWrite, WriteOutcome};
-use tamada_model::{Cluster, Document, FailoverRequest, KeyVersion, Member, MemberName, Mono, Status};
+use tamada_model::{Cluster, DcsTimeouts, Document, FailoverRequest, KeyVersion, Member, MemberName, Mono, Status};
 use tamada_wire::keys::{self, CONFIG, FAILOVER, HISTORY, INITIALIZE, SYNC, failsafe_document};
 
 use super::Response;
 use super::own_keys::{OwnKeys, Updates};
 use super::request::{Attempt, EarlierAttempt, LeasedOp, Message, Payload, Request, Step};
 use super::transact::{Outcome, Refusal};
+use tamada_dcs_lock::known::{KnownLock, Reset};
 use tamada_dcs_lock::lease::MemberLease;
 use tamada_dcs_lock::txn::{Key, LeaseId, Op, Reply, Revision};
 use tamada_dcs_lock::{Access, Holder, Operation};
@@ -22,6 +23,8 @@ use tamada_dcs_lock::{Access, Holder, Operation};
 #[derive(Clone, Debug)]
 pub enum NextStep {
     Cluster(Arc<Cluster>),
+    /// The DCS has lost data, and its leader key cannot be trusted yet.
+    Untrusted,
     Written(WriteOutcome),
     /// The operation needs another message.
     Send(Request),
@@ -35,6 +38,10 @@ pub struct Client {
     pub(super) last_lease_id: LeaseId,
     /// The ttl that the client requests.
     pub(super) ttl: Duration,
+    /// The longest time that any member's lock lasts.
+    pub(super) longest_ttl: Duration,
+    pub(super) known: KnownLock,
+    pub(super) reset: Reset,
     /// The ttl in the last reply to a grant or renewal.
     granted_ttl: Duration,
     /// The newest revision that the client has seen. It keeps a read from a lagging voter from going back in time.
@@ -65,6 +72,9 @@ impl Client {
             lease: MemberLease::default(),
             last_lease_id: id << 32,
             ttl,
+            longest_ttl: ttl,
+            known: KnownLock::new(name),
+            reset: Reset::default(),
             granted_ttl: ttl,
             seen: 0,
             done_at: 0,
@@ -82,7 +92,12 @@ impl Client {
 
     /// Takes effect at the next renewal or touch.
     pub fn set_ttl(&mut self, ttl: Duration) {
-        self.ttl = ttl;
+        (self.ttl, self.longest_ttl) = (ttl, ttl);
+    }
+
+    /// `ttl` is the cluster's, which is longer than that of the lock.
+    pub fn set_times(&mut self, times: DcsTimeouts) {
+        (self.ttl, self.longest_ttl) = (times.lock_ttl, times.ttl);
     }
 
     /// Whether the last response about the lock showed that this member holds it. See
@@ -103,12 +118,12 @@ impl Client {
 
     pub fn write(&mut self, write: &DcsWrite, now: Mono) -> Request {
         match write {
-            DcsWrite::Acquire => self.lock(Operation::acquire(), Updates::default(), now),
+            DcsWrite::Acquire => self.claim(Operation::acquire, Updates::default(), now),
             DcsWrite::Renew { status, failsafe } => {
                 let failsafe = failsafe.as_ref().map(failsafe_document);
                 self.renew(status.as_ref(), failsafe.as_ref(), now)
             }
-            DcsWrite::Take => self.lock(Operation::take(), Updates::default(), now),
+            DcsWrite::Take => self.claim(Operation::take, Updates::default(), now),
             DcsWrite::Release { last } => self.release(*last, now),
             DcsWrite::BeginBootstrap => Request::create(Key::Known(INITIALIZE), "", now),
             DcsWrite::SetInitialize { id, expected_version } => {
@@ -136,7 +151,7 @@ impl Client {
     /// Renews the lock, and writes `status` and `failsafe` if they are given and have changed.
     pub fn renew(&mut self, status: Option<&Status>, failsafe: Option<&Document>, now: Mono) -> Request {
         let updates = self.own_keys.updates(status, failsafe);
-        self.lock(Operation::renew(updates.values()), updates, now)
+        self.claim(Operation::renew, updates, now)
     }
 
     /// Writes the member key. `None`: the DCS already has this value, under a recently renewed lease.
@@ -198,6 +213,7 @@ impl Client {
     /// Deletes all keys of the cluster.
     pub fn delete_cluster(&mut self, now: Mono) -> Request {
         self.own_keys.publish(None);
+        self.known.on_cluster_deleted(self.reset, now);
         Request::unconditional(Op::DeleteAll, now)
     }
 }
@@ -208,17 +224,20 @@ impl Client {
     pub fn on_response(&mut self, request: &Request, response: Response, now: Mono) -> NextStep {
         let Message { payload, step, earlier_attempt, sent_at } = request.message();
         match response {
-            Response::Cluster { cluster, revision, ours: own_keys } => {
+            Response::Cluster { cluster, revision, renewal, ours: own_keys } => {
                 let went_back = match payload {
                     Payload::Read { at_least, .. } => revision < *at_least,
                     Payload::Write(_) => false,
                 };
                 // A lower revision means that the DCS was restored from a backup.
                 self.seen = if went_back { revision } else { self.seen.max(revision) };
+                if went_back {
+                    self.reset = self.reset.next(now + self.longest_ttl);
+                }
                 if let Some(written) = own_keys {
                     self.own_keys.compare(written);
                 }
-                NextStep::Cluster(cluster)
+                self.on_cluster(cluster, renewal.as_deref(), *sent_at, now)
             }
             Response::Written(Outcome { revision, result }) => {
                 self.seen = self.seen.max(revision);

@@ -1,15 +1,66 @@
 //! Carries the transactions of the lock protocol, which the real backends share, to the DCS model.
 
-use tamada_core::WriteOutcome;
-use tamada_dcs_lock::txn::LeaseId;
-use tamada_dcs_lock::{Access, LockOutcome, Next, Operation, Response};
-use tamada_model::{Mono, ShutdownPosition};
+use std::sync::Arc;
+
+use tamada_core::{DcsWrite, WriteOutcome};
+use tamada_dcs_lock::known::{Reading, Recovery};
+use tamada_dcs_lock::txn::{LeaseId, version};
+use tamada_dcs_lock::{Access, LockOutcome, Next, Operation, Response, Updates as LockUpdates};
+use tamada_model::{Cluster, LostLock, Mono, ShutdownPosition};
 
 use super::client::{Client, NextStep, WriteReply};
-use super::own_keys::{Leading, Updates};
+use super::own_keys::{Claim, Leading, Updates};
 use super::request::{Attempt, EarlierAttempt, LeasedOp, Request, Step};
 
 impl Client {
+    /// Begins a write of the lock with a new record.
+    pub(super) fn claim(&mut self, begin: fn(LockUpdates) -> Operation, mut updates: Updates, now: Mono) -> Request {
+        let ttl = self.lease.usable(self.ttl).map_or(self.ttl, |_| self.ttl.min(self.granted_ttl()));
+        let record = self.known.next_record(Some(ttl), sequence_floor(now)).into();
+        updates.claim = Some(Claim { record, started: now, ttl, reset: self.reset });
+        self.lock(begin(updates.values()), updates, now)
+    }
+
+    /// Carries out what [`KnownLock`](tamada_dcs_lock::known::KnownLock) makes of a read. The caller reads again after
+    /// a write.
+    pub(super) fn on_cluster(
+        &mut self,
+        cluster: Arc<Cluster>,
+        renewal: Option<&str>,
+        asked_at: Mono,
+        now: Mono,
+    ) -> NextStep {
+        let (renewal, reset, ttl) = (renewal.map(str::as_bytes), self.reset, self.longest_ttl);
+        match self.known.on_read(Reading { cluster: &cluster, renewal, reset, asked_at, ttl }, now) {
+            Recovery::Trust => NextStep::Cluster(match self.known.lost(now).filter(|_| cluster.is_unlocked()) {
+                None => cluster,
+                lost_lock => Arc::new(Cluster { lost_lock, ..(*cluster).clone() }),
+            }),
+            Recovery::Wait { .. } => NextStep::Untrusted,
+            Recovery::Reclaim { .. } => NextStep::Send(self.claim(Operation::take, Updates::default(), now)),
+            Recovery::DeleteOwnKey => NextStep::Send(self.release(None, now)),
+        }
+    }
+
+    /// Whether the cluster must be read before this write.
+    pub fn must_read(&self, write: &DcsWrite, now: Mono) -> bool {
+        write.requests_lock() && self.known.must_read(self.reset, now)
+    }
+
+    /// Whether this write is a conflict without being sent.
+    pub fn refuses(&self, write: &DcsWrite, now: Mono) -> bool {
+        let is_allowed = if *write == DcsWrite::Take { self.known.may_take(now) } else { self.known.may_acquire(now) };
+        write.requests_lock() && !is_allowed
+    }
+
+    pub fn on_watched(&mut self, renewal: &str, now: Mono) {
+        self.known.on_watched(renewal.as_bytes(), now);
+    }
+
+    pub fn dismiss(&mut self, lost: &LostLock, now: Mono) {
+        self.known.dismiss(lost, now);
+    }
+
     /// `updates` are the values that the operation writes along with the lock.
     pub(super) fn lock(&mut self, operation: Operation, updates: Updates, now: Mono) -> Request {
         match operation.access() {
@@ -24,7 +75,8 @@ impl Client {
 
     pub(super) fn release(&mut self, last: Option<ShutdownPosition>, now: Mono) -> Request {
         self.own_keys.set_leading(Leading::No);
-        let release = Operation::release(last);
+        self.known.on_lease_given_up();
+        let release = Operation::release(last, self.known.next_record(None, sequence_floor(now)).into());
         match self.lease.has_pending_lock_write() {
             true => self.under_lease(LeasedOp::Release(release), Attempt::First, now),
             false => self.lock(release, Updates::default(), now),
@@ -51,10 +103,15 @@ impl Client {
                     self.own_keys.set_leading(Leading::Yes);
                     self.own_keys.remember(updates, written.revision);
                 }
+                if let Some(Claim { started, ttl, reset, .. }) = &updates.claim {
+                    let until = *started + self.granted_ttl().min(*ttl);
+                    self.known.on_granted(version(revision), until, *reset, written.now);
+                }
                 self.done(revision)
             }
             Next::End(LockOutcome::Conflict) => {
                 self.own_keys.set_leading(Leading::No);
+                self.known.on_lease_given_up();
                 NextStep::conflict()
             }
             Next::End(LockOutcome::Contended) => {
@@ -62,4 +119,9 @@ impl Client {
             }
         }
     }
+}
+
+/// The hosts' clocks differ, as calendar clocks may.
+fn sequence_floor(now: Mono) -> u64 {
+    now.since_boot().as_micros() as u64
 }

@@ -3,12 +3,14 @@
 //! The cache only avoids writing the same value again. Every read corrects it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use tamada_model::{Document, Member, Status};
+use tamada_model::{Document, Member, Mono, Status};
 use tamada_wire::json;
-use tamada_wire::keys::{FAILSAFE, STATUS, status_json};
+use tamada_wire::keys::{FAILSAFE, RENEWAL, STATUS, status_json};
 
 use super::WrittenAt;
+use tamada_dcs_lock::known::Reset;
 use tamada_dcs_lock::txn::{LeaseId, Revision};
 
 #[derive(Clone, Debug, Default)]
@@ -43,12 +45,27 @@ pub(super) struct Published {
 pub(super) struct Updates {
     status: Option<(Arc<Status>, Arc<str>)>,
     failsafe: Option<(Arc<Document>, Arc<str>)>,
+    pub claim: Option<Claim>,
+}
+
+/// The record of one write of the lock, and what the client knew when it made it.
+#[derive(Clone, Debug)]
+pub(super) struct Claim {
+    pub record: Arc<str>,
+    pub started: Mono,
+    pub ttl: Duration,
+    pub reset: Reset,
 }
 
 impl Updates {
     pub fn values(&self) -> tamada_dcs_lock::Updates {
         let status = self.status.as_ref().map(|(_, value)| (STATUS, value.clone()));
-        status.into_iter().chain(self.failsafe.as_ref().map(|(_, value)| (FAILSAFE, value.clone()))).collect()
+        let renewal = self.claim.as_ref().map(|claim| (RENEWAL, claim.record.clone()));
+        renewal
+            .into_iter()
+            .chain(status)
+            .chain(self.failsafe.as_ref().map(|(_, value)| (FAILSAFE, value.clone())))
+            .collect()
     }
 }
 
@@ -84,6 +101,7 @@ impl OwnKeys {
         let known = |members: &&Document| self.failsafe.as_ref().is_some_and(|(known, _)| **known == **members);
         let failsafe = failsafe.filter(|members| !known(members));
         Updates {
+            claim: None,
             status: status.map(|status| (Arc::new(status.clone()), status_json(status).into())),
             failsafe: failsafe
                 .map(|members| (Arc::new(members.clone()), json::compact(&members.clone().into()).into())),

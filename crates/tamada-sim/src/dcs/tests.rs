@@ -64,7 +64,7 @@ impl Fixture {
             match client.on_response(&request, response, self.mono()) {
                 NextStep::Send(next) => request = next,
                 NextStep::Written(outcome) => return outcome,
-                NextStep::Cluster(_) => panic!("a write was answered with a cluster"),
+                NextStep::Cluster(_) | NextStep::Untrusted => panic!("a write was answered with a cluster"),
             }
         }
     }
@@ -109,7 +109,9 @@ impl Fixture {
 fn expect_cluster(step: NextStep) -> Arc<Cluster> {
     match step {
         NextStep::Cluster(cluster) => cluster,
-        NextStep::Written(_) | NextStep::Send(_) => panic!("a read was not answered with a cluster"),
+        NextStep::Written(_) | NextStep::Send(_) | NextStep::Untrusted => {
+            panic!("a read was not answered with a cluster")
+        }
     }
 }
 
@@ -446,7 +448,8 @@ fn renewal_without_changes_keeps_the_view() {
     fixture.dcs.take_changes();
     fixture.write_ok(&mut a, &DcsWrite::Renew { status: status(100), failsafe: None });
     assert!(Arc::ptr_eq(&earlier_attempt, &fixture.dcs.cluster()));
-    assert!(fixture.dcs.take_changes().is_empty());
+    let changes = fixture.dcs.take_changes();
+    assert!(changes.has(Changed::Renewal) && !changes.should_notify(false));
 }
 
 #[test]
@@ -531,13 +534,14 @@ fn restored_dcs_continues_from_the_snapshot() {
     fixture.write_ok(&mut a, &DcsWrite::Acquire);
     fixture.dcs.restore(&backup, fixture.now);
     assert!(fixture.dcs.take_changes().has(Changed::Leader));
-    let cluster = fixture.read(&mut a);
+    let cluster = fixture.dcs.cluster();
     assert_eq!((cluster.is_bootstrapping(), cluster.members.len()), (true, 0));
     assert_eq!(fixture.leader(), None);
-    fixture.write_ok(&mut a, &RENEW);
+    let read = a.read(fixture.mono());
+    assert_eq!(fixture.complete(&mut a, read), WriteOutcome::Done, "the read reclaims the lock");
     assert_eq!(fixture.leader(), Some("a"));
     fixture.dcs.wipe(fixture.now);
-    assert_eq!(*fixture.read(&mut a), Cluster::default());
+    assert_eq!(*fixture.dcs.cluster(), Cluster::default());
     assert_eq!(fixture.dcs.revision(), 0);
 }
 

@@ -41,6 +41,10 @@ impl View {
     }
 
     pub fn changed(&mut self, key: &Key, now: Moment) {
+        // The most frequent write is not part of the parsed cluster.
+        if **key == *keys::RENEWAL {
+            return;
+        }
         if self.stale.is_empty() {
             self.stale_since = now;
         }

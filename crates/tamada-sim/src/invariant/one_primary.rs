@@ -1,10 +1,11 @@
 //! Invariant: at most one member acknowledges writes at a time, and no standby mixes WAL of two histories.
 //!
-//! The check asks the PostgreSQL model whether a member is writable, not the agents. It exempts four cases that no
+//! The check asks the PostgreSQL model whether a member is writable, not the agents. It exempts five cases that no
 //! agent can prevent:
 //!
 //! - `ttl` is lowered while a primary in failsafe mode cannot read the DCS.
-//! - An operator promotes a member manually or deletes the lock.
+//! - An operator promotes a member manually.
+//! - The DCS was wiped or restored, and a member's agent had not read it before.
 //! - The member is paused, or its agent died before it read that the pause had ended.
 //! - A suspended host has just resumed, and work in progress completes before the guard stops PostgreSQL.
 
@@ -26,6 +27,8 @@ pub struct OnePrimary {
     had_manual_promotion: bool,
     /// When each member was last rewound.
     rewound: BTreeMap<Host, Moment>,
+    /// Until when a lease from before the DCS lost data may matter, and the agent processes that know of that lease.
+    data_loss: Option<(Moment, Vec<(Host, u32)>)>,
 }
 
 impl OnePrimary {
@@ -100,12 +103,29 @@ impl OnePrimary {
         self.exempt_until = Some(world.now + intervention_grace_period(world));
     }
 
+    pub fn on_dcs_data_lost(&mut self, world: &World) {
+        let has_read = |host: &Host| {
+            world.members[host.0].agent().is_some_and(|agent| agent.state().race.cluster_with_leader.is_some())
+        };
+        let aware = world.hosts().filter(has_read).filter(|host| !self.is_unaware_of_loss(*host, world));
+        let aware = aware.map(|host| (host, world.members[host.0].epoch)).collect();
+        self.data_loss = Some((world.now + intervention_grace_period(world), aware));
+    }
+
+    fn is_unaware_of_loss(&self, host: Host, world: &World) -> bool {
+        let process = (host, world.members[host.0].epoch);
+        self.data_loss.as_ref().is_some_and(|(until, aware)| world.now < *until && !aware.contains(&process))
+    }
+
     fn check_only_primary(&self, host: Host, world: &World) -> CheckResult {
         let operator_intervened =
             !self.promoted_manually.is_empty() || self.exempt_until.is_some_and(|until| world.now < until);
         // A bootstrapping member is not a leader yet. Its data is moved aside if another member bootstraps first.
         let exempt = |host: Host| {
-            world.just_resumed(host) || world.is_unfenced_for_pause(host) || world.pg.is_bootstrapping(host)
+            world.just_resumed(host)
+                || self.is_unaware_of_loss(host, world)
+                || world.is_unfenced_for_pause(host)
+                || world.pg.is_bootstrapping(host)
         };
         if operator_intervened || exempt(host) {
             return Ok(());

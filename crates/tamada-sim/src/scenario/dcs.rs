@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{LEADER, SECOND, Scenario, THIRD};
-use crate::fault::{DeletedKey, Fault};
+use crate::fault::{DeletedKey, Fault, PlannedFault};
 
 pub const ALL: &[Scenario] = &[
     Scenario {
@@ -48,6 +48,22 @@ pub const ALL: &[Scenario] = &[
                 DeletedKey::Member(THIRD),
             ];
             planner.each(keys.map(|key| (0.1, Fault::DeleteKey(key))))
+        },
+    },
+    Scenario {
+        number: 24,
+        description: "the leader is cut off, and then its lock is deleted, its session ends, or the DCS loses data",
+        faults: |planner| {
+            let losses = [Fault::DeleteKey(DeletedKey::Leader), Fault::EndLockSession, Fault::WipeDcs];
+            let mut faults = planner.each([(); 4].map(|()| (3.0, Fault::IsolateLeader)));
+            let soon_after = |cut: &PlannedFault| cut.at + Duration::from_secs_f64(planner.ttl / 10.0);
+            let times: Vec<_> = faults.iter().map(soon_after).collect();
+            faults.extend(
+                losses.into_iter().zip(&times).map(|(loss, at)| PlannedFault::at_time(*at, Duration::ZERO, loss)),
+            );
+            let age = Duration::from_secs_f64(planner.ttl * 1.5);
+            faults.push(PlannedFault::at_time(times[3] - age, age, Fault::RestoreDcs));
+            faults
         },
     },
 ];

@@ -179,6 +179,7 @@ impl World {
         member.process = AgentProcess::Starting(Starting { since, stopping: false });
         let id = u64::from(member.epoch) * 16 + host.0 as u64 + 1;
         member.dcs = Client::new(host.name().into(), member.setup.settings.lock_ttl(), id);
+        member.dcs.set_times(member.setup.settings.dcs_timeouts());
         // The guard is still running, or starts with the agent.
         member.guard.alive = true;
         self.send_initial_read(host);
@@ -340,7 +341,7 @@ impl World {
             self.with_invariants(|invariants, world| invariants.operator_intervened(world));
         }
         let member = &mut self.members[host.0];
-        member.dcs.set_ttl(member.setup.settings.lock_ttl());
+        member.dcs.set_times(member.setup.settings.dcs_timeouts());
         self.configure_postgres(host);
         self.set_up(host);
     }
@@ -412,6 +413,10 @@ impl World {
             Effect::Guard(arm) => {
                 self.arm_guard(host, arm);
                 self.update_watchdog(host, arm);
+            }
+            Effect::DismissLostLock(lost) => {
+                let member = &mut self.members[host.0];
+                member.dcs.dismiss(&lost, member.clock.mono(self.now));
             }
             Effect::GuardAtMost(lease) => self.bound_guard(host, lease),
             Effect::Reply(_, reply) => {

@@ -7,12 +7,12 @@ use tamada_core::{DcsWrite, Event, GrantedTtl, WriteOutcome};
 use tamada_model::{Member as Record, Mono, PostgresFacts, Probe};
 
 use super::{SimEvent, World};
-use crate::Host;
 use crate::dcs::{Changed, Changes, NextStep, Request, Response};
 use crate::fault::Cue;
 use crate::member::{AgentProcess, PendingProbe, PendingRequest, RequestKind, RunState};
 use crate::net::{Delivery, Endpoint, Traffic};
 use crate::script::TtlLimit;
+use crate::{Host, Moment};
 
 /// If a change notification is lost, the watch reconnects after this time.
 const WATCH_RECONNECT: Duration = Duration::from_secs(5);
@@ -22,10 +22,23 @@ const DUPLICATE_REQUEST: u64 = 0;
 
 impl World {
     pub(super) fn write(&mut self, host: Host, write: &DcsWrite, timeout: Duration) {
-        let renews = write.requests_lock();
+        let member = &self.members[host.0];
+        let now = member.clock.mono(self.now);
+        let deadline = member.clock.moment(now + timeout).max(self.now);
+        match member.dcs.must_read(write, now) {
+            true => self.send(host, member.dcs.read(now), RequestKind::ReadBefore(Box::new(write.clone())), timeout),
+            false => self.post_write(host, write, self.now, deadline),
+        }
+    }
+
+    fn post_write(&mut self, host: Host, write: &DcsWrite, sent_at: Moment, deadline: Moment) {
         let member = &mut self.members[host.0];
-        let request = member.dcs.write(write, member.clock.mono(self.now));
-        self.send(host, request, RequestKind::Write { renews }, timeout);
+        let now = member.clock.mono(self.now);
+        if member.dcs.refuses(write, now) {
+            return self.deliver_later(host, Duration::ZERO, Event::WriteDone(WriteOutcome::Conflict));
+        }
+        let (request, kind) = (member.dcs.write(write, now), RequestKind::Write { renews: write.requests_lock() });
+        self.post(host, PendingRequest { request, sent_at, deadline, kind });
     }
 
     pub(super) fn touch(&mut self, host: Host, record: &Arc<Record>, timeout: Duration) {
@@ -130,9 +143,18 @@ impl World {
                 self.deliver(to, Event::WriteDone(outcome));
             }
             (NextStep::Written(_), RequestKind::Touch) => self.deliver(to, Event::MemberPublished),
-            (NextStep::Cluster(_), RequestKind::Write { .. } | RequestKind::Touch)
-            | (NextStep::Written(_), RequestKind::InitialRead | RequestKind::Observe { .. }) => {
-                unreachable!("a read is answered with a cluster, and a write with a result")
+            (NextStep::Cluster(_), RequestKind::ReadBefore(write)) => self.post_write(to, &write, sent_at, deadline),
+            // The client has recovered the lock after a loss of data.
+            (
+                NextStep::Written(_),
+                kind @ (RequestKind::InitialRead | RequestKind::Observe { .. } | RequestKind::ReadBefore(_)),
+            ) => {
+                let request = member.dcs.read(mono);
+                self.post(to, PendingRequest { request, sent_at, deadline, kind });
+            }
+            (NextStep::Untrusted, kind) => self.request_failed(to, &request, kind, "the DCS was restored or replaced"),
+            (NextStep::Cluster(_), RequestKind::Write { .. } | RequestKind::Touch) => {
+                unreachable!("a write is answered with a result")
             }
         }
     }
@@ -154,20 +176,21 @@ impl World {
         else {
             return;
         };
+        self.request_failed(host, &request, kind, "no answer from the DCS");
+    }
+
+    fn request_failed(&mut self, host: Host, request: &Request, kind: RequestKind, reason: &str) {
+        let outcome = self.members[host.0].dcs.on_timeout(request);
         match kind {
             RequestKind::InitialRead => self.on_initial_read_failed(host),
             RequestKind::Observe { asked_at, until, facts } => {
-                self.observed(host, (asked_at, until), Err("no answer from the DCS".into()), facts)
+                self.observed(host, (asked_at, until), Err(reason.into()), facts)
             }
-            RequestKind::Write { .. } => {
-                let outcome = member.dcs.on_timeout(&request);
+            RequestKind::Write { .. } | RequestKind::ReadBefore(_) => {
                 self.trace.record(self.now, Some(host), || format!("DCS timeout: {outcome:?}"));
                 self.deliver(host, Event::WriteDone(outcome));
             }
-            RequestKind::Touch => {
-                let _ = member.dcs.on_timeout(&request);
-                self.deliver(host, Event::MemberPublished);
-            }
+            RequestKind::Touch => self.deliver(host, Event::MemberPublished),
         }
     }
 
@@ -219,10 +242,20 @@ impl World {
             self.trace.record(self.now, None, || format!("leader key: {}", leader.unwrap_or("none".into())));
         }
         self.track_leadership(&changes);
+        let renewal = changes.has(Changed::Renewal).then(|| self.dcs.renewal()).flatten();
         for host in self.hosts() {
+            renewal.as_ref().inspect(|renewal| self.watch_renewal(host, renewal));
             self.notify(host, &changes);
         }
         self.with_invariants(|invariants, world| invariants.dcs_changed(&changes, world));
+    }
+
+    /// Renewals are too frequent for events of their own. Over a faulty link, the member sees one with its next read.
+    fn watch_renewal(&mut self, host: Host, renewal: &str) {
+        let member = &mut self.members[host.0];
+        if member.is_responsive() && self.net.is_faultless(Endpoint::Dcs, Endpoint::Host(host), Traffic::Dcs) {
+            member.dcs.on_watched(renewal, member.clock.mono(self.now));
+        }
     }
 
     fn notify(&mut self, host: Host, changes: &Changes) {

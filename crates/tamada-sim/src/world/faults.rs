@@ -5,8 +5,10 @@ use std::time::Duration;
 use tamada_core::Event;
 
 use super::{Resume, SimEvent, World};
+use crate::dcs::DcsModel;
 use crate::fault::{Cue, DeletedKey, Fault, Operation, RemoteSiteFault, Trigger};
 use crate::member::RunState;
+use crate::net::{Endpoint, LinkFault, Rule};
 use crate::{Host, Moment};
 
 impl World {
@@ -82,11 +84,11 @@ impl World {
             Fault::DcsSlow(most) => self.dcs_faults.slow = most,
             Fault::DcsDropsReplies => self.dcs_faults.drops_replies += 1,
             Fault::DcsElection => self.dcs.new_leader(self.now),
-            Fault::DeleteKey(key) => {
-                self.with_invariants(|invariants, world| invariants.operator_intervened(world));
-                self.dcs.delete_raw(&key.key(), self.now);
-                self.dcs_changed();
-            }
+            Fault::IsolateLeader => self.isolate_leader(number),
+            Fault::DeleteKey(key) => self.remove_from_dcs(|dcs, now| dcs.delete_raw(&key.key(), now)),
+            Fault::EndLockSession => self.remove_from_dcs(DcsModel::end_lock_session),
+            Fault::WipeDcs => self.lose_dcs_data(DcsModel::wipe),
+            Fault::RestoreDcs => self.dcs_faults.backups.push((number, self.dcs.snapshot())),
             Fault::RemoteSiteFault(what) => self.remote_site_fault(what),
             Fault::Operator(operation) => self.operator(number, operation),
         }
@@ -125,7 +127,11 @@ impl World {
             Fault::ReplayLag(host) => self.pg.replay_lag(host, Duration::ZERO, self.now),
             Fault::ClonesFail(host) => self.pg.clones_fail(host, 0),
             Fault::RewindsFail(host) => self.pg.rewinds_fail(host, 0),
-            Fault::Net(_) => self.net.remove_rules(number),
+            Fault::Net(_) | Fault::IsolateLeader => self.net.remove_rules(number),
+            Fault::RestoreDcs => {
+                let backup = self.dcs_faults.backups.extract_if(.., |(fault, _)| *fault == number).next();
+                backup.inspect(|(_, backup)| self.lose_dcs_data(|dcs, now| dcs.restore(backup, now)));
+            }
             Fault::DcsDown => self.dcs_faults.down -= 1,
             Fault::DcsSlow(_) => self.dcs_faults.slow = Duration::ZERO,
             Fault::DcsDropsReplies => self.dcs_faults.drops_replies -= 1,
@@ -144,6 +150,8 @@ impl World {
             | Fault::LoseData(_)
             | Fault::DcsElection
             | Fault::DeleteKey(_)
+            | Fault::EndLockSession
+            | Fault::WipeDcs
             | Fault::RemoteSiteFault(_)
             | Fault::Operator(
                 Operation::Switchover { .. }
@@ -162,11 +170,11 @@ impl World {
     /// watchdog. `/initialize` is not deleted while there is no leader to rewrite it, because only an operator could
     /// repair that.
     fn can_happen(&self, fault: &Fault) -> bool {
-        if *fault == Fault::DeleteKey(DeletedKey::Initialize) && self.dcs.leader().is_none() {
+        if fault.deletes(DeletedKey::Initialize) && self.dcs.leader().is_none() {
             return false;
         }
         // A primary in quorum failsafe mode relies on `/sync`, and the other members would no longer know its content.
-        if *fault == Fault::DeleteKey(DeletedKey::Sync) && self.has_failsafe_by_quorum() {
+        if fault.deletes(DeletedKey::Sync) && self.has_failsafe_by_quorum() {
             return false;
         }
         let Some(member) = fault.target_host().map(|host| &self.members[host.0]) else {
@@ -178,6 +186,27 @@ impl World {
             _ => true,
         };
         (leaves_agent_or_guard || self.script.has_watchdog) && member.host_state == RunState::Running
+    }
+
+    fn isolate_leader(&mut self, number: usize) {
+        let Some(leader) = self.lock_holder().map(Endpoint::Host) else { return };
+        for other in self.hosts().map(Endpoint::Host).chain([Endpoint::Dcs]).filter(|other| *other != leader) {
+            for (from, to) in [(leader, other), (other, leader)] {
+                self.net
+                    .add_rule(number, Rule { from: Some(from), to: Some(to), traffic: None, fault: LinkFault::Cut });
+            }
+        }
+    }
+
+    fn remove_from_dcs(&mut self, remove: impl FnOnce(&mut DcsModel, Moment)) {
+        self.with_invariants(|invariants, world| invariants.on_keys_removed(world));
+        remove(&mut self.dcs, self.now);
+        self.dcs_changed();
+    }
+
+    fn lose_dcs_data(&mut self, lose: impl FnOnce(&mut DcsModel, Moment)) {
+        self.with_invariants(|invariants, world| invariants.on_dcs_data_lost(world));
+        self.remove_from_dcs(lose);
     }
 
     fn suspend(&mut self, host: Host) {

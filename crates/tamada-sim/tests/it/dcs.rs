@@ -76,8 +76,9 @@ impl World {
 
     fn notify(&self, changes: Changes) {
         let listeners: Vec<_> = locked(&self.listeners).iter().filter_map(Weak::upgrade).collect();
+        let renewal = locked(&self.dcs).renewal();
         for member in listeners {
-            member.on_changes(changes);
+            member.on_changes(changes, renewal.as_deref());
         }
     }
 
@@ -152,6 +153,10 @@ impl Backend for Model {
 
     fn now(&self) -> Duration {
         self.begun.elapsed()
+    }
+
+    fn delete_lock<'a>(&'a self, scope: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async move { self.world(scope).with_dcs(|dcs, now| dcs.delete_raw("leader", now)) })
     }
 
     fn end_session(&self, session: &str) -> BoxFuture<'_, ()> {

@@ -51,6 +51,7 @@ fn peer_status(body: Value) -> Result<PeerStatus, &'static str> {
         watchdog_failed: field("watchdog_failed").is_some(),
         failsafe_active: field("failsafe_mode_is_active").is_some(),
         failsafe_unknown: field("failsafe_mode_is_unknown").is_some(),
+        has_no_lease: field("cluster_unlocked").and(field("dcs_last_seen")).is_some() && field("has_lease").is_none(),
         restored: field("restored").is_some(),
         logical_slots: body.get("logical_slots").and_then(Json::from_json),
         body,

@@ -87,8 +87,9 @@ fn wal_sender(sender: &WalSender) -> Value {
 fn put_cluster(view: &StatusView, fields: &mut Fields) {
     let report = view.report();
     fields.put_flag("pause", report.pause);
-    let TimedFlags { cluster_unlocked, failsafe_active, failsafe_unknown } = view.timed_flags();
+    let TimedFlags { cluster_unlocked, has_lease, failsafe_active, failsafe_unknown } = view.timed_flags();
     fields.put_flag("cluster_unlocked", cluster_unlocked);
+    fields.put_flag("has_lease", cluster_unlocked && has_lease);
     fields.put_flag("failsafe_mode_is_active", failsafe_active);
     fields.put_flag("failsafe_mode_is_unknown", failsafe_unknown);
     fields.put("dcs_last_seen", report.dcs_last_seen.seconds());

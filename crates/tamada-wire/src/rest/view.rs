@@ -40,6 +40,8 @@ impl ReportedState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TimedFlags {
     pub cluster_unlocked: bool,
+    /// A member that has just won the lock has a lease before a read shows the lock.
+    pub has_lease: bool,
     pub failsafe_active: bool,
     /// See [`Report::failsafe_unknown_until`].
     pub failsafe_unknown: bool,
@@ -167,6 +169,7 @@ impl<'a> StatusView<'a> {
     pub fn timed_flags(&self) -> TimedFlags {
         TimedFlags {
             cluster_unlocked: self.is_cluster_unlocked(),
+            has_lease: self.report.lease_until.is_some_and(|until| self.now < until),
             failsafe_active: self.is_failsafe_active(),
             failsafe_unknown: self.report.failsafe_unknown_until.is_some_and(|until| self.now < until),
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tamada_clock as clock;
 use tamada_core::HeldLease;
-use tamada_dcs::{Dcs, Freshness, LockResult, Renewal, WriteResult};
+use tamada_dcs::{Dcs, DcsError, Freshness, LockResult, Renewal, WriteResult};
 use tamada_model::{DcsConfig, DcsScope, DcsTimeouts, MemberName, Mono};
 use tamada_vip::{Capability, Desired, VirtualIp};
 use tokio::sync::watch;
@@ -146,14 +146,21 @@ impl Lock {
     }
 
     async fn acquire(&mut self, timeout: Duration) -> LockResult {
-        let owner = match self.dcs.read(Freshness::Linearizable, timeout).await {
-            Ok(keys) => keys.leader_name().cloned(),
+        let keys = match self.dcs.read(Freshness::Linearizable, timeout).await {
+            Ok(keys) => keys,
             Err(error) => return WriteResult::Failed(error),
         };
+        // The former owner may still have the address. No notification announces the end of its lease.
+        if let Some(lost) = &keys.lost_lock {
+            tokio::time::sleep(clock::mono().until(lost.until).min(timeout)).await;
+            if clock::mono() < lost.until {
+                return WriteResult::Failed(DcsError::Unreachable("the lock has vanished before its lease".to_owned()));
+            }
+        }
         self.may_hold = true;
-        match owner {
+        match keys.leader_name() {
             None => self.dcs.acquire_leader(timeout).await,
-            Some(owner) if owner == self.name => self.dcs.renew_leader(Renewal::default(), timeout).await,
+            Some(owner) if *owner == self.name => self.dcs.renew_leader(Renewal::default(), timeout).await,
             Some(_) => WriteResult::Conflict,
         }
     }

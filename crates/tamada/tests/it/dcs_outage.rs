@@ -131,3 +131,26 @@ fn a_switchover_whose_write_is_not_confirmed_is_reported_as_unknown() {
         assert!(response.contains(part), "{response}");
     }
 }
+
+#[test]
+fn a_replica_waits_for_the_lease_of_a_silent_leader_whose_lock_was_revoked() {
+    let cluster = start(2, Timing { ttl: 16, loop_wait: 1, retry_timeout: 5 });
+    let postmaster = cluster.postmaster(0);
+    let revoke = || {
+        let lock = cluster.etcdctl(&["get", "-w", "json", "/service/test/leader"]);
+        let lease = serde_json::from_str::<Value>(&lock).ok().and_then(|lock| lock["kvs"][0]["lease"].as_i64());
+        cluster.etcdctl(&["lease", "revoke", &format!("{:x}", lease.expect("the lock has a lease"))]);
+    };
+    revoke();
+    wait("the primary has its lock again", || (key(&cluster, "leader") == "a").then_some(()));
+    assert_eq!((cluster.wait_for_cluster(1), cluster.postmaster(0)), (0, postmaster));
+
+    let renewal = key(&cluster, "renewal");
+    wait("the leader renews its lock", || (key(&cluster, "renewal") != renewal).then_some(()));
+    cluster.freeze_agent(0);
+    revoke();
+    wait("the replica takes the lock", || (key(&cluster, "leader") == "b").then_some(()));
+    assert!(cluster.sql(0, "create table second_primary ()").is_err(), "the guard has stopped the former primary");
+    assert!(cluster.log(1).contains("the lock of a has vanished without a release"), "{}", cluster.log(1));
+    cluster.thaw_agent(0);
+}

@@ -108,6 +108,7 @@ fn ineligible(reason: &Ineligible, view: &View<'_>) -> Code {
         I::PeerAckedFailsafe { .. } | I::MayHaveAckedFailsafe { .. } => Code::FailsafePrimary,
         I::FencingUnavailable { .. } => Code::FencingUnavailable,
         I::PrimaryAlive { .. } => Code::OtherPrimary,
+        I::LeaseMayRun { .. } => Code::LockVanished,
         I::PeersMayReturn { .. } => Code::RaceBackoff,
         I::OutrankedByTimeline { .. } | I::OutrankedByPosition { .. } => Code::OtherAhead,
         I::OutrankedByPriority { .. } => Code::OtherPriority,

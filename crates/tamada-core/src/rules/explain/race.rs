@@ -101,6 +101,7 @@ pub(super) fn cause(reason: &Ineligible, view: &View<'_>) -> String {
         ),
         I::TimelineUnknown => "this member's timeline is unknown, and check_timeline is on".into(),
         I::PrimaryAlive { member } => format!("{member} is still running as primary"),
+        I::LeaseMayRun { holder, seconds_left } => lease_may_run(holder.as_ref(), *seconds_left),
         I::PeersMayReturn { seconds_left } => {
             format!(
                 "this member waits up to {seconds_left} s for members that are still starting and may have more WAL"
@@ -144,6 +145,16 @@ pub(super) fn cause(reason: &Ineligible, view: &View<'_>) -> String {
 fn is_sync_leader(view: &View<'_>) -> bool {
     let voters = view.cluster().and_then(|cluster| sync_voters(view, cluster));
     voters.is_some_and(|voters| voters.was_leader(&view.me.name))
+}
+
+fn lease_may_run(holder: Option<&MemberName>, seconds_left: u64) -> String {
+    let cause = match holder {
+        Some(holder) => {
+            format!("the lock of {holder} has vanished without a release; {holder} may still be the primary")
+        }
+        None => "the DCS has lost its record of the last leader, which may still be the primary".to_owned(),
+    };
+    format!("{cause}, so this member waits up to {seconds_left} s for its lease to end")
 }
 
 fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
@@ -210,6 +221,7 @@ fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
         | I::MayHaveAckedFailsafe { .. }
         | I::ListedMemberMayStart { .. }
         | I::PositionUnknown
+        | I::LeaseMayRun { .. }
         | I::PeersMayReturn { .. }
         | I::OutrankedByPriority { .. }
         | I::OldLeaderOfSwitchover { .. }

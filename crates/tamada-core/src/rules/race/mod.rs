@@ -5,6 +5,7 @@
 
 mod backoff;
 mod eligibility;
+mod lost_lock;
 mod timelines;
 mod votes;
 
@@ -37,8 +38,15 @@ impl Candidacy {
     }
 }
 
-/// Applies the eligibility checks in order.
 pub fn candidacy(view: &View<'_>, cluster: &Cluster) -> Candidacy {
+    match eligibility(view, cluster) {
+        eligible @ Candidacy::Eligible(_) => lost_lock::check(view, cluster).unwrap_or(eligible),
+        other @ (Candidacy::Ask(_) | Candidacy::Ineligible(..)) => other,
+    }
+}
+
+/// Applies the eligibility checks in order.
+fn eligibility(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     if let Some(recovery) = pitr::predated(view) {
         return Candidacy::ineligible(Ineligible::PredatesRecovery { timeline: recovery.timeline });
     }

@@ -17,10 +17,14 @@ use crate::types::view::{PeerQuery, View};
 use super::Candidacy;
 use super::backoff::grace_seconds_left;
 use super::eligibility::{check_timeline_behind, check_timeline_collision, is_named};
+use super::lost_lock;
 use super::timelines::{
     ByTimeline, WalPoint, acknowledged_point, checks_timeline, cluster_timeline, collides_with_cluster,
     collides_with_local, compare_timelines, passes_check_timeline, peer_point,
 };
+
+/// The timeout for a member that is probably down.
+pub(super) const BRIEF_QUERY: Duration = Duration::from_millis(100);
 
 /// Queries the other members and compares this member with them. `excluded` is not queried: the former leader in a
 /// switchover.
@@ -130,20 +134,20 @@ pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&Memb
 /// The queries, each with its timeout. A member in the DCS gets the full timeout, because its veto may save commits. A
 /// member whose key has expired is probably down, and is queried briefly in case it still runs as a primary.
 ///
-/// If the DCS can end a session early, the former leader gets the full timeout too: its lease may still run, and its
-/// response is then all that prevents a second primary.
+/// If the DCS can end a session early, the former leader gets the full timeout too: if it is a Patroni member, its
+/// response is all that prevents a second primary.
 pub fn peer_queries(view: &View<'_>, cluster: &Cluster, members: &Members) -> BTreeSet<PeerQuery> {
     let full = peer_timeout(view.settings.ttl);
-    let brief = Duration::from_millis(100);
     let former_leader = view.state.race.cluster_with_leader.as_ref().and_then(|cluster| cluster.leader_name());
     let may_have_lease = |name| view.state.dcs_ends_sessions_early && former_leader == Some(name);
     members
         .iter()
         .filter_map(|(name, member)| {
             let may_run = cluster.members.contains_key(name) || may_have_lease(name);
-            let timeout = if may_run || failsafe::must_respond(view, cluster, name) { full } else { brief };
+            let timeout = if may_run || failsafe::must_respond(view, cluster, name) { full } else { BRIEF_QUERY };
             Some(PeerQuery { name: name.clone(), api_url: member.api_url.clone()?, timeout })
         })
+        .chain(lost_lock::query(view, cluster).filter(|holder| !members.contains_key(&holder.name)))
         .collect()
 }
 

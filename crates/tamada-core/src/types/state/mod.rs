@@ -119,6 +119,9 @@ pub struct RaceState {
     pub lost: bool,
     /// Another member was seen holding the lock since this one last requested it.
     pub another_has_led: bool,
+    /// The agent has started on a standby's data, and the DCS had no trace of a leader, as after a wipe. That standby's
+    /// primary may have a lease until then. Cleared when a leader is seen.
+    pub unseen_lease_until: Option<Mono>,
     /// When the lock was released because `pre_promote` failed. The member stays out of the race for `ttl`.
     pub promotion_refused: Option<Mono>,
 }

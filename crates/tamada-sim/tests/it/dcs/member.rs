@@ -6,8 +6,8 @@ use std::time::Duration;
 use tamada_core::{DcsWrite, WriteOutcome};
 use tamada_dcs_port::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Grant, LockResult, Renewal, WriteResult};
 use tamada_model::{
-    Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, MemberName, Mono, ShutdownPosition,
-    Status, SyncState, SystemId, Versioned,
+    Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, LostLock, MemberName, Mono,
+    ShutdownPosition, Status, SyncState, SystemId, Versioned,
 };
 use tamada_sim::dcs::{Changes, Client, NextStep, Request};
 use tamada_wire::keys::{CONFIG, STATUS, SYNC, config_json, status_json};
@@ -38,7 +38,10 @@ impl Member {
         member
     }
 
-    pub fn on_changes(&self, changes: Changes) {
+    pub fn on_changes(&self, changes: Changes, renewal: Option<&str>) {
+        if let Some(renewal) = renewal.filter(|_| self.notifier.get().is_some()) {
+            locked(&self.client).on_watched(renewal, self.world.mono());
+        }
         let leads = locked(&self.client).is_leading();
         if let Some(notifier) = self.notifier.get().filter(|_| changes.should_notify(leads)) {
             notifier.send_modify(|times| *times += 1);
@@ -52,6 +55,7 @@ impl Member {
             let mut client = locked(&self.client);
             match client.on_response(&asked, answer, self.world.mono()) {
                 NextStep::Send(next) => request = next,
+                NextStep::Untrusted => panic!("no check restores the DCS"),
                 NextStep::Cluster(cluster) => return Ended::Cluster(cluster),
                 NextStep::Written(outcome) => return Ended::Written(written(outcome, client.done_at())),
             }
@@ -86,9 +90,21 @@ impl Member {
         (asked, answer)
     }
 
-    fn lock(&self, request: impl FnOnce(&mut Client, Mono) -> Request) -> BoxFuture<'_, LockResult> {
-        let written = self.write(request);
-        Box::pin(async move { written.await.map(|version| Grant { version, ttl: locked(&self.client).granted_ttl() }) })
+    /// `write` says what kind of request it is.
+    fn lock<'a>(
+        &'a self,
+        write: DcsWrite,
+        request: impl FnOnce(&mut Client, Mono) -> Request + Send + 'a,
+    ) -> BoxFuture<'a, LockResult> {
+        Box::pin(async move {
+            if locked(&self.client).must_read(&write, self.world.mono()) {
+                self.read(Freshness::Linearizable, Duration::MAX).await.expect("the model always answers");
+            }
+            if locked(&self.client).refuses(&write, self.world.mono()) {
+                return WriteResult::Conflict;
+            }
+            self.write(request).await.map(|version| Grant { version, ttl: locked(&self.client).granted_ttl() })
+        })
     }
 
     fn write(&self, request: impl FnOnce(&mut Client, Mono) -> Request) -> BoxFuture<'_, WriteResult> {
@@ -123,15 +139,21 @@ impl Dcs for Member {
     }
 
     fn acquire_leader(&self, _timeout: Duration) -> BoxFuture<'_, LockResult> {
-        self.lock(|client, now| client.write(&DcsWrite::Acquire, now))
+        self.lock(DcsWrite::Acquire, |client, now| client.write(&DcsWrite::Acquire, now))
     }
 
     fn renew_leader(&self, renewal: Renewal, _timeout: Duration) -> BoxFuture<'_, LockResult> {
-        self.lock(|client, now| client.renew(renewal.status.as_ref(), renewal.failsafe.as_ref(), now))
+        self.lock(DcsWrite::Renew { status: None, failsafe: None }, move |client, now| {
+            client.renew(renewal.status.as_ref(), renewal.failsafe.as_ref(), now)
+        })
     }
 
     fn take_leader(&self, _timeout: Duration) -> BoxFuture<'_, LockResult> {
-        self.lock(|client, now| client.write(&DcsWrite::Take, now))
+        self.lock(DcsWrite::Take, |client, now| client.write(&DcsWrite::Take, now))
+    }
+
+    fn dismiss_lost_lock(&self, lost: &LostLock) {
+        locked(&self.client).dismiss(lost, self.world.mono());
     }
 
     fn release_leader(&self, last: Option<ShutdownPosition>, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
@@ -267,6 +289,6 @@ impl Dcs for Member {
     }
 
     fn set_times(&self, times: DcsTimeouts) {
-        locked(&self.client).set_ttl(times.lock_ttl);
+        locked(&self.client).set_times(times);
     }
 }

@@ -35,7 +35,7 @@ impl SingleVoter {
 
 impl Backend for SingleVoter {
     fn guarantees(&self) -> Guarantees {
-        Guarantees { notices_data_loss: false, ..Guarantees::ALL }
+        Guarantees::ALL
     }
 
     fn open(&self, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs> {

@@ -1,0 +1,307 @@
+//! What one client knows about the leader lock, and when it may take a lock that has vanished.
+//!
+//! A lock can disappear while its holder's lease runs: its session is ended, its key is deleted, or the DCS loses data.
+//! The rule is the same on every DCS: **a lock that its holder has not released is not taken until the holder's lease
+//! has certainly ended.**
+//!
+//! The holder writes a new [`RenewalRecord`] with each acquisition, renewal and release. A lease lasts at most its ttl
+//! from the moment at which this client first saw its record, because the holder counts from when it sent it. After an
+//! ordinary expiry that time has passed, so there is no wait.
+//!
+//! If the DCS has lost data, the newest record may be lost too. Any member may then hold a lease for one more `ttl`,
+//! unless the leader that this client knew writes again.
+//!
+//! Patroni and older versions write no record. Their lock counts as expired when it is gone, unless data was lost.
+
+use std::time::Duration;
+
+use tamada_model::{Cluster, KeyVersion, LostLock, MemberName, Mono, Versioned};
+use tamada_wire::keys::{RenewalRecord, parse_renewal, renewal_json};
+
+/// A backend has noticed that the DCS was restored from a backup, wiped or replaced.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Reset {
+    /// The number of resets so far.
+    pub epoch: u64,
+    /// By then every lease on the old data has ended.
+    pub old_leases_end: Mono,
+}
+
+impl Reset {
+    #[must_use]
+    pub fn next(self, old_leases_end: Mono) -> Self {
+        Self { epoch: self.epoch + 1, old_leases_end }
+    }
+}
+
+/// One read of the cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Reading<'a> {
+    pub cluster: &'a Cluster,
+    /// The value of the `renewal` key.
+    pub renewal: Option<&'a [u8]>,
+    /// The last reset, which must be the same before and after the read.
+    pub reset: Reset,
+    pub asked_at: Mono,
+    /// The longest time that any member's lock lasts.
+    pub ttl: Duration,
+}
+
+/// What to do with a read. After a reset the leader key may be missing, or name the leader of the backup.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Recovery {
+    /// Use the read. [`KnownLock::lost`] says whether a free lock may be taken.
+    Trust,
+    /// This member's lease runs until then. It takes the lock whatever name it has, stays primary, and reads again.
+    Reclaim { until: Mono },
+    /// Do not use the read. Keep the member key alive, so that the leader race includes this member.
+    Wait { until: Mono },
+    /// Release the lock and read again. Treating the restored key as the lock would promote this member without a race.
+    DeleteOwnKey,
+}
+
+#[derive(Clone, Debug)]
+pub struct KnownLock {
+    me: MemberName,
+    /// The lock in the last trusted read or own write, and (next field) when that ended.
+    lock: Option<Versioned<MemberName>>,
+    known_at: Mono,
+    is_initialized: bool,
+    /// The record in the last read, as stored and as parsed.
+    renewal: Option<(Box<[u8]>, RenewalRecord)>,
+    /// The last record that the watch has delivered, and when.
+    watched: Option<(Box<[u8]>, Mono)>,
+    /// The sequence number of the last record that this client has made.
+    sequence: u64,
+    /// The holder of the last record if that is another agent, and when its lease has certainly ended.
+    lease: Option<(MemberName, Mono)>,
+    /// The end of this member's own lease.
+    held_until: Option<Mono>,
+    loss: Option<DataLoss>,
+    /// The last reset that a read has shown.
+    epoch: u64,
+    /// No read has been trusted since that reset.
+    is_recovering: bool,
+}
+
+/// The DCS has lost data, and with it perhaps the record of a running lease.
+#[derive(Clone, Debug)]
+struct DataLoss {
+    until: Mono,
+    /// The last holder before the loss.
+    leader: Option<MemberName>,
+    /// The lock and the record in the first read after the loss, which may be from a backup.
+    lock: Option<KeyVersion>,
+    record: Option<RenewalRecord>,
+}
+
+impl DataLoss {
+    /// A lock that the former leader has written since has that leader's ttl, and a release of it is real.
+    fn is_repaired(&self, lock: Option<&Versioned<MemberName>>, record: Option<&RenewalRecord>) -> bool {
+        let is_leader = |name| self.leader.as_ref() == Some(name);
+        lock.is_some_and(|lock| is_leader(&lock.value) && self.lock.as_ref() != Some(&lock.version))
+            || record.is_some_and(|record| is_leader(&record.holder) && self.record.as_ref() != Some(record))
+    }
+}
+
+/// What the client sees.
+impl KnownLock {
+    pub fn new(me: MemberName) -> Self {
+        Self {
+            me,
+            lock: None,
+            known_at: Mono::default(),
+            is_initialized: false,
+            renewal: None,
+            watched: None,
+            sequence: 0,
+            lease: None,
+            held_until: None,
+            loss: None,
+            epoch: 0,
+            is_recovering: false,
+        }
+    }
+
+    /// The watch has delivered this value of the `renewal` key. Without the watch, a lease would count from the next
+    /// read, and a failover could take up to `loop_wait` longer.
+    pub fn on_watched(&mut self, renewal: &[u8], now: Mono) {
+        if self.watched.as_ref().is_none_or(|(known, _)| **known != *renewal) {
+            self.watched = Some((renewal.into(), now));
+        }
+    }
+
+    pub fn on_read(&mut self, reading: Reading<'_>, now: Mono) -> Recovery {
+        let (lock, is_reset) = (reading.cluster.leader.as_ref(), reading.reset.epoch != self.epoch);
+        if let Some(until) = self.own_lease(now).filter(|_| is_reset) {
+            return Recovery::Reclaim { until };
+        }
+        // Of two reads that overlap, the one that ends later can be the older.
+        let may_be_older = reading.asked_at < self.known_at && !is_reset && !self.is_recovering;
+        if may_be_older && !self.is_newer(reading.renewal) {
+            return Recovery::Trust;
+        }
+        self.loss.take_if(|loss| now >= loss.until);
+        let leader = self.last_holder();
+        // A lock can expire, but a running cluster does not lose `initialize` with it.
+        let is_wiped =
+            self.lock.is_some() && self.is_initialized && lock.is_none() && reading.cluster.initialize.is_none();
+        let lost_until = self.note_renewal(reading, now).or(is_wiped.then_some(now + reading.ttl));
+        let lost_until = if is_reset { Some(reading.reset.old_leases_end) } else { lost_until };
+        let record = self.renewal.as_ref().map(|(_, record)| record);
+        match lost_until.filter(|_| self.own_lease(now).is_none()) {
+            Some(until) => {
+                let lock = lock.map(|lock| lock.version.clone());
+                self.loss = Some(DataLoss { until, leader, lock, record: record.cloned() });
+            }
+            None => drop(self.loss.take_if(|loss| loss.is_repaired(lock, record))),
+        }
+        (self.epoch, self.is_recovering) = (reading.reset.epoch, self.is_recovering || is_reset);
+        self.is_initialized = reading.cluster.initialize.is_some();
+        let recovery = self.recovery(reading.cluster.leader_name(), now);
+        if recovery == Recovery::Trust {
+            self.trust(lock, now);
+        }
+        recovery
+    }
+
+    /// Counts the lease of a new record. If a later record has been lost, returns when its lease ends at the latest.
+    fn note_renewal(&mut self, reading: Reading<'_>, now: Mono) -> Option<Mono> {
+        if self.renewal.as_ref().map(|(stored, _)| &**stored) == reading.renewal {
+            return None;
+        }
+        let found = reading.renewal.and_then(|stored| Some((stored.into(), parse_renewal(stored)?)));
+        let before = std::mem::replace(&mut self.renewal, found).map(|(_, record)| record);
+        let record = self.renewal.as_ref().map(|(_, record)| record);
+        let watched = self.watched.as_ref().filter(|(stored, _)| Some(&**stored) == reading.renewal);
+        let seen_at = watched.map_or(now, |(_, at)| now.min(*at));
+        // A record in this member's name is its own or its earlier process's, unless another agent is seen writing it.
+        let is_anothers =
+            |record: &&RenewalRecord| record.holder != self.me || before.is_some() && record.sequence > self.sequence;
+        self.lease = record.filter(is_anothers).and_then(|record| Some((record.holder.clone(), seen_at + record.ttl?)));
+        let lost = before.filter(|before| record.is_none_or(|record| record.sequence < before.sequence))?;
+        let until = now + lost.ttl.unwrap_or_default().max(reading.ttl);
+        if record.is_none_or(|record| record.holder != lost.holder) {
+            return Some(until);
+        }
+        // A delayed write of the same holder has the same effect as a restore, and leaves no doubt who the holder is.
+        self.lease = (lost.holder != self.me).then_some((lost.holder, until));
+        None
+    }
+
+    fn recovery(&self, found: Option<&MemberName>, now: Mono) -> Recovery {
+        let names_me = found == Some(&self.me);
+        match self.loss.as_ref().filter(|loss| now < loss.until) {
+            _ if !self.is_recovering => Recovery::Trust,
+            Some(loss) if !names_me && found.is_some() && found == loss.leader.as_ref() => Recovery::Trust,
+            Some(loss) => Recovery::Wait { until: loss.until },
+            None if names_me => Recovery::DeleteOwnKey,
+            None => Recovery::Trust,
+        }
+    }
+
+    fn trust(&mut self, lock: Option<&Versioned<MemberName>>, now: Mono) {
+        let holder = lock.map(|lock| &lock.value);
+        self.held_until.take_if(|_| holder != Some(&self.me));
+        // A later holder that writes no records has taken over.
+        self.lease.take_if(|(earlier, _)| holder.is_some_and(|holder| holder != earlier));
+        if self.lock.as_ref() != lock {
+            self.lock = lock.cloned();
+        }
+        (self.known_at, self.is_recovering) = (now, false);
+    }
+
+    fn is_newer(&self, renewal: Option<&[u8]>) -> bool {
+        let known = self.renewal.as_ref().map(|(_, record)| record.sequence);
+        renewal.and_then(parse_renewal).is_some_and(|record| Some(record.sequence) > known)
+    }
+
+    fn last_holder(&self) -> Option<MemberName> {
+        let before_loss = self.loss.as_ref().and_then(|loss| loss.leader.as_ref());
+        let of_record = self.renewal.as_ref().map(|(_, record)| &record.holder);
+        before_loss.or(self.lock.as_ref().map(|lock| &lock.value)).or(of_record).cloned()
+    }
+
+    fn own_lease(&self, now: Mono) -> Option<Mono> {
+        self.held_until.filter(|until| now < *until)
+    }
+}
+
+/// What the client may do.
+impl KnownLock {
+    /// The lease of another agent that may still run although the lock is free.
+    pub fn lost(&self, now: Mono) -> Option<LostLock> {
+        let lease = self.lease.as_ref().filter(|(_, until)| now < *until);
+        match self.loss.as_ref().filter(|loss| now < loss.until) {
+            Some(loss) => {
+                Some(LostLock { holder: None, until: lease.map_or(loss.until, |(_, until)| loss.until.max(*until)) })
+            }
+            None => lease.map(|(holder, until)| LostLock { holder: Some(holder.clone()), until: *until }),
+        }
+    }
+
+    /// Whether the cluster must be read before this member writes the lock, because the last read may be outdated.
+    pub fn must_read(&self, reset: Reset, now: Mono) -> bool {
+        let has_renewed_since = |(stored, _): &(Box<[u8]>, Mono)| {
+            self.renewal.as_ref().is_none_or(|(known, _)| known != stored) && self.is_newer(Some(stored))
+        };
+        let may_be_anothers = || {
+            self.other_holder().is_some()
+                || self.lost(now).is_some()
+                || self.watched.as_ref().is_some_and(has_renewed_since)
+        };
+        reset.epoch != self.epoch || self.is_recovering || self.own_lease(now).is_none() && may_be_anothers()
+    }
+
+    /// Whether this member may acquire or renew the lock.
+    pub fn may_acquire(&self, now: Mono) -> bool {
+        self.other_holder().is_none() && self.may_take(now)
+    }
+
+    /// Whether this member may write the lock whatever name it has. A holder can notice that, unless it is cut off.
+    pub fn may_take(&self, now: Mono) -> bool {
+        self.lost(now).is_none_or(|lost| lost.holder.is_some() && self.lock.is_some())
+    }
+
+    fn other_holder(&self) -> Option<&MemberName> {
+        self.lock.as_ref().map(|lock| &lock.value).filter(|holder| **holder != self.me)
+    }
+
+    /// Ends this wait, and no later one. The caller knows that taking the lock makes no second primary.
+    pub fn dismiss(&mut self, lost: &LostLock, now: Mono) {
+        if self.lost(now).as_ref() == Some(lost) {
+            (self.lease, self.loss) = (None, None);
+        }
+    }
+}
+
+/// What the client writes.
+impl KnownLock {
+    /// The value of the `renewal` key for a write of the lock with this ttl, or for a release. `at_least` keeps the
+    /// sequence number rising across restarts and losses of data; calendar time serves, even if it is wrong.
+    pub fn next_record(&mut self, ttl: Option<Duration>, at_least: u64) -> String {
+        let seen = self.renewal.as_ref().map_or(0, |(_, record)| record.sequence);
+        self.sequence = self.sequence.max(seen).wrapping_add(1).max(at_least);
+        renewal_json(&RenewalRecord { holder: self.me.clone(), sequence: self.sequence, ttl })
+    }
+
+    /// The DCS has granted the lock. `reset` is the last one before the request.
+    pub fn on_granted(&mut self, version: KeyVersion, until: Mono, reset: Reset, now: Mono) {
+        self.lock = Some(Versioned { version, value: self.me.clone() });
+        (self.known_at, self.held_until, self.lease, self.loss) = (now, Some(until), None, None);
+        (self.epoch, self.is_recovering) = (self.epoch.max(reset.epoch), false);
+    }
+
+    /// This member is about to release the lock, or has found that another member holds it.
+    pub fn on_lease_given_up(&mut self) {
+        self.held_until = None;
+    }
+
+    /// The keys that this client has deleted itself are no loss of data.
+    pub fn on_cluster_deleted(&mut self, reset: Reset, now: Mono) {
+        *self = Self { epoch: reset.epoch, known_at: now, sequence: self.sequence, ..Self::new(self.me.clone()) };
+    }
+}
+
+#[cfg(test)]
+mod tests;

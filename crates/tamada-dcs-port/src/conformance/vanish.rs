@@ -1,0 +1,119 @@
+//! Conformance checks for a lock that vanishes before its holder's lease has ended.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_model::{LostLock, MemberName};
+
+use super::{CheckResult, Fixture, TIMEOUT, conflict, done, expect, expect_eq, leader, member_record, read_cluster};
+use crate::{Dcs, Renewal, WriteResult};
+
+enum Loss {
+    Key,
+    Session,
+    Cluster,
+}
+
+pub async fn a_deleted_lock_is_not_taken_during_its_lease(fixture: Fixture) -> CheckResult {
+    lease_is_kept(fixture, Loss::Key).await
+}
+
+pub async fn the_lock_of_an_ended_session_is_not_taken_during_its_lease(fixture: Fixture) -> CheckResult {
+    lease_is_kept(fixture, Loss::Session).await
+}
+
+pub async fn the_lock_of_a_deleted_cluster_is_not_taken_during_its_lease(fixture: Fixture) -> CheckResult {
+    lease_is_kept(fixture, Loss::Cluster).await
+}
+
+/// The other member has not seen the last renewal. It gets the lock after that renewal's lease, and not before.
+async fn lease_is_kept(fixture: Fixture, loss: Loss) -> CheckResult {
+    let (a, b) = (fixture.open_with_short_ttl("a"), fixture.open_with_short_ttl("b"));
+    let ttl = fixture.backend.shortest_ttl();
+    done(a.acquire_leader(TIMEOUT).await)?;
+    read_cluster(&b).await?;
+    fixture.sleep(ttl / 3).await;
+    let sent_at = fixture.backend.now();
+    let end = sent_at + done(a.renew_leader(Renewal::default(), TIMEOUT).await)?.ttl.min(ttl);
+    done(a.touch_member(&member_record(1), TIMEOUT).await)?;
+    match loss {
+        Loss::Key => fixture.backend.delete_lock(fixture.scope).await,
+        Loss::Session => {
+            let session = read_cluster(&a).await?.members.into_values().find_map(|member| member.session.clone());
+            fixture.backend.end_session(&session.ok_or("a member shows no session")?).await;
+        }
+        Loss::Cluster => done(fixture.open("operator").delete_cluster(TIMEOUT).await).map(drop)?,
+    }
+    loop {
+        let (result, now) = (b.acquire_leader(TIMEOUT).await, fixture.backend.now());
+        match result {
+            WriteResult::Done(_) => return expect(&format!("not {:?} early", end.saturating_sub(now)), now >= end),
+            other @ (WriteResult::Conflict | WriteResult::Indeterminate(_) | WriteResult::Failed(_)) => {
+                expect(&format!("the wait ends: {other:?}"), now < end + TIMEOUT)?;
+                fixture.sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}
+
+pub async fn a_new_client_waits_for_a_vanished_lock_until_that_is_dismissed(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open("a"), fixture.open("b"));
+    done(a.acquire_leader(TIMEOUT).await)?;
+    fixture.backend.delete_lock(fixture.scope).await;
+    let lost = lost_lock(&b).await?.ok_or("the read shows no lost lock")?;
+    expect_eq("holder", lost.holder.clone(), Some(MemberName::from("a")))?;
+    conflict(b.acquire_leader(TIMEOUT).await)?;
+    conflict(b.renew_leader(Renewal::default(), TIMEOUT).await)?;
+    conflict(b.take_leader(TIMEOUT).await)?;
+    b.dismiss_lost_lock(&lost);
+    done(b.acquire_leader(TIMEOUT).await).map(drop)
+}
+
+pub async fn the_holder_retakes_a_vanished_lock_and_releases_it(fixture: Fixture) -> CheckResult {
+    let (a, b) = (fixture.open("a"), fixture.open("b"));
+    done(a.acquire_leader(TIMEOUT).await)?;
+    for is_wiped in [false, true] {
+        expect_eq("leader", leader(&b).await?, Some("a".to_owned()))?;
+        match is_wiped {
+            false => fixture.backend.delete_lock(fixture.scope).await,
+            true => done(fixture.open("operator").delete_cluster(TIMEOUT).await).map(drop)?,
+        }
+        expect("the other member waits", !matches!(b.acquire_leader(TIMEOUT).await, WriteResult::Done(_)))?;
+        expect_eq("the holder's wait", lost_lock(&a).await?, None)?;
+        done(a.acquire_leader(TIMEOUT).await)?;
+    }
+    done(a.release_leader(None, TIMEOUT).await)?;
+    expect_eq("the wait after a release", lost_lock(&b).await?, None)?;
+    done(b.acquire_leader(TIMEOUT).await).map(drop)
+}
+
+/// A lease that counted from the next read would delay an ordinary failover by up to `loop_wait`.
+pub async fn the_watch_dates_a_renewal_without_a_notification(fixture: Fixture) -> CheckResult {
+    const LONGEST_DELAY: Duration = Duration::from_secs(8);
+    let (a, b) = (fixture.open("a"), fixture.open("b"));
+    done(a.acquire_leader(TIMEOUT).await)?;
+    done(a.renew_leader(Renewal::default(), TIMEOUT).await)?;
+    let changes = fixture.subscribe(&b).await?;
+    // A busy machine can delay the watch, so the check is repeated with more time for it.
+    let mut delay = Duration::from_millis(500);
+    loop {
+        let ttl = done(a.renew_leader(Renewal::default(), TIMEOUT).await)?.ttl.min(super::LONG_TTL);
+        fixture.sleep(delay).await;
+        expect(
+            "a renewal wakes no HA cycle",
+            delay > Duration::from_millis(500) || matches!(changes.has_changed(), Ok(false)),
+        )?;
+        let read_at = fixture.backend.now();
+        fixture.backend.delete_lock(fixture.scope).await;
+        let until = lost_lock(&b).await?.ok_or("the read shows no lost lock")?.until;
+        if until.since_boot() < read_at + ttl {
+            return Ok(());
+        }
+        expect("the lease counts from before the read", delay < LONGEST_DELAY)?;
+        delay *= 2;
+    }
+}
+
+async fn lost_lock(dcs: &Arc<dyn Dcs>) -> Result<Option<LostLock>, String> {
+    Ok(read_cluster(dcs).await?.lost_lock)
+}
