@@ -32,14 +32,23 @@ pub(super) fn check(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
         }
         answers => answers.as_ref().zip(holder.as_ref()).and_then(|(answers, holder)| answers.get(holder)),
     };
+    let has_moved = holder.as_ref().is_some_and(|holder| has_another_address(view, cluster, holder));
     let seconds_left = view.now.mono.until(until).as_secs_f64().ceil() as u64;
     Some(Candidacy::ineligible(match (answer, holder) {
         (Some(PeerResponse::Answered(status)), Some(member)) if !status.in_recovery => {
             Ineligible::PrimaryAlive { member }
         }
-        (Some(PeerResponse::Answered(status)), _) if status.has_no_lease && !status.failsafe_active => return None,
+        (Some(PeerResponse::Answered(status)), _) if status.has_no_lease && !status.failsafe_active && !has_moved => {
+            return None;
+        }
         (_, holder) => Ineligible::LeaseMayRun { holder, seconds_left },
     }))
+}
+
+/// The member key can vanish with the lock, and a clone can then take the name. Its answer says nothing about the lease.
+fn has_another_address(view: &View<'_>, cluster: &Cluster, holder: &MemberName) -> bool {
+    let before = view.state.race.cluster_with_leader.as_ref().and_then(|before| before.member(holder));
+    before.zip(cluster.member(holder)).is_some_and(|(before, now)| before.api_url != now.api_url)
 }
 
 /// The query to the holder. It is brief, so that it does not delay a failover after an ordinary expiry; the candidate
