@@ -154,7 +154,8 @@ impl KnownLock {
                 let lock = lock.map(|lock| lock.version.clone());
                 self.loss = Some(DataLoss { until, leader, lock, record: record.cloned() });
             }
-            None => drop(self.loss.take_if(|loss| loss.is_repaired(lock, record))),
+            // A repaired lock is not from the backup. If it has this member's name, it may be another agent's.
+            None => self.is_recovering &= self.loss.take_if(|loss| loss.is_repaired(lock, record)).is_none(),
         }
         (self.epoch, self.is_recovering) = (reading.reset.epoch, self.is_recovering || is_reset);
         self.is_initialized = reading.cluster.initialize.is_some();

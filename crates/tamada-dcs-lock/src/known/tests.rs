@@ -183,6 +183,15 @@ fn after_a_reset_only_the_known_leaders_lock_is_trusted_early() {
 }
 
 #[test]
+fn a_lock_that_another_agent_has_reclaimed_in_this_members_name_is_not_deleted() {
+    let mut client = Client::new();
+    client.read(100, "me", renewed("me", 5));
+    client.restore(110);
+    assert_eq!(client.read(110, "me", renewed("me", 2)), Recovery::Wait { until: at(140) });
+    assert_eq!(client.read(111, "me@2", renewed("me", 9)), Recovery::Trust);
+}
+
+#[test]
 fn a_restored_lock_that_ends_early_is_not_taken() {
     let mut client = Client::following(None);
     client.restore(110);
