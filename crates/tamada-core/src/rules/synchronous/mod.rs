@@ -341,18 +341,14 @@ impl SyncView<'_> {
         self.priority()
     }
 
-    /// Removes the standbys from the key whose name another client uses, because that client may have confirmed commits
-    /// that they lack. If a standby needs votes, all are removed: the commits may be on none of them. They return once
-    /// they have caught up.
+    /// Removes all standbys from the key if another client uses a listed name, because any of them may lack commits
+    /// that the client has confirmed. PostgreSQL counts connections, so two named b satisfy even `2 (b,c)` without c.
+    /// The standbys return once they have caught up.
     fn without_name_conflicts(&self) -> Option<SyncStep> {
-        let live = self.view.live()?;
-        let (doubtful, mut others): (Names, Names) =
-            self.key_standbys().into_iter().partition(|name| live.has_name_conflict(name));
-        if self.key.quorum > 0 {
-            others.clear();
-        }
-        let text = format!("Removing [{}] from /sync: another client streams under that name", listed(&doubtful));
-        (!doubtful.is_empty()).then(|| self.key(0, others, Note::warning(text)))
+        let (live, in_key) = (self.view.live()?, self.key_standbys());
+        let name = in_key.union(&self.parameter.names).find(|name| live.has_name_conflict(name))?;
+        let text = format!("Removing [{}] from /sync: another client streams under the name {name}", listed(&in_key));
+        (!in_key.is_empty()).then(|| self.key(0, Names::new(), Note::warning(text)))
     }
 
     /// In strict mode without an eligible standby, commits block instead of becoming asynchronous.

@@ -58,10 +58,10 @@ impl Proof {
 
     fn observe_standbys(&mut self, live: &Live) {
         let now = &live.synchronous;
-        // While another client uses a listed name, commits may reach no standby but those that each commit waits for.
+        // While another client uses a listed name, any standby may miss commits: each connection counts.
         let has_conflict = self.names.names.iter().any(|name| live.has_name_conflict(name));
         if has_conflict {
-            self.ready.retain(|name| now.names.waits_for_all() && !live.has_name_conflict(name));
+            self.ready.clear();
         }
         let since = self.since.or_else(|| self.in_force.then(|| live.wal_position()));
         self.since = since.filter(|_| !has_conflict);
