@@ -121,6 +121,9 @@ fn name_is_no_key(local: &LocalConfig, effective: &Document) -> Option<Validatio
             "would be changed by etcd v2, which treats it as a path: choose a name without slashes, other than `.` and \
              `..`"
         }
+        "etcd" if name.starts_with('_') || name.contains("/_") => {
+            "would be hidden by etcd v2: choose a name without an underscore at its start or after a slash"
+        }
         _ => return None,
     };
     Some(error_at(local, "name", problem.to_owned()))

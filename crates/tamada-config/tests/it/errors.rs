@@ -140,6 +140,8 @@ fn a_name_that_the_dcs_cannot_hold_is_refused() {
         ("etcd3", "a/../b", None),
         ("etcd", "a/../b", Some("would be changed by etcd v2")),
         ("etcd", "rack/a", None),
+        ("etcd", "_a", Some("would be hidden by etcd v2")),
+        ("etcd", "a_b", None),
         ("zookeeper", "rack/a", Some("is not valid as a ZooKeeper node")),
         ("zookeeper", "db 😀", Some("is not valid as a ZooKeeper node")),
         ("zookeeper", "db rack=ö", None),
