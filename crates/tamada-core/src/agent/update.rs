@@ -118,6 +118,11 @@ impl Agent {
             }
             self.state.sync.proof.observe(live);
             let shown = &live.synchronous;
+            let key_leader = self.cluster().and_then(|cluster| cluster.sync.as_ref()?.value.leader.as_ref());
+            let another_has_led = key_leader.is_some_and(|leader| *leader != self.setup.me.name);
+            self.state.sync.had_name_conflict &= !another_has_led;
+            self.state.sync.had_name_conflict |=
+                live.is_primary() && shown.names.names.iter().any(|name| live.has_name_conflict(name));
             let unread = self.state.sync.names_not_reloaded_since.unwrap_or(now.mono);
             self.state.sync.names_not_reloaded_since = (shown.pending == PendingNames::NotReloaded).then_some(unread);
             self.state.sync.names_requested.take_if(|(names, _)| !shown.may_change() && *names == shown.names);
@@ -190,6 +195,8 @@ impl Agent {
                 match (write, outcome) {
                     (_, WriteOutcome::Failed(_)) => {}
                     (DcsWrite::SetSync { sync, .. }, WriteOutcome::Done) => {
+                        let all_caught_up = sync.standbys.iter().all(|name| self.state.sync.proof.is_ready(name));
+                        self.state.sync.had_name_conflict &= !all_caught_up;
                         self.state.failsafe.voters.learn_key(Some(sync), me)
                     }
                     (_, _) => self.state.failsafe.voters.learn_key(None, me),

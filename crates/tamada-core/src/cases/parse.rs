@@ -402,6 +402,8 @@ fn flags(tokens: &mut Tokens<'_>, state: &mut AgentState) -> bool {
         &mut state.leader.release_indeterminate
     } else if tokens.eat("sync key indeterminate") {
         &mut state.sync.key_indeterminate
+    } else if tokens.eat("had a name conflict") {
+        &mut state.sync.had_name_conflict
     } else {
         return false;
     };

@@ -346,8 +346,12 @@ impl SyncView<'_> {
     /// The standbys return once they have caught up.
     fn without_name_conflicts(&self) -> Option<SyncStep> {
         let (live, in_key) = (self.view.live()?, self.key_standbys());
-        let name = in_key.union(&self.parameter.names).find(|name| live.has_name_conflict(name))?;
-        let text = format!("Removing [{}] from /sync: another client streams under the name {name}", listed(&in_key));
+        let why = match in_key.union(&self.parameter.names).find(|name| live.has_name_conflict(name)) {
+            Some(name) => format!("streams under the name {name}"),
+            None if self.view.state.sync.had_name_conflict => "has streamed under a listed name".to_owned(),
+            None => return None,
+        };
+        let text = format!("Removing [{}] from /sync: another client {why}", listed(&in_key));
         (!in_key.is_empty()).then(|| self.key(0, Names::new(), Note::warning(text)))
     }
 

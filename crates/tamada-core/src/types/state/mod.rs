@@ -209,6 +209,9 @@ pub struct SyncReplicationState {
     /// A write of `/sync` may still be in flight: one of this member's without a response, or a former leader's. It
     /// could list a standby that commits do not wait for. Cleared by the next write with a definite result.
     pub key_indeterminate: bool,
+    /// Another client has streamed under a listed name, so the standbys in `/sync` may lack commits. Cleared when the
+    /// key is written with none but standbys that have caught up since, or names another leader.
+    pub had_name_conflict: bool,
 }
 
 /// Both sides of failsafe mode.
