@@ -328,7 +328,7 @@ impl Postgres {
         }
         let config = self.config();
         let mut shared = self.shared();
-        let local = Local { name: &config.name, use_slots: config.use_slots };
+        let local = Local { name: &config.name, use_slots: config.use_slots, position: live.wal_position() };
         shared.sender_names.mark(&mut live.replication, local, mono());
         shared.server_version = Some(live.server_version);
         shared.slots = Some(live.slots.clone());

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tamada_model::{Cluster, Member, MemberName, Mono, WalSender};
+use tamada_model::{Cluster, Lsn, Member, MemberName, Mono, WalSender};
 
 /// The members at the last DCS read, and what is known about the connections under their names.
 #[derive(Default)]
@@ -23,6 +23,7 @@ struct Published {
     address: Option<(String, u16)>,
     /// `None` if the key does not say.
     streams: Option<bool>,
+    position: Option<Lsn>,
 }
 
 struct Connection {
@@ -31,16 +32,28 @@ struct Connection {
     accepted: bool,
     /// When another connection last had the same name.
     shared_at: Option<Mono>,
+    /// The pid of that connection, if there has been only one.
+    shared_with: Option<i32>,
+    /// Set if it had passed for the member when a second connection appeared, and has confirmed nothing since.
+    silence: Option<Silence>,
     /// Since when the member has published that it does not stream, and whether that has lasted for `ttl`.
     denied: Option<(Mono, bool)>,
     logged: bool,
 }
 
-/// The local member, and whether members stream through their slots.
+/// The positions when the second connection appeared.
+#[derive(Clone, Copy)]
+struct Silence {
+    written: Option<Lsn>,
+    local: Lsn,
+}
+
+/// The local member, whether members stream through their slots, and the local WAL position.
 #[derive(Clone, Copy)]
 pub(crate) struct Local<'a> {
     pub name: &'a MemberName,
     pub use_slots: bool,
+    pub position: Lsn,
 }
 
 impl Published {
@@ -49,7 +62,25 @@ impl Published {
     fn of(member: &Member) -> Self {
         let is_recent = member.agent_version().is_some_and(|version| version.at_least(&[3, 0, 4]));
         let knows = is_recent && member.is_running() && member.xlog_location.is_some();
-        Self { address: member.address(), streams: knows.then(|| member.is_streaming()) }
+        Self {
+            address: member.address(),
+            streams: knows.then(|| member.is_streaming()),
+            position: member.xlog_location,
+        }
+    }
+}
+
+impl Connection {
+    fn observe(&mut self, sender: &WalSender, rivals: &[i32], local: Local<'_>, now: Mono) {
+        let silence = match self.silence {
+            Some(silence) => (silence.written == sender.written).then_some(silence),
+            None => self.accepted.then_some(Silence { written: sender.written, local: local.position }),
+        };
+        self.silence = silence.filter(|_| !local.use_slots && !rivals.is_empty());
+        for &pid in rivals {
+            self.shared_with = (self.shared_at.is_none() || self.shared_with == Some(pid)).then_some(pid);
+            self.shared_at = Some(now);
+        }
     }
 }
 
@@ -70,19 +101,33 @@ impl SenderNames {
     /// Sets [`WalSender::name_conflict`], and logs each new conflict.
     pub fn mark(&mut self, senders: &mut [WalSender], local: Local<'_>, now: Mono) {
         let mut before = std::mem::take(&mut self.connections);
+        let is_broken =
+            |sender: &&WalSender| before.get(&sender.pid).is_some_and(|known| self.is_broken(sender, known));
+        let broken: Vec<i32> = senders.iter().filter(is_broken).map(|sender| sender.pid).collect();
         for index in 0..senders.len() {
             let sender = &senders[index];
             let Some(name) = self.member_of(sender).cloned() else { continue };
-            let new =
-                Connection { member: name.clone(), accepted: false, shared_at: None, denied: None, logged: false };
+            let new = Connection {
+                member: name.clone(),
+                accepted: false,
+                shared_at: None,
+                shared_with: None,
+                silence: None,
+                denied: None,
+                logged: false,
+            };
             let mut connection = before.remove(&sender.pid).unwrap_or(new);
-            let is_rival = |other: &WalSender| {
+            let is_rival = |other: &&WalSender| {
                 other.pid != sender.pid && !other.is_logical && self.member_of(other) == Some(&name)
             };
-            if senders.iter().any(is_rival) {
-                connection.shared_at = Some(now);
+            let rivals = senders.iter().filter(is_rival).map(|other| other.pid);
+            let rivals: Vec<i32> = rivals.filter(|pid| !broken.contains(pid)).collect();
+            connection.observe(sender, &rivals, local, now);
+            if connection.shared_with.is_some_and(|pid| broken.contains(&pid)) {
+                (connection.shared_at, connection.shared_with) = (None, None);
             }
-            let conflict = self.objection(sender, &connection, local, now).map(|why| self.text(sender, &name, &why));
+            let objection = self.objection(sender, &connection, local, now).filter(|_| !broken.contains(&sender.pid));
+            let conflict = objection.map(|why| self.text(sender, &name, &why));
             if let Some(conflict) = conflict.as_ref().filter(|_| !connection.logged) {
                 tracing::warn!(
                     "{conflict}; {name} cannot be a synchronous standby of this server until that connection ends or \
@@ -93,6 +138,14 @@ impl SenderNames {
             self.connections.insert(sender.pid, connection);
             senders[index].name_conflict = conflict;
         }
+    }
+
+    /// The member has reconnected: it has streamed WAL that was written after this connection fell silent. Being ahead
+    /// of the connection is not enough, because a member that is cut off has WAL whose confirmation was lost.
+    fn is_broken(&self, sender: &WalSender, connection: &Connection) -> bool {
+        let key = self.members.get(&connection.member).and_then(Option::as_ref);
+        let streamed = key.filter(|key| key.streams == Some(true)).and_then(|key| key.position);
+        connection.silence.is_some_and(|silence| silence.written == sender.written && streamed > Some(silence.local))
     }
 
     /// A walsender confirms nothing while it starts or sends a base backup. Names may differ only in case.
@@ -142,8 +195,6 @@ impl SenderNames {
 mod tests {
     use std::sync::Arc;
 
-    use tamada_model::Lsn;
-
     use super::*;
 
     const TTL: Duration = Duration::from_secs(30);
@@ -173,7 +224,7 @@ mod tests {
     /// The pids of the connections with a conflict.
     fn foreign(names: &mut SenderNames, use_slots: bool, seconds: u64, senders: &[WalSender]) -> Vec<i32> {
         let mut senders = senders.to_vec();
-        names.mark(&mut senders, Local { name: &"a".into(), use_slots }, at(seconds));
+        names.mark(&mut senders, Local { name: &"a".into(), use_slots, position: Lsn::new(20) }, at(seconds));
         senders.iter().filter(|sender| sender.name_conflict.is_some()).map(|sender| sender.pid).collect()
     }
 
@@ -214,6 +265,55 @@ mod tests {
         assert_eq!(foreign(&mut names, false, 31, &both[1..]), [2]);
         names.record(&cluster(Some("streaming")), TTL, at(32));
         assert_eq!(foreign(&mut names, false, 32, &both[1..]), [0; 0]);
+    }
+
+    fn written(pid: i32, position: u64) -> WalSender {
+        WalSender { written: Some(Lsn::new(position)), ..sender(pid, "b", None) }
+    }
+
+    /// b's connection 1 stands at 10 when connection 2 appears. The local position is 20.
+    fn with_second_connection() -> SenderNames {
+        let mut names = with_streaming_standby();
+        assert_eq!(foreign(&mut names, false, 0, &[written(1, 5)]), [0; 0]);
+        assert_eq!(foreign(&mut names, false, 1, &[written(1, 10), written(2, 20)]), [1, 2]);
+        names
+    }
+
+    fn publish(names: &mut SenderNames, position: u64) {
+        let mut cluster = cluster(Some("streaming"));
+        for member in cluster.members.values_mut() {
+            Arc::make_mut(member).xlog_location = Some(Lsn::new(position));
+        }
+        names.record(&cluster, TTL, at(2));
+    }
+
+    #[test]
+    fn a_broken_connection_is_no_rival_once_the_member_has_later_wal() {
+        let (mut names, both) = (with_second_connection(), [written(1, 10), written(2, 30)]);
+        publish(&mut names, 20);
+        assert_eq!(foreign(&mut names, false, 2, &both), [1, 2]);
+        publish(&mut names, 21);
+        assert_eq!(foreign(&mut names, false, 3, &both), [0; 0]);
+        assert_eq!(foreign(&mut names, false, 4, &both), [0; 0]);
+        assert_eq!(foreign(&mut names, false, 5, &both[1..]), [0; 0]);
+    }
+
+    #[test]
+    fn a_connection_that_confirms_again_stays_a_rival() {
+        let mut names = with_second_connection();
+        publish(&mut names, 30);
+        assert_eq!(foreign(&mut names, false, 2, &[written(1, 10), written(2, 30)]), [0; 0]);
+        for seconds in 3..6 {
+            assert_eq!(foreign(&mut names, false, seconds, &[written(1, 11), written(2, 30 + seconds)]), [1, 2]);
+        }
+    }
+
+    #[test]
+    fn a_broken_connection_does_not_settle_a_conflict_between_two_others() {
+        let mut names = with_second_connection();
+        publish(&mut names, 30);
+        assert_eq!(foreign(&mut names, false, 2, &[written(1, 10), written(2, 30), written(3, 30)]), [2, 3]);
+        assert_eq!(foreign(&mut names, false, 3, &[written(1, 10), written(3, 30)]), [3]);
     }
 
     #[test]
