@@ -17,6 +17,12 @@ use crate::{PgError, Postgres};
 /// Commits on the source wait about this long after an operator has listed the plain name.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
+/// How long a refusal of SQL is remembered. Each attempt is an error in the source's log.
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A source in synchronous mode unlists a name within this time after a second client has taken it.
+const REACTION_TIME: Duration = Duration::from_secs(120);
+
 /// Patroni and Tamada keep the dynamic configuration in this file. The rewind user may read it.
 const DYNAMIC_CONFIGURATION: &str =
     "SELECT pg_catalog.convert_from(pg_catalog.pg_read_binary_file('patroni.dynamic.json', 0, 10000000, true), 'UTF8')";
@@ -27,14 +33,22 @@ pub(crate) struct SourceName {
     plain_for: Option<(String, u16)>,
     is_checking: bool,
     checked_at: Option<Mono>,
-    /// The value of `synchronous_standby_names` for which the source refused SQL. Each attempt is an error in its log.
-    refused_sql: Option<String>,
+    /// The value of `synchronous_standby_names` for which the source refused SQL, and when.
+    refused_sql: Option<(String, Mono)>,
+    /// An SQL connection has failed since the last answer. Only a repeated failure counts as a refusal.
+    sql_has_failed: bool,
+    /// When the plain name was taken without knowing who has listed it.
+    guessed_at: Option<Mono>,
+    /// The source that has unlisted the name soon after such a guess. Each further guess could lose commits there.
+    guessed_wrong: Option<(String, u16)>,
 }
 
 /// What one server of the source has in `synchronous_standby_names`. Among several servers, the greatest answer counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Listing {
     NotListed,
+    /// The source does not reveal who has listed the name.
+    ByUnknown,
     ByOperator,
     /// The name stands for a member of the source.
     ForItsMember,
@@ -60,6 +74,25 @@ impl SourceName {
     pub fn of(&self, config: &PostgresConfig, source: &RemoteMember) -> MemberName {
         let is_plain = self.plain_for.is_some() && self.plain_for == address(source);
         if is_plain { config.name.clone() } else { qualified(config) }
+    }
+
+    /// Whether to use the plain name after this answer. A wrong guess is not repeated, or the name would alternate.
+    fn wants_plain(&mut self, listing: Listing, source: &(String, u16), now: Mono) -> bool {
+        if listing == Listing::ByUnknown {
+            let may_guess = self.guessed_wrong.as_ref() != Some(source);
+            self.guessed_at = may_guess.then_some(self.guessed_at.unwrap_or(now));
+            return may_guess;
+        }
+        let is_recent = self.guessed_at.take().is_some_and(|at| now.since(at) < REACTION_TIME);
+        if is_recent && listing == Listing::NotListed {
+            tracing::warn!(
+                "the source has removed this member's plain name from synchronous_standby_names soon after it was \
+                 used, so it probably stands for a member of the source; to make commits there wait for this member, \
+                 list it as name@scope"
+            );
+            self.guessed_wrong = Some(source.clone());
+        }
+        listing == Listing::ByOperator
     }
 }
 
@@ -90,7 +123,7 @@ impl Postgres {
         let state = &mut self.shared().source_name;
         (state.is_checking, state.checked_at) = (false, Some(mono()));
         let Some(listing) = listing else { return };
-        let plain_for = (listing == Listing::ByOperator).then_some(source);
+        let plain_for = state.wants_plain(listing, &source, mono()).then_some(source);
         let (name, qualified) = (config.name.application_name(), qualified(&config));
         match (&plain_for, plain_for != state.plain_for) {
             (Some(_), true) => tracing::info!("the source names {name} in synchronous_standby_names: using that name"),
@@ -109,16 +142,17 @@ impl Postgres {
         if !lists(&config.name) || lists(&qualified(&config)) {
             return Ok(Listing::NotListed);
         }
-        let has_refused = self.shared().source_name.refused_sql.as_ref() == Some(&text);
+        let refusal = self.shared().source_name.refused_sql.clone();
+        let has_refused = refusal.is_some_and(|(value, at)| value == text && mono().since(at) < REFUSAL_INTERVAL);
         let is_managed = if has_refused { None } else { self.is_in_synchronous_mode(host, port).await? };
-        let is_members = match is_managed {
-            Some(is_managed) => is_managed,
-            None => {
-                self.shared().source_name.refused_sql = Some(text);
-                has_member_slot(&mut replication, &config.name, own_slot).await?
-            }
-        };
-        Ok(if is_members { Listing::ForItsMember } else { Listing::ByOperator })
+        if let Some(is_managed) = is_managed {
+            return Ok(if is_managed { Listing::ForItsMember } else { Listing::ByOperator });
+        }
+        if !has_refused {
+            self.shared().source_name.refused_sql = Some((text, mono()));
+        }
+        let is_members = has_member_slot(&mut replication, &config.name, own_slot).await?;
+        Ok(if is_members { Listing::ForItsMember } else { Listing::ByUnknown })
     }
 
     /// Whether the source's leader sets `synchronous_standby_names`. `None` if this member may not find out.
@@ -127,12 +161,16 @@ impl Postgres {
         let is_denial = |sqlstate: &str| ["28", "3D", "42501"].iter().any(|start| sqlstate.starts_with(start));
         match async { self.connect_to(host, port).await?.query_row(DYNAMIC_CONFIGURATION).await }.await {
             Ok(row) => {
+                self.shared().source_name.sql_has_failed = false;
                 let dynamic: serde_json::Value = serde_json::from_str(&row.text(0)).unwrap_or_default();
                 let mode = &dynamic["synchronous_mode"];
                 Ok(Some(boolean(mode).unwrap_or_else(|| truthy(mode))))
             }
             Err(PgError::Refused { sqlstate, .. }) if is_denial(&sqlstate) => Ok(None),
-            Err(PgError::ConnectionFailed { .. }) => Ok(None),
+            Err(error @ PgError::ConnectionFailed { .. }) => {
+                let is_repeated = std::mem::replace(&mut self.shared().source_name.sql_has_failed, true);
+                if is_repeated { Ok(None) } else { Err(error) }
+            }
             Err(error) => Err(error),
         }
     }
@@ -146,4 +184,28 @@ async fn has_member_slot(client: &mut Client, name: &MemberName, own_slot: Optio
         return Ok(false);
     }
     Ok(client.query_row(&format!("READ_REPLICATION_SLOT \"{slot}\"")).await?.get(0).is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Listing::{ByOperator, ByUnknown, NotListed};
+    use super::*;
+
+    /// Whether the plain name is used after each answer, which comes at the given second.
+    fn plain<const N: usize>(answers: [(u64, Listing); N]) -> [bool; N] {
+        let (mut state, source) = (SourceName::default(), ("north".to_owned(), 5432));
+        answers.map(|(second, listing)| state.wants_plain(listing, &source, Mono::new(Duration::from_secs(second))))
+    }
+
+    #[test]
+    fn a_guess_that_the_source_has_undone_is_not_repeated() {
+        let answers = [(0, ByUnknown), (10, NotListed), (20, ByUnknown), (900, ByUnknown), (910, ByOperator)];
+        assert_eq!(plain(answers), [true, false, false, false, true]);
+    }
+
+    #[test]
+    fn a_name_that_was_listed_for_long_is_used_again() {
+        let answers = [(0, ByUnknown), (890, ByUnknown), (900, NotListed), (910, ByUnknown)];
+        assert_eq!(plain(answers), [true, true, false, true]);
+    }
 }
