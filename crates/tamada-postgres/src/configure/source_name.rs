@@ -4,6 +4,7 @@
 //! member's confirmations as that standby's. The plain name is used only while an operator has put it into the source's
 //! `synchronous_standby_names`, so the agent keeps reading that parameter.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tamada_model::document::{boolean, truthy};
@@ -33,6 +34,8 @@ pub(crate) struct SourceName {
     plain_for: Option<(String, u16)>,
     is_checking: bool,
     checked_at: Option<Mono>,
+    /// The servers whose last check has failed.
+    failing: BTreeSet<(String, u16)>,
     /// The value of `synchronous_standby_names` for which the source refused SQL, and when.
     refused_sql: Option<(String, Mono)>,
     /// An SQL connection has failed since the last answer. Only a repeated failure counts as a refusal.
@@ -76,6 +79,14 @@ impl SourceName {
         if is_plain { config.name.clone() } else { qualified(config) }
     }
 
+    /// Records the result of a check. True for the first of consecutive failures.
+    fn starts_failing(&mut self, host: &str, port: u16, has_failed: bool) -> bool {
+        let server = (host.to_owned(), port);
+        let had_failed = self.failing.remove(&server);
+        self.failing.extend(has_failed.then_some(server));
+        has_failed && !had_failed
+    }
+
     /// Whether to use the plain name after this answer. A wrong guess is not repeated, or the name would alternate.
     fn wants_plain(&mut self, listing: Listing, source: &(String, u16), now: Mono) -> bool {
         if listing == Listing::ByUnknown {
@@ -109,8 +120,15 @@ impl Postgres {
         tokio::spawn(async move {
             let mut listing = None;
             for host in hosts.split(',').map(str::trim) {
-                match postgres.listing(host, port, slot.as_deref()).await {
+                let answer = postgres.listing(host, port, slot.as_deref()).await;
+                let is_new = postgres.shared().source_name.starts_failing(host, port, answer.is_err());
+                match answer {
                     Ok(found) => listing = listing.max(Some(found)),
+                    Err(error) if is_new => tracing::warn!(
+                        "cannot check which application_name the source at {host}, port {port} expects: {}; if its \
+                         synchronous_standby_names has this member's plain name, its commits may wait until this works",
+                        error.with_causes()
+                    ),
                     Err(error) => tracing::debug!("cannot read synchronous_standby_names: {}", error.with_causes()),
                 }
             }
@@ -201,6 +219,14 @@ mod tests {
     fn a_guess_that_the_source_has_undone_is_not_repeated() {
         let answers = [(0, ByUnknown), (10, NotListed), (20, ByUnknown), (900, ByUnknown), (910, ByOperator)];
         assert_eq!(plain(answers), [true, false, false, false, true]);
+    }
+
+    #[test]
+    fn a_failing_check_is_reported_once_until_it_has_worked() {
+        let mut state = SourceName::default();
+        let checks = [("a", true), ("b", false), ("a", true), ("a", false), ("a", true)];
+        let reported = checks.map(|(host, has_failed)| state.starts_failing(host, 5432, has_failed));
+        assert_eq!(reported, [true, false, false, false, true]);
     }
 
     #[test]
