@@ -216,6 +216,7 @@ impl Invariants {
     /// The DCS is about to be wiped or restored.
     pub fn on_dcs_data_lost(&mut self, world: &World) {
         self.one_primary.on_dcs_data_lost(world);
+        self.sync_key.on_dcs_data_lost(world);
         // The restored key can name any member.
         self.lease_kept.operator_intervened(world);
     }

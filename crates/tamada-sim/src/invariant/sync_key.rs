@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use tamada_model::{MemberName, SyncNames, SyncState};
 use tamada_wire::keys;
 
+use super::one_primary::intervention_grace_period;
 use super::{CheckResult, Violation};
-use crate::Host;
 use crate::dcs::{Changed, Changes};
 use crate::script::Script;
 use crate::world::World;
+use crate::{Host, Moment};
 
 #[derive(Debug, Default)]
 pub struct SyncKey {
@@ -21,6 +22,8 @@ pub struct SyncKey {
     stale_key_leaders: BTreeSet<Host>,
     /// The script lets operators turn synchronous mode off.
     sync_may_be_disabled: bool,
+    /// A restore of the DCS brings back an old key. The leader has until then to correct it.
+    restored_until: Option<Moment>,
 }
 
 impl SyncKey {
@@ -31,6 +34,10 @@ impl SyncKey {
     /// Commits on such a primary are asynchronous until its agent has set `synchronous_standby_names`.
     pub fn on_manual_promotion(&mut self, host: Host) {
         self.promoted_manually.insert(host);
+    }
+
+    pub fn on_dcs_data_lost(&mut self, world: &World) {
+        self.restored_until = Some(world.now + intervention_grace_period(world));
     }
 
     pub fn dcs_changed(&mut self, changes: &Changes, world: &World) -> CheckResult {
@@ -64,7 +71,9 @@ impl SyncKey {
         // In pause, a manual failover may give the lock to a primary that was left running. The key names the former
         // leader until the new one rewrites it.
         let is_wanted = world.won_by_manual_failover(host) && leader.as_str() != host.name();
-        if self.promoted_manually.contains(&host) || self.stale_key_leaders.contains(&host) || is_wanted {
+        let is_restored = self.restored_until.is_some_and(|until| world.now < until);
+        if self.promoted_manually.contains(&host) || self.stale_key_leaders.contains(&host) || is_wanted || is_restored
+        {
             return Ok(());
         }
         let why = format!(
