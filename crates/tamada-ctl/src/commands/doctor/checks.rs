@@ -13,6 +13,7 @@ mod tests;
 
 use std::time::Duration;
 
+use tamada_model::PeerResponse;
 use tamada_wire::diagnostics::{Diagnostics, Host, Restricted, Server};
 
 use super::finding::{Findings, Outcome};
@@ -80,6 +81,23 @@ pub fn run(observed: &Observed, limits: Limits) -> Vec<Outcome> {
 impl<'a> Input<'a> {
     fn leader(&self) -> Option<&'a MemberFacts> {
         self.cluster.members.iter().find(|member| Some(&member.name) == self.cluster.keys.leader_name())
+    }
+
+    /// The next step in a pause. A resume demotes a primary without the lock, such as a leader that was just renamed.
+    fn pause_hint(&self) -> String {
+        let keys = &self.cluster.keys;
+        let is_primary =
+            |member: &MemberFacts| matches!(&member.status, PeerResponse::Answered(peer) if !peer.in_recovery);
+        match self.cluster.members.iter().find(|member| is_primary(member) && keys.leader_name() != Some(&member.name))
+        {
+            Some(MemberFacts { name, .. }) => {
+                format!(
+                    "a resume would demote {name}, which lacks the leader lock; first see tamadactl why {} {name}",
+                    self.scope
+                )
+            }
+            None => format!("tamadactl resume {}", self.scope),
+        }
     }
 
     /// One part of each member's diagnostics. A member that lacks it is recorded as not checked, so that a check cannot

@@ -197,9 +197,9 @@ fn of_status(name: &MemberName, status: &Value, survey: &Survey) -> MemberWhy {
 fn unreachable(name: &MemberName, error: &str, survey: &Survey) -> MemberWhy {
     let lifetime = if survey.dcs_kind == DcsKind::Kubernetes { "as long as its pod" } else { "for up to one ttl" };
     let last_key = |member: &Member| {
-        let role = member.role.map_or("member", |role| role.text());
+        let role = member.role.map_or("unknown", |role| role.text());
         format!(
-            "; its member key, which lasts {lifetime}, shows a {role} that is {}",
+            "; its member key, which lasts {lifetime}, shows the role {role} and the state {}",
             member.state.as_deref().unwrap_or("unknown")
         )
     };

@@ -7,7 +7,13 @@ use super::Input;
 use crate::commands::doctor::finding::{Code, Findings, Status};
 
 pub fn conflicts(input: &Input<'_>, findings: &mut Findings) {
-    for member in &input.cluster.members {
+    let cluster = input.cluster;
+    let has_no_standby = cluster.keys.sync.as_ref().is_some_and(|sync| sync.value.standbys.is_empty());
+    let (severity, consequence) = match cluster.settings.synchronous_mode_strict && has_no_standby {
+        true => (Status::Critical, "; there is no synchronous standby, so commits wait"),
+        false => (Status::Warning, ""),
+    };
+    for member in &cluster.members {
         let PeerResponse::Answered(status) = &member.status else { continue };
         let senders = status.body["replication"].as_array().map(Vec::as_slice).unwrap_or_default();
         let mut conflicts: Vec<String> =
@@ -17,7 +23,7 @@ pub fn conflicts(input: &Input<'_>, findings: &mut Findings) {
         }
         for conflict in conflicts {
             findings
-                .add(Status::Warning, Code::ConnectionNameConflict, format!("on {}, {conflict}", member.name))
+                .add(severity, Code::ConnectionNameConflict, format!("on {}, {conflict}{consequence}", member.name))
                 .on(member.name.as_str())
                 .hint("stop that client or change its application_name: PostgreSQL would count it as the member");
         }

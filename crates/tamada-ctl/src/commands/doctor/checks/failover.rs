@@ -34,7 +34,7 @@ pub fn failover(input: &Input<'_>, findings: &mut Findings) -> String {
 fn successors<'a>(input: &Input<'a>, leader: &MemberFacts) -> Result<Vec<&'a str>, Impossible> {
     let (scope, cluster) = (input.scope, input.cluster);
     if cluster.settings.pause {
-        return Err(Impossible { reason: "the cluster is paused".into(), hint: format!("tamadactl resume {scope}") });
+        return Err(Impossible { reason: "the cluster is paused".into(), hint: input.pause_hint() });
     }
     let mut others = cluster.members.iter().filter(|member| member.name != leader.name);
     if let Some(primary) = others.find(|member| answer(member).is_some_and(|peer| !peer.in_recovery)) {

@@ -98,7 +98,7 @@ fn standby(input: &Input<'_>, member: &MemberFacts, peer: &PeerStatus, findings:
 pub fn pause(input: &Input<'_>, findings: &mut Findings) -> String {
     if input.cluster.settings.pause {
         let message = "the cluster is paused: there is no automatic failover, and PostgreSQL is not restarted";
-        findings.add(Status::Warning, Code::Paused, message).hint(format!("tamadactl resume {}", input.scope));
+        findings.add(Status::Warning, Code::Paused, message).hint(input.pause_hint());
     }
     "the cluster is not paused".to_owned()
 }

@@ -147,6 +147,19 @@ fn a_name_on_two_connections_is_found_on_a_leader_that_reports_no_conflicts() {
     case.status(0).body["replication"] = json!([sender("b", "10.0.0.2"), sender("B", "10.1.0.2"), sender("c", "::1")]);
     assert_eq!(case.findings(), ["warning connection-name-conflict"]);
     assert!(case.message("members").contains("from 10.0.0.2 and 10.1.0.2 have the name of the member b"));
+    case.cluster().settings.synchronous_mode_strict = true;
+    case.cluster().keys.sync = versioned(tamada_model::SyncState::default());
+    assert!(case.findings().contains(&"critical connection-name-conflict".to_owned()));
+    assert!(case.message("members").ends_with("so commits wait"));
+}
+
+#[test]
+fn a_resume_is_not_advised_while_a_primary_lacks_the_lock() {
+    let mut case = Case::healthy();
+    case.cluster().settings.pause = true;
+    assert!(case.text().contains("Hint: tamadactl resume main"));
+    case.cluster().keys.leader = None;
+    assert!(case.text().contains("a resume would demote a") && !case.text().contains("tamadactl resume"));
 }
 
 #[test]
