@@ -57,20 +57,20 @@ impl Duplicate {
     pub fn describe(&self, now: Wall) -> String {
         let Self { name, host, api_url, owner_api_url, .. } = self;
         format!(
-            "two agents have the same name {name}: the one at {owner_api_url} is the member, and the one at {api_url} \
-             (host {host}) was refused {} ago",
+            "two agents have the same name {name}: the one at {api_url} (host {host}) was refused {} ago, when the one at \
+             {owner_api_url} was the member",
             rough_duration(self.age(now))
         )
     }
 }
 
 impl Cluster {
-    /// The agents that were refused lately, and have not become members since.
+    /// The agents that were refused lately, and have not joined under another name since.
     pub fn duplicate_names(&self, now: Wall) -> impl Iterator<Item = &Duplicate> {
         let has_joined = |refused: &Duplicate| {
-            self.members.iter().any(|(name, member)| {
+            self.members.iter().filter(|(name, _)| **name != refused.name).any(|(_, member)| {
                 member.agent.is_some_and(|agent| agent.instance == refused.agent.instance)
-                    || (*name != refused.name && member.api_url.as_ref() == Some(&refused.api_url))
+                    || member.api_url.as_ref() == Some(&refused.api_url)
             })
         };
         self.duplicates.iter().filter(move |refused| refused.age(now) < Duplicate::REPORTED_FOR && !has_joined(refused))
@@ -83,7 +83,7 @@ mod tests {
     use crate::Member;
 
     #[test]
-    fn a_duplicate_is_reported_until_it_joins_or_is_forgotten() {
+    fn a_duplicate_is_reported_until_it_is_renamed_or_is_forgotten() {
         let at = |seconds: i64| Wall::from_micros(seconds * 1_000_000);
         let agent = |instance| AgentId { instance, process: 1 };
         let (host, api_url, owner_api_url) = ("copy".into(), "http://copy".into(), "http://a".into());
@@ -93,7 +93,8 @@ mod tests {
             ("a", 1, "http://a", 699, true),
             ("a", 1, "http://a", 700, false),
             ("a", 1, "http://copy", 100, true),
-            ("a", 2, "http://copy", 100, false),
+            ("a", 2, "http://copy", 100, true),
+            ("b", 2, "http://b", 100, false),
             ("b", 3, "http://copy", 100, false),
         ] {
             let member = Member { agent: Some(agent(instance)), api_url: Some(url.into()), ..Member::default() };

@@ -110,7 +110,7 @@ impl<'a> DcsWait<'a> {
                 if !self.was_just_logged(&message) {
                     tracing::warn!("{message}");
                     tracing::info!(
-                        "Why: PostgreSQL and the REST API are started only after that [{}]",
+                        "Why: PostgreSQL and the REST API are started only when this agent has the name [{}]",
                         Code::DuplicateName
                     );
                     process::notify_status(&message);

@@ -112,6 +112,7 @@ impl Claimant {
                 return Ok(Attempt::Unreachable(reason));
             }
         };
+        duplicates::withdraw(dcs, cluster, name, self.agent).await;
         let was_vacant = found.is_none() && cluster.leader_name() != Some(name);
         let ownership = Mutex::new(Ownership::new(record, replaces, was_vacant.then(|| clock::now().mono)));
         let may_be_outdated = self.has_succeeded_another || self.was_refused(cluster, name);

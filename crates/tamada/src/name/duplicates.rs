@@ -31,6 +31,18 @@ pub async fn record(dcs: &dyn Dcs, name: &MemberName, agent: AgentId, api_url: &
     dcs.set_auxiliary(AuxiliaryKey::Duplicates, duplicates_json(&entries), version, TIMEOUT).await;
 }
 
+/// Removes the entries of an agent that has joined under another name. They would be reported again when it stops.
+pub async fn withdraw(dcs: &dyn Dcs, cluster: &Cluster, name: &MemberName, agent: AgentId) {
+    let is_obsolete = |entry: &Duplicate| entry.agent.instance == agent.instance && entry.name != *name;
+    if !cluster.duplicates.iter().any(is_obsolete) {
+        return;
+    }
+    let Ok(Some(key)) = dcs.read_auxiliary(AuxiliaryKey::Duplicates, TIMEOUT).await else { return };
+    let mut entries = parse_duplicates(key.value.as_bytes());
+    entries.retain(|entry| !is_obsolete(entry));
+    dcs.set_auxiliary(AuxiliaryKey::Duplicates, duplicates_json(&entries), Some(&key.version), TIMEOUT).await;
+}
+
 /// Logs each refused agent once for as long as it is reported.
 #[derive(Default)]
 pub struct DuplicateLog {

@@ -41,11 +41,11 @@ fn wait_for_log(cluster: &TestCluster, index: usize, text: &str) {
 
 fn assert_both_are_reported(cluster: &TestCluster, member: usize, refused: usize) {
     let (member_url, refused_url) = (api_url(cluster, member), api_url(cluster, refused));
-    let expected = format!("the one at {member_url} is the member, and the one at {refused_url}");
-    wait_for_log(cluster, member, &expected);
+    let expected = [format!("the one at {refused_url} (host"), format!("the one at {member_url} was the member")];
+    expected.iter().for_each(|text| wait_for_log(cluster, member, text));
     for command in ["list", "why", "doctor"] {
         let (output, _) = cluster.ctl(member, &[command]);
-        assert!(output.contains(&expected), "{command}: {output}");
+        assert!(expected.iter().all(|text| output.contains(text)), "{command}: {output}");
     }
 }
 
@@ -117,6 +117,7 @@ fn of_two_copies_that_start_together_one_runs() {
     cluster.start(1 - winner);
     assert_eq!(cluster.wait_for_cluster(1), winner);
     assert!(!cluster.ctl(winner, &["why"]).0.contains("duplicate-name"));
+    assert_eq!(cluster.etcdctl(&["get", "--print-value-only", "/service/test/duplicates"]), "[]");
 }
 
 /// Patroni and older releases overwrite the member key, and take over any lock in their name.

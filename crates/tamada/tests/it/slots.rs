@@ -164,7 +164,7 @@ fn an_invalidated_slot_is_logged_once_and_causes_no_restart() {
     (0..2).for_each(|index| wait("it is made again, and copied", || has_slot(&cluster, index)));
 }
 
-/// A former primary drops its failover slot, and gets no usable copy while the consumer stands still.
+/// A former primary drops its failover slot, and gets no usable copy while the consumer is stalled.
 #[test]
 fn a_switchover_does_not_lose_a_failover_slot() {
     let Some(programs) = std::env::var_os("TAMADA_TEST_PG17_BIN") else {
