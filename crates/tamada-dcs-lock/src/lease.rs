@@ -11,7 +11,7 @@ use tamada_model::Mono;
 use tamada_wire::keys::LEADER;
 
 use crate::Holder;
-use crate::txn::{Compare, Key, LeaseId, Op, Txn};
+use crate::txn::{Compare, Key, LeaseId, Op, Revision, Txn};
 
 #[derive(Clone, Debug, Default)]
 pub struct MemberLease(Option<Held>);
@@ -86,12 +86,20 @@ pub fn grant_txn(holder: &Holder, new: LeaseId, ttl: Duration, old: Option<Lease
 }
 
 /// Writes the member key under the lease. If it already has this value and lease, reads it instead.
-pub fn touch_txn(holder: &Holder, lease: LeaseId, value: &Arc<str>, renews_lease: bool) -> Txn {
+///
+/// The key must have been modified last at `expected`, or be absent if that is 0, because another agent may have taken the
+/// name. Otherwise the transaction fails, and only reads the key.
+pub fn touch_txn(holder: &Holder, lease: LeaseId, value: &Arc<str>, expected: Revision, renews_lease: bool) -> Txn {
     let key = &holder.member_key;
     let with_renewal = |op| renews_lease.then_some(Op::KeepAlive(lease)).into_iter().chain([op]).collect();
-    Txn {
+    let touch = Txn {
         when: vec![Compare::HasValue(key.clone(), value.clone()), Compare::HasLease(key.clone(), lease)],
         then: with_renewal(Op::Get(key.clone())),
         otherwise: with_renewal(Op::Put { key: key.clone(), value: value.clone(), lease }),
+    };
+    Txn {
+        when: vec![Compare::ModifiedAt(key.clone(), expected)],
+        then: vec![Op::Txn(Box::new(touch))],
+        otherwise: vec![Op::Get(key.clone())],
     }
 }

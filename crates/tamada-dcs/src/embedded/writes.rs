@@ -10,7 +10,7 @@ use super::request::{RequestError, done, write_result};
 use crate::lock::LockTransport;
 use crate::{DcsError, Freshness, WriteResult};
 use tamada_dcs_lock::lease::touch_txn;
-use tamada_dcs_lock::txn::{Compare, Key, Op, Txn, revision, version};
+use tamada_dcs_lock::txn::{revision, version};
 use tamada_dcs_port::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
 use tamada_dcs_port::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 
@@ -72,11 +72,8 @@ impl MemberOps for Embedded {
         if let Some(published) = unchanged.filter(is_current) {
             return WriteResult::Done(published);
         }
-        let value = value.into();
-        let touch = |lease| {
-            let holder = self.holder();
-            if_unchanged(&holder.member_key, expected, touch_txn(&holder, lease, &value, !is_fresh))
-        };
+        let (value, expected) = (value.into(), expected.map_or(0, |item| revision(&item.version)));
+        let touch = |lease| touch_txn(&self.holder(), lease, &value, expected, !is_fresh);
         match self.under_lease(touch, deadline).await {
             Ok(response) if !response.reply.succeeded => WriteResult::Conflict,
             Ok(response) => {
@@ -90,12 +87,6 @@ impl MemberOps for Embedded {
     async fn delete_member(&self, deadline: Deadline) -> WriteResult {
         self.delete_keys(Keys::One(self.local.member_key().into()), deadline).await
     }
-}
-
-/// Runs `then` only if the key is still `expected`, or is absent if that is `None`.
-fn if_unchanged(key: &Key, expected: Option<&Item>, then: Txn) -> Txn {
-    let is_expected = Compare::ModifiedAt(key.clone(), expected.map_or(0, |item| revision(&item.version)));
-    Txn { when: vec![is_expected], then: vec![Op::Txn(Box::new(then))], otherwise: Vec::new() }
 }
 
 impl Embedded {

@@ -300,6 +300,7 @@ impl Client {
         match op {
             LeasedOp::Lock(operation, updates) => self.on_lock_reply(operation, updates, lease, response),
             LeasedOp::Release(_) => unreachable!("a release starts with a read, which needs no lease"),
+            LeasedOp::Touch { .. } if !response.reply.succeeded => self.touch_again(op, response),
             LeasedOp::Touch { record, .. } => self.touched(lease, record, response),
         }
     }

@@ -24,7 +24,9 @@ impl Client {
         let txn = match &op {
             LeasedOp::Lock(operation, _) => operation.txn(&self.holder, lease),
             LeasedOp::Release(operation) => return self.lock(operation.clone(), Updates::default(), now),
-            LeasedOp::Touch { value, renews_lease, .. } => touch_txn(&self.holder, lease, value, *renews_lease),
+            LeasedOp::Touch { value, renews_lease, .. } => {
+                touch_txn(&self.holder, lease, value, self.own_keys.member_at, *renews_lease)
+            }
         };
         Request::write(txn, Step::Leased { lease, op, attempt }, now)
     }

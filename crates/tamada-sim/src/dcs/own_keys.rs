@@ -19,6 +19,8 @@ pub(super) struct OwnKeys {
     leading: Leading,
     /// Cleared when a read shows another revision. Otherwise a manually deleted key would be restored late.
     member: Option<Published>,
+    /// The last known revision of the member key, which the next write expects. 0: it does not exist.
+    pub member_at: Revision,
     /// The values last written during this lock tenure. Cleared when the tenure ends or a read shows another revision.
     /// Otherwise an old position would stay in the DCS until the member's own position changes.
     status: Option<(Arc<Status>, Revision)>,
@@ -119,6 +121,7 @@ impl OwnKeys {
 
     /// Drops cached values whose keys have been deleted or overwritten.
     pub fn compare(&mut self, written: WrittenAt) {
+        self.member_at = written.member;
         self.member.take_if(|ours| ours.at != written.member);
         self.status.take_if(|(_, at)| *at != written.status);
         self.failsafe.take_if(|(_, at)| *at != written.failsafe);

@@ -38,7 +38,7 @@ impl DcsModel {
         let at = self.next(now);
         let succeeded = self.holds(txn);
         let ops = branch(txn, succeeded);
-        let result = match self.refusal(ops) {
+        let result = match self.refusal(ops, None) {
             Some(refusal) => Err(refusal),
             None => {
                 let mut reply = Reply { succeeded, ..Reply::default() };
@@ -73,16 +73,23 @@ impl DcsModel {
 
     /// Checks the leases that the operations name. Nested transactions are skipped, because they name leases that the
     /// outer one grants.
-    fn refusal(&self, ops: &[Op]) -> Option<Refusal> {
-        let exists = |lease: &LeaseId| *lease == 0 || self.leases.contains_key(lease);
-        let refused = |op: &Op| match op {
-            Op::Put { lease, .. } | Op::Move { lease, .. } | Op::KeepAlive(lease) | Op::Revoke(lease) => {
-                (!exists(lease)).then_some(Refusal::LeaseNotFound)
+    /// `granted` is the lease that an earlier operation of the transaction grants.
+    fn refusal(&self, ops: &[Op], mut granted: Option<LeaseId>) -> Option<Refusal> {
+        ops.iter().find_map(|op| {
+            let exists =
+                move |lease: &LeaseId| *lease == 0 || granted == Some(*lease) || self.leases.contains_key(lease);
+            match op {
+                Op::Put { lease, .. } | Op::Move { lease, .. } | Op::KeepAlive(lease) | Op::Revoke(lease) => {
+                    (!exists(lease)).then_some(Refusal::LeaseNotFound)
+                }
+                Op::Grant { lease, .. } => {
+                    granted = Some(*lease);
+                    exists(lease).then_some(Refusal::LeaseExists)
+                }
+                Op::Txn(txn) => self.refusal(branch(txn, self.holds(txn)), granted),
+                Op::Get(_) | Op::Delete(_) | Op::DeleteAll => None,
             }
-            Op::Grant { lease, .. } => exists(lease).then_some(Refusal::LeaseExists),
-            Op::Get(_) | Op::Delete(_) | Op::DeleteAll | Op::Txn(_) => None,
-        };
-        ops.iter().find_map(refused)
+        })
     }
 
     fn apply(&mut self, op: &Op, reply: &mut Reply, at: At) {

@@ -7,14 +7,22 @@ use tamada_model::Member;
 
 use super::client::{Client, NextStep, WriteReply};
 use super::own_keys::Published;
-use super::request::EarlierAttempt;
+use super::request::{Attempt, EarlierAttempt, LeasedOp};
 use tamada_dcs_lock::txn::LeaseId;
 
 impl Client {
     pub(super) fn touched(&mut self, lease: LeaseId, record: &Arc<Member>, response: WriteReply<'_>) -> NextStep {
         let at = response.reply.found().map_or(response.revision, |found| found.modified);
+        self.own_keys.member_at = at;
         self.own_keys.publish(Some(Published { lease, record: record.clone(), at }));
         self.done(at)
+    }
+
+    /// The member key was not at the expected revision. It is still this member's, because no two have the same name.
+    pub(super) fn touch_again(&mut self, touch: &LeasedOp, response: WriteReply<'_>) -> NextStep {
+        self.own_keys.member_at = response.reply.found().map_or(0, |found| found.modified);
+        self.own_keys.publish(None);
+        NextStep::Send(self.under_lease(touch.clone(), Attempt::First, response.now))
     }
 
     /// If an earlier attempt may have succeeded and the key has the wanted value, the result is indeterminate: another
