@@ -4,12 +4,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tamada_model::{Lsn, RestorePlan, Timeline};
+use tamada_model::{Lsn, RecoveryTarget, RestorePlan, Timeline};
 
 use crate::inspect::{control, history};
 use crate::options::{Program, options};
 use crate::pgbackrest::ArchivedHistory;
 use crate::storage::placement::{Placement, RestoreSource};
+use crate::tools::Tool;
 use crate::{PgError, Postgres};
 
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,6 +25,14 @@ pub(super) struct PreparedRestore {
 impl Postgres {
     /// Checks that this member can carry out the plan. `primary` is the address of the cluster's primary, if one runs.
     pub async fn check_restore(&self, plan: &RestorePlan, primary: Option<(String, u16)>) -> Result<(), PgError> {
+        // Whether a second restore is needed shows only when the first has overwritten the data.
+        if matches!(plan.target, RecoveryTarget::Time(_)) && !self.tools().has(Tool::PgWaldump) {
+            return Err(PgError::Misconfigured(format!(
+                "a target time needs pg_waldump, which is not in {}; install it (postgresql-contrib on Fedora and its \
+                 derivatives), or use --target-lsn or --target-name",
+                self.tools().location()
+            )));
+        }
         let of_primary = self.tablespaces_at(primary).await;
         self.prepare_restore(plan, of_primary).await.map(drop)
     }

@@ -134,6 +134,22 @@ async fn tablespaces_that_outlive_the_data_directory_are_set_aside() {
 }
 
 #[tokio::test]
+async fn only_a_target_time_is_refused_without_pg_waldump() {
+    let node = Node::primary_with("a", |config, dir| {
+        use_repository(config, dir, &dir.join("repo"));
+        config.bin_names.insert("pg_waldump".into(), "not-installed".into());
+    })
+    .await;
+    pgbackrest(&node, "stanza-create");
+    pgbackrest(&node, "backup");
+    let to_name = target_and_later_rows(&node, &[]).await;
+    node.postgres.check_restore(&to_name, None).await.unwrap();
+    let to_time = RestorePlan { target: RecoveryTarget::Time(Wall::from_micros(0)), ..to_name };
+    let why = node.postgres.check_restore(&to_time, None).await.unwrap_err().to_string();
+    assert!(why.contains("a target time needs pg_waldump") && why.contains("--target-lsn"), "{why}");
+}
+
+#[tokio::test]
 async fn a_plan_is_refused_if_a_location_cannot_be_used() {
     let node = archiving_primary().await;
     let (in_backup, later) = (node.dir().join("ts"), node.dir().join("mnt/ts"));
