@@ -152,6 +152,7 @@ codes! {
     PostgresUnresponsive "postgres-unresponsive" Warning,
     JobFailed "job-failed" Warning,
     NotStreaming "not-streaming" Warning,
+    ConnectionNameConflict "connection-name-conflict" Warning,
     DivergenceUnknown "divergence-unknown" Warning,
     Diverged "diverged" Warning,
     RewindFailed "rewind-failed" Warning,

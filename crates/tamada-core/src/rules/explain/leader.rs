@@ -1,6 +1,6 @@
 //! Explanations for a member that holds the lock, loses it or gives it up, and for an unreachable DCS.
 
-use tamada_model::{FailoverKind, MemberName};
+use tamada_model::{Code, FailoverKind, MemberName, SynchronousMode};
 
 use crate::types::decision::Reason;
 use crate::types::view::View;
@@ -63,6 +63,26 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
         }
         _ => return None,
     })
+}
+
+/// A replication connection that keeps a member from being a synchronous standby, because it has that member's name.
+pub(super) fn name_conflict(view: &View<'_>) -> Option<(Code, Text)> {
+    let live =
+        view.live().filter(|live| live.is_primary() && view.settings.synchronous_mode != SynchronousMode::Off)?;
+    let conflicts: Vec<&str> = live.replication.iter().filter_map(|sender| sender.name_conflict.as_deref()).collect();
+    let has_no_standby = view.cluster()?.sync.as_ref().is_none_or(|sync| sync.value.standbys.is_empty());
+    let consequence = match (has_no_standby, view.settings.synchronous_mode_strict) {
+        (true, true) => "commits wait, because there is no synchronous standby",
+        (true, false) => "there is no synchronous standby",
+        (false, _) => "a member cannot be a synchronous standby",
+    };
+    let unless = match view.settings.use_slots {
+        true => "",
+        false => ". If the member has only reconnected, this ends by itself",
+    };
+    let text = why(format!("{consequence}: {}", conflicts.join("; ")))
+        .hint(format!("stop that client or change its application_name{unless}"));
+    (!conflicts.is_empty()).then_some((Code::ConnectionNameConflict, text))
 }
 
 fn requested_demotion(kind: FailoverKind, to: Option<&MemberName>) -> String {

@@ -22,7 +22,7 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
     let tables = [leader::explain, replica::explain, race::explain, data::explain, postgres::explain, pitr::explain];
     let text = || tables.iter().find_map(|explain| explain(reason, view));
     let hidden_problem = match code.severity() {
-        Severity::Ok => replica::not_streaming(view),
+        Severity::Ok => replica::not_streaming(view).or_else(|| leader::name_conflict(view)),
         Severity::Info => postgres::retried_failure(view),
         Severity::Warning | Severity::Fatal => None,
     };
