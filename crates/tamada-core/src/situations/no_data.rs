@@ -93,6 +93,11 @@ fn create_cluster(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
         return Some(Decision::stay(reason).with_tasks(uninitialized(view)).into());
     }
     if cluster.is_unlocked() && cluster.initialize.is_none() && may_create && may_lead(view) {
+        // The bootstrap ends by taking the lock, which is refused until then.
+        if cluster.lost_lock.as_ref().is_some_and(|lost| view.now.mono < lost.until) {
+            let reason = Reason::WaitingForLeaderToBootstrap { standby_cluster: false, missing: Missing::EndOfLease };
+            return Some(Decision::stay(reason).with_tasks(uninitialized(view)).into());
+        }
         let reason = match &view.settings.standby_cluster {
             Some(source) => Reason::InStandbyCluster(InStandbyCluster::Bootstrapping { source: source.name() }),
             None => Reason::InitializeWon,

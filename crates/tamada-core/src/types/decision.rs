@@ -526,6 +526,8 @@ pub enum Missing {
     /// The leader's address.
     Address,
     EndOfBootstrap,
+    /// The keys of an earlier cluster are gone, but the lease of its leader may still run.
+    EndOfLease,
     /// No cluster exists yet, and this member may not bootstrap one.
     Cluster {
         obstacle: &'static str,

@@ -83,7 +83,7 @@ pub(super) fn of(reason: &Reason, view: &View<'_>) -> Option<Code> {
     })
 }
 
-fn ineligible(reason: &Ineligible, view: &View<'_>) -> Code {
+pub(super) fn ineligible(reason: &Ineligible, view: &View<'_>) -> Code {
     use Ineligible as I;
     match reason {
         I::LagsBehindLeader { .. } | I::ForkedBeforeLeadersPosition { .. } if super::race::was_restored(view) => {
@@ -136,6 +136,7 @@ fn waiting(missing: &Missing, view: &View<'_>) -> Code {
         Missing::Address => Code::LeaderWithoutAddress,
         Missing::EndOfBootstrap if super::data::bootstrap_is_stale(view) => Code::BootstrapAbandoned,
         Missing::EndOfBootstrap => Code::BootstrapElsewhere,
+        Missing::EndOfLease => Code::LockVanished,
         Missing::Cluster { .. } => Code::MayNotBootstrap,
         Missing::Identity { .. } | Missing::InitializeButStatusRemains { .. } => Code::InitializeKeyMissing,
     }

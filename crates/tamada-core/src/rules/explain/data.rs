@@ -95,6 +95,9 @@ fn waiting(missing: &Missing, view: &View<'_>) -> Text {
             "{} is bootstrapping the cluster (the initialize key is empty); this member will clone from it",
             bootstrapping_member(view).unwrap_or_else(|| "another member".into())
         )),
+        Missing::EndOfLease => {
+            why("the leader lock of an earlier cluster has vanished without a release; the bootstrap begins when its lease has ended")
+        }
         Missing::Address => match view.cluster().and_then(|cluster| cluster.leader_name()) {
             Some(leader) => why(format!("the leader {leader} has no member key with a usable conn_url"))
                 .hint(format!("if this lasts, check postgresql.connect_address on {leader}")),

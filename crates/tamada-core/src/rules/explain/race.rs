@@ -1,14 +1,15 @@
 //! Explanations for a member that does not take the free lock.
 
-use tamada_model::{Live, LocalWal, Lsn, MemberName, PeerResponse, Role, Timeline, WalBytes};
+use tamada_model::{Code, Live, LocalWal, Lsn, MemberName, PeerResponse, Role, Timeline, WalBytes};
 
+use crate::rules::race::running_lease;
 use crate::rules::synchronous::election::sync_voters;
 use crate::types::decision::{Ineligible, Reason};
 use crate::types::fencing::FencingDevice;
 use crate::types::state::CaughtUp;
 use crate::types::view::View;
 
-use super::{Text, ask, behind, data, former_leader, list, members_to_start, postgres, resume, why};
+use super::{Text, ask, behind, code, data, former_leader, list, members_to_start, postgres, resume, why};
 
 pub(super) const FIX_PRE_PROMOTE: &str = "fix postgresql.pre_promote; its output and exit code are in the agent's log";
 const DISCARDS: &str = "promoting it would discard the former leader's timeline";
@@ -50,7 +51,31 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
 
 /// Patroni's status message speaks of "a different leader", so the cause first says that there is none.
 fn without_leader(reason: &Ineligible, view: &View<'_>) -> Text {
-    Text { cause: format!("the cluster has no leader, and {}", cause(reason, view)), hint: hint(reason, view) }
+    let hint = wait_for_lease(reason, view).or_else(|| hint(reason, view));
+    Text { cause: format!("the cluster has no leader, and {}", cause(reason, view)), hint }
+}
+
+/// Replaces the hints that offer a manual failover. While the lease of a vanished lock may run, the eligible members wait
+/// too. A failover to this member would come no sooner, and lose commits that they have.
+fn wait_for_lease(reason: &Ineligible, view: &View<'_>) -> Option<String> {
+    use Code as C;
+    let offers_failover = matches!(
+        code::ineligible(reason, view),
+        C::Lag
+            | C::LagAfterRestore
+            | C::TimelineBehind
+            | C::TimelineDiverged
+            | C::OtherAhead
+            | C::NotSynchronous
+            | C::NoQuorum
+            | C::NotInFailsafe
+    );
+    let lease = running_lease(view, view.cluster()?).filter(|_| offers_failover)?;
+    let seconds = view.now.mono.until(lease.until).as_secs_f64().ceil();
+    Some(format!(
+        "wait: the leader lock has vanished, and no member takes over until its lease has ended, in up to {seconds} s. A \
+         manual failover does not shorten that"
+    ))
 }
 
 pub(super) fn cause(reason: &Ineligible, view: &View<'_>) -> String {

@@ -13,7 +13,7 @@ use super::votes::{BRIEF_QUERY, members_to_ask, peer_queries};
 ///
 /// A running primary waits only for a holder with another name: it is writable already, so its lock adds no primary.
 /// In a pause it does not wait at all, because the other name may be its own from before a rename.
-fn running_lease(view: &View<'_>, cluster: &Cluster) -> Option<LostLock> {
+pub fn running_lease(view: &View<'_>, cluster: &Cluster) -> Option<LostLock> {
     let unseen = view.state.race.unseen_lease_until.map(|until| LostLock { holder: None, until });
     let is_another = |holder: &Option<MemberName>| {
         !view.settings.pause && holder.as_ref().is_some_and(|holder| *holder != view.me.name)

@@ -21,6 +21,7 @@ use eligibility::{is_named, running_primary};
 
 pub use backoff::{backoff, pre_promote_backoff};
 pub use eligibility::{check_fencing, check_lag, check_timeline_collision};
+pub use lost_lock::running_lease;
 pub use timelines::{cluster_timeline, collides_with_cluster, effective_position, own_effective_position};
 pub use votes::{health_check, members_to_ask, peer_queries};
 
