@@ -42,6 +42,17 @@ fn wait_for_slot(source: &TestCluster, index: usize, state: &str) {
     wait(&format!("the slot is {state}"), || (source.sql(index, &sql).ok()? == "1").then_some(()));
 }
 
+#[test]
+fn a_standby_leader_names_the_slot_that_its_source_lacks() {
+    let source = with_a_row(TestCluster::new(DcsKind::Etcd, 1));
+    let mut site = TestCluster::new(DcsKind::Etcd, 1).following(source.members[0].postgres);
+    site.start_all();
+    wait_for_standby_cluster(&site, 0);
+    site.configure(0, &json!({"standby_cluster": {"primary_slot_name": "site_2"}}));
+    let why = wait("why reports it", || Some(site.ctl(0, &["why"]).0).filter(|why| why.contains("not-streaming")));
+    assert!(why.contains("check that the source has the slot site_2"), "{why}");
+}
+
 /// Starts a source cluster with one row.
 fn with_a_row(mut cluster: TestCluster) -> TestCluster {
     cluster.start_all();

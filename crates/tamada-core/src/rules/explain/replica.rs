@@ -83,11 +83,21 @@ pub(super) fn not_streaming(view: &View<'_>) -> Option<(Code, Text)> {
         true => ("; its only source of WAL is restore_command", "unless it is still catching up from the archive, "),
         false => ("", ""),
     };
+    let slot = source_slot(view).map(|slot| format!("that the source has the slot {slot} (primary_slot_name), "));
+    let slot = slot.unwrap_or_default();
     let text = why(format!("PostgreSQL does not stream from its upstream{lag}{archive}")).hint(format!(
-        "{unless}the WAL receiver's error is in PostgreSQL's log; check the replication password, and pg_hba and \
+        "{unless}the WAL receiver's error is in PostgreSQL's log; check {slot}the replication password, and pg_hba and \
          max_wal_senders on the upstream"
     ));
     Some((Code::NotStreaming, text))
+}
+
+/// The agent does not create the slot that a standby leader uses on its source.
+fn source_slot(view: &View<'_>) -> Option<String> {
+    match upstream::wanted(view, view.cluster()?) {
+        Upstream::Remote(source) => source.primary_slot_name.clone(),
+        Upstream::Member(_) | Upstream::None => None,
+    }
 }
 
 fn should_stream(view: &View<'_>) -> bool {
