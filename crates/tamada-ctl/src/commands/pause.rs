@@ -1,5 +1,7 @@
 //! `pause` and `resume`: turn automatic failover off and on.
 
+mod primaries;
+
 use std::time::Duration;
 
 use hyper::Method;
@@ -66,6 +68,9 @@ pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), F
         (true, Action::Pause) => return Err(Failure::command("Cluster is already paused")),
         (false, Action::Resume) => return Err(Failure::command("Cluster is not paused")),
         (false, Action::Pause) | (true, Action::Resume) => {}
+    }
+    if action == Action::Resume {
+        primaries::check(ctx, &named).await?;
     }
     let body = action.body();
     for (name, member) in leader_first(&named) {

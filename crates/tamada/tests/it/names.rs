@@ -75,7 +75,11 @@ fn a_name_that_another_client_uses_is_reported_and_not_synchronous() {
     let (report, _) = cluster.ctl(0, &["doctor", "-f", "json"]);
     assert!(report.contains("connection-name-conflict") && report.contains(&member), "{report}");
     assert!(report.contains("connection from 127.0.0.1"), "{report}");
-    assert_eq!(cluster.log(0).matches(&member).count(), 1);
+    let why = wait("why says that commits wait", || {
+        Some(cluster.ctl(0, &["why"]).0).filter(|why| why.contains("commits wait, because there is no synchronous"))
+    });
+    assert!(why.contains(": connection-name-conflict") && why.contains(&member), "{why}");
+    assert_eq!(cluster.log(0).matches("b cannot be a synchronous standby of this server").count(), 1);
 
     receiver.kill().expect("the process is a child of the test");
     receiver.wait().expect("the process is a child of the test");
@@ -96,6 +100,19 @@ fn members_are_renamed_in_a_pause(kind: DcsKind, mode: &Value) {
     let postmasters = [cluster.postmaster(0), cluster.postmaster(1)];
     assert_eq!(cluster.ctl(0, &["pause", "--wait"]).1, Some(0));
     rename(&mut cluster, 0, "first");
+    wait("the renamed leader is listed", || {
+        let listed: Value = serde_json::from_str(&cluster.get(0, "/cluster")?.1).ok()?;
+        listed["members"].as_array()?.iter().any(|it| it["name"] == "first" && it["state"] == "running").then_some(())
+    });
+    // A resume that comes too early waits for the lock.
+    assert_eq!(cluster.ctl(0, &["resume"]).1, Some(0));
+    wait("the resume has arrived", || {
+        (cluster.status(0)?["pause"] != true && cluster.status(1)?["pause"] != true).then_some(())
+    });
+    cluster.ctl(0, &["pause"]);
+    wait("the pause has arrived", || {
+        (cluster.status(0)?["pause"] == true && cluster.status(1)?["pause"] == true).then_some(())
+    });
     wait("the renamed leader has the lock", || cluster.get(0, "/leader").filter(|(code, _)| *code == 200));
     rename(&mut cluster, 1, "second");
     wait_for_sync_standby(&cluster, "second");

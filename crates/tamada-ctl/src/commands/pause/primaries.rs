@@ -1,0 +1,71 @@
+//! Before a resume: looks for a primary without the leader lock, which the resume would demote.
+
+use std::time::Duration;
+
+use hyper::Method;
+use serde_json::Value;
+use tamada_model::{Member, MemberName, Role};
+use tamada_net::clock::Deadline;
+use tokio::time::sleep;
+
+use super::POLL_INTERVAL;
+use crate::commands::reload::loop_wait;
+use crate::context::{Context, Request};
+use crate::failure::Failure;
+use crate::members::NamedCluster;
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Warns of each such primary. A leader that was just renamed gets the lock when that of its former name expires, so it
+/// is waited for.
+pub async fn check(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failure> {
+    let cluster = &named.cluster;
+    // A primary takes a free lock, unless it is ineligible.
+    let Some(holder) = cluster.leader_name() else { return Ok(()) };
+    for (name, member) in cluster.members.iter().filter(|(name, _)| *name != holder) {
+        if !runs_as_primary(ctx, name, member).await {
+            continue;
+        }
+        let may_be_renamed = cluster.member(holder).is_none_or(|key| key.conn_url == member.conn_url);
+        if !(may_be_renamed && wait_for_lock(ctx, named, name, holder).await?) {
+            ctx.console
+                .print_error(&format!("Warning: {name} is a primary without the leader lock; the resume demotes it"));
+        }
+    }
+    Ok(())
+}
+
+/// The key may be that of a former name, so the agent is asked too.
+async fn runs_as_primary(ctx: &Context, name: &MemberName, member: &Member) -> bool {
+    if member.role != Some(Role::Primary) {
+        return false;
+    }
+    let request = Request { method: Method::GET, path: "/patroni", body: None, timeout: STATUS_TIMEOUT };
+    let Ok(response) = ctx.call(member, request).await else { return false };
+    let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    let is_primary = matches!(status["role"].as_str(), Some("primary" | "master")) && status["state"] == "running";
+    is_primary && status["patroni"]["name"] == name.as_str()
+}
+
+/// Whether `name` has got the lock in time.
+async fn wait_for_lock(
+    ctx: &mut Context,
+    named: &NamedCluster,
+    name: &MemberName,
+    holder: &MemberName,
+) -> Result<bool, Failure> {
+    let seconds =
+        named.config_in_force().get("ttl").and_then(Value::as_u64).unwrap_or(30).saturating_add(loop_wait(named));
+    ctx.console.print_error(&format!(
+        "Warning: {name} is a primary, but the leader lock names {holder}, as after a rename. A resume would demote \
+         {name}, so it waits up to {seconds} s for {name} to take the lock. Interrupt to stay paused"
+    ));
+    let deadline = Deadline::after(Duration::from_secs(seconds));
+    while !deadline.has_passed() {
+        sleep(POLL_INTERVAL.min(deadline.left())).await;
+        if ctx.read_again(named).await?.cluster.leader_name() == Some(name) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
