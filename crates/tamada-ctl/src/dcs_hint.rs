@@ -2,6 +2,8 @@
 
 use tamada_dcs::{CREDENTIAL_SETTINGS, DcsError};
 
+use crate::tls_hint::TlsProblem;
+
 /// `None` if the DCS may be down.
 pub fn remedy(error: &DcsError) -> Option<&'static str> {
     match error {
@@ -12,12 +14,8 @@ pub fn remedy(error: &DcsError) -> Option<&'static str> {
     }
 }
 
-/// The clients retry after a TLS error and keep only its text, so it is recognized by the wording of `tamada_net::tls`.
 pub fn tls_remedy(reason: &str) -> Option<&'static str> {
-    let is_tls = ["TLS handshake failed", "rejected the TLS", "certificate verify failed", "does not match host name"];
-    is_tls.iter().any(|words| reason.contains(words)).then_some(
-        "fix the TLS error: check that this port of the DCS uses TLS, and cacert, cert and key in the DCS section",
-    )
+    TlsProblem::of(reason).map(TlsProblem::remedy_for_dcs)
 }
 
 /// Whether a backend's message asks for a token, a password or an identity.
@@ -45,10 +43,11 @@ mod tests {
         for error in [
             HandshakeError::Protocol("wrong version number".into()),
             HandshakeError::Certificate { reason: "expired".into(), roots: "ca.crt".into() },
-            HandshakeError::HostName { host: "a".into(), names: Vec::new() },
         ] {
             assert!(hint(error.to_string()).is_some_and(|hint| hint.starts_with("fix the TLS error")), "{error}");
         }
+        let mismatch = HandshakeError::HostName { host: "a".into(), names: Vec::new() };
+        assert!(hint(mismatch.to_string()).is_some_and(|hint| hint.contains("a certificate for that name")));
         assert_eq!(hint("Connection refused (os error 111)".into()), None);
     }
 }

@@ -23,6 +23,7 @@ mod selection;
 mod setup;
 mod store;
 mod table;
+mod tls_hint;
 mod topology;
 mod vip;
 

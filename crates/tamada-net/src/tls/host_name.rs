@@ -20,7 +20,9 @@ pub(super) fn check(certificate: Option<&X509Ref>, host: &str) -> Result<(), Han
     if names.iter().any(|name| matches(name, host)) || address.is_some_and(|address| addresses.contains(&address)) {
         return Ok(());
     }
-    names.extend(addresses.iter().map(IpAddr::to_string));
+    // For old clients, a certificate may have its IP addresses as DNS names too.
+    let addresses: Vec<_> = addresses.iter().map(IpAddr::to_string).filter(|text| !names.contains(text)).collect();
+    names.extend(addresses);
     Err(HandshakeError::HostName { host: host.to_owned(), names })
 }
 

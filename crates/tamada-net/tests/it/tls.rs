@@ -58,6 +58,14 @@ async fn host_names_are_checked_as_libpq_checks_them() {
 }
 
 #[tokio::test]
+async fn a_mismatch_lists_each_name_of_the_certificate_once() {
+    let pki = Pki::default();
+    pki.issue("server", "db1", "IP:10.0.0.1,DNS:10.0.0.1,DNS:localhost,IP:::1");
+    let error = handshake(&client_options(&pki), "db2", &server(&pki, "server")).await.0.unwrap_err();
+    assert_eq!(error, r#"server certificate for "10.0.0.1", "localhost", "::1" does not match host name "db2""#);
+}
+
+#[tokio::test]
 async fn an_unknown_ca_is_refused_unless_verification_is_off() {
     let (pki, other) = (Pki::default(), Pki::default());
     pki.issue("server", "db1", "");

@@ -5,6 +5,7 @@ use tamada_model::{Cluster, Code, Duplicate, Lsn, Member, MemberName, Severity};
 use tamada_wire::rest::MemberWhy;
 
 use crate::failure::Failure;
+use crate::tls_hint::TlsProblem;
 use crate::{clock, dcs_hint};
 
 use super::Problem;
@@ -206,11 +207,26 @@ fn unreachable(name: &MemberName, error: &str, survey: &Survey) -> MemberWhy {
     let key = survey.cluster().and_then(|cluster| cluster.member(name)).map(last_key).unwrap_or_default();
     MemberWhy {
         cause: Some(format!("this member's agent could not be queried: {error}{key}")),
-        hint: Some(format!(
+        hint: Some(unreachable_hint(name, error, survey)),
+        ..diagnosis(name.as_str(), Code::AgentUnreachable)
+    }
+}
+
+fn unreachable_hint(name: &MemberName, error: &str, survey: &Survey) -> String {
+    let api_url = |name| survey.cluster()?.member(name)?.api_url.as_ref();
+    let mut answered = survey.members.iter().filter(|(_, it)| matches!(it, Response::Why(_) | Response::Status(_)));
+    match (
+        answered.find(|(other, _)| api_url(name).is_some() && api_url(other) == api_url(name)),
+        TlsProblem::of(error),
+    ) {
+        (Some((other, _)), _) => {
+            format!("{other} has that address now; if {name} is its former name, wait until this key has expired")
+        }
+        (None, Some(problem)) => problem.remedy_for_member().to_owned(),
+        (None, None) => format!(
             "check the host, the network and the agent's log on {name}. An agent opens its REST API only after it has read \
              the DCS once"
-        )),
-        ..diagnosis(name.as_str(), Code::AgentUnreachable)
+        ),
     }
 }
 
@@ -226,7 +242,10 @@ fn absent_member(name: &str, survey: &Survey) -> MemberWhy {
             "this member is down or unreachable: its member key has expired, and the last leader retained its \
              replication slot {slot}{retained}"
         )),
-        hint: Some(format!("start the agent on {name}; if it runs, its log says why it cannot reach the DCS")),
+        hint: Some(format!(
+            "start the agent on {name}; if it runs, its log says why it cannot reach the DCS. If it was renamed or \
+             removed, this ends after member_slots_ttl"
+        )),
         ..diagnosis(name, Code::MemberAbsent)
     }
 }
@@ -260,6 +279,14 @@ mod tests {
         };
         assert!(hint(Code::Leading).starts_with("try again"));
         assert!(hint(Code::DcsUnreachable).starts_with("start the DCS nodes"));
+    }
+
+    #[test]
+    fn a_certificate_for_another_host_is_not_blamed_on_the_network() {
+        let error = tamada_net::tls::HandshakeError::HostName { host: "new".into(), names: vec!["old".into()] };
+        let survey = without_dcs(Response::Unreachable(error.to_string()));
+        let Ok(found) = members(&survey, &[]) else { panic!("no members") };
+        assert!(found[0].hint.as_ref().is_some_and(|hint| hint.contains("restapi.certfile")), "{found:?}");
     }
 
     #[test]

@@ -6,6 +6,7 @@ use super::{Input, facts};
 use crate::clock;
 use crate::commands::doctor::finding::{Code, Findings, Status};
 use crate::commands::doctor::observe::MemberFacts;
+use crate::tls_hint::TlsProblem;
 
 pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
     let (scope, keys) = (input.scope, &input.cluster.keys);
@@ -26,7 +27,7 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
     for slot in keys.absent_members() {
         findings
             .add(Status::Warning, Code::MemberAbsent, format!("the member that used the slot {slot} has disappeared"))
-            .hint("start its agent; if it was removed on purpose, this ends after member_slots_ttl");
+            .hint("start its agent; if it was renamed or removed, this ends after member_slots_ttl");
     }
     let now = clock::now();
     for refused in keys.duplicate_names(now) {
@@ -50,7 +51,10 @@ fn state(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
         PeerResponse::Unreachable { error } => findings
             .add(status, Code::AgentUnreachable, format!("the REST API of {name} does not respond: {error}"))
             .on(name)
-            .hint("check that its agent runs, and that this host can reach its restapi.connect_address"),
+            .hint(TlsProblem::of(error).map_or(
+                "check that its agent runs, and that this host can reach its restapi.connect_address",
+                TlsProblem::remedy_for_member,
+            )),
         PeerResponse::Starting | PeerResponse::WithoutWal { .. } => {
             let state = member.key.state.as_deref().filter(|_| !member.key.is_running()).unwrap_or("not responding");
             let message = format!("PostgreSQL on {name} is not running ({state})");
