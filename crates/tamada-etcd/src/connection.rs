@@ -91,7 +91,8 @@ async fn serve_http(
     server: Arc<Server>,
     activity: &Arc<Activity>,
 ) {
-    let service = service_fn(|request| {
+    let service = service_fn(|mut request: Request<Incoming>| {
+        request.extensions_mut().insert(activity.clone());
         let (server, in_flight) = (server.clone(), activity.begin());
         async move {
             let response = route(server, request).await;

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::{Bytes, BytesMut};
 use futures_util::stream::Stream;
 use http::{HeaderMap, Request, Response};
+use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use prost::Message;
 use tamada_etcd_proto::{
@@ -15,7 +17,8 @@ use tamada_etcd_proto::{
     LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest,
     PutRequest, RangeRequest, StatusRequest, TxnRequest, WATCH_PATH,
 };
-use tokio::sync::OwnedSemaphorePermit;
+use tamada_net::connections::Activity;
+use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit};
 use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::server::{Grpc, StreamingService, UnaryService};
@@ -31,6 +34,9 @@ const LARGE_BYTES_MAX: usize = 1536 * 1024 + 64 * 1024;
 
 /// Enough for requests that carry only names and numbers.
 const SMALL_BYTES_MAX: usize = 64 * 1024;
+
+/// A flag and the length precede each message.
+const PREFIX_BYTES: usize = 5;
 
 /// From the start of a call to its response. It covers the store's timeout and a slow sender.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -115,6 +121,13 @@ where
     };
     let mut grpc = Grpc::new(ProstCodec::<C::Answer, C>::default()).max_decoding_message_size(bytes_max);
     let called = async move {
+        let (head, body) = request.into_parts();
+        let activity = head.extensions.get::<Arc<Activity>>().cloned().unwrap_or_default();
+        let (body, _room) = match activity.await_client(receive(&server, body, bytes_max)).await {
+            Ok(received) => received,
+            Err(error) => return Status::from_error(error.into()).into_http(),
+        };
+        let request = Request::from_parts(head, Full::new(body));
         let _permit = match size {
             Size::Small => None,
             Size::Large => server.large_calls.acquire().await.ok(),
@@ -123,6 +136,25 @@ where
     };
     let called = timeout(CALL_TIMEOUT, called);
     Box::pin(async { called.await.unwrap_or_else(|_| Status::from(TIMED_OUT).into_http()) })
+}
+
+/// Reads the body of a unary call before the call takes a place, so that a client that withholds it keeps no other out.
+/// Only a body that has turned out large waits for room. One that exceeds the limit is cut off, and refused by the decoder.
+async fn receive(
+    server: &Server,
+    mut body: Incoming,
+    bytes_max: usize,
+) -> Result<(Bytes, Option<SemaphorePermit<'_>>), hyper::Error> {
+    let (mut received, mut room) = (BytesMut::new(), None);
+    while received.len() <= PREFIX_BYTES + bytes_max
+        && let Some(frame) = body.frame().await
+    {
+        received.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        if received.len() > SMALL_BYTES_MAX && bytes_max > SMALL_BYTES_MAX && room.is_none() {
+            room = server.large_bodies.acquire().await.ok();
+        }
+    }
+    Ok((received.freeze(), room))
 }
 
 /// Serves a bidirectional stream until the client closes it.

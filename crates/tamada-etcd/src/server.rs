@@ -41,13 +41,15 @@ pub struct Server {
     advertised: Option<String>,
     pub(crate) streams: Arc<Semaphore>,
     pub(crate) large_calls: Semaphore,
+    /// For bodies that have turned out large, until their calls end.
+    pub(crate) large_bodies: Semaphore,
 }
 
 impl Server {
     /// `advertised` is the client URL that `MemberList` reports for this endpoint, if any.
     pub fn new(store: Client, access: Auth, advertised: Option<String>) -> Self {
         let (streams, large_calls) = (Arc::new(Semaphore::new(STREAMS_MAX)), Semaphore::new(LARGE_CALLS_MAX));
-        Self { store, access, advertised, streams, large_calls }
+        Self { store, access, advertised, streams, large_calls, large_bodies: Semaphore::new(LARGE_CALLS_MAX) }
     }
 
     pub fn check_token(&self, token: Option<&str>) -> Result<(), Error> {

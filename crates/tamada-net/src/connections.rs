@@ -4,7 +4,7 @@
 //! whose request is being served is never closed.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
@@ -72,7 +72,8 @@ pub struct Activity {
     idle_since: AtomicU64,
     requests: AtomicU64,
     in_flight: AtomicUsize,
-    awaits_client: AtomicBool,
+    /// How many of those wait for the client.
+    incomplete: AtomicUsize,
     evict: Notify,
 }
 
@@ -83,13 +84,12 @@ impl Activity {
         InFlight(self.clone())
     }
 
-    /// The connection counts as idle while `rest` waits for the rest of a request that has begun.
+    /// A request that has begun does not keep the connection busy while `rest` waits for the rest of it.
     pub async fn await_client<T>(&self, rest: impl Future<Output = T>) -> T {
         self.touch();
-        self.awaits_client.store(true, Relaxed);
-        let rest = rest.await;
-        self.awaits_client.store(false, Relaxed);
-        rest
+        self.incomplete.fetch_add(1, Relaxed);
+        let _incomplete = Incomplete(self);
+        rest.await
     }
 
     /// How many requests have begun.
@@ -98,7 +98,7 @@ impl Activity {
     }
 
     pub fn is_busy(&self) -> bool {
-        self.in_flight.load(Relaxed) > 0 && !self.awaits_client.load(Relaxed)
+        self.in_flight.load(Relaxed) > self.incomplete.load(Relaxed)
     }
 
     fn idle_since(&self) -> Option<u64> {
@@ -107,6 +107,15 @@ impl Activity {
 
     fn touch(&self) {
         self.idle_since.store(self.clock.fetch_add(1, Relaxed), Relaxed);
+    }
+}
+
+/// A request that waits for the client, until this is dropped.
+struct Incomplete<'a>(&'a Activity);
+
+impl Drop for Incomplete<'_> {
+    fn drop(&mut self) {
+        self.0.incomplete.fetch_sub(1, Relaxed);
     }
 }
 

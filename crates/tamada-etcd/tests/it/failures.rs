@@ -171,3 +171,24 @@ async fn idle_connections_are_limited_and_closed() {
     }
     store.client(0).await.send(get_request()).await.expect("connections are accepted again");
 }
+
+#[tokio::test]
+async fn calls_without_a_body_keep_no_client_out() {
+    let store = Store::single_voter().await;
+    let mut stalled = tokio::task::JoinSet::new();
+    for _ in 0..250 {
+        let caller = store.client(0).await;
+        let silent = caller.clone();
+        let mut call = Box::pin(async move {
+            let body = futures_util::stream::pending::<PutRequest>();
+            drop(silent.open_stream::<_, PutResponse>(PutRequest::PATH, body).await);
+        });
+        // The first poll sends the head, so the response to the next call shows that it has arrived.
+        assert!(futures_util::FutureExt::now_or_never(&mut call).is_none());
+        stalled.spawn(call);
+        caller.send(get_request()).await.expect("it is served beside the stalled calls");
+    }
+    store.client(0).await.send(put(b"1".to_vec())).await.expect("a connection makes room");
+    // Without a place of its own, a call would have waited for the first ones to time out.
+    assert!(std::iter::from_fn(|| stalled.try_join_next()).count() <= 1);
+}
