@@ -20,6 +20,9 @@ use crate::object::{self, Object};
 
 /// Bounds the age of the member keys if their watch hangs without an error.
 const POD_READ_INTERVAL: Duration = Duration::from_secs(60);
+/// The server sends a bookmark about once a minute. A watch that stays silent for longer may hang, and only a list shows a
+/// pod that it has missed.
+const POD_WATCH_SILENCE: Duration = Duration::from_secs(90);
 const CONCURRENT_POD_READS: usize = 4;
 
 /// Decides how a read gets the pods.
@@ -30,10 +33,25 @@ const CONCURRENT_POD_READS: usize = 4;
 #[derive(Default)]
 pub struct PodFreshness {
     pub is_watched: bool,
+    /// When the watch last delivered anything, or the pods were listed.
+    pub complete_at: Mono,
     /// When a read last got the pods from the server.
     read_at: Mono,
     /// The phase in which a read last listed them.
     listed_in: Option<Phase>,
+}
+
+impl PodFreshness {
+    fn source(&self, phase: Phase, now: Mono) -> PodSource {
+        let is_steady = phase.lock.is_some() && !phase.has_failover && !phase.has_recovery;
+        if !self.is_watched || self.listed_in != Some(phase) || now.since(self.complete_at) > POD_WATCH_SILENCE {
+            PodSource::List
+        } else if is_steady && now.since(self.read_at) < POD_READ_INTERVAL {
+            PodSource::Watch
+        } else {
+            PodSource::Names
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -71,6 +89,7 @@ impl Kubernetes {
             state.pod_freshness.read_at = mono();
         }
         if source == PodSource::List {
+            state.pod_freshness.complete_at = mono();
             state.pod_freshness.listed_in = Some(self.phase(state));
         }
         Ok(())
@@ -139,16 +158,9 @@ impl Kubernetes {
 
     fn pod_source(&self) -> PodSource {
         let state = self.state();
-        let (phase, freshness) = (self.phase(&state), &state.pod_freshness);
-        let is_steady = phase.lock.is_some() && !phase.has_failover && !phase.has_recovery;
-        if !self.names.has_members {
-            PodSource::Watch
-        } else if !freshness.is_watched || freshness.listed_in != Some(phase) {
-            PodSource::List
-        } else if is_steady && mono().since(freshness.read_at) < POD_READ_INTERVAL {
-            PodSource::Watch
-        } else {
-            PodSource::Names
+        match self.names.has_members {
+            true => state.pod_freshness.source(self.phase(&state), mono()),
+            false => PodSource::Watch,
         }
     }
 
@@ -159,5 +171,20 @@ impl Kubernetes {
             has_failover: parse_failover(&value(FAILOVER)).is_some(),
             has_recovery: parse_pitr(&value(PITR)).is_some_and(|pitr| pitr.phase.is_active()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pods_are_listed_when_their_watch_has_been_silent() {
+        let at = |seconds| Mono::new(Duration::from_secs(seconds));
+        let steady = Phase { lock: Some(KeyVersion::new("1")), has_failover: false, has_recovery: false };
+        let pods =
+            PodFreshness { is_watched: true, complete_at: at(100), read_at: at(120), listed_in: Some(steady.clone()) };
+        let sources = [150, 185, 191].map(|now| pods.source(steady.clone(), at(now)));
+        assert!(sources == [PodSource::Watch, PodSource::Names, PodSource::List]);
     }
 }

@@ -171,6 +171,10 @@ impl Kubernetes {
             }
         }
         stream.resume_at = object::revision(&event["object"]).ok_or_else(no_revision)?;
+        match stream.collection {
+            Collection::Pods => self.state().pod_freshness.complete_at = mono(),
+            Collection::Objects => {}
+        }
         Ok(())
     }
 
