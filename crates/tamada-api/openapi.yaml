@@ -153,10 +153,12 @@ paths:
         "403": {$ref: "#/components/responses/Forbidden"}
         "409":
           description: The write failed or conflicted
+          headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
           content: {text/html: {schema: {type: string}}}
         "4XX": {$ref: "#/components/responses/UnreadableBody"}
         "503":
           description: No configuration could be read
+          headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
           content: {text/html: {schema: {type: string}}}
     put:
       operationId: putConfig
@@ -173,9 +175,11 @@ paths:
         "4XX": {$ref: "#/components/responses/UnreadableBody"}
         "502":
           description: The write failed or conflicted
+          headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
           content: {text/html: {schema: {type: string}}}
         "503":
           description: The agent is busy or shutting down
+          headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
           content: {text/html: {schema: {type: string}}}
 
   /metrics:
@@ -221,6 +225,7 @@ paths:
           content: {text/html: {schema: {type: string}}}
         "503":
           description: The agent has just started
+          headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
           content: {text/html: {schema: {type: string}}}
 
   /reload:
@@ -236,6 +241,7 @@ paths:
         "403": {$ref: "#/components/responses/Forbidden"}
         "503":
           description: The agent is busy or shutting down
+          headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
           content: {text/html: {schema: {type: string}}}
 
   /restart:
@@ -266,6 +272,7 @@ paths:
           content: {text/html: {schema: {type: string}}}
         "503":
           description: It failed, a condition is not met, or the member is busy
+          headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
           content: {text/html: {schema: {type: string}}}
     delete:
       operationId: cancelRestart
@@ -282,6 +289,7 @@ paths:
           content: {text/html: {schema: {type: string}}}
         "503":
           description: The agent is busy or shutting down
+          headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
           content: {text/html: {schema: {type: string}}}
 
   /reinitialize:
@@ -302,6 +310,7 @@ paths:
         "4XX": {$ref: "#/components/responses/UnreadableBody"}
         "503":
           description: This is the leader, no leader is running, or the member is busy
+          headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
           content: {text/html: {schema: {type: string}}}
 
   /switchover:
@@ -329,6 +338,7 @@ paths:
         "4XX": {$ref: "#/components/responses/UnreadableBody"}
         "503":
           description: It failed, its result is unknown, or the DCS is unreachable
+          headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
           content: {text/html: {schema: {type: string}}}
     delete:
       operationId: cancelSwitchover
@@ -345,9 +355,11 @@ paths:
           content: {text/html: {schema: {type: string}}}
         "409":
           description: The write failed or conflicted
+          headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
           content: {text/html: {schema: {type: string}}}
         "503":
           description: The DCS is unreachable
+          headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
           content: {text/html: {schema: {type: string}}}
 
   /failover:
@@ -375,6 +387,7 @@ paths:
         "4XX": {$ref: "#/components/responses/UnreadableBody"}
         "503":
           description: It failed, its result is unknown, or the DCS is unreachable
+          headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
           content: {text/html: {schema: {type: string}}}
 
   /tamada/why:
@@ -469,6 +482,7 @@ paths:
         "4XX": {$ref: "#/components/responses/UnreadableBody"}
         "503":
           description: The DCS is unreachable
+          headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
           content: {text/html: {schema: {type: string}}}
 
   /tamada/openapi.yaml:
@@ -568,6 +582,11 @@ components:
         responses: {"200": {description: The check passes}, "503": {description: The check fails}}
       options:
         responses: {"200": {description: The check passes}, "503": {description: The check fails}}
+
+  headers:
+    Outcome:
+      description: Present if the request may have taken effect, or still may, whatever the body says
+      schema: {type: string, enum: [unknown]}
 
   responses:
     Passed:

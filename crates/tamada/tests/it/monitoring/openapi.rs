@@ -63,6 +63,11 @@ pub fn check_reads(ports: &[u16]) {
         for (method, path) in description.operations() {
             let is_protected = description.operation(method, path).is_some_and(|found| found.get("security").is_some());
             assert_eq!(description.call(port, method, path, false, "") == 401, is_protected, "{method} {path}");
+            let unavailable = description.operation(method, path).and_then(|found| found["responses"].get("503"));
+            if let Some(response) = unavailable.filter(|_| METHODS[3..].contains(&method)) {
+                let header = resolved(&description.0, &response["headers"]["Tamada-Outcome"]);
+                assert_eq!(header["schema"]["enum"], json!(["unknown"]), "{method} {path}");
+            }
             if is_protected && method == "GET" {
                 description.call(port, method, path, true, "");
             }
