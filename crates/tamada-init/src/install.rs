@@ -129,12 +129,12 @@ fn install_files(options: &InstallOptions, service: Service) -> Result<String, E
         batch.file(target.join(name), read(&options.source.join(name))?, PUBLIC);
     }
     // The packaged unit reads only the default directory.
-    if options.config_dir == CONFIG_DIR {
-        plan_drop_ins(document, service, &mut batch);
-    }
+    let mounts = if options.config_dir == CONFIG_DIR { plan_drop_ins(document, service, &mut batch) } else { None };
+    let complete_mounts = || mounts.as_ref().map_or(Ok(()), |file| mounts::complete(file, data_directories(document)));
     // The service may read its configuration, and may not change it.
     batch.file(target.join(file_name), text, Access { uid: None, ..user.owns(0o640) });
     if !batch.skip_identical()? {
+        complete_mounts()?;
         return Ok(format!("{} is already installed in {}.", options.source.display(), target.display()));
     }
     batch.check_absent(EXISTS_HINT)?;
@@ -143,6 +143,7 @@ fn install_files(options: &InstallOptions, service: Service) -> Result<String, E
         network::check_ports(document)?;
     }
     batch.create(EXISTS_HINT)?;
+    complete_mounts()?;
     let bin_dir = setting(document, "postgresql.bin_dir");
     let programs = bin_dir.map(|directory| format!(", with PostgreSQL in {directory}"));
     Ok(format!(
@@ -178,7 +179,8 @@ fn complete(text: &str, options: &InstallOptions) -> Result<String, HostError> {
     Ok(completed)
 }
 
-fn plan_drop_ins(document: &Document, service: Service, batch: &mut Batch) {
+/// Returns the drop-in for the mounts if it exists already, and so is not in the batch.
+fn plan_drop_ins(document: &Document, service: Service, batch: &mut Batch) -> Option<PathBuf> {
     let directory = Path::new(UNIT_DIR).join(format!("{}.service.d", service.unit()));
     let mut add = |name: &str, text: String| {
         batch.directory(&directory, PUBLIC_DIRECTORY);
@@ -187,11 +189,17 @@ fn plan_drop_ins(document: &Document, service: Service, batch: &mut Batch) {
     if document.contains_key("vip") {
         add("vip.conf", VIP_DROP_IN.to_owned());
     }
-    // A container has no systemd, or no root. An existing file may have lines of the operator's.
-    if rustix::fs::access(UNIT_DIR, rustix::fs::Access::WRITE_OK).is_ok() && !directory.join(mounts::FILE).exists() {
-        let data = ["postgresql.data_dir", "raft.data_dir"].into_iter().filter_map(|key| setting(document, key));
-        add(mounts::FILE, mounts::drop_in(data.map(Path::new)));
+    // A container has no systemd, or no root.
+    rustix::fs::access(UNIT_DIR, rustix::fs::Access::WRITE_OK).ok()?;
+    let existing = Some(directory.join(mounts::FILE)).filter(|file| file.exists());
+    if existing.is_none() {
+        add(mounts::FILE, mounts::drop_in(data_directories(document)));
     }
+    existing
+}
+
+fn data_directories(document: &Document) -> impl Iterator<Item = &Path> {
+    ["postgresql.data_dir", "raft.data_dir"].into_iter().filter_map(|key| setting(document, key)).map(Path::new)
 }
 
 /// The agent creates its data directories, and files beside them, so it needs their parents.

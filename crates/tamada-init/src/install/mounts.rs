@@ -4,17 +4,38 @@
 //! mount point, and take it for lost data.
 
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
+
+use crate::error::Error;
+use crate::files::read;
 
 pub const FILE: &str = "mounts.conf";
 
 pub fn drop_in<'a>(directories: impl Iterator<Item = &'a Path>) -> String {
-    let absolute = directories.filter(|path| path.is_absolute());
-    let paths: BTreeSet<_> = absolute.flat_map(|path| [path.to_owned(), resolved(path)]).collect();
-    let lines: String = paths.iter().map(|path| format!("RequiresMountsFor={}\n", quoted(path))).collect();
+    let lines: String = lines(directories).collect();
     format!(
         "# Written by `tamada init install`. Add a line for each file system with WAL or a tablespace.\n[Unit]\n{lines}"
     )
+}
+
+/// Adds what an existing drop-in lacks, and keeps the rest, which may be the operator's.
+pub fn complete<'a>(file: &Path, directories: impl Iterator<Item = &'a Path>) -> Result<(), Error> {
+    let existing = read(file)?;
+    let is_missing = |line: &String| existing.lines().all(|found| found.trim() != line.trim());
+    let missing: String = lines(directories).filter(is_missing).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let append = |mut file: File| write!(file, "\n[Unit]\n{missing}").and_then(|()| file.sync_all());
+    File::options().append(true).open(file).and_then(append).map_err(Error::io("write", file))
+}
+
+fn lines<'a>(directories: impl Iterator<Item = &'a Path>) -> impl Iterator<Item = String> {
+    let absolute = directories.filter(|path| path.is_absolute());
+    let paths: BTreeSet<_> = absolute.flat_map(|path| [path.to_owned(), resolved(path)]).collect();
+    paths.into_iter().map(|path| format!("RequiresMountsFor={}\n", quoted(&path)))
 }
 
 /// systemd follows no symbolic link on the way to a mount point. The end of the path need not exist yet.
@@ -34,6 +55,18 @@ fn quoted(path: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_existing_drop_in_gets_a_new_directory_once_and_keeps_its_lines() {
+        let file = std::env::temp_dir().join(format!("tamada-mounts-{}.conf", std::process::id()));
+        let before = drop_in([Path::new("/absent/old")].into_iter()) + "[Service]\nNice=1";
+        std::fs::write(&file, &before).unwrap();
+        for _ in 0..2 {
+            complete(&file, ["/absent/old", "/absent/new"].map(Path::new).into_iter()).unwrap();
+        }
+        assert_eq!(read(&file).unwrap(), before + "\n[Unit]\nRequiresMountsFor=\"/absent/new\"\n");
+        std::fs::remove_file(&file).unwrap();
+    }
 
     #[test]
     fn a_linked_directory_is_named_under_both_paths() {
