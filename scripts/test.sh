@@ -20,26 +20,25 @@ if [ -z "${TMPDIR:-}" ] && [ -w /dev/shm ] && ! findmnt --mountpoint /dev/shm --
 fi
 tests_environment
 
-# For the one thing that PostgreSQL 17 does and those before it do not. Debian 12 has none; conda-forge has it for everybody.
-find_postgres_17() {
-  local place=$cache/postgresql-17 conda
+# Another major version than the packaged one; conda-forge has them for everybody.
+find_postgres() { # MAJOR VARIABLE WHAT
+  local place=$cache/postgresql-$1 conda
   # Its programs know the place that they were installed in: it is not moved there when it is complete, but marked.
   if ! [ -e "$place/complete" ]; then
     conda=$(command -v micromamba || command -v mamba || command -v conda || true)
     if [ -z "$conda" ]; then
-      not_tested "micromamba is not installed" "failover slots of PostgreSQL 17"
+      not_tested "micromamba is not installed" "$3"
       return
     fi
     rm -rf "$place"
     mkdir -p "$cache"
-    if ! fetch "failover slots of PostgreSQL 17" \
-      "$conda" create --yes --prefix "$place" --override-channels --channel conda-forge postgresql=17; then
+    if ! fetch "$3" "$conda" create --yes --prefix "$place" --override-channels --channel conda-forge "postgresql=$1"; then
       return
     fi
     chmod -R a+rX "$cache"
     touch "$place/complete"
   fi
-  export TAMADA_TEST_PG17_BIN=$place/bin
+  export "$2=$place/bin"
 }
 
 step() { printf '\n== %s\n' "$*"; "$@"; }
@@ -78,7 +77,11 @@ doc_tests() {
 }
 
 say "PostgreSQL: $("$TAMADA_TEST_PG_BIN/postgres" --version), $TAMADA_TEST_PG_BIN"
-if [ -z "${TAMADA_TEST_PG17_BIN:-}" ]; then find_postgres_17; fi
+if [ -z "${TAMADA_TEST_PG17_BIN:-}" ]; then find_postgres 17 TAMADA_TEST_PG17_BIN "failover slots of PostgreSQL 17"; fi
+if [ -z "${TAMADA_TEST_OLD_PG_BIN:-}" ] && [[ $("$TAMADA_TEST_PG_BIN/postgres" --version) =~ \)\ ([0-9]+) ]] &&
+  [ "${BASH_REMATCH[1]}" -ge 17 ]; then
+  find_postgres 16 TAMADA_TEST_OLD_PG_BIN "a major upgrade"
+fi
 say "etcd:       $(etcd --version | head -n 1)"
 start_installing_dcs_servers
 ignored=()

@@ -31,11 +31,26 @@ fn run(cluster: &TestCluster, program: &Path, arguments: &[&str]) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// `None` unless PostgreSQL 17 is installed, and the other tests use an older version.
-fn new_programs() -> Option<PathBuf> {
-    let version = std::process::Command::new(pg_bin().join("pg_ctl")).arg("--version").output().unwrap().stdout;
-    let major = String::from_utf8(version).unwrap().split([' ', '.']).find_map(|word| word.parse::<u32>().ok());
-    std::env::var_os("TAMADA_TEST_PG17_BIN").filter(|_| major.unwrap() < 17).map(PathBuf::from)
+fn major(programs: &Path) -> u32 {
+    let version = std::process::Command::new(programs.join("pg_ctl")).arg("--version").output().unwrap().stdout;
+    let text = String::from_utf8(version).unwrap();
+    text.split(|c: char| !c.is_ascii_digit()).find_map(|word| word.parse().ok()).unwrap()
+}
+
+/// The old and the new programs. One of them is the version that the other tests use.
+fn programs() -> Option<(PathBuf, PathBuf)> {
+    let other = |variable| std::env::var_os(variable).map(PathBuf::from);
+    match major(&pg_bin()) {
+        ..17 => Some((pg_bin(), other("TAMADA_TEST_PG17_BIN")?)),
+        17.. => Some((other("TAMADA_TEST_OLD_PG_BIN")?, pg_bin())),
+    }
+}
+
+fn change_programs(cluster: &TestCluster, from: &Path, to: &Path) {
+    for member in [PRIMARY, REPLICA] {
+        let config = fs::read_to_string(cluster.config(member)).unwrap();
+        fs::write(cluster.config(member), config.replace(from.to_str().unwrap(), to.to_str().unwrap())).unwrap();
+    }
 }
 
 /// Runs the member's voter without its agent, if the cluster has the embedded store.
@@ -57,11 +72,11 @@ fn dynamic_configuration(cluster: &TestCluster) -> Value {
     wait("the configuration is read", || serde_json::from_str(&cluster.get(PRIMARY, "/config")?.1).ok())
 }
 
-fn upgrade_data(cluster: &TestCluster, programs: &Path) {
+fn upgrade_data(cluster: &TestCluster, old_programs: &Path, programs: &Path) {
     let (data, new) = (cluster.data_dir(PRIMARY), cluster.base.join("new"));
     let (old_text, new_text) = (data.to_str().unwrap(), new.to_str().unwrap());
     run(cluster, &programs.join("initdb"), &["-N", "-k", "-E", "UTF8", "-U", "postgres", "-D", new_text]);
-    let (old_programs, port) = (pg_bin(), cluster.members[PRIMARY].postgres.to_string());
+    let port = cluster.members[PRIMARY].postgres.to_string();
     let places = ["-b", old_programs.to_str().unwrap(), "-d", old_text, "-D", new_text, "-p", &port, "-P", &port];
     run(cluster, &programs.join("pg_upgrade"), &[&places[..], &["-U", "postgres", "-N"]].concat());
     run(
@@ -71,18 +86,17 @@ fn upgrade_data(cluster: &TestCluster, programs: &Path) {
     );
     for member in [PRIMARY, REPLICA] {
         fs::rename(cluster.data_dir(member), cluster.data_dir(member).with_extension("old")).unwrap();
-        let config = fs::read_to_string(cluster.config(member)).unwrap();
-        let config = config.replace(old_programs.to_str().unwrap(), programs.to_str().unwrap());
-        fs::write(cluster.config(member), config).unwrap();
     }
+    change_programs(cluster, old_programs, programs);
     fs::rename(new, data).unwrap();
 }
 
 fn upgrade(mut cluster: TestCluster) {
-    let Some(programs) = new_programs() else {
-        return tamada_testing::skip("TAMADA_TEST_PG17_BIN is not set, or PostgreSQL is not older than 17");
+    let Some((old_programs, programs)) = programs() else {
+        return tamada_testing::skip("set TAMADA_TEST_PG17_BIN, or with PostgreSQL 17 or later TAMADA_TEST_OLD_PG_BIN");
     };
     pgbackrest::configure(&mut cluster);
+    change_programs(&cluster, &pg_bin(), &old_programs);
     let voter = start_voter(&cluster, REPLICA);
     cluster.start(PRIMARY);
     cluster.wait_for_cluster(0);
@@ -101,7 +115,7 @@ fn upgrade(mut cluster: TestCluster) {
     let replica_voter = start_voter(&cluster, REPLICA);
     cluster.stop(PRIMARY);
     let primary_voter = start_voter(&cluster, PRIMARY);
-    upgrade_data(&cluster, &programs);
+    upgrade_data(&cluster, &old_programs, &programs);
     // The last answer is needed only if the leader lock could not be released.
     let (output, code) = cluster.ctl_with(&cluster.config(PRIMARY), &["remove", "test"], "test\nYes I am aware\na\n");
     assert_eq!(code, Some(0), "{output}");
@@ -116,6 +130,6 @@ fn upgrade(mut cluster: TestCluster) {
     cluster.start(REPLICA);
     assert_eq!(cluster.wait_for_cluster(1), PRIMARY);
     let upgraded = "select answer, current_setting('server_version_num')::int / 10000 from kept";
-    assert_eq!(cluster.sql(REPLICA, upgraded).unwrap(), "42|17");
+    assert_eq!(cluster.sql(REPLICA, upgraded).unwrap(), format!("42|{}", major(&programs)));
     assert_eq!(dynamic_configuration(&cluster), config);
 }
