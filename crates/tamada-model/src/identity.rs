@@ -54,6 +54,10 @@ impl Duplicate {
         Duration::try_from_secs_f64(now.seconds_from(self.seen_at)).unwrap_or_default()
     }
 
+    pub fn is_recent(&self, now: Wall) -> bool {
+        self.age(now) < Self::REPORTED_FOR
+    }
+
     pub fn describe(&self, now: Wall) -> String {
         let Self { name, host, api_url, owner_api_url, .. } = self;
         format!(
@@ -73,7 +77,7 @@ impl Cluster {
                     || member.api_url.as_ref() == Some(&refused.api_url)
             })
         };
-        self.duplicates.iter().filter(move |refused| refused.age(now) < Duplicate::REPORTED_FOR && !has_joined(refused))
+        self.duplicates.iter().filter(move |refused| refused.is_recent(now) && !has_joined(refused))
     }
 }
 

@@ -41,6 +41,9 @@ pub struct DcsWait<'a> {
     log: &'a log::Handle,
     /// The longest lease under which a primary that is found running may still accept writes.
     lease: HeldLease,
+    /// Another agent has the name, and no agent has left a primary here. One that runs anyway is the operator's, and may
+    /// be a standalone server with a mistyped name.
+    spares_primary: bool,
     /// The error that was logged last, and when, so that it is repeated once a minute and not every second.
     logged: Option<(String, Mono)>,
 }
@@ -48,13 +51,13 @@ pub struct DcsWait<'a> {
 impl<'a> DcsWait<'a> {
     pub fn new(configuration: &'a mut Configuration, postgres: &'a Postgres, log: &'a log::Handle) -> Self {
         let lease = HeldLease::from_dcs(clock::now().mono, configuration.checked().settings.lock_ttl());
-        Self { configuration, postgres, log, lease, logged: None }
+        Self { configuration, postgres, log, lease, spares_primary: false, logged: None }
     }
 
     /// `None` if a signal asked the agent to exit.
     pub async fn run(mut self, signals: &mut Signals) -> Result<Option<Joined>, FatalError> {
         process::notify_status("waiting for the DCS");
-        let mut claimant = Claimant::new(&self.checked().postgres.data_dir).await?;
+        let mut claimant = Claimant::new(self.checked()).await?;
         let mut dcs = self.open().await?;
         loop {
             let timeout =
@@ -80,7 +83,10 @@ impl<'a> DcsWait<'a> {
             }
             match signal {
                 None => {}
-                Some(Signal::Reload) => dcs = self.reload(dcs).await?,
+                Some(Signal::Reload) => {
+                    dcs = self.reload(dcs).await?;
+                    claimant.reconfigure(self.checked());
+                }
                 Some(Signal::Stop) => {
                     tracing::info!("shutting down while waiting for the DCS");
                     if let Some(embedded) = dcs.embedded {
@@ -105,8 +111,7 @@ impl<'a> DcsWait<'a> {
         match claimant.attempt(&*dcs.store, cluster, self.configuration, |wait| self.limit(wait)).await? {
             Attempt::Claimed(name, listener) => return Ok(Some((name, listener))),
             Attempt::Waiting { message, has_primary } => {
-                // A primary that no agent has started may be a standalone server with a mistyped name.
-                self.lease = HeldLease::from_dcs(clock::now().mono, self.checked().settings.lock_ttl());
+                self.spares_primary = !has_primary;
                 if !self.was_just_logged(&message) {
                     tracing::warn!("{message}");
                     tracing::info!(
@@ -116,7 +121,7 @@ impl<'a> DcsWait<'a> {
                     process::notify_status(&message);
                     self.logged = Some((message, clock::now().mono));
                 }
-                if has_primary && self.may_stop_primary() {
+                if self.may_stop_primary() {
                     self.stop_primary("demoting self because another agent has this member's name").await;
                 }
             }
@@ -137,7 +142,9 @@ impl<'a> DcsWait<'a> {
 
     /// A Patroni that manages the data directory renews the leader lock itself, whatever this agent can reach.
     fn may_stop_primary(&self) -> bool {
-        !self.checked().settings.pause && unsupervised::patroni_of(&self.checked().postgres.data_dir).is_none()
+        !self.spares_primary
+            && !self.checked().settings.pause
+            && unsupervised::patroni_of(&self.checked().postgres.data_dir).is_none()
     }
 
     /// The time until a running primary has to be stopped.

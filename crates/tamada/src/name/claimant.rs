@@ -26,6 +26,8 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Claimant {
     agent: AgentId,
+    /// Asks whether another agent runs under this name.
+    client: Client,
     /// The member key at the last attempt, and since when it has been so.
     seen: Option<(Option<Arc<Member>>, Mono)>,
     /// This agent has waited for the lease of an agent at other addresses.
@@ -47,8 +49,13 @@ pub enum Attempt {
 }
 
 impl Claimant {
-    pub async fn new(data_dir: &Path) -> Result<Self, FatalError> {
-        Ok(Self { agent: inspect(data_dir, agent_id::new).await?, seen: None, has_succeeded_another: false })
+    pub async fn new(checked: &CheckedConfig) -> Result<Self, FatalError> {
+        let agent = inspect(&checked.postgres.data_dir, agent_id::new).await?;
+        Ok(Self { agent, client: Client::for_agent(&checked.ctl), seen: None, has_succeeded_another: false })
+    }
+
+    pub fn reconfigure(&self, checked: &CheckedConfig) {
+        self.client.configure(&checked.ctl);
     }
 
     /// Fails if another agent answers under this name. `limit` shortens the timeout of a request.
@@ -75,7 +82,7 @@ impl Claimant {
             ttl,
             expiry: expiry(&checked.dcs),
         };
-        if let Some(url) = running_namesake(checked, cluster, limit(LIVENESS_TIMEOUT)).await {
+        if let Some(url) = running_namesake(&self.client, checked, cluster, limit(LIVENESS_TIMEOUT)).await {
             // A Patroni on this data directory is this member before its migration, and no second host.
             if patroni_of(&checked.postgres.data_dir).is_none() {
                 duplicates::record(dcs, name, self.agent, address(&own), url).await;
@@ -123,7 +130,7 @@ impl Claimant {
     /// Whether this agent, or an earlier one on its data directory, was refused lately.
     fn was_refused(&self, cluster: &Cluster, name: &MemberName) -> bool {
         let is_own = |entry: &&Duplicate| entry.name == *name && entry.agent.instance == self.agent.instance;
-        cluster.duplicates.iter().filter(is_own).any(|entry| entry.age(clock::now().wall) < Duplicate::REPORTED_FOR)
+        cluster.duplicates.iter().filter(is_own).any(|entry| entry.is_recent(clock::now().wall))
     }
 
     /// For how long the key has been unchanged, and whether an agent has written it since the last attempt.
@@ -145,8 +152,13 @@ async fn inspect<T: Send + 'static>(data_dir: &Path, read: fn(&Path) -> T) -> Re
 ///
 /// In failsafe mode a member runs on after its key has expired, so its address in `/failsafe` is tried too. That entry can
 /// be old, and the address another member's by now.
-async fn running_namesake<'c>(checked: &CheckedConfig, cluster: &'c Cluster, timeout: Duration) -> Option<&'c str> {
-    let (me, client) = (&checked.me, Client::for_agent(&checked.ctl));
+async fn running_namesake<'c>(
+    client: &Client,
+    checked: &CheckedConfig,
+    cluster: &'c Cluster,
+    timeout: Duration,
+) -> Option<&'c str> {
+    let me = &checked.me;
     if let Some(owner) = cluster.member(&me.name) {
         let url = owner.api_url.as_deref()?;
         let liveness = format!("{}/liveness", url.trim_end_matches("/patroni"));
