@@ -2,6 +2,7 @@
 //! [network] that can be partitioned.
 
 pub mod cable;
+pub mod disk;
 pub mod machine;
 pub mod namespaces;
 pub mod network;
