@@ -3,14 +3,14 @@
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use serde_json::Value;
 use tamada_config::dynamic::{Resolved, resolve};
 use tamada_config::{CheckedConfig, Environment, Layers, LoadError, LocalConfig, StartValues, ValidationError};
 use tamada_core::Setup;
 use tamada_model::{Document, KeyVersion, Versioned, document};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 use crate::tls_files;
 
@@ -238,16 +238,20 @@ impl Configuration {
     }
 
     /// Writes the cache file on another thread, because the disk may hang. The writers share one temporary file, so
-    /// they take turns, and each writes the configuration that is current then.
+    /// they take turns, and each writes the configuration that is current then. One that waits for its turn
+    /// has no thread yet: name lookups need the same pool.
     pub fn save_cache(&self) {
-        static TURN: Mutex<()> = Mutex::new(());
+        static TURN: Mutex<()> = Mutex::const_new(());
         let (file, layers) = (self.cache_file(), self.layers());
-        tokio::task::spawn_blocking(move || {
-            let _turn = TURN.lock();
-            let text = Value::Object(layers.borrow().dynamic.clone()).to_string();
-            if let Err(error) = write_cache(&file, &text) {
-                tracing::warn!("could not write {}: {error}", file.display());
-            }
+        tokio::spawn(async move {
+            let turn = TURN.lock().await;
+            tokio::task::spawn_blocking(move || {
+                let _turn = turn;
+                let text = Value::Object(layers.borrow().dynamic.clone()).to_string();
+                if let Err(error) = write_cache(&file, &text) {
+                    tracing::warn!("could not write {}: {error}", file.display());
+                }
+            });
         });
     }
 }

@@ -253,8 +253,8 @@ impl Executor {
         }
     }
 
-    /// Waits for `work` for at most [`COMMAND_TIMEOUT`]. After that it continues in the background, and a later HA
-    /// cycle sees the result.
+    /// Waits for `work` for at most [`COMMAND_TIMEOUT`], or less with a short lease. After that it continues in the
+    /// background, and a later HA cycle sees the result.
     ///
     /// On an overloaded primary, setting `synchronous_standby_names` can take so long that a waiting HA cycle would
     /// miss the lease renewal, and a healthy primary would be stopped.
@@ -262,8 +262,9 @@ impl Executor {
     /// Do not use this for work that conflicts with a job: a standby that is configured to follow an upstream while it
     /// is being promoted would come up as a standby after its next restart.
     fn spawn_with_timeout(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let timeout = COMMAND_TIMEOUT.min(self.loop_wait / 2);
         self.spawn(async move {
-            let ended = tokio::time::timeout(COMMAND_TIMEOUT, tokio::spawn(work)).await;
+            let ended = tokio::time::timeout(timeout, tokio::spawn(work)).await;
             if let Ok(Err(error)) = ended
                 && error.is_panic()
             {

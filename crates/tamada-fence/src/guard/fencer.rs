@@ -169,6 +169,7 @@ impl Fencer {
         }
         if stopped > 0 {
             self.record_fenced(command);
+            self.remove_due_addresses();
             self.log_fenced();
         }
         FenceResult::Done
@@ -186,22 +187,22 @@ impl Fencer {
     /// Each address gets one attempt. If that fails, the address is left to its lifetime.
     fn remove_due_addresses(&self) {
         let now = clock::now().mono;
-        for slot in self.shm.addresses().filter(|slot| now >= slot.deadline) {
-            let (ip, interface) = (slot.address.ip, slot.address.interface_name());
-            match slot.address.remove() {
-                Ok(true) => {
-                    log(format_args!("removed virtual IP {ip} from {interface}: its lease was not renewed in time"))
-                }
-                Ok(false) => {}
-                // Printing the error's text would allocate.
-                Err(error) => {
-                    log(format_args!(
-                        "could not remove virtual IP {ip} from {interface}: errno {}",
-                        error.raw_os_error()
-                    ));
-                }
+        let Some(slot) = self.shm.addresses().find(|slot| now >= slot.deadline) else { return };
+        let address = slot.address;
+        let result = address.remove();
+        self.shm.free_address(slot);
+        // The others are removed before anything is logged, because the log may be a file on a hung disk.
+        self.remove_due_addresses();
+        let (ip, interface) = (address.ip, address.interface_name());
+        match result {
+            Ok(true) => {
+                log(format_args!("removed virtual IP {ip} from {interface}: its lease was not renewed in time"))
             }
-            self.shm.free_address(slot);
+            Ok(false) => {}
+            // Printing the error's text would allocate.
+            Err(error) => {
+                log(format_args!("could not remove virtual IP {ip} from {interface}: errno {}", error.raw_os_error()));
+            }
         }
     }
 
