@@ -41,6 +41,17 @@ tests:
           - {labels: '{alertname="TamadaNoPrimary"}', value: 1}
           - {labels: '{alertname="TamadaPostgresDown"}', value: 1}
 
+  - name: A disk hangs
+    interval: 1m
+    input_series:
+      - {series: 'tamada_stalled_seconds{scope="main",name="a"}', values: 0x10 20+60x30}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m, exp_samples: []}
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="TamadaMemberStalled"}', value: 1}
+
   - name: A replica is promoted by hand
     interval: 1m
     input_series:

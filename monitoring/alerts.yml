@@ -61,6 +61,13 @@ groups:
           summary: "The HA cycle of {{ $labels.name }} is overdue by more than ttl"
           description: "Check the host's disks and load, and restart the agent if it does not recover."
 
+      - alert: TamadaMemberStalled
+        expr: tamada_stalled_seconds > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A disk or PostgreSQL on {{ $labels.name }} makes no progress"
+          description: "Run: tamadactl why {{ $labels.scope }} {{ $labels.name }}"
+
       - alert: TamadaFailover
         expr: sum by (scope) (increase(tamada_failovers_total[15m])) > 0
         labels: {severity: warning}

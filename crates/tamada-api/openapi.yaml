@@ -637,7 +637,7 @@ components:
       description: The fields from postmaster_start_time to quorum_standby are absent while PostgreSQL does not respond.
       required: [state, role, dcs_last_seen, patroni]
       properties:
-        state: {type: string, examples: [running, starting, stopped, unknown]}
+        state: {type: string, examples: [running, starting, stopped, stalled, unknown]}
         role: {enum: [primary, replica, standby_leader, promoted, demoted, uninitialized]}
         postmaster_start_time: {$ref: "#/components/schemas/Time"}
         server_version: {type: integer}
@@ -667,6 +667,7 @@ components:
           type: array
           items: {type: string}
           description: Tamada. The logical slots that a consumer could use after this standby's promotion.
+        stalled: {type: string, description: Tamada. What makes no progress on this member.}
         stuck: {type: string, description: Tamada. Why this standby cannot catch up.}
         replication:
           type: array

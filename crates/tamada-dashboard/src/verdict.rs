@@ -72,6 +72,10 @@ pub fn of(overview: &Overview<'_>) -> Verdict {
     }
     match overview.members.iter().find(|member| member.is_leader) {
         Some(leader) if !leader.responds => silent_leader(leader, overview),
+        Some(leader) if leader.has(Code::Stalled) => {
+            let headline = format!("The leader {} is stalled", leader.name());
+            Verdict::new(Level::Critical, headline).explained_by(leader, overview)
+        }
         Some(leader) if leader.is_primary || overview.mode.standby_cluster && leader.has(Code::Leading) => {
             with_leader(leader, overview)
         }
@@ -171,7 +175,10 @@ fn with_leader(leader: &MemberView, overview: &Overview<'_>) -> Verdict {
     if let Some(busy) = overview.members.iter().find(|member| is(member, Severity::Info)) {
         return state(Level::Info, &format!("{} is busy", busy.name())).explained_by(busy, overview);
     }
-    finding("warning", Level::Warning).unwrap_or_else(|| {
+    if overview.facts.checkup.as_ref().is_none_or(|checkup| checkup.is_outdated) {
+        return state(Level::Info, "the checks are running");
+    }
+    finding("warning", Level::Warning).or_else(|| finding("unknown", Level::Info)).unwrap_or_else(|| {
         let failover = results.clone().find(|result| result["check"] == "failover" && result["status"] == "ok");
         let cause = failover.and_then(|result| result["message"].as_str()).map(str::to_owned);
         let replicas = match overview.members.len() - 1 {
@@ -235,8 +242,12 @@ mod tests {
     fn the_worst_state_makes_the_headline() {
         use Level::{Critical, Info, Ok, Warning};
         for (cluster, level, headline) in [
-            ("lock=a a:leading* b:following c:following", Ok, "a is the primary; 2 replicas follow"),
-            ("lock=a a:leading* b:following old-doctor=critical", Ok, "a is the primary; its replica follows"),
+            ("lock=a a:leading* b:following c:following doctor=ok", Ok, "a is the primary; 2 replicas follow"),
+            ("lock=a a:leading* b:following doctor=ok", Ok, "a is the primary; its replica follows"),
+            ("lock=a a:leading* b:following", Info, "a is the primary; the checks are running"),
+            ("lock=a a:leading* b:following old-doctor=critical", Info, "a is the primary; the checks are running"),
+            ("lock=a a:stalled* b:following doctor=ok", Critical, "The leader a is stalled"),
+            ("lock=a a:leading* b:stalled doctor=ok", Warning, "a is the primary; b needs attention"),
             ("lock=a a:leading* b:cloning doctor=warning", Info, "a is the primary; b is busy"),
             ("lock=a a:leading* doctor=warning", Warning, "a is the primary; doctor reports disk-space-low"),
             ("lock=a a:leading* b:cloning c:member-absent", Warning, "a is the primary; c needs attention"),

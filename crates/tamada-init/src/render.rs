@@ -135,6 +135,7 @@ bootstrap:
     ttl: {TTL}
     loop_wait: {LOOP_WAIT}
     retry_timeout: {RETRY_TIMEOUT}
+    primary_stall_timeout: 10
     postgresql:
       use_pg_rewind: true
       parameters: {{password_encryption: scram-sha-256}}

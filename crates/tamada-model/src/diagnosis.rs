@@ -149,6 +149,7 @@ codes! {
     // PostgreSQL, and replication.
     StartFailed "start-failed" Warning,
     StartTimedOut "start-timed-out" Warning,
+    Stalled "stalled" Warning,
     PostgresUnresponsive "postgres-unresponsive" Warning,
     JobFailed "job-failed" Warning,
     NotStreaming "not-streaming" Warning,

@@ -40,6 +40,8 @@ pub struct Member {
     pub fingerprint: Option<TimelineFingerprint>,
     /// Why the standby can never catch up by itself. Patroni ignores this field.
     pub stuck: Option<String>,
+    /// What makes no progress on a stalled member. Patroni ignores this field.
+    pub stalled: Option<String>,
     /// The member knows the `pitr` key, and has a `backup` section.
     pub supports_pitr: bool,
     /// The point-in-time recovery for which the member has stopped PostgreSQL.

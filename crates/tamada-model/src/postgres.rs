@@ -16,6 +16,8 @@ pub struct PostgresFacts {
     pub data: DataDir,
     pub process: Process,
     pub probe: Probe,
+    /// The checks of the disks and the server that are taking long.
+    pub overdue: Vec<crate::Overdue>,
     /// The state that the last job or command left. `crashed` never appears here; the core infers it.
     pub state: State,
     /// The role that the agent last gave this instance, or found it in.
@@ -241,7 +243,7 @@ impl ControlState {
     }
 }
 
-/// The postmaster.
+/// The postmaster. One that was killed with all its children is absent, even while it waits for a hung disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Process {
     Absent,
@@ -596,6 +598,8 @@ pub struct PeerStatus {
     pub fingerprint: Option<TimelineFingerprint>,
     pub tags: crate::Tags,
     pub watchdog_failed: bool,
+    /// It is a standby whose disk or server makes no progress.
+    pub stalled: bool,
     /// It leads in failsafe mode, or has acknowledged a primary that does.
     pub failsafe_active: bool,
     /// Its previous agent process may have acknowledged such a primary.
@@ -614,7 +618,11 @@ impl PeerStatus {
     /// Why the peer cannot be promoted, whatever WAL it has. `leaderless` is as for
     /// [`crate::Tags::promotion_obstacle`].
     pub fn promotion_obstacle(&self, leaderless: bool) -> Option<crate::Obstacle> {
-        self.tags.promotion_obstacle(leaderless).or(self.watchdog_failed.then_some(crate::Obstacle::WatchdogFailed))
+        let stalled = self.stalled.then_some(crate::Obstacle::Stalled);
+        self.tags
+            .promotion_obstacle(leaderless)
+            .or(stalled)
+            .or(self.watchdog_failed.then_some(crate::Obstacle::WatchdogFailed))
     }
 
     /// Those of the `required` logical slots that the peer's promotion is known to lose.

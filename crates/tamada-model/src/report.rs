@@ -13,6 +13,8 @@ pub struct Report {
     pub scope: String,
     /// The state to show: the probed one, a job's own, or an inferred `crashed`.
     pub state: State,
+    /// What makes no progress, if the member is stalled.
+    pub stall: Option<crate::Overdue>,
     /// The role to show when PostgreSQL cannot be queried.
     pub role: Role,
     pub postgres: Option<Arc<PostgresFacts>>,

@@ -37,6 +37,8 @@ pub struct Settings {
     pub primary_start_timeout: Duration,
     /// Zero: none.
     pub primary_stop_timeout: Duration,
+    /// Zero: a stalled leader keeps the lock.
+    pub primary_stall_timeout: Duration,
     pub primary_race_backoff: Duration,
     pub check_timeline: bool,
     /// Zero: unlimited.
@@ -89,6 +91,7 @@ impl Default for Settings {
             maximum_lag_on_syncnode: -1,
             primary_start_timeout: Duration::from_secs(300),
             primary_stop_timeout: Duration::ZERO,
+            primary_stall_timeout: Duration::from_secs(30),
             primary_race_backoff: Duration::ZERO,
             check_timeline: false,
             max_timelines_history: 0,

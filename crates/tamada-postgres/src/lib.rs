@@ -6,6 +6,7 @@
 //! | Topic | Files |
 //! |---|---|
 //! | what a probe reports | `probe.rs`, `inspect/` |
+//! | how a hung disk or server is noticed | `stall/` |
 //! | how a server is started, stopped, cloned and rewound | `job/` |
 //! | what is written to `postgresql.conf` | `configure/` |
 //! | how an interrupted clone or rewind is detected | `markers.rs` |
@@ -38,6 +39,7 @@ mod session_settings;
 mod setup;
 mod shell_words;
 mod slots;
+mod stall;
 mod storage;
 mod supervisor;
 mod synchronous;

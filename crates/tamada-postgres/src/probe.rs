@@ -1,6 +1,6 @@
 //! Probes the data directory, the postmaster and the running server within a timeout.
 //!
-//! A timeout is a result too: a hung volume is reported as unreadable, and a hung server as not responding.
+//! A timeout is a result too: a hung server is reported as not responding, and a hung volume as an overdue read.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,6 +27,9 @@ const TIMED_OUT: &str = "timed out";
 /// How long a monitoring query waits for another one to release the kept connection.
 const TURN_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// What a scan finds in a data directory that is not empty.
+pub(crate) type Scan = (Contents, Option<BootstrapMethod>);
+
 /// The input of a probe.
 #[derive(Clone, Copy, Debug)]
 pub struct ProbeOptions {
@@ -39,44 +42,37 @@ pub struct ProbeOptions {
 impl Postgres {
     /// The current facts, as far as they can be collected in time.
     pub async fn probe(&self, options: ProbeOptions) -> PostgresFacts {
-        let deadline = Deadline::after(options.timeout);
-        let (config, markers) = (self.config(), self.0.markers.clone());
+        let timeout = self.probe_timeout(options.timeout);
+        let deadline = Deadline::after(timeout);
         // The disk gets at most half of the time, so that a hung volume leaves some for the server.
-        let watched = self.shared().schedule.watched();
-        let read = move || {
-            let files = data_dir::scan(&config.data_dir, &markers);
-            let tablespaces = crate::storage::locations::linked(&config.data_dir);
-            ((files, bootstrap_record::method(&config), tablespaces), converge::fingerprint(&watched))
-        };
-        let read = self.0.disk.probes.run(options.timeout / 2, read).await;
-        let fingerprint = read.as_ref().ok().map(|(_, fingerprint)| *fingerprint);
-        let files = read.map(|(files, _)| files);
-        let (data, process, status) = match files {
-            Ok((Files::Present(contents), method, tablespaces)) => {
-                self.record_tablespaces(tablespaces);
-                self.probe_existing_data(*contents, method, deadline).await
-            }
-            Ok((Files::Empty, ..)) => {
+        let (scan, fingerprint) = self.scan(timeout / 2).await;
+        // After a scan that did not end, no other read is waited for.
+        let disk_deadline = if fingerprint.is_some() { deadline } else { Deadline::after(Duration::ZERO) };
+        let (data, process, status) = match scan {
+            Ok(Some((contents, method))) => self.probe_existing_data(contents, method, disk_deadline).await,
+            Ok(None) => {
                 self.forget_data();
                 (DataDir::Empty, self.known_process(), Status::Unknown)
             }
-            Ok((Files::Unreadable(why), ..)) => (DataDir::Unreadable(why), self.known_process(), Status::Unknown),
-            Err(error) => (DataDir::Unreadable(error.to_string()), self.known_process(), Status::Unknown),
+            Err(why) => (DataDir::Unreadable(why), self.known_process(), Status::Unknown),
         };
         let answers = self.query_server(status, options.leader_timeline, deadline).await;
         self.update_start_state(&answers).await;
         if let (Some(fingerprint), DataDir::DataDirInfo(_)) = (fingerprint, &data) {
             self.converge_if_needed(fingerprint);
         }
-        let data = self.with_fingerprint(data, &answers, deadline).await;
+        let data = self.with_fingerprint(data, &answers, disk_deadline).await;
         let can_rewind = self.can_rewind(deadline).await;
         let former_name = self.former_name();
+        let overdue = self.0.stall.overdue(answers.live().filter(|live| live.is_primary()).map(Live::wal_position));
+        self.start_stall_checks();
         let shared = self.shared();
         PostgresFacts {
             observed_at: mono(),
             data,
             process,
             probe: answers,
+            overdue,
             state: shared.state,
             role: shared.role,
             pending_restart: shared.pending_restart.clone(),
@@ -86,6 +82,44 @@ impl Postgres {
             discarded: shared.discarded,
             copied_slots: shared.slot_copies.proofs.found().cloned(),
             former_name,
+        }
+    }
+
+    /// A server that has made no progress for a while gets a quarter of the time. Otherwise each HA cycle would take
+    /// the whole timeout, and leave too little of a short lease to renew it and to ask the other members.
+    fn probe_timeout(&self, timeout: Duration) -> Duration {
+        let is_stalled = self.0.stall.overdue(None).iter().any(|check| check.waited >= timeout * 2);
+        if is_stalled && self.postmaster().is_some() { timeout / 4 } else { timeout }
+    }
+
+    /// The data directory (`None` if it is empty), and the fingerprint of the configuration files if the disk answered
+    /// in time.
+    ///
+    /// While a server runs, a scan that is only slow is replaced by the last one. An unreadable data directory stops a
+    /// primary at once, which a busy disk must not cause.
+    async fn scan(&self, timeout: Duration) -> (Result<Option<Scan>, String>, Option<u64>) {
+        let (config, markers) = (self.config(), self.0.markers.clone());
+        let watched = self.shared().schedule.watched();
+        let read = self.0.stall.timed_scan(&self.data_dir(), move || {
+            let files = data_dir::scan(&config.data_dir, &markers);
+            let tablespaces = crate::storage::locations::linked(&config.data_dir);
+            (files, bootstrap_record::method(&config), tablespaces, converge::fingerprint(&watched))
+        });
+        match self.0.disk.probes.run(timeout, read).await {
+            Ok((Files::Present(contents), method, tablespaces, fingerprint)) => {
+                self.record_tablespaces(tablespaces);
+                let pid = contents.pid_file.as_ref().map(|file| file.pid);
+                let scan = (*contents, method);
+                self.shared().last_scan = pid.map(|pid| (pid, scan.clone()));
+                (Ok(Some(scan)), Some(fingerprint))
+            }
+            Ok((Files::Empty, .., fingerprint)) => (Ok(None), Some(fingerprint)),
+            Ok((Files::Unreadable(why), .., fingerprint)) => (Err(why), Some(fingerprint)),
+            Err(error) => {
+                let running = self.postmaster().map(|postmaster| postmaster.pid);
+                let last = self.shared().last_scan.clone().filter(|(pid, _)| Some(*pid) == running);
+                (last.map(|(_, scan)| Some(scan)).ok_or(error.to_string()), None)
+            }
         }
     }
 

@@ -9,6 +9,8 @@ use rustix::process::Signal;
 use crate::client::Client;
 use crate::process::pid_file::{self, PidFile};
 use crate::process::postmaster::{Postmaster, is_postmaster};
+use crate::process::{child, table};
+use crate::stall::{self, Killed};
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
 
@@ -16,6 +18,8 @@ use crate::{PgError, Postgres};
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// After SIGQUIT a postmaster ends its backends within milliseconds. No lease leaves more time than this for fencing.
 const QUIT_TIMEOUT: Duration = Duration::from_millis(100);
+/// A killed process that is left after this time waits for a disk.
+const KILL_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl Postgres {
     /// The running postmaster: the known one, or else the one that the pid file names.
@@ -37,9 +41,24 @@ impl Postgres {
         let found = file
             .filter(|file| !file.single_user && is_postmaster(file, &data_dir, self.tools().file_name(Tool::Postgres)))
             .and_then(|file| Postmaster::watch(file.pid, file.started, file.port))
+            .filter(|postmaster| !self.is_fenced(postmaster.pid))
             .map(Arc::new);
         self.set_postmaster(found.clone());
         found
+    }
+
+    /// Whether this postmaster and all its children have been killed, by whatever process, and only wait for a disk.
+    fn is_fenced(&self, pid: i32) -> bool {
+        if !stall::is_killed(pid) {
+            return false;
+        }
+        let mut family = table::descendants(pid);
+        family.retain(|child| table::stat(*child).is_some_and(|stat| !stat.zombie));
+        let is_fenced = family.iter().all(|child| stall::is_killed(*child));
+        if is_fenced {
+            self.0.stall.record_killed(Killed::of(family.into_iter().chain([pid])));
+        }
+        is_fenced
     }
 
     /// Adds the port, which a newly launched postmaster writes to its pid file a moment later.
@@ -70,6 +89,26 @@ impl Postgres {
                 server.kill(&postmaster).await;
             }
         });
+    }
+
+    /// Kills the postmaster and its descendants. It is suspended first, so that it cannot fork meanwhile.
+    ///
+    /// A process in uninterruptible sleep exits only when its disk returns, but it never runs its own code again, and so
+    /// cannot acknowledge a commit. The server therefore counts as gone, and probes report such processes until they exit.
+    pub(crate) async fn kill(&self, postmaster: &Postmaster) {
+        tracing::warn!("Sending SIGKILL to Postmaster and its children");
+        // A process that is gone needs no signal.
+        let _ = postmaster.signal(Signal::STOP);
+        let family = table::descendants(postmaster.pid);
+        child::kill_all(&family);
+        if let Err(error) = postmaster.signal(Signal::KILL) {
+            tracing::error!("cannot send SIGKILL to postmaster {}: {error}", postmaster.pid);
+            return postmaster.exited().await;
+        }
+        self.0.stall.record_killed(Killed::of(family.into_iter().chain([postmaster.pid])));
+        if !postmaster.exited_within(KILL_TIMEOUT).await {
+            postmaster.mark_killed();
+        }
     }
 
     /// Takes the kept connection out, if it belongs to the running server.

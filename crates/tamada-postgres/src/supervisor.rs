@@ -44,6 +44,7 @@ pub(crate) struct Inner {
     pub program_version: PgVersion,
     pub markers: Markers,
     pub disk: Disk,
+    pub stall: crate::stall::Checks,
     pub callbacks: Callbacks,
     pub validator: Validator,
     /// The running postmaster, if one is known.
@@ -133,6 +134,9 @@ pub(crate) struct SharedState {
     /// From `pg_control`; cleared when the data is removed or replaced. If stale, a wrong system identifier is
     /// published.
     pub system_id: Option<SystemId>,
+    /// The last scan of the data directory, with the pid of the postmaster that ran then. It stands in for a scan that
+    /// is slow.
+    pub last_scan: Option<(i32, crate::probe::Scan)>,
     /// The last output of pg_controldata; refreshed by every probe while no postmaster runs.
     pub control: Option<Control>,
     /// From `IDENTIFY_SYSTEM`; cleared when the postmaster changes. `standby_timeline` explains the risk of a stale
@@ -245,6 +249,7 @@ impl Postgres {
             current_run: CurrentRun::default(),
             pending_callback: None,
             system_id: None,
+            last_scan: None,
             control: None,
             timeline: None,
             fingerprint: None,
@@ -276,6 +281,7 @@ impl Postgres {
             program_version,
             markers: Markers::new(&config.data_dir, &config.pgpass),
             disk: Disk::default(),
+            stall: Default::default(),
             callbacks: Callbacks::default(),
             validator: Validator::default(),
             postmaster: watch::Sender::new(None),

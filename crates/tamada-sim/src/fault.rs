@@ -74,6 +74,8 @@ pub enum Fault {
     CrashBackend(Host),
     FreezePostgres(Host),
     HangPostgres(Host),
+    /// The server counts as stalled, and still acknowledges commits.
+    StopCheckpointer(Host),
     SlowHost(Host, u32),
     FullDisk(Host),
     StartsFail(Host),
@@ -158,6 +160,7 @@ impl Fault {
             | Fault::CrashBackend(host)
             | Fault::FreezePostgres(host)
             | Fault::HangPostgres(host)
+            | Fault::StopCheckpointer(host)
             | Fault::LoseData(host)
             | Fault::Suspend(host)
             | Fault::PowerOff(host)
@@ -225,6 +228,7 @@ impl Fault {
             | Fault::CrashBackend(host)
             | Fault::FreezePostgres(host)
             | Fault::HangPostgres(host)
+            | Fault::StopCheckpointer(host)
             | Fault::LoseData(host)
             | Fault::Operator(Operation::PgCtlPromote(host) | Operation::PgCtlStop(host)) => Some(*host),
             Fault::Suspend(_)

@@ -7,6 +7,7 @@ mod takeovers;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tamada_api::metrics::{Histogram, Kind, Page};
 use tamada_clock as clock;
@@ -138,7 +139,9 @@ impl AgentMetrics {
 fn write_report(page: &mut Page, report: &Report, now: Mono) {
     let lease = report.lease_until.map(|until| now.until(until)).unwrap_or_default();
     let overdue = now.since(report.next_cycle);
+    let stalled = report.stall.as_ref().map(|stall| stall.waited.max(Duration::from_millis(1))).unwrap_or_default();
     for (name, help, time) in [
+        ("tamada_stalled_seconds", "How long a stalled member has made no progress, 0 on any other.", stalled),
         ("tamada_lease_remaining_seconds", "Time left on this member's leader lease, 0 without one.", lease),
         ("tamada_ttl_seconds", "The ttl in force.", report.ttl),
         ("tamada_ha_cycle_overdue_seconds", "How long the result of the next HA cycle is overdue.", overdue),

@@ -1,7 +1,8 @@
 //! Health checks: which check a path selects, and whether it passes.
 //!
 //! Load balancers route writes by these status codes, so each check is evaluated at request time. `/primary` is 200
-//! only while this member's lease is valid and PostgreSQL runs as a primary, whatever the last HA cycle found.
+//! only while this member's lease is valid and PostgreSQL runs as a primary, whatever the last HA cycle found. A
+//! stalled member fails every check but `/leader`, which is about the lock alone.
 
 use std::time::Duration;
 
@@ -15,8 +16,9 @@ use super::query::Query;
 pub(super) fn is_healthy(path: &str, query: &Query, view: &StatusView) -> bool {
     let check = Check { query, view };
     match Endpoint::of_path(path) {
-        Endpoint::StandbyLeader => check.standby_leader(),
         Endpoint::Leader => check.leader(),
+        _ if view.is_stalled() => false,
+        Endpoint::StandbyLeader => check.standby_leader(),
         Endpoint::Primary => check.primary(),
         Endpoint::Replica => check.replica() && check.tags_match(),
         Endpoint::ReadOnly => (check.writable() || check.replica()) && check.tags_match(),
@@ -235,6 +237,17 @@ mod tests {
         let (path, query) = path.split_once('?').map_or((path, None), |(path, query)| (path, Some(query)));
         let healthy = |report: &Report| is_healthy(path, &Query::parse(query), &StatusView::new(report, at));
         reports.iter().map(|report| if healthy(report) { '+' } else { '-' }).collect()
+    }
+
+    #[test]
+    fn a_stalled_member_passes_only_the_check_of_the_lock() {
+        let awaited = tamada_model::Awaited::Connection;
+        let stall = Some(tamada_model::Overdue { awaited, waited: Duration::from_secs(20) });
+        let reports = [fixture::leader(), fixture::standby()].map(|report| Report { stall: stall.clone(), ..report });
+        for path in ["/", "/primary", "/read-write", "/replica", "/read-only", "/health", "/async", "/read-only-sync"] {
+            assert_eq!(codes(path, &reports, fixture::now()), "--", "{path}");
+        }
+        assert_eq!(codes("/leader", &reports, fixture::now()), "+-");
     }
 
     fn change_facts(report: &mut Report, change: impl FnOnce(&mut PostgresFacts)) {

@@ -14,9 +14,9 @@ pub(super) fn is_alive(report: &Report, now: Mono) -> bool {
     report.pause || now < report.next_cycle + grace
 }
 
-/// Whether this member holds the leader lock, or streams within the lag limit.
+/// Whether this member holds the leader lock, or streams within the lag limit, and is not stalled.
 pub(super) fn is_ready(query: &Query, view: &StatusView) -> bool {
-    view.is_locked() || is_streaming(view) && is_within_lag(query, view)
+    !view.is_stalled() && (view.is_locked() || is_streaming(view) && is_within_lag(query, view))
 }
 
 fn is_streaming(view: &StatusView) -> bool {

@@ -37,6 +37,7 @@ pub fn settings(dynamic: &Document, effective: &Document, timing: Timing, warnin
             "master_stop_timeout",
             default.primary_stop_timeout,
         ),
+        primary_stall_timeout: seconds(dynamic, "primary_stall_timeout", default.primary_stall_timeout.max(timing.ttl)),
         primary_race_backoff: seconds(dynamic, "primary_race_backoff", default.primary_race_backoff),
         check_timeline: flag(dynamic, "check_timeline"),
         max_timelines_history: integer(dynamic, "max_timelines_history", None)

@@ -66,6 +66,12 @@ pub(super) const ROWS: &[Row] = &[
     .default("0"),
     dynamic("master_stop_timeout", TIMEOUT, "Old name of `primary_stop_timeout`."),
     dynamic(
+        "primary_stall_timeout",
+        TIMEOUT,
+        "Time without progress of a disk or of PostgreSQL after which the leader hands over, if a replica can be \
+         promoted. The default is 30 or `ttl`, whichever is longer; 0: a stall is only reported.",
+    ),
+    dynamic(
         "primary_race_backoff",
         Kind::Integer(Range::ANY),
         "Seconds that replicas delay the leader race while they still receive WAL, so that a primary that lost only \

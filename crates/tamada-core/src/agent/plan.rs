@@ -64,6 +64,7 @@ pub fn plan(decision: &Decision, view: &View<'_>) -> Plan {
     };
     match &decision.verdict {
         Verdict::Demote(mode) => demote(&mut plan, *mode),
+        Verdict::FenceAndDemote => demote(&mut plan, DemotionMode::Immediate),
         // This verdict is repeated in every cycle until the job has ended.
         Verdict::CancelAndDemote(mode) if current_demotion(view) == Some(*mode) => {}
         Verdict::CancelAndDemote(mode) => demote(&mut plan, *mode),
@@ -115,6 +116,7 @@ fn then(decision: &Decision) -> Then {
         | Verdict::Repoint { .. }
         | Verdict::Promote(_)
         | Verdict::Demote(_)
+        | Verdict::FenceAndDemote
         | Verdict::BeginBootstrap
         | Verdict::AbandonBootstrap
         | Verdict::Run(_)
@@ -171,6 +173,7 @@ fn actions(verdict: &Verdict, view: &View<'_>) -> Vec<Action> {
             vec![Action::Start(Job::Promote { wait })]
         }
         Verdict::Demote(mode) => vec![Action::Start(Job::Stop(stop(*mode, view)))],
+        Verdict::FenceAndDemote => vec![Action::Fence, Action::Start(Job::Stop(stop(DemotionMode::Immediate, view)))],
         Verdict::Release(last) => vec![Action::Dcs(DcsWrite::Release { last: *last })],
         Verdict::BeginBootstrap => vec![Action::Dcs(DcsWrite::BeginBootstrap), Action::Start(bootstrap(view))],
         Verdict::FinishBootstrap(id) => finish_bootstrap(view, *id),

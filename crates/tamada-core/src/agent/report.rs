@@ -9,7 +9,7 @@ use tamada_model::{
     TimelineFingerprint, Wall,
 };
 
-use crate::rules::failsafe;
+use crate::rules::{failsafe, stall};
 use crate::types::fencing::{GuardState, WatchdogState};
 use crate::types::lease::Grantor;
 use crate::types::state::{AgentState, Bootstrap, CaughtUp, CheckpointAfterPromote};
@@ -44,6 +44,7 @@ pub fn report(inputs: &ReportInputs<'_>) -> Report {
         name: inputs.setup.me.name.clone(),
         scope: inputs.setup.me.scope.clone(),
         state: shown_state(inputs.state, inputs.seen, &inputs.job, settings.pause),
+        stall: inputs.seen.and_then(|seen| stall::of(&seen.postgres, settings)).cloned(),
         role: inputs.seen.map_or(Role::Uninitialized, |seen| seen.postgres.role),
         postgres: inputs.seen.map(|seen| seen.postgres.clone()),
         cluster: inputs.last_read.map(|reading| reading.cluster.clone()),
@@ -195,6 +196,11 @@ pub fn member(setup: &Setup, state: &AgentState, seen: &Observation, job: &JobVi
         stopped_for_pitr: state.pitr.stopped_for.filter(|_| !facts.process.is_running()),
         ..setup.member_record()
     };
+    if let Some(stall) = stall::of(facts, &setup.settings) {
+        // Every member, Patroni included, picks synchronous standbys and upstreams only among those that are `running`.
+        record.state = if record.is_running() { Some(tamada_model::STALLED_STATE.to_owned()) } else { record.state };
+        record.stalled = Some(stall.awaited.to_string());
+    }
     if publishes_wal(state, job) {
         add_wal(&mut record, seen);
     }

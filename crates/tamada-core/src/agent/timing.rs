@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tamada_model::{CloneSource, Job, Mono, Now, PitrPhase, Wall};
 
+use crate::rules::stall;
 use crate::rules::synchronous::PREPARE_TIMEOUT;
 use crate::types::decision::Reason;
 use crate::types::pitr::PitrStatus;
@@ -112,7 +113,9 @@ impl Agent {
             Some(_) if self.state.divergence.rewind.is_pending() => Duration::from_secs(1),
             Some(_) => loop_wait,
         };
-        interval.min(loop_wait)
+        let overdue =
+            self.observed.as_ref().and_then(|seen| stall::cycle_interval(&seen.postgres, &self.setup.settings));
+        interval.min(overdue.unwrap_or(loop_wait)).min(loop_wait)
     }
 
     fn is_promoting_after_pitr(&self) -> bool {

@@ -42,6 +42,8 @@ fn durations(tokens: &mut Tokens<'_>, settings: &mut Settings) -> bool {
         &mut settings.primary_start_timeout
     } else if tokens.eat("primary_stop_timeout") {
         &mut settings.primary_stop_timeout
+    } else if tokens.eat("primary_stall_timeout") {
+        &mut settings.primary_stall_timeout
     } else if tokens.eat("primary_race_backoff") {
         &mut settings.primary_race_backoff
     } else if tokens.eat("member_slots_ttl") {

@@ -52,6 +52,7 @@ struct LocalPostgres {
     started: Wall,
     state: Option<State>,
     copied_slots: Option<CopiedSlots>,
+    overdue: Vec<tamada_model::Overdue>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -108,6 +109,7 @@ pub fn local_postgres(tokens: &mut Tokens<'_>, me: &mut Me) -> PostgresFacts {
         started: started(),
         state: None,
         copied_slots: None,
+        overdue: Vec::new(),
     };
     while !tokens.is_empty() {
         if !(ours.process(tokens)
@@ -120,6 +122,20 @@ pub fn local_postgres(tokens: &mut Tokens<'_>, me: &mut Me) -> PostgresFacts {
         }
     }
     ours.facts()
+}
+
+/// `flush for 30 s`
+fn overdue(tokens: &mut Tokens<'_>) -> tamada_model::Overdue {
+    use tamada_model::Awaited;
+    let awaited = match tokens.word() {
+        "flush" => Awaited::Flush("/data/pg_wal".into()),
+        "connection" => Awaited::Connection,
+        "checkpointer" => Awaited::Resumption { process: "checkpointer", pid: 4712 },
+        "exit" => Awaited::Exit { pid: 4711 },
+        other => panic!("nothing awaits {other}"),
+    };
+    tokens.eat("for");
+    tamada_model::Overdue { awaited, waited: tokens.seconds() }
 }
 
 fn tags(tokens: &mut Tokens<'_>, me: &mut Me) -> bool {
@@ -259,6 +275,8 @@ impl LocalPostgres {
     fn misc(&mut self, tokens: &mut Tokens<'_>) -> bool {
         if tokens.eat("role") {
             self.role = Some(tokens.role());
+        } else if tokens.eat("awaits") {
+            self.overdue.push(overdue(tokens));
         } else if tokens.eat("led as") {
             self.former_name = Some(tokens.member());
         } else if tokens.eat("just adopted") {
@@ -298,6 +316,7 @@ impl LocalPostgres {
             observed_at: Mono::default(),
             process,
             probe: self.answers(),
+            overdue: self.overdue.clone(),
             state: self.state.unwrap_or(state),
             role,
             pending_restart: self.pending_restart.then(|| ("max_connections".into(), changed)).into_iter().collect(),
@@ -422,6 +441,8 @@ pub fn peer(name: &MemberName, tokens: &mut Tokens<'_>) -> Peer {
             record.stopped_for_pitr = Some(tokens.number());
         } else if tokens.eat("stopped") {
             record.state = Some(State::Stopped.text().into());
+        } else if tokens.eat("stalled") {
+            status.stalled = true;
         } else if tokens.eat("watchdog failed") {
             status.watchdog_failed = true;
         } else if tokens.eat("failsafe active") {

@@ -45,6 +45,7 @@ fn verdict(verdict: &Verdict) -> String {
         | Verdict::Renew
         | Verdict::Acquire
         | Verdict::Demote(_)
+        | Verdict::FenceAndDemote
         | Verdict::Release(_)
         | Verdict::BeginBootstrap
         | Verdict::FinishBootstrap(_)

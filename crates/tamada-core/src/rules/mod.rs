@@ -13,6 +13,7 @@ pub mod requests;
 pub mod restart;
 pub mod schedule;
 pub mod slots;
+pub mod stall;
 pub mod switchover;
 pub mod synchronous;
 pub mod upstream;

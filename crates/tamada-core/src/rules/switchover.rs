@@ -452,6 +452,42 @@ pub fn find_successors(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuer
     if successors > 0 { Successors::Yes(Found { successors, notes }) } else { Successors::No(notes) }
 }
 
+/// Whether the leader race would elect another member once this stalled leader is fenced.
+///
+/// That asks less than a switchover. In synchronous mode the lag does not count, and a member that cannot be promoted
+/// still votes. Requiring more would leave the cluster without writes beside a member that could take them.
+pub fn successors_of_stalled(view: &View<'_>, cluster: &Cluster) -> Successors {
+    let others = race::members_to_ask(view, cluster, None);
+    let Some(answers) = &view.observed.gathered.peers else {
+        let queries = race::peer_queries(view, cluster, &others);
+        return if queries.is_empty() { Successors::No(Vec::new()) } else { Successors::Ask(Fact::Peers(queries)) };
+    };
+    let voters = sync_voters(view, cluster);
+    let mut rule = candidate_rule(view, cluster, None);
+    if voters.is_some() {
+        let listed_in = cluster.sync.as_ref().map(|sync| &sync.value);
+        rule = CandidateRule { listed_in, checks_restored: true, wal: RequiredWal::Any, ..rule };
+    }
+    let position = |name: &MemberName| match answers.get(name)? {
+        PeerResponse::Answered(status) => (status.in_recovery && !status.restored).then_some(status.position),
+        PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. } | PeerResponse::Starting => None,
+    };
+    let (mut successors, mut notes) = (0, Vec::new());
+    for (name, member) in cluster.members.iter().filter(|(name, _)| **name != view.me.name) {
+        let is_not_ahead =
+            |other: &&MemberName| *other != name && position(other).is_some_and(|at| Some(at) <= position(name));
+        let votes = others.keys().filter(is_not_ahead).count();
+        match rule.obstacle(name, member, answers.get(name)) {
+            Some(obstacle) => notes.push(Note::info(obstacle.log_line(name))),
+            None if voters.is_some_and(|voters| voters.check_votes(name, votes, false).is_some()) => {
+                notes.push(Note::info(format!("Member {name} would not get enough quorum votes")));
+            }
+            None => successors += 1,
+        }
+    }
+    if successors > 0 { Successors::Yes(Found { successors, notes }) } else { Successors::No(notes) }
+}
+
 /// Too few members are left to reach the quorum.
 fn quorum_missed(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuery<'_>, successors: usize) -> Option<Note> {
     let voters = sync_voters(view, cluster).filter(|voters| voters.is_quorum() && wanted.candidate.is_none())?;

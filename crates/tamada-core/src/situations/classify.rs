@@ -3,14 +3,19 @@
 
 use std::sync::Arc;
 
-use tamada_model::{Cluster, DataDir, DataDirInfo, Pitr, Probe, Versioned};
+use tamada_model::{Cluster, DataDir, DataDirInfo, Overdue, Pitr, Probe, Versioned};
 
-use crate::rules::bootstrap;
+use crate::rules::{bootstrap, stall};
 use crate::types::state::{Bootstrap, Demotion};
 use crate::types::view::{ActiveJob, DcsRead, JobView, View};
 
 #[derive(Clone, Debug)]
 pub enum Situation<'v> {
+    /// A check of a disk or of the server is overdue. One of the other situations holds too.
+    Stalled {
+        cluster: &'v Arc<Cluster>,
+        check: &'v Overdue,
+    },
     /// The agent is exiting, on a signal or because it refuses to join the cluster.
     ShuttingDown {
         cluster: Option<&'v Arc<Cluster>>,
@@ -84,7 +89,17 @@ pub enum Identity {
     Foreign { theirs: tamada_model::SystemId, ours: tamada_model::SystemId },
 }
 
+/// A bootstrap and a point-in-time recovery are tied to this member, so no other could take over from it.
 pub fn situation<'v>(view: &View<'v>) -> Situation<'v> {
+    let cluster =
+        view.cluster().filter(|cluster| view.state.bootstrap.stage.is_none() && cluster.active_pitr().is_none());
+    match cluster.zip(stall::longest_wait(view.postgres())) {
+        Some((cluster, check)) => Situation::Stalled { cluster, check },
+        None => regular_situation(view),
+    }
+}
+
+pub(super) fn regular_situation<'v>(view: &View<'v>) -> Situation<'v> {
     let busy = active_job(view);
     if view.state.exit.shutting_down || view.state.exit.join_aborted {
         return Situation::ShuttingDown { cluster: view.cluster(), busy };
@@ -139,7 +154,7 @@ pub(super) fn idle_situation<'v>(view: &View<'v>, cluster: &'v Arc<Cluster>) -> 
     }
 }
 
-fn active_job<'v>(view: &View<'v>) -> Option<ActiveJob<'v>> {
+pub(super) fn active_job<'v>(view: &View<'v>) -> Option<ActiveJob<'v>> {
     match &view.observed.job {
         JobView::Idle => None,
         JobView::Running { job, since, state, shut_down } => {

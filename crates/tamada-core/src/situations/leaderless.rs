@@ -176,7 +176,9 @@ enum RaceOutlook {
 fn race_outlook(reason: &Ineligible) -> RaceOutlook {
     match reason {
         Ineligible::BehindPublishedPosition { .. } => RaceOutlook::NamedButLagging,
-        Ineligible::CandidateIsAnother { .. } | Ineligible::NoFailover => RaceOutlook::WinnerMayBeBehind,
+        Ineligible::CandidateIsAnother { .. } | Ineligible::NoFailover | Ineligible::Stalled => {
+            RaceOutlook::WinnerMayBeBehind
+        }
         Ineligible::TimelineForkDiffers { .. }
         | Ineligible::TimelineFingerprintDiffers { .. }
         | Ineligible::TimelineNotFromCluster { .. }

@@ -12,6 +12,7 @@ mod leading;
 mod no_data;
 mod pitr;
 mod shutdown;
+mod stalled;
 mod standby_leader;
 mod starting;
 pub use demoting::SUCCESSOR_TIMEOUT;
@@ -29,6 +30,7 @@ pub fn decide(view: &View<'_>) -> Step {
 
 fn dispatch(view: &View<'_>, situation: Situation<'_>) -> Step {
     match situation {
+        Situation::Stalled { cluster, check } => stalled::decide(view, cluster, check),
         Situation::ShuttingDown { cluster, busy } => shutdown::decide(view, cluster, busy),
         Situation::DcsUnreachable { error: reason, busy } => dcs_unreachable::decide(view, reason, busy),
         Situation::Busy { cluster, active: work } => busy::decide(view, cluster, work),

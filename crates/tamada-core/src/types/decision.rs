@@ -142,6 +142,8 @@ pub enum Verdict {
     Promote(HeldLease),
     /// Stop PostgreSQL and give up leadership.
     Demote(DemotionMode),
+    /// Kill a stalled PostgreSQL without waiting for it, and give up leadership.
+    FenceAndDemote,
     /// Release the lock, and publish the final position if PostgreSQL stopped cleanly.
     Release(Option<ShutdownPosition>),
     /// Create `/initialize`, then bootstrap the cluster.
@@ -281,6 +283,12 @@ pub enum Reason {
         kind: FailoverKind,
         to: Option<MemberName>,
     },
+    // `None`: `primary_stall_timeout` has passed.
+    FencingStalledLeader {
+        requested: Option<FailoverKind>,
+    },
+    // PostgreSQL is down, and stays so until the stall has ended.
+    Stalled,
     // Another member holds the lock.
     Following {
         leader: MemberName,
@@ -549,6 +557,7 @@ pub enum Ineligible {
         seconds_left: u64,
     },
     Starting,
+    Stalled,
     ForeignSystemId,
     TimelineBehindCluster {
         mine: Option<Timeline>,

@@ -49,6 +49,8 @@ fn with_lock(reason: &Reason, me: &str) -> Option<String> {
         Reason::FencingUnavailable { by: FencingDevice::Guard, was_primary: false, .. } => {
             "released leader lock because there is no guard".into()
         }
+        Reason::FencingStalledLeader { .. } => "demoting self because PostgreSQL is stalled".into(),
+        Reason::Stalled => "waiting for the end of the stall before starting PostgreSQL".into(),
         Reason::RequestedDemotion { kind, .. } => format!("{}: demoting myself", kind.full_name()),
         _ => return None,
     };

@@ -107,7 +107,7 @@ impl Stream {
 }
 
 async fn open_tcp(target: &Target) -> Result<TcpStream, PgError> {
-    let stream = connect(&target.host.to_string(), target.port).await;
+    let stream = connect_tcp(&target.host.to_string(), target.port).await;
     let stream = stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
     stream.map_err(|error| unreachable(&target.at(), error))
 }
@@ -130,7 +130,7 @@ fn check_peer(socket: &UnixStream, target: &Target) -> Result<(), PgError> {
 }
 
 /// Connects to `localhost` without DNS, which would take a resolver thread on every attempt while a server starts.
-async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
+pub(crate) async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
     if host != "localhost" {
         return TcpStream::connect((host, port)).await;
     }

@@ -18,7 +18,7 @@ pub(crate) enum Files {
     Present(Box<Contents>),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Contents {
     pub major: Option<PgMajor>,
     pub backup_label: bool,

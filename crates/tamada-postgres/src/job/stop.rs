@@ -225,16 +225,6 @@ impl Postgres {
         let control = self.shared().control.clone()?;
         waldump::shutdown_position(self, &control).await
     }
-
-    /// Kills the postmaster and its descendants. It is suspended first, so that it cannot fork meanwhile.
-    pub(crate) async fn kill(&self, postmaster: &Postmaster) {
-        tracing::warn!("Sending SIGKILL to Postmaster and its children");
-        // A process that is gone needs no signal.
-        let _ = postmaster.signal(Signal::STOP);
-        child::kill_all(&table::descendants(postmaster.pid));
-        let _ = postmaster.signal(Signal::KILL);
-        postmaster.exited().await;
-    }
 }
 
 const CLIENT_POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -17,20 +17,30 @@ pub(crate) struct Postmaster {
     pub started: Wall,
     pub port: Option<u16>,
     process: ProcessHandle,
+    /// It and all its children have been sent SIGKILL. It then counts as exited, although a hung disk may delay that.
+    killed: tokio::sync::watch::Sender<bool>,
 }
 
 impl Postmaster {
     /// `None` if no such process is running.
     pub fn watch(pid: i32, started: Wall, port: Option<u16>) -> Option<Self> {
-        ProcessHandle::open(pid).map(|process| Self { pid, started, port, process })
+        ProcessHandle::open(pid).map(|process| Self { pid, started, port, process, killed: Default::default() })
     }
 
     pub fn is_alive(&self) -> bool {
-        self.process.is_alive()
+        !*self.killed.borrow() && self.process.is_alive()
+    }
+
+    pub fn mark_killed(&self) {
+        self.killed.send_replace(true);
     }
 
     pub async fn exited(&self) {
-        self.process.exited().await;
+        let mut killed = self.killed.subscribe();
+        tokio::select! {
+            () = self.process.exited() => {}
+            _ = killed.wait_for(|killed| *killed) => {}
+        }
     }
 
     /// Returns whether the process exited in time.

@@ -12,6 +12,8 @@ pub struct Stat {
     pub group: i32,
     /// Ended, and not yet collected by its parent.
     pub zombie: bool,
+    /// By a signal or a debugger.
+    pub stopped: bool,
     /// The start time in clock ticks since boot. Together with the pid it identifies a process uniquely.
     pub start_ticks: u64,
 }
@@ -24,11 +26,12 @@ pub(crate) fn stat(pid: i32) -> Option<Stat> {
 /// The program name is in parentheses and may contain anything, so the fields are counted from the last `)`.
 fn parse(pid: i32, text: &str) -> Option<Stat> {
     let mut fields = text.rsplit_once(") ")?.1.split(' ');
-    let zombie = matches!(fields.next()?, "Z" | "X");
+    let state = fields.next()?;
+    let (zombie, stopped) = (matches!(state, "Z" | "X"), matches!(state, "T" | "t"));
     let parent = fields.next()?.parse().ok()?;
     let group = fields.next()?.parse().ok()?;
     let start_ticks = fields.nth(16)?.parse().ok()?;
-    Some(Stat { pid, parent, group, zombie, start_ticks })
+    Some(Stat { pid, parent, group, zombie, stopped, start_ticks })
 }
 
 pub fn all() -> Vec<Stat> {

@@ -41,7 +41,25 @@ async fn kept_connection_works_while_the_postmaster_is_frozen() {
     assert!(Node::is_primary(&node.probe().await));
     node.signal(libc::SIGSTOP);
     assert!(Node::is_primary(&probe_with_timeout(TIMEOUT, &node).await), "the kept connection still answers");
+    node.until("a new connection is overdue", |facts| has_waited(facts, &Awaited::Connection)).await;
     node.signal(libc::SIGCONT);
+    node.until("no check is overdue", |facts| facts.overdue.is_empty()).await;
+}
+
+#[tokio::test]
+async fn stopped_wal_writer_is_reported() {
+    let node = Node::primary("a").await;
+    let is_wal_writer = |pid: &i32| tamada_postgres::process_table::title(*pid).ends_with("walwriter");
+    node.until("the WAL writer runs", |_| server_processes(&node).iter().any(is_wal_writer)).await;
+    let pid = server_processes(&node).into_iter().find(is_wal_writer).unwrap();
+    signal(pid, libc::SIGSTOP);
+    node.until("it is reported", |facts| has_waited(facts, &Awaited::Resumption { process: "walwriter", pid })).await;
+    signal(pid, libc::SIGCONT);
+    node.until("no check is overdue", |facts| facts.overdue.is_empty()).await;
+}
+
+fn has_waited(facts: &PostgresFacts, awaited: &Awaited) -> bool {
+    facts.overdue.iter().any(|check| check.awaited == *awaited && check.waited >= Duration::from_secs(1))
 }
 
 fn server_processes(node: &Node) -> Vec<i32> {
@@ -70,12 +88,13 @@ async fn probe_of_a_hung_disk_times_out() {
     for _ in 0..2 {
         // The disk uses half of the timeout, which leaves the rest for the server.
         let facts = probe_with_timeout(Duration::from_secs(8), &node).await;
-        assert!(matches!(facts.data, DataDir::Unreadable(_)), "{facts:#?}");
+        assert!(matches!(facts.data, DataDir::DataDirInfo(_)), "a slow read is no reason to stop: {facts:#?}");
         assert!(Node::is_primary(&facts), "the server itself responds");
     }
+    assert!(has_waited(&node.probe().await, &Awaited::Read(node.config.data_dir.clone())));
     // Unblock the reader, then restore the file.
     std::fs::write(&file, version).unwrap();
     std::fs::remove_file(&file).unwrap();
     std::fs::write(&file, "15\n").unwrap();
-    node.until("it is readable again", |facts| matches!(facts.data, DataDir::DataDirInfo(_))).await;
+    node.until("it is readable again", |facts| facts.overdue.is_empty() && facts.data.present().is_some()).await;
 }

@@ -3,17 +3,17 @@
 use std::cmp::Ordering;
 
 use tamada_model::{
-    CommonTimeline, Comparison, ConfiguredUpstream, Control as ControlFacts, ControlState, DataDir, DataDirInfo,
-    Divergence, HistoryFile, Live, LocalWal, Lsn, Now, PendingNames, PendingRestart, PgMajor, PgVersion, PostgresFacts,
-    Probe, Process, ReadError, RecoveryMatch, RecoveryStatus, StaleHistoryFile, Standby, State, SyncCommits,
-    Synchronous, Timeline, TimelineFingerprint, Upstream, WalReceiver, WalSender,
+    Awaited, CommonTimeline, Comparison, ConfiguredUpstream, Control as ControlFacts, ControlState, DataDir,
+    DataDirInfo, Divergence, HistoryFile, Live, LocalWal, Lsn, Now, Overdue, PendingNames, PendingRestart, PgMajor,
+    PgVersion, PostgresFacts, Probe, Process, ReadError, RecoveryMatch, RecoveryStatus, StaleHistoryFile, Standby,
+    State, SyncCommits, Synchronous, Timeline, TimelineFingerprint, Upstream, WalReceiver, WalSender,
 };
 
 use super::commit::SyncNames;
 use super::node::{Connection, Control, Files, Node, Phase, Recovery, Server};
 use super::{Net, PgModel};
-use crate::Host;
 use crate::wal::{BranchId, Point};
+use crate::{Host, Moment};
 
 const VERSION: u32 = 150_008;
 const MAJOR: PgMajor = PgMajor::of(15);
@@ -25,6 +25,11 @@ pub(super) struct Local {
     in_recovery: bool,
     /// The local WAL of this timeline is certainly on disk up to here.
     written: Lsn,
+}
+
+/// A killed server counts as gone, even while it waits for a hung disk.
+fn running(node: &Node) -> Option<&Server> {
+    node.server.as_ref().filter(|server| !server.kill_pending)
 }
 
 impl PgModel {
@@ -53,7 +58,8 @@ impl PgModel {
         PostgresFacts {
             observed_at: at.mono,
             data: self.data_dir(node, &answers),
-            process: node.server.as_ref().map_or(Process::Absent, |server| Process::Running {
+            overdue: self.overdue(node),
+            process: running(node).map_or(Process::Absent, |server| Process::Running {
                 pid: server.pid,
                 started: Self::wall_at(server.launched),
             }),
@@ -70,8 +76,27 @@ impl PgModel {
         }
     }
 
+    /// The time against which probes measure a stall.
+    pub fn set_time(&mut self, now: Moment) {
+        self.now = now;
+    }
+
+    fn overdue(&self, node: &Node) -> Vec<Overdue> {
+        let Some(server) = &node.server else { return Vec::new() };
+        let (faults, pid) = (&node.faults, server.pid.cast_signed());
+        let stopped = faults.checkpointer_stopped.filter(|(incarnation, _)| *incarnation == node.incarnation);
+        let waits = [
+            faults.hung.then(|| (Awaited::Flush("pg_wal".into()), faults.stalled_since)),
+            faults.frozen.then_some((Awaited::Connection, faults.stalled_since)),
+            stopped.map(|(_, since)| (Awaited::Resumption { process: "checkpointer", pid }, since)),
+            server.kill_pending.then_some((Awaited::Exit { pid }, self.now)),
+        ];
+        waits.into_iter().flatten().map(|(awaited, since)| Overdue { awaited, waited: self.now.since(since) }).collect()
+    }
+
+    /// While a server runs, the last scan stands in for one that hangs.
     fn data_dir(&self, node: &Node, answers: &Probe) -> DataDir {
-        if node.faults.hung {
+        if node.faults.hung && running(node).is_none() {
             return DataDir::Unreadable("no answer in time".to_owned());
         }
         let Some(files) = node.files() else { return DataDir::Empty };
@@ -130,7 +155,7 @@ impl PgModel {
     }
 
     fn answers(&self, host: Host, node: &Node, leader: Option<Timeline>) -> Probe {
-        let Some(server) = &node.server else { return Probe::Skipped };
+        let Some(server) = running(node) else { return Probe::Skipped };
         let timed_out = || Probe::Failed { error: "no answer in time".to_owned() };
         match node.supervisor.state {
             State::Stopping => return Probe::Skipped,

@@ -46,7 +46,21 @@ impl PgModel {
 
     /// SIGSTOP to all processes of the server.
     pub fn freeze(&mut self, host: Host) {
+        self.begin_stall(host);
         self.node_mut(host).faults.frozen = true;
+    }
+
+    fn begin_stall(&mut self, host: Host) {
+        if !self.node(host).faults.is_stalled() {
+            self.node_mut(host).faults.stalled_since = self.now;
+        }
+    }
+
+    /// SIGSTOP or SIGCONT to the checkpointer alone.
+    pub fn stop_checkpointer(&mut self, host: Host, is_stopped: bool, now: Moment) {
+        self.now = now;
+        let node = self.node_mut(host);
+        node.faults.checkpointer_stopped = is_stopped.then_some((node.incarnation, now));
     }
 
     pub fn thaw(&mut self, host: Host, now: Moment) {
@@ -57,6 +71,7 @@ impl PgModel {
 
     /// The disk hangs until then. Processes that wait for it cannot be killed.
     pub fn hang(&mut self, host: Host, until: Moment) {
+        self.begin_stall(host);
         self.node_mut(host).faults.hung = true;
         self.schedule_at(until, host, StepKind::DiskResumes);
     }

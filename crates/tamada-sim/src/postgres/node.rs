@@ -307,6 +307,10 @@ pub(crate) struct Faults {
     pub frozen: bool,
     /// The disk does not respond.
     pub hung: bool,
+    /// When `frozen` or `hung` last began.
+    pub stalled_since: Moment,
+    /// Since when the checkpointer is stopped. The server goes on committing until it is killed.
+    pub checkpointer_stopped: Option<(Incarnation, Moment)>,
     /// The steps that came due during the stall.
     pub postponed: Vec<Step>,
     pub off: bool,
@@ -325,6 +329,8 @@ impl Faults {
         Self {
             frozen: false,
             hung: false,
+            stalled_since: Moment::default(),
+            checkpointer_stopped: None,
             postponed: Vec::new(),
             off: false,
             slow: 1,

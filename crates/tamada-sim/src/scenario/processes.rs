@@ -20,6 +20,8 @@ pub const ALL: &[Scenario] = &[
                 (2.0, Fault::FreezePostgres(SECOND)),
                 (2.0, Fault::HangPostgres(LEADER)),
                 (2.0, Fault::HangPostgres(SECOND)),
+                (2.0, Fault::StopCheckpointer(LEADER)),
+                (2.0, Fault::StopCheckpointer(SECOND)),
             ])
         },
     },

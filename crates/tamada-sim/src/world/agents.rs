@@ -125,6 +125,8 @@ pub(super) fn settings(dynamic: &Document) -> Settings {
         ttl: seconds("ttl", 30.0),
         loop_wait: seconds("loop_wait", 10.0),
         retry_timeout: seconds("retry_timeout", 10.0),
+        // Shorter than the default for a short `ttl`, so that faults of a few leases reach it.
+        primary_stall_timeout: seconds("ttl", 30.0),
         maximum_lag_on_failover: WalBytes::new(lag),
         check_timeline: flag("check_timeline"),
         failsafe_mode: match dynamic.get("failsafe_mode") {
@@ -444,6 +446,7 @@ impl World {
         let early = self.rng.ratio(1, 2);
         let member = &mut self.members[host.0];
         let now = member.now(self.now);
+        self.pg.set_time(self.now);
         let facts = match early {
             true => PendingProbe::Early(Arc::new(self.pg.probe(host, now, leader_timeline))),
             false => PendingProbe::Late { leader_timeline },

@@ -202,6 +202,7 @@ impl World {
         probe: PendingProbe,
     ) {
         let now = self.members[host.0].now(self.now);
+        self.pg.set_time(self.now);
         let postgres = match probe {
             PendingProbe::Early(facts) => facts,
             PendingProbe::Late { leader_timeline } => Arc::new(self.pg.probe(host, now, leader_timeline)),

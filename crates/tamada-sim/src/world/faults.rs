@@ -47,6 +47,7 @@ impl World {
         self.with_invariants(|invariants, world| invariants.fault_begins(number, &planned.fault, world));
         let over = (self.now + planned.duration).min(Moment::new(self.script.faults_end)).max(self.now);
         self.queue.put(over, SimEvent::FaultEnd(number));
+        self.pg.set_time(self.now);
         match planned.fault {
             Fault::FreezeAgent(host) => self.members[host.0].agent_state = RunState::Frozen,
             Fault::KillAgent(host) => {
@@ -70,6 +71,7 @@ impl World {
             Fault::CrashBackend(host) => self.with_pg(|pg, now, _| pg.crash_backend(host, now)),
             Fault::FreezePostgres(host) => self.pg.freeze(host),
             Fault::HangPostgres(host) => self.pg.hang(host, over),
+            Fault::StopCheckpointer(host) => self.pg.stop_checkpointer(host, true, self.now),
             Fault::SlowHost(host, factor) => self.pg.slow(host, factor, self.now),
             Fault::FullDisk(host) => self.pg.disk_full(host, true),
             Fault::StartsFail(host) => self.pg.starts_fail(host, 3),
@@ -118,6 +120,7 @@ impl World {
                 }
             }
             // On a suspended host PostgreSQL stays frozen.
+            Fault::StopCheckpointer(host) => self.pg.stop_checkpointer(host, false, self.now),
             Fault::FreezePostgres(host) if self.members[host.0].host_state == RunState::Frozen => {}
             Fault::FreezePostgres(host) => self.with_pg(|pg, now, _| pg.thaw(host, now)),
             Fault::SlowHost(host, _) => self.pg.slow(host, 1, self.now),

@@ -4,6 +4,7 @@ mod dcs;
 mod partitions;
 mod promotions;
 mod seeds;
+mod stalls;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};

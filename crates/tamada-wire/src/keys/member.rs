@@ -38,6 +38,7 @@ fn read_field(member: &mut Member, key: &str, value: Value) {
         "failsafe_quorum" => member.supports_quorum_failsafe = truthy(&value),
         "discarded" => member.discarded = parse_discarded(&value),
         "stuck" => member.stuck = text(value),
+        "stalled" => member.stalled = text(value),
         "origin" => member.fingerprint = parse_fingerprint(&value),
         "pitr" => member.supports_pitr = truthy(&value),
         "stopped_for_pitr" => member.stopped_for_pitr = value.as_u64(),
@@ -124,6 +125,7 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_flag("failsafe_quorum", member.supports_quorum_failsafe);
     fields.put_some("discarded", member.discarded.as_ref().map(discarded_object));
     fields.put_some("stuck", member.stuck.as_deref());
+    fields.put_some("stalled", member.stalled.as_deref());
     fields.put_some("origin", member.fingerprint.map(fingerprint_object));
     fields.put_flag("pitr", member.supports_pitr);
     fields.put_some("stopped_for_pitr", member.stopped_for_pitr);

@@ -21,6 +21,7 @@ pub fn status_document(report: &Report, now: Mono) -> Value {
     }
     put_cluster(&view, &mut fields);
     put_member(report, &mut fields);
+    put_stall(&view, &mut fields);
     fields.into_value()
 }
 
@@ -93,6 +94,13 @@ fn put_cluster(view: &StatusView, fields: &mut Fields) {
     fields.put_flag("failsafe_mode_is_active", failsafe_active);
     fields.put_flag("failsafe_mode_is_unknown", failsafe_unknown);
     fields.put("dcs_last_seen", report.dcs_last_seen.seconds());
+}
+
+/// Patroni and older members know no stall. They neither elect nor defer to a standby with `watchdog_failed`.
+fn put_stall(view: &StatusView, fields: &mut Fields) {
+    let Some(stall) = &view.report().stall else { return };
+    fields.put("stalled", stall.awaited.to_string());
+    fields.put_flag("watchdog_failed", view.standby().is_some());
 }
 
 fn put_member(report: &Report, fields: &mut Fields) {

@@ -16,6 +16,8 @@ pub struct StatusView<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReportedState {
     Known(State),
+    /// PostgreSQL runs, but it or its disk makes no progress.
+    Stalled,
     Unknown,
 }
 
@@ -23,15 +25,16 @@ impl ReportedState {
     pub fn text(self) -> &'static str {
         match self {
             ReportedState::Known(state) => state.text(),
+            ReportedState::Stalled => tamada_model::STALLED_STATE,
             ReportedState::Unknown => "unknown",
         }
     }
 
-    /// The number in the metrics; -1 for unknown.
+    /// The number in the metrics; -1 for the states that Patroni has no number for.
     pub fn number(self) -> i32 {
         match self {
             ReportedState::Known(state) => i32::from(state.number()),
-            ReportedState::Unknown => -1,
+            ReportedState::Stalled | ReportedState::Unknown => -1,
         }
     }
 }
@@ -68,9 +71,14 @@ impl<'a> StatusView<'a> {
 
     pub fn state(&self) -> ReportedState {
         match (self.report.state, self.live) {
+            (State::Running, _) if self.is_stalled() => ReportedState::Stalled,
             (State::Running, None) => ReportedState::Unknown,
             (state, _) => ReportedState::Known(state),
         }
+    }
+
+    pub fn is_stalled(&self) -> bool {
+        self.report.stall.is_some()
     }
 
     pub fn is_running(&self) -> bool {

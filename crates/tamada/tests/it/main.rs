@@ -56,6 +56,7 @@ mod refusals;
 mod rest_tls;
 mod router;
 mod slots;
+mod stalls;
 mod standby_cluster;
 mod startup;
 mod stored_formats;

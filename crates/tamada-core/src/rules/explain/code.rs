@@ -18,6 +18,7 @@ pub(super) fn of(reason: &Reason, view: &View<'_>) -> Option<Code> {
         R::LockWithoutElection | R::RenewalRefused { .. } | R::PrimaryWithoutLock { .. } => Code::LockLost,
         R::LostLeaderBeforePromote | R::LostLockDuring { .. } | R::LostLockWhileStarting => Code::LockLost,
         R::PostgresUnresponsive { .. } => Code::PostgresUnresponsive,
+        R::FencingStalledLeader { .. } | R::Stalled => Code::Stalled,
         R::PrePromoteRefused => Code::PrePromoteFailed,
         R::FencingUnavailable { .. } => Code::FencingUnavailable,
         // Another member holds the lock.
@@ -92,6 +93,7 @@ pub(super) fn ineligible(reason: &Ineligible, view: &View<'_>) -> Code {
         I::LagsBehindLeader { .. } | I::BehindPublishedPosition { .. } | I::NotCaughtUpSinceClone => Code::Lag,
         I::PrePromoteFailedRecently { .. } => Code::PrePromoteFailed,
         I::Starting => Code::NotReady,
+        I::Stalled => Code::Stalled,
         I::ForeignSystemId => Code::SystemIdChanged,
         I::PositionUnknown => Code::PositionUnknown,
         I::TimelineUnknown | I::TimelineBehindCluster { mine: None, .. } => Code::TimelineUnknown,

@@ -10,6 +10,7 @@ mod pitr;
 mod postgres;
 mod race;
 mod replica;
+mod stall;
 
 use tamada_model::{Cluster, Code, Diagnosis, Lsn, MemberName, Probe, Severity, Stuck};
 
@@ -19,6 +20,9 @@ use crate::types::view::View;
 /// The diagnosis, as of now; `None` for an intermediate step, during which the previous diagnosis stays true.
 pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
     let code = code::of(reason, view)?;
+    if let Some(Text { cause, hint }) = stall::explain(reason, view).filter(|_| code.severity() != Severity::Fatal) {
+        return Some(Diagnosis { code: Code::Stalled, since: view.now, cause: Some(cause), hint });
+    }
     let tables = [leader::explain, replica::explain, race::explain, data::explain, postgres::explain, pitr::explain];
     let text = || tables.iter().find_map(|explain| explain(reason, view));
     let hidden_problem = match code.severity() {

@@ -84,6 +84,7 @@ pub(super) fn cause(reason: &Ineligible, view: &View<'_>) -> String {
         I::PrePromoteFailedRecently { seconds_left } => {
             format!("this member's pre_promote script failed; it rejoins the leader race in {seconds_left} s")
         }
+        I::Stalled => "this member is stalled".into(),
         I::Starting => format!("PostgreSQL is still starting on this member{}", postgres::consistency_point(view)),
         I::ForeignSystemId => "this member's system ID is not the cluster's".into(),
         I::Paused => "only a requested candidate is promoted while the cluster is paused".into(),
@@ -241,6 +242,7 @@ fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
             "the agent reads the timeline over a local replication connection; check that pg_hba allows it".into()
         }
         I::ForeignSystemId
+        | I::Stalled
         | I::CandidateIsAnother { .. }
         | I::PeerAckedFailsafe { .. }
         | I::MayHaveAckedFailsafe { .. }

@@ -12,7 +12,7 @@ mod votes;
 use tamada_model::{Cluster, Probe};
 
 use crate::rules::synchronous::election::sync_voters;
-use crate::rules::{failsafe, pitr, switchover};
+use crate::rules::{failsafe, pitr, stall, switchover};
 use crate::types::decision::{Fact, Ineligible, Note};
 use crate::types::view::View;
 
@@ -50,6 +50,9 @@ pub fn candidacy(view: &View<'_>, cluster: &Cluster) -> Candidacy {
 fn eligibility(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     if let Some(recovery) = pitr::predated(view) {
         return Candidacy::ineligible(Ineligible::PredatesRecovery { timeline: recovery.timeline });
+    }
+    if stall::of(view.postgres(), view.settings).is_some() {
+        return Candidacy::ineligible(Ineligible::Stalled);
     }
     if let Some(seconds_left) = pre_promote_backoff(view) {
         return Candidacy::Ineligible(

@@ -151,7 +151,7 @@ pub fn peer_queries(view: &View<'_>, cluster: &Cluster, members: &Members) -> BT
         .collect()
 }
 
-/// The peer reports `nofailover` or an unusable watchdog, so it cannot veto.
+/// The peer reports `nofailover`, a stall or an unusable watchdog, so it cannot veto.
 pub fn cannot_be_promoted(status: &PeerStatus) -> bool {
     status.promotion_obstacle(false).is_some()
 }

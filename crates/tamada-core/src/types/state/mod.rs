@@ -300,7 +300,7 @@ pub enum DemotionMode {
     Graceful,
     /// The cluster becomes a standby cluster; this member keeps the lock.
     StandbyCluster,
-    /// The start or crash recovery takes too long; the lock is released.
+    /// The start or crash recovery takes too long, or PostgreSQL is stalled; the lock is released.
     Immediate,
     /// The lock is already lost.
     ImmediateNoLock,

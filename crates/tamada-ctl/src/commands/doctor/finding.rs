@@ -71,6 +71,7 @@ codes! {
     DuplicateName = "duplicate-name",
     AgentUnreachable = "agent-unreachable",
     PostgresNotRunning = "postgres-not-running",
+    Stalled = "stalled",
     NotStreaming = "not-streaming",
     OtherPrimary = "other-primary",
     LeaderInRecovery = "leader-in-recovery",

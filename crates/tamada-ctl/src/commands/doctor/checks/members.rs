@@ -55,6 +55,9 @@ fn state(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
                 "check that its agent runs, and that this host can reach its restapi.connect_address",
                 TlsProblem::remedy_for_member,
             )),
+        _ if let Some(cause) = &member.key.stalled => {
+            findings.add(status, Code::Stalled, format!("{name} is stalled: {cause}")).on(name).hint(why);
+        }
         PeerResponse::Starting | PeerResponse::WithoutWal { .. } => {
             let state = member.key.state.as_deref().filter(|_| !member.key.is_running()).unwrap_or("not responding");
             let message = format!("PostgreSQL on {name} is not running ({state})");

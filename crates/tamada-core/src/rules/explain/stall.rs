@@ -1,0 +1,70 @@
+//! Explanations for a member whose disk or server makes no progress.
+
+use std::time::Duration;
+
+use tamada_model::{Awaited, Overdue, rough_duration};
+
+use crate::rules::stall;
+use crate::types::decision::Reason;
+use crate::types::view::View;
+
+use super::{Text, race, why};
+
+/// A stall takes the place of any other explanation, because whatever the member is doing waits for it.
+pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
+    let (check, outlook) = match reason {
+        Reason::FencingStalledLeader { requested } => {
+            let trigger = requested.map_or("primary_stall_timeout has passed".into(), |kind| {
+                format!("a {} was requested", kind.full_name())
+            });
+            (stall::longest_wait(view.postgres())?, Some(format!("{trigger}, and another member can take over")))
+        }
+        _ => {
+            let check = stall::of(view.postgres(), view.settings)?;
+            (check, outlook(check, view))
+        }
+    };
+    let outlook = outlook.map(|outlook| format!("; {outlook}")).unwrap_or_default();
+    // The duration is in whole steps, so that the log repeats the line only now and then.
+    let cause = format!("no progress for at least {}: {}{outlook}", in_steps(check.waited), check.awaited);
+    Some(why(cause).hint(remedy(&check.awaited)))
+}
+
+fn in_steps(waited: Duration) -> String {
+    let seconds = waited.as_secs();
+    rough_duration(Duration::from_secs(if seconds < 5 { seconds } else { seconds - seconds % 5 }))
+}
+
+/// What this member does about the stall.
+fn outlook(check: &Overdue, view: &View<'_>) -> Option<String> {
+    if !view.is_running() && !view.has_lock() {
+        return Some("PostgreSQL is started when that has ended".into());
+    }
+    if !view.has_lock() {
+        return Some("this member is not promoted, routed to or made synchronous meanwhile".into());
+    }
+    if view.state.demotion.is_some() {
+        return None;
+    }
+    Some(match stall::time_left(check, view.settings) {
+        None if view.settings.pause => "the cluster is paused, so this leader keeps the lock".into(),
+        None => "primary_stall_timeout is 0, so this leader keeps the lock".into(),
+        Some(Duration::ZERO) if view.observed.gathered.peers.is_none() => "no other member can take over".into(),
+        Some(Duration::ZERO) => format!("no other member can take over{}", race::peers(view)),
+        Some(_) => format!(
+            "after primary_stall_timeout ({} s) another member takes over, if one can",
+            view.settings.primary_stall_timeout.as_secs_f64()
+        ),
+    })
+}
+
+fn remedy(awaited: &Awaited) -> String {
+    match awaited {
+        Awaited::Flush(directory) | Awaited::Read(directory) | Awaited::Recovery { directory, .. } => {
+            format!("check the kernel log, and the volume that `findmnt -T {}` names", directory.display())
+        }
+        Awaited::Connection => "see the postmaster's state with `ps -o pid,stat,wchan,cmd -C postgres`".into(),
+        Awaited::Resumption { pid, .. } => format!("detach the debugger, or run `kill -CONT {pid}`"),
+        Awaited::Exit { .. } => "check the kernel log for a disk that hangs; reboot if it does not return".into(),
+    }
+}

@@ -1,0 +1,48 @@
+//! When a lack of progress counts as a stall, and when a stalled leader gives up the lock.
+//!
+//! ```text
+//! last progress          half of primary_stall_timeout          primary_stall_timeout
+//!    │───────── slow ─────────│─── stalled: reported, not routed to ───│── the leader hands over
+//! ```
+
+use std::time::Duration;
+
+use tamada_model::{Awaited, Overdue, PostgresFacts, Settings};
+
+/// A stall is reported after this time at the latest, even if `primary_stall_timeout` is long or 0.
+const MAX_UNREPORTED: Duration = Duration::from_secs(15);
+/// How often an overdue check is looked at.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The check that has waited longest, if the member counts as stalled.
+///
+/// A killed process that has not exited counts at once: its last write may still reach the data directory.
+pub fn of<'f>(facts: &'f PostgresFacts, settings: &Settings) -> Option<&'f Overdue> {
+    let counts =
+        |check: &&Overdue| check.waited >= threshold(settings) || matches!(check.awaited, Awaited::Exit { .. });
+    facts.overdue.iter().filter(counts).max_by_key(|check| check.waited)
+}
+
+/// The check that has waited longest, even if the member is not stalled yet.
+pub fn longest_wait(facts: &PostgresFacts) -> Option<&Overdue> {
+    facts.overdue.iter().max_by_key(|check| check.waited)
+}
+
+fn threshold(settings: &Settings) -> Duration {
+    match settings.primary_stall_timeout {
+        Duration::ZERO => MAX_UNREPORTED,
+        timeout => MAX_UNREPORTED.min(timeout / 2),
+    }
+}
+
+/// How much longer a leader waits for this check; `None` if it waits without a limit.
+pub fn time_left(check: &Overdue, settings: &Settings) -> Option<Duration> {
+    let is_limited = !settings.primary_stall_timeout.is_zero() && !settings.pause;
+    is_limited.then(|| settings.primary_stall_timeout.saturating_sub(check.waited))
+}
+
+/// The longest time until the next HA cycle while a check is overdue. No event announces progress.
+pub fn cycle_interval(facts: &PostgresFacts, settings: &Settings) -> Option<Duration> {
+    let left = time_left(longest_wait(facts)?, settings).filter(|left| !left.is_zero());
+    Some(left.map_or(POLL_INTERVAL, |left| left.min(POLL_INTERVAL)))
+}

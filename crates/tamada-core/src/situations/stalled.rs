@@ -1,0 +1,95 @@
+//! A disk or the server makes no progress. The leader fences PostgreSQL and releases the lock, if another member can
+//! take over. Neither step waits for a job, because any job may be waiting for the same disk.
+
+use std::time::Duration;
+
+use tamada_model::{Cluster, FailoverKind, Overdue, Role};
+
+use crate::rules::stall;
+use crate::rules::switchover::{Handling, Successors, on_leader, request_for_now, successors_of_stalled};
+use crate::types::decision::{Decision, Housekeeping, Note, Reason, Step, Verdict};
+use crate::types::state::DemotionMode;
+use crate::types::view::{ActiveJob, View};
+
+use super::busy::{Renewal, renew};
+use super::classify::{active_job, regular_situation};
+use super::leading::with_housekeeping;
+
+/// A manual failover accepts the loss of the last commits, so it waits only this long for a clean shutdown to progress.
+const MANUAL_FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// `check` has waited longest. It may be overdue without the member being stalled yet.
+pub fn decide(view: &View<'_>, cluster: &Cluster, check: &Overdue) -> Step {
+    let busy = active_job(view);
+    let is_fencing = view.state.demotion.as_ref().is_some_and(|demotion| demotion.mode == DemotionMode::Immediate);
+    if !view.has_lock() || view.state.has_released() {
+        return meanwhile(view, busy);
+    }
+    if is_fencing {
+        return release(view, busy).unwrap_or_else(|| meanwhile(view, busy));
+    }
+    match renew(view) {
+        Some(Renewal::Send(step)) => return step,
+        Some(Renewal::Lost | Renewal::Indeterminate(_)) => return meanwhile(view, busy),
+        None => {}
+    }
+    if let Some(step) = requested(view, cluster, check, busy) {
+        return step;
+    }
+    if stall::time_left(check, view.settings) != Some(Duration::ZERO) {
+        return meanwhile(view, busy);
+    }
+    match successors_of_stalled(view, cluster) {
+        Successors::Ask(fact) => Step::gather(fact),
+        Successors::Yes(found) => fence(busy, None, found.notes),
+        Successors::No(notes) => with_housekeeping(meanwhile(view, busy), Vec::new(), notes),
+    }
+}
+
+/// A stalled server cannot shut down cleanly, so a request fences it, also in pause.
+fn requested(view: &View<'_>, cluster: &Cluster, check: &Overdue, busy: Option<ActiveJob<'_>>) -> Option<Step> {
+    let is_manual = request_for_now(view, cluster)?.value.kind() == FailoverKind::ManualFailover;
+    let is_stalled = stall::of(view.postgres(), view.settings).is_some();
+    if !(is_stalled || is_manual && check.waited >= MANUAL_FAILOVER_TIMEOUT) {
+        return None;
+    }
+    match on_leader(view, cluster) {
+        Handling::Ask(fact) => Some(Step::gather(fact)),
+        Handling::Demote { kind, notes, .. } => Some(fence(busy, Some(kind), notes)),
+        Handling::Nothing | Handling::Wait(_) | Handling::Drop(..) => None,
+    }
+}
+
+fn fence(busy: Option<ActiveJob<'_>>, requested: Option<FailoverKind>, notes: Vec<Note>) -> Step {
+    let verdict = match busy {
+        Some(_) => Verdict::CancelAndDemote(DemotionMode::Immediate),
+        None => Verdict::FenceAndDemote,
+    };
+    Decision::new(verdict, Reason::FencingStalledLeader { requested }).notes(notes).into()
+}
+
+/// Releases the lock once PostgreSQL is gone. A killed process counts as gone even while it waits for the disk, because
+/// it cannot acknowledge a commit any more.
+///
+/// A job that would start a primary when the disk returns must end first. The lock is not renewed meanwhile, so it
+/// expires, and the guard stays armed.
+fn release(view: &View<'_>, busy: Option<ActiveJob<'_>>) -> Option<Step> {
+    if view.is_running() || view.state.lease.is_none() {
+        return None;
+    }
+    if busy?.makes_primary(view) {
+        return Some(Decision::stay(Reason::Stalled).into());
+    }
+    let decision = Decision::new(Verdict::Release(None), Reason::ReleasingKey);
+    Some(decision.with_task(Housekeeping::SetRole(Role::Demoted)).into())
+}
+
+/// The regular decision, except that a stopped PostgreSQL is not started, rewound or removed until the stall has ended.
+fn meanwhile(view: &View<'_>, busy: Option<ActiveJob<'_>>) -> Step {
+    let is_at_rest = !view.is_running() && busy.is_none() && view.state.demotion.is_none();
+    let has_duties = view.state.exit.shutting_down || view.settings.pause && view.has_lock();
+    if is_at_rest && !has_duties && stall::of(view.postgres(), view.settings).is_some() {
+        return Decision::stay(Reason::Stalled).into();
+    }
+    super::dispatch(view, regular_situation(view))
+}

@@ -1,0 +1,135 @@
+//! Collects evidence that the disks and the server make progress, and reports the checks that are overdue.
+//!
+//! | Check | File |
+//! |---|---|
+//! | each file system completes a flushed write and an uncached read | `volumes.rs` |
+//! | the postmaster answers a new connection | `connection.rs` |
+//! | the checkpointer and the WAL writer are not stopped; killed processes have exited | `processes.rs` |
+//!
+//! A probe starts the checks and never waits for them. A check that hangs is not started again, so all of them together
+//! keep one thread and one connection. They write no table and no WAL.
+
+mod connection;
+mod processes;
+mod volumes;
+mod wait;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
+use std::time::Duration;
+
+use tamada_model::{Awaited, Lsn, Mono, Overdue, Role};
+use tamada_net::clock::mono;
+
+use crate::Postgres;
+use crate::address::Protocol;
+pub(crate) use processes::{Killed, is_killed};
+use wait::{Wait, Witness};
+
+/// The least time between two rounds of checks. With a `loop_wait` of 1 s, every second HA cycle starts one.
+const INTERVAL: Duration = Duration::from_millis(1500);
+
+#[derive(Default)]
+pub(crate) struct Checks {
+    disk: Wait,
+    scan: Wait,
+    connection: Wait,
+    stopped: Wait,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Hands a round to the thread, which exists from the first round on.
+    rounds: Option<mpsc::SyncSender<Round>>,
+    last_round: Option<Mono>,
+    /// The postmaster that the last round checked.
+    postmaster: Option<i32>,
+    connecting: Option<tokio::task::JoinHandle<()>>,
+    killed: Killed,
+    /// A primary's flush position at the last probe.
+    flushed: Lsn,
+}
+
+/// What the thread checks.
+struct Round {
+    /// `None` closes the files of the checks, so that a volume without a server can be unmounted.
+    data_dir: Option<PathBuf>,
+    postmaster: Option<i32>,
+    is_primary: bool,
+}
+
+impl Checks {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs a blocking read of the data directory, which is overdue for as long as it hangs.
+    pub fn timed_scan<T, F: FnOnce() -> T>(&self, data_dir: &Path, scan: F) -> impl FnOnce() -> T + use<T, F> {
+        let (wait, awaited) = (self.scan.clone(), Awaited::Read(data_dir.to_owned()));
+        move || {
+            wait.begin(awaited, Witness::None);
+            let result = scan();
+            wait.end();
+            result
+        }
+    }
+
+    pub fn record_killed(&self, killed: Killed) {
+        self.state().killed.extend(killed);
+    }
+
+    /// `flushed` is a primary's flush position, if it has just reported one.
+    pub fn overdue(&self, flushed: Option<Lsn>) -> Vec<Overdue> {
+        let mut state = self.state();
+        state.flushed = flushed.unwrap_or(state.flushed);
+        let waits = [&self.disk, &self.scan, &self.connection, &self.stopped];
+        let overdue: Vec<Overdue> = waits.into_iter().filter_map(|wait| wait.overdue(state.flushed)).collect();
+        overdue.into_iter().chain(state.killed.overdue()).collect()
+    }
+
+    fn start_thread(&self) -> Option<mpsc::SyncSender<Round>> {
+        let (rounds, inbox) = mpsc::sync_channel::<Round>(1);
+        let mut volumes = volumes::Volumes::new(self.disk.clone());
+        let mut auxiliary = processes::Auxiliary::new(self.stopped.clone());
+        let run = move || {
+            for round in inbox {
+                volumes.check(round.data_dir.as_deref(), round.postmaster.is_some());
+                auxiliary.check(round.postmaster, round.is_primary);
+            }
+        };
+        let spawned = std::thread::Builder::new().name("stall".into()).stack_size(256 * 1024).spawn(run);
+        spawned.inspect_err(|error| tracing::warn!("cannot start the thread that checks the disks: {error}")).ok()?;
+        Some(rounds)
+    }
+}
+
+impl Postgres {
+    /// Starts a round of checks if one is due. The disks are checked while a server runs or is being started.
+    pub(crate) fn start_stall_checks(&self) {
+        let checks = &self.0.stall;
+        let (now, postmaster) = (mono(), self.postmaster().map(|postmaster| postmaster.pid));
+        let mut state = checks.state();
+        if state.postmaster != postmaster {
+            state.connecting.take().inspect(|task| task.abort());
+            checks.connection.end();
+            checks.stopped.end();
+        } else if state.last_round.is_some_and(|last| now.since(last) < INTERVAL) {
+            return;
+        }
+        (state.postmaster, state.last_round) = (postmaster, Some(now));
+        let is_starting = matches!(self.state(), tamada_model::State::Starting | tamada_model::State::Restarting);
+        let data_dir = (postmaster.is_some() || is_starting).then(|| self.data_dir());
+        if state.rounds.is_none() && data_dir.is_some() {
+            state.rounds = checks.start_thread();
+        }
+        if let Some(rounds) = &state.rounds {
+            // The queue is full while a check hangs.
+            let _ = rounds.try_send(Round { data_dir, postmaster, is_primary: self.role() == Role::Primary });
+        }
+        if let Some(pid) = postmaster.filter(|_| state.connecting.as_ref().is_none_or(|task| task.is_finished())) {
+            let (host, port) = self.local_address(Protocol::Sql);
+            state.connecting = Some(tokio::spawn(connection::check(host, port, pid, checks.connection.clone())));
+        }
+    }
+}
