@@ -154,6 +154,7 @@ codes! {
     JobFailed "job-failed" Warning,
     NotStreaming "not-streaming" Warning,
     ConnectionNameConflict "connection-name-conflict" Warning,
+    StandbyStalled "standby-stalled" Warning,
     DivergenceUnknown "divergence-unknown" Warning,
     Diverged "diverged" Warning,
     RewindFailed "rewind-failed" Warning,

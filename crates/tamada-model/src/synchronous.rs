@@ -96,6 +96,8 @@ pub struct Synchronous {
     /// The checkpointer was idle, so it has told all sessions whether synchronous standbys are defined
     /// (`SyncRepUpdateSyncStandbysDefined`).
     pub checkpointer_idle: bool,
+    /// With `remote_apply`: a session waits for a standby to confirm its commit.
+    pub has_waiting_commit: bool,
     /// A change of `names` that the server has not loaded yet.
     pub pending: PendingNames,
 }

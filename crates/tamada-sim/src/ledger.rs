@@ -1,5 +1,7 @@
 //! A record of every client write and its outcome.
 
+use std::time::Duration;
+
 use crate::wal::Point;
 use crate::{Host, Moment};
 
@@ -69,6 +71,17 @@ impl Ledger {
 
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged
+    }
+
+    /// The longest time between two acknowledgements, of which the second is after `since`.
+    pub fn longest_gap(&self, since: Moment) -> Duration {
+        let acknowledged_at = |write: &Write| match write.status {
+            WriteStatus::Acknowledged { at, .. } => Some(at),
+            WriteStatus::Pending | WriteStatus::Refused => None,
+        };
+        let mut times: Vec<Moment> = self.writes.iter().filter_map(acknowledged_at).collect();
+        times.sort_unstable();
+        times.windows(2).filter(|two| two[1] > since).map(|two| two[1].since(two[0])).max().unwrap_or_default()
     }
 
     pub fn lost(&self) -> u64 {

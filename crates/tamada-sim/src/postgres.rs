@@ -71,6 +71,8 @@ pub struct PgConfig {
     pub recycles_wal: bool,
     /// Some commands complete after the agent has stopped waiting, as under heavy load or with a slow disk.
     pub commands_may_be_late: bool,
+    /// The checkpointer may take seconds to process a reload.
+    pub checkpointer_may_be_busy: bool,
     pub mutation: Mutation,
 }
 
@@ -87,6 +89,7 @@ impl Default for PgConfig {
             has_consumer: false,
             recycles_wal: false,
             commands_may_be_late: false,
+            checkpointer_may_be_busy: true,
             mutation: Mutation::none(),
         }
     }

@@ -172,6 +172,8 @@ pub struct Outcome {
     pub fingerprint: u64,
     pub acknowledged: u64,
     pub lost: u64,
+    /// The longest time between two acknowledgements, from the first fault on.
+    pub longest_gap: Duration,
     pub promotions: u64,
     /// How often the simulated operator had to intervene.
     pub operator_actions: u64,
@@ -265,6 +267,12 @@ impl World {
 
     /// Runs until the cluster has recovered, the deadline passes or an invariant is violated. Each intervention of the
     /// operator extends the deadline.
+    /// For tests of a time limit: each server applies a new configuration at once.
+    pub fn without_late_reloads(mut self) -> Self {
+        self.pg.reload_promptly();
+        self
+    }
+
     pub fn run(mut self) -> Outcome {
         let mut violation = None;
         let mut same_instant = 0;
@@ -301,6 +309,7 @@ impl World {
             self.trace_reasons();
             self.trace.record(self.now, None, || format!("VIOLATION: {violation}"));
         }
+        let first_fault = self.script.faults.iter().map(|planned| planned.at).min();
         Outcome {
             violation,
             simulated: self.now.since(Moment::default()),
@@ -308,6 +317,7 @@ impl World {
             fingerprint: self.fingerprint.value(),
             acknowledged: self.ledger.acknowledged(),
             lost: self.ledger.lost(),
+            longest_gap: self.ledger.longest_gap(Moment::new(first_fault.unwrap_or_default())),
             promotions: self.ledger.promotions,
             operator_actions: self.operator.actions,
             trace: self.trace,

@@ -47,6 +47,9 @@ impl Agent {
         // This member's failsafe acknowledgement expires.
         let grant = self.state.failsafe.grant.as_ref().map(|grant| grant.until).filter(|until| *until > last);
         wake = grant.map_or(wake, |until| wake.min(until));
+        // A standby that confirms nothing until then has stalled.
+        let stall = self.state.sync.progress.next_deadline(self.setup.settings.ttl).filter(|at| *at > last);
+        wake = stall.map_or(wake, |at| wake.min(at));
         // The lease on a vanished lock ends.
         let lost = self.cluster().and_then(|cluster| cluster.lost_lock.as_ref()).map(|lost| lost.until);
         let ends = lost.into_iter().chain(self.state.race.unseen_lease_until);

@@ -6,11 +6,12 @@ use tamada_model::{
     CloneSource, Cluster, CopiedSlots, Job, JobEnd, Live, Mono, Now, PendingNames, PitrJob, PostgresFacts, Upstream,
 };
 
-use crate::rules::{bootstrap, slots};
+use crate::rules::{bootstrap, slots, synchronous};
 use crate::types::action::{DcsWrite, WriteOutcome};
 use crate::types::decision::{Exit, Note, Reason};
 use crate::types::lease::HeldLease;
 use crate::types::state::copy_backoff::CopyBackoff;
+use crate::types::state::standby_progress::StandbyProgress;
 use crate::types::state::sync_proof::Proof;
 use crate::types::state::{Bootstrap, CaughtUp, DemotionMode, Leaderless, RestartAs, Rewind, SlotCopies, StartAttempt};
 use crate::types::status_message;
@@ -96,6 +97,7 @@ impl Agent {
             // PostgreSQL may start with another `synchronous_standby_names`, and be back at this one before the next
             // probe.
             self.state.sync.proof = Proof::default();
+            self.state.sync.progress = StandbyProgress::default();
         }
         if postgres.copied_slots.as_ref().is_some_and(|slots| *slots == CopiedSlots::default()) {
             self.state.slot_copies.backoff.take_if(|copies| copies.next() <= now.mono);
@@ -117,6 +119,7 @@ impl Agent {
                 self.state.postgres.caught_up = CaughtUp::Yes;
             }
             self.state.sync.proof.observe(live);
+            self.track_standby_progress(live, postgres.observed_at);
             let shown = &live.synchronous;
             let key_leader = self.cluster().and_then(|cluster| cluster.sync.as_ref()?.value.leader.as_ref());
             let another_has_led = key_leader.is_some_and(|leader| *leader != self.setup.me.name);
@@ -126,6 +129,14 @@ impl Agent {
             let unread = self.state.sync.names_not_reloaded_since.unwrap_or(now.mono);
             self.state.sync.names_not_reloaded_since = (shown.pending == PendingNames::NotReloaded).then_some(unread);
             self.state.sync.names_requested.take_if(|(names, _)| !shown.may_change() && *names == shown.names);
+        }
+    }
+
+    fn track_standby_progress(&mut self, live: &Live, probed_at: Mono) {
+        let (settings, progress) = (&self.setup.settings, &mut self.state.sync.progress);
+        match live.is_primary() && synchronous::is_on(settings) {
+            true => progress.observe(live, probed_at, settings.ttl),
+            false => *progress = StandbyProgress::default(),
         }
     }
 

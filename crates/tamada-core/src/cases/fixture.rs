@@ -325,7 +325,7 @@ impl Fixture {
 
     /// The local PostgreSQL's facts, with the timeline history taken from the fixture's history file.
     pub fn postgres(&self) -> PostgresFacts {
-        let mut facts = self.facts.clone();
+        let mut facts = PostgresFacts { observed_at: self.now.mono, ..self.facts.clone() };
         if let (DataDir::DataDirInfo(present), Some(Some(file))) = (&mut facts.data, &self.history_file) {
             let known = |(parent, left, _): &(u32, Lsn, String)| Some((Timeline::new(*parent)?, *left));
             present.history = file.lines.iter().filter_map(known).collect();

@@ -185,9 +185,13 @@ pub fn live(facts: &mut PostgresFacts) -> &mut Live {
 }
 
 /// The state of `synchronous_standby_names`: `ANY 1 (b,c)`, `checkpointer busy`, `about to change`, `change not
-/// reloaded`.
+/// reloaded`, `remote_apply`, `one waits`.
 pub fn sync_parameter(tokens: &mut Tokens<'_>, facts: &mut PostgresFacts) {
     let synchronous = &mut live(facts).synchronous;
+    if tokens.eat("remote_apply") {
+        synchronous.commits = tamada_model::SyncCommits::Replayed;
+    }
+    synchronous.has_waiting_commit = tokens.eat("one waits");
     synchronous.checkpointer_idle = !tokens.eat("checkpointer busy");
     synchronous.pending = match tokens.eat("about to change") {
         true => PendingNames::BeingWritten,
@@ -199,7 +203,8 @@ pub fn sync_parameter(tokens: &mut Tokens<'_>, facts: &mut PostgresFacts) {
     }
 }
 
-/// `quorum at 0/5000`: a row of `pg_stat_replication`, with its `sync_state`. `foreign` may follow.
+/// `quorum at 0/5000`: a row of `pg_stat_replication`, with its `sync_state`. `replayed 0/4000` and
+/// `foreign` may follow.
 pub fn sender(name: &str, tokens: &mut Tokens<'_>, facts: &mut PostgresFacts) {
     let sync_state = tokens.word().to_owned();
     let state = if tokens.eat("catches up") { "catchup" } else { "streaming" };
@@ -211,7 +216,7 @@ pub fn sender(name: &str, tokens: &mut Tokens<'_>, facts: &mut PostgresFacts) {
         sync_state,
         written: at,
         flushed: at,
-        replayed: at,
+        replayed: if tokens.eat("replayed") { Some(tokens.lsn()) } else { at },
         name_conflict: tokens.eat("foreign").then(|| "it does not use the member's slot".to_owned()),
         ..WalSender::default()
     };

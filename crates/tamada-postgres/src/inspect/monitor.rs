@@ -35,6 +35,7 @@ fn synchronous(row: &Row) -> Synchronous {
         names: SyncNames::parse(&row.text(15)),
         commits: SyncCommits::parse(&row.text(16)),
         checkpointer_idle: ["CheckpointerMain", "CheckpointWriteDelay"].contains(&wait_event),
+        has_waiting_commit: row.boolean(18),
         ..Synchronous::default()
     }
 }
@@ -56,7 +57,9 @@ SELECT CASE WHEN pg_is_in_recovery() THEN 0
        status, received_tli, written_lsn, slot_name, conninfo, latest_end_lsn,
        current_setting('synchronous_standby_names'), current_setting('synchronous_commit'),
        CASE WHEN current_setting('synchronous_standby_names') <> ''
-       THEN (SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'checkpointer') END
+       THEN (SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'checkpointer') END,
+       CASE WHEN current_setting('synchronous_commit') = 'remote_apply'
+       THEN EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep') ELSE false END
   FROM pg_stat_get_wal_receiver();";
 
 /// A walsender takes its slot before it streams, so the slots are read after the senders.

@@ -75,6 +75,11 @@ impl PgModel {
         }
     }
 
+    pub fn reload_promptly(&mut self) {
+        self.config.commands_may_be_late = false;
+        self.config.checkpointer_may_be_busy = false;
+    }
+
     pub(super) fn ask_for_sync_names(&mut self, host: Host, names: &tamada_model::SyncNames) {
         self.write_sync_names_soon(host, Some(SyncNames::of(names)));
     }
@@ -128,7 +133,7 @@ impl PgModel {
     fn reload_sync_names(&mut self, host: Host, names: SyncNames) {
         let now = self.now;
         let becomes_busy = self.rng.ratio(1, 8) && self.node(host).checkpointer_busy_until <= now;
-        if becomes_busy {
+        if becomes_busy && self.config.checkpointer_may_be_busy {
             let delay = self.rng.between(Duration::ZERO, Duration::from_secs(4));
             self.node_mut(host).checkpointer_busy_until = now + delay;
         }

@@ -203,6 +203,7 @@ impl PgModel {
                 names: node.sync.to_model(),
                 commits: SyncCommits::Flushed,
                 checkpointer_idle: node.sync_reloads_done == node.sync_reloads,
+                has_waiting_commit: false,
                 pending: match node.supervisor.conf_is_indeterminate && node.is_writable() {
                     _ if !node.supervisor.sync_names_writers.is_empty() => PendingNames::BeingWritten,
                     true => PendingNames::NotReloaded,

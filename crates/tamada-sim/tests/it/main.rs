@@ -4,6 +4,7 @@ mod dcs;
 mod partitions;
 mod promotions;
 mod seeds;
+mod stalled_standbys;
 mod stalls;
 
 use std::sync::Mutex;

@@ -86,6 +86,59 @@ fn with_quorum_commit_the_new_leader_has_every_commit(mut cluster: TestCluster) 
     wait("both standbys are in the quorum", || (cluster.listed("/quorum").count() == 2).then_some(()));
 }
 
+/// The stalled standby keeps its connection and its agent. PostgreSQL alone would wait for `wal_sender_timeout`.
+#[test]
+fn commits_go_on_without_a_standby_that_stops_confirming() {
+    let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 0 }, 3);
+    cluster.set_timing(Timing { ttl: 10, loop_wait: 1, retry_timeout: 4 });
+    cluster.start_all();
+    let former = cluster.wait_for_cluster(2);
+    configure(&cluster, &serde_json::json!({"synchronous_mode": true, "synchronous_mode_strict": true}));
+    let leader = wait_for_sync_standby(&cluster);
+    cluster.sql(former, "create table t (n int)").expect("commits are acknowledged");
+    let answer = cluster.start_switchover(former, leader);
+    wait("the request is answered", || answer.try_recv().ok());
+    assert_eq!(cluster.wait_for_cluster(2), leader);
+    let commit = |what: &str| {
+        let began = clock();
+        cluster.sql(leader, "insert into t values (1)").expect("commits are acknowledged");
+        // The simulator checks the exact limit.
+        assert!(began.elapsed() < cluster.ttl() * 2, "{what}: the commit took {:?}", began.elapsed());
+    };
+    commit("after the switchover");
+
+    let first = wait_for_sync_standby(&cluster);
+    let second = 3 - leader - first;
+    let receiver = cluster.wal_receiver(first);
+    signal(receiver, Signal::STOP);
+    commit("a frozen WAL receiver");
+    wait("the other standby is synchronous", || cluster.listed("/sync").eq([second]).then_some(()));
+    let cause = format!("{} has confirmed no WAL for", cluster.members[first].name);
+    wait("the leader says why", || cluster.get(leader, "/tamada/why").filter(|(_, body)| body.contains(&cause)));
+
+    let applied = serde_json::json!({"parameters": {"synchronous_commit": "remote_apply"}});
+    let lenient =
+        serde_json::json!({"synchronous_mode": "quorum", "synchronous_mode_strict": false, "postgresql": applied});
+    configure(&cluster, &lenient);
+    wait("only the other is in the quorum", || cluster.listed("/quorum").eq([second]).then_some(()));
+    wait("synchronous_commit is remote_apply", || {
+        cluster.sql(leader, "show synchronous_commit").ok().filter(|value| value == "remote_apply")
+    });
+    let replays = cluster.sql(second, "select pid from pg_stat_activity where backend_type = 'startup'");
+    let replays = replays.expect("it answers").parse().expect("it replays");
+    signal(replays, Signal::STOP);
+    commit("frozen replay on the last standby");
+    assert_eq!(names_in_force(&cluster, leader).as_deref(), Some(""));
+
+    signal(receiver, Signal::CONT);
+    signal(replays, Signal::CONT);
+    wait("both standbys are back in the quorum", || {
+        commit("after the stalls");
+        (cluster.listed("/quorum").count() == 2).then_some(())
+    });
+    assert_eq!(cluster.leader(), Some(leader));
+}
+
 #[test]
 fn synchronous_standby_names_survives_restarts() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
@@ -114,6 +167,8 @@ fn synchronous_standby_names_survives_restarts() {
 #[test]
 fn count_tags_and_lag_select_the_synchronous_standbys() {
     let mut cluster = TestCluster::new(DcsKind::Etcd, 3);
+    // The lagging standby must not be replaced as a stalled one, which takes half a ttl.
+    cluster.set_timing(Timing { ttl: 3600, loop_wait: 1, retry_timeout: 5 });
     cluster.start_all();
     let leader = cluster.wait_for_cluster(2);
     let others: Vec<usize> = (0..3).filter(|index| *index != leader).collect();

@@ -11,6 +11,7 @@ mod postgres;
 mod race;
 mod replica;
 mod stall;
+mod standbys;
 
 use tamada_model::{Cluster, Code, Diagnosis, Lsn, MemberName, Probe, Severity, Stuck};
 
@@ -26,7 +27,9 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
     let tables = [leader::explain, replica::explain, race::explain, data::explain, postgres::explain, pitr::explain];
     let text = || tables.iter().find_map(|explain| explain(reason, view));
     let hidden_problem = match code.severity() {
-        Severity::Ok => replica::not_streaming(view).or_else(|| leader::name_conflict(view)),
+        Severity::Ok => {
+            replica::not_streaming(view).or_else(|| leader::name_conflict(view)).or_else(|| standbys::stalled(view))
+        }
         Severity::Info => postgres::retried_failure(view),
         Severity::Warning | Severity::Fatal => None,
     };

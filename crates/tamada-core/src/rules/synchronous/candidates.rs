@@ -2,6 +2,7 @@
 
 use tamada_model::{Cluster, Live, Lsn, Member, MemberName, WalSender};
 
+use crate::types::state::standby_progress::Progress;
 use crate::types::view::View;
 
 #[derive(Clone, PartialEq, Debug)]
@@ -20,6 +21,13 @@ pub fn of<'a>(view: &View<'a>, cluster: &'a Cluster) -> Vec<Candidate<'a>> {
     let Some(live) = view.live() else { return Vec::new() };
     let mut found: Vec<(i64, &str, Candidate<'a>)> =
         streaming(live).filter_map(|sender| candidate(view, cluster, live, sender)).collect();
+    // A standby that is recovering from a stall is used only if commits would otherwise block.
+    let progress = |candidate: &Candidate<'_>| view.state.sync.progress.of(candidate.name);
+    found.retain(|(_, _, candidate)| !progress(candidate).is_stalled());
+    let is_reliable = |(_, _, candidate): &(i64, &str, Candidate<'_>)| progress(candidate) == Progress::Confirming;
+    if !view.settings.synchronous_mode_strict || found.iter().any(is_reliable) {
+        found.retain(is_reliable);
+    }
     found.sort_by(|(priority_a, state_a, a), (priority_b, state_b, b)| {
         let (a, b) = ((priority_a, state_a, a.lsn), (priority_b, state_b, b.lsn));
         b.cmp(&a)
@@ -76,8 +84,8 @@ fn cascades(view: &View<'_>, cluster: &Cluster, live: &Live, member: &Member) ->
     for _ in 0..cluster.members.len() {
         let Some(name) = upstream.filter(|name| *name != view.me.name) else { return false };
         let Some(next) = cluster.member(&name).filter(|next| is_eligible(next)) else { return false };
-        if streaming(live).any(|sender| name.is_application(&sender.application_name)) && !live.has_name_conflict(&name)
-        {
+        let streams = streaming(live).any(|sender| name.is_application(&sender.application_name));
+        if streams && !live.has_name_conflict(&name) && view.state.sync.progress.of(&name) == Progress::Confirming {
             return true;
         }
         upstream = next.tags.replicatefrom();

@@ -77,10 +77,14 @@ pub fn mode(settings: &Settings) -> SynchronousMode {
     }
 }
 
+pub fn is_on(settings: &Settings) -> bool {
+    mode(settings) != SynchronousMode::Off
+}
+
 /// The `/sync` key, if synchronous mode is on and a leader has written it.
 pub fn active<'c>(settings: &Settings, cluster: &'c Cluster) -> Option<&'c SyncState> {
     let sync = cluster.sync.as_ref().map(|sync| &sync.value).filter(|sync| sync.leader.is_some());
-    sync.filter(|_| mode(settings) != SynchronousMode::Off)
+    sync.filter(|_| is_on(settings))
 }
 
 struct SyncView<'a> {

@@ -3,6 +3,7 @@
 
 pub mod copy_backoff;
 pub mod failsafe;
+pub mod standby_progress;
 pub mod sync_proof;
 pub mod voters;
 
@@ -21,6 +22,7 @@ use crate::types::pitr::PitrState;
 
 use copy_backoff::CopyBackoff;
 use failsafe::{FailsafeGrant, FailsafeMembers};
+use standby_progress::StandbyProgress;
 use sync_proof::Proof;
 use voters::Voters;
 
@@ -201,6 +203,8 @@ pub struct DivergenceCheckState {
 pub struct SyncReplicationState {
     /// Which standbys have every acknowledged commit. Dropped with the postmaster.
     pub proof: Proof,
+    /// Which standbys keep confirming WAL. Empty unless PostgreSQL is a primary in synchronous mode.
+    pub progress: StandbyProgress,
     /// The last requested `synchronous_standby_names`, and when. Cleared when the server shows it with no change
     /// pending, when the server is down, and when a job has ended.
     pub names_requested: Option<(SyncNames, Mono)>,

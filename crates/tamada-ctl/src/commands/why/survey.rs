@@ -126,7 +126,8 @@ impl Survey {
     async fn find_missing_addresses(&self, ctx: &Context) -> Option<Vec<(String, String)>> {
         let cluster = self.cluster()?;
         let leader = cluster.leader_name()?;
-        if !matches!(self.members.get(leader)?, Response::Why(why) if why.member.code == Code::Leading.text()) {
+        let healthy = [Code::Leading, Code::StandbyStalled].map(Code::text);
+        if !matches!(self.members.get(leader)?, Response::Why(why) if healthy.contains(&why.member.code.as_str())) {
             return None;
         }
         let members = cluster.members.iter().map(|(name, key)| (name, &**key));

@@ -1,0 +1,37 @@
+//! Explains why a healthy leader does not use a connected standby for synchronous replication.
+
+use tamada_model::{Code, MemberName};
+
+use crate::types::state::standby_progress::Progress;
+use crate::types::view::View;
+
+use super::{Text, ask, why};
+
+pub(super) fn stalled(view: &View<'_>) -> Option<(Code, Text)> {
+    let (live, cluster) = (view.live()?, view.cluster()?);
+    let describe = |name: &MemberName| {
+        let progress = view.state.sync.progress.of(name);
+        let sender = live.replication.iter().find(|sender| name.is_application(&sender.application_name))?;
+        let at = format!("at {} of {}", live.synchronous.confirmed_by(sender)?, live.wal_position());
+        Some(match progress {
+            Progress::Confirming => return None,
+            Progress::Stalled { since } => {
+                format!("{name} has confirmed no WAL for {:.1} s ({at})", view.now.mono.since(since).as_secs_f64())
+            }
+            Progress::CatchingUp => format!("{name} is catching up after a stall ({at})"),
+            Progress::OnProbation { until } => format!(
+                "{name} has stalled repeatedly, and must keep confirming WAL for another {:.1} s",
+                view.now.mono.until(until).as_secs_f64()
+            ),
+        })
+    };
+    let members = cluster.members.iter().filter(|(_, member)| !member.tags.nosync());
+    let (names, causes): (Vec<_>, Vec<_>) = members.filter_map(|(name, _)| Some((name, describe(name)?))).unzip();
+    let first = names.first()?;
+    let consequence = match live.synchronous.names.holds_commits() {
+        true => format!("commits wait for {}", live.synchronous.names),
+        false => "commits wait for no standby, and no other member can take over automatically".to_owned(),
+    };
+    let hint = format!("check the disk of {first} and the network between the two: {}", ask(first, view));
+    Some((Code::StandbyStalled, why(format!("{}; {consequence}", causes.join("; "))).hint(hint)))
+}
