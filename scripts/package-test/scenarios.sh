@@ -21,11 +21,12 @@ copy() { # HOST DIRECTORY
   chown -R 1000:1000 "$work/$1/root/root/$2"
 }
 
+# A replica can take over only once it is synchronous.
 is_complete() { # HOST REPLICAS
   local table
   table=$(on "$1" 'tamadactl list -f tsv')
   say "$table"
-  [ "$(grep -c streaming <<<"$table")" = "$2" ] && grep -q 'Leader.running' <<<"$table"
+  [ "$(grep -c 'Quorum Standby.streaming' <<<"$table")" = "$2" ] && grep -q 'Leader.running' <<<"$table"
 }
 
 settle() { # HOST REPLICAS; sets `leader`

@@ -27,6 +27,7 @@ const PORT: &str = "port";
 const INTERFACE: &str = "interface";
 const BIN_DIR: &str = "bin-dir";
 const DATA_DIR: &str = "data-dir";
+const ASYNC: &str = "async";
 const OUTPUT: &str = "output";
 const DIRECTORY: &str = "directory";
 const TARGET: &str = "config-dir";
@@ -62,6 +63,10 @@ pub fn definition() -> Command {
                 .value_parser(absolute_path),
             bin_dir_option(),
             interface_option().requires(VIP),
+            Arg::new(ASYNC)
+                .long(ASYNC)
+                .action(ArgAction::SetTrue)
+                .help("Do not let commits wait for a standby: they are faster, but a failover can lose the last ones"),
             output_option("Where to write; default: ./NAME"),
         ])
         .subcommands([
@@ -174,10 +179,11 @@ pub fn options(matches: &ArgMatches) -> Options {
         interface: one(matches, INTERFACE),
         bin_dir: one(matches, BIN_DIR),
         data_dir: one(matches, DATA_DIR),
+        is_synchronous: !matches.get_flag(ASYNC),
     }
 }
 
-/// The arguments that [`options`] turns into these options.
+/// The arguments that [`options`] turns into these options, except for `--async`, which the record keeps separately.
 pub fn arguments(options: &Options) -> Vec<String> {
     let mut words = vec![format!("--{NAME}={}", options.name), format!("--{PORT}={}", options.port)];
     words.extend(options.members.iter().map(HostArgument::to_string));

@@ -25,6 +25,7 @@ pub struct Options {
     pub interface: Option<String>,
     pub bin_dir: Option<String>,
     pub data_dir: Option<String>,
+    pub is_synchronous: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -171,6 +171,16 @@ mod tests {
     use crate::record::Secrets;
 
     #[test]
+    fn replication_is_synchronous_unless_async_is_given() {
+        for (line, expected) in [("a b c", true), ("a b --witness w", true), ("a", true), ("a b c --async", false)] {
+            let (cluster, secrets) = (cluster(line).unwrap(), Secrets::generate().unwrap());
+            let text = render::configuration(&cluster, &cluster.hosts[0], &secrets);
+            assert_eq!(text.contains("\n    synchronous_mode: quorum\n"), expected, "{text}");
+            assert_eq!(check(&cluster.hosts[0], &text), Ok(Vec::new()), "{text}");
+        }
+    }
+
+    #[test]
     fn every_kind_of_cluster_is_valid_without_a_warning() {
         for line in [
             "db1=10.0.0.1",

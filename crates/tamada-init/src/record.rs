@@ -96,7 +96,7 @@ impl Record {
     }
 
     pub fn write(&self, batch: &mut Batch) {
-        let description = json!({"arguments": cli::arguments(&self.options), "secrets": self.secrets.to_json()});
+        let description = describe(&self.options, &self.secrets);
         batch.private_directory(&self.directory);
         batch.file(self.directory.join(KEY), self.authority.key(), PRIVATE);
         batch.file(self.directory.join(CA_CERTIFICATE), self.authority.certificate.clone(), PUBLIC);
@@ -112,12 +112,19 @@ impl Record {
     }
 }
 
+/// `synchronous` is not among the arguments: earlier releases know no `--async`, and their clusters are asynchronous
+/// without it.
+fn describe(options: &Options, secrets: &Secrets) -> Value {
+    json!({"arguments": cli::arguments(options), "synchronous": options.is_synchronous, "secrets": secrets.to_json()})
+}
+
 fn parse(text: &str) -> Option<(Options, Secrets)> {
     let description: Value = serde_json::from_str(text).ok()?;
     let arguments: Vec<String> = serde_json::from_value(description.get("arguments")?.clone()).ok()?;
     let matches = cli::definition().no_binary_name(true).try_get_matches_from(arguments).ok()?;
     let secrets = Secrets::from_fn(|name| Some(description.get("secrets")?.get(name)?.as_str()?.to_owned()))?;
-    Some((cli::options(&matches), secrets))
+    let is_synchronous = description.get("synchronous").map_or(Some(false), Value::as_bool)?;
+    Some((Options { is_synchronous, ..cli::options(&matches) }, secrets))
 }
 
 #[cfg(test)]
@@ -129,8 +136,16 @@ mod tests {
     fn every_option_and_secret_is_read_back() {
         let line = "a=fd00::1 b --witness w=10.0.0.3 --vip 10.0.0.9 --clients 10.1.0.0/16 --port 6000 --interface e \
                     --bin-dir /b --data-dir /d";
-        let (options, secrets) = (cluster(line).unwrap().options, Secrets::generate().unwrap());
+        for line in [line.to_owned(), format!("{line} --async")] {
+            let (options, secrets) = (cluster(&line).unwrap().options, Secrets::generate().unwrap());
+            assert_eq!(parse(&describe(&options, &secrets).to_string()), Some((options, secrets)));
+        }
+    }
+
+    #[test]
+    fn the_cluster_of_an_earlier_release_stays_asynchronous() {
+        let (options, secrets) = (cluster("a b c").unwrap().options, Secrets::generate().unwrap());
         let text = json!({"arguments": cli::arguments(&options), "secrets": secrets.to_json()}).to_string();
-        assert_eq!(parse(&text), Some((options, secrets)));
+        assert_eq!(parse(&text), Some((Options { is_synchronous: false, ..options }, secrets)));
     }
 }

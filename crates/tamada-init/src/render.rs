@@ -46,7 +46,7 @@ pub fn configuration(cluster: &Cluster, host: &Host, secrets: &Secrets) -> Strin
                 format!("{head}name: '{name}'\n"),
                 raft(cluster, host, secrets),
                 restapi(host, secrets),
-                bootstrap(),
+                bootstrap(cluster),
                 postgresql(cluster, host, secrets),
             ];
             sections.extend(vip(cluster));
@@ -127,7 +127,12 @@ fn witness_ctl(secrets: &Secrets) -> String {
     format!("{}  authentication: {{username: admin, password: '{}'}}\n", ctl(), secrets.rest)
 }
 
-fn bootstrap() -> String {
+fn bootstrap(cluster: &Cluster) -> String {
+    // Not strict: with two databases, the loss of the standby would otherwise stop all commits.
+    let synchronous = match cluster.options.is_synchronous {
+        true => "    # A commit waits for any one standby, if there is one.\n    synchronous_mode: quorum\n",
+        false => "",
+    };
     format!(
         "# Used once, when the cluster is created. Later, change `dcs` with `tamadactl edit-config`.
 bootstrap:
@@ -139,7 +144,7 @@ bootstrap:
     postgresql:
       use_pg_rewind: true
       parameters: {{password_encryption: scram-sha-256}}
-  initdb: [{{encoding: UTF8}}, data-checksums]
+{synchronous}  initdb: [{{encoding: UTF8}}, data-checksums]
 "
     )
 }

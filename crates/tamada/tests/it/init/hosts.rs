@@ -20,7 +20,11 @@ pub struct Hosts {
 
 impl Hosts {
     pub fn new(count: usize) -> Self {
-        let testbed = Testbed::separate_machines(count + 2);
+        Self::on(Testbed::separate_machines(count + 2), count)
+    }
+
+    /// The testbed must have two more hosts.
+    pub fn on(testbed: Testbed, count: usize) -> Self {
         let hosts = Self { cluster: TestCluster::on(testbed, DcsKind::Embedded { witnesses: 0 }, count, SHORT_TTL) };
         std::os::unix::fs::symlink("tamada", hosts.cluster.base.join("tamadactl")).unwrap();
         for host in 0..count {
@@ -101,12 +105,13 @@ impl Hosts {
         signal(self.cluster.members[host].agent_pid().unwrap(), Signal::HUP);
     }
 
-    /// Waits until `host` sees a leader and this many streaming replicas, and returns the leader's name.
+    /// Waits until `host` sees a leader and this many streaming quorum standbys, and returns the leader's name.
     pub fn wait_for_replicas(&self, host: usize, count: usize) -> String {
-        wait(&format!("a leader and {count} streaming replicas"), || {
+        wait(&format!("a leader and {count} streaming quorum standbys"), || {
             let table = self.run(host, "tamadactl list").ok()?;
             let leader = table.lines().find(|line| line.contains("Leader") && line.contains("running"))?;
-            (table.matches("streaming").count() == count).then(|| leader.split('|').nth(1).unwrap().trim().to_owned())
+            let standbys = table.lines().filter(|line| line.contains("Quorum Standby") && line.contains("streaming"));
+            (standbys.count() == count).then(|| leader.split('|').nth(1).unwrap().trim().to_owned())
         })
     }
 
