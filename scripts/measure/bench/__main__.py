@@ -44,13 +44,14 @@ def parser() -> argparse.ArgumentParser:
     add = result.add_argument
     add("--output", type=absolute, required=True, metavar="DIR", help="a new directory for the results and logs")
     add("--tamada", type=absolute, metavar="FILE", help="Tamada's binary")
+    add("--baseline", type=absolute, metavar="FILE", help="an earlier binary of Tamada, for the scenario idle-agent")
     add("--patroni", type=absolute, metavar="FILE", help="Patroni's program")
     add("--vip-manager", type=absolute, metavar="FILE", help="vip-manager's binary")
     add("--consul", type=absolute, metavar="FILE", help="Consul's binary")
     add("--kubernetes", type=absolute, metavar="DIR", help="the directory of kube-apiserver and kubectl")
     add("--publish", type=absolute, metavar="DIR", help="the manual, whose tables and chart a complete run replaces")
     add("--dcs", action="append", choices=[dcs.value for dcs in Dcs], help="for the scenario dcs (default: all)")
-    add("--load-minutes", type=positive, default=15, help="of the scenario false-failovers (default: %(default)s)")
+    add("--load-minutes", type=positive, default=15, help="of false-failovers and saturated (default: %(default)s)")
     add("--scenario", action="append", choices=plan.SCENARIOS, help="may be repeated (default: all)")
     add("--system", choices=[system.value for system in System], help="default: both")
     add("--runs", type=positive, default=3, help="repetitions (default: %(default)s)")
@@ -87,6 +88,8 @@ def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs]) -> dict
         needed["pgbouncer"] = "pgbouncer"
     if System.TAMADA in settings.systems:
         needed["tamada"] = settings.tamada
+    if settings.baseline:
+        needed["baseline"] = settings.baseline
     if System.PEER in settings.systems:
         needed["patroni"] = settings.patroni
         if not set(scenarios).isdisjoint(plan.ROUTING):
@@ -122,6 +125,7 @@ def main() -> int:
     dcses = [Dcs(name) for name in options.dcs or Dcs]
     settings = Settings(
         tamada=options.tamada,
+        baseline=options.baseline,
         patroni=options.patroni,
         vip_manager=options.vip_manager,
         consul=options.consul,
@@ -136,7 +140,7 @@ def main() -> int:
         copy_mib=options.copy_mib,
         connections=possible_connections(options.connections) if "idle" in scenarios else options.connections,
     )
-    stages = plan.stages(scenarios, settings.systems, dcses)
+    stages = plan.stages(scenarios, settings.systems, dcses, has_baseline=settings.baseline is not None)
     if not stages:
         sys.exit("the selected scenario has no peer")
     results = Results(options.output, settings, versions(settings, scenarios, dcses))

@@ -3,13 +3,15 @@
 import select
 import threading
 import time
+from contextlib import suppress
 from itertools import count, pairwise
 from typing import Self
 
-from psycopg import pq
+from psycopg import OperationalError, pq
 from psycopg.pq.abc import PGconn
 
 from .cluster import Cluster, conninfo
+from .model import BenchError
 from .network import Host
 from .waiting import wait_for
 
@@ -18,6 +20,7 @@ OPTIONS = "target_session_attrs=read-write tcp_user_timeout=1000 keepalives_idle
 CONNECT_TIMEOUT = 2.0
 # Linux repeats a lost SYN after a second. A client with this timeout for the TCP handshake tries again sooner.
 SHORT_HANDSHAKE_TIMEOUT = 0.1
+RESPONSE_TIMEOUT = 2.0
 COMMIT_INTERVAL = 0.004
 RETRY_INTERVAL = 0.01
 
@@ -30,7 +33,8 @@ class Writer:
 
     def __init__(self, host: Host, address: str, port: int, handshake_timeout: float = CONNECT_TIMEOUT) -> None:
         self._host = host
-        self._conninfo = f"{conninfo(address, port)} {OPTIONS}".encode()
+        self._addresses = address.split(",")
+        self._port = port
         self._handshake_timeout = handshake_timeout
         self._commits: list[float] = []
         self._acknowledged: set[int] = set()
@@ -50,10 +54,15 @@ class Writer:
         self._stop.set()
         self._thread.join(timeout=5)
 
-    def wait_for_commits(self) -> None:
+    def wait_for_commits(self, timeout: float = 120) -> None:
         """Waits for several new commits, because the first may have been in flight before the call."""
         wanted = len(self._commits) + 10
-        wait_for("the client commits", lambda: len(self._commits) >= wanted)
+        wait_for("the client commits", lambda: len(self._commits) >= wanted, timeout)
+
+    def try_to_commit(self, timeout: float) -> None:
+        """The same, but a timeout is no error."""
+        with suppress(BenchError):
+            self.wait_for_commits(timeout)
 
     def longest_gap(self) -> float:
         return max(later - earlier for earlier, later in pairwise(self._commits))
@@ -66,7 +75,7 @@ class Writer:
     def _run(self) -> None:
         with self._host.entered():
             while not self._stop.is_set():
-                connection = pq.PGconn.connect_start(self._conninfo)
+                connection = pq.PGconn.connect_start(self._next_conninfo().encode())
                 if self._connect(connection):
                     self._write(connection)
                 else:
@@ -74,6 +83,12 @@ class Writer:
                     self._log(connection)
                 connection.finish()
                 time.sleep(RETRY_INTERVAL)
+
+    def _next_conninfo(self) -> str:
+        return f"{conninfo(','.join(self._addresses), self._port)} {OPTIONS}"
+
+    def _execute(self, connection: PGconn, statement: bytes) -> bool:
+        return connection.exec_(statement).status == pq.ExecStatus.COMMAND_OK
 
     def _connect(self, connection: PGconn) -> bool:
         deadline = time.monotonic() + CONNECT_TIMEOUT
@@ -91,7 +106,7 @@ class Writer:
     def _write(self, connection: PGconn) -> None:
         while not self._stop.is_set():
             number = next(_numbers)
-            if connection.exec_(b"insert into probe values (%d)" % number).status != pq.ExecStatus.COMMAND_OK:
+            if not self._execute(connection, b"insert into probe values (%d)" % number):
                 self.failed_transactions += 1
                 self._log(connection)
                 return
@@ -103,3 +118,27 @@ class Writer:
         error = " ".join(connection.error_message.decode().split()) or "timeout"
         with self._host.log_file("client").open("a") as log:
             print(f"{time.time():.3f} {self._thread.name}: {error}", file=log)
+
+
+class ImpatientWriter(Writer):
+    """For a server that hangs while its kernel still answers: gives a statement up, and tries the next host first."""
+
+    def _next_conninfo(self) -> str:
+        self._addresses.append(self._addresses.pop(0))
+        return super()._next_conninfo()
+
+    def _execute(self, connection: PGconn, statement: bytes) -> bool:
+        deadline = time.monotonic() + RESPONSE_TIMEOUT
+        statuses: list[int] = []
+        try:
+            connection.send_query(statement)
+            while True:
+                while connection.is_busy():
+                    if not select.select([connection.socket], [], [], max(0, deadline - time.monotonic()))[0]:
+                        return False
+                    connection.consume_input()
+                if (result := connection.get_result()) is None:
+                    return statuses == [pq.ExecStatus.COMMAND_OK]
+                statuses.append(result.status)
+        except OperationalError:
+            return False

@@ -96,7 +96,7 @@ class Cluster:
     def _is_running(self, member: Member) -> bool:
         return self.get(member, "/health")[0] == 200
 
-    def _is_synchronous_standby(self, member: Member) -> bool:
+    def is_synchronous_standby(self, member: Member) -> bool:
         return any(self.get(member, path)[0] == 200 for path in ("/synchronous", "/quorum"))
 
     def start_dcs(self) -> None:
@@ -189,7 +189,7 @@ class Cluster:
 
         primary = wait_for("there is a primary and all replicas stream", check)
         if self._is_synchronous:
-            wait_for("/sync names a standby", lambda: any(map(self._is_synchronous_standby, self.members)))
+            wait_for("/sync names a standby", lambda: any(map(self.is_synchronous_standby, self.members)))
         if self._has_vip:
             wait_for("only the primary has the VIP", lambda: [m for m in self.members if m.host.has_vip()] == [primary])
         return primary

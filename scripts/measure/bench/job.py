@@ -3,6 +3,7 @@
 import json
 import os
 import pwd
+import socket
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,6 +16,8 @@ from .network import Network
 class Environment:
     settings: Settings
     network: Network
+    # Takes the file systems that the runner must thaw; see disks.py.
+    runner: socket.socket
 
     def write(self, name: str, text: str) -> Path:
         """Writes a file that belongs to the user of the servers."""

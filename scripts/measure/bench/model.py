@@ -20,6 +20,8 @@ class Settings:
     """The options of a run. A program's path is None only if no selected scenario needs it."""
 
     tamada: Path | None
+    # An earlier binary of Tamada, to compare CPU time with.
+    baseline: Path | None
     patroni: Path | None
     vip_manager: Path | None
     consul: Path | None

@@ -5,7 +5,7 @@ import signal
 import subprocess
 from contextlib import suppress
 
-from .cluster import Cluster, conninfo
+from .cluster import POSTGRES_PORT, Cluster, conninfo
 from .model import BenchError
 from .network import Command
 
@@ -36,6 +36,13 @@ def select_only(cluster: Cluster, address: str, port: int) -> tuple[float, float
     options = ["--select-only", "--no-vacuum", f"--client={CLIENTS}", "--time=1"]
     output = cluster.app.run(_command(cluster, address, port, *options))
     return _figure(r"tps = ([\d.]+)", output), _figure(r"actually processed: (\d+)", output)
+
+
+def latency_ms(cluster: Cluster, address: str, clients: int, synchronous_commit: str) -> float:
+    """The mean latency of the default transaction, over a second."""
+    command = _command(cluster, address, POSTGRES_PORT, "--no-vacuum", f"--client={clients}", "--time=1")
+    output = cluster.app.run(["env", f"PGOPTIONS=-csynchronous_commit={synchronous_commit}", *command])
+    return _figure(r"latency average = ([\d.]+) ms", output)
 
 
 class Load:

@@ -1,35 +1,42 @@
 """Which jobs make up each scenario, and which of them may run side by side."""
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 
 from .cluster import DEFAULT_TIMING, SHORT_TIMING, Timing
 from .dcs import Dcs
-from .job import Job
-from .model import System
+from .job import Environment, Job
+from .model import Sample, System
 from .scenarios import (
+    defaults,
     failover,
     false_failovers,
     idle,
     pgbouncer,
     resources,
+    saturated,
     scale,
+    stalls,
     throughput,
     vip_overlap,
     write_gap,
 )
 from .scenarios.failover import Setup
+from .scenarios.stalls import MinorityFault, PrimaryFault
 from .scenarios.vip_overlap import Fault
 from .scenarios.write_gap import Route
 
 ROUTING = ("switchover-vip", "switchover-router", "pgbouncer", "silent-host", "vip-overlap", "throughput", "idle")
-SCENARIOS = ("failover", "dcs", "resources", "false-failovers", "scale", *ROUTING)
+WITH_INIT = ("primary-hangs", "standby-stalls", "minority", "saturated", "idle-agent", "commit-latency")
+SCENARIOS = ("failover", "dcs", "resources", "false-failovers", "scale", *ROUTING, *WITH_INIT)
 
 LOAD_TIMINGS = (Timing(1.5, 0.5, 0.5), Timing(3, 1, 1), SHORT_TIMING)
 SHORTEST_TIMINGS = dict.fromkeys(Dcs, Timing(2, 0.5, 0.75)) | {Dcs.EMBEDDED: LOAD_TIMINGS[0]}
 
 
-def stages(scenarios: Collection[str], systems: Collection[System], dcses: Collection[Dcs]) -> list[list[Job]]:
+def stages(
+    scenarios: Collection[str], systems: Collection[System], dcses: Collection[Dcs], *, has_baseline: bool
+) -> list[list[Job]]:
     """The stages run one after another, and the jobs of a stage at the same time.
 
     A job that measures fractions of a second or loads the machine has a stage to itself. The clusters of
@@ -50,7 +57,32 @@ def stages(scenarios: Collection[str], systems: Collection[System], dcses: Colle
         for count in scale.MEMBER_COUNTS:
             planned.append([Job(f"members-{count}-tamada", partial(scale.members, count), in_memory=True)])
         planned.append([Job("clusters-tamada", scale.clusters, in_memory=True)])
-    return [stage for stage in planned + _routing(scenarios, systems) if stage]
+    planned += _routing(scenarios, systems) + _with_init(scenarios, systems, has_baseline)
+    return [stage for stage in planned if stage]
+
+
+def _with_init(scenarios: Collection[str], systems: Collection[System], has_baseline: bool) -> list[list[Job]]:
+    planned: list[list[Job]] = []
+
+    def side_by_side(case: str, measure: Callable[[System, Environment], Iterator[Sample]]) -> list[Job]:
+        return [Job(f"{case}-{system}", partial(measure, system)) for system in systems]
+
+    if "primary-hangs" in scenarios:
+        planned += [side_by_side(f"primary-hangs-{f}", partial(stalls.primary_hangs, f)) for f in PrimaryFault]
+    if "standby-stalls" in scenarios:
+        planned += [side_by_side(f"standby-stalls-{m}", partial(stalls.standby_stalls, m)) for m in ("on", "quorum")]
+    if "minority" in scenarios:
+        planned += [side_by_side(f"minority-{f}", partial(stalls.minority_fails, f)) for f in MinorityFault]
+    if "saturated" in scenarios:
+        planned.append(side_by_side("saturated", saturated.under_load))
+    if "idle-agent" in scenarios:
+        compares = has_baseline and System.TAMADA in systems
+        cases = ["idle-agent", "idle-compared"] if compares else ["idle-agent"]
+        baseline = [Job("idle-baseline-tamada", defaults.idle_baseline)] if compares else []
+        planned.append(side_by_side("idle-agent", partial(defaults.idle_agent, cases)) + baseline)
+    if "commit-latency" in scenarios and System.TAMADA in systems:
+        planned.append([Job("commit-latency-tamada", defaults.commit_latency)])
+    return planned
 
 
 def _pairs(systems: Collection[System], dcses: Collection[Dcs]) -> list[tuple[Dcs, System]]:

@@ -47,7 +47,7 @@ def _figure(row: Row, values: list[float], expected: int) -> str:
 
 
 def _expected_samples(row: Row, settings: Settings) -> int:
-    if row.case.startswith("false-failovers"):
+    if row.case.startswith(("false-failovers", "saturated")):
         return 1
     return settings.switchovers if row.case.startswith("pgbouncer") else settings.runs
 

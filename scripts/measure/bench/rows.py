@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from statistics import median
 
 from .dcs import Dcs
+from .init_cluster import INIT_TIMING
 from .plan import LOAD_TIMINGS, SHORTEST_TIMINGS
 
 
@@ -136,6 +137,56 @@ def _scaled(title: str, job: str, usual: int, metric: str, unit: str, share: flo
     return Row(title, f"{job}-{10 * usual}", metric, unit, target, f"{usual} {job}", other_case=f"{job}-{usual}")
 
 
+def _primary_hangs(title: str, fault: str) -> list[Row]:
+    case = f"primary-hangs-{fault}"
+    return [
+        Row(f"**{title}**: longest write gap", case, "gap_s", "s", Target(15), "Patroni", max),
+        Row("commits lost, in all", case, "lost_commits", "", ZERO, "Patroni", sum),
+    ]
+
+
+def _standby_stalls(title: str, mode: str) -> Row:
+    target = Target(INIT_TIMING.ttl + 1)
+    return Row(f"**{title}**: longest write gap", f"standby-stalls-{mode}", "gap_s", "s", target, "Patroni", max)
+
+
+def _minority(title: str, fault: str) -> list[Row]:
+    case = f"minority-{fault}"
+    return [
+        Row(f"**{title}**: longest write gap", case, "gap_s", "s", Target(1), "Patroni", max),
+        Row("restarts and failovers of the primary, in all", case, "restarts", "", ZERO, "Patroni", sum),
+    ]
+
+
+STALLS = [
+    *_primary_hangs("The primary's data disk hangs", "data-disk"),
+    *_primary_hangs("Only its `pg_wal` hangs", "wal-disk"),
+    *_primary_hangs("All processes of its server stop", "processes"),
+    _standby_stalls("The synchronous standby stalls, in mode `on`", "on"),
+    _standby_stalls("Both standbys stall, in mode `quorum`", "quorum"),
+    *_minority("One link is cut", "link"),
+    *_minority("One replica's disk hangs", "disk"),
+    Row("**Disk, CPU and connections saturated**: failovers", "saturated", "new_timelines", "", ZERO, "Patroni"),
+    Row("times that the clients lost the primary", "saturated", "interruptions", "", None, "Patroni"),
+    Row("changes of `synchronous_standby_names`", "saturated", "sync_changes", "", None, "Patroni"),
+    Row("the machine's CPU use", "saturated", "busy_percent", "%"),
+    Row("**Idle agent**: CPU time", "idle-agent", "cpu_ms_per_s", "ms/s", None, "Patroni"),
+    Row(
+        "the same, beside an earlier release",
+        "idle-compared",
+        "cpu_ms_per_s",
+        "ms/s",
+        Target(None, share=1.1),
+        "earlier release",
+        other_case="idle-baseline",
+    ),
+]
+
+
+def _latency(title: str, metric: str) -> Row:
+    return Row(title, "commit-latency-on", metric, "ms", None, "asynchronous", other_case="commit-latency-local")
+
+
 SECTIONS = {
     "failover": [
         Row("PostgreSQL killed", "postmaster-killed", "gap_s", "s", None, "Patroni"),
@@ -165,4 +216,6 @@ SECTIONS = {
         _scaled("`tamadactl list`", "clusters", 10, "list_ms", "ms", 10),
     ],
     "routing": ROUTING,
+    "stalls": STALLS,
+    "commit-latency": [_latency("`pgbench -c 1`: latency", "ms_1"), _latency("`pgbench -c 4`: latency", "ms_4")],
 }

@@ -13,6 +13,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from .disks import thawed_afterwards
 from .job import Job
 from .model import Sample, Settings, System
 from .results import Results
@@ -57,8 +58,14 @@ class Runner:
         command = [*UNSHARE, *INIT, sys.executable, "-m", f"{__package__}.worker"]
         with (
             (logs / "job.log").open("wb") as log,
+            thawed_afterwards() as disks,
             subprocess.Popen(
-                command, cwd=Path(__file__).parents[1], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log
+                command,
+                cwd=Path(__file__).parents[1],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                pass_fds=[disks.fileno()],
             ) as worker,
         ):
             assert worker.stdin and worker.stdout
@@ -66,7 +73,7 @@ class Runner:
             timeout = threading.Timer(JOB_TIMEOUT_SECONDS + 60 * self._settings.load_minutes, worker.kill)
             timeout.daemon = True
             timeout.start()
-            pickle.dump((job, self._settings, directory, logs), worker.stdin)
+            pickle.dump((job, self._settings, directory, logs, disks.fileno()), worker.stdin)
             worker.stdin.close()
             for line in worker.stdout:
                 fields = json.loads(line)

@@ -2,15 +2,25 @@
 
 import http.client
 import json
+import ssl
 
 from .network import Host
 
 
 def request(
-    source: Host, address: str, port: int, path: str, body: object = None, timeout: float = 2
+    source: Host,
+    address: str,
+    port: int,
+    path: str,
+    body: object = None,
+    timeout: float = 2,
+    tls: ssl.SSLContext | None = None,
 ) -> tuple[int, str]:
     """Sends a GET, or a POST if there is a body. Without a response, the status is 0 and the text is the error."""
-    connection = http.client.HTTPConnection(address, port, timeout=timeout)
+    if tls is None:
+        connection = http.client.HTTPConnection(address, port, timeout=timeout)
+    else:
+        connection = http.client.HTTPSConnection(address, port, timeout=timeout, context=tls)
     try:
         with source.entered():
             connection.connect()

@@ -6,6 +6,7 @@ import pickle
 import pwd
 import resource
 import shutil
+import socket
 import sys
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -15,7 +16,7 @@ from .model import BenchError, Settings
 from .network import Network, run
 
 
-def work(job: Job, settings: Settings, directory: Path, logs: Path) -> None:
+def work(job: Job, settings: Settings, directory: Path, logs: Path, runner: int) -> None:
     _, descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors, descriptors))
     # Killed servers leave files there.
@@ -29,7 +30,7 @@ def work(job: Job, settings: Settings, directory: Path, logs: Path) -> None:
     # The servers may create files here, but not replace root's.
     os.chown(directory, 0, pwd.getpwnam(settings.user).pw_gid)
     directory.chmod(0o1775)
-    for sample in job.measure(Environment(settings, Network(directory, logs))):
+    for sample in job.measure(Environment(settings, Network(directory, logs), socket.socket(fileno=runner))):
         print(json.dumps(asdict(sample)), flush=True)
 
 

@@ -12,7 +12,7 @@ from ..model import Sample, System
 from ..usage import machine_ticks
 
 
-def _primary_identity(cluster: Cluster) -> tuple[int, str]:
+def primary_identity(cluster: Cluster) -> tuple[int, str]:
     """The primary's timeline, and when its postmaster was started."""
     query = "select pg_walfile_name(pg_current_wal_lsn()), pg_postmaster_start_time()"
     segment, started = cluster.sql(cluster.wait_for_primary(), query).split("|")
@@ -24,7 +24,7 @@ def under_load(timing: Timing, env: Environment) -> Iterator[Sample]:
     # A replica that lags must still win an election, or a false failover would show only as a restart.
     cluster.start(dynamic={"maximum_lag_on_failover": 1 << 40})
     pgbench.initialize(cluster, cluster.addresses(), POSTGRES_PORT)
-    first_timeline, first_start = _primary_identity(cluster)
+    first_timeline, first_start = primary_identity(cluster)
     idle_before, total_before = machine_ticks()
     end = time.monotonic() + env.settings.load_minutes * 60
     transactions, interruptions = 0.0, 0
@@ -38,7 +38,7 @@ def under_load(timing: Timing, env: Environment) -> Iterator[Sample]:
             interruptions += bool(failed)
             writer.wait_for_commits()
     idle, total = machine_ticks()
-    timeline, start = _primary_identity(cluster)
+    timeline, start = primary_identity(cluster)
     values = {
         "new_timelines": timeline - first_timeline,
         "interruptions": max(interruptions, start != first_start),

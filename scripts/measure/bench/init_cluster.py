@@ -1,0 +1,141 @@
+"""A cluster with the files that `tamada init` writes, or under Patroni with the nearest settings that it accepts."""
+
+import json
+import shutil
+import ssl
+from enum import Enum, auto
+from pathlib import Path
+
+from .cluster import (
+    COMMON_TIMING,
+    POSTGRES_PORT,
+    REST_PORT,
+    SCOPE,
+    Cluster,
+    Member,
+    Timing,
+)
+from .dcs import Dcs
+from .disks import Disk
+from .job import Environment
+from .model import BenchError, System
+from .network import Host, as_user
+from .waiting import wait_for
+from .web import request
+
+# What `tamada init` writes. The scenarios need it only for their targets and pauses.
+INIT_TIMING = Timing(ttl=3, loop_wait=1, retry_timeout=1)
+
+
+class OnDisk(Enum):
+    """What each member keeps on a disk that can hang."""
+
+    NOTHING = auto()
+    DATA = auto()
+    WAL = auto()
+    DATA_AND_STORE = auto()
+
+
+class InitCluster(Cluster):
+    def __init__(self, env: Environment, system: System, on_disk: OnDisk = OnDisk.NOTHING) -> None:
+        is_tamada = system is System.TAMADA
+        timing, dcs = (INIT_TIMING, Dcs.EMBEDDED) if is_tamada else (COMMON_TIMING, Dcs.ETCD3)
+        super().__init__(env, system, timing, dcs=dcs)
+        self._on_disk = on_disk
+        self._tls: ssl.SSLContext | None = None
+        self.disks: dict[Host, Disk] = {}
+        for host in (member.host for member in self.members):
+            self._home(host).mkdir()
+            shutil.chown(self._home(host), env.settings.user)
+            if on_disk is not OnDisk.NOTHING:
+                self.disks[host] = Disk(env, self._disk(host))
+
+    def _home(self, host: Host) -> Path:
+        return self.env.network.directory / host.name
+
+    def _disk(self, host: Host) -> Path:
+        return self.env.network.directory / f"{host.name}-disk"
+
+    def _directory(self, host: Host, name: str, *on_disk_if: OnDisk) -> Path:
+        return (self._disk(host) if self._on_disk in on_disk_if else self._home(host)) / name
+
+    def _data_dir(self, host: Host) -> Path:
+        return self._directory(host, "data", OnDisk.DATA, OnDisk.DATA_AND_STORE)
+
+    def _wal_options(self, host: Host) -> list[dict[str, str]]:
+        return [{"waldir": str(self._disk(host) / "wal")}] if self._on_disk is OnDisk.WAL else []
+
+    def bootstrap(self, synchronous_mode: str = "quorum") -> None:
+        if self.system is System.PEER:
+            mode = True if synchronous_mode == "on" else synchronous_mode
+            self.start(dynamic={"synchronous_mode": mode}, initdb=self._wal_options(self.members[0].host))
+            return
+        output = self.env.network.directory / "init"
+        hosts = [f"{member.host.name}={member.host.address}" for member in self.members]
+        options = [f"--name={SCOPE}", f"--output={output}", f"--bin-dir={self.env.settings.pg_bin}"]
+        self.app.run(as_user(self.env.settings.user, [str(self.env.settings.tamada), "init", *options, *hosts]))
+        self._tls = ssl.create_default_context(cafile=output / "ca/ca.crt")
+        for member in self.members:
+            text = self._adapted(member.host, output / member.host.name)
+            # An earlier release writes no synchronous mode.
+            self._is_synchronous = "synchronous_mode: quorum" in text
+            text = text.replace("synchronous_mode: quorum", f"synchronous_mode: '{synchronous_mode}'")
+            self.env.write(f"{member.host.name}.yml", text)
+            self.start_member(member)
+        self.sql(self.wait_until_healthy(), "create table probe (number bigint)")
+
+    def _adapted(self, host: Host, generated: Path) -> str:
+        """The hosts share one file system, so the paths change. The benchmark's client needs no password or TLS."""
+        state = f"/var/lib/postgresql/{SCOPE}"
+        wal = "".join(f"{json.dumps(option)}, " for option in self._wal_options(host))
+        changes = {
+            "/etc/tamada": str(generated),
+            f"{state}/data": str(self._data_dir(host)),
+            f"{state}/raft": str(self._directory(host, "raft", OnDisk.DATA_AND_STORE)),
+            f"{state}/pgpass": str(self._home(host) / "pgpass"),
+            "\n  initdb: [": f"\n  initdb: [{wal}",
+            "\n  basebackup: [": f"\n  basebackup: [{wal}",
+            "\n  parameters:\n": "\n  parameters:\n    unix_socket_directories: ''\n",
+            "\n  pg_hba:\n": f"\n  pg_hba:\n    - host all all {self.app.address}/32 trust\n",
+        }
+        text = (generated / "tamada.yml").read_text()
+        for old, new in changes.items():
+            if old not in text:
+                raise BenchError(f"the file that `tamada init` wrote does not contain {old!r}")
+            text = text.replace(old, new)
+        return text
+
+    def _configuration(self, host: Host, port: int = POSTGRES_PORT) -> dict[str, object]:
+        configuration = super()._configuration(host, port)
+        postgresql = configuration["postgresql"]
+        assert isinstance(postgresql, dict)
+        postgresql["data_dir"] = str(self._data_dir(host))
+        postgresql["basebackup"] += self._wal_options(host)
+        return configuration
+
+    def get(self, member: Member, path: str) -> tuple[int, str]:
+        return request(self.app, member.host.address, REST_PORT, path, tls=self._tls)
+
+    def replicas(self, primary: Member) -> list[Member]:
+        return [member for member in self.members if member is not primary]
+
+    def wait_for_quorum(self) -> Member:
+        """Waits until the cluster is healthy and both replicas are synchronous, and returns the primary."""
+        primary = self.wait_until_healthy()
+        wait_for("both replicas are synchronous", lambda: all(map(self.is_synchronous_standby, self.replicas(primary))))
+        return primary
+
+    def _ctl(self, *words: str) -> str:
+        return self.app.run([str(self.env.settings.tamada), "ctl", "-c", self.env.network.directory / "n1.yml", *words])
+
+    def raft_leader(self) -> Member:
+        def find() -> Member | None:
+            lines = [line for line in self._ctl("store", "status").splitlines() if "Leader:" in line]
+            return next((m for m in self.members for line in lines if f"{m.host.address}:" in line), None)
+
+        return wait_for("the embedded store has a leader", find)
+
+    def make_primary(self, candidate: Member) -> None:
+        if self.wait_for_quorum() is not candidate:
+            self._ctl("switchover", "--force", "--candidate", candidate.host.name)
+            wait_for(f"{candidate.host.name} is the primary", lambda: self.primary() is candidate)

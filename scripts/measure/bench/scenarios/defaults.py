@@ -1,0 +1,49 @@
+"""What the configuration of `tamada init` costs: an idle agent's CPU time, and the latency of a synchronous commit."""
+
+import shutil
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from statistics import mean
+
+from .. import pgbench
+from ..cluster import POSTGRES_PORT
+from ..init_cluster import InitCluster
+from ..job import Environment
+from ..model import Sample, System
+from .resources import usage_per_member
+
+CLIENT_COUNTS = (1, 4)
+
+
+def idle_agent(cases: Sequence[str], system: System, env: Environment) -> Iterator[Sample]:
+    cluster = InitCluster(env, system)
+    cluster.bootstrap()
+    # The first period has the work that follows a bootstrap.
+    usage_per_member(cluster)
+    for _ in range(env.settings.runs):
+        values = usage_per_member(cluster)
+        yield from (Sample(case, system, values) for case in cases)
+
+
+def idle_baseline(env: Environment) -> Iterator[Sample]:
+    """The same for another binary, with the files that its own `tamada init` writes."""
+    binary = Path(shutil.copy(str(env.settings.baseline), env.network.directory / "tamada"))
+    yield from idle_agent(["idle-baseline"], System.TAMADA, replace(env, settings=replace(env.settings, tamada=binary)))
+
+
+def commit_latency(env: Environment) -> Iterator[Sample]:
+    """A session with `synchronous_commit = local` commits as in an asynchronous cluster."""
+    cluster = InitCluster(env, System.TAMADA)
+    cluster.bootstrap()
+    address = cluster.wait_for_quorum().host.address
+    pgbench.initialize(cluster, address, POSTGRES_PORT)
+    for _ in range(env.settings.runs):
+        # The machine's speed drifts, so a repetition consists of short turns.
+        turns: dict[str, list[dict[str, float]]] = {"on": [], "local": []}
+        for _ in range(env.settings.seconds):
+            for level, measured in turns.items():
+                measured.append({f"ms_{n}": pgbench.latency_ms(cluster, address, n, level) for n in CLIENT_COUNTS})
+        for level, measured in turns.items():
+            values = {name: mean(turn[name] for turn in measured) for name in measured[0]}
+            yield Sample(f"commit-latency-{level}", System.TAMADA, values)
