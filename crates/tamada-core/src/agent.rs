@@ -306,7 +306,8 @@ impl Agent {
         }
     }
 
-    fn cluster(&self) -> Option<&Arc<Cluster>> {
+    /// The read of the current or last cycle, if it succeeded.
+    pub fn cluster(&self) -> Option<&Arc<Cluster>> {
         match &self.observed.as_ref()?.cluster {
             DcsRead::Fresh { fact, .. } => Some(fact),
             DcsRead::Unreachable { .. } => None,

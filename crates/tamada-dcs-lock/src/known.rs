@@ -78,6 +78,10 @@ pub struct KnownLock {
     /// The end of this member's own lease.
     held_until: Option<Mono>,
     loss: Option<DataLoss>,
+    /// The version of `/sync` in the last read.
+    sync: Option<KeyVersion>,
+    /// That version may be from a backup. A leader that is still there at this time has checked the key.
+    sync_outdated_until: Option<Mono>,
     /// The last reset that a read has shown.
     epoch: u64,
     /// No read has been trusted since that reset.
@@ -118,6 +122,8 @@ impl KnownLock {
             lease: None,
             held_until: None,
             loss: None,
+            sync: None,
+            sync_outdated_until: None,
             epoch: 0,
             is_recovering: false,
         }
@@ -134,6 +140,7 @@ impl KnownLock {
     pub fn on_read(&mut self, reading: Reading<'_>, now: Mono) -> Recovery {
         let (lock, is_reset) = (reading.cluster.leader.as_ref(), reading.reset.epoch != self.epoch);
         if let Some(until) = self.own_lease(now).filter(|_| is_reset) {
+            self.note_sync(reading, true, now);
             return Recovery::Reclaim { until };
         }
         // Of two reads that overlap, the one that ends later can be the older.
@@ -146,8 +153,12 @@ impl KnownLock {
         // A lock can expire, but a running cluster does not lose `initialize` with it.
         let is_wiped =
             self.lock.is_some() && self.is_initialized && lock.is_none() && reading.cluster.initialize.is_none();
+        let sequence = self.sequence_seen();
         let lost_until = self.note_renewal(reading, now).or(is_wiped.then_some(now + reading.ttl));
         let lost_until = if is_reset { Some(reading.reset.old_leases_end) } else { lost_until };
+        // A delayed write can set the record back too, but leaves `/sync` as it is.
+        let is_set_back = self.sequence_seen() < sequence && self.sync != Some(reading.cluster.sync_version());
+        self.note_sync(reading, lost_until.is_some() || is_set_back, now);
         let record = self.renewal.as_ref().map(|(_, record)| record);
         match lost_until.filter(|_| self.own_lease(now).is_none()) {
             Some(until) => {
@@ -190,6 +201,17 @@ impl KnownLock {
         None
     }
 
+    /// A Tamada leader writes an outdated `/sync` again. Patroni does so only if the key is wrong, which it has checked
+    /// once its lock has outlasted any lock from a backup.
+    fn note_sync(&mut self, reading: Reading<'_>, has_lost_data: bool, now: Mono) {
+        let version = Some(reading.cluster.sync_version());
+        let is_rewritten = std::mem::replace(&mut self.sync, version) != self.sync;
+        self.sync_outdated_until.take_if(|until| is_rewritten || now >= *until && !reading.cluster.is_unlocked());
+        if has_lost_data {
+            self.sync_outdated_until = Some(now + 2 * reading.ttl);
+        }
+    }
+
     fn recovery(&self, found: Option<&MemberName>, now: Mono) -> Recovery {
         let names_me = found == Some(&self.me);
         match self.loss.as_ref().filter(|loss| now < loss.until) {
@@ -213,8 +235,11 @@ impl KnownLock {
     }
 
     fn is_newer(&self, renewal: Option<&[u8]>) -> bool {
-        let known = self.renewal.as_ref().map(|(_, record)| record.sequence);
-        renewal.and_then(parse_renewal).is_some_and(|record| Some(record.sequence) > known)
+        renewal.and_then(parse_renewal).is_some_and(|record| Some(record.sequence) > self.sequence_seen())
+    }
+
+    fn sequence_seen(&self) -> Option<u64> {
+        self.renewal.as_ref().map(|(_, record)| record.sequence)
     }
 
     fn last_holder(&self) -> Option<MemberName> {
@@ -239,6 +264,11 @@ impl KnownLock {
             }
             None => lease.map(|(holder, until)| LostLock { holder: Some(holder.clone()), until: *until }),
         }
+    }
+
+    /// See [`tamada_model::Member::outdated_sync`].
+    pub fn outdated_sync(&self) -> Option<KeyVersion> {
+        self.sync_outdated_until.and_then(|_| self.sync.clone())
     }
 
     /// Whether the cluster must be read before this member writes the lock, because the last read may be outdated.
@@ -281,7 +311,7 @@ impl KnownLock {
     /// The value of the `renewal` key for a write of the lock with this ttl, or for a release. `at_least` keeps the
     /// sequence number rising across restarts and losses of data; calendar time serves, even if it is wrong.
     pub fn next_record(&mut self, ttl: Option<Duration>, at_least: u64) -> String {
-        let seen = self.renewal.as_ref().map_or(0, |(_, record)| record.sequence);
+        let seen = self.sequence_seen().unwrap_or(0);
         self.sequence = self.sequence.max(seen).wrapping_add(1).max(at_least);
         renewal_json(&RenewalRecord { holder: self.me.clone(), sequence: self.sequence, ttl })
     }

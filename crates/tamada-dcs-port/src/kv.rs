@@ -98,9 +98,14 @@ impl<T: KvBackend> KvDcs<T> {
             && let Some(record) = { self.member_record().clone() }
         {
             // A failed write is repeated with the next read.
-            let _ = publish_member(&*self.backend, &record, deadline).await;
+            let _ = publish_member(&*self.backend, &self.completed(&record), deadline).await;
         }
         result.map_err(ReadError::into_error)
+    }
+
+    /// Adds what only this client knows.
+    fn completed(&self, record: &Member) -> Member {
+        Member { outdated_sync: self.lock.known().outdated_sync(), ..record.clone() }
     }
 
     fn member_record(&self) -> MutexGuard<'_, Option<Member>> {
@@ -155,7 +160,7 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
 
     fn take_member(&self, record: &Member, previous: Option<AgentId>, timeout: Duration) -> BoxFuture<'_, WriteResult> {
         *self.member_record() = Some(record.clone());
-        let (record, deadline) = (record.clone(), Deadline::after(timeout));
+        let (record, deadline) = (self.completed(record), Deadline::after(timeout));
         Box::pin(async move {
             match replace_member(&*self.backend, &record, previous, deadline).await {
                 // A touch that was skipped may have sent no request, so it does not show that an outage is over.

@@ -79,7 +79,7 @@ impl SharedLock {
                     if !knew_of_loss && lost_lock.as_ref().is_some_and(|lost| lost.holder.is_none()) {
                         warn!("{} has lost the keys of the leader (restored from a backup, or wiped?)", T::NAME);
                     }
-                    return Ok(Cluster { lost_lock, ..cluster });
+                    return Ok(Cluster { lost_lock, outdated_sync: self.known().outdated_sync(), ..cluster });
                 }
                 Recovery::Wait { until } => return Err(ReadError::Recovering(waiting(T::NAME, until))),
                 Recovery::Reclaim { until } => self.reclaim(backend, &cluster, reset, until, deadline).await,

@@ -50,6 +50,8 @@ pub struct Cluster {
     pub duplicates: Vec<Duplicate>,
     /// Not a key: what the reader knows about a lock that is free.
     pub lost_lock: Option<LostLock>,
+    /// Not a key: the reader's own [`Member::outdated_sync`].
+    pub outdated_sync: Option<KeyVersion>,
 }
 
 /// The leader lock has vanished without a release, and its holder's lease may still run.
@@ -65,6 +67,17 @@ pub struct LostLock {
 pub type Members = BTreeMap<MemberName, Arc<Member>>;
 
 impl Cluster {
+    /// The version of `/sync`, which is empty if there is no such key.
+    pub fn sync_version(&self) -> KeyVersion {
+        self.sync.as_ref().map_or_else(|| KeyVersion::new(""), |sync| sync.version.clone())
+    }
+
+    /// Whether a member has noticed that the DCS lost data, and no leader has written `/sync` since.
+    pub fn is_sync_outdated(&self) -> bool {
+        let of_members = self.members.values().filter_map(|member| member.outdated_sync.as_ref());
+        of_members.chain(&self.outdated_sync).any(|outdated| *outdated == self.sync_version())
+    }
+
     /// The cluster's system identifier; `None` before the bootstrap has finished, and when the key is malformed.
     pub fn system_id(&self) -> Option<SystemId> {
         match self.initialize.as_ref()?.value {

@@ -130,6 +130,7 @@ codes! {
     OtherCandidate "other-candidate" Info,
     NotSynchronous "not-synchronous" Warning,
     NoQuorum "no-quorum" Warning,
+    SyncKeyOutdated "sync-key-outdated" Warning,
     NotInFailsafe "not-in-failsafe" Warning,
     FailsafePrimary "failsafe-primary" Warning,
     NoFailover "nofailover" Warning,

@@ -46,6 +46,9 @@ pub struct Member {
     pub supports_pitr: bool,
     /// The point-in-time recovery for which the member has stopped PostgreSQL.
     pub stopped_for_pitr: Option<u64>,
+    /// The [`crate::Cluster::sync_version`] that this member found after the DCS had lost data. It informs the members
+    /// that could not notice the loss.
+    pub outdated_sync: Option<crate::KeyVersion>,
     /// The agent process that wrote the key. Patroni and releases up to 0.2.0 publish none.
     pub agent: Option<AgentId>,
     /// The DCS session or lease that keeps the key alive, if the DCS has one.

@@ -217,6 +217,7 @@ impl Invariants {
     pub fn on_dcs_data_lost(&mut self, world: &World) {
         self.one_primary.on_dcs_data_lost(world);
         self.sync_key.on_dcs_data_lost(world);
+        self.no_loss.on_dcs_data_lost(world);
         // The restored key can name any member.
         self.lease_kept.operator_intervened(world);
     }

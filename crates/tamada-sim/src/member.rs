@@ -93,6 +93,8 @@ pub enum RequestKind {
     /// The client reads the cluster before it sends this write of the lock.
     ReadBefore(Box<DcsWrite>),
     Touch,
+    /// The client writes the member key by itself while it does not trust the DCS.
+    KeepAlive,
 }
 
 /// The agent probes PostgreSQL concurrently with its DCS read, so the probe may see the state before or after the read.

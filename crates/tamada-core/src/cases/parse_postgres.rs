@@ -437,6 +437,8 @@ pub fn peer(name: &MemberName, tokens: &mut Tokens<'_>) -> Peer {
             starting = true;
         } else if tokens.eat("gone") {
             gone = true;
+        } else if tokens.eat("distrusts sync version") {
+            record.outdated_sync = Some(tamada_model::KeyVersion::new(tokens.word()));
         } else if tokens.eat("stopped for recovery") {
             record.stopped_for_pitr = Some(tokens.number());
         } else if tokens.eat("stopped") {

@@ -82,6 +82,10 @@ pub fn claim_initialize(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     };
     // In a standby cluster every member is a replica of the source.
     if standby && !view.state.start.outcome_pending && view.settings.standby_cluster.is_none() {
+        // The cluster exists if another member reports that its keys were lost, and its leader race needs this member.
+        if cluster.is_sync_outdated() {
+            return None;
+        }
         return Some(
             Decision::new(Verdict::Exit(Exit::Failure), Reason::ReplicaInUninitializedCluster)
                 .update(StateUpdate::JoinAborted)
@@ -200,6 +204,7 @@ fn race_outlook(reason: &Ineligible) -> RaceOutlook {
         | Ineligible::TimelineUnknown
         | Ineligible::PrimaryAlive { .. }
         | Ineligible::LeaseMayRun { .. }
+        | Ineligible::SyncKeyOutdated { .. }
         | Ineligible::PeersMayReturn { .. }
         | Ineligible::NeedsReinitialize
         | Ineligible::OutrankedByTimeline { .. }

@@ -222,6 +222,9 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
     if failsafe::is_unelected(view, cluster) && !view.settings.pause {
         return Decision::new(Verdict::Release(None), Reason::LockWithoutElection).into();
     }
+    if let Some(step) = without_all_commits(view, cluster) {
+        return step;
+    }
     if let Some(sync_step) = synchronous::before_promotion(view, cluster) {
         return sync_step.before_leading().into();
     }
@@ -233,6 +236,18 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
         .notes(slots::unproven(view))
         .notes(slots::lost_by_promotion(view, cluster))
         .into()
+}
+
+/// After a restore of the DCS the lock may be from the backup, or have been won by the backup's `/sync`.
+fn without_all_commits(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
+    match race::outdated_sync::check(view, cluster).filter(|_| !is_named(view, cluster))? {
+        Candidacy::Ask(fact) => Some(Step::gather(fact)),
+        Candidacy::Ineligible(reason, notes) => {
+            let reason = Reason::NotHealthiest { was_primary: false, reason };
+            Some(Decision::new(Verdict::Release(None), reason).notes(notes).into())
+        }
+        Candidacy::Eligible(_) => None,
+    }
 }
 
 /// What this promotion may lose. The estimate is from the last leader race, and does not describe a later promotion.

@@ -633,6 +633,10 @@ pub enum Ineligible {
         holder: Option<MemberName>,
         seconds_left: u64,
     },
+    // `/sync` may be from a backup, and these members have not reported their WAL.
+    SyncKeyOutdated {
+        missing: Vec<MemberName>,
+    },
     // Members that are still starting may have more WAL.
     PeersMayReturn {
         seconds_left: u64,

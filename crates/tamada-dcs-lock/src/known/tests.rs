@@ -22,11 +22,13 @@ struct Client {
     known: KnownLock,
     reset: Reset,
     is_initialized: bool,
+    /// The version of `/sync`.
+    sync: &'static str,
 }
 
 impl Client {
     fn new() -> Self {
-        Self { known: KnownLock::new("me".into()), reset: Reset::default(), is_initialized: true }
+        Self { known: KnownLock::new("me".into()), reset: Reset::default(), is_initialized: true, sync: "1" }
     }
 
     /// A client that has seen `a` as the leader, with this record, at second 100.
@@ -48,6 +50,7 @@ impl Client {
         let cluster = Cluster {
             leader: (!name.is_empty()).then(|| Versioned { version, value: name.into() }),
             initialize: self.is_initialized.then_some(initialize),
+            sync: Some(Versioned { version: KeyVersion::new(self.sync), value: Default::default() }),
             ..Cluster::default()
         };
         let renewal = renewal.as_deref().map(str::as_bytes);
@@ -230,4 +233,31 @@ fn a_new_record_is_numbered_above_the_last_one_whatever_the_clock_shows() {
     let mut client = Client::following(renewed("a", 500));
     let mut next = |clock| parse_renewal(client.known.next_record(None, clock).as_bytes()).unwrap().sequence;
     assert_eq!([next(7), next(900), next(8)], [501, 900, 901]);
+}
+
+#[test]
+fn sync_is_outdated_from_a_loss_of_data_until_it_is_written_or_a_leader_has_lasted() {
+    let mut client = Client::following(renewed("a", 9));
+    client.sync = "2";
+    client.read(101, "a", renewed("a", 10));
+    assert_eq!(client.known.outdated_sync(), None);
+
+    // A delayed write of the record.
+    client.read(102, "a", renewed("a", 8));
+    assert_eq!(client.known.outdated_sync(), None);
+
+    client.sync = "1";
+    client.read(103, "a", renewed("a", 3));
+    client.read(500, "", renewed("a", 3));
+    assert_eq!(client.known.outdated_sync(), Some(KeyVersion::new("1")));
+    client.sync = "3";
+    client.read(501, "b", renewed("b", 11));
+    assert_eq!(client.known.outdated_sync(), None);
+
+    client.restore(510);
+    client.read(510, "b", renewed("b", 11));
+    client.read(569, "b@2", renewed("b", 12));
+    assert_eq!(client.known.outdated_sync(), Some(KeyVersion::new("3")));
+    client.read(570, "b@3", renewed("b", 13));
+    assert_eq!(client.known.outdated_sync(), None);
 }

@@ -41,6 +41,8 @@ pub struct Client {
     /// The longest time that any member's lock lasts.
     pub(super) longest_ttl: Duration,
     pub(super) known: KnownLock,
+    /// The agent's last member record.
+    record: Option<Arc<Member>>,
     pub(super) reset: Reset,
     /// The ttl in the last reply to a grant or renewal.
     granted_ttl: Duration,
@@ -73,6 +75,7 @@ impl Client {
             last_lease_id: id << 32,
             ttl,
             longest_ttl: ttl,
+            record: None,
             known: KnownLock::new(name),
             reset: Reset::default(),
             granted_ttl: ttl,
@@ -156,6 +159,9 @@ impl Client {
 
     /// Writes the member key. `None`: the DCS already has this value, under a recently renewed lease.
     pub fn touch(&mut self, record: &Arc<Member>, now: Mono) -> Option<Request> {
+        self.record = Some(record.clone());
+        let completed = |version| Arc::new(Member { outdated_sync: Some(version), ..(**record).clone() });
+        let record = &self.known.outdated_sync().map_or_else(|| record.clone(), completed);
         let fresh = self.fresh_lease(now);
         if let Some(at) = fresh.and_then(|lease| self.own_keys.published(lease, record)) {
             self.done_at = at;
@@ -166,7 +172,12 @@ impl Client {
         Some(self.under_lease(op, Attempt::First, now))
     }
 
+    pub fn touch_again(&mut self, now: Mono) -> Option<Request> {
+        self.touch(&self.record.clone()?, now)
+    }
+
     pub fn delete_member(&mut self, now: Mono) -> Request {
+        self.record = None;
         self.own_keys.publish(None);
         Request::unconditional(Op::Delete(self.holder.member_key.clone()), now)
     }

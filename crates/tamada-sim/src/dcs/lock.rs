@@ -32,10 +32,14 @@ impl Client {
     ) -> NextStep {
         let (renewal, reset, ttl) = (renewal.map(str::as_bytes), self.reset, self.longest_ttl);
         match self.known.on_read(Reading { cluster: &cluster, renewal, reset, asked_at, ttl }, now) {
-            Recovery::Trust => NextStep::Cluster(match self.known.lost(now).filter(|_| cluster.is_unlocked()) {
-                None => cluster,
-                lost_lock => Arc::new(Cluster { lost_lock, ..(*cluster).clone() }),
-            }),
+            Recovery::Trust => {
+                match (self.known.lost(now).filter(|_| cluster.is_unlocked()), self.known.outdated_sync()) {
+                    (None, None) => NextStep::Cluster(cluster),
+                    (lost_lock, outdated_sync) => {
+                        NextStep::Cluster(Arc::new(Cluster { lost_lock, outdated_sync, ..(*cluster).clone() }))
+                    }
+                }
+            }
             Recovery::Wait { .. } => NextStep::Untrusted,
             Recovery::Reclaim { .. } => NextStep::Send(self.claim(Operation::take, Updates::default(), now)),
             Recovery::DeleteOwnKey => NextStep::Send(self.release(None, now)),

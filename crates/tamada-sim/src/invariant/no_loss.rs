@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tamada_model::{FailoverKind, Job, Lsn};
+use tamada_model::{FailoverKind, Job, KeyVersion, Lsn};
 use tamada_wire::keys;
 
 use super::{CheckResult, Violation};
@@ -51,6 +51,8 @@ pub struct NoLoss {
     sync_may_be_disabled: bool,
     /// When the guarantee was last seen to be off.
     lapsed: Option<Moment>,
+    /// The version of `/sync` after the DCS lost data, until the key is written again. The inner `None`: no key.
+    restored_sync: Option<Option<KeyVersion>>,
 }
 
 impl NoLoss {
@@ -101,6 +103,19 @@ impl NoLoss {
         self.exempt_before = next_write(world);
     }
 
+    pub fn on_dcs_data_lost(&mut self, world: &World) {
+        self.restored_sync = Some(world.dcs.version(keys::SYNC));
+    }
+
+    /// A standby that acts on a restored `/sync` may lack commits, if its agent neither saw the lost data nor has read
+    /// a member key that reports the loss. This is a known limitation.
+    fn exempt_if_unaware(&mut self, host: Host, world: &World) {
+        let read = world.members[host.0].agent().and_then(|agent| agent.cluster());
+        if !read.is_some_and(|cluster| cluster.is_sync_outdated()) {
+            self.exempt_before = next_write(world);
+        }
+    }
+
     /// The promotion may take a while. A switchover during that time has another successor.
     pub fn on_manual_promotion(&mut self, host: Host) {
         self.promoted_manually.insert(host);
@@ -120,6 +135,11 @@ impl NoLoss {
         let has_lapsed = self.lapsed.is_some_and(|at| world.now.since(at) < one_cycle);
         if is_discarded || changes.has(Changed::Leader) && has_lapsed {
             self.exempt_before = next_write(world);
+        }
+        if self.restored_sync.take_if(|restored| *restored != world.dcs.version(keys::SYNC)).is_some()
+            && let Some(standby) = world.lock_holder().filter(|holder| !world.pg.is_primary(*holder))
+        {
+            self.exempt_if_unaware(standby, world);
         }
         if changes.has(Changed::Sync) {
             let key = world.dcs.raw(keys::SYNC).map(|text| keys::parse_sync(text.as_bytes()));
@@ -195,6 +215,9 @@ impl NoLoss {
         // The host was suspended during the promotion. Its guard stops it before it can become the leader.
         if world.just_resumed(*host) {
             return Ok(());
+        }
+        if self.restored_sync.is_some() {
+            self.exempt_if_unaware(*host, world);
         }
         let wal = world.pg.wal();
         let here = (*branch, wal.branch(*branch).end);

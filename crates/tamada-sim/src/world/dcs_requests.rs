@@ -152,8 +152,14 @@ impl World {
                 let request = member.dcs.read(mono);
                 self.post(to, PendingRequest { request, sent_at, deadline, kind });
             }
-            (NextStep::Untrusted, kind) => self.request_failed(to, &request, kind, "the DCS was restored or replaced"),
-            (NextStep::Cluster(_), RequestKind::Write { .. } | RequestKind::Touch) => {
+            (NextStep::Written(_), RequestKind::KeepAlive) => {}
+            (NextStep::Untrusted, kind) => {
+                if let Some(request) = member.dcs.touch_again(mono) {
+                    self.post(to, PendingRequest { request, sent_at, deadline, kind: RequestKind::KeepAlive });
+                }
+                self.request_failed(to, &request, kind, "the DCS was restored or replaced");
+            }
+            (NextStep::Cluster(_), RequestKind::Write { .. } | RequestKind::Touch | RequestKind::KeepAlive) => {
                 unreachable!("a write is answered with a result")
             }
         }
@@ -191,6 +197,7 @@ impl World {
                 self.deliver(host, Event::WriteDone(outcome));
             }
             RequestKind::Touch => self.deliver(host, Event::MemberPublished),
+            RequestKind::KeepAlive => {}
         }
     }
 

@@ -208,8 +208,10 @@ impl World {
     }
 
     fn lose_dcs_data(&mut self, lose: impl FnOnce(&mut DcsModel, Moment)) {
+        self.with_invariants(|invariants, world| invariants.on_keys_removed(world));
+        lose(&mut self.dcs, self.now);
         self.with_invariants(|invariants, world| invariants.on_dcs_data_lost(world));
-        self.remove_from_dcs(lose);
+        self.dcs_changed();
     }
 
     fn suspend(&mut self, host: Host) {

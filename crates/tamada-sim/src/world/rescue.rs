@@ -168,6 +168,14 @@ impl World {
     /// In synchronous mode the member must be a synchronous standby, or enough of them must be left to prove that it
     /// has every commit.
     fn is_electable(&self, host: Host) -> bool {
+        // After a loss of the DCS's data, the race needs the position of every member.
+        if self.reports(host, "[sync-key-outdated]") {
+            let is_damaged = |host| self.pg.data(host).is_some() && !self.pg.has_intact_data(host);
+            return !self.hosts().any(|other| is_damaged(other) || self.members[other.0].agent().is_none());
+        }
+        if self.hosts().any(|other| self.is_ahead_after_dcs_loss(other, host)) {
+            return false;
+        }
         let Some(sync) = self.sync_key() else { return true };
         let includes = |host: &Host| sync.includes(&MemberName::new(host.name()));
         match self.script.synchronous {
@@ -200,6 +208,12 @@ impl World {
                 led || votes >= sync.quorum as usize + usize::from(!includes(&host))
             }
         }
+    }
+
+    fn is_ahead_after_dcs_loss(&self, other: Host, host: Host) -> bool {
+        let read = self.members[host.0].agent().and_then(|agent| agent.cluster());
+        let applies = self.script.synchronous != Synchronous::Off && read.is_some_and(|read| read.is_sync_outdated());
+        applies && self.timeline_and_end(other) > self.timeline_and_end(host)
     }
 
     /// Whether the agent knows the system ID and will write `/initialize`: once it leads, or at once if its server is a

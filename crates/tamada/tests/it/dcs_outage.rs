@@ -113,6 +113,44 @@ fn the_primary_stays_when_etcd_is_restored_and_when_it_is_wiped() {
     }
 }
 
+/// The member that the restored key names starts after the restore, so only the other standby can notice it.
+#[test]
+fn a_restored_sync_key_does_not_elect_a_member_that_lacks_commits() {
+    let mut cluster = start(3, Timing { ttl: 6, loop_wait: 1, retry_timeout: 2 });
+    let listed = |cluster: &TestCluster| {
+        let name = json_key(cluster, "sync")["sync_standby"].clone();
+        cluster.members.iter().position(|member| name == member.name)
+    };
+    cluster.configure(0, &json!({"synchronous_mode": true}));
+    let old = wait("a standby is synchronous", || listed(&cluster));
+    cluster.etcdctl(&["snapshot", "save", "snapshot.db"]);
+    for _ in 0..100 {
+        cluster.etcdctl(&["put", "/other", "value"]);
+    }
+    cluster.kill_host(old);
+    let new = wait("the other standby is synchronous", || listed(&cluster).filter(|new| *new != old));
+    cluster.sql(0, "create table t as select 1").expect("the commit is acknowledged");
+
+    cluster.kill_host(0);
+    cluster.dcs.kill();
+    fs::remove_dir_all(cluster.base.join("etcd")).expect("etcd has data");
+    cluster.etcdctl(&["snapshot", "restore", "snapshot.db", "--data-dir", "etcd"]);
+    cluster.start_dcs();
+    let member_key = format!("members/{}", cluster.members[new].name);
+    wait("the loss is published", || json_key(&cluster, &member_key).get("outdated_sync").map(drop));
+    cluster.start(old);
+    for (member, code) in [(new, "[sync-key-outdated]"), (old, "[other-ahead]")] {
+        wait(code, || cluster.log(member).find(code));
+    }
+    assert_eq!(cluster.leader(), None);
+
+    cluster.start(0);
+    let leader = cluster.wait_for_cluster(2);
+    assert_eq!(cluster.sql(leader, "select count(*) from t").as_deref(), Ok("1"));
+    wait("a standby is synchronous again", || listed(&cluster));
+    wait("the report is withdrawn", || json_key(&cluster, &member_key).get("outdated_sync").is_none().then_some(()));
+}
+
 /// A frozen etcd has received the write, and may apply it when it continues.
 #[test]
 fn a_switchover_whose_write_is_not_confirmed_is_reported_as_unknown() {

@@ -115,6 +115,7 @@ pub(super) fn ineligible(reason: &Ineligible, view: &View<'_>) -> Code {
         I::OutrankedByTimeline { .. } | I::OutrankedByPosition { .. } => Code::OtherAhead,
         I::OutrankedByPriority { .. } => Code::OtherPriority,
         I::NotSynchronous { .. } => Code::NotSynchronous,
+        I::SyncKeyOutdated { .. } => Code::SyncKeyOutdated,
         I::QuorumNotReached { .. } => Code::NoQuorum,
         I::PredatesRecovery { .. } => Code::PredatesPitr,
     }

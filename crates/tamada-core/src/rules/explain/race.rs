@@ -146,6 +146,7 @@ pub(super) fn cause(reason: &Ineligible, view: &View<'_>) -> String {
         I::NotSynchronous { standbys } => {
             format!("this member is not a synchronous standby (/sync lists [{}]) and may lack commits", list(standbys))
         }
+        I::SyncKeyOutdated { missing } => sync_key_outdated(missing),
         I::PredatesRecovery { timeline } => {
             format!("this member's data is from before the point-in-time recovery that began timeline {timeline}")
         }
@@ -229,6 +230,9 @@ fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
         ),
         I::Starting => format!("if this lasts, the WAL that this member needs is elsewhere: {}", start()),
         I::PrimaryAlive { member } => format!("to see why {member} does not take the lock: {}", ask(member, view)),
+        I::SyncKeyOutdated { missing } => {
+            format!("start {}. A manual failover loses the commits that no other member has: {failover}", list(missing))
+        }
         I::Paused => format!("{}. To promote this member now: {failover}", resume(view)),
         I::NoFailover if is_sync_leader(view) => {
             "this member was the last leader; if no other member takes over, remove the tag and reload this member, \
@@ -312,6 +316,14 @@ fn timeline_behind(mine: Timeline, cluster: Timeline, view: &View<'_>) -> String
     let promotion = last.and_then(|last| last.new_leader.as_ref().zip(last.at.as_ref()));
     let promotion = promotion.map(|(leader, at)| format!(" (last promotion: {leader} at {at})")).unwrap_or_default();
     format!("this member is on timeline {mine} and the cluster on {cluster}{promotion}; {DISCARDS}")
+}
+
+fn sync_key_outdated(missing: &[MemberName]) -> String {
+    format!(
+        "the DCS has lost data, so /sync does not show which members have every commit; this member waits for the WAL \
+         position of {}",
+        list(missing)
+    )
 }
 
 fn not_in_failsafe(unreachable: &MemberName, view: &View<'_>) -> String {

@@ -6,6 +6,7 @@
 mod backoff;
 mod eligibility;
 mod lost_lock;
+pub mod outdated_sync;
 mod timelines;
 mod votes;
 
@@ -106,6 +107,9 @@ fn standby(view: &View<'_>, cluster: &Cluster) -> Candidacy {
             switchover::RequestEffect::Ignored => {}
             switchover::RequestEffect::Candidacy(candidacy) => return candidacy,
         }
+    }
+    if let Some(candidacy) = outdated_sync::check(view, cluster) {
+        return candidacy;
     }
     if let Some(ineligible) = electorate.and_then(|voters| voters.excludes(&view.me.name, false)) {
         return Candidacy::ineligible(ineligible);

@@ -94,21 +94,26 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
     }
 }
 
-/// The members to query: those of the last cluster that had a leader, those seen since, and the current ones, except
-/// this member and those tagged `nofailover`.
+/// The members of the last cluster that had a leader, those seen since, and the current ones.
 ///
 /// A member seen during the race is queried until there is a leader, even if its key expires. Patroni forgets it, and
 /// may then promote a member that had just deferred to it for having more WAL.
-pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&MemberName>) -> Members {
+pub(super) fn known_members(view: &View<'_>, cluster: &Cluster) -> Members {
     let mut members = view.state.race.cluster_with_leader.as_ref().map(|old| old.members.clone()).unwrap_or_default();
     members.extend(view.state.leaderless.members.clone());
+    members.extend(cluster.members.clone());
+    members
+}
+
+/// The members to query: the known ones, except this member and those tagged `nofailover`.
+pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&MemberName>) -> Members {
+    let mut members = known_members(view, cluster);
     // `/failsafe` may list a primary on a failsafe lease whose member key has expired.
     let failsafe_listed = cluster.failsafe.as_ref().filter(|_| failsafe::failsafe_may_be_active(view, cluster));
     for (name, api_url) in failsafe_listed.into_iter().flatten() {
         let known_by_name = || Arc::new(Member { api_url: Some(api_url.clone()), ..Member::default() });
         members.entry(name.clone()).or_insert_with(known_by_name);
     }
-    members.extend(cluster.members.clone());
     // In synchronous mode only the members in `/sync` can have acknowledged commits that others lack.
     let electorate = sync_voters(view, cluster);
     let votes = electorate.is_some_and(|voters| voters.is_quorum());

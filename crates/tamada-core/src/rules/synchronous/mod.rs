@@ -129,6 +129,9 @@ pub fn next_step(view: &View<'_>, cluster: &Cluster) -> SyncStep {
             .filter(|_| way == SyncMethod::Quorum)
             .map(|timeline| LeaderTimeline { timeline, promoted_from: None }),
     };
+    if cluster.is_sync_outdated() {
+        return state.replace_outdated_key();
+    }
     let may_change = live.synchronous.may_change();
     if (may_change || state.parameter_not_applied()) && !state.key_is_safe() {
         return state.exclude_all_standbys().unwrap_or_default();
@@ -172,6 +175,7 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
     let is_strict = view.settings.synchronous_mode_strict;
     let step = match mode(view.settings) {
         SynchronousMode::Off => return None,
+        _ if cluster.is_sync_outdated() => return Some(state.replace_outdated_key()),
         // Retry after one loop, since the disk may have been slow.
         _ if is_strict && state.parameter_not_applied() && so_far < view.settings.loop_wait => {
             return Some(SyncStep::default());
@@ -293,6 +297,11 @@ impl SyncView<'_> {
     fn exclude_all_standbys(&self) -> Option<SyncStep> {
         let note = Note::warning("synchronous_standby_names has not taken effect: removing all standbys from /sync");
         (*self.key != self.ours(0, Names::new())).then(|| self.key(0, Names::new(), note))
+    }
+
+    /// The standbys in a key from a backup may lack later commits. They return once they have caught up.
+    fn replace_outdated_key(&self) -> SyncStep {
+        self.key(0, Names::new(), Note::warning("The DCS has lost data: writing /sync again, without standbys"))
     }
 
     /// After a write of the key with an unknown result, rewrites the key before changing the parameter. That changes

@@ -1,0 +1,70 @@
+//! The leader race after the DCS has lost data, until a leader has written `/sync` again.
+//!
+//! The key may be from a backup, so it does not say which members have every acknowledged commit. Only the member
+//! with the most WAL is certain to have them, and it is known only when all members have answered.
+
+use std::collections::BTreeSet;
+
+use tamada_model::{Cluster, Live, MemberName, PeerResponse, Role, SynchronousMode};
+
+use crate::rules::synchronous::{self, election::sync_voters};
+use crate::types::decision::{Fact, Ineligible};
+use crate::types::view::View;
+
+use super::Candidacy;
+use super::votes::{known_members, peer_queries};
+
+/// `None` if `/sync` can be trusted, or commits are asynchronous.
+pub fn check(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
+    let is_synchronous =
+        || synchronous::mode(view.settings) != SynchronousMode::Off || sync_voters(view, cluster).is_some();
+    (cluster.is_sync_outdated() && is_synchronous()).then(|| compare_with_all(view, cluster))
+}
+
+fn compare_with_all(view: &View<'_>, cluster: &Cluster) -> Candidacy {
+    let (Some(timeline), Some(position)) = (view.timeline(), view.live().map(Live::wal_position)) else {
+        return Candidacy::ineligible(Ineligible::PositionUnknown);
+    };
+    let mut members = known_members(view, cluster);
+    members.remove(&view.me.name);
+    let (queries, answers) = (peer_queries(view, cluster, &members), view.observed.gathered.peers.as_ref());
+    if answers.is_none() && !queries.is_empty() {
+        return Candidacy::Ask(Fact::Peers(queries));
+    }
+    let listed = cluster.sync.iter().flat_map(|sync| sync.value.standbys.iter().chain(&sync.value.leader));
+    let others: BTreeSet<&MemberName> = members.keys().chain(listed).filter(|name| **name != view.me.name).collect();
+    let mut missing = Vec::new();
+    for member in others.into_iter().cloned() {
+        let ineligible = match answers.and_then(|answers| answers.get(&member)) {
+            Some(PeerResponse::Answered(peer)) if !peer.in_recovery => Ineligible::PrimaryAlive { member },
+            Some(PeerResponse::Answered(peer))
+                if let Some(theirs) = peer.timeline
+                    && !peer.replays_local_wal =>
+            {
+                if theirs > timeline {
+                    Ineligible::OutrankedByTimeline { member, theirs, mine: timeline }
+                } else if theirs == timeline && peer.position > position {
+                    Ineligible::OutrankedByPosition { member, theirs: peer.position, mine: position }
+                } else {
+                    continue;
+                }
+            }
+            Some(PeerResponse::WithoutWal { role: Some(Role::Uninitialized), .. }) => continue,
+            Some(
+                PeerResponse::Answered(_)
+                | PeerResponse::WithoutWal { .. }
+                | PeerResponse::Starting
+                | PeerResponse::Unreachable { .. },
+            )
+            | None => {
+                missing.push(member);
+                continue;
+            }
+        };
+        return Candidacy::ineligible(ineligible);
+    }
+    match missing.is_empty() {
+        true => Candidacy::Eligible(Vec::new()),
+        false => Candidacy::ineligible(Ineligible::SyncKeyOutdated { missing }),
+    }
+}
