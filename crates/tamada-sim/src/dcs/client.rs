@@ -172,7 +172,7 @@ impl Client {
         Some(self.under_lease(op, Attempt::First, now))
     }
 
-    pub fn touch_again(&mut self, now: Mono) -> Option<Request> {
+    pub fn keep_alive(&mut self, now: Mono) -> Option<Request> {
         self.touch(&self.record.clone()?, now)
     }
 

@@ -154,7 +154,7 @@ impl World {
             }
             (NextStep::Written(_), RequestKind::KeepAlive) => {}
             (NextStep::Untrusted, kind) => {
-                if let Some(request) = member.dcs.touch_again(mono) {
+                if let Some(request) = member.dcs.keep_alive(mono) {
                     self.post(to, PendingRequest { request, sent_at, deadline, kind: RequestKind::KeepAlive });
                 }
                 self.request_failed(to, &request, kind, "the DCS was restored or replaced");
