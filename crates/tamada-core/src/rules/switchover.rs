@@ -53,6 +53,11 @@ pub fn on_leader(view: &View<'_>, cluster: &Cluster) -> Handling {
         Due::Later(note) => return Handling::Wait(note),
         Due::Stale(note) => return drop_request(request, vec![note]),
     }
+    // After a loss of DCS data, the request is this member's only permission to be promoted until it has written `/sync`.
+    let is_override = kind != FailoverKind::Switchover && request.value.candidate.as_ref() == Some(&view.me.name);
+    if is_override && !leads && cluster.is_sync_outdated() && crate::rules::synchronous::is_on(view.settings) {
+        return Handling::Nothing;
+    }
     if let Some(note) = objection(view, &request.value) {
         notes.push(note);
         return drop_request(request, notes);
