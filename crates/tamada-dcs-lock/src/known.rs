@@ -206,8 +206,10 @@ impl KnownLock {
     fn note_sync(&mut self, reading: Reading<'_>, has_lost_data: bool, now: Mono) {
         let version = Some(reading.cluster.sync_version());
         let is_rewritten = std::mem::replace(&mut self.sync, version) != self.sync;
-        self.sync_outdated_until.take_if(|until| is_rewritten || now >= *until && !reading.cluster.is_unlocked());
-        if has_lost_data {
+        let is_unlocked = reading.cluster.is_unlocked();
+        self.sync_outdated_until.take_if(|until| is_rewritten || now >= *until && !is_unlocked);
+        // Time without a leader does not count, or the winner of a long race would trust the key.
+        if has_lost_data || is_unlocked && self.sync_outdated_until.is_some() {
             self.sync_outdated_until = Some(now + 2 * reading.ttl);
         }
     }

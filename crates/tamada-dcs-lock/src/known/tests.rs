@@ -249,6 +249,7 @@ fn sync_is_outdated_from_a_loss_of_data_until_it_is_written_or_a_leader_has_last
     client.sync = "1";
     client.read(103, "a", renewed("a", 3));
     client.read(500, "", renewed("a", 3));
+    client.read(501, "b", renewed("b", 11));
     assert_eq!(client.known.outdated_sync(), Some(KeyVersion::new("1")));
     client.sync = "3";
     client.read(501, "b", renewed("b", 11));
