@@ -82,6 +82,8 @@ pub struct KnownLock {
     sync: Option<KeyVersion>,
     /// That version may be from a backup. A leader that is still there at this time has checked the key.
     sync_outdated_until: Option<Mono>,
+    /// The highest sequence number in any read.
+    highest_sequence: Option<u64>,
     /// The last reset that a read has shown.
     epoch: u64,
     /// No read has been trusted since that reset.
@@ -124,6 +126,7 @@ impl KnownLock {
             loss: None,
             sync: None,
             sync_outdated_until: None,
+            highest_sequence: None,
             epoch: 0,
             is_recovering: false,
         }
@@ -158,7 +161,11 @@ impl KnownLock {
         let lost_until = if is_reset { Some(reading.reset.old_leases_end) } else { lost_until };
         // A delayed write can set the record back too, but leaves `/sync` as it is.
         let is_set_back = self.sequence_seen() < sequence && self.sync != Some(reading.cluster.sync_version());
-        self.note_sync(reading, lost_until.is_some() || is_set_back, now);
+        // Keys can be deleted and restored one at a time. A leader writes a new record before it creates `/sync`.
+        self.highest_sequence = self.highest_sequence.max(self.sequence_seen());
+        let had_sync = self.sync.as_ref().is_some_and(|version| !version.as_str().is_empty());
+        let loss_continues = self.sequence_seen() < self.highest_sequence && had_sync != reading.cluster.sync.is_some();
+        self.note_sync(reading, lost_until.is_some() || is_set_back || loss_continues, now);
         let record = self.renewal.as_ref().map(|(_, record)| record);
         match lost_until.filter(|_| self.own_lease(now).is_none()) {
             Some(until) => {

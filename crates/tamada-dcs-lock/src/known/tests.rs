@@ -22,7 +22,7 @@ struct Client {
     known: KnownLock,
     reset: Reset,
     is_initialized: bool,
-    /// The version of `/sync`.
+    /// The version of `/sync`, or empty if there is no such key.
     sync: &'static str,
 }
 
@@ -50,7 +50,8 @@ impl Client {
         let cluster = Cluster {
             leader: (!name.is_empty()).then(|| Versioned { version, value: name.into() }),
             initialize: self.is_initialized.then_some(initialize),
-            sync: Some(Versioned { version: KeyVersion::new(self.sync), value: Default::default() }),
+            sync: (!self.sync.is_empty())
+                .then(|| Versioned { version: KeyVersion::new(self.sync), value: Default::default() }),
             ..Cluster::default()
         };
         let renewal = renewal.as_deref().map(str::as_bytes);
@@ -260,5 +261,23 @@ fn sync_is_outdated_from_a_loss_of_data_until_it_is_written_or_a_leader_has_last
     client.read(569, "b@2", renewed("b", 12));
     assert_eq!(client.known.outdated_sync(), Some(KeyVersion::new("3")));
     client.read(570, "b@3", renewed("b", 13));
+    assert_eq!(client.known.outdated_sync(), None);
+}
+
+#[test]
+fn sync_stays_outdated_while_the_keys_are_deleted_and_restored_one_at_a_time() {
+    let mut client = Client::following(renewed("a", 9));
+    client.read(101, "", None);
+    client.sync = "";
+    client.read(102, "", None);
+    assert_eq!(client.known.outdated_sync(), Some(KeyVersion::new("")));
+
+    client.read(300, "a", renewed("a", 3));
+    client.sync = "2";
+    client.read(301, "a", renewed("a", 3));
+    assert_eq!(client.known.outdated_sync(), Some(KeyVersion::new("2")));
+
+    client.sync = "3";
+    client.read(340, "b", renewed("b", 10));
     assert_eq!(client.known.outdated_sync(), None);
 }
