@@ -123,8 +123,8 @@ pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&Memb
     // here, since it may be from an earlier leader.
     let is_unlisted = failsafe::is_unlisted(view, cluster, &view.me.name);
     // A requested candidate may ignore an unreachable leader, so it asks every member whether that leader is still
-    // active.
-    let asks_all = is_unlisted && is_named(view, cluster);
+    // active. After a loss of DCS data, the same responses must give the position of every member.
+    let asks_all = is_unlisted && (is_named(view, cluster) || cluster.is_sync_outdated());
     members.retain(|name, member| {
         let is_relevant =
             electorate.is_none_or(|voters| voters.includes(name)) || is_unlisted && may_be_failsafe_leader(name);
