@@ -218,8 +218,9 @@ fn failsafe(view: &View<'_>) -> Option<BTreeMap<MemberName, String>> {
 }
 
 /// The winner clears the `/failover` key. In pause the candidate stays in it until it is a primary, because a paused
-/// standby that the key does not name releases the lock.
+/// standby that the key does not name releases the lock. So does a standby while `/sync` is outdated.
 fn acquire(view: &View<'_>) -> Vec<Action> {
+    let needs_request = view.settings.pause || view.cluster().is_some_and(|cluster| cluster.is_sync_outdated());
     let request = view.cluster().and_then(|cluster| cluster.failover.as_ref());
     let update = request.and_then(|request| {
         let (value, version) = (&request.value, request.version.clone());
@@ -228,7 +229,7 @@ fn acquire(view: &View<'_>) -> Vec<Action> {
                 let request = FailoverRequest { leader: None, ..value.clone() };
                 Some(DcsWrite::SetFailover { request, expected_version: version })
             }
-            Some(candidate) if view.settings.pause && *candidate == view.me.name => None,
+            Some(candidate) if needs_request && *candidate == view.me.name => None,
             Some(_) | None => Some(DcsWrite::ClearFailover(version)),
         }
     });

@@ -144,9 +144,14 @@ fn a_restored_sync_key_does_not_elect_a_member_that_lacks_commits() {
     }
     assert_eq!(cluster.leader(), None);
 
-    cluster.start(0);
-    let leader = cluster.wait_for_cluster(2);
-    assert_eq!(cluster.sql(leader, "select count(*) from t").as_deref(), Ok("1"));
+    // The hint's manual failover, while the former leader stays down.
+    let request = json!({"candidate": cluster.members[new].name}).to_string();
+    wait("the failover is done", || {
+        cluster.post(new, "/failover", &request);
+        cluster.leader()
+    });
+    assert_eq!(cluster.wait_for_cluster(1), new);
+    assert_eq!(cluster.sql(new, "select count(*) from t").as_deref(), Ok("1"));
     wait("a standby is synchronous again", || listed(&cluster));
     wait("the report is withdrawn", || json_key(&cluster, &member_key).get("outdated_sync").is_none().then_some(()));
 }
