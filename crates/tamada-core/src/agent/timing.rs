@@ -88,6 +88,7 @@ impl Agent {
                 | Reason::LeadingByFailsafeQuorum { .. }
                 | Reason::NotHealthiest { .. }
                 | Reason::RaceBackoff { .. }
+                | Reason::LeaseLapsed { .. }
                 | Reason::WaitingForSuccessor
                 | Reason::WaitingForLeadersCheckpoint { .. }
                 | Reason::WaitingForLeaderToBootstrap { .. }

@@ -179,6 +179,7 @@ impl Agent {
                 self.state.lease = lease;
                 if done {
                     self.state.race.another_has_led = false;
+                    self.state.race.successor_lease_until = None;
                     self.state.leader.preparing_since = None;
                     self.state.bootstrap.stage = None;
                     self.state.postgres.was_running = true;
@@ -295,6 +296,9 @@ impl Agent {
                 if self.state.lease.is_none() {
                     self.begin_leading(now);
                     self.state.race.won = false;
+                }
+                if self.state.lease.is_some_and(|before| now.mono >= before.ends_at()) {
+                    self.state.race.successor_lease_until = Some(now.mono + self.setup.settings.ttl);
                 }
                 self.state.failsafe.voters.forget();
                 self.state.lease = lease;

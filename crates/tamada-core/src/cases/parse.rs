@@ -424,7 +424,9 @@ fn instants(tokens: &mut Tokens<'_>, state: &mut AgentState, now: Now) -> bool {
         tokens.eat("ago");
         Some(since)
     };
-    if tokens.eat("released after pre_promote") {
+    if tokens.eat("lease lapsed") {
+        state.race.successor_lease_until = Some(now.mono + Duration::from_secs(30));
+    } else if tokens.eat("released after pre_promote") {
         state.race.promotion_refused = ago(tokens);
     } else if tokens.eat("asked for the lock") {
         state.bootstrap.requested_lease = ago(tokens).map(|at| HeldLease::from_dcs(at, Settings::default().lock_ttl()));

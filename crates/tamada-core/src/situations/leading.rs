@@ -222,7 +222,7 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
     if failsafe::is_unelected(view, cluster) && !view.settings.pause {
         return Decision::new(Verdict::Release(None), Reason::LockWithoutElection).into();
     }
-    if let Some(step) = without_all_commits(view, cluster) {
+    if let Some(step) = without_all_commits(view, cluster).or_else(|| after_lapsed_lease(view, cluster)) {
         return step;
     }
     if let Some(sync_step) = synchronous::before_promotion(view, cluster) {
@@ -247,6 +247,24 @@ fn without_all_commits(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
             Some(Decision::new(Verdict::Release(None), reason).notes(notes).into())
         }
         Candidacy::Eligible(_) => None,
+    }
+}
+
+/// A lock can outlast its lease, because an outage of the DCS extends it. But a restore of the DCS looks the same to a
+/// member that was cut off since the backup, and then it has a successor. The other members tell the two apart; if one
+/// does not answer, its lease is waited for.
+fn after_lapsed_lease(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
+    let until = view.state.race.successor_lease_until.filter(|until| view.now.mono < *until && !view.settings.pause)?;
+    match race::outdated_sync::compare_with_all(view, cluster) {
+        Candidacy::Ask(fact) => Some(Step::gather(fact)),
+        Candidacy::Eligible(_) => None,
+        Candidacy::Ineligible(
+            reason @ (Ineligible::PrimaryAlive { .. } | Ineligible::OutrankedByTimeline { .. }),
+            _,
+        ) => Some(Decision::new(Verdict::Release(None), Reason::NotHealthiest { was_primary: false, reason }).into()),
+        Candidacy::Ineligible(..) => {
+            Some(Decision::stay(Reason::LeaseLapsed { left: view.now.mono.until(until) }).into())
+        }
     }
 }
 

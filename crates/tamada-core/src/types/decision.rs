@@ -249,6 +249,10 @@ pub enum Reason {
     PromotingWithLock,
     /// The lock names this member, which was not elected for it (`failsafe_mode: quorum`).
     LockWithoutElection,
+    /// The lock has outlasted this member's lease, and a member that does not answer may have taken over meanwhile.
+    LeaseLapsed {
+        left: Duration,
+    },
     /// The leader lock must be renewed before anything else is decided.
     LeaseDue,
     // Just promoted: `/status` still shows the former leader's position.

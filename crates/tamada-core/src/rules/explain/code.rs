@@ -17,6 +17,7 @@ pub(super) fn of(reason: &Reason, view: &View<'_>) -> Option<Code> {
         R::PreparingSyncReplication | R::WaitingForOwnPromotion | R::LeaseTooShortToPromote { .. } => Code::Promoting,
         R::LockWithoutElection | R::RenewalRefused { .. } | R::PrimaryWithoutLock { .. } => Code::LockLost,
         R::LostLeaderBeforePromote | R::LostLockDuring { .. } | R::LostLockWhileStarting => Code::LockLost,
+        R::LeaseLapsed { .. } => Code::Promoting,
         R::PostgresUnresponsive { .. } => Code::PostgresUnresponsive,
         R::FencingStalledLeader { .. } | R::Stalled => Code::Stalled,
         R::PrePromoteRefused => Code::PrePromoteFailed,

@@ -12,6 +12,12 @@ const CHECK_DCS: &str = "start the DCS nodes (with the embedded store, Tamada on
 
 pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     Some(match reason {
+        Reason::LeaseLapsed { left } => why(format!(
+            "the lock has outlasted this member's lease and may be from a backup of the DCS; this member waits up to \
+             {:.0} s, until every other member answers as a standby{}",
+            left.as_secs_f64().ceil(),
+            super::race::peers(view)
+        )),
         Reason::LockWithoutElection => {
             why("the request for the leader lock was applied late, and another member may have been the leader since")
         }

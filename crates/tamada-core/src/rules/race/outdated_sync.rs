@@ -21,7 +21,8 @@ pub fn check(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     (cluster.is_sync_outdated() && is_synchronous()).then(|| compare_with_all(view, cluster))
 }
 
-fn compare_with_all(view: &View<'_>, cluster: &Cluster) -> Candidacy {
+/// Eligible only if every other member has answered as a standby that is not ahead.
+pub fn compare_with_all(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     let (Some(timeline), Some(position)) = (view.timeline(), view.live().map(Live::wal_position)) else {
         return Candidacy::ineligible(Ineligible::PositionUnknown);
     };

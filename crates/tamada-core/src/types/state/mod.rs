@@ -124,6 +124,9 @@ pub struct RaceState {
     /// The agent has started on a standby's data, and the DCS had no trace of a leader, as after a wipe. That standby's
     /// primary may have a lease until then. Cleared when a leader is seen.
     pub unseen_lease_until: Option<Mono>,
+    /// This member has renewed a lock whose lease had ended. If that lock is from a backup of the DCS, another member
+    /// may have a lease until then. Cleared when the lock is acquired.
+    pub successor_lease_until: Option<Mono>,
     /// When the lock was released because `pre_promote` failed. The member stays out of the race for `ttl`.
     pub promotion_refused: Option<Mono>,
 }
