@@ -150,10 +150,11 @@ tests:
         exp_samples:
           - {labels: '{alertname="TamadaArchivingStalled"}', value: 1}
 
-  - name: The guard and the parts that route clients fail
+  - name: The guard, a voter and the parts that route clients fail
     interval: 1m
     input_series:
       - {series: 'tamada_guard_state{scope="main",name="a",state="failed"}', values: 0x10 1x30}
+      - {series: 'tamada_store_voter_healthy{scope="main",name="a"}', values: 1x10 0x30}
       - {series: 'tamada_vip_up{scope="main",name="a",address="10.0.0.9"}', values: 1x10 0x30}
       - {series: 'tamada_vip_error{scope="main",name="a"}', values: 0x10 1x30}
       - {series: 'tamada_router_up{scope="main",name="a"}', values: 1x10 0x30}
@@ -164,6 +165,7 @@ tests:
         eval_time: 30m
         exp_samples:
           - {labels: '{alertname="TamadaGuardFailed"}', value: 1}
+          - {labels: '{alertname="TamadaStoreVoterUnhealthy"}', value: 1}
           - {labels: '{alertname="TamadaVirtualIpMisplaced"}', value: 1}
           - {labels: '{alertname="TamadaVirtualIpError"}', value: 1}
           - {labels: '{alertname="TamadaRouterDown"}', value: 1}

@@ -110,6 +110,14 @@ groups:
           summary: "{{ $labels.name }} is more than 256 MB behind the primary"
           description: "Check its disks, its network, and queries that delay replay."
 
+      - alert: TamadaStoreVoterUnhealthy
+        expr: tamada_store_voter_healthy == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The voter of {{ $labels.name }} takes no part in the embedded store"
+          description: "Run: tamadactl store status"
+
       - alert: TamadaGuardFailed
         expr: tamada_guard_state{state=~"failed|starting"} == 1
         for: 2m

@@ -128,6 +128,8 @@ impl NodeStatuses {
         match (self.responses().find(|status| status.address == address), self.by_address.get(address)) {
             (Some(status), _) | (None, Some(Ok(status))) => {
                 let problem = match status.cluster {
+                    _ if status.disk_problem.is_some() => "it cannot write to its disk",
+                    _ if status.is_cut_off => "it is cut off from the Raft leader",
                     0 => "it is waiting for the other voters",
                     _ => "it is not in contact with a majority",
                 };
@@ -135,6 +137,16 @@ impl NodeStatuses {
             }
             (None, Some(Err(error))) => Some(error.to_string().trim_start_matches(&format!("{address}: ")).to_owned()),
             (None, None) => Some("it was not queried".to_owned()),
+        }
+    }
+
+    /// What to do about the problem of a node that responds, if it is not a lost majority.
+    pub fn remedy_for(&self, address: &str) -> Option<&'static str> {
+        let status = self.responses().find(|status| status.address == address)?;
+        match (&status.disk_problem, status.is_cut_off) {
+            (Some(_), _) => Some("repair or free the disk of its raft.data_dir, and it resumes by itself"),
+            (None, true) => Some("repair the network between it and the Raft leader"),
+            (None, false) => None,
         }
     }
 
@@ -322,6 +334,18 @@ mod tests {
  Warning: no answer: b:1: connection refused";
         assert_eq!(shown(&nodes), expected);
         assert_eq!(nodes.lost_majority(), None);
+    }
+
+    #[test]
+    fn a_voter_that_cannot_write_or_is_cut_off_has_a_problem_and_a_remedy() {
+        let hung = StoreStatus { disk_problem: Some("hangs".to_owned()), ..node_status("a:1", Some("c:1"), 4, false) };
+        let cut_off = StoreStatus { is_cut_off: true, ..node_status("b:1", Some("c:1"), 4, false) };
+        let nodes = nodes(vec![hung, cut_off, node_status("c:1", Some("c:1"), 4, true)], &[]);
+        assert_eq!(nodes.problem_of("a:1").unwrap(), "it cannot write to its disk");
+        assert!(nodes.remedy_for("a:1").unwrap().contains("raft.data_dir"));
+        assert_eq!(nodes.problem_of("b:1").unwrap(), "it is cut off from the Raft leader");
+        assert!(nodes.remedy_for("b:1").unwrap().contains("network"));
+        assert_eq!((nodes.problem_of("c:1"), nodes.remedy_for("c:1")), (None, None));
     }
 
     #[test]

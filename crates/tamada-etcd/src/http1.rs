@@ -38,11 +38,11 @@ pub async fn handle(server: Arc<Server>, request: Request<Incoming>) -> Response
 }
 
 async fn health(server: &Server) -> Response<Body> {
-    match server.store.read(Vec::new(), Consistency::Linearizable, READ_TIMEOUT).await {
-        Ok(_) => json_response(StatusCode::OK, &json!({"health": "true", "reason": ""})),
-        Err(reason) => {
-            json_response(StatusCode::SERVICE_UNAVAILABLE, &json!({"health": "false", "reason": reason.to_string()}))
-        }
+    let read = server.store.read(Vec::new(), Consistency::Linearizable, READ_TIMEOUT).await;
+    // A read also succeeds through the other voters, so it says nothing about the local one.
+    match read.err().map(|error| error.to_string()).or_else(|| server.store.local_problem()) {
+        None => json_response(StatusCode::OK, &json!({"health": "true", "reason": ""})),
+        Some(reason) => json_response(StatusCode::SERVICE_UNAVAILABLE, &json!({"health": "false", "reason": reason})),
     }
 }
 

@@ -115,6 +115,10 @@ pub struct StoreStatus {
     pub invited: Vec<String>,
     /// Messages for the operator.
     pub warnings: Vec<String>,
+    /// Why the reporting node cannot write. It is also one of the warnings, and the node then has no `quorum`.
+    pub disk_problem: Option<String>,
+    /// The reporting node reaches a majority of the voters, but not the Raft leader.
+    pub is_cut_off: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -191,6 +195,14 @@ impl Client {
         match &self.0 {
             Backend::Local(node, _) if node.is_running() => node.local_status(),
             Backend::Local(..) | Backend::Remote(_) => None,
+        }
+    }
+
+    /// Why the node in this process does not take part in the store now. Sends no request.
+    pub fn local_problem(&self) -> Option<String> {
+        match &self.0 {
+            Backend::Local(node, _) => node.problem(),
+            Backend::Remote(_) => None,
         }
     }
 

@@ -43,7 +43,9 @@ use crate::{Command, Outcome};
 
 pub(crate) use config::{ELECTION_TIME, raft as raft_config};
 pub(crate) use force_new_cluster::{NewCluster, force_new_cluster};
-pub(crate) use heartbeat::{LeaderQuorum, PreVote, Quorum, Ticker, TickerNetwork};
+pub(crate) use heartbeat::{
+    DISK_TIMEOUT, Heartbeat, LEADER_OVERDUE, LeaderQuorum, PRE_VOTE_TIMEOUT, PreVote, Quorum, Ticker, TickerNetwork,
+};
 pub(crate) use idle::REPLY_PAUSE;
 pub(crate) use log::LogStore;
 pub(crate) use log_size_limit::limit_log_size;

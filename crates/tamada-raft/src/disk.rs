@@ -26,6 +26,7 @@ mod writer;
 use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -61,6 +62,7 @@ struct Inner {
     stored: Mutex<Option<Stored>>,
     queue: Queue,
     monitor: Arc<DiskMonitor>,
+    bytes: AtomicU64,
 }
 
 /// The fields are dropped in this order.
@@ -89,6 +91,7 @@ impl Disk {
             stored: Mutex::new(Some(opened.stored)),
             queue,
             monitor,
+            bytes: directory::bytes(folder).into(),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -112,13 +115,21 @@ impl Disk {
         self.inner.monitor.busy_for()
     }
 
+    /// How long the last write took, or the current one if that is longer.
+    pub fn latency(&self) -> Duration {
+        self.inner.monitor.latency()
+    }
+
     pub fn health(&self) -> watch::Receiver<Health> {
         self.inner.monitor.health()
     }
 
-    /// The size of the files.
+    /// The size of the files. During a write it is the last known size, because the file system may hang.
     pub fn bytes(&self) -> u64 {
-        directory::bytes(&self.inner.path)
+        if self.busy_for().is_zero() {
+            self.inner.bytes.store(directory::bytes(&self.inner.path), Ordering::Relaxed);
+        }
+        self.inner.bytes.load(Ordering::Relaxed)
     }
 
     /// Finishes queued writes and closes the file. Does not wait for space on a full disk.

@@ -1,13 +1,14 @@
 //! One node of the store, a voter or a learner, and how it serves client requests.
 //!
-//! A client need not know the leader: a follower forwards the request once. A write is never sent twice. If its
-//! response is lost, the result is `Failure::Indeterminate`.
+//! A client need not know the leader: `routing` takes the request there. A write is never sent twice. If its response
+//! is lost, the result is `Failure::Indeterminate`.
 
 mod event_log;
 mod join;
 mod lease_expiry;
 mod members;
 mod network;
+mod routing;
 mod rpc;
 mod status;
 mod voter;
@@ -25,11 +26,10 @@ use crate::check_timer::next_check;
 use crate::client::{Consistency, LocalStatus, ReadReply, StoreError, Watch, WatchEnd};
 use crate::clock;
 use crate::consensus::{Proposer, Raft, StateMachine, Ticker};
-use crate::disk::{Disk, Health};
+use crate::disk::Disk;
 use crate::keyspace::validate_txn;
 use crate::peers::Peers;
 use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope};
-use crate::transport::CallError;
 use crate::{Command, Keys, Outcome, Range, Revision};
 
 pub use voter::{StartError, Voter, VoterConfig};
@@ -41,8 +41,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const PARTICIPATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of changes queued for a watch, in addition to the state machine's queue.
 const WATCH_QUEUE: usize = 16;
-/// How long a replaced leader may still answer a request that was forwarded to it.
-const FORMER_LEADER_GRACE: Duration = Duration::from_millis(200);
+const STOPPED: &str = "the store's voter in this process was stopped";
 
 pub(crate) struct Node {
     me: u64,
@@ -77,18 +76,24 @@ impl LocalNode {
     pub async fn request(&self, request: Request, time_limit: Duration) -> Result<Reply, Failure> {
         let node = self.node.clone();
         let response = self.runtime.spawn(async move { node.run_with_retries(request, time_limit).await }).await;
-        response
-            .unwrap_or_else(|_| Err(Failure::Indeterminate("the store's voter in this process was stopped".to_owned())))
+        response.unwrap_or_else(|_| Err(Failure::Indeterminate(STOPPED.to_owned())))
     }
 
     pub async fn watch(&self, keys: Keys, from: Option<Revision>) -> Result<Watch, StoreError> {
         let node = self.node.clone();
-        let stopped = |_| Err(StoreError::Unreachable("the store's voter in this process was stopped".to_owned()));
+        let stopped = |_| Err(StoreError::Unreachable(STOPPED.to_owned()));
         self.runtime.spawn(async move { node.watch(keys, from) }).await.unwrap_or_else(stopped)
     }
 
     pub fn local_status(&self) -> Option<LocalStatus> {
         self.node.local_status()
+    }
+
+    pub fn problem(&self) -> Option<String> {
+        if !self.is_running() {
+            return Some(self.ended.borrow().clone().unwrap_or_else(|| STOPPED.to_owned()));
+        }
+        (!self.node.participates()).then(|| self.node.unavailable_reason())
     }
 }
 
@@ -100,7 +105,7 @@ impl Node {
         loop {
             let time_limit = deadline.saturating_sub(clock::boottime());
             match self.run(RequestEnvelope { request: request.clone(), timeout: time_limit, hop: Hop::First }).await {
-                Err(Failure::Store(StoreError::Unreachable(_))) if time_limit > RETRY_INTERVAL => {
+                Err(Failure::Store(StoreError::Unreachable(_))) if clock::boottime() + RETRY_INTERVAL < deadline => {
                     sleep(RETRY_INTERVAL).await
                 }
                 response => return response,
@@ -123,23 +128,20 @@ impl Node {
     async fn serve(&self, envelope: &RequestEnvelope, deadline: Duration, sent: &Sent) -> Result<Reply, Failure> {
         match (&envelope.request, envelope.hop) {
             (Request::Status, Hop::First | Hop::Relayed) => Ok(Reply::Status(self.status().await)),
-            (request, Hop::First) if self.is_excluded() => self.via_partners(request, deadline, sent).await,
-            (Request::Read { ranges, consistency: Consistency::AtLeast(revision) }, _) => {
-                self.read_local(ranges, *revision).await
-            }
-            (request, Hop::First | Hop::Relayed) => self.via_leader(request, deadline, sent).await,
+            (request, Hop::First) => self.via_any(request, deadline, sent).await,
+            (request, Hop::Relayed) => self.via_leader(request, deadline, sent).await,
             (request, Hop::Last) => match self.leader() {
-                Leader::Me => self.as_leader(request, sent).await,
+                Leader::Me => self.while_leader(request, sent).await,
                 Leader::Other { .. } | Leader::Unknown => Err(Failure::NotLeader),
             },
         }
     }
 
     /// Whether the Raft cluster runs without this node, so that its state may be stale: it is not a member, it was
-    /// refused, or its disk is full.
+    /// refused, or it cannot write.
     fn is_excluded(&self) -> bool {
         let is_out = self.join_error().is_some() && !self.has_live_leader();
-        !self.is_member() || is_out || matches!(*self.disk.health().borrow(), Health::Full { .. })
+        !self.is_member() || is_out || self.disk_problem().is_some()
     }
 
     /// Starts a watch, which ends when this node stops participating in the cluster. Otherwise the watch would wait
@@ -174,67 +176,6 @@ impl Node {
     async fn stops_participating(&self) {
         while self.participates() {
             next_check(PARTICIPATION_CHECK_INTERVAL).await;
-        }
-    }
-
-    /// Relays the request through each of `raft.partner_addrs` in turn.
-    ///
-    /// A node without data counts as refused only if all partners refuse it. At the first start, one partner with a wrong
-    /// password would otherwise make every correctly configured agent exit.
-    async fn via_partners(&self, request: &Request, deadline: Duration, sent: &Sent) -> Result<Reply, Failure> {
-        let mut failure = unreachable(self.unavailable_reason());
-        let mut refusals = 0;
-        for (tried, address) in self.config.partner_addrs.iter().enumerate() {
-            let left = deadline.saturating_sub(clock::boottime());
-            let time_limit = left / u32::try_from(self.config.partner_addrs.len() - tried).unwrap_or(u32::MAX);
-            let envelope = RequestEnvelope { request: request.clone(), timeout: time_limit, hop: Hop::Relayed };
-            sent.set(request.is_write());
-            match self.peers.at(address).run(&envelope).await {
-                Ok(Err(Failure::Store(StoreError::Unreachable(reason)))) => failure = unreachable(reason),
-                Ok(response) => return response,
-                Err(CallError::Refused(reason)) => {
-                    refusals += 1;
-                    if refusals == self.config.partner_addrs.len() || !self.is_empty() {
-                        return Err(Failure::Store(StoreError::Refused(reason)));
-                    }
-                }
-                Err(CallError::Lost(reason)) if request.is_write() => return Err(Failure::Indeterminate(reason)),
-                Err(CallError::Lost(reason) | CallError::NotSent(reason)) => failure = unreachable(reason),
-            }
-            sent.set(false);
-        }
-        Err(failure)
-    }
-
-    async fn via_leader(&self, request: &Request, deadline: Duration, sent: &Sent) -> Result<Reply, Failure> {
-        loop {
-            let leader = self.leader();
-            let response = match &leader {
-                Leader::Me => self.as_leader(request, sent).await,
-                Leader::Other { address, .. } => self.forward(request, &leader, address, deadline, sent).await,
-                Leader::Unknown => Err(Failure::NotLeader),
-            };
-            match response {
-                Err(Failure::NotLeader) => self.wait_before_retry(&leader).await,
-                other => return other,
-            }
-        }
-    }
-
-    /// Returns when the leader changes, or after `RETRY_INTERVAL`.
-    async fn wait_before_retry(&self, old: &Leader) {
-        tokio::select! {
-            () = self.leader_changed(old) => {}
-            () = sleep(RETRY_INTERVAL) => {}
-        }
-    }
-
-    async fn leader_changed(&self, old: &Leader) {
-        let mut metrics = self.raft.server_metrics();
-        while self.leader() == *old {
-            if metrics.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
         }
     }
 
@@ -320,42 +261,9 @@ impl Node {
         let (revision, ranges) = self.machine.read(ranges);
         Reply::Read(ReadReply { revision, ranges })
     }
-
-    async fn forward(
-        &self,
-        request: &Request,
-        leader: &Leader,
-        to: &str,
-        deadline: Duration,
-        sent: &Sent,
-    ) -> Result<Reply, Failure> {
-        let time_limit = deadline.saturating_sub(clock::boottime());
-        let envelope = RequestEnvelope { request: request.clone(), timeout: time_limit, hop: Hop::Last };
-        let is_write = request.is_write();
-        sent.set(is_write);
-        let peer = self.peers.at(to);
-        let lost = tokio::select! {
-            response = peer.run(&envelope) => match response {
-                Ok(response) => return response,
-                Err(CallError::NotSent(_)) => {
-                    sent.set(false);
-                    return Err(Failure::NotLeader);
-                }
-                Err(CallError::Refused(reason)) => return Err(Failure::Store(StoreError::Refused(reason))),
-                Err(CallError::Lost(reason)) => reason,
-            },
-            () = self.leader_replaced(leader) => "the Raft leader changed before it responded".to_owned(),
-        };
-        if is_write { Err(Failure::Indeterminate(lost)) } else { Err(Failure::NotLeader) }
-    }
-
-    async fn leader_replaced(&self, leader: &Leader) {
-        self.leader_changed(leader).await;
-        sleep(FORMER_LEADER_GRACE).await;
-    }
 }
 
-/// Whether the request may have reached a node that executes it.
+/// Whether a write may have reached a node that executes it.
 #[derive(Default)]
 struct Sent(AtomicBool);
 
@@ -366,6 +274,11 @@ impl Sent {
 
     fn get(&self) -> bool {
         self.0.load(Ordering::Relaxed)
+    }
+
+    /// The failure of an attempt that got no response. Only a request that was not sent may be repeated.
+    fn failure(&self, reason: String) -> Failure {
+        if self.get() { Failure::Indeterminate(reason) } else { Failure::NotLeader }
     }
 }
 

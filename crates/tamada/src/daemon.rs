@@ -205,7 +205,8 @@ fn assemble(
         configuration.rejected_reload(),
         problems,
     ));
-    let metrics: Vec<metrics::Source> = vec![vip.metrics(), router.metrics(), pgbouncer::metrics(pgbouncers)];
+    let mut metrics: Vec<metrics::Source> = vec![vip.metrics(), router.metrics(), pgbouncer::metrics(pgbouncers)];
+    metrics.extend(embedded.as_ref().and_then(|node| node.metrics(&checked.dcs)));
     let (postgres, metrics) = (executor.postgres.clone(), metrics.into());
     let handle = ChannelHandle {
         dashboard: Dashboard::new(configuration.layers(), latest.clone()),

@@ -12,6 +12,7 @@
 
 use std::sync::Arc;
 
+use tamada_api::metrics::{self, Kind, Page};
 use tamada_dcs::embedded::{Embedded, security, voter_config};
 use tamada_dcs::{Dcs, DcsError};
 use tamada_etcd::{EtcdEndpoint, EtcdEndpointConfig};
@@ -111,6 +112,17 @@ impl EmbeddedNode {
         }
         tracing::warn!("continuing without a local voter; using the voters in raft.partner_addrs");
         Ok(Self { client: Client::remote(raft.partners.clone(), security(raft)), voter: None, endpoint: None })
+    }
+
+    /// The metric of the local voter, for a member that is configured to run one.
+    pub fn metrics(&self, config: &DcsConfig) -> Option<metrics::Source> {
+        config.raft()?.voter.as_ref()?;
+        let (client, has_started) = (self.client.clone(), self.voter.is_some());
+        Some(Arc::new(move |page: &mut Page| {
+            let help = "Value is 1 if this member's voter can write and follows a Raft leader, 0 otherwise.";
+            page.family("tamada_store_voter_healthy", Kind::Gauge, help)
+                .sample(&[], u8::from(has_started && client.local_problem().is_none()));
+        }))
     }
 
     /// Resolves with the reason when the local voter fails.

@@ -49,7 +49,11 @@ impl NodeStatuses {
         }
         // A node that has lost its data has no vote until a majority has admitted it again.
         let voting = voters.iter().filter(|voter| status_of(voter).is_some_and(|status| status.cluster != 0)).count();
+        let disks: Vec<&str> = self.responses().filter_map(|status| status.disk_problem.as_deref()).collect();
         match majority.saturating_sub(voting) {
+            0 if voting.saturating_sub(disks.len()) < majority => {
+                format!("{majority} of the {total} voters must be able to write; {}", disks.join("; "))
+            }
             0 => {
                 "enough voters run; if they elect no leader within seconds, repair the network between them".to_owned()
             }
@@ -91,7 +95,7 @@ mod tests {
     use super::*;
 
     /// One letter for each of the nodes `a:1`, `b:1`, …: a Voter or a Learner that runs, an Empty node, a node that
-    /// Refuses the password, or `-` for a voter that is down.
+    /// Refuses the password, a voter whose disk Hangs, or `-` for a voter that is down.
     fn remedy(states: &str) -> Option<String> {
         let nodes = || ('a'..).map(|host| format!("{host}:1")).zip(states.chars());
         let member =
@@ -103,6 +107,7 @@ mod tests {
             _ => Ok(StoreStatus {
                 address,
                 cluster: 1,
+                disk_problem: (state == 'H').then(|| "its disk hangs".to_owned()),
                 members: nodes().map(member).collect(),
                 ..StoreStatus::default()
             }),
@@ -125,6 +130,8 @@ mod tests {
             ("VEE", "too many voters run without their data", true),
             ("VEEE-", "too many voters run without their data", true),
             ("VV-", "enough voters run", false),
+            ("VVH", "enough voters run", false),
+            ("VH-", "2 of the 3 voters must be able to write; its disk hangs", false),
         ] {
             let remedy = remedy(states).unwrap();
             assert!(remedy.starts_with(expected), "{states}: {remedy}");

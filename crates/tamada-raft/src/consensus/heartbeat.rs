@@ -17,17 +17,19 @@
 //! 6. **A leader without a quorum stops its heartbeats, and marks its other messages** ([`Quorum`]). Followers process
 //!    these messages but do not reset their timers. Suppose that of five nodes only x reaches the others, including the
 //!    leader. Every election needs x, which would deny every pre-vote while the leader's heartbeats reach it.
+//! 7. **A leader whose write has taken `RESIGN_AFTER` offers to resign** ([`Heartbeat::resigns`]). Followers with quick
+//!    disks then elect another leader at once. Followers with slow disks ignore the offer, since they would do no better.
 //!
 //! The election timeout grows with each failed election. Wake-ups are most of an idle node's CPU time, so a follower
 //! starts to tick only when a heartbeat is overdue. An idle leader sends most heartbeats outside openraft (see `idle`).
 //!
-//! [`Ticker::run`] runs alongside openraft. The RPC handler calls [`Ticker::on_leader_message`] and
-//! [`Ticker::on_vote_request`], and answers a [`PreVote`] with [`Ticker::grants_pre_vote`].
+//! [`Ticker::run`] runs alongside openraft. The RPC handler calls [`Ticker::on_leader_message`],
+//! [`Ticker::on_heartbeat`] and [`Ticker::on_vote_request`], and answers a [`PreVote`] with [`Ticker::grants_pre_vote`].
 
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -40,7 +42,7 @@ use super::config::LEADER_LEASE;
 use super::idle::{Activity, HeartbeatRoutes, Route};
 use super::{Membership, NodeAddr, Raft};
 use crate::clock;
-use crate::disk::Disk;
+use crate::disk::{Disk, locked};
 
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
 /// The time from a leader's message to a follower's first tick. It is well below the election timeout, so that a
@@ -53,8 +55,19 @@ const TICK_DELAY_MAX: Duration = Duration::from_millis(25);
 /// A leader stops its heartbeats after this long without an acknowledgement from a majority. openraft would continue
 /// forever, and the followers in the same minority would believe that the cluster is healthy.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a leader may wait for its disk before it is replaced.
-const DISK_TIMEOUT: Duration = Duration::from_secs(2);
+/// A disk hangs when a write has taken this long. Its node is then replaced as the leader even by followers with slow
+/// disks, and takes no part in the cluster.
+pub(crate) const DISK_TIMEOUT: Duration = Duration::from_secs(2);
+/// With a `ttl` of 3 s, a renewal has 1.75 s to succeed. That covers this time, an election and a retry.
+const RESIGN_AFTER: Duration = Duration::from_millis(800);
+/// A follower accepts a resignation if its own writes take less than this.
+const QUICK_WRITE: Duration = Duration::from_millis(400);
+/// Replaces the rest of the election timeout after a resignation.
+const RESIGNATION_JITTER: Duration = Duration::from_millis(100);
+/// Three heartbeats. After this long without a message from the leader, requests look for another route.
+pub(crate) const LEADER_OVERDUE: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
+/// A pre-vote needs no disk write, so a healthy voter responds at once.
+pub(crate) const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The minimum election timeout. It exceeds `LEADER_LEASE`, during which voters reject candidates. A random jitter is
 /// added so that two nodes rarely campaign at once.
@@ -68,6 +81,15 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 2;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PreVote {
     pub last: Option<LogId<u64>>,
+}
+
+/// A heartbeat outside openraft.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Heartbeat {
+    /// openraft's name for the sender's term and node ID.
+    pub vote: Vote<u64>,
+    /// The sender's disk is stalled. Releases up to 0.2.0 ignore this, and wait until the heartbeats stop.
+    pub resigns: bool,
 }
 
 /// Whether a leader has a quorum, by its own report.
@@ -92,14 +114,18 @@ pub(crate) struct Ticker {
     quorum: LeaderQuorum,
     timer: Arc<Mutex<ElectionTimer>>,
     leader_message: Arc<Notify>,
+    /// The newest vote of an elected leader in any message.
+    newest_leader: Arc<watch::Sender<Option<Vote<u64>>>>,
+    /// When a working leader's message last arrived; `None` after its resignation.
+    leader_heard_at: Arc<Mutex<Option<Duration>>>,
 }
 
 /// How the [`Ticker`] reaches other voters.
 pub(crate) trait TickerNetwork {
     /// Returns whether the voter grants the pre-vote. A timeout counts as a denial.
     fn request_pre_vote(&self, voter: u64, addr: NodeAddr, pre_vote: PreVote) -> impl Future<Output = bool> + Send;
-    /// Expects no reply. `vote` is openraft's name for the sender's term and node ID.
-    fn send_heartbeat(&self, voter: u64, addr: &NodeAddr, vote: Vote<u64>);
+    /// Expects no reply.
+    fn send_heartbeat(&self, voter: u64, addr: &NodeAddr, heartbeat: Heartbeat);
 }
 
 /// What a leader keeps from one heartbeat to the next.
@@ -133,6 +159,12 @@ impl ElectionTimer {
         Self { elapsed: Duration::ZERO, elections, timeout: drawn * 2u32.pow(elections.min(BACKOFF_DOUBLINGS_MAX)) }
     }
 
+    /// Runs as if the leader had been silent for long enough that this node grants pre-votes.
+    fn after_resignation() -> Self {
+        let elapsed = LEADER_LEASE + Duration::from_millis(1);
+        Self { elapsed, elections: 0, timeout: elapsed + RESIGNATION_JITTER.mul_f32(fastrand::f32()) }
+    }
+
     fn has_expired(&self) -> bool {
         self.elapsed >= self.timeout
     }
@@ -161,16 +193,47 @@ impl LeaderQuorum {
 impl Ticker {
     pub(crate) fn new(raft: Raft, me: u64, disk: Disk, quorum: LeaderQuorum) -> Self {
         let timer = Arc::new(Mutex::new(ElectionTimer::after(0)));
-        Self { raft, me, disk, quorum, timer, leader_message: Arc::default() }
+        let (leader_message, newest_leader, leader_heard_at) = Default::default();
+        Self { raft, me, disk, quorum, timer, leader_message, newest_leader, leader_heard_at }
     }
 
     /// Resets the election timer when a leader's message arrives. Ignores a deposed leader and a leader without a
     /// quorum.
     pub(crate) fn on_leader_message(&self, vote: &Vote<u64>, quorum: Quorum) {
-        if quorum == Quorum::Held && *vote >= self.raft.server_metrics().borrow().vote {
-            *self.locked() = ElectionTimer::after(0);
+        if quorum == Quorum::Lost || !self.is_current(vote) {
+            return;
+        }
+        *self.locked() = ElectionTimer::after(0);
+        *locked(&self.leader_heard_at) = Some(clock::boottime());
+        self.leader_message.notify_one();
+        if vote.committed {
+            self.newest_leader.send_if_modified(|newest| newest.replace(*vote) != Some(*vote));
+        }
+    }
+
+    pub(crate) fn on_heartbeat(&self, Heartbeat { vote, resigns }: &Heartbeat) {
+        if !resigns || self.disk.latency() >= QUICK_WRITE {
+            return self.on_leader_message(vote, Quorum::Held);
+        }
+        if self.is_current(vote) && locked(&self.leader_heard_at).take().is_some() {
+            *self.locked() = ElectionTimer::after_resignation();
             self.leader_message.notify_one();
         }
+    }
+
+    /// Whether this node knows of no later vote.
+    fn is_current(&self, vote: &Vote<u64>) -> bool {
+        *vote >= self.raft.server_metrics().borrow().vote
+            && self.newest_leader.borrow().is_none_or(|newest| *vote >= newest)
+    }
+
+    pub(crate) fn newest_leader(&self) -> watch::Receiver<Option<Vote<u64>>> {
+        self.newest_leader.subscribe()
+    }
+
+    /// Unlike the election timer, this counts all time, also while this process was suspended or waited for its disk.
+    pub(crate) fn leader_is_overdue(&self) -> bool {
+        locked(&self.leader_heard_at).is_none_or(|at| clock::boottime().saturating_sub(at) >= LEADER_OVERDUE)
     }
 
     pub(crate) fn since_leader_contact(&self) -> Duration {
@@ -244,13 +307,24 @@ impl Ticker {
             Role::Candidate(_) if self.waits_for_disk() => self.send_heartbeats(network),
             Role::Follower(_) if self.waits_for_disk() => {}
             Role::Candidate(membership) | Role::Follower(membership) => {
-                if self.advance_timer(tick)
-                    && self.wins_pre_vote(&membership, network).await
-                    && self.locked().has_expired()
-                {
-                    self.campaign().await;
+                if self.advance_timer(tick) {
+                    self.try_campaign(&membership, network).await;
                 }
             }
+        }
+    }
+
+    async fn try_campaign(&self, membership: &Membership, network: &impl TickerNetwork) {
+        let began = clock::boottime();
+        let has_won = self.wins_pre_vote(membership, network).await;
+        // A leader's message may have arrived meanwhile.
+        if !self.locked().has_expired() {
+            return;
+        }
+        if has_won {
+            self.campaign().await;
+        } else {
+            self.advance_timer(clock::boottime().saturating_sub(began).min(PRE_VOTE_TIMEOUT));
         }
     }
 
@@ -261,13 +335,16 @@ impl Ticker {
             Route::Direct => {
                 let metrics = metrics.borrow();
                 for (node, addr) in metrics.membership_config.nodes().filter(|(node, _)| **node != self.me) {
-                    network.send_heartbeat(*node, addr, metrics.vote);
+                    network.send_heartbeat(*node, addr, Heartbeat { vote: metrics.vote, resigns: false });
                 }
             }
             Route::ThroughOpenraft => {
                 metrics.mark_unchanged();
-                // This fails only if openraft has stopped.
-                let _ = self.raft.trigger().heartbeat().await;
+                // While the disk hangs, the triggers would pile up in openraft's queue.
+                if self.disk.busy_for() < DISK_TIMEOUT {
+                    // This fails only if openraft has stopped.
+                    let _ = self.raft.trigger().heartbeat().await;
+                }
                 self.send_heartbeats(network);
             }
         }
@@ -302,7 +379,7 @@ impl Ticker {
         }
     }
 
-    fn waits_for_disk(&self) -> bool {
+    pub(crate) fn waits_for_disk(&self) -> bool {
         self.disk.busy_for() >= TICK
     }
 
@@ -325,10 +402,11 @@ impl Ticker {
         let confirmed = |voter: &u64| metrics.replication.as_ref().and_then(|of| *of.get(voter)?).index();
         // A write that has only just begun may also outlast the next heartbeat.
         let is_writing = !self.disk.busy_for().is_zero();
+        let resigns = metrics.state == ServerState::Leader && self.disk.busy_for() >= RESIGN_AFTER;
         let is_waiting = |voter: &u64| is_writing || confirmed(voter) < metrics.last_log_index;
         for voter in membership.voter_ids().filter(|voter| *voter != self.me && is_waiting(voter)) {
             if let Some(addr) = membership.get_node(&voter) {
-                network.send_heartbeat(voter, addr, metrics.vote);
+                network.send_heartbeat(voter, addr, Heartbeat { vote: metrics.vote, resigns });
             }
         }
     }
@@ -360,7 +438,7 @@ impl Ticker {
     }
 
     fn locked(&self) -> MutexGuard<'_, ElectionTimer> {
-        self.timer.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.timer)
     }
 }
 

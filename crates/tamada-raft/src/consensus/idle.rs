@@ -1,7 +1,8 @@
 //! Decides which heartbeats of an idle leader bypass openraft.
 //!
 //! A direct heartbeat has no reply, and so costs much less CPU time. One through openraft is still needed now and then:
-//! its replies confirm the leader's term and quorum, and it shows that openraft itself runs.
+//! its replies confirm the leader's term and quorum, and it shows that openraft itself runs. A commit shows
+//! the same, and postpones it.
 
 use std::time::Duration;
 
@@ -31,12 +32,15 @@ pub(super) struct Activity {
     pub is_writing: bool,
     pub all_caught_up: bool,
     pub quorum_ack_age: Option<Duration>,
+    pub applied: Option<u64>,
 }
 
 #[derive(Default)]
 pub(super) struct HeartbeatRoutes {
     /// A time and not a count, so that a leader that was suspended asks for replies at once.
     direct_until: Duration,
+    /// The time of the last heartbeat, and the index that was applied then.
+    last: Option<(Duration, Option<u64>)>,
 }
 
 impl Activity {
@@ -47,6 +51,7 @@ impl Activity {
             is_writing,
             all_caught_up: confirmed.all(|last| last.index() == metrics.last_log_index),
             quorum_ack_age: metrics.millis_since_quorum_ack.map(Duration::from_millis),
+            applied: metrics.last_applied.index(),
         }
     }
 
@@ -58,6 +63,11 @@ impl Activity {
 
 impl HeartbeatRoutes {
     pub(super) fn next(&mut self, now: Duration, activity: Activity) -> Route {
+        if let Some((before, applied)) = self.last.replace((now, activity.applied))
+            && applied < activity.applied
+        {
+            self.direct_until = before + REPLY_PAUSE + TIMER_SLACK;
+        }
         if now < self.direct_until && activity.is_idle() {
             Route::Direct
         } else {
@@ -71,8 +81,13 @@ impl HeartbeatRoutes {
 mod tests {
     use super::*;
 
-    const IDLE: Activity =
-        Activity { openraft_runs: true, is_writing: false, all_caught_up: true, quorum_ack_age: Some(Duration::ZERO) };
+    const IDLE: Activity = Activity {
+        openraft_runs: true,
+        is_writing: false,
+        all_caught_up: true,
+        quorum_ack_age: Some(Duration::ZERO),
+        applied: None,
+    };
 
     fn direct_of_eight(activity: Activity) -> Vec<u32> {
         let mut routes = HeartbeatRoutes::default();
@@ -82,6 +97,14 @@ mod tests {
     #[test]
     fn every_fourth_idle_heartbeat_goes_through_openraft() {
         assert_eq!(direct_of_eight(IDLE), [1, 2, 3, 5, 6, 7]);
+    }
+
+    #[test]
+    fn a_commit_stands_for_a_heartbeat_through_openraft() {
+        let mut routes = HeartbeatRoutes::default();
+        let activity = |beat| Activity { applied: (beat >= 3).then_some(7), ..IDLE };
+        let through = |beat: &u32| routes.next(HEARTBEAT_INTERVAL * *beat, activity(*beat)) == Route::ThroughOpenraft;
+        assert_eq!((0..8).filter(through).collect::<Vec<_>>(), [0, 6]);
     }
 
     #[test]

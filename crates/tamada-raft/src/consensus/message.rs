@@ -9,7 +9,7 @@ use openraft::{Snapshot, Vote};
 use prost::{Message, Oneof};
 
 use super::entry::{self, PositionRecord, SnapshotRecord, VoteRecord};
-use super::{PreVote, Quorum, TypeConfig, next_index};
+use super::{Heartbeat, PreVote, Quorum, TypeConfig, next_index};
 use crate::codec::{CodecError, required};
 
 #[derive(Clone, PartialEq, Message)]
@@ -78,11 +78,13 @@ struct VoteReply {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-struct Heartbeat {
+struct HeartbeatRecord {
     #[prost(fixed64, tag = "1")]
     to: u64,
     #[prost(message, optional, tag = "2")]
     vote: Option<VoteRecord>,
+    #[prost(bool, tag = "3")]
+    resigns: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -192,13 +194,13 @@ pub(crate) fn vote_reply_from_bytes(bytes: &[u8]) -> Result<VoteResponse<u64>, C
     Ok(VoteResponse::new(vote, last.map(Into::into), granted))
 }
 
-pub(crate) fn heartbeat_to_bytes(to: u64, vote: &Vote<u64>) -> Vec<u8> {
-    Heartbeat { to, vote: Some(vote.into()) }.encode_to_vec()
+pub(crate) fn heartbeat_to_bytes(to: u64, heartbeat: &Heartbeat) -> Vec<u8> {
+    HeartbeatRecord { to, vote: Some((&heartbeat.vote).into()), resigns: heartbeat.resigns }.encode_to_vec()
 }
 
-pub(crate) fn heartbeat_from_bytes(bytes: &[u8]) -> Result<(u64, Vote<u64>), CodecError> {
-    let Heartbeat { to, vote } = Heartbeat::decode(bytes)?;
-    Ok((to, required(vote, "leader vote")?.into()))
+pub(crate) fn heartbeat_from_bytes(bytes: &[u8]) -> Result<(u64, Heartbeat), CodecError> {
+    let HeartbeatRecord { to, vote, resigns } = HeartbeatRecord::decode(bytes)?;
+    Ok((to, Heartbeat { vote: required(vote, "leader vote")?.into(), resigns }))
 }
 
 pub(crate) fn pre_vote_to_bytes(to: u64, pre_vote: &PreVote) -> Vec<u8> {

@@ -51,6 +51,8 @@ pub(super) struct DiskMonitor {
     health: watch::Sender<Health>,
     /// When the current write began, as an instant of [`clock::boottime`].
     busy: Mutex<Option<Duration>>,
+    /// How long the last write took.
+    took: Mutex<Duration>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,6 +70,7 @@ impl Default for DiskMonitor {
             ended: Condvar::new(),
             health: watch::Sender::new(Health::Ok),
             busy: Mutex::default(),
+            took: Mutex::default(),
         }
     }
 }
@@ -84,7 +87,14 @@ impl DiskMonitor {
     }
 
     pub(super) fn set_busy(&self, since: Option<Duration>) {
+        if since.is_none() {
+            *locked(&self.took) = self.busy_for();
+        }
         *locked(&self.busy) = since;
+    }
+
+    pub(super) fn latency(&self) -> Duration {
+        self.busy_for().max(*locked(&self.took))
     }
 
     pub(super) fn busy_for(&self) -> Duration {

@@ -12,7 +12,9 @@ use openraft::{Snapshot, Vote};
 use super::Node;
 use super::status::Contacts;
 use crate::codec::CodecError;
-use crate::consensus::{LeaderQuorum, NodeAddr, PreVote, TickerNetwork, TypeConfig, message};
+use crate::consensus::{
+    Heartbeat, LeaderQuorum, NodeAddr, PRE_VOTE_TIMEOUT, PreVote, TickerNetwork, TypeConfig, message,
+};
 use crate::peers::{Peers, Rpc};
 use crate::transport::CallError;
 
@@ -20,13 +22,10 @@ use crate::transport::CallError;
 const BACKOFF: Duration = Duration::from_millis(200);
 /// A follower responds after fsync. A request that takes longer is sent again.
 const APPEND_TIMEOUT: Duration = Duration::from_millis(1000);
-/// A voter responds after fsync.
-const VOTE_TIMEOUT: Duration = Duration::from_millis(1000);
+/// A voter responds after fsync. The request is not repeated, so this must cover the slowest disk that a leader may have.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A snapshot usually has a few hundred kilobytes, and at most some megabytes.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A pre-vote needs no disk write, so a healthy voter responds at once.
-const PRE_VOTE_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(super) struct Network {
     pub peers: Arc<Peers>,
@@ -132,8 +131,8 @@ impl TickerNetwork for Voters {
         message::pre_vote_reply_from_bytes(&response).unwrap_or(false)
     }
 
-    fn send_heartbeat(&self, voter: u64, addr: &NodeAddr, vote: Vote<u64>) {
+    fn send_heartbeat(&self, voter: u64, addr: &NodeAddr, heartbeat: Heartbeat) {
         // A lost heartbeat is followed by the next one.
-        self.0.peers.at(&addr.address).notify(Rpc::Heartbeat, message::heartbeat_to_bytes(voter, &vote));
+        self.0.peers.at(&addr.address).notify(Rpc::Heartbeat, message::heartbeat_to_bytes(voter, &heartbeat));
     }
 }

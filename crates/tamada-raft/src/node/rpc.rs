@@ -84,6 +84,7 @@ impl Node {
                 self.check_recipient(to)?;
                 self.contacts.record(peer.node);
                 self.ticker.on_leader_message(&request.vote, quorum);
+                self.check_disk()?;
                 let response = self.raft.append_entries(request).await.map_err(text)?;
                 Ok(message::append_reply_to_bytes(&response))
             }
@@ -92,6 +93,7 @@ impl Node {
                 self.check_recipient(to)?;
                 self.check_not_a_copy(peer.node, &peer.address, COPY_CHECK_TIMEOUT).await?;
                 self.contacts.record(peer.node);
+                self.check_disk()?;
                 self.ticker.on_vote_request();
                 let response = self.raft.vote(request).await.map_err(text)?;
                 Ok(message::vote_reply_to_bytes(&response))
@@ -101,6 +103,7 @@ impl Node {
                 self.check_recipient(to)?;
                 self.contacts.record(peer.node);
                 self.ticker.on_leader_message(&vote, Quorum::Held);
+                self.check_disk()?;
                 let response = self.raft.install_full_snapshot(vote, snapshot).await.map_err(text)?;
                 Ok(message::snapshot_reply_to_bytes(&response))
             }
@@ -111,10 +114,10 @@ impl Node {
                 Ok(message::pre_vote_reply_to_bytes(self.ticker.grants_pre_vote(&pre_vote)))
             }
             Rpc::Heartbeat => {
-                let (to, vote) = message::heartbeat_from_bytes(&body).map_err(text)?;
+                let (to, heartbeat) = message::heartbeat_from_bytes(&body).map_err(text)?;
                 self.check_recipient(to)?;
                 self.contacts.record(peer.node);
-                self.ticker.on_leader_message(&vote, Quorum::Held);
+                self.ticker.on_heartbeat(&heartbeat);
                 Ok(Vec::new())
             }
             Rpc::Request => {
@@ -132,6 +135,11 @@ impl Node {
             return Ok(());
         }
         Err(format!("the node at {} has a different node ID: it has lost its data directory", self.config.self_addr))
+    }
+
+    /// openraft's queue has no bound, and would grow for as long as the disk hangs.
+    fn check_disk(&self) -> Result<(), String> {
+        self.disk_problem().map_or(Ok(()), Err)
     }
 
     fn serve_watch(self: Arc<Self>, what: &[u8]) -> Result<mpsc::Receiver<Bytes>, String> {

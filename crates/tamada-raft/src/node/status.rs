@@ -9,7 +9,7 @@ use openraft::{LogIdOptionExt, ServerState};
 use super::Node;
 use crate::client::{LocalStatus, MemberStatus, StoreStatus};
 use crate::clock;
-use crate::consensus::{ELECTION_TIME, Membership, REPLY_PAUSE};
+use crate::consensus::{DISK_TIMEOUT, ELECTION_TIME, Membership, REPLY_PAUSE};
 use crate::disk::Health;
 use crate::request::{Hop, Reply, Request, RequestEnvelope};
 
@@ -46,10 +46,12 @@ impl Contacts {
 }
 
 impl Node {
+    /// openraft learns nothing while it waits for the disk, so a newer leader's message counts from its arrival.
     pub(super) fn leader(&self) -> Leader {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow();
-        match metrics.current_leader {
+        let newer = self.ticker.newest_leader().borrow().filter(|vote| *vote > metrics.vote);
+        match newer.map(|vote| vote.leader_id.node_id).or(metrics.current_leader) {
             Some(node) if node == self.me && metrics.state == ServerState::Leader => Leader::Me,
             Some(node) if node != self.me => match metrics.membership_config.membership().get_node(&node) {
                 Some(addr) => Leader::Other { node, address: addr.address.clone() },
@@ -73,9 +75,11 @@ impl Node {
     }
 
     /// Whether this node is in contact with a majority of the voters. For a follower, a live leader is enough, because
-    /// a leader without a quorum stops its heartbeats (see `consensus::heartbeat`).
+    /// a leader without a quorum stops its heartbeats (see `consensus::heartbeat`). A node that cannot write is part of
+    /// no majority.
     pub(super) fn has_quorum(&self) -> bool {
         match self.leader() {
+            _ if self.disk_problem().is_some() => false,
             Leader::Other { .. } => self.has_live_leader(),
             Leader::Me | Leader::Unknown => self.majority_reachable(&self.membership().voter_ids().collect::<Vec<_>>()),
         }
@@ -87,9 +91,22 @@ impl Node {
         contacts * 2 > voters.len()
     }
 
+    /// Why this node acknowledges no writes now.
+    pub(super) fn disk_problem(&self) -> Option<String> {
+        let own = &self.config.self_addr;
+        if let Health::Full { .. } = *self.disk.health().borrow() {
+            return Some(format!("the disk of {own} is full: it acknowledges no writes until space is freed"));
+        }
+        let waited = self.disk.busy_for();
+        (waited >= DISK_TIMEOUT).then(|| {
+            let (folder, seconds) = (self.config.data_dir.display(), waited.as_secs());
+            format!("the disk of {own} hangs: a write to {folder} has not finished for {seconds} s")
+        })
+    }
+
     pub(super) fn unavailable_reason(&self) -> String {
-        if let Some(join_error) = self.join_error() {
-            return join_error;
+        if let Some(reason) = self.disk_problem().or_else(|| self.join_error()) {
+            return reason;
         }
         let membership = self.membership();
         let unreachable = |node: &u64| *node != self.me && !self.contacts.is_recent(*node);
@@ -103,6 +120,11 @@ impl Node {
             return format!("{own} is not a member of the store any more");
         }
         match self.leader() {
+            Leader::Other { address, .. } if self.is_cut_off() => {
+                format!(
+                    "{own} receives nothing from the Raft leader {address}, and sends requests through other voters"
+                )
+            }
             _ if !self.has_quorum() => {
                 format!(
                     "{} reaches no majority of the store's voters: no answer from {}",
@@ -114,6 +136,12 @@ impl Node {
             Leader::Me => format!("no majority acknowledged in time; no answer from {}", unreachable.join(", ")),
             Leader::Unknown => "the store's voters are electing a leader".to_owned(),
         }
+    }
+
+    /// Whether this node reaches a majority of the voters, but gets no messages from the leader.
+    fn is_cut_off(&self) -> bool {
+        let voters: Vec<u64> = self.membership().voter_ids().collect();
+        matches!(self.leader(), Leader::Other { .. }) && !self.has_live_leader() && self.majority_reachable(&voters)
     }
 
     pub(super) fn join_error(&self) -> Option<String> {
@@ -192,17 +220,14 @@ impl Node {
             members: membership.nodes().map(member).collect(),
             invited: self.machine.invited(),
             warnings: self.warnings(membership),
+            disk_problem: self.disk_problem(),
+            is_cut_off: self.is_cut_off(),
         }
     }
 
     fn warnings(&self, membership: &Membership) -> Vec<String> {
         let mut warnings: Vec<String> = self.join_error().into_iter().collect();
-        if let Health::Full { .. } = *self.disk.health().borrow() {
-            warnings.push(format!(
-                "the disk of {} is full: it acknowledges no writes until space is freed",
-                self.config.self_addr
-            ));
-        }
+        warnings.extend(self.disk_problem().or_else(|| self.is_cut_off().then(|| self.unavailable_reason())));
         let voters = membership.voter_ids().count();
         if voters > 0 && voters.is_multiple_of(2) {
             warnings.push(even_count_advice(voters));

@@ -1,8 +1,10 @@
 //! Starts and stops a node. It has its own thread and runtime, so that a busy agent cannot delay its responses.
 
 use std::path::PathBuf;
+use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
@@ -17,6 +19,11 @@ use crate::disk::{Disk, Health, Identity as Kept};
 use crate::peers::Peers;
 use crate::remote::RemoteClient;
 use crate::transport::{BindError, Identity, Listener, Role, Security};
+
+/// Opening verifies the file, which takes well under a second on a working disk.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Every acknowledged write is on disk, so a file that was not closed loses nothing.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The validated `raft` section of the configuration. Addresses are `host:port`.
 #[derive(Clone, Debug)]
@@ -57,6 +64,7 @@ impl Voter {
         let (ready, started) = std::sync::mpsc::channel();
         let (stop, stopped) = oneshot::channel();
         let (end_sender, ended) = watch::channel(None);
+        let folder = config.data_dir.clone();
         let thread = std::thread::Builder::new().name("store".to_owned());
         let live = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
@@ -67,7 +75,14 @@ impl Voter {
             Err(error) => drop(ready.send(Err(StartError::Thread(error)))),
         };
         let thread = thread.spawn(live).map_err(StartError::Thread)?;
-        let client = started.recv().unwrap_or_else(|_| Err(StartError::Panicked))?;
+        let client = started.recv_timeout(OPEN_TIMEOUT).map_err(|error| match error {
+            RecvTimeoutError::Timeout => StartError::Storage(format!(
+                "the embedded store in {} did not open within {} s: check that disk",
+                folder.display(),
+                OPEN_TIMEOUT.as_secs()
+            )),
+            RecvTimeoutError::Disconnected => StartError::Panicked,
+        })??;
         Ok(Self { client, ended, stop: Some(stop), thread: Some(thread) })
     }
 
@@ -135,7 +150,10 @@ async fn run(
     }
     // Run both together: openraft's shutdown waits for the disk, and only closing the disk ends a wait for space. An
     // error means that openraft has already stopped.
-    let (_, ()) = tokio::join!(node.raft.shutdown(), node.disk.close());
+    let closed = async { tokio::join!(node.raft.shutdown(), node.disk.close()) };
+    if tokio::time::timeout(CLOSE_TIMEOUT, closed).await.is_err() {
+        tracing::warn!("the embedded store stops without closing its file: {}", node.unavailable_reason());
+    }
 }
 
 async fn begin(config: VoterConfig) -> Result<(Arc<Node>, impl Future<Output = ()>), StartError> {

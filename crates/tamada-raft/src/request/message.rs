@@ -164,6 +164,10 @@ struct Status {
     invited: Vec<String>,
     #[prost(string, repeated, tag = "13")]
     warnings: Vec<String>,
+    #[prost(string, optional, tag = "14")]
+    disk_problem: Option<String>,
+    #[prost(bool, tag = "15")]
+    is_cut_off: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -366,6 +370,8 @@ impl From<&StoreStatus> for Status {
             members: status.members.into_iter().map(Member::from).collect(),
             invited: status.invited,
             warnings: status.warnings,
+            disk_problem: status.disk_problem,
+            is_cut_off: status.is_cut_off,
         }
     }
 }
@@ -386,6 +392,8 @@ impl From<Status> for StoreStatus {
             members: status.members.into_iter().map(MemberStatus::from).collect(),
             invited: status.invited,
             warnings: status.warnings,
+            disk_problem: status.disk_problem,
+            is_cut_off: status.is_cut_off,
         }
     }
 }

@@ -110,6 +110,11 @@ impl Connection {
         self.shared.lock().ended.is_some() || self.driver.is_finished()
     }
 
+    /// How long a request has been waiting without any frame from the peer. A busy peer still answers pings.
+    pub fn silent_for(&self) -> Duration {
+        self.shared.lock().waiting_since.map_or(Duration::ZERO, |since| clock::boottime().saturating_sub(since))
+    }
+
     pub async fn call(self: &Arc<Self>, kind: u16, body: Bytes, deadline: Deadline) -> Result<Bytes, CallError> {
         let (sender, receiver) = oneshot::channel();
         let message = Message { frame_type: FrameType::Call, kind, id: 0, body };

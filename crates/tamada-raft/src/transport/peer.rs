@@ -34,6 +34,8 @@ struct LastAttempt {
     identity: Option<Identity>,
     /// The error of the last attempt. Cleared by a successful one.
     last_error: Option<CallError>,
+    /// When the first attempt since the last connection began.
+    dialing_since: Option<Duration>,
 }
 
 type Dialed = Result<Arc<Connection>, CallError>;
@@ -59,6 +61,25 @@ impl Peer {
 
     pub fn address(&self) -> &str {
         self.0.dialer.address()
+    }
+
+    /// Returns when there is a connection.
+    pub async fn connect(&self, timeout: Duration) -> Result<(), CallError> {
+        self.connection(Deadline::after(timeout)).await.map(drop)
+    }
+
+    /// How long the peer has left a request, or the attempts to connect, without any response. This shows a broken link
+    /// well before the connection is given up. Without a connection, it starts an attempt.
+    pub fn silent_for(&self) -> Duration {
+        let dialing_since = self.0.last_attempt().dialing_since;
+        match self.0.connection_or_dial() {
+            Availability::Up(connection) => connection.silent_for(),
+            // A refusal is a response, and the caller of a request must see it.
+            Availability::Refused(_) => Duration::ZERO,
+            Availability::Dialing(_) => {
+                dialing_since.map_or(Duration::ZERO, |since| clock::boottime().saturating_sub(since))
+            }
+        }
     }
 
     /// Sends a request and waits for the response. The timeout includes connecting.
@@ -128,11 +149,13 @@ impl Shared {
     }
 
     async fn dial(self: Arc<Self>, pause: Duration, result: watch::Sender<Option<Dialed>>) {
+        self.last_attempt().dialing_since.get_or_insert_with(clock::boottime);
         tokio::time::sleep(pause).await;
         let dialed = self.dialer.dial().await;
         let state = match &dialed {
             Ok(connection) => {
-                *self.last_attempt() = LastAttempt { identity: Some(connection.peer.clone()), last_error: None };
+                *self.last_attempt() =
+                    LastAttempt { identity: Some(connection.peer.clone()), ..LastAttempt::default() };
                 State::Up(connection.clone())
             }
             Err(last_error) => {

@@ -13,6 +13,7 @@ mod killed;
 mod lease;
 mod linearizability;
 mod misconfiguration;
+mod one_link;
 mod partitions;
 mod revisions;
 mod soak;

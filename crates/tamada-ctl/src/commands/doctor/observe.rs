@@ -63,6 +63,8 @@ pub struct DcsNode {
     pub address: String,
     /// Why the node does not count towards the majority.
     pub problem: Option<String>,
+    /// What to do about it, if the node itself knows the cause.
+    pub remedy: Option<&'static str>,
     /// Whether it returned its status.
     pub responds: bool,
     /// etcd's version.
@@ -164,6 +166,7 @@ async fn etcd_nodes(config: &Etcd3Config) -> DcsNodes {
                 DcsNode {
                     address,
                     problem: None,
+                    remedy: None,
                     responds: true,
                     version: Some(status.version),
                     fixed_in: status.fixed_in,
@@ -181,6 +184,7 @@ fn raft_nodes(statuses: &NodeStatuses, configured: Vec<String>) -> DcsNodes {
     let lists_voters = voters.is_some();
     let node = |address: String| DcsNode {
         problem: statuses.problem_of(&address),
+        remedy: statuses.remedy_for(&address),
         responds: statuses.responses().any(|status| status.address == address),
         address,
         ..DcsNode::default()

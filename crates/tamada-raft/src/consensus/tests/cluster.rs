@@ -14,8 +14,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::super::{
-    LeaderQuorum, NodeAddr, PreVote, Proposer, Quorum, Raft, StateMachine, Ticker, TickerNetwork, TypeConfig,
-    limit_log_size, message, open, raft_config,
+    Heartbeat, LeaderQuorum, NodeAddr, PreVote, Proposer, Quorum, Raft, StateMachine, Ticker, TickerNetwork,
+    TypeConfig, limit_log_size, message, open, raft_config,
 };
 use crate::disk::testing::{Faults, Scratch};
 use crate::disk::{Disk, locked};
@@ -149,9 +149,10 @@ impl TickerNetwork for Peers {
         self.network.between(self.own, to).is_some_and(|(_, ticker)| ticker.grants_pre_vote(&pre_vote))
     }
 
-    fn send_heartbeat(&self, to: u64, _: &NodeAddr, vote: Vote<u64>) {
+    fn send_heartbeat(&self, to: u64, _: &NodeAddr, heartbeat: Heartbeat) {
         if let Some((_, ticker)) = self.network.between(self.own, to) {
-            ticker.on_leader_message(&vote, Quorum::Held);
+            let (_, heartbeat) = message::heartbeat_from_bytes(&message::heartbeat_to_bytes(to, &heartbeat)).unwrap();
+            ticker.on_heartbeat(&heartbeat);
         }
     }
 }

@@ -108,6 +108,34 @@ async fn a_leader_with_a_slow_disk_stays_the_leader() {
     cluster.stop_all().await;
 }
 
+/// The write ends before the leader's heartbeats would stop, so only its resignation can cause the election.
+#[tokio::test]
+async fn a_leader_whose_disk_stalls_resigns() {
+    let mut cluster = Cluster::of(3).await;
+    cluster.put("a", "0").await;
+    let stalled = cluster.leader().await;
+    cluster.node(stalled).faults.slow_down(Duration::from_millis(1900));
+    assert!(!cluster.node(stalled).try_to_put("a", "1").await, "it is still the leader");
+    let successor = cluster.leader_other_than(stalled).await;
+    cluster.node(successor).put("a", "2").await;
+    cluster.stop_all().await;
+}
+
+/// Each successor would resign in turn, and nothing would be committed.
+#[tokio::test]
+async fn followers_with_slow_disks_ignore_a_resignation() {
+    let mut cluster = Cluster::of(3).await;
+    cluster.put("a", "0").await;
+    let leader = cluster.leader().await;
+    let term = cluster.term(leader);
+    (0..3).for_each(|index| cluster.node(index).faults.slow_down(Duration::from_millis(500)));
+    cluster.node(leader).put("a", "1").await;
+    cluster.node(leader).faults.slow_down(Duration::from_millis(1400));
+    cluster.node(leader).put("a", "2").await;
+    assert_eq!((cluster.leader().await, cluster.term(leader)), (leader, term));
+    cluster.stop_all().await;
+}
+
 #[tokio::test]
 async fn a_leader_whose_disk_is_full_is_replaced_and_comes_back() {
     let mut cluster = Cluster::of(3).await;

@@ -36,7 +36,7 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
     for node in &dcs.nodes {
         let Some(problem) = &node.problem else { continue };
         let remedy = match node.responds {
-            true => "this node runs; start the other voters, or repair its network to them",
+            true => node.remedy.unwrap_or("this node runs; start the other voters, or repair its network to them"),
             false => dcs_hint::tls_remedy(problem).unwrap_or("start that node or repair the network to it"),
         };
         findings
