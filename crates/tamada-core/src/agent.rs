@@ -23,6 +23,7 @@ mod publish;
 mod recheck;
 mod report;
 mod serve;
+mod short_lease;
 mod timing;
 mod update;
 
@@ -123,6 +124,7 @@ struct Cycle {
     /// The next cycle starts at once.
     requested: bool,
     last_started: Option<Now>,
+    last_event: Option<Mono>,
     /// A job ended, or PostgreSQL was fenced, after the current observation began.
     observation_stale: bool,
     recheck: Recheck,
@@ -229,6 +231,7 @@ impl Agent {
     pub fn handle(&mut self, event: Event, now: Now) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.fence_if_late(now, &mut effects);
+        self.notice_stall(now);
         match event {
             Event::Wake => self.cycle.requested = true,
             Event::Tick => {}
@@ -320,6 +323,9 @@ impl Agent {
             return;
         }
         self.serve_requests(now, effects);
+        if self.renew_between_cycles(now, effects) {
+            return;
+        }
         let held_off = self.retry.not_before.is_some_and(|not_before| now.mono < not_before);
         if held_off || now.mono < self.next_cycle(now) {
             return;
@@ -576,10 +582,15 @@ impl Agent {
         let Stage::Acting(acting) = &self.stage else {
             return;
         };
-        if acting.then == Then::DecideAgain && acting.actions.is_empty() {
-            self.decide_and_act(now, effects);
-        } else {
-            self.run_actions(now, effects);
+        match acting.then {
+            Then::DecideIfFailed if outcome == WriteOutcome::Done => {
+                self.stage = Stage::Idle;
+                self.publish_report(now, effects);
+            }
+            Then::DecideAgain | Then::DecideIfFailed if acting.actions.is_empty() => self.decide_and_act(now, effects),
+            Then::DecideAgain | Then::DecideIfFailed | Then::Wait | Then::ObserveAgain => {
+                self.run_actions(now, effects)
+            }
         }
     }
 

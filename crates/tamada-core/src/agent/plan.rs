@@ -49,6 +49,8 @@ pub enum Then {
     Wait,
     /// Decide once more on the same view, with the outcome of the renewal.
     DecideAgain,
+    /// The same if a renewal between two cycles has failed; otherwise the last decision stands.
+    DecideIfFailed,
     /// The plan changed the DCS or PostgreSQL: start a new cycle at once.
     ObserveAgain,
 }

@@ -27,7 +27,7 @@ impl Agent {
             (true, Some(not_before)) => self.next_cycle(now).max(not_before),
             (true, None) => self.next_cycle(now),
         };
-        fence.map_or(cycle, |fence| cycle.min(fence))
+        fence.into_iter().chain(self.extra_renewal_at(now)).fold(cycle, Mono::min)
     }
 
     pub(super) fn next_cycle(&self, now: Now) -> Mono {
@@ -204,10 +204,10 @@ impl Agent {
         self.retry.not_before = Some(renewal.map_or(until, |due| until.min(due)));
     }
 
-    /// After a failed DCS write, waits 300 ms, then 600 ms, then 1 s.
-    pub(super) fn back_off_after_write(&mut self, now: Now) {
+    /// After a failed DCS write, waits 300 ms, then 600 ms, then 1 s. The time that the write `took` counts.
+    pub(super) fn back_off_after_write(&mut self, took: Duration, now: Now) {
         let pause = Duration::from_millis(300) * 2u32.pow(self.retry.failed_writes.min(2));
         self.retry.failed_writes += 1;
-        self.delay_next_cycle(pause.min(Duration::from_secs(1)), now);
+        self.delay_next_cycle(pause.min(Duration::from_secs(1)).saturating_sub(took), now);
     }
 }

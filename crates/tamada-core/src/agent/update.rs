@@ -1,6 +1,7 @@
 //! Updates the agent's state from DCS reads, probes, write results and ended jobs, before the next decision.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tamada_model::{
     CloneSource, Cluster, CopiedSlots, Job, JobEnd, Live, Mono, Now, PendingNames, PitrJob, PostgresFacts, Upstream,
@@ -171,7 +172,10 @@ impl Agent {
             self.retry.failed_writes = 0;
         }
         let took = now.mono.since(asked_at);
-        let lease = done.then_some(HeldLease { latency: took, ..HeldLease::from_dcs(asked_at, self.lock_ttl()) });
+        // The stall may have come between the request and its response.
+        let resumed_at = self.state.lease.and_then(|lease| lease.resumed_at);
+        let lease =
+            done.then_some(HeldLease { latency: took, resumed_at, ..HeldLease::from_dcs(asked_at, self.lock_ttl()) });
         match write {
             DcsWrite::Acquire => return self.update_from_acquire(outcome, lease, now, effects),
             DcsWrite::Renew { .. } => self.update_from_renewal(outcome, lease, now, effects),
@@ -217,7 +221,7 @@ impl Agent {
             }
         }
         if !done {
-            self.back_off_after_write(now);
+            self.back_off_after_write(took, now);
         }
     }
 
@@ -267,13 +271,13 @@ impl Agent {
                 // After the first conflict, read again at once to find the winner. A second one means that reads are
                 // stale.
                 if lost_before {
-                    self.back_off_after_write(now);
+                    self.back_off_after_write(Duration::ZERO, now);
                 }
             }
             WriteOutcome::Indeterminate(error) | WriteOutcome::Failed(error) => {
                 self.state.leaderless.acquire_failed = Some(error.clone());
                 self.log_once(Note::warning(format!("The leader lock could not be taken: {error}")), effects);
-                self.back_off_after_write(now);
+                self.back_off_after_write(Duration::ZERO, now);
             }
         }
     }

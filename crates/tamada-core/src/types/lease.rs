@@ -14,6 +14,13 @@ use std::time::Duration;
 
 use tamada_model::Mono;
 
+/// A lease should outlast a stall of 2 s that begins just before a renewal, and the renewal after it.
+const STALL_RESERVE: Duration = Duration::from_millis(2300);
+/// A lease that would need more frequent renewals for that goes without the reserve.
+const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(500);
+/// The time that a renewal gets after a stall. It may have to find a new Raft leader.
+const RENEWAL_TIME_AFTER_STALL: Duration = Duration::from_millis(700);
+
 /// A lease that this member holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HeldLease {
@@ -22,6 +29,8 @@ pub struct HeldLease {
     pub by: Grantor,
     /// How long the response took.
     pub latency: Duration,
+    /// When the agent last continued after a stall.
+    pub resumed_at: Option<Mono>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,7 +64,7 @@ pub enum LeaseState {
 
 impl HeldLease {
     pub fn from_dcs(requested_at: Mono, ttl: Duration) -> Self {
-        Self { requested_at, ttl, by: Grantor::Dcs, latency: Duration::ZERO }
+        Self { requested_at, ttl, by: Grantor::Dcs, latency: Duration::ZERO, resumed_at: None }
     }
 
     pub fn ends_at(&self) -> Mono {
@@ -76,11 +85,22 @@ impl HeldLease {
         self.requested_at + (self.ttl * 7 / 20).saturating_sub(self.latency * 2)
     }
 
+    /// When to renew so that the lease outlasts a stall, if the regular renewal is too late for that. This concerns a
+    /// TTL from 3 s to just under 4 s.
+    pub fn extra_renewal_at(&self) -> Option<Mono> {
+        let interval = self.fence_at().since(self.requested_at).saturating_sub(STALL_RESERVE);
+        Some(self.requested_at + interval).filter(|at| interval >= RENEWAL_INTERVAL_MIN && *at < self.renew_at())
+    }
+
     /// When to begin a fast shutdown if no renewal has succeeded: a quarter of the TTL before the end. PostgreSQL
     /// disconnects its clients at once and uses the rest for its checkpoint. Patroni instead demotes once a call has
     /// failed for `retry_timeout`, however much of the lease is left.
+    ///
+    /// A stall says nothing about the DCS, so a renewal gets some time after it, but none beyond the fencing deadline.
     pub fn demote_at(&self) -> Mono {
-        self.requested_at + self.ttl * 3 / 4
+        let regular = self.requested_at + self.ttl * 3 / 4;
+        let after_stall = self.resumed_at.map(|at| (at + RENEWAL_TIME_AFTER_STALL).min(self.fence_at()));
+        after_stall.map_or(regular, |at| at.max(regular))
     }
 
     /// The timeout of a final failsafe request at the demotion deadline: a quarter of the time until fencing.
@@ -138,6 +158,22 @@ mod tests {
         let lease = HeldLease::from_dcs(at(0), Duration::from_secs(6));
         let after = |latency| HeldLease { latency: Duration::from_millis(latency), ..lease }.renew_at();
         assert_eq!((after(0), after(400), after(3000)), (at(2100), at(1300), at(0)));
+    }
+
+    #[test]
+    fn only_a_short_lease_that_can_outlast_a_stall_gets_an_extra_renewal() {
+        let at = |millis| Mono::new(Duration::from_millis(millis));
+        let extra = |ttl| HeldLease::from_dcs(at(0), Duration::from_secs(ttl)).extra_renewal_at();
+        assert_eq!([2, 3, 4, 29].map(extra), [None, Some(at(550)), None, None]);
+    }
+
+    #[test]
+    fn a_stall_postpones_the_demotion_but_not_the_fencing() {
+        let at = |millis| Mono::new(Duration::from_millis(millis));
+        let lease = HeldLease::from_dcs(at(0), Duration::from_secs(3));
+        let resumed = |millis| HeldLease { resumed_at: Some(at(millis)), ..lease };
+        assert_eq!([100, 2000, 2600, 9000].map(|millis| resumed(millis).demote_at()), [2250, 2700, 2850, 2850].map(at));
+        assert_eq!(resumed(2600).fence_at(), lease.fence_at());
     }
 
     #[test]

@@ -43,6 +43,7 @@ mod init;
 mod losses;
 mod maintenance;
 mod major_upgrade;
+mod minority_faults;
 mod mixed;
 mod monitoring;
 mod names;

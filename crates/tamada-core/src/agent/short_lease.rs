@@ -1,0 +1,48 @@
+//! Lets a primary with a short lease outlast a stall of its host, as in the migration of a virtual machine.
+//!
+//! The lease is renewed between two HA cycles, so that enough of it is left whenever a stall begins. After a stall the
+//! renewal gets time to succeed before the demotion. Neither moves the fencing deadline of a lease.
+
+use tamada_model::{Mono, Now};
+
+use crate::types::decision::{Decision, Reason, Verdict};
+use crate::types::lease::Grantor;
+
+use super::plan::{Then, plan};
+use super::{Acting, Agent, Effect, Stage};
+
+impl Agent {
+    /// When to renew without an HA cycle. Only a primary whose last cycle had nothing else to do renews this way.
+    pub(super) fn extra_renewal_at(&self, now: Now) -> Option<Mono> {
+        let lease = self.state.lease.filter(|lease| lease.by == Grantor::Dcs && now.mono < lease.fence_at())?;
+        let is_routine = self.status.reason == Some(Reason::LeaderWithLock) && !self.state.exit.shutting_down;
+        let is_current = self.cluster().is_some() && !self.cycle.observation_stale && self.running.is_none();
+        lease.extra_renewal_at().filter(|_| self.is_idle() && is_routine && is_current)
+    }
+
+    /// Returns whether a renewal was sent. It goes before a cycle that is due, because after a stall little time is left.
+    pub(super) fn renew_between_cycles(&mut self, now: Now, effects: &mut Vec<Effect>) -> bool {
+        let is_due = self.extra_renewal_at(now).is_some_and(|at| now.mono >= at);
+        let Some(observed) = self.observed.as_deref().filter(|_| is_due) else { return false };
+        let actions = plan(&Decision::new(Verdict::Renew, Reason::LeaseDue), &self.view(observed, now)).actions;
+        self.stage = Stage::Acting(Box::new(Acting {
+            actions: actions.into(),
+            housekeeping: Default::default(),
+            sent_at: now.mono,
+            in_flight: None,
+            then: Then::DecideIfFailed,
+        }));
+        self.run_actions(now, effects);
+        true
+    }
+
+    /// A leader that runs has an event for each renewal or timeout, so half a lease without any is a stall.
+    pub(super) fn notice_stall(&mut self, now: Now) {
+        let last = self.cycle.last_event.replace(now.mono);
+        if let Some(lease) = &mut self.state.lease
+            && last.is_some_and(|last| now.mono.since(last) > lease.ttl / 2)
+        {
+            lease.resumed_at = Some(now.mono);
+        }
+    }
+}
