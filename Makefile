@@ -6,7 +6,8 @@
 #   make dist          the .deb and .rpm packages and a tarball, in target/dist
 #   make docs          the manual as a book, in target/book
 #   make bench         Tamada beside Patroni, for about 100 minutes; writes the tables and the chart of docs/performance.md
-#   make chaos         real clusters under faults, for twenty minutes; SCENARIO=14 runs only that one
+#   make chaos         real clusters under faults, for twenty minutes; SCENARIO=14 runs only that one;
+#                      SCENARIO=random mixes faults at random: MINUTES=5, SYNC=off|on|quorum, STRICT=1, SEED=1
 #   make soak          simulated clusters under faults, until Ctrl-C; SECONDS=600, SEEDS=100000, FIRST=1;
 #                      TUNED=1 uses a profile-guided build, which is faster in long runs
 #   make mutants       checks that the simulator detects each deliberate bug in mutants/; MUTANT=name runs only that one

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # What `make chaos` runs once everything is installed: all scenarios on whole clusters, one after the other, and the table
 # of what was done; then the longer tests of the virtual IP, a cluster with a member of Patroni, and a machine that its
-# watchdog resets. `SCENARIO=14` picks one scenario; docs/testing.md describes them.
+# watchdog resets. `SCENARIO=14` picks one scenario, and `SCENARIO=random` the random mode; docs/testing.md describes them.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
@@ -9,7 +9,11 @@ cd "$(dirname "$0")/.."
 find_cargo
 tests_environment
 
-if [ -n "${SCENARIO:-}" ]; then
+if [ "${SCENARIO:-}" = random ]; then
+  [ "$(id -u)" = 0 ] || fail "The random mode mounts file systems that it can freeze: run it as root."
+  export TAMADA_CHAOS_MINUTES=${MINUTES:-5} TAMADA_CHAOS_SYNC=${SYNC:-} TAMADA_CHAOS_STRICT=${STRICT:-} TAMADA_CHAOS_SEED=${SEED:-}
+  exec cargo test --locked -p tamada --test it -- --exact chaos::random::random_faults --include-ignored --nocapture
+elif [ -n "${SCENARIO:-}" ]; then
   filters=("$(printf 'scenario_%02d_' "$((10#$SCENARIO))")")
 else
   filters=(scenario_ vip::chaos:: mixed:: a_kernel_resets_a_machine)

@@ -15,6 +15,7 @@ mod full_disk;
 pub mod harness;
 mod partitions;
 mod processes;
+mod random;
 mod record;
 pub mod scenario;
 mod switchover;

@@ -28,6 +28,8 @@ pub struct Client {
     members: Vec<(String, u16)>,
     target: Target,
     next_row: u64,
+    /// The command-line options of its sessions.
+    options: &'static str,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,7 +58,11 @@ enum Outcome {
 
 impl Client {
     pub fn new(number: usize, record: Arc<Record>, members: Vec<(String, u16)>, target: Target) -> Self {
-        Self { record, members, target, next_row: number as u64 * ROWS_EACH }
+        Self { record, members, target, next_row: number as u64 * ROWS_EACH, options: "" }
+    }
+
+    pub fn with_options(self, options: &'static str) -> Self {
+        Self { options, ..self }
     }
 
     pub async fn work(mut self) {
@@ -80,7 +86,7 @@ impl Client {
 
     async fn connect(&self) -> Option<Session> {
         let mut config = Config::new();
-        config.user("postgres").dbname("postgres").connect_timeout(CONNECT_TIMEOUT);
+        config.user("postgres").dbname("postgres").options(self.options).connect_timeout(CONNECT_TIMEOUT);
         let wanted = match self.target {
             Target::Member(index) => &self.members[index..=index],
             Target::AnyPrimary => {
