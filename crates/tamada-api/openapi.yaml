@@ -854,6 +854,7 @@ components:
               postgres_error: {type: [string, "null"]}
         guard: {type: [string, "null"]}
         unapplied: {$ref: "#/components/schemas/Strings"}
+        stalled_step: {type: [string, "null"]}
         server: {$ref: "#/components/schemas/Object"}
         host: {$ref: "#/components/schemas/Object"}
         routing: {$ref: "#/components/schemas/Object"}

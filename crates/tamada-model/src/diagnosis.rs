@@ -153,6 +153,7 @@ codes! {
     Stalled "stalled" Warning,
     PostgresUnresponsive "postgres-unresponsive" Warning,
     JobFailed "job-failed" Warning,
+    StepStalled "step-stalled" Warning,
     NotStreaming "not-streaming" Warning,
     ConnectionNameConflict "connection-name-conflict" Warning,
     StandbyStalled "standby-stalled" Warning,

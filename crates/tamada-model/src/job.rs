@@ -165,7 +165,7 @@ enum EndsWith {
 pub struct Stop {
     pub mode: StopMode,
     pub checkpoint: CheckpointFirst,
-    /// After this time, escalate to the next shutdown mode. `None`: wait indefinitely.
+    /// After this time, escalate to the next shutdown mode. `None`: wait for as long as the shutdown makes progress.
     pub timeout: Option<Duration>,
     /// Report progress when pg_control says "shut down" while the postmaster is still archiving.
     pub report_shutdown: bool,

@@ -30,6 +30,7 @@ pub mod synchronous;
 pub mod time;
 pub mod units;
 pub mod version;
+pub mod wait;
 
 pub use backup::*;
 pub use candidate::*;
@@ -55,3 +56,4 @@ pub use stall::*;
 pub use synchronous::*;
 pub use time::*;
 pub use version::*;
+pub use wait::*;

@@ -24,6 +24,8 @@ pub struct PostgresFacts {
     pub role: Role,
     pub pending_restart: PendingRestart,
     pub pending_configuration: crate::PendingConfiguration,
+    /// What the steps in progress wait for.
+    pub waits: Vec<crate::Waiting>,
     /// Whether this agent process has started, stopped or restarted PostgreSQL, changed its role, or run `on_start` for
     /// an adopted instance.
     pub callback_called: bool,

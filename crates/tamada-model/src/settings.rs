@@ -208,6 +208,8 @@ pub struct PostgresConfig {
     pub pre_promote: Option<String>,
     pub before_stop: Option<String>,
     pub pg_ctl_timeout: Duration,
+    /// See [`crate::Limit::Setting`]. Zero: no limit.
+    pub progress_timeout: Duration,
     pub retry_timeout: Duration,
     pub synchronous_mode: SynchronousMode,
     pub bootstrap: BootstrapConfig,

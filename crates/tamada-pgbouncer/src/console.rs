@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use tamada_model::Wait;
 use tamada_postgres::{PgError, ResultSet, Session};
 
 use crate::target::{self, Target};
@@ -119,13 +120,16 @@ impl Console {
         }
         let probe = async || Console::connect(&self.target).await?.admin_clients().await;
         let mut probes: FuturesUnordered<_> = (0..PROBES).map(|_| probe()).collect();
-        while let Some(clients) = probes.next().await {
-            // A failed connection says nothing about the number of processes.
-            if clients.is_ok_and(|clients| !clients.iter().any(|client| own.contains(client))) {
-                return Ok(true);
+        let finds_another = async {
+            while let Some(clients) = probes.next().await {
+                if clients.is_ok_and(|clients| !clients.iter().any(|client| own.contains(client))) {
+                    return true;
+                }
             }
-        }
-        Ok(false)
+            false
+        };
+        // A connection that fails or hangs says nothing about the number of processes.
+        Ok(tokio::time::timeout(Wait::PgBouncerProbe.fixed_limit(), finds_another).await.unwrap_or(false))
     }
 
     /// The connections to this process's console, each with PgBouncer's own end first.

@@ -6,6 +6,7 @@
 
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_model::Role;
@@ -15,6 +16,8 @@ use tokio::sync::Notify;
 use crate::Postgres;
 use crate::process::{child, table};
 use crate::shell_words;
+
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An event for which a callback can be configured.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -162,5 +165,6 @@ async fn kill(mut running: Child, argv: &[String]) {
     if kill_process(pid, Signal::KILL).is_ok() {
         tracing::warn!("Killed {argv:?} because it was still running");
     }
-    let _ = running.wait().await;
+    // A process that hangs in the kernel must not hold up the next event.
+    let _ = tokio::time::timeout(KILL_TIMEOUT, running.wait()).await;
 }

@@ -17,6 +17,8 @@ pub(crate) struct Disk {
     pub probes: ThreadLimit,
     /// For conditions that a job polls.
     pub polls: ThreadLimit,
+    /// For the progress watch, which reads only `/proc` and must not wait behind a hung file.
+    pub samples: ThreadLimit,
     /// For work that every HA cycle may start again.
     pub cycle_work: ThreadLimit,
     /// For the record of the tablespace locations, whose updates must stay in order.
@@ -29,7 +31,7 @@ pub(crate) struct ThreadLimit(Arc<Semaphore>);
 impl Default for Disk {
     fn default() -> Self {
         let limit = |count| ThreadLimit(Arc::new(Semaphore::new(count)));
-        Self { probes: limit(1), polls: limit(1), cycle_work: limit(4), records: limit(1) }
+        Self { probes: limit(1), polls: limit(1), samples: limit(2), cycle_work: limit(4), records: limit(1) }
     }
 }
 

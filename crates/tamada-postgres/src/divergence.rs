@@ -417,7 +417,7 @@ impl Postgres {
         if client.query_row(sql).await?.boolean(0) {
             return Ok(true);
         }
-        client.query("CHECKPOINT").await?;
+        self.await_checkpoint(client.query("CHECKPOINT")).await?;
         Ok(client.query_row(sql).await?.boolean(0))
     }
 

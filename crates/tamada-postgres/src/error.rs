@@ -21,6 +21,9 @@ pub enum PgError {
     ConnectionFailed { at: String, why: String },
     #[error("timed out after {:.1} s", .0.as_secs_f64())]
     TimedOut(Duration),
+    /// A step made no progress within its limit. The message says what it waited for.
+    #[error("{0}")]
+    Stalled(String),
     /// The server returned an SQL error.
     #[error("{message} (SQLSTATE {sqlstate})")]
     Refused { sqlstate: String, message: String },

@@ -8,6 +8,7 @@
 //! | what a probe reports | `probe.rs`, `inspect/` |
 //! | how a hung disk or server is noticed | `stall/` |
 //! | how a server is started, stopped, cloned and rewound | `job/` |
+//! | what ends a step that makes no progress | `watch.rs` |
 //! | what is written to `postgresql.conf` | `configure/` |
 //! | how an interrupted clone or rewind is detected | `markers.rs` |
 //! | which files a clone or rewind may remove | `storage/` |
@@ -26,6 +27,7 @@ mod dsn;
 mod error;
 mod inspect;
 mod job;
+mod kept_wal;
 mod keywords;
 mod leader_name;
 mod markers;
@@ -47,6 +49,7 @@ mod synchronous;
 mod testing;
 mod tools;
 mod wal;
+mod watch;
 
 pub use callbacks::Callback;
 pub use client::{ResultColumn, ResultSet, Session};

@@ -66,6 +66,7 @@ impl Postgres {
         let former_name = self.former_name();
         let overdue = self.0.stall.overdue(answers.live().filter(|live| live.is_primary()).map(Live::wal_position));
         self.start_stall_checks();
+        let waits = self.update_watches(&answers).await;
         let shared = self.shared();
         PostgresFacts {
             observed_at: mono(),
@@ -77,6 +78,7 @@ impl Postgres {
             role: shared.role,
             pending_restart: shared.pending_restart.clone(),
             pending_configuration: shared.pending.all(),
+            waits,
             callback_called: shared.callback_called,
             can_rewind,
             discarded: shared.discarded,

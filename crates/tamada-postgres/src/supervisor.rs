@@ -46,6 +46,8 @@ pub(crate) struct Inner {
     pub disk: Disk,
     pub stall: crate::stall::Checks,
     pub callbacks: Callbacks,
+    pub watches: crate::watch::Watches,
+    pub kept_wal: crate::kept_wal::KeptWal,
     pub validator: Validator,
     /// The running postmaster, if one is known.
     pub postmaster: watch::Sender<Option<Arc<Postmaster>>>,
@@ -283,6 +285,8 @@ impl Postgres {
             disk: Disk::default(),
             stall: Default::default(),
             callbacks: Callbacks::default(),
+            watches: Default::default(),
+            kept_wal: Default::default(),
             validator: Validator::default(),
             postmaster: watch::Sender::new(None),
             heartbeat: Mutex::new(None),

@@ -46,6 +46,7 @@ pub(crate) fn config() -> PostgresConfig {
         pre_promote: None,
         before_stop: None,
         pg_ctl_timeout: Duration::from_secs(60),
+        progress_timeout: Duration::from_secs(60),
         retry_timeout: Duration::from_secs(10),
         synchronous_mode: SynchronousMode::Off,
         pgbackrest: None,

@@ -80,6 +80,8 @@ pub enum Fault {
     FullDisk(Host),
     StartsFail(Host),
     SlowShutdown(Host),
+    /// A promotion that begins meanwhile never ends by itself.
+    PromotionHangs(Host),
     ReplayLag(Host),
     ClonesFail(Host),
     RewindsFail(Host),
@@ -169,6 +171,7 @@ impl Fault {
             | Fault::FullDisk(host)
             | Fault::StartsFail(host)
             | Fault::SlowShutdown(host)
+            | Fault::PromotionHangs(host)
             | Fault::ReplayLag(host)
             | Fault::ClonesFail(host)
             | Fault::RewindsFail(host)
@@ -239,6 +242,7 @@ impl Fault {
             | Fault::FullDisk(_)
             | Fault::StartsFail(_)
             | Fault::SlowShutdown(_)
+            | Fault::PromotionHangs(_)
             | Fault::ReplayLag(_)
             | Fault::ClonesFail(_)
             | Fault::RewindsFail(_)

@@ -412,6 +412,7 @@ impl PgModel {
             Command::Repoint { upstream, role } => self.repoint(host, upstream, *role),
             Command::SetRole(role) => self.node_mut(host).supervisor.role = *role,
             Command::FireRoleChange(_) | Command::FireOnStart => self.node_mut(host).supervisor.fire_callback(),
+            Command::ReconnectNow => self.reconnect_now(host),
             Command::ResumeReplay => self.resume_replay(host),
             Command::MoveHistoryFilesAside => self.move_history_files_aside(host),
             Command::SetSyncNames(names) => self.ask_for_sync_names(host, names),

@@ -25,6 +25,8 @@ records! {
         guard: Option<String>,
         /// Parameters and files that could not be applied, each with the reason.
         unapplied: Vec<String>,
+        /// What a step that makes no progress waits for, as in `why`.
+        stalled_step: Option<String>,
         server: Result<Server, String>,
         host: Result<Host, String>,
         /// `None` from an older agent.

@@ -73,6 +73,7 @@ fn facts(live: Live, role: Role) -> PostgresFacts {
         role,
         pending_restart: PendingRestart::new(),
         pending_configuration: Default::default(),
+        waits: Vec::new(),
         callback_called: true,
         discarded: None,
         can_rewind: false,

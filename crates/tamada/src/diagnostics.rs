@@ -114,6 +114,7 @@ impl Collector {
         let routing = routing::collect(&self.problems, &layers.checked, report);
         let (peers, (server, host), routing) = tokio::join!(join_all(peers), local, routing);
         let unapplied = report.postgres.iter().flat_map(|facts| &facts.pending_configuration);
+        let waits = report.postgres.as_ref().map(|facts| &facts.waits);
         Diagnostics {
             member: report.name.to_string(),
             received_at: now.wall,
@@ -123,6 +124,7 @@ impl Collector {
             peers,
             guard: report.guard.map(|guard| guard.text().to_owned()),
             unapplied: unapplied.map(|(name, reason)| format!("{name}: {reason}")).collect(),
+            stalled_step: waits.into_iter().flatten().find(|waiting| waiting.is_stalled()).map(ToString::to_string),
             server,
             host,
             routing: Some(routing),

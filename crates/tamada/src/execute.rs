@@ -224,6 +224,10 @@ impl Executor {
             }
             Command::FireRoleChange(role) => self.fire(Callback::OnRoleChange, role),
             Command::FireOnStart => self.fire(Callback::OnStart, postgres.role()),
+            Command::ReconnectNow => self.spawn(async move {
+                postgres.wake_startup().await;
+                Event::CommandDone
+            }),
             Command::ResumeReplay => self.spawn(async move {
                 postgres.resume_replay().await;
                 Event::CommandDone

@@ -256,12 +256,21 @@ fn reasons(
     let obstacles: Vec<_> =
         obstacles.map(|(name, key)| (name, rule.obstacle(name, key, responses.get(name)))).collect();
     let is_blocked = obstacles.iter().flat_map(|(_, obstacle)| obstacle).any(Obstacle::blocks_open_race);
+    let is_disconnected = |name: &MemberName| match (request.kind(), responses.get(name)) {
+        (FailoverKind::Switchover, Some(PeerResponse::Answered(status))) => {
+            status.body["replication_state"] != "streaming"
+        }
+        (_, _) => false,
+    };
     let mut lines = Vec::new();
     for (name, obstacle) in obstacles {
         match obstacle {
             Some(Obstacle::IsLeader) if request.candidate.is_none() => {}
             Some(obstacle) => lines.push(format!("{name} {obstacle}")),
             None if is_blocked => lines.push(format!("{name} can take over if it is named as the candidate")),
+            None if is_disconnected(name) => {
+                lines.push(format!("{name} does not stream WAL; tamadactl why shows the cause"))
+            }
             None => lines.push(format!("{name} is a candidate now; the leader's log says why it did not take over")),
         }
     }

@@ -129,6 +129,12 @@ pub(super) const ROWS: &[Row] = &[
     )
     .default("60"),
     both(
+        "postgresql.progress_timeout",
+        SECONDS,
+        "Seconds that a tool, script or hook may go without [progress](deadlines.md) before it is terminated; 0: no limit.",
+    )
+    .default("60"),
+    both(
         "postgresql.use_pg_rewind",
         Kind::Bool,
         "Run pg_rewind on a member that has diverged from the leader. Needs `wal_log_hints` or data checksums.",

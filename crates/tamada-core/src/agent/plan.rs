@@ -312,6 +312,7 @@ fn housekeeping_action(wanted: &Housekeeping, view: &View<'_>) -> Action {
         Housekeeping::FireRoleChange(role) => Action::Command(Command::FireRoleChange(*role)),
         Housekeeping::FireOnStart => Action::Command(Command::FireOnStart),
         Housekeeping::CheckpointAfterPromote => Action::Command(Command::CheckpointAfterPromote),
+        Housekeeping::ReconnectNow => Action::Command(Command::ReconnectNow),
         Housekeeping::ResumeReplay => Action::Command(Command::ResumeReplay),
         Housekeeping::MoveHistoryFilesAside => Action::Command(Command::MoveHistoryFilesAside),
         Housekeeping::SetSync { sync, expected_version } => {

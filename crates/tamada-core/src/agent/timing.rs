@@ -112,6 +112,7 @@ impl Agent {
             Some(Reason::Pitr(PitrStatus::WaitingForMembers { .. })) => Duration::from_millis(200),
             Some(_) if self.is_promoting_after_pitr() => Duration::from_millis(200),
             Some(Reason::Pitr(_)) => Duration::from_secs(1),
+            Some(Reason::LeaderWithLock) if self.has_due_request() => Duration::from_millis(200),
             Some(_) if self.state.sync.proof.awaits() => Duration::from_millis(200),
             Some(Reason::Following { .. }) if self.awaits_slot_copy() => Duration::from_millis(500),
             Some(_) if self.state.divergence.rewind.is_pending() => Duration::from_secs(1),
@@ -120,6 +121,16 @@ impl Agent {
         let overdue =
             self.observed.as_ref().and_then(|seen| stall::cycle_interval(&seen.postgres, &self.setup.settings));
         interval.min(overdue.unwrap_or(loop_wait)).min(loop_wait)
+    }
+
+    /// A switchover waits for its candidate to stream, and no event announces that.
+    fn has_due_request(&self) -> bool {
+        let request = self.cluster().and_then(|cluster| cluster.failover.as_ref());
+        let is_later = self.cycle.last_started.is_some_and(|last| self.next_schedule(last.wall).is_some());
+        request.is_some_and(|request| match request.value.scheduled_at {
+            None => request.value.leader.is_some(),
+            Some(_) => !is_later && !self.setup.settings.pause,
+        })
     }
 
     fn is_promoting_after_pitr(&self) -> bool {

@@ -35,6 +35,9 @@ impl Agent {
         } else {
             self.state.leaderless = Leaderless::default();
         }
+        let request = cluster.failover.as_ref().map(|request| &request.version);
+        let known = self.state.leader.request_seen.take().filter(|(version, _)| Some(version) == request);
+        self.state.leader.request_seen = known.or(request.map(|version| (version.clone(), now.mono)));
         self.invalidate_outdated_rewind(cluster);
         self.state.pitr.stopped_for.take_if(|_| cluster.active_pitr().is_none());
         self.track_bootstrap(cluster, now.mono);
@@ -69,7 +72,7 @@ impl Agent {
         match postgres.probe.live().is_some_and(Live::is_primary) {
             true => self.state.leader.release_indeterminate = false,
             // The next time PostgreSQL is a primary, that is a new promotion, possibly a manual one.
-            false => self.state.leader.history_verified = None,
+            false => (self.state.leader.history_verified, self.state.leader.request_seen) = (None, None),
         }
         let runs = postgres.process.is_running();
         if runs && self.running.is_none() {

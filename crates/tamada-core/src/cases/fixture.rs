@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use tamada_model::{
     Cluster, ConfiguredUpstream, DataDir, Divergence, Document, FailoverRequest, FailsafeResponse, HistoryEntry,
-    HistoryFile, Initialize, KeyVersion, Lsn, Me, MemberName, Members, Mono, Now, PeerResponse, PostgresFacts,
-    RecoveryMatch, RecoveryStatus, Schedule, Settings, Tags, Timeline, TimelineFingerprint, Upstream, Versioned, Wall,
+    HistoryFile, Initialize, KeyVersion, Lsn, Me, MemberName, Members, Mono, Now, PeerResponse, PostgresFacts, Probe,
+    RecoveryMatch, RecoveryStatus, Schedule, Settings, Tags, Timeline, TimelineFingerprint, Upstream, Versioned, Wait,
+    Waiting, WalSender, Wall,
 };
 
 use super::parse_postgres::{local_postgres, other_system_id, our_system_id, peer};
@@ -32,6 +33,8 @@ pub struct Fixture {
     /// The members that existed while the cluster last had a leader.
     pub former: Members,
     pub former_leader: Option<MemberName>,
+    /// During a switchover, a peer without a `sender` line streams from the local primary unless it is listed here.
+    pub disconnected: Vec<MemberName>,
     pub recovery: Option<RecoveryMatch>,
     /// The local timeline's fingerprint. The outer `None` means that the case does not define it.
     pub origin: Option<Option<TimelineFingerprint>>,
@@ -80,6 +83,7 @@ impl Default for Fixture {
             answers: BTreeMap::new(),
             former: Members::new(),
             former_leader: None,
+            disconnected: Vec::new(),
             recovery: None,
             origin: None,
             divergence: BTreeMap::new(),
@@ -90,6 +94,15 @@ impl Default for Fixture {
             lease: None,
         }
     }
+}
+
+/// `wait Promotion: 40 s, idle 30 s, for startup (pid 7)`
+fn waiting(name: &str, tokens: &mut Tokens<'_>) -> Waiting {
+    let wait = *Wait::ALL.iter().find(|wait| format!("{wait:?}") == name).expect("the name of a wait");
+    let elapsed = tokens.seconds();
+    let idle = if tokens.eat("idle") { tokens.seconds() } else { Duration::ZERO };
+    tokens.eat("for");
+    Waiting { wait, waits_for: tokens.rest().to_owned(), elapsed, idle, limit: wait.limit(Duration::from_secs(60), 0) }
 }
 
 pub fn versioned<T>(value: T) -> Versioned<T> {
@@ -135,6 +148,8 @@ impl Fixture {
             ("sync", "") => self.cluster.sync = parse::sync(&mut tokens),
             ("commits", "") => parse::sync_parameter(&mut tokens, &mut self.facts),
             ("sender", name) => parse::sender(name, &mut tokens, &mut self.facts),
+            ("disconnected", "") => self.disconnected = tokens.rest().split(", ").map(Into::into).collect(),
+            ("wait", name) => self.facts.waits = vec![waiting(name, &mut tokens)],
             ("history", "") => self.set_history(&mut tokens),
             ("history", "file") => self.history_file = Some(parse::history_file(&mut tokens)),
             ("failsafe", "") => self.cluster.failsafe = parse::failsafe(&mut tokens),
@@ -329,6 +344,21 @@ impl Fixture {
         if let (DataDir::DataDirInfo(present), Some(Some(file))) = (&mut facts.data, &self.history_file) {
             let known = |(parent, left, _): &(u32, Lsn, String)| Some((Timeline::new(*parent)?, *left));
             present.history = file.lines.iter().filter_map(known).collect();
+        }
+        if let (Probe::Live(live), Some(_)) = (&mut facts.probe, &self.cluster.failover) {
+            let has_sender =
+                |name: &MemberName| live.replication.iter().any(|sender| name.is_application(&sender.application_name));
+            let implied = self
+                .answers
+                .keys()
+                .filter(|name| live.is_primary() && !has_sender(name) && !self.disconnected.contains(name));
+            let sender = |name: &MemberName| WalSender {
+                application_name: name.to_string(),
+                state: "catchup".into(),
+                ..WalSender::default()
+            };
+            let implied: Vec<WalSender> = implied.map(sender).collect();
+            live.replication.extend(implied);
         }
         facts
     }

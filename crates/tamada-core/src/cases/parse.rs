@@ -434,6 +434,8 @@ fn instants(tokens: &mut Tokens<'_>, state: &mut AgentState, now: Now) -> bool {
         state.leaderless.first_request = Some(None);
     } else if tokens.eat("agent started") {
         state.failsafe.inherited_grant_until = ago(tokens).map(|at| at + Settings::default().ttl);
+    } else if tokens.eat("request seen") {
+        state.leader.request_seen = ago(tokens).map(|at| (tamada_model::KeyVersion::new("7"), at));
     } else if tokens.eat("race open since") {
         state.leaderless.since = ago(tokens);
     } else if tokens.eat("preparing sync since") {

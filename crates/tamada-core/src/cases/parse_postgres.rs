@@ -321,6 +321,7 @@ impl LocalPostgres {
             role,
             pending_restart: self.pending_restart.then(|| ("max_connections".into(), changed)).into_iter().collect(),
             pending_configuration: Default::default(),
+            waits: Vec::new(),
             callback_called: !self.adopted,
             discarded: None,
             can_rewind: self.can_rewind,

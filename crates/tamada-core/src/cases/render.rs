@@ -184,6 +184,7 @@ pub fn command(command: &Command) -> String {
         Command::SetRole(role) => format!("role is {} now", role.text()),
         Command::FireRoleChange(role) => format!("callback on_role_change {}", role.text()),
         Command::FireOnStart => "callback on_start".into(),
+        Command::ReconnectNow => "reconnect to the upstream now".into(),
         Command::ResumeReplay => "resume WAL replay".into(),
         Command::MoveHistoryFilesAside => "move stale history files aside".into(),
         Command::SyncSlots(plan) => format!("slots: {}", slots(plan)),

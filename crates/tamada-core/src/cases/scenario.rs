@@ -455,6 +455,7 @@ impl Scenario {
             Command::SyncSlots(_) => self.slots = text.clone(),
             Command::Repoint { .. }
             | Command::ResumeReplay
+            | Command::ReconnectNow
             | Command::MoveHistoryFilesAside
             | Command::CheckpointAfterPromote => {}
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tamada_model::{
     CandidateRule, Cluster, FailoverKind, FailoverRequest, FinalPosition, Live, Lsn, MAX_SHUTDOWN_RECORD, Member,
-    MemberName, Members, Obstacle, PeerResponse, PeerStatus, RequiredWal, Timeline, Versioned, WalBytes,
+    MemberName, Members, Obstacle, PeerResponse, PeerStatus, RequiredWal, Timeline, Versioned, Wait, WalBytes,
 };
 
 use crate::rules::race::Candidacy;
@@ -67,13 +67,13 @@ pub fn on_leader(view: &View<'_>, cluster: &Cluster) -> Handling {
             "switchover: waiting until this leader has been promoted (a manual failover does not wait)",
         ));
     }
-    match find_successors(
-        view,
-        cluster,
-        SuccessorQuery { candidate: request.value.candidate.as_ref(), must_have: None, kind },
-    ) {
+    let wanted = SuccessorQuery { candidate: request.value.candidate.as_ref(), must_have: None, kind };
+    match find_successors(view, cluster, wanted) {
         Successors::Ask(fact) => Handling::Ask(fact),
         Successors::Yes(found) => {
+            if let Some(handling) = await_streaming(view, cluster, request, wanted, &found.successors) {
+                return handling;
+            }
             notes.extend(found.notes);
             Handling::Demote { kind, to: request.value.candidate.clone(), notes }
         }
@@ -87,6 +87,52 @@ pub fn on_leader(view: &View<'_>, cluster: &Cluster) -> Handling {
             drop_request(request, notes)
         }
     }
+}
+
+/// A switchover begins only while enough successors stream. A primary that is shutting down accepts no connection, so a
+/// standby that is waiting to reconnect would never get the shutdown checkpoint.
+fn await_streaming(
+    view: &View<'_>,
+    cluster: &Cluster,
+    request: &Versioned<FailoverRequest>,
+    wanted: SuccessorQuery<'_>,
+    successors: &[MemberName],
+) -> Option<Handling> {
+    let live = view.live().filter(|live| live.is_primary() && wanted.kind == FailoverKind::Switchover)?;
+    let (streaming, others): (Vec<_>, Vec<_>) = successors.iter().partition(|name| streams(live, cluster, name));
+    if !streaming.is_empty() && quorum_missed(view, cluster, wanted, streaming.len()).is_none() {
+        return None;
+    }
+    let others = others.into_iter().map(MemberName::as_str).collect::<Vec<_>>().join(", ");
+    // A scheduled request waits until it is stale.
+    let since = view.state.leader.request_seen.as_ref().filter(|_| request.value.scheduled_at.is_none());
+    let limit = Wait::Reconnect.fixed_limit();
+    Some(match since.is_some_and(|(_, since)| view.now.mono.since(*since) >= limit) {
+        false => Handling::Wait(Note::info(format!("switchover: waiting for {others} to stream from this primary"))),
+        true => {
+            let seconds = limit.as_secs();
+            let why = format!("switchover: {others} did not stream within {seconds} s, switchover is not possible");
+            drop_request(request, vec![Note::warning(why)])
+        }
+    })
+}
+
+/// The member's own key may be a `loop_wait` old, so it counts only for one that streams through another member.
+fn streams(live: &Live, cluster: &Cluster, name: &MemberName) -> bool {
+    let is_sent_wal = live.replication.iter().any(|sender| {
+        let is_active = matches!(sender.state.as_str(), "streaming" | "catchup");
+        is_active && sender.name_conflict.is_none() && name.is_application(&sender.application_name)
+    });
+    let cascades = |member: &Arc<Member>| {
+        member.tags.replicatefrom().is_some() && member.replication_state.as_deref() == Some("streaming")
+    };
+    is_sent_wal || cluster.members.get(name).is_some_and(cascades)
+}
+
+/// A standby that is waiting to reconnect does so at once, because the switchover waits for it.
+pub fn on_standby(view: &View<'_>, cluster: &Cluster) -> Vec<Housekeeping> {
+    let is_disconnected = view.live().and_then(Live::standby).is_some_and(|standby| standby.receiver.is_none());
+    (is_disconnected && is_planned(view, cluster)).then_some(Housekeeping::ReconnectNow).into_iter().collect()
 }
 
 /// The request that applies now. A request scheduled for later is ignored, or an unrelated demotion that is abandoned
@@ -299,9 +345,10 @@ fn without_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverReque
         };
         return match find_successors(view, cluster, wanted) {
             Successors::Ask(fact) => Candidacy::Ask(fact),
-            Successors::Yes(found) => {
-                Candidacy::Ineligible(Ineligible::OldLeaderOfSwitchover { successors: found.successors }, found.notes)
-            }
+            Successors::Yes(found) => Candidacy::Ineligible(
+                Ineligible::OldLeaderOfSwitchover { successors: found.successors.len() },
+                found.notes,
+            ),
             Successors::No(notes) => with_notes(notes, as_after_a_failure(view, cluster, None)),
         };
     }
@@ -404,10 +451,10 @@ pub enum Successors {
     No(Vec<Note>),
 }
 
-/// How many members could take over, and why the others cannot.
+/// The members that could take over, and why the others cannot.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Found {
-    pub successors: usize,
+    pub successors: Vec<MemberName>,
     pub notes: Vec<Note>,
 }
 
@@ -436,10 +483,10 @@ pub fn find_successors(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuer
         return Successors::Ask(Fact::Peers(race::peer_queries(view, cluster, &candidates)));
     };
     let mut notes = Vec::new();
-    let (mut successors, mut is_blocked) = (0, false);
+    let (mut successors, mut is_blocked) = (Vec::new(), false);
     for name in candidates.keys() {
         match rule.obstacle_in_response(answers.get(name)) {
-            None => successors += 1,
+            None => successors.push(name.clone()),
             Some(obstacle) => {
                 is_blocked |= obstacle.blocks_open_race();
                 notes.push(Note::info(obstacle.log_line(name)));
@@ -450,11 +497,11 @@ pub fn find_successors(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuer
         notes.push(Note::info(format!("Hint: {}", Obstacle::SLOTS_HINT)));
         return Successors::No(notes);
     }
-    if let Some(note) = quorum_missed(view, cluster, wanted, successors) {
+    if let Some(note) = quorum_missed(view, cluster, wanted, successors.len()) {
         notes.push(note);
         return Successors::No(notes);
     }
-    if successors > 0 { Successors::Yes(Found { successors, notes }) } else { Successors::No(notes) }
+    if successors.is_empty() { Successors::No(notes) } else { Successors::Yes(Found { successors, notes }) }
 }
 
 /// Whether the leader race would elect another member once this stalled leader is fenced.
@@ -477,7 +524,7 @@ pub fn successors_of_stalled(view: &View<'_>, cluster: &Cluster) -> Successors {
         PeerResponse::Answered(status) => (status.in_recovery && !status.restored).then_some(status.position),
         PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. } | PeerResponse::Starting => None,
     };
-    let (mut successors, mut notes) = (0, Vec::new());
+    let (mut successors, mut notes) = (Vec::new(), Vec::new());
     for (name, member) in cluster.members.iter().filter(|(name, _)| **name != view.me.name) {
         let is_not_ahead =
             |other: &&MemberName| *other != name && position(other).is_some_and(|at| Some(at) <= position(name));
@@ -487,10 +534,10 @@ pub fn successors_of_stalled(view: &View<'_>, cluster: &Cluster) -> Successors {
             None if voters.is_some_and(|voters| voters.check_votes(name, votes, false).is_some()) => {
                 notes.push(Note::info(format!("Member {name} would not get enough quorum votes")));
             }
-            None => successors += 1,
+            None => successors.push(name.clone()),
         }
     }
-    if successors > 0 { Successors::Yes(Found { successors, notes }) } else { Successors::No(notes) }
+    if successors.is_empty() { Successors::No(notes) } else { Successors::Yes(Found { successors, notes }) }
 }
 
 /// Too few members are left to reach the quorum.

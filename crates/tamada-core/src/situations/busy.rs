@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Cluster, FailoverKind, Job, Role, StopMode};
+use tamada_model::{Cluster, FailoverKind, Job, Role, StopMode, Wait};
 
 use crate::rules::switchover::{SuccessorQuery, Successors, find_successors, request_for_now};
 use crate::types::action::WriteOutcome;
@@ -41,6 +41,14 @@ pub fn holds_failsafe_lease(view: &View<'_>, cluster: &Cluster) -> bool {
 }
 
 pub const LOCK_IS_FREE: &str = "the leader lock has expired and will be taken again";
+
+/// The promotion has made no progress within its limit, and nothing in its way could be cleared. Giving up the lock lets
+/// the next candidate try, or this member after a restart. A point-in-time recovery has no other candidate.
+pub fn promotion_is_overdue(view: &View<'_>) -> bool {
+    let is_overdue =
+        view.postgres().waits.iter().any(|waiting| waiting.wait == Wait::Promotion && waiting.is_overdue());
+    is_overdue && !view.settings.pause && view.cluster().is_some_and(|cluster| cluster.active_pitr().is_none())
+}
 
 /// Why the lock holder cannot act as the leader yet.
 pub enum Renewal {

@@ -16,7 +16,7 @@ use crate::rules::divergence::rewind::{
 };
 use crate::rules::explain::catch_up_remedy;
 use crate::rules::restart::ScheduledRestartStep;
-use crate::rules::{catch_up, restart, slots, upstream};
+use crate::rules::{catch_up, restart, slots, switchover, upstream};
 use crate::types::decision::{Decision, Fact, Housekeeping, InStandbyCluster, Note, Reason, Step, Verdict};
 use crate::types::state::{DemotionMode, Rewind, StateUpdate};
 use crate::types::view::View;
@@ -32,7 +32,8 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     // A scheduled restart applies to standbys too.
     match restart::scheduled_step(view) {
         ScheduledRestartStep::NoRestart(updates, notes) => {
-            with_findings(as_standby(view, cluster, leader), updates, notes)
+            let step = with_findings(as_standby(view, cluster, leader), updates, notes);
+            super::leading::with_housekeeping(step, switchover::on_standby(view, cluster), Vec::new())
         }
         ScheduledRestartStep::Restart(restart) => Step::Decided(*restart),
     }

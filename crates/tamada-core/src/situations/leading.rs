@@ -298,6 +298,9 @@ fn promote_again(view: &View<'_>, lease: HeldLease) -> Step {
     let Some(_standby) = view.live().and_then(|live| live.standby()) else {
         return Decision::stay(Reason::PromotionUnderWay).into();
     };
+    if super::busy::promotion_is_overdue(view) {
+        return Decision::new(Verdict::Demote(DemotionMode::Immediate), Reason::PromotionStalled).into();
+    }
     if view.role() == Role::Primary {
         return Decision::stay(Reason::PromotionUnderWay).with_task(Housekeeping::SetRole(Role::Replica)).into();
     }

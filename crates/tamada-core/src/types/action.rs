@@ -88,6 +88,8 @@ pub enum Command {
     FireRoleChange(Role),
     FireOnStart,
     ResumeReplay,
+    /// End the standby's `wal_retrieve_retry_interval`.
+    ReconnectNow,
     /// Move aside the history files that keep a standby from reaching the leader's timeline.
     MoveHistoryFilesAside,
     SyncSlots(Arc<SlotPlan>),

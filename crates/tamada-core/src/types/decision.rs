@@ -195,6 +195,7 @@ pub enum Housekeeping {
     FireOnStart,
     CheckpointAfterPromote,
     ResumeReplay,
+    ReconnectNow,
     MoveHistoryFilesAside,
     SyncSlots(Arc<SlotPlan>),
     SetSync {
@@ -260,6 +261,7 @@ pub enum Reason {
     /// The leader's WAL position or slots differ from `/status`.
     StatusChanged,
     PromotionUnderWay,
+    PromotionStalled,
     // Synchronous replication is set up before the promotion.
     PreparingSyncReplication,
     // The monitoring query fails on a standby that is to be promoted, or on a new cluster.
@@ -704,6 +706,7 @@ pub fn needs_immediate_cycle(task: &Housekeeping) -> bool {
         | Housekeeping::FireOnStart
         | Housekeeping::CheckpointAfterPromote
         | Housekeeping::ResumeReplay
+        | Housekeeping::ReconnectNow
         | Housekeeping::MoveHistoryFilesAside
         | Housekeeping::SyncSlots(_) => false,
     }

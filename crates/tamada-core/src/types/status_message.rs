@@ -35,6 +35,7 @@ fn with_lock(reason: &Reason, me: &str) -> Option<String> {
             "not promoting because failed to update leader lock in DCS".into()
         }
         Reason::NotPrimaryWhilePaused => "removed leader lock because postgres is not running as primary".into(),
+        Reason::PromotionStalled => "stopped PostgreSQL because its promotion makes no progress".into(),
         Reason::WaitingForOwnPromotion => "waiting to become primary after promote...".into(),
         Reason::PrePromoteRefused => "Promotion cancelled because the pre-promote script failed".into(),
         Reason::WaitingFor(watcher) => format!("waiting for the {watcher} before promoting"),

@@ -83,6 +83,7 @@ impl Postgres {
             previous.inspect(|previous| value.clone_from(previous)).is_some()
         });
         shared.pending.report(Step::Recovery, problems);
+        self.suspend_hung_commands(&mut wanted.parameters);
         wanted
     }
 

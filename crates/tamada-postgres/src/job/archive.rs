@@ -3,27 +3,61 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tamada_model::ControlState;
+use tamada_model::{ControlState, Wait};
 use tamada_net::clock::Deadline;
 
 use super::{CancelToken, JobHandle};
-use crate::Postgres;
 use crate::inspect::control;
 use crate::inspect::wal_sample::SegmentPosition;
 use crate::process::child;
-use crate::wal;
+use crate::{PgError, Postgres, wal};
 
 impl Postgres {
-    /// Archives the segments marked `.ready`, which a rewind or a single-user recovery would lose.
+    /// Archives or keeps the segments marked `.ready`, which a rewind or a single-user recovery would lose.
     pub(super) async fn archive_ready(&self, handle: &JobHandle) {
         let Some(command) = self.archive_command().await else { return };
-        let ready = self.files(|config| Ok(wal::ready_segments(&config.data_dir))).await.unwrap_or_default();
-        for segment in ready {
-            if !self.archive(&command, &segment, handle.cancel.clone()).await {
+        let cancel = handle.cancel.watched_by(self, Wait::Archiver);
+        loop {
+            let failure = match self.archive_all(&command, &cancel).await {
+                Ok(()) | Err(PgError::Cancelled) => return,
+                Err(failure) => failure,
+            };
+            let Err(error) = self.keep_unarchived_wal().await else { return };
+            tracing::error!("{}", error.with_causes());
+            // An archive that hangs may come back. A command that fails may do so forever.
+            if !matches!(failure, PgError::Stalled(_)) {
                 return;
             }
+        }
+    }
+
+    async fn archive_all(&self, command: &str, cancel: &CancelToken) -> Result<(), PgError> {
+        for segment in self.files(|config| Ok(wal::ready_segments(&config.data_dir))).await? {
+            self.archive(command, &Path::new("pg_wal").join(&segment), cancel).await?;
             // If the status file cannot be renamed, the segment is archived twice, which an archive has to tolerate.
             let _ = self.files(move |config| Ok(wal::mark_done(&config.data_dir, &segment))).await;
+        }
+        Ok(())
+    }
+
+    /// Saves a former primary's unarchived WAL before it starts as a standby, which would recycle that WAL.
+    ///
+    /// A member without an upstream that has crashed, or was stopped by an earlier agent, may be promoted in a moment.
+    /// Its start is not delayed.
+    pub(super) async fn save_wal_of_former_primary(&self, has_upstream: bool, was_demoted: bool, handle: &JobHandle) {
+        let Some(state) = self.shared().control.as_ref().map(|control| control.state) else { return };
+        let is_clean = state == ControlState::ShutDown;
+        if !(is_clean && was_demoted || has_upstream && (is_clean || state.is_dirty_primary())) {
+            return;
+        }
+        let has_own_wal = self.files(|config| {
+            Ok(!config.data_dir.join("backup_label").exists() && !wal::ready_segments(&config.data_dir).is_empty())
+        });
+        if has_own_wal.await.unwrap_or(false)
+            && self.archive_command().await.is_some()
+            && self.keep_unarchived_wal().await.is_err()
+        {
+            self.archive_ready(handle).await;
         }
     }
 
@@ -41,27 +75,36 @@ impl Postgres {
             Some(place.file_name(control.checkpoint_timeline?))
         });
         let (Some(segment), Some(command)) = (segment, self.archive_command().await) else { return };
-        handle.cancel.with_timeout(LAST_SEGMENT_TIMEOUT, |cancel| self.archive(&command, &segment, cancel)).await;
+        let path = Path::new("pg_wal").join(segment);
+        let archive = |cancel: CancelToken| async move { self.archive(&command, &path, &cancel).await };
+        // A failure is logged, and the standby leader must start in any case.
+        let _ = handle.cancel.watched_by(self, Wait::Archiver).with_timeout(LAST_SEGMENT_TIMEOUT, archive).await;
     }
 
-    async fn archive_command(&self) -> Option<String> {
+    pub(crate) async fn archive_command(&self) -> Option<String> {
         let mode = self.setting_after_restart("archive_mode").await;
         let command = self.setting_after_restart("archive_command").await;
         command.filter(|line| !line.is_empty() && matches!(mode.as_deref(), Some("on" | "always")))
     }
 
-    /// Returns whether the segment was archived.
-    async fn archive(&self, command: &str, segment: &str, cancel: CancelToken) -> bool {
-        let path = Path::new("pg_wal").join(segment);
-        let line = wal::expand(command, &path.to_string_lossy(), segment);
+    /// `path` is absolute, or relative to the data directory.
+    pub(crate) async fn archive(&self, command: &str, path: &Path, cancel: &CancelToken) -> Result<(), PgError> {
+        let segment = path.file_name().unwrap_or_default().to_string_lossy();
+        let line = wal::expand(command, &path.to_string_lossy(), &segment);
         tracing::info!("Trying to archive {segment}: {line}");
         let mut shell = tokio::process::Command::new("/bin/sh");
         shell.arg("-c").arg(&line).current_dir(self.data_dir());
-        let archived = matches!(child::run(shell, &cancel).await, Ok(0));
-        if !archived {
-            tracing::info!("Failed to archive WAL segment {segment}");
-        }
-        archived
+        let failure = match child::run(shell, cancel).await {
+            Ok(0) => return Ok(()),
+            Ok(code) => PgError::Exited {
+                tool: "archive_command".into(),
+                code: code.to_string(),
+                detail: "see the agent's output".into(),
+            },
+            Err(error) => error,
+        };
+        tracing::info!("Failed to archive WAL segment {segment}");
+        Err(failure)
     }
 }
 

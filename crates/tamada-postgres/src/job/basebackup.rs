@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tamada_model::Wait;
+
 use super::JobHandle;
 use super::clone::Source;
 use super::fill::CopyMethod;
@@ -54,7 +56,9 @@ impl Postgres {
             pgpass::pass_to(&mut command, source.passfile.as_deref());
             command
         };
-        let exit = self.run_replica_method(CopyMethod::Tool, &destinations, command, handle).await?;
+        let is_fast = options.args.iter().any(|arg| arg == "--checkpoint=fast");
+        let handle = handle.waiting_for(self, if is_fast { Wait::Copy } else { Wait::SourceCheckpoint });
+        let exit = self.run_replica_method(CopyMethod::Tool, &destinations, command, &handle).await?;
         if !exit.is_success() {
             tracing::error!("Error when fetching backup: pg_basebackup exited with code={}", exit.code);
         }

@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use tamada_model::PostgresConfig;
+use tamada_model::{PostgresConfig, Wait};
 use tamada_net::clock::boottime;
 use tokio::process::Command;
 use tokio::sync::oneshot;
@@ -84,6 +84,10 @@ impl Postgres {
         if filler.keeps_data() {
             self.remove_stale_pid_file().await?;
         }
+        let handle = &match filler {
+            CopyMethod::Script | CopyMethod::ScriptKeepingData => handle.waiting_for(self, Wait::Script),
+            CopyMethod::Tool | CopyMethod::Delta => handle.clone(),
+        };
         let layout = self.begin_copy(filler, destinations.clone()).await?;
         let run = async {
             let (layout, targets) = self.make_room(layout, filler, destinations.clone()).await?;

@@ -20,6 +20,9 @@ impl Postgres {
     ) -> Outcome {
         let running = self.discover().await?.is_some();
         let changes = self.changes_role(role);
+        if !running {
+            self.save_wal_of_former_primary(*upstream != Upstream::None, changes, handle).await;
+        }
         if !running && role == Role::StandbyLeader {
             self.archive_last_segment(handle).await;
         }

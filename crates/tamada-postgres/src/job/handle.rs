@@ -3,8 +3,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tamada_model::{ShutdownPosition, State};
+use tamada_model::{ShutdownPosition, State, Wait};
 use tokio::sync::{Notify, watch};
+
+use crate::{PgError, Postgres};
 
 /// The progress of a running job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,6 +37,11 @@ impl JobHandle {
         Self { has_checkpointed: true, ..self }
     }
 
+    /// The same handle, for a step whose program is another wait than the job's.
+    pub(crate) fn waiting_for(&self, postgres: &Postgres, wait: Wait) -> Self {
+        Self { cancel: self.cancel.watched_by(postgres, wait), ..self.clone() }
+    }
+
     pub(crate) fn report(&self, progress: JobProgress) {
         self.progress.send_replace(progress);
     }
@@ -45,8 +52,16 @@ impl JobHandle {
 /// A job calls `commit` before a step that cannot be undone, such as launching the postmaster or promoting. One lock
 /// orders that call against [`CancelToken::cancel`], and both sides learn which came first. With separate flags each
 /// could believe that it had won.
-#[derive(Clone, Default, Debug)]
-pub struct CancelToken(Arc<Inner>);
+///
+/// The token also ends a program that makes no progress, so that a job cannot run one without a deadline.
+#[derive(Clone, Default)]
+pub struct CancelToken(Arc<Inner>, Option<(Postgres, Wait)>);
+
+impl std::fmt::Debug for CancelToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
 
 #[derive(Default, Debug)]
 struct Inner {
@@ -91,13 +106,31 @@ impl CancelToken {
         }
     }
 
+    pub(crate) fn watched_by(&self, postgres: &Postgres, wait: Wait) -> Self {
+        Self(Arc::clone(&self.0), Some((postgres.clone(), wait)))
+    }
+
+    /// Returns when the program with this pid is to be ended, with the reason.
+    pub(crate) async fn interrupts(&self, pid: i32) -> PgError {
+        let stalled = async {
+            match &self.1 {
+                Some((postgres, wait)) => postgres.program_stalls(pid, *wait).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = self.cancelled() => PgError::Cancelled,
+            waited = stalled => PgError::Stalled(waited),
+        }
+    }
+
     /// Runs optional work with a token that is cancelled with the job, or after `time`.
     pub(crate) async fn with_timeout<T, W: Future<Output = T>>(
         &self,
         time: Duration,
         work: impl FnOnce(Self) -> W,
     ) -> T {
-        let child = Self::default();
+        let child = Self(Arc::default(), self.1.clone());
         let expired = async {
             // A timeout and a cancellation have the same effect.
             let _ = tokio::time::timeout(time, self.cancelled()).await;

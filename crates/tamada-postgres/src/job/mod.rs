@@ -39,6 +39,9 @@ use crate::supervisor::InProgress;
 use crate::{PgError, Postgres};
 use start::Started;
 
+/// For a job's statement that writes a little WAL.
+const STATEMENT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+
 /// A job's internal result, which [`Postgres::run`] turns into a [`JobEnd`].
 pub(crate) type Outcome = Result<JobEnd, PgError>;
 
@@ -47,6 +50,7 @@ impl Postgres {
     pub async fn run(&self, job: Job, handle: JobHandle) -> JobEnd {
         let _in_progress = InProgress::begin(&self.0.jobs);
         let text = job.text();
+        let handle = handle.waiting_for(self, job.program_wait());
         let outcome = self.dispatch(job, &handle).await;
         match outcome {
             Ok(end) => end,

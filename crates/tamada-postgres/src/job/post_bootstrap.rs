@@ -39,6 +39,7 @@ impl Postgres {
     async fn create_users_and_run_script(&self, handle: &JobHandle) -> Result<(), PgError> {
         let config = self.config();
         let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+        client.timeout = Some(super::STATEMENT_TIMEOUT);
         disable_logging_and_sync_commit(&mut client).await?;
         if let (Some(name), Some(_)) = (&config.superuser.username, &config.superuser.password) {
             client.query(&create_or_alter_role(name, &config.superuser, "SUPERUSER")).await?;

@@ -12,6 +12,7 @@ use crate::client::Row;
 use crate::process::{child, table};
 use crate::shell_words;
 use crate::tools::Tool;
+use crate::watch::is_conflict;
 use crate::{PgError, Postgres};
 
 impl Postgres {
@@ -86,7 +87,9 @@ impl Postgres {
         let deadline = Deadline::after(wait);
         let mut next_wake = Deadline::after(WAKE_INTERVAL);
         loop {
-            if self.is_writable().await {
+            let replay = self.replay_status().await;
+            if replay.as_ref().is_some_and(|row| row.get(0) == Some("f")) {
+                self.end_recovery_watch();
                 self.terminate_diverged_walsenders().await;
                 self.switch_promotion_segment().await;
                 self.switch_role(Role::Primary);
@@ -96,7 +99,12 @@ impl Postgres {
                 return JobEnd::StillStarting;
             }
             if next_wake.has_passed() {
-                self.wake_startup().await;
+                let wait_event = replay.as_ref().and_then(|row| row.get(2)).map(str::to_owned);
+                // Each signal makes the process read its configuration, which would look like progress.
+                if !wait_event.as_deref().is_some_and(is_conflict) {
+                    self.wake_startup().await;
+                }
+                self.watch_promotion(replay.and_then(|row| row.lsn(1)), wait_event).await;
                 next_wake = Deadline::after(WAKE_INTERVAL);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -135,7 +143,9 @@ impl Postgres {
     /// A promotion right after the primary's exit can otherwise take `wal_retrieve_retry_interval` (5 s by default):
     /// the request wakes the startup process while it is still trying to stream, streaming then fails, and the process
     /// sleeps without being woken again.
-    async fn wake_startup(&self) {
+    ///
+    /// It also makes a standby connect at once to an upstream that has come back.
+    pub async fn wake_startup(&self) {
         let Some(postmaster) = self.postmaster() else { return };
         let pid = postmaster.pid;
         let startup =
@@ -146,11 +156,9 @@ impl Postgres {
         }
     }
 
-    async fn is_writable(&self) -> bool {
-        let Some(postmaster) = self.postmaster() else { return false };
-        self.query_on_heartbeat(postmaster.pid, "SELECT pg_is_in_recovery()")
-            .await
-            .is_ok_and(|row| row.get(0) == Some("f"))
+    /// The row of [`REPLAY_STATUS`]; `None` if the server does not answer.
+    async fn replay_status(&self) -> Option<Row> {
+        self.query_on_heartbeat(self.postmaster()?.pid, REPLAY_STATUS).await.ok()
     }
 
     async fn query_on_heartbeat(&self, pid: i32, sql: &str) -> Result<Row, PgError> {
@@ -167,6 +175,9 @@ impl Postgres {
 fn is_startup(pid: i32) -> bool {
     table::process_type(&table::title(pid)).is_some_and(|purpose| purpose.starts_with("startup"))
 }
+
+const REPLAY_STATUS: &str = "SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.pg_last_wal_replay_lsn(), \
+     (SELECT wait_event FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup')";
 
 /// Switches only away from the segment in which the promotion happened, so it is safe to repeat.
 const SWITCH_PROMOTION_SEGMENT: &str = "SELECT CASE WHEN current_setting('synchronous_standby_names') <> '' \

@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tamada_model::{CheckpointFirst, ControlState, JobEnd, Role, ShutdownPosition, State, Stop, StopMode};
+use tamada_model::{CheckpointFirst, ControlState, JobEnd, Role, ShutdownPosition, State, Stop, StopMode, Wait};
 use tamada_net::clock::Deadline;
 
 use super::{JobHandle, JobProgress, Outcome};
@@ -92,7 +92,7 @@ impl Postgres {
     async fn checkpoint_before_stop(&self, timeout: Option<Duration>, postmaster: &Postmaster) {
         let checkpoint = async {
             let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
-            client.query("CHECKPOINT").await
+            self.await_checkpoint(client.query("CHECKPOINT")).await
         };
         let limited = async {
             match timeout {
@@ -121,7 +121,7 @@ impl Postgres {
             return tracing::error!("before_stop script `{line}` is empty or has an unclosed quote");
         };
         let command = child::with_args(tokio::process::Command::new(program), &args[1..]);
-        match child::run(command, &handle.cancel).await {
+        match child::run(command, &handle.cancel.watched_by(self, Wait::BeforeStop)).await {
             Ok(code) => tracing::info!("before_stop script `{line}` exited with {code}"),
             Err(error) => tracing::error!("before_stop script `{line}`: {}", error.with_causes()),
         }
@@ -151,6 +151,8 @@ impl Postgres {
                 return Ok(());
             }
         }
+        let watch = self.watch(Wait::Exit);
+        watch.set_waits_for(format!("the killed postmaster (pid {}) to exit", postmaster.pid));
         self.kill(postmaster).await;
         Ok(())
     }
@@ -170,8 +172,14 @@ impl Postgres {
                 None => std::future::pending().await,
             }
         };
+        let exited = async {
+            match stop.mode {
+                StopMode::Fast => self.await_fast_shutdown(postmaster).await,
+                StopMode::Immediate => postmaster.exited().await,
+            }
+        };
         tokio::select! {
-            () = postmaster.exited() => true,
+            () = exited => true,
             () = expired => false,
             never = watching => match never {},
         }

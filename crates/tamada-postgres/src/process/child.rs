@@ -1,4 +1,5 @@
-//! Runs child programs: short ones with a timeout, and long ones that can be cancelled.
+//! Runs child programs: short ones with a timeout, and long ones until they are cancelled or make no
+//! progress.
 //!
 //! A long program (initdb, pg_basebackup, a script) must not outlive the agent, or the next agent would start the same
 //! work in the same directory. So each one gets SIGKILL when the agent dies, and has a process group of its own,
@@ -6,6 +7,7 @@
 
 use std::ffi::OsStr;
 use std::path::Path;
+use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -18,6 +20,8 @@ use crate::job::CancelToken;
 
 /// How long a cancelled program may take to clean up.
 const GRACE: Duration = Duration::from_secs(10);
+/// The output ends later than the program only if that has left a process behind.
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone)]
 pub(crate) struct Output {
@@ -70,72 +74,81 @@ fn name(command: &Command) -> String {
     command.as_std().get_program().to_string_lossy().into_owned()
 }
 
-/// Runs a long program until it exits or is cancelled, and returns the exit code. It inherits the agent's stdout and
-/// stderr.
+/// Runs a long program until it exits, is cancelled or stalls, and returns the exit code. It inherits the agent's stdout
+/// and stderr.
 pub(crate) async fn run(command: Command, cancel: &CancelToken) -> Result<i32, PgError> {
     run_reporting_group(command, cancel, |_| {}).await
 }
 
 /// Like [`run`], and calls `started` with the process group right after the spawn.
 pub(crate) async fn run_reporting_group(
-    mut command: Command,
+    command: Command,
     cancel: &CancelToken,
     started: impl FnOnce(i32),
 ) -> Result<i32, PgError> {
-    if cancel.is_cancelled() {
-        return Err(PgError::Cancelled);
-    }
-    die_with_agent(isolate(&mut command));
-    let tool = name(&command);
-    let mut child = command.spawn().map_err(|source| PgError::NotRun { tool: tool.clone(), source })?;
-    let group = child.id().and_then(|pid| Pid::from_raw(pid as i32));
-    started(group.map_or(0, |pid| pid.as_raw_nonzero().get()));
-    tokio::select! {
-        status = child.wait() => status.map(code).map_err(|source| PgError::NotRun { tool, source }),
-        () = cancel.cancelled() => {
-            terminate(&mut child, group, &tool).await;
-            Err(PgError::Cancelled)
-        }
-    }
+    let (mut child, tool) = spawn(command, cancel, started)?;
+    wait(&mut child, tool, cancel).await
 }
 
-/// Like [`run_reporting_group`], and collects the output.
+/// Like [`run_reporting_group`], and collects the output. A program that stalls has failed, with that as its last line.
 pub(crate) async fn run_collecting(
     mut command: Command,
     cancel: &CancelToken,
     started: impl FnOnce(i32),
 ) -> Result<Output, PgError> {
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let (mut child, tool) = spawn(command, cancel, started)?;
+    let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+    let (out, err) = (child.stdout.take(), child.stderr.take());
+    let ended = {
+        let mut reading = pin!(async { tokio::join!(read(out, &mut stdout), read(err, &mut stderr)) });
+        let mut ended = pin!(wait(&mut child, tool, cancel));
+        tokio::select! {
+            _ = &mut reading => ended.await,
+            ended = &mut ended => {
+                let _ = tokio::time::timeout(DRAIN_TIMEOUT, reading).await;
+                ended
+            }
+        }
+    };
+    let [stdout, stderr] = [stdout, stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    match ended {
+        Err(PgError::Stalled(waited)) => {
+            Ok(Output { code: -libc::SIGTERM, stdout, stderr: format!("{stderr}error: {waited}\n") })
+        }
+        other => other.map(|code| Output { code, stdout, stderr }),
+    }
+}
+
+/// Also returns the program's name.
+fn spawn(mut command: Command, cancel: &CancelToken, started: impl FnOnce(i32)) -> Result<(Child, String), PgError> {
     if cancel.is_cancelled() {
         return Err(PgError::Cancelled);
     }
     die_with_agent(isolate(&mut command));
-    command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let tool = name(&command);
-    let mut child = command.spawn().map_err(|source| PgError::NotRun { tool: tool.clone(), source })?;
-    let group = child.id().and_then(|pid| Pid::from_raw(pid as i32));
-    started(group.map_or(0, |pid| pid.as_raw_nonzero().get()));
-    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
-    let everything = async { tokio::join!(child.wait(), read(stdout), read(stderr)) };
+    let child = command.spawn().map_err(|source| PgError::NotRun { tool: tool.clone(), source })?;
+    started(child.id().unwrap_or_default().cast_signed());
+    Ok((child, tool))
+}
+
+async fn wait(child: &mut Child, tool: String, cancel: &CancelToken) -> Result<i32, PgError> {
+    let pid = child.id().unwrap_or_default().cast_signed();
     tokio::select! {
-        (status, stdout, stderr) = everything => {
-            let code = status.map(code).map_err(|source| PgError::NotRun { tool, source })?;
-            Ok(Output { code, stdout, stderr })
-        }
-        () = cancel.cancelled() => {
-            terminate(&mut child, group, &tool).await;
-            Err(PgError::Cancelled)
+        status = child.wait() => status.map(code).map_err(|source| PgError::NotRun { tool, source }),
+        error = cancel.interrupts(pid) => {
+            terminate(child, pid, &tool).await;
+            Err(error)
         }
     }
 }
 
-async fn read(stream: Option<impl tokio::io::AsyncRead + Unpin>) -> String {
+async fn read(stream: Option<impl tokio::io::AsyncRead + Unpin>, bytes: &mut Vec<u8>) {
     use tokio::io::AsyncReadExt as _;
-    let mut bytes = Vec::new();
     if let Some(mut stream) = stream {
         // After a read error, keep what was read so far.
-        let _ = stream.read_to_end(&mut bytes).await;
+        while stream.read_buf(bytes).await.is_ok_and(|length| length > 0) {}
     }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 fn die_with_agent(command: &mut Command) {
@@ -149,16 +162,20 @@ fn die_with_agent(command: &mut Command) {
     }
 }
 
-async fn terminate(child: &mut Child, group: Option<Pid>, tool: &str) {
+async fn terminate(child: &mut Child, pid: i32, tool: &str) {
     tracing::info!("Terminating {tool}");
-    let Some(group) = group else { return };
-    // The group may have exited already.
+    let Some(group) = Pid::from_raw(pid) else { return };
+    // The group may have exited already. A suspended process handles SIGTERM only when it continues.
     let _ = kill_process_group(group, Signal::TERM);
+    let _ = kill_process_group(group, Signal::CONT);
     if tokio::time::timeout(GRACE, child.wait()).await.is_err() {
-        let descendants = table::descendants(group.as_raw_nonzero().get());
+        let descendants = table::descendants(pid);
         let _ = kill_process_group(group, Signal::KILL);
         kill_all(&descendants);
-        let _ = child.wait().await;
+        // A process that hangs in the kernel runs no more code of its own.
+        if tokio::time::timeout(GRACE, child.wait()).await.is_err() {
+            tracing::warn!("{tool} (pid {pid}) has not exited after SIGKILL; it probably waits for a disk or a mount");
+        }
     }
 }
 

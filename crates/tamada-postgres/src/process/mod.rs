@@ -1,5 +1,6 @@
 //! Processes on this host: finding and launching the postmaster, and running child programs.
 
+pub(crate) mod activity;
 pub(crate) mod child;
 pub(crate) mod file_limit;
 pub(crate) mod launch;

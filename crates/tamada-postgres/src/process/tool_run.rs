@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use tamada_model::{Mono, Progress};
+use tamada_model::{Mono, Progress, Wait};
 use tamada_net::clock::mono;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe;
@@ -19,8 +19,6 @@ use crate::job::CancelToken;
 use crate::{PgError, Postgres};
 
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// The output ends later than the program only if that has left a process behind.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const KEPT_LINES: usize = 20;
 /// A longer line is split.
 const MAX_LINE_LENGTH: u64 = 4096;
@@ -81,6 +79,9 @@ impl Postgres {
     pub(crate) fn record_size(&self, bytes: u64) {
         if let Some(run) = self.current_run() {
             let mut state = run.state();
+            if state.bytes != Some(bytes) && state.percent.is_none() {
+                self.record_progress_of(Wait::Script);
+            }
             state.bytes = if state.percent.is_none() { Some(bytes) } else { state.bytes };
         }
     }
@@ -89,7 +90,7 @@ impl Postgres {
         self.shared().current_run.0.upgrade().map(Run)
     }
 
-    /// Runs the program until it exits or is cancelled. `label` precedes its command line in the log, and `started`
+    /// Runs the program until it exits, is cancelled or stalls. `label` precedes its command line in the log, and `started`
     /// gets its process group.
     pub(crate) async fn run_tool(
         &self,
@@ -113,9 +114,17 @@ impl Postgres {
             code = child::run_reporting_group(command, cancel, started) => code,
             never = run.log_progress() => match never {},
         };
-        let _ = tokio::time::timeout(DRAIN_TIMEOUT, relay).await;
+        let _ = tokio::time::timeout(child::DRAIN_TIMEOUT, relay).await;
         self.shared().current_run = CurrentRun::default();
-        let exit = ToolExit { program, code: code?, last_lines: run.state().last_lines.drain(..).collect() };
+        let mut last_lines: Vec<String> = run.state().last_lines.drain(..).collect();
+        let code = match code {
+            Err(PgError::Stalled(waited)) => {
+                last_lines.push(format!("error: {waited}"));
+                -libc::SIGTERM
+            }
+            other => other?,
+        };
+        let exit = ToolExit { program, code, last_lines };
         if exit.is_success() {
             tracing::info!("finished {}", run.progress());
         } else if !tracing::event_enabled!(tracing::Level::INFO) {

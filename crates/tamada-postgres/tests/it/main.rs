@@ -11,6 +11,7 @@ mod clone;
 mod configuration;
 mod convergence;
 mod crash;
+mod deadlines;
 mod divergence_errors;
 mod failover_slots;
 mod frozen;

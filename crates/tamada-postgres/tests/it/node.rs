@@ -112,6 +112,7 @@ pub fn config(name: &str) -> (PostgresConfig, PathBuf) {
         pre_promote: None,
         before_stop: None,
         pg_ctl_timeout: TIMEOUT,
+        progress_timeout: TIMEOUT,
         retry_timeout: Duration::from_secs(10),
         synchronous_mode: SynchronousMode::Off,
         pgbackrest: None,

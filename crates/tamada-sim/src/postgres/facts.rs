@@ -6,7 +6,7 @@ use tamada_model::{
     Awaited, CommonTimeline, Comparison, ConfiguredUpstream, Control as ControlFacts, ControlState, DataDir,
     DataDirInfo, Divergence, HistoryFile, Live, LocalWal, Lsn, Now, Overdue, PendingNames, PendingRestart, PgMajor,
     PgVersion, PostgresFacts, Probe, Process, ReadError, RecoveryMatch, RecoveryStatus, StaleHistoryFile, Standby,
-    State, SyncCommits, Synchronous, Timeline, TimelineFingerprint, Upstream, WalReceiver, WalSender,
+    State, SyncCommits, Synchronous, Timeline, TimelineFingerprint, Upstream, Wait, Waiting, WalReceiver, WalSender,
 };
 
 use super::commit::SyncNames;
@@ -30,6 +30,15 @@ pub(super) struct Local {
 /// A killed server counts as gone, even while it waits for a hung disk.
 fn running(node: &Node) -> Option<&Server> {
     node.server.as_ref().filter(|server| !server.kill_pending)
+}
+
+/// Only a promotion's wait is modelled, because the core decides what follows it.
+fn waits(node: &Node, now: crate::Moment) -> Vec<Waiting> {
+    let is_promoting = node.server.as_ref().is_some_and(|server| server.phase == Phase::Promoting);
+    let hung = node.hung_promotion.filter(|(incarnation, _)| is_promoting && *incarnation == node.incarnation);
+    let (wait, limit) = (Wait::Promotion, Some(Wait::Promotion.fixed_limit()));
+    let waiting = |idle| Waiting { wait, waits_for: "startup".to_owned(), elapsed: idle, idle, limit };
+    hung.map(|(_, since)| waiting(now.since(since))).into_iter().collect()
 }
 
 impl PgModel {
@@ -69,6 +78,7 @@ impl PgModel {
             former_name: None,
             pending_restart: PendingRestart::new(),
             pending_configuration: Default::default(),
+            waits: waits(node, self.now),
             callback_called: supervisor.callback_called,
             discarded: None,
             can_rewind: self.config.use_pg_rewind && self.known_control(node).is_some(),

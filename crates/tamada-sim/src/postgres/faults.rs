@@ -141,6 +141,10 @@ impl PgModel {
         }
     }
 
+    pub fn promotion_hangs(&mut self, host: Host, hangs: bool) {
+        self.node_mut(host).faults.promotion_hangs = hangs;
+    }
+
     pub fn replay_lag(&mut self, host: Host, lag: Duration, now: Moment) {
         self.now = now;
         self.node_mut(host).faults.replay_lag = lag;

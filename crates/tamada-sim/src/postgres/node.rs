@@ -36,6 +36,8 @@ pub(crate) struct Node {
     /// Changes at each start, exit and crash restart, so that steps for an earlier server are ignored.
     pub incarnation: Incarnation,
     pub connection_count: ConnectionId,
+    /// The server whose promotion never ends, and since when.
+    pub hung_promotion: Option<(Incarnation, Moment)>,
     /// `hot_standby_feedback`
     pub feedback: bool,
 }
@@ -321,6 +323,8 @@ pub(crate) struct Faults {
     pub rewinds_fail: u32,
     pub stop_takes: Option<Duration>,
     pub replay_lag: Duration,
+    /// The next promotion hangs until the server is stopped.
+    pub promotion_hangs: bool,
     pub archiver_hangs: bool,
 }
 
@@ -340,6 +344,7 @@ impl Faults {
             rewinds_fail: 0,
             stop_takes: None,
             replay_lag: Duration::ZERO,
+            promotion_hangs: false,
             archiver_hangs: false,
         }
     }
@@ -365,6 +370,7 @@ impl Node {
             checkpointer_busy_until: Moment::default(),
             incarnation: 0,
             connection_count: 0,
+            hung_promotion: None,
             feedback: false,
         }
     }

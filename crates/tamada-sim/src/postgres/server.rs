@@ -210,10 +210,15 @@ impl PgModel {
     /// Stops the WAL receiver. The received WAL is replayed before the promotion completes.
     pub(super) fn begin_promotion(&mut self, host: Host) {
         self.disconnect(host);
+        let now = self.now;
         let node = self.node_mut(host);
         let (incarnation, lag) = (node.incarnation, node.faults.replay_lag);
         let Some(server) = &mut node.server else { return };
         server.phase = Phase::Promoting;
+        if std::mem::take(&mut node.faults.promotion_hangs) {
+            node.hung_promotion = Some((incarnation, now));
+            return;
+        }
         let end = node.point().map(|(_, end)| end);
         let behind = node.recovery().is_some_and(|recovery| Some(recovery.replayed) != end);
         let delay =

@@ -59,6 +59,17 @@ impl PgModel {
         }
     }
 
+    /// The agent wakes the startup process. An attempt that was made a moment ago may still be in flight.
+    pub(super) fn reconnect_now(&mut self, host: Host) {
+        let sleeps = self.node(host).recovery().is_some_and(|recovery| {
+            let is_recent = recovery.tried.is_some_and(|tried| self.now.since(tried) < Duration::from_millis(100));
+            matches!(recovery.receiving, Receiving::Waiting(_)) && !is_recent
+        });
+        if sleeps && self.node(host).is_responsive() {
+            self.schedule_connect(host, Duration::ZERO);
+        }
+    }
+
     /// The next attempt comes one `wal_retrieve_retry_interval` after the start of the previous one.
     fn schedule_reconnect(&mut self, host: Host) {
         let retry = self.config.retry_interval;

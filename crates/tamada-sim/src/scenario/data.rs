@@ -51,6 +51,19 @@ pub const ALL: &[Scenario] = &[
         },
     },
     Scenario {
+        number: 47,
+        description: "the leader is lost, and the first promotion of each candidate hangs",
+        faults: |planner| {
+            // Each hung promotion takes 30 s, whatever the `ttl`.
+            let duration = 3.0 + 90.0 / planner.ttl;
+            vec![
+                planner.at(0.0, duration, Fault::PromotionHangs(SECOND)),
+                planner.at(0.0, duration, Fault::PromotionHangs(THIRD)),
+                planner.at(0.1, duration, Fault::PowerOff(LEADER)),
+            ]
+        },
+    },
+    Scenario {
         number: 33,
         description: "disks are full, hang, and are lost",
         faults: |planner| {

@@ -28,6 +28,7 @@ mod command_line;
 mod configuration;
 mod dcs;
 mod dcs_outage;
+mod deadlines;
 mod demo;
 mod doctor;
 mod drop_in;

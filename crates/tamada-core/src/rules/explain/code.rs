@@ -21,6 +21,7 @@ pub(super) fn of(reason: &Reason, view: &View<'_>) -> Option<Code> {
         R::PostgresUnresponsive { .. } => Code::PostgresUnresponsive,
         R::FencingStalledLeader { .. } | R::Stalled => Code::Stalled,
         R::PrePromoteRefused => Code::PrePromoteFailed,
+        R::PromotionStalled => Code::StepStalled,
         R::FencingUnavailable { .. } => Code::FencingUnavailable,
         // Another member holds the lock.
         R::Following { .. } => Code::Following,

@@ -12,6 +12,7 @@ mod race;
 mod replica;
 mod stall;
 mod standbys;
+mod waits;
 
 use tamada_model::{Cluster, Code, Diagnosis, Lsn, MemberName, Probe, Severity, Stuck};
 
@@ -39,6 +40,7 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
     };
     let (cause, hint) = text.map_or((None, None), |text| (Some(text.cause), text.hint));
     let mut diagnosis = Diagnosis { code, since: view.now, cause, hint };
+    waits::add_to(&mut diagnosis, view);
     if !matches!(reason, Reason::PostgresUnresponsive { .. }) {
         add_query_failure(&mut diagnosis, view);
     }

@@ -81,6 +81,9 @@ pub struct LeaderState {
     /// Since when the promotion has waited for synchronous replication to be set up. Cleared by the promotion, and
     /// when the lock is taken: with a stale value, the first commits would not wait for a standby.
     pub preparing_since: Option<Mono>,
+    /// The version of `/failover`, and since when this member has known it as a primary. With a stale time, a
+    /// switchover would not wait for its candidate to stream.
+    pub request_seen: Option<(KeyVersion, Mono)>,
     /// `pre_promote` failed, and the lock is not released yet.
     pub pre_promote_refused: bool,
     /// Reset by each promotion. With a stale value, peers would rewind from this member too early.

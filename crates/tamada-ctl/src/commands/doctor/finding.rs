@@ -77,6 +77,7 @@ codes! {
     LeaderInRecovery = "leader-in-recovery",
     ConnectionNameConflict = "connection-name-conflict",
     ReplayPaused = "replay-paused",
+    StepStalled = "step-stalled",
     Pitr = "pitr",
     Paused = "paused",
     FailoverImpossible = "failover-impossible",

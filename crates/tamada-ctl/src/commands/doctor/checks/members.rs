@@ -47,6 +47,9 @@ fn state(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
     let is_leader = input.cluster.keys.leader_name() == Some(&member.name);
     let status = if is_leader { Status::Critical } else { Status::Warning };
     let why = format!("tamadactl why {} {name}", input.scope);
+    if let Some(step) = member.diagnostics.as_ref().ok().and_then(|diagnosed| diagnosed.facts.stalled_step.as_ref()) {
+        findings.add(Status::Warning, Code::StepStalled, format!("on {name}, {step}")).on(name).hint(why.clone());
+    }
     match &member.status {
         PeerResponse::Unreachable { error } => findings
             .add(status, Code::AgentUnreachable, format!("the REST API of {name} does not respond: {error}"))

@@ -41,6 +41,7 @@ fn member(name: &str) -> MemberFacts {
         peers: NAMES.map(peer).into(),
         guard: Some("armed".to_owned()),
         unapplied: Vec::new(),
+        stalled_step: None,
         server: Ok(Server { archives: name == "a", failed_archive: None, max_wal_bytes: 1 << 30, slots: Vec::new() }),
         host: Ok(Host {
             volumes: Vec::new(),
@@ -250,6 +251,8 @@ fn the_roles_must_match_the_leader_lock() {
     assert_eq!(second_primary, ["critical other-primary", "warning failover-impossible"]);
     assert_eq!(findings(|case| case.status(0).in_recovery = true), ["critical leader-in-recovery"]);
     assert_eq!(findings(|case| case.status(1).body["xlog"] = json!({"paused": true})), ["warning replay-paused"]);
+    let stalled = findings(|case| case.diagnosed(1).facts.stalled_step = Some("archiving has waited".to_owned()));
+    assert_eq!(stalled, ["warning step-stalled"]);
     assert_eq!(findings(|case| case.status(1).body["stuck"] = json!("no WAL")), ["warning not-streaming"]);
 }
 

@@ -1,0 +1,42 @@
+//! Adds what a step waits for to the diagnosis, and makes it a warning when the step makes no progress.
+
+use std::time::Duration;
+
+use tamada_model::{Code, Diagnosis, Severity, Wait, Waiting, rough_duration};
+
+use crate::types::view::View;
+
+/// Every step waits for a moment.
+const WORTH_MENTIONING: Duration = Duration::from_secs(2);
+
+pub(super) fn add_to(diagnosis: &mut Diagnosis, view: &View<'_>) {
+    let waits = view.postgres().waits.iter();
+    // Kept WAL is archived in the background of whatever the member does, and matters only if that fails.
+    let mut steps =
+        waits.clone().filter(|waiting| waiting.elapsed >= WORTH_MENTIONING && waiting.wait != Wait::KeptWal);
+    let Some(waiting) = waits.clone().find(|waiting| waiting.is_stalled()).or_else(|| steps.next()) else { return };
+    let severity = diagnosis.code.severity();
+    let is_the_cause = diagnosis.code == Code::NotStreaming && waiting.wait == Wait::Replay;
+    if waiting.is_stalled() && (severity < Severity::Warning || is_the_cause) {
+        (diagnosis.code, diagnosis.hint) = (Code::StepStalled, Some(hint(waiting, view)));
+    } else if severity == Severity::Ok {
+        return;
+    }
+    let before = diagnosis.cause.take().map(|cause| cause + "; ").unwrap_or_default();
+    diagnosis.cause = Some(format!("{before}{waiting}"));
+}
+
+fn hint(waiting: &Waiting, view: &View<'_>) -> String {
+    let then = waiting.wait.rule().then.replace('`', "");
+    let next = match waiting.limit {
+        _ if waiting.wait == Wait::KeptWal => "this member has the only copy of that WAL, and keeps trying".to_owned(),
+        _ if view.settings.pause
+            && matches!(waiting.wait, Wait::Start | Wait::Replay | Wait::RecoveryCommand | Wait::Promotion) =>
+        {
+            "the cluster is paused, so the agent does not restart PostgreSQL".to_owned()
+        }
+        Some(limit) => format!("after {} without progress, {then}", rough_duration(limit)),
+        None => "this wait has no limit".to_owned(),
+    };
+    format!("check that process, and the disk or host that it uses; {next}")
+}

@@ -1,0 +1,156 @@
+//! Keeps the WAL that a former primary could not archive, and archives it later.
+//!
+//! No other member archives these segments, and this one is about to lose them: a standby recycles them, and a rewind or
+//! a restore removes them. So they are copied to `DATA_DIR.unarchived/SYSTEM_ID/pg_wal`, which has the layout of
+//! `pg_wal`, because an asynchronous `archive_command` reads `archive_status`.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tamada_model::Wait;
+
+use crate::job::CancelToken;
+use crate::watch::Watch;
+use crate::{PgError, Postgres, storage, wal};
+
+const FIRST_RETRY: Duration = Duration::from_secs(1);
+/// As often as PostgreSQL's archiver.
+const LONGEST_RETRY: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(crate) struct KeptWal {
+    /// Cleared when WAL is kept. While it is set, the directory is not read again.
+    is_checked: AtomicBool,
+    archiving: tokio::sync::Mutex<()>,
+}
+
+impl Postgres {
+    /// Takes over the files that the stopped server has marked as ready.
+    pub(crate) async fn keep_unarchived_wal(&self) -> Result<(), PgError> {
+        let places = self.kept_wal_places();
+        let kept = self.files(move |config| {
+            let mut result = Err(io::Error::other("the system identifier is unknown"));
+            for place in places {
+                result = keep(&config.data_dir, &place).map(|count| (count, place));
+                if result.is_ok() {
+                    break;
+                }
+            }
+            result.map_err(PgError::file("keeping unarchived WAL next to", &config.data_dir))
+        });
+        let kept = kept.await;
+        self.0.kept_wal.is_checked.store(false, Ordering::Relaxed);
+        let (count, place) = kept?;
+        tracing::warn!("kept {count} unarchived WAL files in {}; they are archived in the background", place.display());
+        Ok(())
+    }
+
+    /// Called by each probe. It reads the disk only after the agent's start, and after WAL was kept.
+    pub(crate) fn archive_kept_wal_in_background(&self) {
+        if self.shared().system_id.is_none() || self.0.kept_wal.is_checked.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let (postgres, places) = (self.clone(), self.kept_wal_places());
+        tokio::spawn(async move {
+            let _only_task = postgres.0.kept_wal.archiving.lock().await;
+            for place in places {
+                postgres.archive_kept_wal(&place).await;
+            }
+        });
+    }
+
+    /// The WAL of another cluster, such as the one before a major upgrade, must not reach this one's archive.
+    fn kept_wal_places(&self) -> Vec<PathBuf> {
+        let Some(system_id) = self.shared().system_id else { return Vec::new() };
+        self.0.markers.paths("unarchived").map(|path| path.join(system_id.to_string())).collect()
+    }
+
+    async fn archive_kept_wal(&self, place: &Path) {
+        let cancel = CancelToken::default().watched_by(self, Wait::KeptWal);
+        let mut failing: Option<Watch> = None;
+        let mut pause = FIRST_RETRY;
+        loop {
+            let directory = place.to_owned();
+            let Ok(files) = self.files(move |_| Ok(list_or_remove(&directory))).await else {
+                // The disk hangs. The next probe tries again.
+                return self.0.kept_wal.is_checked.store(false, Ordering::Relaxed);
+            };
+            let Some(file) = files.first().cloned() else { return };
+            let (directory, path) = (place.to_owned(), place.join("pg_wal").join(&file));
+            let is_ours = self.kept_wal_places().contains(&directory);
+            let command = if is_ours { self.archive_command().await } else { None };
+            let archived = match command {
+                Some(command) => self.archive(&command, &path, &cancel).await,
+                None => Err(PgError::Misconfigured("this data directory has no archive_command for it".to_owned())),
+            };
+            let forget =
+                move |_: &_| forget(&directory, &file).map_err(PgError::file("removing a file in", &directory));
+            match async {
+                archived?;
+                self.files(forget).await
+            }
+            .await
+            {
+                Ok(()) => (failing, pause) = (None, FIRST_RETRY),
+                Err(error) => {
+                    let (count, error) = (files.len(), error.with_causes());
+                    let text =
+                        format!("archive_command to accept {} ({count} files are left): {error}", path.display());
+                    failing.get_or_insert_with(|| self.watch(Wait::KeptWal)).set_waits_for(text);
+                    tokio::time::sleep(pause).await;
+                    pause = LONGEST_RETRY.min(pause * 2);
+                }
+            }
+        }
+    }
+}
+
+/// Returns the number of files. Each is durable here before PostgreSQL may remove its own.
+fn keep(data_dir: &Path, place: &Path) -> io::Result<usize> {
+    let (from, to) = (data_dir.join("pg_wal"), place.join("pg_wal"));
+    let files = wal::ready_segments(data_dir);
+    let bytes: u64 = files.iter().filter_map(|file| fs::metadata(from.join(file)).ok()).map(|file| file.len()).sum();
+    let mut builder = fs::DirBuilder::new();
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700).recursive(true).create(to.join("archive_status"))?;
+    if let Some(free) = storage::free_bytes(&to).filter(|free| *free / 2 < bytes) {
+        return Err(io::Error::other(format!(
+            "{} MB would take more than half of {} MB free",
+            bytes >> 20,
+            free >> 20
+        )));
+    }
+    for file in &files {
+        // A copy that was interrupted has no status file, and is replaced.
+        if !status_file(place, file).exists() {
+            fs::copy(from.join(file), to.join(file))?;
+            fs::File::open(to.join(file))?.sync_all()?;
+            fs::File::create(status_file(place, file))?;
+        }
+    }
+    for directory in to.join("archive_status").ancestors().take(5) {
+        fs::File::open(directory)?.sync_all()?;
+    }
+    files.iter().try_for_each(|file| wal::mark_done(data_dir, file))?;
+    Ok(files.len())
+}
+
+fn status_file(place: &Path, file: &str) -> PathBuf {
+    place.join("pg_wal/archive_status").join(format!("{file}.ready"))
+}
+
+fn forget(place: &Path, file: &str) -> io::Result<()> {
+    fs::remove_file(status_file(place, file))?;
+    fs::remove_file(place.join("pg_wal").join(file))
+}
+
+/// The files that wait, oldest first. If there are none, the empty directories are removed.
+fn list_or_remove(place: &Path) -> Vec<String> {
+    let files = wal::ready_segments(place);
+    if files.is_empty() {
+        let _ = place.join("pg_wal/archive_status").ancestors().take(4).try_for_each(fs::remove_dir);
+    }
+    files
+}

@@ -1,0 +1,245 @@
+//! The progress watch, which every wait in [`tamada_model::Wait`] uses.
+//!
+//! A step samples the processes that it waits for and passes them to its [`Watch`]. The watch keeps the time of the last
+//! progress, tells the step when the limit has passed, and shows the wait to each probe, and so to `why`.
+//!
+//! `program.rs` watches the agent's children, `shutdown.rs` a server that stops, and `recovery.rs` one that starts or is
+//! promoted.
+
+mod program;
+mod recovery;
+mod shutdown;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tamada_model::{Lsn, Mono, Probe, Wait, Waiting};
+use tamada_net::clock::mono;
+
+pub(crate) use recovery::is_conflict;
+
+use crate::process::activity::{Activity, Work};
+use crate::{PgError, Postgres};
+
+/// A sample reads only `/proc`, but the title of a process that waits for a hung disk can block.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub(crate) struct Watches {
+    state: Arc<Mutex<State>>,
+    /// A start or promotion outlasts its job, so its watch is kept here.
+    recovery: tokio::sync::Mutex<Option<recovery::RecoveryProgress>>,
+}
+
+#[derive(Default)]
+struct State {
+    next_id: u64,
+    current: BTreeMap<u64, Entry>,
+    /// How many times in a row each limit has passed.
+    expiries: BTreeMap<Wait, u32>,
+    /// The walsenders of physical standbys at the last probe, with the flushed position. A server that is stopping
+    /// cannot be asked.
+    standbys: BTreeMap<i32, Lsn>,
+    /// Until then a standby runs without its `restore_command`, which has hung.
+    archive_suspended_until: Option<Mono>,
+}
+
+struct Entry {
+    wait: Wait,
+    /// Empty until the first sample.
+    waits_for: String,
+    since: Mono,
+    progressed_at: Mono,
+    limit: Option<Duration>,
+}
+
+impl Entry {
+    fn waiting(&self) -> Waiting {
+        let (elapsed, idle) = (mono().since(self.since), mono().since(self.progressed_at));
+        Waiting { wait: self.wait, waits_for: self.waits_for.clone(), elapsed, idle, limit: self.limit }
+    }
+}
+
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// One wait, for as long as this value lives.
+pub(crate) struct Watch {
+    state: Arc<Mutex<State>>,
+    id: u64,
+    progress_timeout: Duration,
+    sample: Option<(Mono, Vec<Activity>)>,
+    /// When the limit last passed.
+    expired_at: Option<Mono>,
+}
+
+impl Postgres {
+    pub(crate) fn watch(&self, wait: Wait) -> Watch {
+        let (state, now) = (Arc::clone(&self.0.watches.state), mono());
+        let id = {
+            let mut state = lock(&state);
+            state.next_id += 1;
+            let (id, waits_for) = (state.next_id, String::new());
+            state.current.insert(id, Entry { wait, waits_for, since: now, progressed_at: now, limit: None });
+            id
+        };
+        let watch =
+            Watch { state, id, progress_timeout: self.config().progress_timeout, sample: None, expired_at: None };
+        watch.set_wait(wait);
+        watch
+    }
+
+    /// The probe's share of the watching. Returns the waits in progress.
+    pub(crate) async fn update_watches(&self, probe: &Probe) -> Vec<Waiting> {
+        if let Some(live) = probe.live() {
+            let standbys = live.replication.iter().filter(|sender| !sender.is_logical && sender.state != "backup");
+            lock(&self.0.watches.state).standbys =
+                standbys.map(|sender| (sender.pid, sender.flushed.unwrap_or_default())).collect();
+        }
+        self.watch_startup_process(probe).await;
+        self.archive_kept_wal_in_background();
+        let state = lock(&self.0.watches.state);
+        state.current.values().filter(|entry| !entry.waits_for.is_empty()).map(Entry::waiting).collect()
+    }
+
+    /// Evidence of progress that no process shows.
+    pub(crate) fn record_progress_of(&self, wait: Wait) {
+        let mut state = lock(&self.0.watches.state);
+        state.current.values_mut().filter(|entry| entry.wait == wait).for_each(|entry| entry.progressed_at = mono());
+    }
+
+    /// Runs a `CHECKPOINT` statement for as long as the checkpointer works.
+    pub(crate) async fn await_checkpoint<T>(
+        &self,
+        statement: impl Future<Output = Result<T, PgError>>,
+    ) -> Result<T, PgError> {
+        let stalled = async {
+            let mut watch = self.watch(Wait::Checkpoint);
+            while !watch.is_overdue() {
+                tokio::time::sleep(SAMPLE_INTERVAL).await;
+                let server = self.sample_server().await;
+                watch.observe(&with_programs(&server, |process| process.is("checkpointer")), Work::Server);
+            }
+            PgError::Stalled(watch.expire())
+        };
+        tokio::select! {
+            done = statement => done,
+            error = stalled => Err(error),
+        }
+    }
+
+    /// The postmaster first, then its descendants. Empty if they cannot be read.
+    async fn sample_server(&self) -> Vec<Activity> {
+        match self.postmaster() {
+            Some(postmaster) => self.sample(postmaster.pid).await,
+            None => Vec::new(),
+        }
+    }
+
+    async fn sample(&self, pid: i32) -> Vec<Activity> {
+        self.0.disk.samples.run(SAMPLE_TIMEOUT, move || Activity::of_family(pid)).await.unwrap_or_default()
+    }
+}
+
+/// The postmaster's children that match, followed by the programs that they run.
+fn with_programs(server: &[Activity], matches: impl Fn(&Activity) -> bool) -> Vec<Activity> {
+    let Some((postmaster, rest)) = server.split_first() else { return Vec::new() };
+    let children = rest.iter().filter(|process| process.parent == postmaster.pid && matches(process));
+    let mut found: Vec<Activity> = children.cloned().collect();
+    // Parents come before their children.
+    for process in rest {
+        if found.iter().any(|parent| parent.pid == process.parent) {
+            found.push(process.clone());
+        }
+    }
+    found
+}
+
+/// `startup recovering 000000010000000000000003 (pid 7), which runs sleep (pid 9)`
+fn describe(processes: &[Activity]) -> Option<String> {
+    let is_root = |process: &&Activity| !processes.iter().any(|parent| parent.pid == process.parent);
+    let roots: Vec<&Activity> = processes.iter().filter(is_root).collect();
+    // A process that hangs in the kernel or is suspended is more likely the cause than one that waits for it.
+    let first = *roots.iter().find(|root| root.is_suspended()).or(roots.first())?;
+    let mut innermost = first;
+    while let Some(child) = processes.iter().find(|child| child.parent == innermost.pid) {
+        innermost = child;
+    }
+    let program = if innermost.pid == first.pid { String::new() } else { format!(", which runs {innermost}") };
+    let others = if roots.len() > 1 { format!(", and {} more", roots.len() - 1) } else { String::new() };
+    Some(format!("{first}{program}{others}"))
+}
+
+impl Watch {
+    fn entry<T>(&self, access: impl FnOnce(&mut Entry) -> T) -> T {
+        access(lock(&self.state).current.get_mut(&self.id).expect("only the drop removes the entry"))
+    }
+
+    fn waiting(&self) -> Waiting {
+        self.entry(|entry| entry.waiting())
+    }
+
+    /// The same step now waits for something else. The time without progress keeps counting.
+    fn set_wait(&self, wait: Wait) {
+        let expiries = lock(&self.state).expiries.get(&wait).copied().unwrap_or_default();
+        self.entry(|entry| (entry.wait, entry.limit) = (wait, wait.limit(self.progress_timeout, expiries)));
+    }
+
+    pub fn set_waits_for(&self, text: String) {
+        self.entry(|entry| entry.waits_for = text);
+    }
+
+    fn record_progress(&self) {
+        self.entry(|entry| entry.progressed_at = mono());
+    }
+
+    /// Compares the processes with the last sample. `work` applies to PostgreSQL's own; any other is a program.
+    fn observe(&mut self, processes: &[Activity], work: Work) {
+        let now = mono();
+        if let Some((at, before)) = &self.sample {
+            let has_worked = |process: &Activity| {
+                let work = if process.purpose().is_some() { work } else { Work::Program };
+                process.has_worked(before.iter().find(|old| old.is_same(process)), now.since(*at), work)
+            };
+            if processes.iter().any(has_worked) {
+                self.record_progress();
+            }
+        }
+        self.set_waits_for(
+            describe(processes).unwrap_or_else(|| self.waiting().wait.rule().waits_for.replace('`', "")),
+        );
+        // After a sample that failed, the next one is compared with the one before.
+        if !processes.is_empty() {
+            self.sample = Some((now, processes.to_vec()));
+        }
+    }
+
+    /// Whether the limit has passed since the last progress, and since it last passed.
+    fn is_overdue(&self) -> bool {
+        let waiting = self.waiting();
+        let idle = self.expired_at.map_or(waiting.idle, |at| waiting.idle.min(mono().since(at)));
+        Waiting { idle, ..waiting }.is_overdue()
+    }
+
+    /// The step is about to take its next step. Logs that, and returns what it has waited for.
+    fn expire(&mut self) -> String {
+        let waiting = self.waiting();
+        tracing::warn!("{waiting}: {}", waiting.wait.rule().then.replace('`', ""));
+        self.expired_at = Some(mono());
+        *lock(&self.state).expiries.entry(waiting.wait).or_default() += 1;
+        self.set_wait(waiting.wait);
+        waiting.to_string()
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        let mut state = lock(&self.state);
+        if let Some(entry) = state.current.remove(&self.id).filter(|_| self.expired_at.is_none()) {
+            state.expiries.remove(&entry.wait);
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! Watches the startup process during a start, a promotion, or replay from the archive, and clears what is in its way.
+//!
+//! These outlast their jobs, so the probes drive this watch too. What cannot be cleared here is left to the core, which
+//! hands the lock over.
+
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tamada_model::{Live, Lsn, Mono, Probe, Role, Wait};
+use tamada_net::clock::mono;
+
+use super::{SAMPLE_INTERVAL, Watch, lock, with_programs};
+use crate::Postgres;
+use crate::configure::parameters::Parameters;
+use crate::connect::StatementTimeout;
+use crate::process::activity::{Activity, Work};
+
+/// Enough to be promoted, or to begin streaming.
+const ARCHIVE_SUSPENSION: Duration = Duration::from_secs(60);
+
+/// Terminates the sessions that block the startup process's lock or, since PostgreSQL does not say which snapshot or
+/// buffer pin is in the way, all that have been in a transaction for a second.
+const TERMINATE_CONFLICTS: &str = "\
+SELECT pg_catalog.pg_wal_replay_resume(), count(pg_catalog.pg_terminate_backend(session.pid))
+  FROM pg_catalog.pg_stat_activity AS session, pg_catalog.pg_stat_activity AS startup
+ WHERE startup.backend_type = 'startup' AND session.backend_type = 'client backend'
+   AND session.pid <> pg_catalog.pg_backend_pid()
+   AND CASE startup.wait_event
+       WHEN 'RecoveryPause' THEN false
+       WHEN 'relation' THEN session.pid = ANY (pg_catalog.pg_blocking_pids(startup.pid))
+       ELSE coalesce(session.xact_start < pg_catalog.now() - interval '1 s', session.backend_xmin IS NOT NULL) END";
+
+pub(super) struct RecoveryProgress {
+    watch: Watch,
+    /// The postmaster and its step.
+    of: (i32, Wait),
+    replayed: Option<Lsn>,
+    wait_event: Option<String>,
+    /// The command that the startup process runs, and since when.
+    command: Option<(i32, Mono)>,
+}
+
+/// Whether the startup process, with this wait event, waits for a session.
+pub(crate) fn is_conflict(wait_event: &str) -> bool {
+    wait_event.starts_with("RecoveryConflict") || ["relation", "BufferPin", "RecoveryPause"].contains(&wait_event)
+}
+
+impl Postgres {
+    pub(super) async fn watch_startup_process(&self, probe: &Probe) {
+        let is_promoted = self.role() == Role::Promoted;
+        let should_stream = |live: &Live| {
+            let has_upstream = self.shared().recovery.contains_key("primary_conninfo");
+            has_upstream && live.standby().is_some_and(|standby| standby.receiver.is_none())
+        };
+        let step = match probe {
+            Probe::Live(live) if is_promoted && !live.is_primary() => Wait::Promotion,
+            Probe::Failed { .. } | Probe::Rejecting if is_promoted => Wait::Promotion,
+            Probe::Rejecting => Wait::Start,
+            Probe::Live(live) if !live.restore_command.is_empty() && should_stream(live) => Wait::Replay,
+            Probe::Live(_) | Probe::Skipped | Probe::Failed { .. } => return self.end_recovery_watch(),
+        };
+        self.check_recovery(step, None).await;
+    }
+
+    /// For the promotion's job, which knows the replay position and the wait event.
+    pub(crate) async fn watch_promotion(&self, replayed: Option<Lsn>, wait_event: Option<String>) {
+        self.check_recovery(Wait::Promotion, Some((replayed, wait_event))).await;
+    }
+
+    pub(crate) fn end_recovery_watch(&self) {
+        // If the watch is in use, the next probe ends it.
+        if let Ok(mut current) = self.0.watches.recovery.try_lock() {
+            *current = None;
+        }
+    }
+
+    /// Leaves out the commands after one of them has hung. They come back like any other change of the configuration.
+    pub(crate) fn suspend_hung_commands(&self, parameters: &mut Parameters) {
+        if lock(&self.0.watches.state).archive_suspended_until.is_some_and(|until| mono() < until) {
+            // An empty value also overrides one in the base configuration.
+            parameters.insert("restore_command".into(), String::new());
+            parameters.remove("recovery_end_command");
+        }
+    }
+
+    async fn check_recovery(&self, step: Wait, replay: Option<(Option<Lsn>, Option<String>)>) {
+        let (Ok(mut current), Some(postmaster)) = (self.0.watches.recovery.try_lock(), self.postmaster()) else {
+            return;
+        };
+        let of = (postmaster.pid, step);
+        current.take_if(|progress| progress.of != of);
+        let progress = current.get_or_insert_with(|| {
+            let watch = self.watch(step);
+            RecoveryProgress { watch, of, replayed: None, wait_event: None, command: None }
+        });
+        let asks_server = replay.is_some();
+        if let Some((replayed, wait_event)) = replay {
+            if replayed > progress.replayed {
+                progress.watch.record_progress();
+            }
+            (progress.replayed, progress.wait_event) = (replayed.max(progress.replayed), wait_event);
+        }
+        let watch = &progress.watch;
+        let since_sample = watch.sample.as_ref().map_or(watch.waiting().elapsed, |(at, _)| mono().since(*at));
+        if since_sample < SAMPLE_INTERVAL {
+            return;
+        }
+        let server = self.sample_server().await;
+        let startup = with_programs(&server, |process| process.is("startup"));
+        // Without a startup process, the recovery is over or the server is shutting down.
+        let is_over = if step == Wait::Replay { startup.len() < 2 } else { startup.is_empty() };
+        if is_over && !server.is_empty() {
+            *current = None;
+            return;
+        }
+        let may_restart = server.first().is_some_and(|postmaster| self.may_restart_without_archive(postmaster));
+        let wait = progress.observe(&startup, may_restart);
+        if !progress.watch.is_overdue() {
+            return;
+        }
+        if wait == Wait::Conflict && asks_server {
+            progress.watch.expire();
+            self.terminate_conflicts().await;
+        } else if may_restart && wait != Wait::Promotion && progress.command_is_overdue() {
+            progress.watch.expire();
+            lock(&self.0.watches.state).archive_suspended_until = Some(mono() + ARCHIVE_SUSPENSION);
+            // PostgreSQL takes a command that is ended by a signal for a fatal error, so the command cannot be ended
+            // alone. The core starts the server again.
+            self.stop_now();
+            startup.iter().skip(1).for_each(|program| program.signal(Signal::KILL));
+        }
+    }
+
+    /// A restored backup is useless without the archive, and in a pause the operator is in control.
+    fn may_restart_without_archive(&self, postmaster: &Activity) -> bool {
+        let shared = self.shared();
+        !shared.reload.paused && shared.custom_bootstrap.is_none() && !postmaster.title.contains(" --restore_command=")
+    }
+
+    async fn terminate_conflicts(&self) {
+        let terminated = async {
+            self.connect_locally("heartbeat", StatementTimeout::Short).await?.query_row(TERMINATE_CONFLICTS).await
+        };
+        match terminated.await {
+            Ok(row) => tracing::info!("sessions terminated for the promotion: {}", row.text(1)),
+            Err(error) => tracing::warn!("cannot terminate the sessions that block replay: {}", error.with_causes()),
+        }
+    }
+}
+
+impl RecoveryProgress {
+    /// `startup` is the startup process and its programs. Returns what the step waits for now.
+    fn observe(&mut self, startup: &[Activity], may_restart: bool) -> Wait {
+        let (_, step) = self.of;
+        self.watch.observe(startup, Work::Server);
+        let command = startup.get(1).map(|shell| shell.pid);
+        if command != self.command.map(|(pid, _)| pid) {
+            self.command = command.map(|pid| (pid, mono()));
+            // A standby that cannot become consistent asks for the same file forever.
+            if step != Wait::Start {
+                self.watch.record_progress();
+            }
+        }
+        let Some(text) = super::describe(startup) else { return self.watch.waiting().wait };
+        let detail = match (&self.command, &self.wait_event) {
+            (Some(_), Some(event)) if event == "RecoveryEndCommand" => " as recovery_end_command".to_owned(),
+            (Some(_), _) => " as restore_command".to_owned(),
+            (None, Some(event)) => format!(", in wait event {event}"),
+            (None, None) => String::new(),
+        };
+        self.watch.set_waits_for(text + &detail);
+        let wait = match &self.wait_event {
+            _ if step != Wait::Promotion => step,
+            _ if self.watch.waiting().idle >= Wait::Promotion.fixed_limit() => Wait::Promotion,
+            _ if self.command.is_some() && may_restart => Wait::RecoveryCommand,
+            Some(event) if is_conflict(event) => Wait::Conflict,
+            Some(_) | None => Wait::Promotion,
+        };
+        self.watch.set_wait(wait);
+        wait
+    }
+
+    /// One run of the command has lasted the whole limit, as opposed to many that fail.
+    fn command_is_overdue(&self) -> bool {
+        self.command.zip(self.watch.waiting().limit).is_some_and(|((_, since), limit)| mono().since(since) >= limit)
+    }
+}

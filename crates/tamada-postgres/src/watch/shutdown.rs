@@ -1,0 +1,185 @@
+//! Watches a fast shutdown, and ends the process that is in its way.
+//!
+//! PostgreSQL waits, in this order and without a limit of its own, for its backends, for logical walsenders, for the
+//! shutdown checkpoint, for physical walsenders, for the archiver, and for connections that it is going to reject.
+//!
+//! No step here loses a commit. An immediate shutdown leaves the end of the WAL unknown, so the core abandons a
+//! switchover after it, as it does if the candidate's walsender had to be terminated.
+
+use std::collections::BTreeMap;
+
+use rustix::process::Signal;
+use tamada_model::{ControlState, Lsn, Wait};
+
+use super::{SAMPLE_INTERVAL, SAMPLE_TIMEOUT, Watch, describe, lock, with_programs};
+use crate::Postgres;
+use crate::inspect::control;
+use crate::process::activity::{Activity, Work};
+use crate::process::postmaster::Postmaster;
+
+/// The processes that outlast the backends.
+const LATE: [&str; 6] = ["checkpointer", "walsender", "archiver", "logger", "stats collector", "io worker"];
+
+/// What the shutdown waits for now.
+struct Obstacle {
+    wait: Wait,
+    processes: Vec<Activity>,
+}
+
+struct Stage {
+    watch: Watch,
+    obstacle: Obstacle,
+}
+
+impl Postgres {
+    /// Returns when the postmaster has exited.
+    pub(crate) async fn await_fast_shutdown(&self, postmaster: &Postmaster) {
+        let watching = async {
+            let mut stage = None;
+            loop {
+                tokio::time::sleep(SAMPLE_INTERVAL).await;
+                self.check_shutdown(&mut stage).await;
+            }
+        };
+        tokio::select! {
+            () = postmaster.exited() => {}
+            never = watching => never,
+        }
+    }
+
+    async fn check_shutdown(&self, stage: &mut Option<Stage>) {
+        let data_dir = self.data_dir();
+        let state = self.0.disk.polls.run(SAMPLE_TIMEOUT, move || control::read_state(&data_dir)).await;
+        let state = state.ok().and_then(Result::ok).unwrap_or(ControlState::Unknown);
+        let server = self.sample_server().await;
+        let obstacle = obstacle(&server, state, &lock(&self.0.watches.state).standbys);
+        let mut watch = match stage.take().filter(|stage| stage.obstacle.wait == obstacle.wait) {
+            Some(Stage { mut watch, obstacle: before }) => {
+                if has_moved_on(&before, &obstacle) {
+                    watch.record_progress();
+                    watch.expired_at = None;
+                }
+                watch
+            }
+            None => self.watch(obstacle.wait),
+        };
+        let work = if obstacle.wait == Wait::ShutdownCheckpoint { Work::Server } else { Work::ServerIo };
+        // The walsenders are told to finish only when a checkpoint that was already running has ended.
+        let is_behind_checkpoint = matches!(obstacle.wait, Wait::Consumers | Wait::Standbys);
+        let checkpointer = server.iter().filter(|process| is_behind_checkpoint && process.is("checkpointer"));
+        watch.observe(&obstacle.processes.iter().chain(checkpointer).cloned().collect::<Vec<_>>(), work);
+        if let Some(text) = describe(&obstacle.processes) {
+            watch.set_waits_for(text);
+        }
+        if watch.is_overdue() {
+            let is_repeated = watch.expired_at.is_some();
+            watch.expire();
+            // Nothing but the archiver is left by then, and it cannot be told to give up.
+            if is_repeated || obstacle.wait == Wait::Archiver {
+                self.stop_now();
+            }
+            obstacle.clear();
+        }
+        *stage = Some(Stage { watch, obstacle });
+    }
+}
+
+/// A process has exited, or the archiver is at another file.
+fn has_moved_on(before: &Obstacle, now: &Obstacle) -> bool {
+    let is_left = |old: &Activity| {
+        now.processes.iter().any(|new| new.is_same(old) && (now.wait != Wait::Archiver || new.title == old.title))
+    };
+    before.processes.iter().any(|old| old.purpose().is_some() && !is_left(old))
+}
+
+/// `standbys` are the physical walsenders with their positions.
+fn obstacle(server: &[Activity], state: ControlState, standbys: &BTreeMap<i32, Lsn>) -> Obstacle {
+    let postmaster = || Obstacle { wait: Wait::Backends, processes: server.iter().take(1).cloned().collect() };
+    // A suspended postmaster has not passed the request on, and its backends would seem to make progress.
+    if server.first().is_none_or(Activity::is_suspended) {
+        return postmaster();
+    }
+    let find = |wait, matches: &dyn Fn(&Activity) -> bool| {
+        let processes = with_programs(server, matches);
+        (!processes.is_empty()).then_some(Obstacle { wait, processes })
+    };
+    let is_backend = |process: &Activity| process.purpose().is_some() && !LATE.iter().any(|kind| process.is(kind));
+    let is_consumer = |process: &Activity| process.is("walsender") && !standbys.contains_key(&process.pid);
+    let checkpoint = || find(Wait::ShutdownCheckpoint, &|process| process.is("checkpointer"));
+    let walsenders = server.iter().filter(|process| process.is("walsender"));
+    let furthest_behind = walsenders.filter_map(|process| standbys.get(&process.pid)).min();
+    let is_suspended_checkpointer = |process: &Activity| process.is("checkpointer") && process.is_suspended();
+    find(Wait::Backends, &is_backend)
+        .or_else(|| find(Wait::ShutdownCheckpoint, &is_suspended_checkpointer))
+        .or_else(|| find(Wait::Consumers, &is_consumer).filter(|_| state != ControlState::ShuttingDown))
+        .or_else(|| match state {
+            // The checkpoint does not begin while a walsender is blocked on a full socket. The others must stay, to
+            // send the checkpoint record.
+            ControlState::InProduction => find(Wait::Standbys, &|process| {
+                furthest_behind.is_some() && standbys.get(&process.pid) == furthest_behind
+            })
+            .or_else(checkpoint),
+            ControlState::ShutDown | ControlState::ShutDownInRecovery => None,
+            ControlState::StartingUp
+            | ControlState::ShuttingDown
+            | ControlState::InCrashRecovery
+            | ControlState::InArchiveRecovery
+            | ControlState::Unknown => checkpoint(),
+        })
+        .or_else(|| find(Wait::Standbys, &|process| process.is("walsender")))
+        .or_else(|| find(Wait::Archiver, &|process| process.is("archiver")))
+        // A backend gets its title from the startup packet.
+        .or_else(|| find(Wait::Handshakes, &|process| process.purpose().is_none()))
+        .unwrap_or_else(postmaster)
+}
+
+impl Obstacle {
+    /// SIGKILL to one of PostgreSQL's own processes would make the shutdown a crash.
+    fn clear(&self) {
+        for process in &self.processes {
+            if self.processes.iter().any(|parent| parent.pid == process.parent) {
+                process.signal(Signal::KILL);
+                continue;
+            }
+            if matches!(self.wait, Wait::Consumers | Wait::Standbys | Wait::Handshakes) {
+                process.signal(Signal::TERM);
+            }
+            process.signal(Signal::CONT);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_obstacle_is_the_first_in_the_order_of_the_shutdown() {
+        let titles = [
+            "postgres: main: logger_app app [local] SELECT",
+            "postgres: main: walsender cdc 10.0.0.9(1) START_REPLICATION",
+            "postgres: main: walsender replicator 10.0.0.2(1) streaming 0/1000",
+            "postgres: main: walsender replicator 10.0.0.3(1) streaming 0/9000",
+            "postgres: main: checkpointer",
+            "postgres: main: archiver archiving 000000010000000000000003",
+            "/usr/bin/postgres -D /data",
+            "postgres: main: logger",
+        ];
+        let standbys = [(12, Lsn::new(0x1000)), (13, Lsn::new(0x9000))].into();
+        let after = |exits: usize, state| {
+            let children = titles.iter().zip(10..).skip(exits).map(|(title, pid)| Activity::titled(pid, 1, title));
+            let mut server = vec![Activity::titled(1, 0, "/usr/bin/postgres -D /data")];
+            server.extend(children.chain([Activity::titled(20, 15, "sh -c scp")]));
+            let found = obstacle(&server, state, &standbys);
+            (found.wait, found.processes.iter().map(|process| process.pid).collect::<Vec<_>>())
+        };
+        assert_eq!(after(0, ControlState::InProduction), (Wait::Backends, vec![10]));
+        assert_eq!(after(1, ControlState::InProduction), (Wait::Consumers, vec![11]));
+        assert_eq!(after(2, ControlState::InProduction), (Wait::Standbys, vec![12]));
+        assert_eq!(after(2, ControlState::ShuttingDown), (Wait::ShutdownCheckpoint, vec![14]));
+        assert_eq!(after(2, ControlState::ShutDown), (Wait::Standbys, vec![12, 13]));
+        assert_eq!(after(5, ControlState::ShutDown), (Wait::Archiver, vec![15, 20]));
+        assert_eq!(after(6, ControlState::ShutDown), (Wait::Handshakes, vec![16]));
+        assert_eq!(after(7, ControlState::ShutDown), (Wait::Backends, vec![1]));
+    }
+}

@@ -1,0 +1,194 @@
+//! Steps that hang are ended, and steps that make progress are not.
+
+use std::io::Write as _;
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::json;
+use tamada_model::*;
+
+use crate::node::{Node, TIMEOUT, clone_from, fast_stop};
+
+/// Runs the job until it ends, and returns what the probes saw it wait for.
+async fn run_watched(node: &Node, job: Job) -> (JobEnd, String) {
+    let mut seen = String::new();
+    let probing = async {
+        loop {
+            seen.extend(node.probe().await.waits.iter().map(|waiting| format!("{:?}: {waiting}\n", waiting.wait)));
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let end = tokio::select! {
+        end = node.run(job) => end,
+        never = probing => never,
+    };
+    (end, seen)
+}
+
+fn program(dir: &Path, name: &str, body: &str) -> String {
+    tamada_testing::write_script(&dir.join(name), &format!("#!/bin/sh\n{body}\n"));
+    dir.join(name).display().to_string()
+}
+
+/// Streams from the slot `feed`, and answers with keepalives that confirm nothing, until the server closes the socket.
+fn consume_without_confirming(dir: &Path, port: u16) {
+    let mut socket = std::os::unix::net::UnixStream::connect(dir.join(format!(".s.PGSQL.{port}"))).unwrap();
+    let message = |kind: &[u8], body: &[u8]| [kind, &(body.len() as u32 + 4).to_be_bytes(), body].concat();
+    socket.write_all(&message(b"", b"\0\x03\0\0user\0postgres\0replication\0database\0\0")).unwrap();
+    socket.write_all(&message(b"Q", b"START_REPLICATION SLOT feed LOGICAL 0/0\0")).unwrap();
+    let keepalive = message(b"d", &[&b"r"[..], &1_u64.to_be_bytes().repeat(4), &[0]].concat());
+    tokio::spawn(async move {
+        while socket.write_all(&keepalive).is_ok() {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    });
+}
+
+#[tokio::test]
+async fn a_stop_ends_a_consumer_and_a_half_open_connection_and_the_standby_gets_all_wal() {
+    let a = Node::primary_with("a", |config, _| {
+        config.parameters.insert("wal_level".into(), "logical".into());
+        let rules = ["local all all trust", "host all all 127.0.0.1/32 md5", "host replication all 127.0.0.1/32 md5"];
+        config.pg_hba = Some(rules.map(str::to_owned).into());
+    })
+    .await;
+    let b = Node::standby_of(&a, "b").await;
+    a.sql("SELECT pg_create_logical_replication_slot('feed', 'test_decoding')").await;
+    a.sql("CREATE TABLE t AS SELECT 1").await;
+    consume_without_confirming(a.dir(), a.config.port);
+    let consumes = |live: &Live| live.replication.iter().any(|sender| sender.is_logical);
+    a.until("the consumer streams", |facts| facts.probe.live().is_some_and(consumes)).await;
+
+    let connects_late = async {
+        a.until("the stop waits", |facts| facts.waits.iter().any(|waiting| waiting.wait == Wait::Consumers)).await;
+        std::net::TcpStream::connect(("127.0.0.1", a.config.port)).unwrap()
+    };
+    let ((end, seen), _half_open) = tokio::join!(run_watched(&a, Job::Stop(fast_stop())), connects_late);
+    let JobEnd::Stopped(Some(position)) = end else { panic!("{end:?}\n{seen}") };
+    assert!(seen.contains("for walsender postgres") && seen.contains("Handshakes: the stop has waited"), "{seen}");
+    let has_it = |live: &Live| live.wal_position() > position.checkpoint;
+    b.until("it has the shutdown checkpoint", |facts| facts.probe.live().is_some_and(has_it)).await;
+}
+
+#[tokio::test]
+async fn wal_that_a_hanging_archiver_leaves_is_archived_after_the_demotion() {
+    let a = Node::primary_with("a", |config, dir| {
+        std::fs::create_dir(dir.join("archive")).unwrap();
+        std::fs::write(dir.join("hangs"), "").unwrap();
+        let dir = dir.display();
+        let command =
+            format!("if test -e {dir}/hangs; then sleep 600; fi; test -e {dir}/works && cp %p {dir}/archive/%f");
+        config.parameters.extend([("archive_mode".into(), json!("on")), ("archive_command".into(), json!(command))]);
+    })
+    .await;
+    let segment = a.sql("CREATE TABLE t (); SELECT pg_walfile_name(pg_switch_wal())").await.unwrap();
+    let (end, seen) = run_watched(&a, Job::Stop(fast_stop())).await;
+    assert!(matches!(end, JobEnd::Stopped(Some(_))), "{end:?}");
+    assert!(seen.contains("for archiver archiving 0000") && seen.contains("which runs sleep"), "{seen}");
+    let written = std::fs::read(a.config.data_dir.join("pg_wal").join(&segment)).unwrap();
+
+    std::fs::remove_file(a.dir().join("hangs")).unwrap();
+    let standby = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
+    assert_eq!(a.run(standby).await, JobEnd::Done);
+    let fails = |waiting: &Waiting| waiting.wait == Wait::KeptWal && waiting.waits_for.contains("code=1");
+    a.until("the failure is shown", |facts| facts.waits.iter().any(fails)).await;
+    std::fs::write(a.dir().join("works"), "").unwrap();
+    a.until("nothing is kept", |facts| facts.waits.is_empty() && !a.dir().join("data.unarchived").exists()).await;
+    assert!(std::fs::read(a.dir().join("archive").join(&segment)).unwrap() == written);
+}
+
+#[tokio::test]
+async fn a_promotion_ends_the_queries_in_its_way_and_overrides_a_pause_and_a_delay() {
+    let a = Node::primary("a").await;
+    a.sql("CREATE TABLE locked (); CREATE TABLE pruned AS SELECT generate_series(1, 100)").await;
+    let b = Node::standby_with(&a, "b", |config, _| {
+        config.parameters.insert("max_standby_streaming_delay".into(), json!(-1));
+        config.parameters.insert("max_standby_archive_delay".into(), json!(-1));
+        config.recovery_conf.insert("recovery_min_apply_delay".into(), json!("1h"));
+    })
+    .await;
+    let (locker, reader, idle) = (b.connect().await, b.connect().await, b.connect().await);
+    locker.simple_query("BEGIN; LOCK locked IN ACCESS SHARE MODE").await.unwrap();
+    reader.simple_query("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await.unwrap();
+    b.sql("SELECT pg_wal_replay_pause()").await;
+    for statement in ["DROP TABLE locked", "DELETE FROM pruned", "VACUUM pruned", "CREATE TABLE last ()"] {
+        a.sql(statement).await;
+    }
+    b.receives_all_of(&a).await;
+
+    let (end, seen) = run_watched(&b, Job::Promote { wait: TIMEOUT }).await;
+    assert_eq!(end, JobEnd::Done, "{seen}");
+    assert!(seen.contains("Conflict: the promotion has waited") && seen.contains("in wait event relation"), "{seen}");
+    assert!(locker.simple_query("SELECT 1").await.is_err() && reader.simple_query("SELECT 1").await.is_err());
+    idle.simple_query("TABLE last").await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn a_standby_whose_restore_command_hangs_starts_without_it() {
+    let a = Node::primary("a").await;
+    let b = Node::standby_of(&a, "b").await;
+    assert!(matches!(b.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(_)));
+    let mut config = PostgresConfig { progress_timeout: Duration::from_secs(2), ..b.config.clone() };
+    config.recovery_conf.insert("restore_command".into(), json!("sleep 600"));
+    b.postgres.reconfigure(config, false).await;
+    let start = Job::StartStandby { upstream: a.upstream(), role: Role::Replica, timeout: None };
+    let (end, seen) = run_watched(&b, start.clone()).await;
+    assert!(matches!(end, JobEnd::Failed(_)) && seen.contains("as restore_command"), "{end:?}\n{seen}");
+    assert_eq!(b.run(start).await, JobEnd::Done);
+    b.until("it streams", Node::streams).await;
+}
+
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn a_standby_that_hangs_in_restore_command_is_stopped_so_that_it_can_stream() {
+    let a = Node::primary("a").await;
+    let b = Node::standby_with(&a, "b", |config, dir| {
+        let command = format!("test -e {}/hangs && sleep 600; exit 1", dir.display());
+        config.recovery_conf.insert("restore_command".into(), json!(command));
+    })
+    .await;
+    b.postgres
+        .reconfigure(PostgresConfig { progress_timeout: Duration::from_secs(2), ..b.config.clone() }, false)
+        .await;
+    std::fs::write(b.dir().join("hangs"), "").unwrap();
+    a.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_replication").await;
+    b.until("the command is named", |facts| facts.waits.iter().any(|waiting| waiting.wait == Wait::Replay)).await;
+    b.until("it is stopped", |facts| !facts.process.is_running()).await;
+    let start = Job::StartStandby { upstream: a.upstream(), role: Role::Replica, timeout: None };
+    assert_eq!(b.run(start).await, JobEnd::Done);
+    b.until("it streams", Node::streams).await;
+}
+
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn a_hook_is_terminated_only_when_it_makes_no_progress() {
+    let a = Node::primary("a").await;
+    let b = Node::standby_of(&a, "b").await;
+    let hangs = program(b.dir(), "hangs", "while true; do sleep 0.2; done");
+    let works = program(b.dir(), "works", "for i in $(seq 30); do echo $i >> $0.log; sleep 0.2; done");
+    let with_hook = |hook: &str| PostgresConfig {
+        pre_promote: Some(hook.to_owned()),
+        before_stop: Some(hangs.clone()),
+        progress_timeout: Duration::from_secs(2),
+        ..b.config.clone()
+    };
+    b.postgres.reconfigure(with_hook(&hangs), false).await;
+    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::PrePromoteRefused);
+    // The limit has doubled to 4 s, and this script runs for 6 s.
+    b.postgres.reconfigure(with_hook(&works), false).await;
+    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    assert!(matches!(b.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(Some(_))));
+}
+
+#[tokio::test]
+async fn a_clone_that_hangs_fails_with_what_it_waited_for() {
+    let a = Node::primary("a").await;
+    let b = Node::with("b", |config, dir| {
+        config.bin_names.insert("pg_basebackup".into(), program(dir, "hangs", "sleep 600"));
+        config.progress_timeout = Duration::from_secs(1);
+    })
+    .await;
+    let JobEnd::Failed(error) = b.run(clone_from(&a)).await else { panic!("the clone has not failed") };
+    assert!(error.contains("which runs sleep") && error.contains("with no progress for"), "{error}");
+}
