@@ -21,6 +21,7 @@ mod log_filter;
 pub mod plan;
 mod publish;
 mod recheck;
+mod repair;
 mod report;
 mod serve;
 mod short_lease;
@@ -143,7 +144,6 @@ struct Retry {
     not_before: Option<Mono>,
     failed_jobs: u32,
     failed_writes: u32,
-    failed_rewinds: u32,
 }
 
 #[derive(Debug, Default)]

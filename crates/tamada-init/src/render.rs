@@ -137,6 +137,7 @@ fn bootstrap(cluster: &Cluster) -> String {
         "# Used once, when the cluster is created. Later, change `dcs` with `tamadactl edit-config`.
 bootstrap:
   dcs:
+    auto_reinitialize: true
     ttl: {TTL}
     loop_wait: {LOOP_WAIT}
     retry_timeout: {RETRY_TIMEOUT}

@@ -31,6 +31,8 @@ pub struct PostgresFacts {
     pub callback_called: bool,
     /// `pg_rewind` is enabled and installed, and the cluster has checksums or `wal_log_hints`.
     pub can_rewind: bool,
+    /// Why a standby's recovery does not advance. See also [`PostgresFacts::stuck`].
+    pub standstill: Option<Standstill>,
     /// The WAL that the last rewind discarded; `None` if there was none, or it is unknown.
     pub discarded: Option<Discarded>,
     /// Only for a standby with permanent logical slots. `None`: not checked since it was started.
@@ -93,6 +95,14 @@ impl fmt::Display for Discarded {
 }
 
 impl PostgresFacts {
+    /// Why this standby can never catch up by itself, whether it accepts connections, is starting or fails to start.
+    pub fn stuck(&self) -> Option<&Stuck> {
+        match &self.standstill {
+            Some(Standstill::Stuck(stuck)) => Some(stuck),
+            Some(Standstill::Waiting { .. }) | None => self.probe.live()?.stuck(),
+        }
+    }
+
     /// Judges by the monitoring query or, if that failed, by the recovery configuration. For callers that do not manage
     /// the instance and so do not know its role.
     pub fn may_be_writable(&self) -> bool {
@@ -381,6 +391,9 @@ pub struct Standby {
     pub replayed: Option<Lsn>,
     pub replayed_at: Option<Wall>,
     pub replay_paused: bool,
+    /// Replay waits for `recovery_min_apply_delay`, and PostgreSQL does not stream. It connects again only when it has
+    /// replayed all WAL that it has.
+    pub waits_for_delay: bool,
     pub local_wal: LocalWal,
     /// The WAL receiver, if there is one. Its timeline is set only once it has a `latest_end_lsn`.
     pub receiver: Option<WalReceiver>,
@@ -390,11 +403,35 @@ pub struct Standby {
     pub stuck: Option<Stuck>,
 }
 
-/// Why a standby can never catch up by itself. `error` is the upstream's message.
+/// Why a standby's recovery has not advanced for some seconds.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Standstill {
+    /// It has replayed all WAL that it has, and needs more of this segment.
+    Waiting {
+        segment: String,
+        source: WalSource,
+    },
+    Stuck(Stuck),
+}
+
+/// What is known about the source from which a standby expects its next WAL.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum WalSource {
+    /// `restore_command` has not returned.
+    Restoring,
+    NoUpstream,
+    /// The agent's own request for that WAL fails with this error.
+    Fails(String),
+    /// The upstream accepts the agent's own request for that WAL.
+    Available,
+}
+
+/// Why a standby can never catch up by itself. `error` is PostgreSQL's message.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Stuck {
     WalRemoved { error: String, has_archive: bool },
     Diverged { error: String },
+    CannotRecover { error: String },
 }
 
 impl fmt::Display for Stuck {
@@ -407,6 +444,7 @@ impl fmt::Display for Stuck {
                 write!(f, "the upstream no longer has the next WAL ({error}), and restore_command does not deliver it")
             }
             Stuck::Diverged { error } => write!(f, "the data has diverged from the upstream ({error})"),
+            Stuck::CannotRecover { error } => write!(f, "PostgreSQL cannot recover the data ({error})"),
         }
     }
 }
@@ -527,6 +565,9 @@ pub struct Comparison {
     pub common_timeline: CommonTimeline,
     /// The fingerprint of `newest_timeline`. `None` if its first record is not in the local WAL, or on timeline 1.
     pub local_fingerprint: Option<TimelineFingerprint>,
+    /// The local timelines are known to be the leader's, and not others with the same IDs. Only checked for a member
+    /// that is [stuck](PostgresFacts::stuck), whose WAL the leader no longer has to compare with.
+    pub fingerprints_match: bool,
     /// For a cleanly stopped former primary: the end of its shutdown checkpoint record; `None` when unknown.
     pub shutdown_checkpoint_end: Option<Lsn>,
 }

@@ -54,6 +54,8 @@ pub struct Settings {
     pub use_pg_rewind: bool,
     pub remove_data_directory_on_rewind_failure: bool,
     pub remove_data_directory_on_diverged_timelines: bool,
+    /// Replace a replica's unusable data if that loses no commit.
+    pub auto_reinitialize: bool,
     /// Permanent slots by name.
     pub permanent_slots: BTreeMap<String, PermanentSlot>,
     pub ignore_slots: Vec<Document>,
@@ -106,6 +108,7 @@ impl Default for Settings {
             use_pg_rewind: false,
             remove_data_directory_on_rewind_failure: false,
             remove_data_directory_on_diverged_timelines: false,
+            auto_reinitialize: false,
             permanent_slots: BTreeMap::new(),
             ignore_slots: Vec::new(),
             guard: GuardMode::Automatic,
@@ -193,6 +196,7 @@ pub struct PostgresConfig {
     pub pg_ident: Option<Vec<String>>,
     pub role_pg_ident: BTreeMap<String, Vec<String>>,
     pub recovery_conf: Document,
+    pub is_standby_cluster: bool,
     /// A standby cluster's `restore_command` and `archive_cleanup_command`, for members that follow another member.
     pub source_archive: BTreeMap<String, String>,
     /// A standby cluster's `recovery_min_apply_delay`, for a member that currently has no upstream.

@@ -13,7 +13,7 @@ use tamada_net::clock::Deadline;
 use crate::client::Client;
 use crate::connect::StatementTimeout;
 use crate::inspect::wal_sample::{self, SegmentPosition, WalSample};
-use crate::inspect::{history, monitor, replication_commands, waldump};
+use crate::inspect::{history, monitor, replication_commands, timeline_fingerprint, waldump};
 use crate::job::stale_histories;
 use crate::{PgError, Postgres};
 
@@ -72,7 +72,14 @@ impl Postgres {
             }
         };
         let stale_history = self.stale_history(&local, &leader).await;
+        let fingerprints_match = match self.is_stuck() {
+            true => {
+                read_leader(deadline, unless_denied(self.fingerprints_match(upstream, local.timeline, newest))).await?
+            }
+            false => None,
+        };
         Ok(Comparison {
+            fingerprints_match: fingerprints_match.unwrap_or(false),
             stale_history_file: stale_history,
             local_timeline: local.timeline,
             local_lsn: local.lsn,
@@ -87,6 +94,31 @@ impl Postgres {
             leader_unready: leader.not_ready,
             shutdown_checkpoint_end: end,
         })
+    }
+
+    /// Whether the leader has saved the fingerprint of the replayed timeline, and those of later ones that this member
+    /// has WAL of.
+    async fn fingerprints_match(
+        &self,
+        leader: &Upstream,
+        replayed: Timeline,
+        newest: Timeline,
+    ) -> Result<bool, PgError> {
+        let mut ours = Vec::new();
+        for timeline in (replayed.number().max(2)..=newest.number()).filter_map(Timeline::new) {
+            match self.timeline_fingerprint(timeline).await? {
+                None if timeline == replayed => return Ok(false),
+                found => ours.extend(found),
+            }
+        }
+        if ours.is_empty() {
+            return Ok(true);
+        }
+        let Some((host, port)) = self.resolve_host(leader).await else { return Ok(false) };
+        let sql = format!("SELECT encode(pg_read_binary_file('{}'), 'escape')", timeline_fingerprint::FILE);
+        let saved = self.connect_to(&host, port).await?.query_row(&sql).await?.text(0);
+        let theirs = timeline_fingerprint::parse_saved(&saved);
+        Ok(ours.iter().all(|fingerprint| theirs.contains(fingerprint)))
     }
 
     /// A standby with unreplayed WAL past a fork must replay it without an upstream before it is compared. A standby

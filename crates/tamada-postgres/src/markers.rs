@@ -30,6 +30,8 @@ pub(crate) enum Marker {
     Rewind,
     /// Accompanies `Rewind`: the source's timeline and its start position.
     RewindSource,
+    /// Accompanies `Rewind`: the boot ID, and a fingerprint of the files before the first attempt.
+    RewindBaseline,
     /// The storage layout before a copy, as JSON.
     Layout,
     /// The host's files that were moved out of a program's way, as JSON.
@@ -49,6 +51,7 @@ impl Marker {
             Marker::LeaderName => "leader-name",
             Marker::Rewind => "rewind-underway",
             Marker::RewindSource => "rewind-source",
+            Marker::RewindBaseline => "rewind-baseline",
             Marker::Layout => "copy-layout",
             Marker::Preserved => "preserved-list",
             Marker::UnfinishedRestore => "pitr-underway",
@@ -128,6 +131,12 @@ impl Markers {
                 tracing::warn!("Could not remove {path:?}: {error}");
             }
         }
+    }
+
+    pub fn erase_rewind(&self) {
+        [Marker::Rewind, Marker::RewindSource, Marker::RewindBaseline]
+            .into_iter()
+            .for_each(|marker| self.erase(marker));
     }
 
     /// Kills the processes that outlived the agent which started them.

@@ -8,6 +8,7 @@ mod last_transaction;
 mod manifest;
 mod tail;
 
+use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -79,6 +80,17 @@ pub(crate) fn options(config: &PgBackRestConfig) -> Vec<String> {
     let file = config.config.iter().map(|path| format!("--config={}", path.display()));
     let repo = config.repo.iter().map(|repo| format!("--repo={repo}"));
     file.chain([format!("--stanza={}", config.stanza)]).chain(repo).collect()
+}
+
+/// A `restore_command` that reads the repository.
+///
+/// Before pgBackRest 2.59, an asynchronous `archive-get` can time out at a timeline switch, which ends the recovery.
+pub(crate) fn restore_command(config: &PgBackRestConfig, data_dir: &Path) -> String {
+    let mut words = vec![config.program.display().to_string()];
+    words.extend(options(config));
+    words.push(format!("--pg1-path={}", data_dir.display()));
+    let words: Vec<String> = words.iter().map(|word| pasteable::quote(word).replace('%', "%%")).collect();
+    format!("{} --log-level-console=warn --no-archive-async archive-get %f %p", words.join(" "))
 }
 
 /// Runs the commands of one reading, which share a deadline.

@@ -63,6 +63,7 @@ impl Postgres {
         }
         let data = self.with_fingerprint(data, &answers, disk_deadline).await;
         let can_rewind = self.can_rewind(deadline).await;
+        let standstill = self.standstill(&answers);
         let former_name = self.former_name();
         let overdue = self.0.stall.overdue(answers.live().filter(|live| live.is_primary()).map(Live::wal_position));
         self.start_stall_checks();
@@ -81,6 +82,7 @@ impl Postgres {
             waits,
             callback_called: shared.callback_called,
             can_rewind,
+            standstill,
             discarded: shared.discarded,
             copied_slots: shared.slot_copies.proofs.found().cloned(),
             former_name,
@@ -245,7 +247,7 @@ impl Postgres {
         shared.fingerprint = None;
         shared.history = None;
         shared.discarded = None;
-        shared.standstill = None;
+        shared.standstill = Default::default();
     }
 
     /// Runs pg_controldata and caches the result. Does nothing while a replica is being created.

@@ -24,7 +24,7 @@ use crate::configure::source_name::SourceName;
 use crate::configure::upstream::RecoveryCache;
 use crate::configure::validate::Validator;
 use crate::disk::Disk;
-use crate::inspect::catch_up::Standstill;
+use crate::inspect::catch_up::StandstillWatch;
 use crate::inspect::local_wal::ReplayProgress;
 use crate::inspect::sender_names::SenderNames;
 use crate::leader_name::LeaderName;
@@ -152,7 +152,7 @@ pub(crate) struct SharedState {
     /// If stale, a standby that has just started is taken for one that has reached the end of its WAL.
     pub replay: ReplayProgress,
     /// Replaced when the replay position moves. If stale, a standby is reported as unable to catch up.
-    pub standstill: Option<Standstill>,
+    pub standstill: StandstillWatch,
     /// Where the running server listens; set at start and at adoption.
     pub addresses: Addresses,
     /// The parameters last written to `postgresql.conf`.
@@ -257,7 +257,7 @@ impl Postgres {
             fingerprint: None,
             history: None,
             replay: ReplayProgress::default(),
-            standstill: None,
+            standstill: StandstillWatch::default(),
             addresses: Addresses::new(&config, sockets(&config)),
             parameters: BTreeMap::new(),
             conf_is_unknown: true,

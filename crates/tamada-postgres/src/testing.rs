@@ -38,6 +38,7 @@ pub(crate) fn config() -> PostgresConfig {
         recovery_conf: Document::new(),
         source_archive: Default::default(),
         source_delay: None,
+        is_standby_cluster: false,
         create_replica_methods: vec!["basebackup".into()],
         methods: Default::default(),
         basebackup: Value::Null,

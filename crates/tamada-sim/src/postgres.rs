@@ -132,6 +132,8 @@ pub enum PgEvent {
         host: Host,
         by: RemovedBy,
         had: Point,
+        /// An unfinished rewind had not made it unreadable.
+        was_intact: bool,
     },
     /// pg_rewind discarded the WAL past the fork point.
     Rewound {

@@ -82,6 +82,7 @@ pub fn script(seed: u64) -> Script {
         ttl_limit: ttl_limit(seed, times),
         maximum_lag: *rng.pick(&[0, 2048, 1 << 20, 1 << 20]),
         check_timeline: rng.ratio(1, 2),
+        auto_reinitialize: seed >> 6 & 1 == 1,
         synchronous: synchronous(seed, members),
         failsafe: failsafe(seed),
         has_consumer: seed >> 43 & 1 == 1,

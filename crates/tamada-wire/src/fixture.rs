@@ -77,6 +77,7 @@ fn facts(live: Live, role: Role) -> PostgresFacts {
         callback_called: true,
         discarded: None,
         can_rewind: false,
+        standstill: None,
         copied_slots: None,
         former_name: None,
     }

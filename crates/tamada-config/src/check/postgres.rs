@@ -72,6 +72,7 @@ pub fn postgres(
         pg_ident: file_lines(effective, "postgresql.pg_ident"),
         role_pg_ident: by_role(|role| file_lines(effective, &of(&format!("pg_ident_{role}")))),
         recovery_conf: section(effective, "postgresql.recovery_conf").cloned().unwrap_or_default(),
+        is_standby_cluster: settings.standby_cluster.is_some(),
         source_archive: source_archive(settings),
         source_delay: settings.standby_cluster.as_ref().and_then(|source| source.recovery_min_apply_delay.clone()),
         methods: methods(effective, &create_replica_methods),

@@ -56,6 +56,7 @@ pub fn settings(dynamic: &Document, effective: &Document, timing: Timing, warnin
             effective,
             "postgresql.remove_data_directory_on_diverged_timelines",
         ),
+        auto_reinitialize: flag(dynamic, "auto_reinitialize"),
         permanent_slots: slots::permanent(dynamic, warnings),
         ignore_slots: slots::ignored(dynamic),
         guard: watchdog::guard_mode(effective),

@@ -48,6 +48,13 @@ pub(super) const ROWS: &[Row] = &[
     .default("-1"),
     dynamic("max_timelines_history", Kind::Integer(Range::ANY), "Number of entries kept in `/history`; 0: all.")
         .default("0"),
+    dynamic(
+        "auto_reinitialize",
+        Kind::Bool,
+        "Clone a replica again if that loses no commit: it is only too far behind, or a failed pg_rewind has ruined its \
+         data.",
+    )
+    .default("false"),
     dynamic("check_timeline", Kind::Truthy, "Do not promote a replica whose timeline is older than the cluster's.")
         .default("false"),
     dynamic(

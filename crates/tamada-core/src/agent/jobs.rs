@@ -77,6 +77,7 @@ impl Agent {
             JobEnd::PrePromoteRefused | JobEnd::Cancelled => {}
         }
         self.update_from_job_end(&running.job, &end, effects);
+        self.repair_job_ended(&running.job, &end, now);
         if matches!(end, JobEnd::Done | JobEnd::StillStarting) {
             self.state.forget_failure();
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    CloneSource, Cluster, CopiedSlots, Job, JobEnd, Live, Mono, Now, PendingNames, PitrJob, PostgresFacts, Upstream,
+    CloneSource, Cluster, CopiedSlots, Job, JobEnd, Live, Mono, Now, PendingNames, PitrJob, PostgresFacts,
 };
 
 use crate::rules::{bootstrap, slots, synchronous};
@@ -38,7 +38,7 @@ impl Agent {
         let request = cluster.failover.as_ref().map(|request| &request.version);
         let known = self.state.leader.request_seen.take().filter(|(version, _)| Some(version) == request);
         self.state.leader.request_seen = known.or(request.map(|version| (version.clone(), now.mono)));
-        self.invalidate_outdated_rewind(cluster);
+        self.invalidate_outdated_rewind(cluster, now);
         self.state.pitr.stopped_for.take_if(|_| cluster.active_pitr().is_none());
         self.track_bootstrap(cluster, now.mono);
         self.state.divergence.was_standby_cluster |= self.setup.settings.standby_cluster.is_some();
@@ -109,6 +109,7 @@ impl Agent {
         if self.state.slot_copies.backoff.is_none() {
             self.state.slot_copies = SlotCopies::default();
         }
+        self.track_stuck(postgres, now);
         let is_disconnected = postgres.probe.live().is_some_and(|live| !live.is_primary() && !live.is_streaming());
         let has_leader = self.cluster().is_some_and(|cluster| !cluster.is_unlocked());
         let since = self.state.postgres.not_streaming_since.unwrap_or(now.mono);
@@ -121,6 +122,7 @@ impl Agent {
             // The leader has all WAL by definition.
             if has_all || live.is_primary() && self.state.valid_lease(now.mono).is_some() {
                 self.state.postgres.caught_up = CaughtUp::Yes;
+                self.state.reclone.backoff = None;
             }
             self.state.sync.proof.observe(live);
             self.track_standby_progress(live, postgres.observed_at);
@@ -427,16 +429,7 @@ impl Agent {
                 }
             }
             Job::Promote { .. } => self.state.leader.pre_promote_refused = *end == JobEnd::PrePromoteRefused,
-            Job::Rewind { from, timeline, .. } => {
-                self.state.divergence.rewound_to = *timeline;
-                self.state.divergence.rewound_from = match from {
-                    Upstream::Member(leader) => Some(leader.name.clone()),
-                    Upstream::Remote(source) => Some(source.name()),
-                    Upstream::None => None,
-                };
-                self.update_from_rewind(end);
-            }
-            Job::CrashRecovery => {}
+            Job::Rewind { .. } | Job::CrashRecovery => {}
             Job::Pitr(job) => self.update_from_pitr_job(job, end),
             // A standby cluster skips `post_bootstrap`: its users come from the source.
             Job::Clone { source: CloneSource::Remote(_), .. } if self.state.bootstrap.stage.is_some() => {
@@ -479,28 +472,7 @@ fn sync_write_warning(outcome: &WriteOutcome) -> Option<Note> {
     }
 }
 
-/// How often `pg_rewind` is tried before an operator must step in. Failures are often transient, such as a restart of
-/// the source.
-const MAX_REWIND_ATTEMPTS: u32 = 3;
-
 impl Agent {
-    /// Checks for divergence again if the leader changed, or was promoted again, since the last rewind.
-    ///
-    /// Otherwise a divergence from the new history would look like a rewind that had no effect, and the member would
-    /// wait to be reinitialized.
-    fn invalidate_outdated_rewind(&mut self, cluster: &Cluster) {
-        // In a standby cluster every member is rewound from the source.
-        let source = self.setup.settings.standby_cluster.as_ref().map(|source| source.name());
-        let from_another = cluster.leader_name().is_some_and(|leader| {
-            self.state.divergence.rewound_from.as_ref() != Some(source.as_ref().unwrap_or(leader))
-        });
-        let leaders = cluster.leader_member().and_then(|leader| leader.timeline).filter(|_| source.is_none());
-        let promoted_since = self.state.divergence.rewound_to.is_some_and(|then| leaders > Some(then));
-        if self.state.divergence.rewind == Rewind::Done && (from_another || promoted_since) {
-            self.state.divergence.rewind = Rewind::CheckNeeded;
-        }
-    }
-
     fn update_from_pitr_job(&mut self, job: &PitrJob, end: &JobEnd) {
         match job {
             PitrJob::ArchiveWal { .. } | PitrJob::Restore { .. } | PitrJob::Finish => {
@@ -512,26 +484,5 @@ impl Agent {
                 self.state.postgres.caught_up = CaughtUp::NotSinceRestored;
             }
         }
-    }
-
-    fn update_from_rewind(&mut self, end: &JobEnd) {
-        self.retry.failed_rewinds = match end {
-            JobEnd::Failed(_) => self.retry.failed_rewinds + 1,
-            JobEnd::Done => 0,
-            JobEnd::Deferred(_)
-            | JobEnd::Cancelled
-            | JobEnd::StillStarting
-            | JobEnd::Stopped(_)
-            | JobEnd::PrePromoteRefused => self.retry.failed_rewinds,
-        };
-        self.state.divergence.rewind = match end {
-            JobEnd::Done => Rewind::Done,
-            JobEnd::Failed(_) if self.retry.failed_rewinds >= MAX_REWIND_ATTEMPTS => {
-                self.retry.failed_rewinds = 0;
-                Rewind::Failed
-            }
-            JobEnd::Failed(_) | JobEnd::Deferred(_) | JobEnd::Cancelled => Rewind::Needed,
-            JobEnd::StillStarting | JobEnd::Stopped(_) | JobEnd::PrePromoteRefused => Rewind::Needed,
-        };
     }
 }

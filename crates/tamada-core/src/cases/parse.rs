@@ -105,6 +105,8 @@ fn switches(tokens: &mut Tokens<'_>, settings: &mut Settings) -> bool {
         settings.remove_data_directory_on_rewind_failure = true;
     } else if tokens.eat("remove_data_directory_on_diverged_timelines") {
         settings.remove_data_directory_on_diverged_timelines = true;
+    } else if tokens.eat("auto_reinitialize") {
+        settings.auto_reinitialize = true;
     } else if tokens.eat("maximum_lag_on_failover") {
         settings.maximum_lag_on_failover = WalBytes::new(tokens.number());
     } else if tokens.eat("max_timelines_history") {
@@ -331,6 +333,7 @@ pub fn divergence(tokens: &mut Tokens<'_>) -> Divergence {
         stale_history_file: misled(tokens),
         common_timeline: last_wal(tokens),
         local_fingerprint: tokens.eat("fingerprint").then(|| fingerprint(tokens)),
+        fingerprints_match: tokens.eat("with the leader's fingerprints"),
         shutdown_checkpoint_end,
     }))
 }

@@ -4,8 +4,8 @@
 use tamada_model::{
     BootstrapMethod, ChangedValue, Control, ControlState, CopiedSlots, DataDir, DataDirInfo, Discarded, Live, Lsn, Me,
     Member, MemberName, MethodStatus, Mono, PeerResponse, PeerStatus, PgMajor, PgVersion, PostgresFacts, Probe,
-    Process, RecoveryStatus, Role, Slot, Standby, State, StoppedRecovery, Stuck, SystemId, Tags, Timeline,
-    TimelineFingerprint, WalReceiver, Wall,
+    Process, RecoveryStatus, Role, Slot, Standby, Standstill, State, StoppedRecovery, Stuck, SystemId, Tags, Timeline,
+    TimelineFingerprint, WalReceiver, WalSource, Wall,
 };
 
 use super::parse;
@@ -75,7 +75,8 @@ struct Extra {
     streaming: Option<Option<Timeline>>,
     from_archive: bool,
     replay_paused: bool,
-    stuck: Option<Stuck>,
+    waits_for_delay: bool,
+    standstill: Option<Standstill>,
     slots: Vec<Slot>,
     failover_slots: Vec<String>,
 }
@@ -114,6 +115,7 @@ pub fn local_postgres(tokens: &mut Tokens<'_>, me: &mut Me) -> PostgresFacts {
     while !tokens.is_empty() {
         if !(ours.process(tokens)
             || ours.position(tokens)
+            || ours.standstill(tokens)
             || ours.files(tokens)
             || ours.misc(tokens)
             || tags(tokens, me))
@@ -210,12 +212,8 @@ impl LocalPostgres {
             self.unfinished_restore = true;
         } else if tokens.eat("replay paused") {
             self.live.replay_paused = true;
-        } else if tokens.eat("next WAL removed") {
-            let error = "requested WAL segment 000000040000000000000001 has already been removed".into();
-            self.live.stuck = Some(Stuck::WalRemoved { error, has_archive: self.live.from_archive });
-        } else if tokens.eat("not in upstream's history") {
-            let error = "requested starting point 0/5000 on timeline 4 is not in this server's history".into();
-            self.live.stuck = Some(Stuck::Diverged { error });
+        } else if tokens.eat("replay delayed") {
+            self.live.waits_for_delay = true;
         } else if tokens.eat("checkpoint on tl") {
             self.control_timeline = Some(tokens.timeline());
         } else if tokens.eat("misses logical slot") {
@@ -237,6 +235,29 @@ impl LocalPostgres {
         } else {
             return false;
         }
+        true
+    }
+
+    fn standstill(&mut self, tokens: &mut Tokens<'_>) -> bool {
+        const SEGMENT: &str = "000000040000000000000001";
+        let waiting = |source| Standstill::Waiting { segment: SEGMENT.into(), source };
+        let removed = format!("requested WAL segment {SEGMENT} has already been removed");
+        let diverged = "requested starting point 0/5000 on timeline 4 is not in this server's history".into();
+        let panic = "PANIC: could not locate a valid checkpoint record".into();
+        let findings = [
+            (
+                "next WAL removed",
+                Standstill::Stuck(Stuck::WalRemoved { error: removed, has_archive: self.live.from_archive }),
+            ),
+            ("not in upstream's history", Standstill::Stuck(Stuck::Diverged { error: diverged })),
+            ("cannot recover", Standstill::Stuck(Stuck::CannotRecover { error: panic })),
+            ("waits for restore_command", waiting(WalSource::Restoring)),
+            ("waits without upstream", waiting(WalSource::NoUpstream)),
+            ("waits for a refusing upstream", waiting(WalSource::Fails("sorry, too many clients already".into()))),
+            ("waits for a healthy upstream", waiting(WalSource::Available)),
+        ];
+        let Some((_, found)) = findings.into_iter().find(|(words, _)| tokens.eat(words)) else { return false };
+        self.live.standstill = Some(found);
         true
     }
 
@@ -325,6 +346,7 @@ impl LocalPostgres {
             callback_called: !self.adopted,
             discarded: None,
             can_rewind: self.can_rewind,
+            standstill: self.live.standstill.clone(),
             copied_slots: self.copied_slots.clone(),
             former_name: self.former_name.clone(),
             data: self.data(),
@@ -362,7 +384,11 @@ impl LocalPostgres {
             received: Some(self.at),
             replayed: Some(self.at),
             replay_paused: self.live.replay_paused,
-            stuck: self.live.stuck.clone(),
+            waits_for_delay: self.live.waits_for_delay,
+            stuck: match &self.live.standstill {
+                Some(Standstill::Stuck(stuck)) => Some(stuck.clone()),
+                Some(Standstill::Waiting { .. }) | None => None,
+            },
             receiver,
             timeline: self.timeline,
             ..Standby::default()

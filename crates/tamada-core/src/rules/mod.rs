@@ -9,6 +9,7 @@ pub mod fencing;
 pub mod history;
 pub mod pitr;
 pub mod race;
+pub mod reclone;
 pub mod requests;
 pub mod restart;
 pub mod schedule;

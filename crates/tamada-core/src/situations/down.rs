@@ -8,11 +8,11 @@ use tamada_model::{Cluster, ControlState, DataDirInfo, FailoverKind, Job, PgMajo
 use crate::rules::divergence::follow_check::{FollowPermission, Target, detached_findings, may_follow, target};
 use crate::rules::divergence::rewind::{
     DivergenceCheck, Remedy, RewindOutcome, check_divergence, control_note, is_beyond_rewind, remedy_for_divergence,
-    removal_after_failure, rewind_allowed, rewind_outcome, with_findings,
+    removal_after_failure, retry_after_failure, rewind_allowed, rewind_outcome, with_findings,
 };
 use crate::rules::fencing::pending_device;
 use crate::rules::switchover::{SuccessorQuery, Successors, find_successors};
-use crate::rules::upstream;
+use crate::rules::{reclone, upstream};
 use crate::types::decision::{
     Decision, Fact, Housekeeping, InStandbyCluster, Note, Reason, RewindResumes, Step, Verdict,
 };
@@ -178,6 +178,9 @@ fn as_standby(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step
     if let DivergenceCheck::Decided(step) = check {
         return step;
     }
+    if let Some(step) = reclone::step(view) {
+        return step;
+    }
     match (start(view, cluster, present), check) {
         (Start::Ask(fact), _) => Step::gather(fact),
         (Start::Never(step), _) => step,
@@ -200,8 +203,11 @@ fn as_standby(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step
 /// that. Otherwise the status message tells the operator.
 fn interrupted_rewind(view: &View<'_>, cluster: &Cluster) -> Step {
     let failed = view.state.divergence.rewind == Rewind::Failed;
-    let remedy =
-        if failed { removal_after_failure(view, cluster).into() } else { remedy_for_divergence(view, cluster) };
+    let remedy = match reclone::step(view) {
+        Some(step) => Remedy::Now(step),
+        None if failed => removal_after_failure(view, cluster).or_else(|| retry_after_failure(view, cluster)).into(),
+        None => remedy_for_divergence(view, cluster),
+    };
     let leader = cluster.leader_name().filter(|leader| **leader != view.me.name).cloned();
     let until = match (remedy, leader) {
         (Remedy::Now(step), _) => return step,

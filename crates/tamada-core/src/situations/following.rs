@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use tamada_model::{
-    Cluster, ConfiguredUpstream, Job, Live, MemberName, PgMajor, Probe, RecoveryMatch, Role, StaleHistoryFile, Upstream,
+    Cluster, ConfiguredUpstream, Job, MemberName, PgMajor, Probe, RecoveryMatch, Role, StaleHistoryFile, Upstream,
 };
 
 use crate::rules::divergence::follow_check::{
@@ -16,7 +16,7 @@ use crate::rules::divergence::rewind::{
 };
 use crate::rules::explain::catch_up_remedy;
 use crate::rules::restart::ScheduledRestartStep;
-use crate::rules::{catch_up, restart, slots, switchover, upstream};
+use crate::rules::{catch_up, reclone, restart, slots, switchover, upstream};
 use crate::types::decision::{Decision, Fact, Housekeeping, InStandbyCluster, Note, Reason, Step, Verdict};
 use crate::types::state::{DemotionMode, Rewind, StateUpdate};
 use crate::types::view::View;
@@ -259,6 +259,9 @@ fn stay_detached(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
 }
 
 fn steady_state(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
+    if let Some(step) = reclone::step(view) {
+        return step;
+    }
     let reason = match (view.state.race.lost, reason) {
         (true, Reason::Following { leader }) => Reason::FollowingAfterLostRace { leader, was_primary: false },
         (false, Reason::Following { leader }) if view.settings.standby_cluster.is_some() => {
@@ -300,7 +303,7 @@ fn steady_state(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
 /// A replica that can never catch up does not report that it follows. It keeps its upstream, because the WAL may yet
 /// appear in the archive or on another leader.
 fn unless_stuck(view: &View<'_>, reason: Reason) -> Reason {
-    let cause = view.live().and_then(Live::stuck).filter(|_| !view.has_lock());
+    let cause = view.postgres().stuck().filter(|_| !view.has_lock());
     match (cause, reason) {
         (
             Some(cause),
@@ -314,10 +317,10 @@ fn unless_stuck(view: &View<'_>, reason: Reason) -> Reason {
 
 /// The status message has level INFO, so an alert on warnings would miss it.
 fn stuck_warning(view: &View<'_>, reason: &Reason) -> Vec<Note> {
-    let stuck = view.live().and_then(Live::stuck);
+    let stuck = view.postgres().stuck();
     let text = match (view.has_lock(), catch_up::obstacle(reason, view.postgres(), view.settings)) {
         (false, Some((leader, cause))) => {
-            Some(format!("this member cannot catch up with {leader}: {cause}; {}", catch_up_remedy(stuck, view)))
+            Some(format!("this member cannot catch up with {leader}: {cause}; {}", catch_up_remedy(view)))
         }
         (false, None) => None,
         (true, _) => stuck.map(|cause| format!("this standby leader cannot catch up with its source: {cause}")),

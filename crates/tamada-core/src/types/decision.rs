@@ -326,6 +326,8 @@ pub enum Reason {
         from: MemberName,
     },
     DivergedBeyondRewind,
+    // The data is replaced, which loses no commit.
+    Recloning(Unusable),
     DivergenceUnknown {
         leader: MemberName,
         reason: String,
@@ -516,6 +518,17 @@ pub enum InStandbyCluster {
     StartingFromSource { source: MemberName },
 }
 
+/// Why a replica's data is of no use.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Unusable {
+    /// It cannot be brought forward to the leader's.
+    Behind(tamada_model::Stuck),
+    /// pg_rewind has changed it, and cannot finish.
+    PartlyRewound,
+    /// It lacks WAL of an abandoned timeline to become consistent.
+    NeverConsistent,
+}
+
 /// When an interrupted rewind is retried.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RewindResumes {
@@ -529,7 +542,7 @@ pub enum RewindResumes {
         leader: MemberName,
         reason: String,
     },
-    /// The retry failed, or would find nothing to do.
+    /// The retries have failed, or would find nothing to do.
     Never,
 }
 

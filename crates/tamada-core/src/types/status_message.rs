@@ -106,6 +106,7 @@ fn with_leader(reason: &Reason, me: &str) -> Option<String> {
         Reason::CopyingSlots { slots, .. } => {
             format!("Copying logical slots ['{}'] from the primary", slots.join("', '"))
         }
+        Reason::Recloning(_) => "reinitializing, because the local data cannot be used".into(),
         Reason::DivergedBeyondRewind => "reinitializing due to diverged timelines".into(),
         _ => return None,
     };

@@ -72,6 +72,12 @@ impl Postgres {
         if let Some(command) = shared.kept_restore_command.clone() {
             wanted.parameters.entry("restore_command".into()).or_insert(command);
         }
+        // Data that follows no member may have diverged. With the archive's history files it would not even start.
+        if let Some(command) =
+            recovery::implied_restore_command(&config).filter(|_| matches!(upstream, Upstream::Member(_)))
+        {
+            wanted.parameters.entry("restore_command".into()).or_insert(command);
+        }
         let mut problems = BTreeMap::new();
         wanted.parameters.retain(|name, value| {
             if is_valid(name, value) {
@@ -85,6 +91,12 @@ impl Postgres {
         shared.pending.report(Step::Recovery, problems);
         self.suspend_hung_commands(&mut wanted.parameters);
         wanted
+    }
+
+    /// The command with which this member reads the WAL archive as a standby.
+    pub(crate) fn restore_command(&self) -> Option<String> {
+        let configured = self.wanted_recovery(&Upstream::None).parameters.remove("restore_command");
+        configured.or_else(|| recovery::implied_restore_command(&self.config())).filter(|command| !command.is_empty())
     }
 
     pub async fn recovery_match(&self, upstream: &Upstream) -> RecoveryMatch {
@@ -105,12 +117,7 @@ impl Postgres {
             return RecoveryMatch::Restart;
         }
         if self.state().is_starting() {
-            // A standby that was started without an upstream may wait forever for the WAL that it needs to become
-            // consistent.
-            let no_upstream =
-                self.files_quick(|config| Ok(lacks_primary_conninfo(&conf_path(config)))).await.unwrap_or(false);
-            let needs_upstream = no_upstream && wanted.parameters.contains_key("primary_conninfo");
-            return if needs_upstream { RecoveryMatch::Restart } else { RecoveryMatch::Same };
+            return self.match_while_starting(&wanted).await;
         }
         let Some(active_settings) = self.active_settings(times).await else { return RecoveryMatch::Same };
         let receiver = self.shared().receiver.clone();
@@ -127,6 +134,22 @@ impl Postgres {
         verdict
     }
 
+    /// A standby cannot be queried until it is consistent, and it may never get the WAL for that from its present
+    /// upstream or archive. So the parameters that were written count as the active ones.
+    async fn match_while_starting(&self, wanted: &Recovery) -> RecoveryMatch {
+        let written = self.recovery_to_write().await.unwrap_or_default();
+        let Some(mut active_settings) = as_active(written) else {
+            return RecoveryMatch::Reload(ConfiguredUpstream::Another);
+        };
+        let major = self.major();
+        active_settings
+            .retain(|name, _| ["primary_conninfo", "primary_slot_name", "restore_command"].contains(&name.as_str()));
+        for (name, setting) in &mut active_settings {
+            setting.needs_restart = major < PgMajor::of(if name == "restore_command" { 14 } else { 13 });
+        }
+        compare(&wanted.parameters, &active_settings, None, major)
+    }
+
     /// Returns the cached settings, or queries them if anything changed. `None` if the server cannot be queried now:
     /// the caller then assumes a match rather than restart on a guess.
     async fn active_settings(&self, times: Vec<Option<SystemTime>>) -> Option<ActiveSettings> {
@@ -140,7 +163,9 @@ impl Postgres {
         let active_settings = match self.query_active_settings().await {
             Ok(active_settings) => active_settings,
             // The server runs and refuses the agent, which must not keep it from following a new leader.
-            Err(PgError::Refused { .. } | PgError::ConnectionFailed { .. }) => return self.recovery_as_written(),
+            Err(PgError::Refused { .. } | PgError::ConnectionFailed { .. }) => {
+                return as_active(self.shared().recovery.clone());
+            }
             Err(error) => {
                 tracing::debug!("cannot read the current recovery parameters: {}", error.with_causes());
                 return None;
@@ -148,20 +173,6 @@ impl Postgres {
         };
         self.shared().recovery_cache = RecoveryCache { key: Some(key), active_settings: active_settings.clone() };
         Some(active_settings)
-    }
-
-    fn recovery_as_written(&self) -> Option<ActiveSettings> {
-        let written = Some(self.shared().recovery.clone()).filter(|written| !written.is_empty())?;
-        let unset = MAY_BE_SET_ELSEWHERE
-            .iter()
-            .chain(&["primary_conninfo", "primary_slot_name"])
-            .map(|name| ((*name).to_owned(), String::new()));
-        Some(
-            unset
-                .chain(written)
-                .map(|(name, value)| (name, ActiveSetting { value, ..ActiveSetting::default() }))
-                .collect(),
-        )
     }
 
     pub(crate) async fn query_active_settings(&self) -> Result<ActiveSettings, PgError> {
@@ -200,6 +211,7 @@ impl Postgres {
         shared.role = role;
         // The receiver still shows the old upstream; the next probe shows the new one.
         shared.receiver = None;
+        shared.standstill = Default::default();
         shared.slot_copies.proofs.discard_proofs();
         // The agent's files are in place from now on, whether or not a callback is configured.
         shared.callback_called = true;
@@ -209,9 +221,12 @@ impl Postgres {
     }
 }
 
-fn lacks_primary_conninfo(conf: &Path) -> bool {
-    let written = fs::read_to_string(conf).unwrap_or_default();
-    !written.lines().any(|line| line.trim_start().starts_with("primary_conninfo"))
+/// The recovery parameters that the agent wrote, for a server that cannot be queried. `None` if it wrote none.
+fn as_active(written: BTreeMap<String, String>) -> Option<ActiveSettings> {
+    let written = Some(written).filter(|written| !written.is_empty())?;
+    let unset = MAY_BE_SET_ELSEWHERE.iter().chain(&["primary_conninfo", "primary_slot_name"]);
+    let all = unset.map(|name| ((*name).to_owned(), String::new())).chain(written);
+    Some(all.map(|(name, value)| (name, ActiveSetting { value, ..ActiveSetting::default() })).collect())
 }
 
 fn password_lines(path: &Path) -> Vec<String> {

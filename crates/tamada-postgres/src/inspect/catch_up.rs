@@ -1,20 +1,23 @@
-//! Checks whether a standby that has stopped replaying can still get its next WAL.
+//! Finds out why a standby's recovery does not advance, and whether it can still get its next WAL.
 //!
 //! PostgreSQL retries forever, and only its log says why. The agent sends the upstream the request that the WAL
-//! receiver sends, and reads the error. An upstream that is down or has the WAL gives no finding.
+//! receiver sends, and reads the error.
 
 use std::time::Duration;
 
-use tamada_model::{Lsn, Mono, Standby, Stuck, Timeline};
-use tamada_net::clock::Deadline;
+use tamada_model::{Lsn, Mono, Probe, Standby, Standstill, Stuck, Timeline, WalSource};
+use tamada_net::clock::{Deadline, mono};
 
+use super::startup_process::{self, Activity};
+use super::wal_sample::{self, SegmentPosition};
+use super::{control, history, replication_commands};
 use crate::connect::StatementTimeout;
 use crate::{ConnInfo, PgError, Postgres};
 
 /// The time without progress before the first check: twice the default `wal_retrieve_retry_interval`.
 const FIRST_CHECK: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// A finding is checked again rarely, because each check logs an error on the upstream.
+/// A refusal is checked again rarely, because each check logs an error on the upstream.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A `restore_command` that takes long to fail is called again at once, so PostgreSQL is never seen waiting.
 const MAX_RESTORE_TIME: Duration = Duration::from_secs(300);
@@ -24,85 +27,239 @@ const UNDEFINED_FILE: &str = "58P01";
 /// This error has no SQLSTATE of its own.
 const NOT_IN_HISTORY: &str = "is not in this server's history";
 
-/// A standby whose replay position has not moved. It is replaced as soon as the position moves.
-pub(crate) struct Standstill {
-    replayed: Option<Lsn>,
+/// The errors with which PostgreSQL refuses to recover from the WAL and the `pg_control` that it finds.
+const UNRECOVERABLE: [&str; 5] = [
+    "could not locate a valid checkpoint record",
+    "could not locate required checkpoint record",
+    "could not find redo location",
+    "is not a child of this server's history",
+    "does not contain minimum recovery point",
+];
+
+#[derive(Default)]
+pub(crate) struct StandstillWatch {
+    /// Replaced as soon as the recovery advances.
+    wait: Option<Wait>,
+    /// Why the last start failed, if the data is to blame.
+    start_error: Option<String>,
+}
+
+/// A recovery that has stayed at one position.
+struct Wait {
+    postmaster: i32,
+    position: Option<Lsn>,
     since: Mono,
     next_check: Mono,
-    finding: Option<Stuck>,
+    finding: Option<Standstill>,
+}
+
+impl Wait {
+    fn is_stuck(&self) -> bool {
+        matches!(self.finding, Some(Standstill::Stuck(_)))
+    }
+}
+
+/// What a recovery that does not advance is doing.
+struct Recovering {
+    position: Lsn,
+    /// `None`: the timeline that has this position in the upstream's history.
+    timeline: Option<Timeline>,
+    segment: String,
+    activity: Activity,
+    primary_conninfo: String,
+    has_archive: bool,
 }
 
 impl Postgres {
-    /// The last finding. A check that is due runs in the background, so that a silent upstream delays no probe.
+    /// The last finding. Checks run in the background, so that a silent upstream delays no probe.
+    pub(crate) fn standstill(&self, answers: &Probe) -> Option<Standstill> {
+        match answers {
+            Probe::Rejecting if !self.role().is_primary() => self.check_start(),
+            Probe::Live(live) if live.is_primary() => return None,
+            Probe::Rejecting | Probe::Live(_) | Probe::Skipped | Probe::Failed { .. } => {}
+        }
+        self.finding()
+    }
+
+    pub(crate) fn is_stuck(&self) -> bool {
+        matches!(self.finding(), Some(Standstill::Stuck(_)))
+    }
+
+    /// Neither the upstream nor the archive has delivered any WAL for some seconds.
+    pub(crate) fn is_out_of_wal(&self) -> bool {
+        !matches!(self.finding(), None | Some(Standstill::Waiting { source: WalSource::Restoring, .. }))
+    }
+
+    pub(crate) fn forget_standstill(&self) {
+        self.shared().standstill = StandstillWatch::default();
+    }
+
+    /// Call this after each start of a standby.
+    pub(crate) fn record_start_error(&self, error: Option<&PgError>) {
+        let quote = error.and_then(|error| match error {
+            PgError::StartFailed { quote, .. } => quote.clone(),
+            _ => None,
+        });
+        self.shared().standstill.start_error =
+            quote.filter(|quote| UNRECOVERABLE.iter().any(|text| quote.contains(text)));
+    }
+
+    fn finding(&self) -> Option<Standstill> {
+        let postmaster = self.postmaster();
+        let watch = &self.shared().standstill;
+        match postmaster {
+            Some(postmaster) => watch.wait.as_ref().filter(|wait| wait.postmaster == postmaster.pid)?.finding.clone(),
+            None => watch.start_error.clone().map(|error| Standstill::Stuck(Stuck::CannotRecover { error })),
+        }
+    }
+
+    /// Watches a standby that accepts connections.
     pub(crate) fn check_catch_up(&self, standby: &Standby, now: Mono) -> Option<Stuck> {
         // A receiver shows `streaming` also for the moment before its request is refused.
         let receives = standby.receiver.as_ref().is_some_and(|receiver| receiver.timeline.is_some());
-        let mut shared = self.shared();
-        shared.standstill.take_if(|known| known.replayed != standby.replayed || receives && known.finding.is_none());
-        let standstill = shared.standstill.get_or_insert(Standstill {
-            replayed: standby.replayed,
-            since: now,
-            next_check: now + FIRST_CHECK,
-            finding: None,
-        });
-        let next = standby.received.max(standby.replayed).zip(standby.timeline);
-        if let Some((position, timeline)) = next.filter(|_| now >= standstill.next_check) {
-            standstill.next_check = now + if standstill.finding.is_some() { RECHECK_INTERVAL } else { CHECK_INTERVAL };
-            let (postgres, since) = (self.clone(), standstill.since);
+        self.shared().standstill.wait.take_if(|wait| receives && !wait.is_stuck());
+        let streams = standby.receiver.as_ref().is_some_and(|receiver| receiver.status == "streaming");
+        let next = standby.received.max(standby.replayed).zip(standby.timeline).filter(|_| !streams || self.is_stuck());
+        if let Some((since, (position, timeline))) = self.due_check(standby.replayed, now).zip(next) {
+            let postgres = self.clone();
             tokio::spawn(async move {
-                match postgres.request_next_wal(position, timeline, now.since(since)).await {
-                    Ok(Check::Inconclusive) => {}
-                    Ok(Check::Done(finding)) => postgres.record_finding(since, finding),
-                    Err(error) => tracing::debug!("cannot check the upstream's WAL: {}", error.with_causes()),
+                match postgres.query_startup_process(position, timeline).await {
+                    Ok(recovering) => postgres.check(recovering, since).await,
+                    Err(error) => tracing::debug!("cannot check the recovery: {}", error.with_causes()),
                 }
             });
         }
-        standstill.finding.clone()
-    }
-
-    fn record_finding(&self, since: Mono, finding: Option<Stuck>) {
-        if let Some(standstill) = self.shared().standstill.as_mut().filter(|standstill| standstill.since == since) {
-            standstill.finding = finding;
+        match self.finding()? {
+            Standstill::Stuck(stuck) => Some(stuck),
+            Standstill::Waiting { .. } => None,
         }
     }
 
-    async fn request_next_wal(&self, position: Lsn, timeline: Timeline, waited: Duration) -> Result<Check, PgError> {
+    /// Watches a standby that is not consistent yet. Only the segment that it has reached can be seen.
+    fn check_start(&self) {
+        let postgres = self.clone();
+        tokio::spawn(async move {
+            let pid = postgres.postmaster()?.pid;
+            let startup =
+                postgres.0.disk.cycle_work.run(CHECK_INTERVAL, move || startup_process::of(pid)).await.ok()??;
+            let position = wal_sample::start_of(&startup.segment, postgres.segment_size()?)?;
+            let since = postgres.due_check(Some(position), mono())?;
+            let mut written = postgres.recovery_to_write().await.ok()?;
+            let recovering = Recovering {
+                position,
+                timeline: None,
+                segment: startup.segment,
+                activity: startup.activity,
+                primary_conninfo: written.remove("primary_conninfo").unwrap_or_default(),
+                has_archive: written.get("restore_command").is_some_and(|command| !command.is_empty()),
+            };
+            postgres.check(recovering, since).await;
+            Some(())
+        });
+    }
+
+    fn segment_size(&self) -> Option<u64> {
+        self.shared().control.as_ref().and_then(control::segment_size)
+    }
+
+    /// Notes the position. If a check is due, returns since when the recovery has been there.
+    fn due_check(&self, position: Option<Lsn>, now: Mono) -> Option<Mono> {
+        let postmaster = self.postmaster()?.pid;
+        let wait = &mut self.shared().standstill.wait;
+        wait.take_if(|wait| (wait.postmaster, wait.position) != (postmaster, position));
+        let wait =
+            wait.get_or_insert(Wait { postmaster, position, since: now, next_check: now + FIRST_CHECK, finding: None });
+        (now >= wait.next_check).then(|| {
+            wait.next_check = now + if wait.is_stuck() { RECHECK_INTERVAL } else { CHECK_INTERVAL };
+            wait.since
+        })
+    }
+
+    async fn query_startup_process(&self, position: Lsn, timeline: Timeline) -> Result<Recovering, PgError> {
         let sql = "SELECT current_setting('primary_conninfo'), current_setting('restore_command'), wait_event \
                    FROM pg_stat_activity WHERE backend_type = 'startup'";
         let row = self.connect_locally("replication check", StatementTimeout::Short).await?.query_row(sql).await?;
-        let has_archive = !row.text(1).is_empty();
-        let has_no_source = match row.get(2) {
-            Some("RecoveryRetrieveRetryInterval") => true,
-            Some("RecoveryApplyDelay" | "RecoveryPause") => false,
-            Some(_) | None => waited >= MAX_RESTORE_TIME,
+        let place = self.segment_size().and_then(|size| SegmentPosition::at(position, size));
+        Ok(Recovering {
+            position,
+            timeline: Some(timeline),
+            segment: place.map_or(position.to_string(), |place| place.file_name(timeline)),
+            activity: match row.get(2) {
+                Some("RecoveryRetrieveRetryInterval" | "RecoveryWalStream") => Activity::OutOfWal,
+                // The wait event is new in PostgreSQL 15.
+                Some("RestoreCommand") | None => Activity::Restoring,
+                Some(_) => Activity::Replaying,
+            },
+            primary_conninfo: row.text(0),
+            has_archive: !row.text(1).is_empty(),
+        })
+    }
+
+    /// Records what the recovery waits for. A refusal stands until the upstream answers differently.
+    async fn check(&self, recovering: Recovering, since: Mono) {
+        let waiting = |source| Standstill::Waiting { segment: recovering.segment.clone(), source };
+        let (finding, is_conclusive) = match recovering.activity {
+            Activity::Replaying => return,
+            Activity::Restoring if !recovering.has_archive && mono().since(since) < MAX_RESTORE_TIME => return,
+            Activity::Restoring if mono().since(since) < MAX_RESTORE_TIME => {
+                (Some(waiting(WalSource::Restoring)), false)
+            }
+            Activity::Restoring | Activity::OutOfWal if recovering.primary_conninfo.is_empty() => {
+                (Some(waiting(WalSource::NoUpstream)), true)
+            }
+            Activity::Restoring | Activity::OutOfWal => match self.request_next_wal(&recovering).await {
+                Ok(is_known) => (is_known.then(|| waiting(WalSource::Available)), true),
+                Err(PgError::Refused { sqlstate, message }) if sqlstate == UNDEFINED_FILE => (
+                    Some(Standstill::Stuck(Stuck::WalRemoved { error: message, has_archive: recovering.has_archive })),
+                    true,
+                ),
+                Err(PgError::Refused { message, .. }) if message.contains(NOT_IN_HISTORY) => {
+                    // The core rewinds the data if it can, and reports a rewind that fails.
+                    match self.can_rewind(Deadline::after(CHECK_INTERVAL)).await {
+                        true => (Some(waiting(WalSource::Fails(message))), true),
+                        false => (Some(Standstill::Stuck(Stuck::Diverged { error: message })), true),
+                    }
+                }
+                Err(error) => (Some(waiting(WalSource::Fails(error.with_causes()))), false),
+            },
         };
-        if !has_no_source {
-            return Ok(Check::Inconclusive);
+        let mut shared = self.shared();
+        let wait = shared.standstill.wait.as_mut().filter(|wait| wait.since == since);
+        if let Some(wait) = wait.filter(|wait| is_conclusive || !wait.is_stuck()) {
+            wait.finding = finding;
         }
-        let Some((host, port)) = upstream_address(&row.text(0)) else { return Ok(Check::Done(None)) };
-        let request = format!("START_REPLICATION PHYSICAL {position} TIMELINE {timeline}");
-        match self.connect_replication_to(&host, port).await?.await_first_wal(&request).await {
-            Ok(()) => Ok(Check::Done(None)),
-            Err(PgError::Refused { sqlstate, message }) if sqlstate == UNDEFINED_FILE => {
-                Ok(Check::Done(Some(Stuck::WalRemoved { error: message, has_archive })))
+    }
+
+    /// Returns `false` if no request was sent, because the upstream is not a single server.
+    async fn request_next_wal(&self, recovering: &Recovering) -> Result<bool, PgError> {
+        let Some((host, port)) = upstream_address(&recovering.primary_conninfo) else { return Ok(false) };
+        let (mut client, position) = (self.connect_replication_to(&host, port).await?, recovering.position);
+        let timeline = match recovering.timeline {
+            Some(timeline) => timeline,
+            None => {
+                let newest = replication_commands::identify(&mut client).await?.timeline;
+                let parents = match newest == Timeline::FIRST {
+                    true => Vec::new(),
+                    false => history::parents(&replication_commands::history(&mut client, newest).await?),
+                };
+                // After a point-in-time recovery the switch points are not ascending, and the later one counts.
+                parents
+                    .iter()
+                    .rev()
+                    .take_while(|(_, left)| position < *left)
+                    .last()
+                    .map_or(newest, |(parent, _)| *parent)
             }
-            Err(PgError::Refused { message, .. }) if message.contains(NOT_IN_HISTORY) => {
-                // The core rewinds the data if it can, and reports a rewind that fails.
-                let can_rewind = self.can_rewind(Deadline::after(CHECK_INTERVAL)).await;
-                Ok(Check::Done((!can_rewind).then_some(Stuck::Diverged { error: message })))
-            }
+        };
+        match client.await_first_wal(&format!("START_REPLICATION PHYSICAL {position} TIMELINE {timeline}")).await {
+            // An idle upstream accepts the request, and has nothing to send.
+            Ok(()) | Err(PgError::TimedOut(_)) => Ok(true),
             Err(error) => Err(error),
         }
     }
 }
 
-enum Check {
-    /// PostgreSQL has not run out of WAL: it is restoring a segment, or replay is delayed.
-    Inconclusive,
-    Done(Option<Stuck>),
-}
-
-/// `None` without an upstream, and with several hosts, of which any may have the WAL.
+/// `None` with several hosts, of which any may have the WAL.
 fn upstream_address(primary_conninfo: &str) -> Option<(String, u16)> {
     let info = ConnInfo::parse(primary_conninfo).ok()?;
     let host = info.get("host").filter(|host| !host.contains(','))?;

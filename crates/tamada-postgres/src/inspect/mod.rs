@@ -10,6 +10,7 @@ pub(crate) mod monitor;
 pub(crate) mod recovery_log;
 pub(crate) mod replication_commands;
 pub(crate) mod sender_names;
+pub(crate) mod startup_process;
 pub(crate) mod timeline_fingerprint;
 pub(crate) mod upkeep;
 pub(crate) mod wal_sample;

@@ -47,7 +47,7 @@ const STATE: &str = "\
 SELECT CASE WHEN pg_is_in_recovery() THEN 0
        ELSE ('x' || substr(pg_walfile_name(pg_current_wal_flush_lsn()), 1, 8))::bit(32)::int END,
        CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END,
-       CASE WHEN pg_is_in_recovery() AND pg_last_wal_receive_lsn() IS NULL
+       CASE WHEN pg_is_in_recovery() AND (pg_last_wal_receive_lsn() IS NULL OR status IS DISTINCT FROM 'streaming')
        THEN (SELECT coalesce(wait_event, '') FROM pg_stat_activity WHERE backend_type = 'startup') END,
        pg_last_wal_replay_lsn(), pg_last_wal_receive_lsn(),
        CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END,
@@ -106,7 +106,8 @@ fn standby(row: &Row) -> Standby {
         replayed: row.lsn(3),
         replayed_at: row.timestamp(6),
         replay_paused: row.boolean(5),
-        local_wal: row.get(2).map_or(LocalWal::Replayed, local_wal::from_wait_event),
+        waits_for_delay: row.get(2) == Some("RecoveryApplyDelay"),
+        local_wal: row.get(2).filter(|_| row.get(4).is_none()).map_or(LocalWal::Replayed, local_wal::from_wait_event),
         receiver: row.get(9).map(|_| receiver(row)),
         timeline: None,
         stuck: None,

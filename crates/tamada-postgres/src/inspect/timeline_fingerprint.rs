@@ -18,7 +18,7 @@ use crate::configure::files;
 
 /// One line for each timeline in the history: its ID and its fingerprint. The oldest come first, so that a truncated
 /// copy is still correct.
-const FILE: &str = "tamada.origins";
+pub(crate) const FILE: &str = "tamada.origins";
 
 /// `XLOG_BLCKSZ`. With a PostgreSQL built for another page size, no fingerprint is found.
 const PAGE: u64 = 8192;
@@ -66,7 +66,10 @@ fn line(fingerprint: &TimelineFingerprint) -> String {
 }
 
 fn read_saved(data_dir: &Path) -> Vec<TimelineFingerprint> {
-    let text = fs::read_to_string(data_dir.join(FILE)).unwrap_or_default();
+    parse_saved(&fs::read_to_string(data_dir.join(FILE)).unwrap_or_default())
+}
+
+pub(crate) fn parse_saved(text: &str) -> Vec<TimelineFingerprint> {
     text.split_inclusive('\n').filter_map(parse).collect()
 }
 

@@ -53,6 +53,12 @@ impl SegmentPosition {
     }
 }
 
+/// The start of the segment with this file name.
+pub(crate) fn start_of(file_name: &str, segment_size: u64) -> Option<Lsn> {
+    let field = |range| u64::from_str_radix(file_name.get(range)?, 16).ok();
+    (field(8..16)? << 32).checked_add(field(16..24)?.checked_mul(segment_size)?).map(Lsn::new)
+}
+
 pub(crate) fn path(data_dir: &Path, timeline: Timeline, position: SegmentPosition) -> PathBuf {
     data_dir.join("pg_wal").join(position.file_name(timeline))
 }

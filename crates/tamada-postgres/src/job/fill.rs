@@ -118,8 +118,7 @@ impl Postgres {
                 markers.erase(Marker::RestoreCommand);
                 finish(config)?;
                 erase_markers(&config.data_dir, &markers)?;
-                markers.erase(Marker::Rewind);
-                markers.erase(Marker::RewindSource);
+                markers.erase_rewind();
             }
             Ok(exit)
         })

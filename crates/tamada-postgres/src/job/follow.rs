@@ -38,6 +38,7 @@ impl Postgres {
         let limit = timeout.filter(|timeout| !timeout.is_zero());
         let start = Start { role, timeout: limit, callback, state: State::Starting };
         let started = if running { self.stop_and_start(start, handle).await } else { self.start(start, handle).await };
+        self.record_start_error(started.as_ref().err());
         if changes && started.is_ok() {
             self.fire(Callback::OnRoleChange, role);
         }

@@ -34,7 +34,7 @@ use crate::configure::{controlled, files};
 use crate::connect::StatementTimeout;
 use crate::inspect::history;
 use crate::inspect::recovery_log::{self, RecoveryEnd, RecoveryLog};
-use crate::process::{child, pasteable};
+use crate::process::child;
 use crate::storage::placement::Placement;
 use crate::storage::staging::Destinations;
 use crate::storage::{leftovers, locations};
@@ -314,16 +314,10 @@ fn target_parameter(target: &RecoveryTarget) -> (&'static str, String) {
 }
 
 /// The postmaster's options for a recovery to the target.
-///
-/// Before pgBackRest 2.59, an asynchronous `archive-get` can time out at a timeline switch, which ends the recovery.
 fn recovery_options(tool: &PgBackRestConfig, plan: &RestorePlan, data_dir: &Path, action: &str) -> Vec<String> {
-    let mut words = vec![tool.program.display().to_string()];
-    words.extend(pgbackrest::options(tool));
-    words.push(format!("--pg1-path={}", data_dir.display()));
-    let words: Vec<String> = words.iter().map(|word| pasteable::quote(word).replace('%', "%%")).collect();
     let (parameter, target) = target_parameter(&plan.target);
     vec![
-        format!("--restore_command={} --log-level-console=warn --no-archive-async archive-get %f %p", words.join(" ")),
+        format!("--restore_command={}", pgbackrest::restore_command(tool, data_dir)),
         format!("--{parameter}={target}"),
         format!("--recovery_target_timeline={}", plan.timeline),
         format!("--recovery_target_action={action}"),

@@ -1,7 +1,7 @@
 //! Runs pg_rewind, which undoes changes that this member has and the cluster does not.
 //!
 //! pg_rewind overwrites files in place. After an interruption the directory mixes two histories and must not be
-//! started. A marker file next to it records that until pg_rewind has succeeded.
+//! started. A marker file next to it records that until pg_rewind has succeeded, or has ended without a write.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::markers::Marker;
 use crate::options::{Program, options};
 use crate::pgpass;
 use crate::process::child::{self, Output};
-use crate::process::pid_file;
+use crate::process::{pasteable, pid_file};
 use crate::storage::{self, preserve};
 use crate::supervisor::{conf_path, is_inside};
 use crate::tools::Tool;
@@ -58,12 +58,19 @@ impl Postgres {
             return Ok(JobEnd::Deferred("cannot rewind: the upstream has no connection address".to_owned()));
         };
         if let Some(why) = self.files(|config| Ok(lack_of_space(&config.data_dir))).await? {
-            return Ok(JobEnd::Deferred(format!("cannot rewind from {}: {why}", from.name)));
+            // Partly rewound data is of no use, so it need not wait for space: removing it makes some.
+            let markers = self.0.markers.clone();
+            let is_partial = self.files(move |_| Ok(markers.find(Marker::Rewind).is_some())).await?;
+            let why = format!("cannot rewind from {}: {why}", from.name);
+            return Ok(if is_partial { JobEnd::Failed(why) } else { JobEnd::Deferred(why) });
         }
         if self.discover().await?.is_some() {
             // Keep the server running for read-only clients until the source is usable.
             if let Err(why) = self.check_source(&from, upstream, source_has_checkpointed).await {
                 return Ok(JobEnd::Deferred(format!("cannot rewind from {}: {why}", from.name)));
+            }
+            if let Err(error @ PgError::Refused { .. }) = self.try_file_functions(&from, upstream).await {
+                return Ok(JobEnd::Failed(format!("{} refuses the rewind user: {}", from.name, error.with_causes())));
             }
             let fast = Stop {
                 mode: StopMode::Fast,
@@ -108,12 +115,16 @@ impl Postgres {
             return Ok(JobEnd::Deferred(format!("pg_rewind was not run: {}", error.with_causes())));
         }
         let done = self.run_rewind(&from, &lineage(&history, timeline), handle).await;
+        if !matches!(done, Ok(Ok(()))) {
+            self.forget_harmless_rewind().await?;
+        }
         self.restore_host_files().await?;
         let done = done?;
         self.shared().control = None;
-        if !done {
-            return Ok(self.classify_failure(&from, upstream).await);
+        if let Err(error) = done {
+            return Ok(self.classify_failure(&from, upstream, &error.with_causes()).await);
         }
+        self.forget_standstill();
         self.report_discarded_wal(discarded);
         self.erase_rewind_markers().await?;
         if let Err(error) = self.write_wal_record(&from, upstream).await {
@@ -124,6 +135,15 @@ impl Postgres {
             );
         }
         Ok(JobEnd::Done)
+    }
+
+    /// Calls the functions that pg_rewind needs on the source, so that a running standby is not stopped in vain.
+    async fn try_file_functions(&self, from: &RewindSource, upstream: &Upstream) -> Result<(), PgError> {
+        let sql = "SELECT pg_catalog.pg_ls_dir('global', true, false), pg_catalog.pg_stat_file('PG_VERSION', true), \
+                   pg_catalog.pg_read_binary_file('PG_VERSION'), \
+                   pg_catalog.pg_read_binary_file('PG_VERSION', 0, 1, true) LIMIT 1";
+        let (host, port) = self.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
+        self.connect_to(&host, port).await?.query(sql).await.map(drop)
     }
 
     /// Puts back the files that were moved out of pg_rewind's way, except a trigger file that would promote the server.
@@ -184,6 +204,10 @@ impl Postgres {
             if let Some(last) = lineage.first().filter(|_| !before) {
                 markers.write_text(Marker::RewindSource, last).map_err(failed())?;
             }
+            if !before {
+                let baseline = storage::rewind_baseline(&config.data_dir);
+                markers.write_text(Marker::RewindBaseline, &baseline).map_err(failed())?;
+            }
             markers.write(Marker::Rewind).map_err(failed())?;
             Ok(before)
         })
@@ -193,21 +217,29 @@ impl Postgres {
     async fn erase_rewind_markers(&self) -> Result<(), PgError> {
         let markers = self.0.markers.clone();
         self.files(move |_| {
-            markers.erase(Marker::Rewind);
-            markers.erase(Marker::RewindSource);
+            markers.erase_rewind();
             Ok(())
         })
         .await
     }
 
-    /// If the source has become unreachable, a retry may succeed. With a healthy source it never will.
-    async fn classify_failure(&self, from: &RewindSource, upstream: &Upstream) -> JobEnd {
+    async fn forget_harmless_rewind(&self) -> Result<(), PgError> {
+        let markers = self.0.markers.clone();
+        self.files(move |config| {
+            storage::forget_harmless_rewind(&config.data_dir, &markers);
+            Ok(())
+        })
+        .await
+    }
+
+    /// A failure counts against the local data only if the source is still healthy.
+    async fn classify_failure(&self, from: &RewindSource, upstream: &Upstream, error: &str) -> JobEnd {
         if self.check_source(from, upstream, true).await.is_err() {
             tracing::warn!("Failed to rewind because primary {} become unreachable", from.name);
-            return JobEnd::Deferred(format!("primary {} became unreachable during pg_rewind", from.name));
+            return JobEnd::Deferred(format!("primary {} became unreachable during pg_rewind: {error}", from.name));
         }
         tracing::error!("Failed to rewind from healthy primary: {}", from.name);
-        JobEnd::Failed(format!("pg_rewind from the healthy primary {} failed", from.name))
+        JobEnd::Failed(error.to_owned())
     }
 
     /// The source must be a primary that has run a checkpoint since its promotion.
@@ -251,22 +283,29 @@ impl Postgres {
         Ok(if checkpointed { Ok(()) } else { Err("leader has not run a checkpoint yet".to_owned()) })
     }
 
-    /// Runs pg_rewind, again after each missing WAL segment that can be restored. Returns whether it succeeded.
-    async fn run_rewind(&self, from: &RewindSource, lineage: &[String], handle: &JobHandle) -> Result<bool, PgError> {
+    /// Runs pg_rewind, again after each missing WAL segment that can be restored. The inner error is pg_rewind's own.
+    async fn run_rewind(
+        &self,
+        from: &RewindSource,
+        lineage: &[String],
+        handle: &JobHandle,
+    ) -> Result<Result<(), PgError>, PgError> {
         // A rewind that never starts must leave no marker.
         if handle.cancel.is_cancelled() {
             return Err(PgError::Cancelled);
         }
         let was_interrupted = self.write_rewind_markers(lineage).await?;
-        let restore_command = self.setting_after_restart("restore_command").await.filter(|command| !command.is_empty());
-        let restores_itself = restore_command.is_some() && self.can_restore_target_wal();
+        let in_files = self.setting_after_restart("restore_command").await.filter(|command| !command.is_empty());
+        let restores_itself = in_files.is_some() && self.can_restore_target_wal();
+        // A former primary's files have no recovery parameters.
+        let restore_command = in_files.or_else(|| self.restore_command());
         loop {
             let output = self.run_once(from, restores_itself, handle).await?;
             tracing::info!("pg_rewind exit code={}", output.code);
             tracing::info!(" stdout={}", output.stdout.trim());
             tracing::info!(" stderr={}", output.stderr.trim());
             if output.ok() {
-                return Ok(true);
+                return Ok(Ok(()));
             }
             let missing = wal::missing_segment(&output.stderr).or_else(|| wal::missing_segment(&output.stdout));
             let fetched = match (&restore_command, missing) {
@@ -277,7 +316,7 @@ impl Postgres {
                 if !was_interrupted && left_untouched(&output) {
                     self.erase_rewind_markers().await?;
                 }
-                return Ok(false);
+                return Ok(Err(failure(&output)));
             }
         }
     }
@@ -342,14 +381,11 @@ impl Postgres {
     async fn fetch(&self, restore_command: &str, segment: &str, handle: &JobHandle) -> Result<bool, PgError> {
         let path = Path::new("pg_wal").join(segment);
         let line = wal::expand(restore_command, &path.to_string_lossy(), segment);
-        let Some((program, args)) = crate::shell_words::split(&line).and_then(|w| Some((w.first()?.clone(), w))) else {
-            return Ok(false);
-        };
-        tracing::info!("Trying to fetch the missing wal: {line}");
-        let mut command = child::with_args(tokio::process::Command::new(program), &args[1..]);
+        tracing::info!("Trying to fetch the missing wal: {}", pasteable::mask(&line));
+        let mut command = child::with_args(tokio::process::Command::new("/bin/sh"), ["-c", &line]);
         command.current_dir(self.data_dir());
         match child::run(command, &handle.cancel).await {
-            Ok(0) => Ok(true),
+            Ok(0) => self.files(move |config| Ok(config.data_dir.join(path).exists())).await,
             Err(PgError::Cancelled) => Err(PgError::Cancelled),
             Ok(_) | Err(_) => {
                 tracing::info!("Failed to fetch WAL segment {segment} required for pg_rewind");
@@ -380,8 +416,16 @@ const SOURCE_CHECK_TIMEOUT: Duration = Duration::from_secs(300);
 /// pg_controldata reads one small file.
 pub(super) const CONTROL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whether pg_rewind failed before it wrote anything: while connecting, while comparing the histories, or because it
-/// could not read all of the WAL. Then the directory is as good as before.
+/// Quotes pg_rewind's first error, which is the cause. Before PostgreSQL 15 its level may be `fatal`.
+fn failure(output: &Output) -> PgError {
+    let lines = || output.stderr.lines().chain(output.stdout.lines());
+    let error = lines().find(|line| line.contains(": error: ") || line.contains(": fatal: "));
+    let detail = pasteable::mask(error.or_else(|| lines().next()).unwrap_or("it printed nothing").trim());
+    PgError::Exited { tool: "pg_rewind".to_owned(), code: output.code.to_string(), detail }
+}
+
+/// Whether pg_rewind failed while connecting, while comparing the histories, or because it could not read all of the
+/// WAL. Then the directory is intact, even if pg_rewind's crash recovery has changed files.
 fn left_untouched(output: &Output) -> bool {
     let printed = |text: &str| output.stderr.contains(text) || output.stdout.contains(text);
     let wal_missing = wal::missing_segment(&output.stderr).or_else(|| wal::missing_segment(&output.stdout)).is_some();

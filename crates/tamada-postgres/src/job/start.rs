@@ -261,7 +261,8 @@ impl Postgres {
             if self.pid_file_says_ready(postmaster.pid).await {
                 return Ok(Started::Ready);
             }
-            if deadline.has_passed() {
+            // A replica that lacks WAL needs the HA cycle, which can change its upstream or clone it again.
+            if deadline.has_passed() || self.role() == Role::Replica && self.is_out_of_wal() {
                 return Ok(Started::StillStarting);
             }
             tokio::select! {

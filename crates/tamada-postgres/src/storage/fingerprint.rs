@@ -1,4 +1,4 @@
-//! Detects whether a `keep_data` method changed the cluster's data before it failed, and measures that data.
+//! Detects whether pg_rewind or a `keep_data` method changed the cluster's data before it failed, and measures that data.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -6,6 +6,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use super::{ownership, tree};
+use crate::markers::{Marker, Markers};
+use crate::process::table;
 
 /// Deeper than any file of PostgreSQL; it ends a loop of symbolic links.
 const MAX_DEPTH: u8 = 6;
@@ -14,6 +16,23 @@ const MAX_DEPTH: u8 = 6;
 pub(super) fn of(data_dir: &Path) -> u64 {
     let entries = tree::entries_named(data_dir, ownership::is_cluster_data).unwrap_or_default();
     entries.iter().map(|entry| sum(entry, MAX_DEPTH, hash)).fold(0, u64::wrapping_add)
+}
+
+/// A text that changes with pg_rewind's first write, and with a reboot, after which a file's times may be older than its
+/// content.
+///
+/// pg_rewind starts with the files that it copies whole, in the order of their paths, and each database in `base` has
+/// such files. `pg_wal` is left out, because segments are restored there before anything is overwritten.
+pub(crate) fn rewind_baseline(data_dir: &Path) -> String {
+    let hashes = ["base", "global", "pg_xact"].map(|name| sum(&data_dir.join(name), MAX_DEPTH, hash));
+    format!("{} {:x}\n", table::boot_id(), hashes.into_iter().fold(0, u64::wrapping_add))
+}
+
+/// Removes the markers of a pg_rewind that has ended before its first write, however it ended.
+pub(crate) fn forget_harmless_rewind(data_dir: &Path, markers: &Markers) {
+    if markers.read(Marker::RewindBaseline).is_some_and(|baseline| baseline == rewind_baseline(data_dir)) {
+        markers.erase_rewind();
+    }
 }
 
 /// The bytes in all data, WAL and tablespace files.

@@ -162,8 +162,7 @@ impl Layout {
         self.save(markers);
         // First, so that a half removed directory does not look like a database.
         tree::remove(&self.data_dir.join("global/pg_control"))?;
-        markers.erase(Marker::Rewind);
-        markers.erase(Marker::RewindSource);
+        markers.erase_rewind();
         for directory in self.wal_dirs.union(&self.tablespaces) {
             let files = self.external_files(directory, major)?;
             if !files.is_empty() {

@@ -23,7 +23,7 @@ use tamada_model::PostgresConfig;
 use crate::PgError;
 use crate::inspect::data_dir;
 use crate::markers::{self, Marker, Markers};
-pub(crate) use fingerprint::size_of_cluster;
+pub(crate) use fingerprint::{forget_harmless_rewind, rewind_baseline, size_of_cluster};
 pub(crate) use layout::Layout;
 
 /// The space on a file system. Blocks that are reserved for root count as neither used nor free.
@@ -62,6 +62,7 @@ pub(crate) fn recover(config: &PostgresConfig, markers: &Markers) -> Result<(), 
         markers.write(Marker::Copy).map_err(PgError::file("writing the marker next to", data_dir))?;
     }
     preserve::restore_interrupted(markers)?;
+    forget_harmless_rewind(data_dir, markers);
     if Layout::load(config, markers).is_some_and(|layout| layout.is_unchanged()) {
         markers::unmark_inside(data_dir).map_err(PgError::file("removing the marker in", data_dir))?;
     }

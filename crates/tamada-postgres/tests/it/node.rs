@@ -104,6 +104,7 @@ pub fn config(name: &str) -> (PostgresConfig, PathBuf) {
         recovery_conf: Document::new(),
         source_archive: Default::default(),
         source_delay: None,
+        is_standby_cluster: false,
         create_replica_methods: vec!["basebackup".into()],
         methods: Default::default(),
         basebackup: json!([{"checkpoint": "fast"}, "no-sync"]),

@@ -383,7 +383,7 @@ async fn received_wal_of_another_timeline_is_detected() {
 
 /// The WAL that it needs to become consistent may exist only on the leader.
 #[tokio::test]
-async fn standby_starting_without_upstream_is_restarted_to_follow() {
+async fn standby_that_is_starting_gets_a_new_upstream_or_archive_by_reload() {
     let a = Node::primary("a").await;
     let b = Node::standby_of(&a, "b").await;
     b.run(Job::Stop(fast_stop())).await;
@@ -394,7 +394,12 @@ async fn standby_starting_without_upstream_is_restarted_to_follow() {
     assert_eq!(b.run(alone(Some(std::time::Duration::from_millis(500)))).await, JobEnd::StillStarting);
     assert_eq!(b.probe().await.state, State::Starting);
     assert_eq!(b.postgres.recovery_match(&Upstream::None).await, RecoveryMatch::Same);
-    assert_eq!(b.postgres.recovery_match(&a.upstream()).await, RecoveryMatch::Restart);
+    assert_eq!(b.postgres.recovery_match(&a.upstream()).await, RecoveryMatch::Reload(ConfiguredUpstream::None));
+    b.postgres.change_upstream_by_reload(&a.upstream(), Role::Replica).await.unwrap();
+    assert_eq!(b.postgres.recovery_match(&a.upstream()).await, RecoveryMatch::Same);
+    assert_eq!(b.postgres.recovery_match(&b.upstream()).await, RecoveryMatch::Reload(ConfiguredUpstream::Another));
+    b.postgres.reconfigure(b.config.clone(), false).await;
+    assert_eq!(b.postgres.recovery_match(&a.upstream()).await, RecoveryMatch::Reload(ConfiguredUpstream::Wanted));
     b.signal(libc::SIGQUIT);
     b.until("it is gone", |facts| facts.process == Process::Absent).await;
 }
@@ -449,4 +454,68 @@ async fn rewind_that_fails_early_leaves_no_marker() {
     let end = a.run(Job::Rewind { from: b.upstream(), timeline: None, source_has_checkpointed: true }).await;
     assert!(matches!(end, JobEnd::Failed(_)), "{end:?}");
     assert!(!a.dir().join("data.rewind-underway").exists());
+}
+
+/// pg_rewind lists the source's files after it has announced the rewind, and before it writes.
+#[tokio::test]
+async fn refused_rewind_is_quoted_and_leaves_the_data_usable() {
+    let (a, b) = diverged().await;
+    a.run(Job::Stop(fast_stop())).await;
+    b.sql("CREATE ROLE limited LOGIN PASSWORD 'secret of limited'").await;
+    b.sql("GRANT EXECUTE ON FUNCTION pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO limited").await;
+    let mut config = a.config.clone();
+    config.rewind = Some(credentials("limited"));
+    a.postgres.reconfigure(config, false).await;
+    let end = a.run(rewind_from(&b)).await;
+    assert!(matches!(&end, JobEnd::Failed(why) if why.contains("permission denied for function")), "{end:?}");
+    assert!(!a.dir().join("data.rewind-underway").exists());
+    b.sql("ALTER ROLE limited SUPERUSER").await;
+    assert_eq!(a.run(rewind_from(&b)).await, JobEnd::Done);
+}
+
+#[tokio::test]
+async fn killed_rewind_keeps_its_marker_only_if_it_has_written() {
+    let (mut a, b) = diverged().await;
+    a.run(Job::Stop(fast_stop())).await;
+    let (script, started) = (a.dir().join("pg_rewind"), a.dir().join("pg_rewind.started"));
+    for (action, has_written) in [("true", false), (": >$2/base/1/pg_filenode.map", true)] {
+        tamada_testing::write_script(&script, &format!("#!/bin/sh\n{action}; touch $0.started; exec sleep 600\n"));
+        let mut config = a.config.clone();
+        config.bin_names.insert("pg_rewind".into(), script.display().to_string());
+        a.postgres = tamada_postgres::Postgres::open(config).await.unwrap();
+        crate::storage::interrupt(&a, rewind_from(&b), &started).await;
+        std::fs::remove_file(&started).unwrap();
+        a.postgres = a.restarted_agent().await;
+        assert_eq!(a.probe().await.data.present().unwrap().unfinished_rewind, has_written);
+    }
+}
+
+#[tokio::test]
+async fn standby_whose_checkpoint_is_not_in_its_history_is_stuck() {
+    let a = Node::primary("a").await;
+    let b = Node::standby_of(&a, "b").await;
+    b.run(Job::Stop(fast_stop())).await;
+    let mut config = b.config.clone();
+    let serves_history = "case %f in 00000002.history) echo '1 0/100060 abandoned' >%p;; *) exit 1;; esac";
+    config.recovery_conf.insert("restore_command".into(), serves_history.into());
+    b.postgres.reconfigure(config, false).await;
+    let end = b.run(Job::StartStandby { upstream: a.upstream(), role: Role::Replica, timeout: None }).await;
+    assert!(matches!(end, JobEnd::Failed(_)), "{end:?}");
+    let stuck = b.probe().await.stuck().cloned();
+    assert!(matches!(&stuck, Some(Stuck::CannotRecover { error }) if error.contains("not a child")), "{stuck:?}");
+}
+
+#[tokio::test]
+async fn delayed_standby_that_has_lost_its_connection_says_so() {
+    let a = Node::primary("a").await;
+    let b = Node::standby_with(&a, "b", |config, _| {
+        config.recovery_conf.insert("recovery_min_apply_delay".into(), "1h".into());
+    })
+    .await;
+    a.sql("CREATE TABLE t ()").await;
+    b.receives_all_of(&a).await;
+    a.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_replication").await;
+    let standby = |facts: &PostgresFacts| facts.probe.live().and_then(Live::standby).cloned().unwrap_or_default();
+    let facts = b.until("it waits for the delay", |facts| standby(facts).waits_for_delay).await;
+    assert_eq!(standby(&facts).local_wal, LocalWal::Replayed, "it still knows how much WAL it has");
 }

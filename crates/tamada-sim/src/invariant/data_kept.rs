@@ -1,4 +1,5 @@
 //! Invariant: a data directory is removed only if another member has all its WAL, or an operator allowed it.
+//! Data that an unfinished rewind has made unreadable is no copy of anything.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +29,7 @@ impl DataKept {
     }
 
     pub fn on_pg_event(&mut self, event: &PgEvent, world: &World) -> CheckResult {
-        let PgEvent::Removed { host, by, had } = event else {
+        let PgEvent::Removed { host, by, had, was_intact: true } = event else {
             return Ok(());
         };
         let wal = world.pg.wal();
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     fn removed(world: &World, host: Host, by: RemovedBy) -> PgEvent {
-        PgEvent::Removed { host, by, had: world.pg.data(host).expect("it had data") }
+        PgEvent::Removed { host, by, had: world.pg.data(host).expect("it had data"), was_intact: true }
     }
 
     #[test]

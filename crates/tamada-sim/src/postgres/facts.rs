@@ -6,7 +6,8 @@ use tamada_model::{
     Awaited, CommonTimeline, Comparison, ConfiguredUpstream, Control as ControlFacts, ControlState, DataDir,
     DataDirInfo, Divergence, HistoryFile, Live, LocalWal, Lsn, Now, Overdue, PendingNames, PendingRestart, PgMajor,
     PgVersion, PostgresFacts, Probe, Process, ReadError, RecoveryMatch, RecoveryStatus, StaleHistoryFile, Standby,
-    State, SyncCommits, Synchronous, Timeline, TimelineFingerprint, Upstream, Wait, Waiting, WalReceiver, WalSender,
+    State, Stuck, SyncCommits, Synchronous, Timeline, TimelineFingerprint, Upstream, Wait, Waiting, WalReceiver,
+    WalSender,
 };
 
 use super::commit::SyncNames;
@@ -82,6 +83,7 @@ impl PgModel {
             callback_called: supervisor.callback_called,
             discarded: None,
             can_rewind: self.config.use_pg_rewind && self.known_control(node).is_some(),
+            standstill: None,
             copied_slots: node.supervisor.copies.found().cloned(),
         }
     }
@@ -226,7 +228,8 @@ impl PgModel {
 
     fn standby(&self, host: Host, node: &Node, recovery: &Recovery, leader: Option<Timeline>) -> Standby {
         Standby {
-            stuck: None,
+            stuck: self.stuck(host, node),
+            waits_for_delay: false,
             received: recovery.received,
             replayed: Some(recovery.replayed),
             replayed_at: recovery.replayed_at.map(Self::wall_at),
@@ -239,6 +242,14 @@ impl PgModel {
             receiver: node.connection().map(|link| self.receiver(host, link)),
             timeline: self.standby_timeline(node, leader),
         }
+    }
+
+    /// Like the upstream's refusal, this says nothing about whether the standby has also diverged.
+    fn stuck(&self, host: Host, node: &Node) -> Option<Stuck> {
+        let own = node.files().filter(|_| node.connection().is_none() && !self.restores(host))?;
+        let upstream = Some(self.node(own.upstream?)).filter(|upstream| upstream.is_responsive())?.files()?;
+        let error = "requested WAL segment has already been removed".to_owned();
+        (own.end.1 < upstream.wal_from).then_some(Stuck::WalRemoved { error, has_archive: false })
     }
 
     /// The agent queries the timeline over a replication connection, unless the cached value equals the leader's.
@@ -292,15 +303,14 @@ impl PgModel {
     pub fn recovery_match(&self, host: Host, upstream: &Upstream) -> RecoveryMatch {
         let node = self.node(host);
         let Some(files) = node.files().filter(|files| files.standby_signal) else { return RecoveryMatch::Restart };
-        if node.supervisor.state.is_starting() {
-            let needs_it = files.upstream.is_none() && self.host_of(upstream).is_some();
-            return if needs_it { RecoveryMatch::Restart } else { RecoveryMatch::Same };
-        }
-        if !node.is_responsive() {
+        let is_starting = node.supervisor.state.is_starting();
+        if !is_starting && !node.is_responsive() {
             return RecoveryMatch::Same;
         }
         match files.upstream {
-            asked if asked == self.host_of(upstream) && node.supervisor.callback_called => RecoveryMatch::Same,
+            asked if asked == self.host_of(upstream) && (is_starting || node.supervisor.callback_called) => {
+                RecoveryMatch::Same
+            }
             None => RecoveryMatch::Reload(ConfiguredUpstream::None),
             asked if asked == self.host_of(upstream) => RecoveryMatch::Reload(ConfiguredUpstream::Wanted),
             Some(_) => RecoveryMatch::Reload(ConfiguredUpstream::Another),
@@ -361,6 +371,12 @@ impl PgModel {
                 leader.files().map_or(Lsn::ZERO, |files| files.wal_from),
             ),
             local_fingerprint: self.fingerprint_in(files, self.wal.timeline(recovery_target)),
+            fingerprints_match: (local.timeline.number().max(2)..=self.wal.timeline(recovery_target).number())
+                .filter_map(Timeline::new)
+                .all(|timeline| match self.fingerprint_in(files, timeline) {
+                    None => timeline != local.timeline,
+                    ours => ours == self.fingerprint_of(upstream, timeline),
+                }),
             leader_unready: unready,
             shutdown_checkpoint_end: own_end.filter(|_| behind && !local.in_recovery),
         })

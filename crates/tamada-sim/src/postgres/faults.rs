@@ -242,7 +242,7 @@ impl PgModel {
     /// Removes the data. What remains is reported as an empty directory.
     pub(super) fn remove(&mut self, host: Host, by: RemovedBy, remains: Data) {
         if let Some(had) = self.node(host).point() {
-            self.emit(PgEvent::Removed { host, by, had });
+            self.emit(PgEvent::Removed { host, by, had, was_intact: self.has_intact_data(host) });
         }
         self.disconnect(host);
         let node = self.node_mut(host);

@@ -73,6 +73,7 @@ pub(super) fn initial_config(script: &Script) -> Document {
         ("retry_timeout".to_owned(), times.retry_timeout.into()),
         ("maximum_lag_on_failover".to_owned(), script.maximum_lag.into()),
         ("check_timeline".to_owned(), script.check_timeline.into()),
+        ("auto_reinitialize".to_owned(), script.auto_reinitialize.into()),
         ("failsafe_mode".to_owned(), failsafe(script.failsafe)),
         ("maximum_lag_on_syncnode".to_owned(), script.maximum_lag_on_syncnode.into()),
     ]
@@ -144,6 +145,7 @@ pub(super) fn settings(dynamic: &Document) -> Settings {
         synchronous_mode_strict: flag("synchronous_mode_strict"),
         synchronous_node_count: dynamic.get("synchronous_node_count").and_then(Value::as_u64).unwrap_or(1) as u32,
         use_pg_rewind: true,
+        auto_reinitialize: flag("auto_reinitialize"),
         permanent_slots: slots.into_iter().flatten().map(|(name, slot)| (name.clone(), permanent_slot(slot))).collect(),
         standby_cluster: dynamic.get("standby_cluster").map(|source| RemoteMember {
             host: source.get("host").and_then(Value::as_str).map(str::to_owned),

@@ -55,6 +55,7 @@ mod processes;
 mod readme;
 mod recipes;
 mod refusals;
+mod repair;
 mod rest_tls;
 mod router;
 mod slots;

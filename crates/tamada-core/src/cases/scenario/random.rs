@@ -90,7 +90,7 @@ const SETTINGS: &[&str] = &[
     "settings: remove_data_directory_on_rewind_failure, primary_start_timeout 20",
     "settings: remove_data_directory_on_rewind_failure, primary_start_timeout 0",
     "settings: remove_data_directory_on_rewind_failure, primary_race_backoff 4, ttl 10, loop_wait 2, retry_timeout 3",
-    "settings: remove_data_directory_on_rewind_failure, check_timeline, ttl 5, loop_wait 1, retry_timeout 2",
+    "settings: remove_data_directory_on_rewind_failure, auto_reinitialize, check_timeline, ttl 5, loop_wait 1, retry_timeout 2",
     "settings: remove_data_directory_on_rewind_failure, failsafe_mode, ttl 5, loop_wait 1, retry_timeout 2",
 ];
 

@@ -75,7 +75,8 @@ pub fn check_divergence(view: &View<'_>, cluster: &Cluster) -> DivergenceCheck {
         }
         Rewind::Done => DivergenceCheck::None,
         Rewind::Failed => no_longer_diverged(view).unwrap_or_else(|| {
-            removal_after_failure(view, cluster).map_or(DivergenceCheck::None, DivergenceCheck::Decided)
+            let remedy = removal_after_failure(view, cluster).or_else(|| retry_after_failure(view, cluster));
+            remedy.map_or(DivergenceCheck::None, DivergenceCheck::Decided)
         }),
         Rewind::Needed => no_longer_diverged(view).unwrap_or_else(|| match remedy_for_divergence(view, cluster) {
             Remedy::Now(step) => DivergenceCheck::Decided(step),
@@ -379,6 +380,16 @@ pub fn removal_after_failure(view: &View<'_>, cluster: &Cluster) -> Option<Step>
     match reinitialize(view, cluster)? {
         Step::Gather(facts) => Some(Step::Gather(facts)),
         Step::Decided(decision) => Some(decision.note(Note::warning(format!("{option} is set. removing..."))).into()),
+    }
+}
+
+/// A failed rewind is tried again at growing intervals, because an operator may have cured its cause: a missing
+/// privilege, a full disk, or WAL that is now in the archive. In pause a PostgreSQL that it stopped would stay down.
+pub fn retry_after_failure(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
+    view.state.divergence.retry_at.filter(|at| *at <= view.now.mono && !view.settings.pause)?;
+    match remedy_for_divergence(view, cluster) {
+        Remedy::Now(step) => Some(step),
+        Remedy::NotYet(_) | Remedy::None => None,
     }
 }
 

@@ -27,14 +27,13 @@ pub(super) fn of(reason: &Reason, view: &View<'_>) -> Option<Code> {
         R::Following { .. } => Code::Following,
         R::DetachingFromUpstream { .. } | R::Repointing { .. } => Code::ChangingUpstream,
         R::Diverged { .. } | R::WaitingForLeadersCheckpoint { .. } => Code::Rewinding,
-        R::DivergedBeyondRewind => Code::Cloning,
+        R::DivergedBeyondRewind | R::Recloning(_) => Code::Cloning,
         R::DivergenceUnknown { .. } | R::NotYetFollowing { .. } => Code::DivergenceUnknown,
         R::AheadOfLeadersFork { .. } | R::TimelineAheadOfLeader { .. } => Code::Diverged,
         R::TimelineIdCollision { .. } | R::PastLeadersRecovery { .. } => Code::Diverged,
         R::RewindInterrupted(_) => Code::RewindInterrupted,
         R::RewindFailed { .. } => Code::RewindFailed,
-        R::CannotCatchUp { cause: Stuck::WalRemoved { .. }, .. } => Code::WalRemoved,
-        R::CannotCatchUp { cause: Stuck::Diverged { .. }, .. } => Code::Diverged,
+        R::CannotCatchUp { cause, .. } => stuck(cause),
         R::InStandbyCluster(reason) => in_standby_cluster(reason),
         // No member holds the lock.
         R::LockIsFree => Code::TakingLock,
@@ -84,6 +83,14 @@ pub(super) fn of(reason: &Reason, view: &View<'_>) -> Option<Code> {
         R::ShuttingDown | R::ShuttingDownPaused => Code::ShuttingDown,
         R::Pitr(status) => pitr(status),
     })
+}
+
+pub(super) fn stuck(cause: &Stuck) -> Code {
+    match cause {
+        Stuck::WalRemoved { .. } => Code::WalRemoved,
+        Stuck::Diverged { .. } => Code::Diverged,
+        Stuck::CannotRecover { .. } => Code::StartFailed,
+    }
 }
 
 pub(super) fn ineligible(reason: &Ineligible, view: &View<'_>) -> Code {

@@ -9,15 +9,19 @@ mod leader;
 mod pitr;
 mod postgres;
 mod race;
+mod remedy;
 mod replica;
 mod stall;
 mod standbys;
+mod standstill;
 mod waits;
 
-use tamada_model::{Cluster, Code, Diagnosis, Lsn, MemberName, Probe, Severity, Stuck};
+use tamada_model::{Cluster, Code, Diagnosis, Lsn, MemberName, Probe, Severity};
 
 use crate::types::decision::Reason;
 use crate::types::view::View;
+
+pub use remedy::catch_up_remedy;
 
 /// The diagnosis, as of now; `None` for an intermediate step, during which the previous diagnosis stays true.
 pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
@@ -28,8 +32,9 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
     let tables = [leader::explain, replica::explain, race::explain, data::explain, postgres::explain, pitr::explain];
     let text = || tables.iter().find_map(|explain| explain(reason, view));
     let hidden_problem = match code.severity() {
+        _ if let Some(found) = standstill::of_start(code, view) => Some(found),
         Severity::Ok => {
-            replica::not_streaming(view).or_else(|| leader::name_conflict(view)).or_else(|| standbys::stalled(view))
+            standstill::not_streaming(view).or_else(|| leader::name_conflict(view)).or_else(|| standbys::stalled(view))
         }
         Severity::Info => postgres::retried_failure(view),
         Severity::Warning | Severity::Fatal => None,
@@ -83,20 +88,6 @@ fn list<'n>(names: impl IntoIterator<Item = &'n MemberName>) -> String {
 
 fn reinitialize(view: &View<'_>) -> String {
     format!("reinitialize this member: tamadactl reinit {} {}", view.me.scope, view.me.name)
-}
-
-/// A reinitialization deletes the data, so it is the last resort while an archive may only be unreachable.
-pub fn catch_up_remedy(stuck: Option<&Stuck>, view: &View<'_>) -> String {
-    match stuck {
-        Some(Stuck::WalRemoved { has_archive: true, .. }) => format!(
-            "repair restore_command (its error is in PostgreSQL's log); only if the archive lacks the file, {}",
-            reinitialize(view)
-        ),
-        Some(Stuck::WalRemoved { has_archive: false, .. }) => reinitialize(view),
-        Some(Stuck::Diverged { .. }) | None => {
-            format!("to discard the commits that only it has, {}", reinitialize(view))
-        }
-    }
 }
 
 fn resume(view: &View<'_>) -> String {

@@ -1,19 +1,11 @@
 //! Explanations for a member that follows the leader or a standby cluster's source, or has diverged from it.
 
-use std::time::Duration;
+use tamada_model::{Divergence, Job, MemberName, ReadError, Role, Upstream};
 
-use tamada_model::{Code, Job, MemberName, Upstream};
+use crate::types::decision::{InStandbyCluster, Reason, RewindResumes, Unusable};
+use crate::types::view::{CompareWith, View};
 
-use crate::rules::upstream;
-use crate::types::decision::{InStandbyCluster, Reason, RewindResumes};
-use crate::types::view::View;
-
-use super::{Text, behind, reinitialize, why};
-
-const CHECK_CONNECTION: &str = "if this lasts, check the replication user, its password and pg_hba on both servers";
-
-/// Three of PostgreSQL's attempts to connect, at the default `wal_retrieve_retry_interval`.
-const RECONNECT_TIME: Duration = Duration::from_secs(15);
+use super::{Text, catch_up_remedy, reinitialize, standstill, why};
 
 pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     let unless_rewound = || format!("if no pg_rewind follows, {}", reinitialize(view));
@@ -26,11 +18,13 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
             "this member has diverged from the leader, pg_rewind cannot repair it, and a remove_data_directory_on_* \
              setting is on",
         ),
-        Reason::DivergenceUnknown { leader, reason } => {
-            why(format!("divergence check against {leader}: {reason}")).hint(CHECK_CONNECTION)
-        }
-        Reason::NotYetFollowing { .. } => {
-            why("PostgreSQL could mix two timeline histories if it followed unchecked; the check is retried")
+        Reason::Recloning(unusable) => why(match unusable {
+            Unusable::Behind(stuck) => stuck.to_string(),
+            Unusable::PartlyRewound => format!("pg_rewind left the data directory inconsistent{}", rewind_error(view)),
+            Unusable::NeverConsistent => "the data needs WAL of an abandoned timeline to become consistent".into(),
+        }),
+        Reason::DivergenceUnknown { leader, reason } | Reason::NotYetFollowing { leader, reason } => {
+            inconclusive_check(leader, reason, view)
         }
         Reason::AheadOfLeadersFork { leader } => {
             why(format!("as a standby of {leader}, this member would confirm commits that it does not have"))
@@ -58,54 +52,34 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
             "these permanent slots are missing or invalid on this member; PostgreSQL restarts to load copies from {leader}"
         )),
         Reason::RewindFailed { leader } => {
-            let failure = view.state.last_failure.as_ref().filter(|failure| matches!(failure.job, Job::Rewind { .. }));
-            let error = failure.map(|failure| format!(": {}", failure.error)).unwrap_or_default();
-            why(format!("this member has diverged from {leader}, and pg_rewind failed{error}")).hint(reinitialize(view))
+            why(format!("this member has diverged from {leader}, and pg_rewind failed{}", rewind_error(view))).hint(catch_up_remedy(view))
         }
-        Reason::CannotCatchUp { cause, .. } => why(cause.to_string()).hint(super::catch_up_remedy(Some(cause), view)),
+        Reason::CannotCatchUp { cause, .. } => why(cause.to_string()).hint(catch_up_remedy(view)),
         Reason::InStandbyCluster(reason) => return in_standby_cluster(reason),
         _ => return None,
     })
 }
 
-/// A standby that the agent has nothing to do for, but that does not stream. An archive is enough only for a member that
-/// is not meant to stream.
-pub(super) fn not_streaming(view: &View<'_>) -> Option<(Code, Text)> {
-    view.state.postgres.not_streaming_since.filter(|since| view.now.mono.since(*since) >= RECONNECT_TIME)?;
-    let has_archive = !view.live()?.restore_command.is_empty();
-    if has_archive && !should_stream(view) {
-        return None;
-    }
-    let positions = view.wal_position().zip(view.cluster().map(|cluster| cluster.status.optime));
-    let lag = positions.filter(|(mine, leader)| mine < leader);
-    let lag = lag.map(|(mine, leader)| format!(", and is {}", behind("the leader", mine, leader))).unwrap_or_default();
-    let (archive, unless) = match has_archive {
-        true => ("; its only source of WAL is restore_command", "unless it is still catching up from the archive, "),
-        false => ("", ""),
+/// The connection is to blame only if the leader's side of the comparison failed.
+fn inconclusive_check(leader: &MemberName, reason: &str, view: &View<'_>) -> Text {
+    let text = why(format!("divergence check against {leader}: {reason}"));
+    let is_primary = view.cluster().and_then(|cluster| cluster.leader_member()?.role) == Some(Role::Primary);
+    let leader_failed = match view.divergence(CompareWith::Leader) {
+        Some(Divergence::ReadError(ReadError::Leader(_))) => true,
+        Some(Divergence::Compared(facts)) => is_primary && facts.leader_unready.is_some(),
+        Some(Divergence::ReadError(ReadError::Local(_))) | None => false,
     };
-    let slot = source_slot(view).map(|slot| format!("that the source has the slot {slot} (primary_slot_name), "));
-    let slot = slot.unwrap_or_default();
-    let text = why(format!("PostgreSQL does not stream from its upstream{lag}{archive}")).hint(format!(
-        "{unless}the WAL receiver's error is in PostgreSQL's log; check {slot}the replication password, and pg_hba and \
-         max_wal_senders on the upstream"
-    ));
-    Some((Code::NotStreaming, text))
-}
-
-/// The agent does not create the slot that a standby leader uses on its source.
-fn source_slot(view: &View<'_>) -> Option<String> {
-    match upstream::wanted(view, view.cluster()?) {
-        Upstream::Remote(source) => source.primary_slot_name.clone(),
-        Upstream::Member(_) | Upstream::None => None,
+    match standstill::held_replay(view) {
+        _ if leader_failed => text.hint("if this lasts, correct the quoted error; the check is retried"),
+        Some(Text { cause, hint }) => Text { cause: format!("{}; {cause}", text.cause), hint },
+        None => text,
     }
 }
 
-fn should_stream(view: &View<'_>) -> bool {
-    view.cluster().is_some_and(|cluster| match upstream::wanted(view, cluster) {
-        Upstream::Member(_) => true,
-        Upstream::Remote(source) => source.host.is_some(),
-        Upstream::None => false,
-    })
+/// The last error of a rewind, as the end of a sentence; empty if there is none.
+fn rewind_error(view: &View<'_>) -> String {
+    let failure = view.state.last_failure.as_ref().filter(|failure| matches!(failure.job, Job::Rewind { .. }));
+    failure.map(|failure| format!(": {}", failure.error)).unwrap_or_default()
 }
 
 fn repointing(leader: &MemberName, to: &Upstream, restart: bool) -> String {
@@ -122,8 +96,11 @@ fn repointing(leader: &MemberName, to: &Upstream, restart: bool) -> String {
 fn interrupted_rewind(resumes: &RewindResumes, view: &View<'_>) -> Text {
     let when = match resumes {
         RewindResumes::Never => {
-            return why("pg_rewind left the data directory inconsistent, and running it again would not help")
-                .hint(reinitialize(view));
+            return why(format!(
+                "pg_rewind left the data directory inconsistent, and cannot finish{}",
+                rewind_error(view)
+            ))
+            .hint(catch_up_remedy(view));
         }
         RewindResumes::OnceLeaderIsPrimary { leader } => format!("{leader} is a running primary"),
         RewindResumes::OnceLeaderIsReachable { leader, reason } => format!("{leader} can be queried ({reason})"),

@@ -1,10 +1,10 @@
-//! The exponential backoff between copies of logical slots, each of which restarts the standby.
+//! The exponential backoff between copies, of logical slots or of all data, each of which interrupts the standby.
 
 use std::time::Duration;
 
 use tamada_model::Mono;
 
-/// Counts the consecutive times that slots were copied and soon became unusable.
+/// Counts the consecutive copies that soon became unusable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CopyBackoff {
     pub count: u32,

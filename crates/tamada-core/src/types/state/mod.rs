@@ -49,6 +49,7 @@ pub struct AgentState {
     pub start: StartAttempt,
     pub postgres: ProbeHistory,
     pub divergence: DivergenceCheckState,
+    pub reclone: RecloneState,
     pub sync: SyncReplicationState,
     pub failsafe: FailsafeState,
     pub slot_copies: SlotCopies,
@@ -197,11 +198,24 @@ pub struct DivergenceCheckState {
     pub rewound_from: Option<MemberName>,
     /// That source's timeline at the time, if known.
     pub rewound_to: Option<Timeline>,
+    /// How many rewinds in a row have failed against a healthy source.
+    pub failed_rewinds: u32,
+    /// When the rewind is tried again; meaningful while `rewind` is `Failed`. `None` after one that had no effect.
+    pub retry_at: Option<Mono>,
     /// The timeline in the leader's member key. The probe reads a standby's own timeline again if it differs.
     pub leader_timeline: Option<Timeline>,
     /// The cluster is or was a standby cluster, so members may have received different histories from the source.
     /// An agent restart forgets this.
     pub was_standby_cluster: bool,
+}
+
+/// What delays the automatic replacement of unusable data.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct RecloneState {
+    /// Since when this standby has been known to be stuck.
+    pub stuck_since: Option<Mono>,
+    /// The automatic clones since this standby last caught up with a leader.
+    pub backoff: Option<CopyBackoff>,
 }
 
 /// Changes of synchronous replication that are in flight, and what the primary has verified.
@@ -397,6 +411,7 @@ pub enum StateUpdate {
     /// The local data may have diverged from the leader's history.
     SuspectDivergence,
     Rewind(Rewind),
+    Recloning,
     /// This member's bootstrap is complete.
     ClusterInitialized,
     RequestingLock(HeldLease),
@@ -447,7 +462,9 @@ impl AgentState {
 
     /// A failed bootstrap or rewind is kept, because PostgreSQL may run after it without the problem being solved.
     pub fn forget_failure(&mut self) {
-        if self.bootstrap.stage != Some(Bootstrap::Failed) && self.divergence.rewind != Rewind::Failed {
+        let is_rewind = self.last_failure.as_ref().is_some_and(|failure| matches!(failure.job, Job::Rewind { .. }));
+        let still_diverged = matches!(self.divergence.rewind, Rewind::Failed | Rewind::Needed);
+        if self.bootstrap.stage != Some(Bootstrap::Failed) && !(is_rewind && still_diverged) {
             self.last_failure = None;
         }
     }
@@ -466,7 +483,16 @@ impl AgentState {
                     self.divergence.rewind = Rewind::CheckNeeded;
                 }
             }
-            StateUpdate::Rewind(rewind) => self.divergence.rewind = *rewind,
+            StateUpdate::Rewind(rewind) => {
+                self.divergence.rewind = *rewind;
+                self.divergence.retry_at = None;
+                if matches!(rewind, Rewind::Unchecked | Rewind::NotNeeded) {
+                    self.divergence.failed_rewinds = 0;
+                }
+            }
+            StateUpdate::Recloning => {
+                self.reclone.backoff = Some(CopyBackoff::one_more(self.reclone.backoff, now.mono))
+            }
             StateUpdate::ClusterInitialized => self.bootstrap.stage = None,
             StateUpdate::RequestingLock(lease) => self.bootstrap.requested_lease = Some(*lease),
             StateUpdate::PotentialLoss(potential_loss) => self.leader.potential_loss.clone_from(potential_loss),

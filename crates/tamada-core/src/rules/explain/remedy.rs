@@ -1,0 +1,48 @@
+//! The hint for a replica whose data cannot follow the leader: what the agent will do about it, or else the operator.
+
+use tamada_model::{Stuck, rough_duration};
+
+use crate::rules::reclone::{self, Hold};
+use crate::types::state::Rewind;
+use crate::types::view::View;
+
+use super::reinitialize;
+
+pub fn catch_up_remedy(view: &View<'_>) -> String {
+    let manual = reinitialize(view);
+    let unless = |when: &str| format!("the agent clones this member again {when}; or {manual}");
+    match reclone::plan(view) {
+        Some(Ok(_)) => "the agent is about to clone this member again".into(),
+        Some(Err(Hold::Paused)) => unless("when the cluster is resumed"),
+        Some(Err(Hold::NoHealthyLeader)) => unless("when there is a healthy leader"),
+        Some(Err(Hold::ArchiveMayReturn)) => "if this lasts, the agent clones this member again".into(),
+        Some(Err(Hold::Backoff(delay))) => {
+            unless(&format!("{} after the last clone, which did not catch up", rough_duration(delay)))
+        }
+        Some(Err(Hold::MayHoldOnlyCopy)) => {
+            format!(
+                "the data is kept, because the leader is not known to have all its commits; to discard it, {manual}"
+            )
+        }
+        Some(Err(Hold::SettingOff)) | None => by_operator(view),
+    }
+}
+
+/// A reinitialization deletes the data, so it is the last resort while something else can be repaired.
+fn by_operator(view: &View<'_>) -> String {
+    let (manual, state) = (reinitialize(view), &view.state.divergence);
+    let retries = state.rewind == Rewind::Failed && state.retry_at.is_some();
+    match view.postgres().stuck() {
+        Some(Stuck::WalRemoved { has_archive: true, .. }) => {
+            format!(
+                "repair restore_command (its error is in PostgreSQL's log); only if the archive lacks the file, {manual}"
+            )
+        }
+        Some(Stuck::WalRemoved { has_archive: false, .. } | Stuck::CannotRecover { .. }) => manual,
+        None if view.has_unfinished_rewind() => manual,
+        None if retries => format!(
+            "correct what pg_rewind reports; the agent keeps trying. Or, to discard the commits that only it has, {manual}"
+        ),
+        Some(Stuck::Diverged { .. }) | None => format!("to discard the commits that only it has, {manual}"),
+    }
+}

@@ -1,0 +1,113 @@
+//! Explanations for a standby that the agent has nothing to do for, but that does not stream or does not finish starting.
+
+use std::time::Duration;
+
+use tamada_model::{Code, LocalWal, Probe, Severity, Standstill, Upstream, WalSource};
+
+use crate::rules::upstream;
+use crate::types::view::View;
+
+use super::{Text, behind, catch_up_remedy, code, postgres, why};
+
+/// Three of PostgreSQL's attempts to connect, at the default `wal_retrieve_retry_interval`.
+const RECONNECT_TIME: Duration = Duration::from_secs(15);
+
+/// Replaces `code` for a standby that accepts no connections, which is never healthy.
+pub(super) fn of_start(code: Code, view: &View<'_>) -> Option<(Code, Text)> {
+    let (facts, is_ok) = (view.postgres(), code.severity() == Severity::Ok);
+    if view.live().is_some() || !(is_ok || matches!(code, Code::Starting | Code::StartFailed)) {
+        return None;
+    }
+    if let Some(stuck) = facts.stuck() {
+        return Some((code::stuck(stuck), why(stuck.to_string()).hint(catch_up_remedy(view))));
+    }
+    if facts.probe != Probe::Rejecting {
+        return None;
+    }
+    match awaited_wal(view) {
+        Some(Text { cause, hint }) => {
+            Some((Code::NotStreaming, Text { cause: format!("PostgreSQL cannot finish starting: {cause}"), hint }))
+        }
+        None if is_ok => Some((
+            Code::Starting,
+            why(format!("PostgreSQL accepts no connections yet{}", postgres::consistency_point(view))),
+        )),
+        None => None,
+    }
+}
+
+/// An archive is enough only for a member that is not meant to stream.
+pub(super) fn not_streaming(view: &View<'_>) -> Option<(Code, Text)> {
+    view.state.postgres.not_streaming_since.filter(|since| view.now.mono.since(*since) >= RECONNECT_TIME)?;
+    let has_archive = !view.live()?.restore_command.is_empty();
+    if has_archive && !should_stream(view) {
+        return None;
+    }
+    let positions = view.wal_position().zip(view.cluster().map(|cluster| cluster.status.optime));
+    let lag = positions.filter(|(mine, leader)| mine < leader);
+    let lag = lag.map(|(mine, leader)| format!(", and is {}", behind("the leader", mine, leader))).unwrap_or_default();
+    let summary = format!("PostgreSQL does not stream from its upstream{lag}");
+    if let Some(Text { cause, hint }) = held_replay(view).or_else(|| awaited_wal(view)) {
+        return Some((Code::NotStreaming, Text { cause: format!("{summary}: {cause}"), hint }));
+    }
+    let (archive, unless) = match has_archive {
+        true => ("; its only source of WAL is restore_command", "unless it is still catching up from the archive, "),
+        false => ("", ""),
+    };
+    let slot = source_slot(view).map(|slot| format!("that the source has the slot {slot} (primary_slot_name), "));
+    let slot = slot.unwrap_or_default();
+    let text = match view.live()?.standby()?.local_wal {
+        LocalWal::Replaying if !has_archive => why(format!("{summary}: it first replays the WAL that it has")),
+        LocalWal::Replaying | LocalWal::Replayed | LocalWal::Delayed => why(format!("{summary}{archive}")).hint(format!(
+            "{unless}the WAL receiver's error is in PostgreSQL's log; check {slot}the replication password, and pg_hba and \
+             max_wal_senders on the upstream"
+        )),
+    };
+    Some((Code::NotStreaming, text))
+}
+
+/// PostgreSQL starts a WAL receiver only when it has replayed all WAL that it has.
+pub(super) fn held_replay(view: &View<'_>) -> Option<Text> {
+    let standby = view.live()?.standby()?;
+    if standby.replay_paused {
+        return Some(
+            why("replay is paused, and it first has to replay the WAL that it has")
+                .hint("to resume: SELECT pg_wal_replay_resume()"),
+        );
+    }
+    standby.waits_for_delay.then(|| {
+        why("it first has to replay the WAL that it has, which recovery_min_apply_delay holds back")
+            .hint("this ends by itself within that delay")
+    })
+}
+
+fn awaited_wal(view: &View<'_>) -> Option<Text> {
+    let Some(Standstill::Waiting { segment, source }) = &view.postgres().standstill else { return None };
+    let waits = |detail: &str| why(format!("it waits for WAL segment {segment}, {detail}"));
+    Some(match source {
+        WalSource::Restoring => {
+            waits("and restore_command has not returned").hint("check that the WAL archive is reachable")
+        }
+        WalSource::NoUpstream => waits("and has no upstream"),
+        WalSource::Fails(error) => waits(&format!("and a replication connection to the upstream fails: {error}"))
+            .hint("correct the quoted error; PostgreSQL keeps trying"),
+        WalSource::Available => waits("although the upstream accepts the agent's own request for it")
+            .hint("the WAL receiver's error is in PostgreSQL's log; this member's slot may be missing or in use"),
+    })
+}
+
+/// The agent does not create the slot that a standby leader uses on its source.
+fn source_slot(view: &View<'_>) -> Option<String> {
+    match upstream::wanted(view, view.cluster()?) {
+        Upstream::Remote(source) => source.primary_slot_name.clone(),
+        Upstream::Member(_) | Upstream::None => None,
+    }
+}
+
+fn should_stream(view: &View<'_>) -> bool {
+    view.cluster().is_some_and(|cluster| match upstream::wanted(view, cluster) {
+        Upstream::Member(_) => true,
+        Upstream::Remote(source) => source.host.is_some(),
+        Upstream::None => false,
+    })
+}

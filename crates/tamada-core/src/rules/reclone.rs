@@ -1,0 +1,119 @@
+//! Clones a replica again if its data is of no use, and replacing it loses no commit (`auto_reinitialize`).
+//!
+//! Two kinds of data qualify. Data that is only too far behind is a prefix of the leader's, which a comparison in the
+//! same cycle must show. Data that a rewind has ruined cannot be read any more. Intact data that has diverged never
+//! qualifies, because it may hold the only copy of a commit.
+
+use std::time::Duration;
+
+use tamada_model::{
+    CloneSource, Cluster, Comparison, Divergence, Job, Member, Probe, ReadError, Role, Standstill, Stuck, Upstream,
+    WalSource,
+};
+
+use crate::rules::divergence::rewind::is_beyond_rewind;
+use crate::rules::divergence::{DivergenceResult, classify_in_cluster};
+use crate::rules::{pitr, upstream};
+use crate::types::decision::{Decision, Fact, Reason, Step, Unusable};
+use crate::types::state::{Rewind, StateUpdate};
+use crate::types::view::{CompareWith, View};
+
+/// How long an archive may fail to deliver WAL before the data is given up. It may only be unreachable.
+const ARCHIVE_GRACE: Duration = Duration::from_secs(30);
+
+/// Why unusable data is not replaced now.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Hold {
+    SettingOff,
+    Paused,
+    NoHealthyLeader,
+    /// The leader is not known to have all local WAL.
+    MayHoldOnlyCopy,
+    ArchiveMayReturn,
+    /// The last clone has not led to a replica that streams. Carries the time between the two.
+    Backoff(Duration),
+}
+
+/// The clone, or the comparison that precedes it.
+pub fn step(view: &View<'_>) -> Option<Step> {
+    plan(view)?.ok()
+}
+
+/// `None` if the data is usable, or can only be replaced by an operator.
+pub fn plan(view: &View<'_>) -> Option<Result<Step, Hold>> {
+    let cluster = view.cluster().filter(|_| !view.has_lock())?;
+    Some(replace(view, cluster, unusable(view)?))
+}
+
+fn unusable(view: &View<'_>) -> Option<Unusable> {
+    let rewind = view.state.divergence.rewind;
+    if view.has_unfinished_rewind() {
+        return (rewind == Rewind::Failed || is_beyond_rewind(view)).then_some(Unusable::PartlyRewound);
+    }
+    match view.postgres().stuck() {
+        Some(Stuck::Diverged { .. }) => None,
+        Some(stuck @ (Stuck::WalRemoved { .. } | Stuck::CannotRecover { .. })) => Some(Unusable::Behind(stuck.clone())),
+        // It was rewound from a leader that failed before it had sent the WAL that makes the data consistent.
+        None => {
+            let waits =
+                matches!(view.postgres().standstill, Some(Standstill::Waiting { source: WalSource::NoUpstream, .. }));
+            (waits && view.postgres().probe == Probe::Rejecting && rewind.needs_reinitialize())
+                .then_some(Unusable::NeverConsistent)
+        }
+    }
+}
+
+fn replace(view: &View<'_>, cluster: &Cluster, unusable: Unusable) -> Result<Step, Hold> {
+    // With a point-in-time recovery, the operator has agreed to replace all older data.
+    let predates_pitr = pitr::predated(view).is_some();
+    if !view.settings.auto_reinitialize && !predates_pitr {
+        return Err(Hold::SettingOff);
+    }
+    if view.settings.pause {
+        return Err(Hold::Paused);
+    }
+    let leads =
+        |leader: &&Member| leader.is_running() && matches!(leader.role, Some(Role::Primary | Role::StandbyLeader));
+    let leader =
+        cluster.leader_member().filter(leads).and(upstream::leader(view, cluster)).ok_or(Hold::NoHealthyLeader)?;
+    let backoff = view.state.reclone.backoff;
+    if let Some(backoff) = backoff.filter(|backoff| view.now.mono < backoff.next()) {
+        return Err(Hold::Backoff(backoff.delay()));
+    }
+    if let Unusable::Behind(stuck) = &unusable {
+        let waited = view.state.reclone.stuck_since.map_or(Duration::ZERO, |since| view.now.mono.since(since));
+        if waited < ARCHIVE_GRACE && !matches!(stuck, Stuck::WalRemoved { has_archive: false, .. }) {
+            return Err(Hold::ArchiveMayReturn);
+        }
+        match view.divergence(CompareWith::Leader) {
+            None => return Ok(Step::gather(Fact::Divergence(CompareWith::Leader, Upstream::Member(leader)))),
+            Some(Divergence::ReadError(ReadError::Leader(_))) => return Err(Hold::NoHealthyLeader),
+            Some(_) if predates_pitr => {}
+            Some(Divergence::Compared(facts)) if leader_has_all(view, cluster, facts) => {}
+            Some(Divergence::Compared(_) | Divergence::ReadError(_)) => return Err(Hold::MayHoldOnlyCopy),
+        }
+    }
+    let streams = |source: &CloneSource| match source {
+        CloneSource::Member { member, .. } => cluster.member(&member.name).is_some_and(Member::is_streaming),
+        CloneSource::Remote(_) | CloneSource::WithoutLeader => false,
+    };
+    let source = upstream::clone_source(view, cluster).filter(streams);
+    let job = Job::Reinitialize {
+        source: source.unwrap_or(CloneSource::Member { member: leader, is_leader: true }),
+        then_follow: upstream::after_clone(view, cluster),
+        // A replica method may restore the backup that was just of no use, or one of an abandoned history.
+        only_basebackup: backoff.is_some() || predates_pitr,
+    };
+    let decision = Decision::run(job, Reason::Recloning(unusable));
+    Ok(decision.update(StateUpdate::Rewind(Rewind::Unchecked)).update(StateUpdate::Recloning).into())
+}
+
+/// Equal history files are not enough: two promotions at one position write the same file, and the leader no longer has
+/// the WAL that would tell them apart.
+fn leader_has_all(view: &View<'_>, cluster: &Cluster, facts: &Comparison) -> bool {
+    let published = cluster.leader_member().and_then(|leader| leader.xlog_location).unwrap_or_default();
+    let is_behind =
+        facts.local_timeline < facts.leader_timeline || facts.local_lsn <= published.max(cluster.status.optime);
+    let has_not_diverged = classify_in_cluster(view, facts) == DivergenceResult::NotDiverged;
+    has_not_diverged && is_behind && !facts.ahead_of_leader && facts.fingerprints_match
+}

@@ -1,0 +1,131 @@
+//! Members that repair themselves: from the archive, by another rewind, or by a new clone.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::cluster::{TestCluster, pg_bin, wait};
+use crate::dcs::DcsKind;
+use crate::testbed::pgbackrest;
+
+const A: usize = 0;
+const B: usize = 1;
+const C: usize = 2;
+
+const CLONED_AGAIN: &str = "reinitializing, because the local data cannot be used";
+
+/// Starts a as the primary and the others as its replicas. An absent member's slot keeps no WAL.
+fn start(cluster: &mut TestCluster) {
+    cluster.start(A);
+    cluster.wait_for_cluster(0);
+    let parameters = json!({"wal_keep_size": "16MB", "max_wal_size": "32MB", "min_wal_size": "32MB"});
+    cluster.configure(A, &json!({"member_slots_ttl": 0, "postgresql": {"parameters": parameters}}));
+    (1..cluster.members.len()).for_each(|index| cluster.start(index));
+    cluster.wait_for_cluster(cluster.members.len() - 1);
+}
+
+/// Writes WAL until the primary has removed its current segment, and then creates the table `late`.
+fn remove_current_wal(cluster: &TestCluster, primary: usize) {
+    let needed = cluster.sql(primary, "select pg_walfile_name(pg_current_wal_lsn())").unwrap();
+    let is_kept = "select count(*) from pg_replication_slots";
+    wait("the slots have expired", || (cluster.sql(primary, is_kept).ok()? == "0").then_some(()));
+    wait("the primary has removed the WAL", || {
+        cluster.sql(primary, "select txid_current(), pg_switch_wal(); checkpoint").unwrap();
+        (!cluster.data_dir(primary).join("pg_wal").join(&needed).exists()).then_some(())
+    });
+    cluster.sql(primary, "create table late ()").unwrap();
+}
+
+/// Waits for a diagnosis with this code whose cause contains `part`.
+fn wait_for_why(cluster: &TestCluster, index: usize, code: &str, part: &str) -> Value {
+    wait(&format!("why says {code}: {part}"), || {
+        let why: Value = serde_json::from_str(&cluster.get(index, "/tamada/why")?.1).ok()?;
+        (why["code"] == code && why["cause"].as_str()?.contains(part)).then_some(why)
+    })
+}
+
+/// b is a former primary that is rewound and then lacks the WAL to become consistent. c is a replica on b's timeline.
+#[test]
+fn members_that_return_after_their_wal_is_gone_use_the_archive_or_are_cloned() {
+    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 3);
+    pgbackrest::configure(&mut cluster);
+    let backup_section = std::mem::take(&mut cluster.members[B].sections);
+    cluster.members[C].sections.clear();
+    [B, C].into_iter().for_each(|index| cluster.write_configuration(index, ""));
+    start(&mut cluster);
+    pgbackrest::create_stanza(&cluster, A);
+    pgbackrest::archive_wal(&cluster, A);
+    wait("b leads", || {
+        cluster.ctl(A, &["switchover", "--candidate", "b", "--force"]);
+        (cluster.leader()? == B).then_some(())
+    });
+    cluster.wait_for_cluster(2);
+    cluster.sql(B, "create table early ()").unwrap();
+    for replica in [A, C] {
+        wait("the replica is on the new timeline", || cluster.sql(replica, "select from early").ok());
+    }
+    cluster.stop(C);
+    cluster.kill_host(B);
+    wait("a leads", || cluster.sql(A, "create table if not exists after_failover ()").ok());
+    remove_current_wal(&cluster, A);
+
+    cluster.start(B);
+    cluster.start(C);
+    for member in [B, C] {
+        let why = wait_for_why(&cluster, member, "wal-removed", "there is no restore_command");
+        assert!(why["hint"].as_str().unwrap().contains("tamadactl reinit"), "{why}");
+    }
+    assert!(cluster.sql(B, "select").is_err(), "b is still starting");
+
+    let postmaster = cluster.postmaster(B);
+    cluster.members[B].sections = backup_section;
+    cluster.write_configuration(B, "");
+    cluster.post(B, "/reload", "{}").unwrap();
+    wait("b has caught up", || cluster.sql(B, "select from late").ok());
+    assert_eq!(cluster.postmaster(B), postmaster, "a reload was enough");
+
+    assert!(!cluster.log(C).contains(CLONED_AGAIN), "the setting is off by default");
+    cluster.configure(A, &json!({"auto_reinitialize": true}));
+    wait("c has caught up", || cluster.sql(C, "select from late").ok());
+    assert_eq!(cluster.wait_for_cluster(2), A);
+    assert!(cluster.log(C).contains(CLONED_AGAIN) && !cluster.log(B).contains(CLONED_AGAIN));
+}
+
+#[test]
+fn diverged_data_is_kept_while_a_rewind_is_refused_and_replaced_once_one_has_ruined_it() {
+    const FUNCTION: &str = "function pg_ls_dir(text, boolean, boolean)";
+    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
+    let (script, ruin) = (cluster.base.join("pg_rewind"), cluster.base.join("ruin"));
+    // While `ruin` exists, it fails like a pg_rewind that loses its connection after it has emptied a file.
+    let text = format!(
+        "#!/bin/sh\nif [ $1 = -D -a -e {} ]; then\n  : >$2/base/1/pg_filenode.map\n  \
+         echo 'pg_rewind: rewinding from last common checkpoint' >&2\n  echo 'pg_rewind: error: reset' >&2; exit 1\nfi\n\
+         exec {}/pg_rewind \"$@\"\n",
+        ruin.display(),
+        pg_bin().display()
+    );
+    tamada_testing::write_script(&script, &text);
+    cluster.write_configuration(A, &format!("  bin_name: {{pg_rewind: '{}'}}", script.display()));
+    start(&mut cluster);
+    cluster.configure(A, &json!({"auto_reinitialize": true, "member_slots_ttl": 1800}));
+    cluster.sql(A, &format!("revoke execute on {FUNCTION} from rewinder; create table early ()")).unwrap();
+    wait("b has the revocation", || cluster.sql(B, "select from early").ok());
+    cluster.stop(B);
+    cluster.sql(A, "create table only_here ()").unwrap();
+    cluster.kill_host(A);
+    cluster.start(B);
+    wait("b leads", || cluster.sql(B, "create table if not exists late ()").ok());
+
+    cluster.start(A);
+    wait_for_why(&cluster, A, "rewind-failed", "permission denied for function pg_ls_dir");
+    let postmaster = cluster.postmaster(A);
+    wait_for_why(&cluster, A, "rewind-failed", "b refuses the rewind user");
+    assert_eq!(cluster.postmaster(A), postmaster, "a retry that cannot succeed does not stop PostgreSQL");
+    cluster.sql(A, "select from only_here").unwrap();
+
+    fs::write(&ruin, "").unwrap();
+    cluster.sql(B, &format!("grant execute on {FUNCTION} to rewinder")).unwrap();
+    wait("a has caught up", || cluster.sql(A, "select from late").ok());
+    assert_eq!(cluster.log(A).matches(CLONED_AGAIN).count(), 1);
+    assert!(!cluster.data_dir(A).with_extension("rewind-underway").exists());
+}
