@@ -514,24 +514,16 @@ pub fn successors_of_stalled(view: &View<'_>, cluster: &Cluster) -> Successors {
         let queries = race::peer_queries(view, cluster, &others);
         return if queries.is_empty() { Successors::No(Vec::new()) } else { Successors::Ask(Fact::Peers(queries)) };
     };
-    let voters = sync_voters(view, cluster);
     let mut rule = candidate_rule(view, cluster, None);
-    if voters.is_some() {
+    if sync_voters(view, cluster).is_some() {
         let listed_in = cluster.sync.as_ref().map(|sync| &sync.value);
         rule = CandidateRule { listed_in, checks_restored: true, wal: RequiredWal::Any, ..rule };
     }
-    let position = |name: &MemberName| match answers.get(name)? {
-        PeerResponse::Answered(status) => (status.in_recovery && !status.restored).then_some(status.position),
-        PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. } | PeerResponse::Starting => None,
-    };
     let (mut successors, mut notes) = (Vec::new(), Vec::new());
     for (name, member) in cluster.members.iter().filter(|(name, _)| **name != view.me.name) {
-        let is_not_ahead =
-            |other: &&MemberName| *other != name && position(other).is_some_and(|at| Some(at) <= position(name));
-        let votes = others.keys().filter(is_not_ahead).count();
         match rule.obstacle(name, member, answers.get(name)) {
             Some(obstacle) => notes.push(Note::info(obstacle.log_line(name))),
-            None if voters.is_some_and(|voters| voters.check_votes(name, votes, false).is_some()) => {
+            None if !race::would_get_votes(view, cluster, name, answers) => {
                 notes.push(Note::info(format!("Member {name} would not get enough quorum votes")));
             }
             None => successors.push(name.clone()),

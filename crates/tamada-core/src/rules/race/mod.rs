@@ -24,7 +24,7 @@ pub use backoff::{backoff, pre_promote_backoff};
 pub use eligibility::{check_fencing, check_lag, check_timeline_collision};
 pub use lost_lock::running_lease;
 pub use timelines::{cluster_timeline, collides_with_cluster, effective_position, own_effective_position};
-pub use votes::{health_check, members_to_ask, peer_queries};
+pub use votes::{health_check, members_to_ask, peer_queries, would_get_votes};
 
 /// Whether this member may take the free lock.
 #[derive(Clone, PartialEq, Debug)]

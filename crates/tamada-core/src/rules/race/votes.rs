@@ -94,6 +94,29 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
     }
 }
 
+/// Whether `candidate` would get the votes that it needs under quorum commit, if the members answered it as they have
+/// answered this one.
+pub fn would_get_votes(
+    view: &View<'_>,
+    cluster: &Cluster,
+    candidate: &MemberName,
+    answers: &BTreeMap<MemberName, PeerResponse>,
+) -> bool {
+    let Some(voters) = sync_voters(view, cluster) else { return true };
+    let statuses = || {
+        answers.iter().filter_map(|(name, answer)| match answer {
+            PeerResponse::Answered(status) => Some((name, status)),
+            PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. } | PeerResponse::Starting => None,
+        })
+    };
+    let point = statuses().find(|(name, _)| *name == candidate).and_then(|(_, own)| peer_point(view, cluster, own));
+    let Some(point) = point else { return false };
+    let votes = statuses()
+        .filter(|(name, status)| *name != candidate && !status.restored && !status.replays_local_wal)
+        .filter(|(name, status)| matches!(vote_of_ineligible(view, cluster, name, status, point), Vote::NotAhead));
+    voters.check_votes(candidate, votes.count(), false).is_none()
+}
+
 /// The members of the last cluster that had a leader, those seen since, and the current ones.
 ///
 /// A member seen during the race is queried until there is a leader, even if its key expires. Patroni forgets it, and

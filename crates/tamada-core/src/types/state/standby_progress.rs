@@ -89,8 +89,8 @@ impl StandbyProgress {
 fn newest_connections(live: &Live) -> impl Iterator<Item = &WalSender> {
     let streaming = || live.replication.iter().filter(|sender| sender.state == "streaming" && !sender.is_logical);
     streaming().filter(move |sender| {
-        let mut namesakes = streaming().filter(|other| other.application_name == sender.application_name);
-        namesakes.all(|other| (other.written, other.pid) <= (sender.written, sender.pid))
+        let mut same_name = streaming().filter(|other| other.application_name == sender.application_name);
+        same_name.all(|other| (other.written, other.pid) <= (sender.written, sender.pid))
     })
 }
 
