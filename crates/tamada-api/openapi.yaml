@@ -784,6 +784,8 @@ components:
         lsn: {$ref: "#/components/schemas/Lsn"}
         lag: {$ref: "#/components/schemas/Lag"}
         stuck: {type: string}
+        stalled: {type: string}
+        primary_without_lock: {type: boolean}
     History:
       type: array
       items:

@@ -148,6 +148,8 @@ impl<'a> Member<'a> {
             "Group" => named.group.into(),
             "Member" => format!("{indent}{}", self.text("name")).into(),
             "Host" => self.address(ports).into(),
+            // The formats for programs keep Patroni's roles.
+            "Role" if format.is_table() && self.0.contains_key("primary_without_lock") => "Primary, no lock".into(),
             "Role" => title_case(self.text("role")).into(),
             "State" => self.text("state").into(),
             "TL" => self.0.get("timeline").cloned().unwrap_or_else(empty),
@@ -258,10 +260,13 @@ fn footer(document: &Value) -> Vec<String> {
         lines.extend(["from", "to"].into_iter().filter_map(|key| Some(format!("{key:>24}: {}", part(key)?))));
     }
     let scope = document.get("scope").map(scalar_text).unwrap_or_default();
-    for member in items(document).map(Member).filter(|member| !member.text("stuck").is_empty()) {
+    for member in items(document).map(Member) {
         let name = member.text("name");
-        lines.push(format!(" {name} cannot catch up: {}", member.text("stuck")));
-        lines.push(format!("   What to do: tamadactl why {scope} {name}"));
+        let problems = [("stalled", "is stalled"), ("stuck", "cannot catch up")];
+        if let Some((key, problem)) = problems.into_iter().find(|(key, _)| !member.text(key).is_empty()) {
+            lines.push(format!(" {name} {problem}: {}", member.text(key)));
+            lines.push(format!("   What to do: tamadactl why {scope} {name}"));
+        }
     }
     lines
 }

@@ -151,7 +151,7 @@ fn write_report(page: &mut Page, report: &Report, now: Mono) {
     let lost = report.potential_loss.as_ref().map_or(0, PotentialLoss::known_bytes);
     page.family("tamada_failover_lost_bytes", Kind::Gauge, "WAL known to be lost when this member became the leader.")
         .sample(&[], lost);
-    let code = report.diagnosis.code;
+    let code = tamada_wire::rest::StatusView::new(report, now).code();
     page.family("tamada_diagnosis", Kind::Gauge, "What this member is doing, as a code of tamadactl why.")
         .sample(&[("code", code.text()), ("severity", code.severity().text())], 1);
     let mut guard = page.family("tamada_guard_state", Kind::Gauge, "Whether the guard is in this state.");

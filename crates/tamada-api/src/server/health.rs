@@ -17,7 +17,7 @@ pub(super) fn is_healthy(path: &str, query: &Query, view: &StatusView) -> bool {
     let check = Check { query, view };
     match Endpoint::of_path(path) {
         Endpoint::Leader => check.leader(),
-        _ if view.is_stalled() => false,
+        _ if makes_no_progress(view) => false,
         Endpoint::StandbyLeader => check.standby_leader(),
         Endpoint::Primary => check.primary(),
         Endpoint::Replica => check.replica() && check.tags_match(),
@@ -27,6 +27,11 @@ pub(super) fn is_healthy(path: &str, query: &Query, view: &StatusView) -> bool {
         Endpoint::Synchronous(kind) => check.sync_check(kind) && check.tags_match(),
         Endpoint::Unknown => false,
     }
+}
+
+/// In a pause PostgreSQL needs no agent, so the last facts stand.
+pub(super) fn makes_no_progress(view: &StatusView) -> bool {
+    view.is_stalled() || view.agent_stall().is_some() && !view.report().pause
 }
 
 /// Whether `GET /replica?lag=MAX_LAG` gets 200.
@@ -248,6 +253,16 @@ mod tests {
             assert_eq!(codes(path, &reports, fixture::now()), "--", "{path}");
         }
         assert_eq!(codes("/leader", &reports, fixture::now()), "+-");
+    }
+
+    #[test]
+    fn a_replica_whose_agent_is_stalled_is_healthy_only_in_a_pause() {
+        let reports = [fixture::standby(), Report { pause: true, ..fixture::standby() }];
+        let (due, ttl) = (reports[0].next_cycle, reports[0].ttl);
+        for path in ["/replica", "/read-only", "/health"] {
+            assert_eq!(codes(path, &reports, due + ttl / 2), "++", "{path}");
+            assert_eq!(codes(path, &reports, due + ttl), "-+", "{path}");
+        }
     }
 
     fn change_facts(report: &mut Report, change: impl FnOnce(&mut PostgresFacts)) {

@@ -3,7 +3,7 @@
 use tamada_model::{Mono, Process, Report, Role};
 use tamada_wire::rest::StatusView;
 
-use super::health::{leader_position, receiver_position};
+use super::health::{leader_position, makes_no_progress, receiver_position};
 use super::query::Query;
 
 /// Whether the HA cycle is overdue by less than `ttl` on a primary, which holds a lease, or twice `ttl` elsewhere.
@@ -16,7 +16,7 @@ pub(super) fn is_alive(report: &Report, now: Mono) -> bool {
 
 /// Whether this member holds the leader lock, or streams within the lag limit, and is not stalled.
 pub(super) fn is_ready(query: &Query, view: &StatusView) -> bool {
-    !view.is_stalled() && (view.is_locked() || is_streaming(view) && is_within_lag(query, view))
+    !makes_no_progress(view) && (view.is_locked() || is_streaming(view) && is_within_lag(query, view))
 }
 
 fn is_streaming(view: &StatusView) -> bool {

@@ -2,7 +2,7 @@
 
 use hyper::StatusCode;
 use tamada_model::{Code, Diagnosis, Mono, Now, Progress, Report, Wall, rough_duration};
-use tamada_wire::rest::WhyDocument;
+use tamada_wire::rest::{StatusView, WhyDocument};
 
 use super::response::ApiResponse;
 
@@ -27,7 +27,7 @@ fn with_unapplied_configuration(report: &Report) -> Diagnosis {
 
 /// The REST thread outlives an HA cycle that hangs, and must not present that cycle's last diagnosis as current.
 fn stalled(report: &Report, now: Now) -> Option<Diagnosis> {
-    let overdue = Some(now.mono.since(report.next_cycle)).filter(|overdue| *overdue >= report.ttl)?;
+    let overdue = StatusView::new(report, now.mono).agent_stall()?;
     Some(Diagnosis {
         cause: Some(format!(
             "the HA cycle is overdue by {}; its last code was {}",

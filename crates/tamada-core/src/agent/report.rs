@@ -196,13 +196,15 @@ pub fn member(setup: &Setup, state: &AgentState, seen: &Observation, job: &JobVi
         stopped_for_pitr: state.pitr.stopped_for.filter(|_| !facts.process.is_running()),
         ..setup.member_record()
     };
+    if publishes_wal(state, job) {
+        add_wal(&mut record, seen);
+    }
     if let Some(stall) = stall::of(facts, &setup.settings) {
         // Every member, Patroni included, picks synchronous standbys and upstreams only among those that are `running`.
         record.state = if record.is_running() { Some(tamada_model::STALLED_STATE.to_owned()) } else { record.state };
+        // PostgreSQL still shows `streaming`, and a member list prefers that to the state.
+        record.replication_state = None;
         record.stalled = Some(stall.awaited.to_string());
-    }
-    if publishes_wal(state, job) {
-        add_wal(&mut record, seen);
     }
     record
 }

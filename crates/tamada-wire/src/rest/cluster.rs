@@ -2,7 +2,9 @@
 
 use serde_json::{Value, json};
 use tamada_model::document::{boolean, scalar_text, truthy};
-use tamada_model::{Cluster, Document, FailoverRequest, Lsn, Member, MemberName, Obstacle, Report, Schedule, Timeline};
+use tamada_model::{
+    Cluster, Document, FailoverRequest, Lsn, Member, MemberName, Obstacle, Report, Role, Schedule, Timeline,
+};
 
 use crate::json::Fields;
 use crate::{keys, time};
@@ -88,9 +90,19 @@ fn member_document(cluster: &Cluster, mode: ClusterMode, name: &MemberName, memb
     fields.put_some("tags", (!member.tags.0.is_empty()).then(|| member.tags.0.clone()));
     if cluster.leader_name() != Some(name) {
         put_positions(cluster.status.optime, member, &mut fields);
+        fields.put_flag("primary_without_lock", is_primary(member));
     }
     fields.put_some("stuck", stuck(member));
+    fields.put_some("stalled", member.stalled.as_deref());
     fields.into_value()
+}
+
+/// A stalled former leader keeps a primary's data directory until the stall has ended.
+fn is_primary(member: &Member) -> bool {
+    let is_stalled = member.stalled.is_some();
+    member.role.is_some_and(|role| {
+        role.is_primary() && (member.is_running() || is_stalled) || role == Role::Demoted && is_stalled
+    })
 }
 
 /// A member whose rewind has failed or is impossible says so with its `nofailover` tag.

@@ -1,7 +1,10 @@
 //! Derives a member's externally visible state from a report and the current time.
 
+use std::time::Duration;
+
 use tamada_model::{
-    Cluster, DataDirInfo, Live, Lsn, Mono, RecoveryStatus, Report, Role, Standby, State, Timeline, TimelineFingerprint,
+    Cluster, Code, DataDirInfo, Live, Lsn, Mono, RecoveryStatus, Report, Role, Standby, State, Timeline,
+    TimelineFingerprint,
 };
 
 /// A report, evaluated at one instant.
@@ -79,6 +82,16 @@ impl<'a> StatusView<'a> {
 
     pub fn is_stalled(&self) -> bool {
         self.report.stall.is_some()
+    }
+
+    /// For how long the next HA cycle is overdue, once that is a `ttl`. The report is then no evidence of anything.
+    pub fn agent_stall(&self) -> Option<Duration> {
+        Some(self.now.since(self.report.next_cycle)).filter(|overdue| *overdue >= self.report.ttl)
+    }
+
+    /// The code of `why`.
+    pub fn code(&self) -> Code {
+        self.agent_stall().map_or(self.report.diagnosis.code, |_| Code::AgentStalled)
     }
 
     pub fn is_running(&self) -> bool {

@@ -70,7 +70,9 @@ impl WhyDocument {
         let member = MemberWhy {
             name: report.name.to_string(),
             role: Some(view.role().text().to_owned()),
-            state: Some(view.replication_state().unwrap_or(view.state().text()).to_owned()),
+            state: Some(
+                view.replication_state().filter(|_| !view.is_stalled()).unwrap_or(view.state().text()).to_owned(),
+            ),
             code: diagnosis.code.text().to_owned(),
             severity: diagnosis.code.severity().text().to_owned(),
             status: Some(report.status_message.clone()).filter(|message| !message.is_empty()),

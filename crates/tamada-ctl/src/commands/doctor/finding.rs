@@ -78,6 +78,7 @@ codes! {
     ConnectionNameConflict = "connection-name-conflict",
     ReplayPaused = "replay-paused",
     StepStalled = "step-stalled",
+    NeedsAttention = "needs-attention",
     Pitr = "pitr",
     Paused = "paused",
     FailoverImpossible = "failover-impossible",
@@ -177,6 +178,10 @@ impl Findings {
 
     pub fn not_checked_on(&mut self, member: &str, reason: &str) {
         self.add(Status::Unknown, Code::NotChecked, format!("not checked on {member}: {reason}")).on(member);
+    }
+
+    pub fn has_any_on(&self, member: &str) -> bool {
+        self.outcomes.iter().any(|outcome| outcome.member.as_deref() == Some(member))
     }
 
     /// A check has passed only if it has no finding. A part that could not be checked is a finding.

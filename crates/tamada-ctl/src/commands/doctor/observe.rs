@@ -14,7 +14,7 @@ use tamada_model::{Cluster, DcsConfig, Etcd3Config, Member, MemberName, PeerResp
 use tamada_wire::backups::parse_catalog;
 use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics};
 use tamada_wire::record::Json;
-use tamada_wire::rest::parse_peer_status;
+use tamada_wire::rest::{MemberWhy, WhyDocument, parse_peer_status};
 use tokio::net::TcpStream;
 
 use crate::clock;
@@ -88,6 +88,8 @@ pub struct MemberFacts {
     pub status: PeerResponse,
     /// The primary's virtual IPs in that response.
     pub addresses: Option<Vec<vip::Address>>,
+    /// `None` from Patroni, and from a member that does not respond.
+    pub why: Option<MemberWhy>,
     pub diagnostics: Result<Diagnosed, String>,
     pub repository: Result<Repository, String>,
 }
@@ -217,11 +219,16 @@ async fn member(ctx: &Context, name: &MemberName, key: &Member) -> MemberFacts {
         Ok(response) => (parse_peer_status(&response.body), vip::parse(&response.body), diagnose(ctx, name, key).await),
         Err(error) => (PeerResponse::Unreachable { error }, None, Err("its REST API does not respond".to_owned())),
     };
-    let repository = match &diagnostics {
-        Ok(diagnosed) => repository(ctx, key, diagnosed.facts.sent_at).await,
-        Err(reason) => Err(reason.clone()),
+    let (repository, why) = match &diagnostics {
+        Ok(diagnosed) => tokio::join!(repository(ctx, key, diagnosed.facts.sent_at), why(ctx, key)),
+        Err(reason) => (Err(reason.clone()), None),
     };
-    MemberFacts { name: name.clone(), key: key.clone(), status, addresses, diagnostics, repository }
+    MemberFacts { name: name.clone(), key: key.clone(), status, addresses, why, diagnostics, repository }
+}
+
+async fn why(ctx: &Context, key: &Member) -> Option<MemberWhy> {
+    let response = send(ctx, key, Method::GET, "/tamada/why", STATUS_TIMEOUT).await.ok()?;
+    Some(WhyDocument::parse(&serde_json::from_slice(&response.body).ok()?)?.member)
 }
 
 /// `now` is the member's own time.

@@ -1,6 +1,7 @@
 //! The checks of the members' states and of the network between them.
 
-use tamada_model::{Duplicate, PeerResponse, PeerStatus};
+use tamada_model::{Duplicate, PeerResponse, PeerStatus, Severity};
+use tamada_wire::rest::MemberWhy;
 
 use super::{Input, facts};
 use crate::clock;
@@ -38,8 +39,28 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
     }
     input.cluster.members.iter().for_each(|member| state(input, member, findings));
     super::connection_names::conflicts(input, findings);
+    // Without a leader, or in a point-in-time recovery, each member's warning only repeats the finding above.
+    if !keys.is_unlocked() && keys.active_pitr().is_none() {
+        input.cluster.members.iter().for_each(|member| own_warning(input, member, findings));
+    }
     let leader = keys.leader_name().map(ToString::to_string).unwrap_or_default();
     format!("{leader} is the leader, and every member is running ({} in all)", keys.members.len())
+}
+
+/// A warning of `why` that no check looks for, so that `doctor` never passes a member that reports a problem.
+fn own_warning(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
+    let name = member.name.as_str();
+    let is_problem =
+        |why: &&MemberWhy| [Severity::Warning, Severity::Fatal].map(Severity::text).contains(&&*why.severity);
+    let Some(why) = member.why.as_ref().filter(is_problem) else { return };
+    if findings.has_any_on(name) || Code::ALL.iter().any(|code| code.text() == why.code) {
+        return;
+    }
+    let cause = why.cause.as_ref().or(why.status.as_ref()).map(|cause| format!(": {cause}")).unwrap_or_default();
+    findings
+        .add(Status::Warning, Code::NeedsAttention, format!("{name} reports {}{cause}", why.code))
+        .on(name)
+        .hint(format!("tamadactl why {} {name}", input.scope));
 }
 
 fn state(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {

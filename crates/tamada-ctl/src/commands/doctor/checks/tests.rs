@@ -67,6 +67,7 @@ fn member(name: &str) -> MemberFacts {
         key: Member { api_url: Some(format!("http://{name}:8008/patroni")), ..Member::default() },
         status: PeerResponse::Answered(Box::new(status)),
         addresses: Some(Vec::new()),
+        why: None,
         diagnostics: Ok(Diagnosed { facts, requested_at: at(0), answered_at: at(0) }),
         repository: repository("7000000001", Some(1)),
     }
@@ -254,6 +255,21 @@ fn the_roles_must_match_the_leader_lock() {
     let stalled = findings(|case| case.diagnosed(1).facts.stalled_step = Some("archiving has waited".to_owned()));
     assert_eq!(stalled, ["warning step-stalled"]);
     assert_eq!(findings(|case| case.status(1).body["stuck"] = json!("no WAL")), ["warning not-streaming"]);
+}
+
+#[test]
+fn a_warning_of_why_is_reported_once() {
+    let report = |case: &mut Case, code: tamada_model::Code| {
+        let (code, severity) = (code.text().to_owned(), code.severity().text().to_owned());
+        case.cluster().members[1].why = Some(tamada_wire::rest::MemberWhy { code, severity, ..Default::default() });
+    };
+    assert_eq!(findings(|case| report(case, tamada_model::Code::Following)), NONE);
+    assert_eq!(findings(|case| report(case, tamada_model::Code::AgentStalled)), ["warning needs-attention"]);
+    let stuck = findings(|case| {
+        report(case, tamada_model::Code::WalRemoved);
+        case.status(1).body["stuck"] = json!("no WAL");
+    });
+    assert_eq!(stuck, ["warning not-streaming"]);
 }
 
 #[test]
