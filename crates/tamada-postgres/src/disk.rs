@@ -5,16 +5,16 @@
 //! same permit and times out too.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Mutex, Semaphore, oneshot};
 
 use crate::PgError;
 
 pub(crate) struct Disk {
     /// For probes, one at a time.
-    pub probes: ThreadLimit,
+    pub probes: KeptThread,
     /// For conditions that a job polls.
     pub polls: ThreadLimit,
     /// For the progress watch, which reads only `/proc` and must not wait behind a hung file.
@@ -28,10 +28,22 @@ pub(crate) struct Disk {
 /// Limits the number of threads, so that work which is repeated while a volume hangs cannot exhaust the host.
 pub(crate) struct ThreadLimit(Arc<Semaphore>);
 
+/// One thread that is kept between operations, because creating one costs an idle agent more than its probe's reads.
+#[derive(Default)]
+pub(crate) struct KeptThread(Arc<Mutex<Option<mpsc::Sender<Task>>>>);
+
+type Task = Box<dyn FnOnce() + Send>;
+
 impl Default for Disk {
     fn default() -> Self {
         let limit = |count| ThreadLimit(Arc::new(Semaphore::new(count)));
-        Self { probes: limit(1), polls: limit(1), samples: limit(2), cycle_work: limit(4), records: limit(1) }
+        Self {
+            probes: KeptThread::default(),
+            polls: limit(1),
+            samples: limit(2),
+            cycle_work: limit(4),
+            records: limit(1),
+        }
     }
 }
 
@@ -67,17 +79,59 @@ impl ThreadLimit {
     }
 }
 
-/// Uses a new thread, which costs about 30 microseconds, instead of Tokio's blocking pool.
+impl KeptThread {
+    /// Fails if the disk does not respond in time.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        timeout: Duration,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, PgError> {
+        let work = async {
+            let mut turn = Arc::clone(&self.0).lock_owned().await;
+            let tasks = match turn.clone() {
+                Some(tasks) => tasks,
+                None => {
+                    let (tasks, queue) = mpsc::channel::<Task>();
+                    spawn(Box::new(move || queue.into_iter().for_each(|task| task())))?;
+                    turn.insert(tasks).clone()
+                }
+            };
+            // The turn ends when the work does, even if the caller has timed out.
+            let work = move || {
+                let _turn = turn;
+                work()
+            };
+            run_with(move |task| tasks.send(task).map_err(|_| PgError::Cancelled), work).await
+        };
+        tokio::time::timeout(timeout, work).await.unwrap_or(Err(PgError::TimedOut(timeout)))
+    }
+}
+
+/// Uses a new thread instead of Tokio's blocking pool.
 ///
 /// That pool can be exhausted: when the DCS and DNS are both down, the host name lookups for failsafe requests hang in
 /// it. A disk probe would then find no thread, and a healthy primary would be stopped because its data seems
 /// unreadable.
 async fn run_on_new_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, PgError> {
+    run_with(spawn, work).await
+}
+
+fn spawn(task: Task) -> Result<(), PgError> {
+    std::thread::Builder::new()
+        .name("disk".into())
+        .stack_size(256 * 1024)
+        .spawn(task)
+        .map(drop)
+        .map_err(PgError::Thread)
+}
+
+async fn run_with<T: Send + 'static>(
+    start: impl FnOnce(Task) -> Result<(), PgError>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, PgError> {
     let (done, result) = oneshot::channel();
-    let thread = std::thread::Builder::new().name("disk".into()).stack_size(256 * 1024);
     // The caller may have timed out already.
-    let spawned = thread.spawn(move || drop(done.send(catch_unwind(AssertUnwindSafe(work)))));
-    spawned.map_err(PgError::Thread)?;
+    start(Box::new(move || drop(done.send(catch_unwind(AssertUnwindSafe(work))))))?;
     match result.await {
         Ok(Ok(result)) => Ok(result),
         Ok(Err(panic)) => std::panic::resume_unwind(panic),

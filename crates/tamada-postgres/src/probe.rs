@@ -65,8 +65,9 @@ impl Postgres {
         let can_rewind = self.can_rewind(deadline).await;
         let standstill = self.standstill(&answers);
         let former_name = self.former_name();
-        let overdue = self.0.stall.overdue(answers.live().filter(|live| live.is_primary()).map(Live::wal_position));
-        self.start_stall_checks();
+        let primary = answers.live().filter(|live| live.is_primary());
+        let overdue = self.0.stall.overdue(primary.map(Live::wal_position));
+        self.start_stall_checks(primary);
         let waits = self.update_watches(&answers).await;
         let shared = self.shared();
         PostgresFacts {

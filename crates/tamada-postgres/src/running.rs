@@ -105,7 +105,12 @@ impl Postgres {
             tracing::error!("cannot send SIGKILL to postmaster {}: {error}", postmaster.pid);
             return postmaster.exited().await;
         }
-        self.0.stall.record_killed(Killed::of(family.into_iter().chain([postmaster.pid])));
+        let killed = Killed::of(family.into_iter().chain([postmaster.pid]));
+        self.0.stall.record_killed(killed.clone());
+        tokio::spawn(async move {
+            tokio::time::sleep(KILL_TIMEOUT).await;
+            killed.disconnect();
+        });
         if !postmaster.exited_within(KILL_TIMEOUT).await {
             postmaster.mark_killed();
         }

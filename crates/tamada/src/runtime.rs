@@ -36,7 +36,8 @@ where
 pub fn run(log: &log::Handle, main: impl Future<Output = Result<Exit, FatalError>>) -> ExitCode {
     let result = tokio::runtime::Builder::new_current_thread()
         .enable_all()
-        .max_blocking_threads(4)
+        // A hung disk holds one thread for each kind of file operation, and name lookups must still find one.
+        .max_blocking_threads(16)
         .thread_stack_size(256 * 1024)
         .build()
         .map_err(FatalError::new)

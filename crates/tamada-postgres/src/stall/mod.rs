@@ -4,7 +4,7 @@
 //! |---|---|
 //! | each file system completes a flushed write and an uncached read | `volumes.rs` |
 //! | the postmaster answers a new connection | `connection.rs` |
-//! | the checkpointer and the WAL writer are not stopped; killed processes have exited | `processes.rs` |
+//! | the processes that write or replay WAL and checkpoints are not stopped; killed processes have exited | `processes.rs` |
 //!
 //! A probe starts the checks and never waits for them. A check that hangs is not started again, so all of them together
 //! keep one thread and one connection. They write no table and no WAL.
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
-use tamada_model::{Awaited, Lsn, Mono, Overdue, Role};
+use tamada_model::{Awaited, Live, Lsn, Mono, Overdue, Role};
 use tamada_net::clock::mono;
 
 use crate::Postgres;
@@ -28,6 +28,9 @@ use wait::{Wait, Witness};
 
 /// The least time between two rounds of checks. With a `loop_wait` of 1 s, every second HA cycle starts one.
 const INTERVAL: Duration = Duration::from_millis(1500);
+/// The same while a standby lacks WAL. If this member's disk is the cause, a check must show that before the standby
+/// counts as stalled.
+const INTERVAL_WHILE_REPLICATING: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(crate) struct Checks {
@@ -40,7 +43,7 @@ pub(crate) struct Checks {
 
 #[derive(Default)]
 struct State {
-    /// Hands a round to the thread, which exists from the first round on.
+    /// The thread's queue. The thread exists from the first round on.
     rounds: Option<mpsc::SyncSender<Round>>,
     last_round: Option<Mono>,
     /// The postmaster that the last round checked.
@@ -106,7 +109,12 @@ impl Checks {
 
 impl Postgres {
     /// Starts a round of checks if one is due. The disks are checked while a server runs or is being started.
-    pub(crate) fn start_stall_checks(&self) {
+    pub(crate) fn start_stall_checks(&self, primary: Option<&Live>) {
+        let lacks_wal = |live: &Live| {
+            let mut standbys = live.replication.iter().filter(|sender| !sender.is_logical && sender.sync_priority > 0);
+            standbys.any(|sender| sender.flushed < Some(live.wal_position()))
+        };
+        let interval = if primary.is_some_and(lacks_wal) { INTERVAL_WHILE_REPLICATING } else { INTERVAL };
         let checks = &self.0.stall;
         let (now, postmaster) = (mono(), self.postmaster().map(|postmaster| postmaster.pid));
         let mut state = checks.state();
@@ -114,7 +122,7 @@ impl Postgres {
             state.connecting.take().inspect(|task| task.abort());
             checks.connection.end();
             checks.stopped.end();
-        } else if state.last_round.is_some_and(|last| now.since(last) < INTERVAL) {
+        } else if state.last_round.is_some_and(|last| now.since(last) < interval) {
             return;
         }
         (state.postmaster, state.last_round) = (postmaster, Some(now));

@@ -1,18 +1,21 @@
 //! Finds the server's processes that are stopped, and those that were killed and cannot exit.
 
-use std::fs;
+use std::{fs, io};
 
-use rustix::process::Signal;
+use rustix::net::{Shutdown, shutdown};
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open};
 use tamada_model::{Awaited, Mono, Overdue};
 use tamada_net::clock::mono;
 
 use super::wait::{Wait, Witness};
 use crate::process::table;
 
-/// The processes without which a server still answers, but cannot go on for long. A standby has only the first.
-const AUXILIARY: [&str; 2] = ["checkpointer", "walwriter"];
+/// The processes without which a server still answers, but cannot go on for long.
+const OF_PRIMARY: [&str; 2] = ["checkpointer", "walwriter"];
+const OF_STANDBY: [&str; 3] = ["checkpointer", "startup", "walreceiver"];
 
-/// Watches [`AUXILIARY`]. One that waits for a disk is left to the check of that disk: a long checkpoint looks the same.
+/// Watches those processes. One that waits for a disk is left to the check of that disk: a long checkpoint looks the
+/// same.
 pub(super) struct Auxiliary {
     wait: Wait,
     known: Vec<(&'static str, i32)>,
@@ -25,19 +28,22 @@ impl Auxiliary {
 
     pub fn check(&mut self, postmaster: Option<i32>, is_primary: bool) {
         let Some(postmaster) = postmaster else { return self.wait.end() };
-        let wanted = &AUXILIARY[..if is_primary { 2 } else { 1 }];
-        if self.known.len() != wanted.len() {
+        let wanted: &[&str] = if is_primary { &OF_PRIMARY } else { &OF_STANDBY };
+        if !wanted.iter().all(|name| self.known.iter().any(|(known, _)| known == name)) {
             self.known = find(postmaster, wanted);
         }
         let mut stopped = None;
-        self.known.retain(|(process, pid)| {
+        self.known.retain(|(name, pid)| {
             let Some(stat) = table::stat(*pid).filter(|stat| stat.parent == postmaster) else { return false };
-            stopped = stopped.or(stat.stopped.then_some((*process, *pid)));
+            stopped = stopped.or(stat.stopped.then_some((*name, *pid)));
             true
         });
         match stopped {
             // A process under strace is stopped at every system call, but keeps running in between.
-            Some((process, pid)) => self.wait.begin(Awaited::Resumption { process, pid }, Witness::Process(pid)),
+            Some((name, pid)) => {
+                let process = if name == "startup" { "startup process" } else { name };
+                self.wait.begin(Awaited::Resumption { process, pid }, Witness::Process(pid));
+            }
             None => self.wait.end(),
         }
     }
@@ -46,12 +52,15 @@ impl Auxiliary {
 fn find(postmaster: i32, wanted: &[&'static str]) -> Vec<(&'static str, i32)> {
     let found = table::children(postmaster).into_iter().filter_map(|pid| {
         let title = table::title(pid);
-        let name = table::process_type(&title)?;
-        // A client's title begins with its role, and has at least the database and the address after it.
-        let is_named = |wanted: &&&str| name == **wanted || name.starts_with(&format!("{wanted} performing "));
-        Some((*wanted.iter().find(is_named)?, pid))
+        Some((*wanted.iter().find(|name| is_named(&title, name))?, pid))
     });
     found.take(wanted.len()).collect()
+}
+
+/// A client's title begins with its role, which may have the same name, and goes on with its database and address.
+fn is_named(title: &str, name: &str) -> bool {
+    let mut words = table::process_type(title).unwrap_or_default().split(' ');
+    words.next() == Some(name) && !words.any(|word| word == "[local]" || word.ends_with(')'))
 }
 
 /// Whether SIGKILL is pending. Such a process runs no more code of its own, however long its system call takes.
@@ -63,13 +72,23 @@ pub(crate) fn is_killed(pid: i32) -> bool {
 }
 
 /// The processes that were sent SIGKILL and had not exited at the last probe, with the time of the signal.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Killed(Vec<(table::Stat, Mono)>);
 
 impl Killed {
     pub fn of(pids: impl IntoIterator<Item = i32>) -> Self {
         let now = mono();
         Self(pids.into_iter().filter_map(table::stat).map(|stat| (stat, now)).collect())
+    }
+
+    /// Ends the connections of the processes that wait for a disk. The kernel would keep them open, and even answer their
+    /// keepalives, so a client would wait for its commit until the disk returns.
+    pub fn disconnect(&self) {
+        for (stat, _) in &self.0 {
+            if let Err(error) = shut_down_sockets(stat) {
+                tracing::info!("the client of the killed process {} stays connected until it exits: {error}", stat.pid);
+            }
+        }
     }
 
     pub(super) fn extend(&mut self, more: Killed) {
@@ -79,10 +98,42 @@ impl Killed {
     }
 
     pub fn overdue(&mut self) -> Option<Overdue> {
-        let remains = |killed: &table::Stat| {
-            table::stat(killed.pid).is_some_and(|stat| !stat.zombie && stat.start_ticks == killed.start_ticks)
-        };
         self.0.retain(|(killed, _)| remains(killed));
         self.0.first().map(|(stat, at)| Overdue { awaited: Awaited::Exit { pid: stat.pid }, waited: mono().since(*at) })
+    }
+}
+
+fn remains(killed: &table::Stat) -> bool {
+    table::stat(killed.pid).is_some_and(|stat| !stat.zombie && stat.start_ticks == killed.start_ticks)
+}
+
+/// Needs Linux 5.6, and the permission to trace the process. Standard output and error are left alone, because they may
+/// be the agent's own socket to the journal.
+fn shut_down_sockets(killed: &table::Stat) -> io::Result<()> {
+    let Some(pid) = Pid::from_raw(killed.pid).filter(|_| remains(killed)) else { return Ok(()) };
+    let process = pidfd_open(pid, PidfdFlags::empty())?;
+    for entry in fs::read_dir(format!("/proc/{}/fd", killed.pid))?.flatten() {
+        let number = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok());
+        let is_socket = fs::read_link(entry.path()).is_ok_and(|target| target.to_string_lossy().starts_with("socket:"));
+        if let Some(number) = number.filter(|number| is_socket && *number > 2) {
+            // It fails for a socket that is not connected.
+            let _ = shutdown(pidfd_getfd(&process, number, PidfdGetfdFlags::empty())?, Shutdown::Both);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_with_the_name_of_an_auxiliary_process_is_not_taken_for_it() {
+        assert!(is_named("postgres: main: startup recovering 000000010000000000000003", "startup"));
+        assert!(is_named("postgres: walreceiver streaming 0/3000148", "walreceiver"));
+        assert!(is_named("postgres: main: checkpointer performing shutdown checkpoint", "checkpointer"));
+        assert!(!is_named("postgres: main: startup app [local] idle", "startup"));
+        assert!(!is_named("postgres: startup app 10.0.0.7(50312) SELECT", "startup"));
+        assert!(!is_named("postgres: main: walwriter", "startup"));
     }
 }

@@ -63,7 +63,8 @@ impl Volumes {
     fn check_each(&mut self, data_dir: &Path) -> Result<(), Failure> {
         self.begin(Awaited::Read(data_dir.to_owned()), Witness::None);
         let wal = data_dir.join("pg_wal");
-        let mut directories = vec![data_dir.to_owned(), wal.clone()];
+        // The file system with the WAL is reported under that name, because its hang rules out further commits.
+        let mut directories = vec![wal.clone(), data_dir.to_owned()];
         directories.extend(crate::storage::locations::linked(data_dir));
         let (mut devices, mut wal_device) = (BTreeMap::new(), None);
         for directory in directories {
