@@ -150,6 +150,8 @@ pub struct DataDirInfo {
     /// A `pg_rewind` was interrupted, so the files may be inconsistent. The start jobs refuse to run PostgreSQL until
     /// the data is rewound again or cloned.
     pub unfinished_rewind: bool,
+    /// No write of that rewind has been seen, so the data may be intact. After a reboot that cannot be proved.
+    pub rewind_shows_no_write: bool,
     /// A point-in-time recovery has overwritten the data, and has not been completed on this member.
     pub unfinished_restore: bool,
     /// `None` if no custom bootstrap method is configured or unfinished.

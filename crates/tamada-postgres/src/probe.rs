@@ -150,6 +150,7 @@ impl Postgres {
             backup_label: contents.backup_label,
             recovery_configured: contents.recovery_configured,
             unfinished_rewind: contents.unfinished_rewind,
+            rewind_shows_no_write: contents.unfinished_rewind && contents.rewind_shows_no_write,
             unfinished_restore: contents.unfinished_restore,
             bootstrap_method: bootstrap_method
                 .map(|method| BootstrapMethod { stopped_recovery: shared.stopped_recovery.clone(), ..method }),

@@ -40,8 +40,10 @@ struct LocalPostgres {
     can_rewind: bool,
     pending_restart: bool,
     backup_label: bool,
+    backup_start: Option<Lsn>,
     recovery_configured: bool,
     unfinished_rewind: bool,
+    rewind_shows_no_write: bool,
     unfinished_restore: bool,
     bootstrap_method: Option<MethodStatus>,
     recovery_stopped: bool,
@@ -98,8 +100,10 @@ pub fn local_postgres(tokens: &mut Tokens<'_>, me: &mut Me) -> PostgresFacts {
         can_rewind: false,
         pending_restart: false,
         backup_label: false,
+        backup_start: None,
         recovery_configured: false,
         unfinished_rewind: false,
+        rewind_shows_no_write: false,
         unfinished_restore: false,
         bootstrap_method: None,
         recovery_stopped: false,
@@ -272,10 +276,13 @@ impl LocalPostgres {
             self.system_id = None;
         } else if tokens.eat("backup_label") {
             self.backup_label = true;
+        } else if tokens.eat("backup starts at") {
+            self.backup_start = Some(tokens.lsn());
         } else if tokens.eat("recovery configured") {
             self.recovery_configured = true;
         } else if tokens.eat("interrupted rewind") {
             self.unfinished_rewind = true;
+            self.rewind_shows_no_write = tokens.eat("without a write");
         } else if tokens.eat("method") {
             self.bootstrap_method = Some(method_status(tokens));
             self.recovery_stopped = tokens.eat("and stopped");
@@ -409,7 +416,9 @@ impl LocalPostgres {
             min_recovery_end_timeline: self.timeline.or(Some(Timeline::FIRST)),
             wal_log_hints: self.can_rewind,
             checksums: false,
-            lines: vec![("Database cluster state".into(), format!("{:?}", self.control))],
+            lines: std::iter::once(("Database cluster state".into(), format!("{:?}", self.control)))
+                .chain(self.backup_start.map(|lsn| ("Backup start location".into(), lsn.to_string())))
+                .collect(),
         };
         let newest_timeline = self.newest_timeline.or(control.timeline());
         DataDir::DataDirInfo(Box::new(DataDirInfo {
@@ -419,6 +428,7 @@ impl LocalPostgres {
             backup_label: self.backup_label,
             recovery_configured: self.recovery_configured,
             unfinished_rewind: self.unfinished_rewind,
+            rewind_shows_no_write: self.rewind_shows_no_write,
             unfinished_restore: self.unfinished_restore,
             bootstrap_method: self.bootstrap_method.map(|status| BootstrapMethod {
                 name: "restore".into(),

@@ -2,7 +2,7 @@
 //!
 //! Two kinds of data qualify. Data that is only too far behind is a prefix of the leader's, which a comparison in the
 //! same cycle must show. Data that a rewind has ruined cannot be read any more. Intact data that has diverged never
-//! qualifies, because it may hold the only copy of a commit.
+//! qualifies, because it may hold the only copy of a commit, and neither does data whose rewind shows no write.
 
 use std::time::Duration;
 
@@ -57,10 +57,17 @@ fn unusable(view: &View<'_>) -> Option<Unusable> {
         None => {
             let waits =
                 matches!(view.postgres().standstill, Some(Standstill::Waiting { source: WalSource::NoUpstream, .. }));
-            (waits && view.postgres().probe == Probe::Rejecting && rewind.needs_reinitialize())
+            (waits && view.postgres().probe == Probe::Rejecting && rewind.needs_reinitialize() && is_inconsistent(view))
                 .then_some(Unusable::NeverConsistent)
         }
     }
+}
+
+/// PostgreSQL clears the backup start location when rewound or cloned data becomes consistent. That it accepts no
+/// connections is not enough: an intact standby may only wait for a snapshot of the running transactions.
+fn is_inconsistent(view: &View<'_>) -> bool {
+    let control = view.present().and_then(|present| present.control.as_ref());
+    control.is_some_and(|control| control.lines.iter().any(|(key, lsn)| key == "Backup start location" && lsn != "0/0"))
 }
 
 fn replace(view: &View<'_>, cluster: &Cluster, unusable: Unusable) -> Result<Step, Hold> {
@@ -79,6 +86,9 @@ fn replace(view: &View<'_>, cluster: &Cluster, unusable: Unusable) -> Result<Ste
     let backoff = view.state.reclone.backoff;
     if let Some(backoff) = backoff.filter(|backoff| view.now.mono < backoff.next()) {
         return Err(Hold::Backoff(backoff.delay()));
+    }
+    if view.present().is_some_and(|present| present.rewind_shows_no_write) && !predates_pitr {
+        return Err(Hold::MayHoldOnlyCopy);
     }
     if let Unusable::Behind(stuck) = &unusable {
         let waited = view.state.reclone.stuck_since.map_or(Duration::ZERO, |since| view.now.mono.since(since));

@@ -144,6 +144,8 @@ impl Postgres {
                 postgres.0.disk.cycle_work.run(CHECK_INTERVAL, move || startup_process::of(pid)).await.ok()??;
             let position = wal_sample::start_of(&startup.segment, postgres.segment_size()?)?;
             let since = postgres.due_check(Some(position), mono())?;
+            // It shows whether the recovery has become consistent since the start.
+            postgres.refresh_control(Deadline::after(CHECK_INTERVAL)).await;
             let mut written = postgres.recovery_to_write().await.ok()?;
             let recovering = Recovering {
                 position,

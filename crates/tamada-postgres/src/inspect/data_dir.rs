@@ -24,6 +24,7 @@ pub(crate) struct Contents {
     pub backup_label: bool,
     pub recovery_configured: bool,
     pub unfinished_rewind: bool,
+    pub rewind_shows_no_write: bool,
     pub unfinished_restore: bool,
     pub pid_file: Option<PidFile>,
 }
@@ -38,6 +39,7 @@ pub(crate) fn scan(data_dir: &Path, markers: &markers::Markers) -> Files {
             backup_label: data_dir.join("backup_label").exists(),
             recovery_configured: recovery_configured(data_dir),
             unfinished_rewind: markers.find(Marker::Rewind).is_some(),
+            rewind_shows_no_write: markers.find(Marker::RewindBaseline).is_some(),
             unfinished_restore: markers.find(Marker::UnfinishedRestore).is_some(),
             pid_file: pid_file::read(data_dir),
         })),

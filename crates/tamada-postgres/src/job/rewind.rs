@@ -30,6 +30,8 @@ use crate::{PgError, Postgres};
 /// pg_rewind copies the source's WAL since the fork, which is at least a few segments.
 const MIN_FREE_MB: u64 = 64;
 
+const INSUFFICIENT_PRIVILEGE: &str = "42501";
+
 /// The server to rewind from.
 struct RewindSource {
     name: String,
@@ -69,8 +71,8 @@ impl Postgres {
             if let Err(why) = self.check_source(&from, upstream, source_has_checkpointed).await {
                 return Ok(JobEnd::Deferred(format!("cannot rewind from {}: {why}", from.name)));
             }
-            if let Err(error @ PgError::Refused { .. }) = self.try_file_functions(&from, upstream).await {
-                return Ok(JobEnd::Failed(format!("{} refuses the rewind user: {}", from.name, error.with_causes())));
+            if let Some(why) = self.missing_privilege(&from, upstream).await {
+                return Ok(JobEnd::Failed(why));
             }
             let fast = Stop {
                 mode: StopMode::Fast,
@@ -90,6 +92,9 @@ impl Postgres {
             return Ok(JobEnd::Deferred(why));
         }
         self.enter_state(State::Stopped, handle);
+        if let Some(why) = self.missing_privilege(&from, upstream).await {
+            return Ok(JobEnd::Failed(why));
+        }
         let (history, timeline) = match self.history_of(upstream).await {
             Ok(found) => found,
             Err(why) => return Ok(JobEnd::Deferred(format!("cannot query {}: {why}", from.name))),
@@ -137,13 +142,16 @@ impl Postgres {
         Ok(JobEnd::Done)
     }
 
-    /// Calls the functions that pg_rewind needs on the source, so that a running standby is not stopped in vain.
-    async fn try_file_functions(&self, from: &RewindSource, upstream: &Upstream) -> Result<(), PgError> {
+    /// Calls the functions that pg_rewind needs on the source. pg_rewind itself first calls the last one when it has
+    /// already emptied files, so that a refusal would ruin the data.
+    async fn missing_privilege(&self, from: &RewindSource, upstream: &Upstream) -> Option<String> {
         let sql = "SELECT pg_catalog.pg_ls_dir('global', true, false), pg_catalog.pg_stat_file('PG_VERSION', true), \
                    pg_catalog.pg_read_binary_file('PG_VERSION'), \
                    pg_catalog.pg_read_binary_file('PG_VERSION', 0, 1, true) LIMIT 1";
         let (host, port) = self.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
-        self.connect_to(&host, port).await?.query(sql).await.map(drop)
+        let error = self.connect_to(&host, port).await.ok()?.query(sql).await.err()?;
+        matches!(&error, PgError::Refused { sqlstate, .. } if sqlstate == INSUFFICIENT_PRIVILEGE)
+            .then(|| format!("{} refuses the rewind user: {}", from.name, error.with_causes()))
     }
 
     /// Puts back the files that were moved out of pg_rewind's way, except a trigger file that would promote the server.

@@ -29,9 +29,16 @@ pub(crate) fn rewind_baseline(data_dir: &Path) -> String {
 }
 
 /// Removes the markers of a pg_rewind that has ended before its first write, however it ended.
+///
+/// Once a write is seen, only the baseline is removed. So it remains for data that may or may not be intact.
 pub(crate) fn forget_harmless_rewind(data_dir: &Path, markers: &Markers) {
-    if markers.read(Marker::RewindBaseline).is_some_and(|baseline| baseline == rewind_baseline(data_dir)) {
+    let Some(before) = markers.read(Marker::RewindBaseline) else { return };
+    let now = rewind_baseline(data_dir);
+    let [files_before, files_now] = [&before, &now].map(|text| text.split_once(' ').map(|(_boot, files)| files));
+    if before == now {
         markers.erase_rewind();
+    } else if files_before != files_now {
+        markers.erase(Marker::RewindBaseline);
     }
 }
 

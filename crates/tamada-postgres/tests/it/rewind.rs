@@ -452,17 +452,18 @@ async fn rewind_that_fails_early_leaves_no_marker() {
     config.rewind_options = serde_json::json!(["no-such-option"]);
     a.postgres.reconfigure(config, false).await;
     let end = a.run(Job::Rewind { from: b.upstream(), timeline: None, source_has_checkpointed: true }).await;
-    assert!(matches!(end, JobEnd::Failed(_)), "{end:?}");
+    assert!(matches!(&end, JobEnd::Failed(why) if why.contains("no-such-option")), "{end:?}");
     assert!(!a.dir().join("data.rewind-underway").exists());
 }
 
-/// pg_rewind lists the source's files after it has announced the rewind, and before it writes.
+/// The missing function is the one with which pg_rewind fills the files that it has emptied.
 #[tokio::test]
 async fn refused_rewind_is_quoted_and_leaves_the_data_usable() {
     let (a, b) = diverged().await;
     a.run(Job::Stop(fast_stop())).await;
     b.sql("CREATE ROLE limited LOGIN PASSWORD 'secret of limited'").await;
-    b.sql("GRANT EXECUTE ON FUNCTION pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO limited").await;
+    b.sql("GRANT EXECUTE ON FUNCTION pg_read_binary_file(text) TO limited").await;
+    b.sql("GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean) TO limited").await;
     let mut config = a.config.clone();
     config.rewind = Some(credentials("limited"));
     a.postgres.reconfigure(config, false).await;
@@ -487,6 +488,31 @@ async fn killed_rewind_keeps_its_marker_only_if_it_has_written() {
         std::fs::remove_file(&started).unwrap();
         a.postgres = a.restarted_agent().await;
         assert_eq!(a.probe().await.data.present().unwrap().unfinished_rewind, has_written);
+    }
+}
+
+#[tokio::test]
+async fn after_a_reboot_a_rewind_stays_unfinished_and_shows_no_write_until_one_is_seen() {
+    let (mut a, b) = diverged().await;
+    a.run(Job::Stop(fast_stop())).await;
+    let (script, started) = (a.dir().join("pg_rewind"), a.dir().join("pg_rewind.started"));
+    let text = "#!/bin/sh\n[ -e $0.started ] && exit 1\ntouch $0.started; exec sleep 600\n";
+    tamada_testing::write_script(&script, text);
+    a.config.bin_names.insert("pg_rewind".into(), script.display().to_string());
+    a.postgres = a.restarted_agent().await;
+    crate::storage::interrupt(&a, rewind_from(&b), &started).await;
+    let baseline = a.dir().join("data.rewind-baseline");
+    std::fs::write(&baseline, format!("earlier-{}", std::fs::read_to_string(&baseline).unwrap())).unwrap();
+    a.postgres = a.restarted_agent().await;
+    for has_written in [false, true] {
+        if has_written {
+            std::fs::write(a.config.data_dir.join("base/1/pg_filenode.map"), "").unwrap();
+        }
+        let end = a.run(rewind_from(&b)).await;
+        assert!(matches!(end, JobEnd::Failed(_)), "{end:?}");
+        let facts = a.probe().await;
+        let present = facts.data.present().unwrap();
+        assert_eq!((present.unfinished_rewind, present.rewind_shows_no_write), (true, !has_written));
     }
 }
 

@@ -119,6 +119,7 @@ impl PgModel {
             backup_label: files.backup_label,
             recovery_configured: files.standby_signal,
             unfinished_rewind: files.unfinished_rewind.is_some(),
+            rewind_shows_no_write: false,
             unfinished_restore: false,
             bootstrap_method: None,
             newest_timeline: Some(self.wal.timeline(files.newest)),

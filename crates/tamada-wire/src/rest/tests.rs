@@ -103,6 +103,7 @@ fn data_with(origin: Option<TimelineFingerprint>, history: Vec<(Timeline, Lsn)>)
         backup_label: false,
         recovery_configured: false,
         unfinished_rewind: false,
+        rewind_shows_no_write: false,
         unfinished_restore: false,
         bootstrap_method: None,
         newest_timeline: None,
