@@ -160,7 +160,7 @@ impl Postgres {
         });
     }
 
-    fn segment_size(&self) -> Option<u64> {
+    pub(crate) fn segment_size(&self) -> Option<u64> {
         self.shared().control.as_ref().and_then(control::segment_size)
     }
 

@@ -16,6 +16,7 @@ use super::{JobHandle, Outcome};
 use crate::configure::{files, validate};
 use crate::connect::rewind_credentials;
 use crate::dsn;
+use crate::inspect::wal_sample::{self, SegmentPosition};
 use crate::markers::Marker;
 use crate::options::{Program, options};
 use crate::pgpass;
@@ -125,9 +126,13 @@ impl Postgres {
         }
         self.restore_host_files().await?;
         let done = done?;
+        let segment_size = self.segment_size();
         self.shared().control = None;
         if let Err(error) = done {
             return Ok(self.classify_failure(&from, upstream, &error.with_causes()).await);
+        }
+        if let Some(size) = segment_size {
+            self.files(move |config| remove_superseded_segments(&config.data_dir, &history, timeline, size)).await?;
         }
         self.forget_standstill();
         self.report_discarded_wal(discarded);
@@ -408,6 +413,36 @@ impl Postgres {
         let args = [format!("--config-file={}", conf_path(&config).display())];
         validate::value_after_restart(self.tools(), &config.data_dir, &args, name).await
     }
+}
+
+/// pg_rewind keeps the local segment in which the timelines fork. If the source no longer has its own, PostgreSQL would
+/// fall back to the local one and replay the abandoned WAL in it. The source's segment, which an archive may have,
+/// starts with the same WAL up to the fork.
+fn remove_superseded_segments(
+    data_dir: &Path,
+    history: &[(Timeline, Lsn)],
+    timeline: Timeline,
+    segment_size: u64,
+) -> Result<(), PgError> {
+    // Without the label, pg_rewind has found nothing to do.
+    if !data_dir.join("backup_label").exists() {
+        return Ok(());
+    }
+    for begun in timeline_starts(history, timeline) {
+        let Some(segment) = SegmentPosition::at(begun.from.1, segment_size) else { continue };
+        if wal_sample::path(data_dir, begun.timeline, segment).exists() {
+            continue;
+        }
+        let ancestors = history.iter().filter(|(ancestor, _)| *ancestor < begun.timeline);
+        let paths = ancestors.map(|(ancestor, _)| wal_sample::path(data_dir, *ancestor, segment));
+        for path in paths.filter(|path| path.exists()) {
+            tracing::info!("removing {}: it continues an abandoned timeline", path.display());
+            std::fs::remove_file(&path).map_err(PgError::file("removing", &path))?;
+        }
+    }
+    std::fs::File::open(data_dir.join("pg_wal"))
+        .and_then(|directory| directory.sync_all())
+        .map_err(PgError::file("syncing pg_wal in", data_dir))
 }
 
 /// The source's timelines, each with its start position, newest first.
