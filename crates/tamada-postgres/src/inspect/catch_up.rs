@@ -236,23 +236,17 @@ impl Postgres {
     async fn request_next_wal(&self, recovering: &Recovering) -> Result<bool, PgError> {
         let Some((host, port)) = upstream_address(&recovering.primary_conninfo) else { return Ok(false) };
         let (mut client, position) = (self.connect_replication_to(&host, port).await?, recovering.position);
-        let timeline = match recovering.timeline {
-            Some(timeline) => timeline,
-            None => {
-                let newest = replication_commands::identify(&mut client).await?.timeline;
-                let parents = match newest == Timeline::FIRST {
-                    true => Vec::new(),
-                    false => history::parents(&replication_commands::history(&mut client, newest).await?),
-                };
-                // After a point-in-time recovery the switch points are not ascending, and the later one counts.
-                parents
-                    .iter()
-                    .rev()
-                    .take_while(|(_, left)| position < *left)
-                    .last()
-                    .map_or(newest, |(parent, _)| *parent)
-            }
+        let newest = replication_commands::identify(&mut client).await?.timeline;
+        let parents = match newest <= recovering.timeline.unwrap_or(Timeline::FIRST) {
+            true => Vec::new(),
+            false => history::parents(&replication_commands::history(&mut client, newest).await?),
         };
+        // A request at the very end of a timeline succeeds without any WAL, so the next timeline is requested instead.
+        let timeline = recovering.timeline.filter(|own| !parents.contains(&(*own, position))).unwrap_or_else(|| {
+            // After a point-in-time recovery the switch points are not ascending, and the later one counts.
+            let later = parents.iter().rev().take_while(|(_, left)| position < *left);
+            later.last().map_or(newest, |(parent, _)| *parent)
+        });
         match client.await_first_wal(&format!("START_REPLICATION PHYSICAL {position} TIMELINE {timeline}")).await {
             // An idle upstream accepts the request, and has nothing to send.
             Ok(()) | Err(PgError::TimedOut(_)) => Ok(true),
