@@ -55,7 +55,7 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
 
 pub(super) fn query_failure(error: &str) -> Text {
     why(format!("the agent cannot query PostgreSQL: {error}"))
-        .hint("check the server's load, and that pg_hba and the password admit postgresql.authentication.superuser")
+        .hint("correct the quoted error, or check the server's load; the agent connects as postgresql.authentication.superuser")
 }
 
 /// The failure of a job that is being retried. It takes the place of the retry's own steps, so that a member that fails
