@@ -119,6 +119,7 @@ fn report(name: &str, role: Role, facts: PostgresFacts) -> Report {
         failsafe_active_until: None,
         failsafe_unknown_until: None,
         restored: false,
+        cannot_catch_up: false,
         maximum_lag_on_failover: 1_048_576,
         tags: Tags::default(),
         system_id: SystemId::parse("7277694203142172922"),

@@ -181,6 +181,7 @@ impl Check<'_> {
         !view.report().tags.noloadbalance()
             && view.role() == Role::Replica
             && view.is_running()
+            && !view.report().cannot_catch_up
             && !self.is_lagging()
             && wanted_state.is_none_or(|state| view.replication_state() == Some(state))
     }
@@ -279,6 +280,14 @@ mod tests {
             },
             Probe::Skipped | Probe::Rejecting | Probe::Failed { .. } => panic!("not live"),
         });
+    }
+
+    #[test]
+    fn a_replica_that_cannot_catch_up_gets_no_reads() {
+        let reports = [Report { cannot_catch_up: true, ..fixture::standby() }, fixture::standby()];
+        for (path, expected) in [("/replica", "-+"), ("/read-only", "-+"), ("/async", "-+"), ("/health", "++")] {
+            assert_eq!(codes(path, &reports, fixture::now()), expected, "{path}");
+        }
     }
 
     fn tagged(mut report: Report, tags: Value) -> Report {

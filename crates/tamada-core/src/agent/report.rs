@@ -9,7 +9,7 @@ use tamada_model::{
     TimelineFingerprint, Wall,
 };
 
-use crate::rules::{failsafe, stall};
+use crate::rules::{catch_up, failsafe, stall};
 use crate::types::fencing::{GuardState, WatchdogState};
 use crate::types::lease::Grantor;
 use crate::types::state::{AgentState, Bootstrap, CaughtUp, CheckpointAfterPromote};
@@ -64,6 +64,9 @@ pub fn report(inputs: &ReportInputs<'_>) -> Report {
         failsafe_unknown_until: failsafe_unknown_until(inputs),
         restored: inputs.state.postgres.caught_up == CaughtUp::NotSinceRestored
             || inputs.seen.is_some_and(has_unfinished_restore),
+        cannot_catch_up: inputs
+            .seen
+            .is_some_and(|seen| catch_up::needs_repair(&seen.postgres, inputs.state, inputs.diagnosis.code)),
         maximum_lag_on_failover: settings.maximum_lag_on_failover.bytes(),
         tags: effective_tags(inputs.setup, inputs.state, inputs.seen),
         system_id: inputs.seen.and_then(system_id),

@@ -1,8 +1,9 @@
 //! Which decisions mean that a replica stays behind until an operator reinitializes it.
 
-use tamada_model::{MemberName, PostgresFacts, Settings};
+use tamada_model::{Code, Live, MemberName, PostgresFacts, Settings};
 
 use crate::types::decision::Reason;
+use crate::types::state::{AgentState, Rewind};
 
 /// The leader, and why this member can never catch up with it. `None` while the agent may still repair the data.
 pub fn obstacle<'r>(
@@ -19,4 +20,12 @@ pub fn obstacle<'r>(
         }
         _ => None,
     }
+}
+
+/// Whether a standby gets no WAL until it is rewound or cloned. Unlike [`obstacle`], this also holds while the agent
+/// attempts that.
+pub fn needs_repair(facts: &PostgresFacts, state: &AgentState, diagnosis: Code) -> bool {
+    let rewind = state.divergence.rewind;
+    let has_diverged = rewind == Rewind::Needed || rewind.needs_reinitialize() || diagnosis == Code::Diverged;
+    facts.stuck().is_some() || has_diverged && !facts.probe.live().is_some_and(Live::is_streaming)
 }

@@ -206,7 +206,8 @@ fn of_replica(topology: &Topology, decision: &Decision, name: &MemberName, node:
         Verdict::Keep(Reason::not_ready(&status))
     } else if status.noloadbalance {
         Verdict::Keep(Reason::NoLoadBalance)
-    } else if status.is_stuck {
+    } else if status.is_stuck || node.key.stuck.is_some() {
+        // Only the member key tells of a failed rewind.
         Verdict::Keep(Reason::Stuck)
     } else if status.lag > policy.max_lag {
         Verdict::Keep(Reason::Lags { lag: status.lag, limit: policy.max_lag })

@@ -76,6 +76,7 @@ fn members_that_return_after_their_wal_is_gone_use_the_archive_or_are_cloned() {
         assert!(why["hint"].as_str().unwrap().contains("tamadactl reinit"), "{why}");
     }
     assert!(cluster.sql(B, "select").is_err(), "b is still starting");
+    assert_eq!(["/replica", "/health"].map(|path| cluster.get(C, path).unwrap().0), [503, 200]);
 
     let postmaster = cluster.postmaster(B);
     cluster.members[B].sections = backup_section;
@@ -92,6 +93,7 @@ fn members_that_return_after_their_wal_is_gone_use_the_archive_or_are_cloned() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn diverged_data_is_kept_while_a_rewind_is_refused_and_replaced_once_one_has_ruined_it() {
     const FUNCTION: &str = "function pg_ls_dir(text, boolean, boolean)";
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
@@ -119,7 +121,9 @@ fn diverged_data_is_kept_while_a_rewind_is_refused_and_replaced_once_one_has_rui
     cluster.start(A);
     wait_for_why(&cluster, A, "rewind-failed", "permission denied for function pg_ls_dir");
     let postmaster = cluster.postmaster(A);
-    wait_for_why(&cluster, A, "rewind-failed", "b refuses the rewind user");
+    let refusals = || cluster.log(A).matches("failed: b refuses the rewind user").count();
+    wait("the rewind is retried", || (refusals() > 3).then_some(()));
+    assert_eq!(cluster.get(A, "/replica").unwrap().0, 503);
     assert_eq!(cluster.postmaster(A), postmaster, "a retry that cannot succeed does not stop PostgreSQL");
     cluster.sql(A, "select from only_here").unwrap();
 

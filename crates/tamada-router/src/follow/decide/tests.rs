@@ -246,6 +246,15 @@ fn a_replica_that_is_left_out_keeps_its_sessions_unless_it_is_lost_or_promoted()
 }
 
 #[test]
+fn a_replica_whose_rewind_has_failed_gets_no_new_connections() {
+    let mut case = Case::healthy();
+    let key = &mut case.topology.nodes.get_mut(&MemberName::new("b")).unwrap().key;
+    std::sync::Arc::make_mut(key).stuck = Some("pg_rewind failed".to_owned());
+    case.check("b", replica());
+    assert_eq!(case.read_only(), ("c".to_owned(), "bc".to_owned()));
+}
+
+#[test]
 fn sessions_that_fell_back_end_with_the_primarys_tenure() {
     for last_check in [primary(), agent_down()] {
         let mut case = Case::healthy();
