@@ -57,9 +57,10 @@ const REQUESTS_MAX: usize = 512;
 const STREAM_WINDOW: u16 = 32;
 /// The limit on unsent data in the kernel's socket buffer, all of which delays the next heartbeat.
 const UNSENT_MAX_BYTES: u32 = 64 * 1024;
-/// The kernel closes a connection whose data stays unacknowledged for this long. The keepalive detects a dead peer much
-/// earlier; this frees the kernel's resources afterwards.
-const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The kernel closes a connection whose data stays unacknowledged for this long, which is as long as the keepalive waits.
+/// By then TCP retransmits so rarely that a new connection is faster: after 2 s without packets, as in a stall of a
+/// host, the old one would stay blocked for another second.
+const TCP_USER_TIMEOUT: Duration = Duration::from_millis(1200);
 
 /// PBKDF2 iterations. They take about 10 ms, once per password and process.
 const PASSWORD_ROUNDS: NonZeroU32 = NonZeroU32::new(20_000).unwrap();
