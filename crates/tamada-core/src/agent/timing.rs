@@ -38,7 +38,8 @@ impl Agent {
         let mut wake = last + self.cycle_interval();
         if let Some(lease) = self.state.write_lease() {
             let dues = [lease.renew_at(), lease.demote_at(), lease.ends_at()];
-            wake = dues.into_iter().filter(|due| *due > last).fold(wake, Mono::min);
+            let retry = lease.retry_interval(last).map(|interval| last + interval);
+            wake = dues.into_iter().chain(retry).filter(|due| *due > last).fold(wake, Mono::min);
         }
         if let Some(at) = self.state.demotion.as_ref().and_then(|demotion| demotion.released_at) {
             let due = Some(at + crate::situations::SUCCESSOR_TIMEOUT).filter(|due| *due > last);
@@ -210,7 +211,8 @@ impl Agent {
 
     /// The delay never extends past the next renewal of the lease.
     fn delay_next_cycle(&mut self, pause: Duration, now: Now) {
-        let until = now.mono + pause.min(self.longest_cycle_interval());
+        let retry = self.state.lease.and_then(|lease| lease.retry_interval(now.mono));
+        let until = now.mono + pause.min(retry.unwrap_or(pause)).min(self.longest_cycle_interval());
         let renewal = self.state.lease.map(|lease| lease.renew_at()).filter(|due| *due > now.mono);
         self.retry.not_before = Some(renewal.map_or(until, |due| until.min(due)));
     }

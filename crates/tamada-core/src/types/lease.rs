@@ -20,6 +20,8 @@ const STALL_RESERVE: Duration = Duration::from_millis(2300);
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// The time that a renewal gets after a stall. It may have to find a new Raft leader.
 const RENEWAL_TIME_AFTER_STALL: Duration = Duration::from_millis(700);
+/// The pause between failed renewals within that time.
+const RETRY_INTERVAL_AFTER_STALL: Duration = Duration::from_millis(100);
 
 /// A lease that this member holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -101,6 +103,12 @@ impl HeldLease {
         let regular = self.requested_at + self.ttl * 3 / 4;
         let after_stall = self.resumed_at.map(|at| (at + RENEWAL_TIME_AFTER_STALL).min(self.fence_at()));
         after_stall.map_or(regular, |at| at.max(regular))
+    }
+
+    /// How soon to try again while a stall has left the renewal overdue. The usual pauses would outlast the lease.
+    pub fn retry_interval(&self, now: Mono) -> Option<Duration> {
+        let until = (self.resumed_at? + RENEWAL_TIME_AFTER_STALL).min(self.fence_at());
+        (self.renew_at()..until).contains(&now).then_some(RETRY_INTERVAL_AFTER_STALL)
     }
 
     /// The timeout of a final failsafe request at the demotion deadline: a quarter of the time until fencing.
