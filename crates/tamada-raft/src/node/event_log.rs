@@ -56,7 +56,9 @@ impl Node {
         if leader == logged.leader {
             return;
         }
-        let term = self.raft.metrics().borrow().current_term;
+        // openraft's term is outdated while it waits for the disk.
+        let heard = self.ticker.newest_leader().borrow().map_or(0, |vote| vote.leader_id.term);
+        let term = self.raft.metrics().borrow().current_term.max(heard);
         match &leader {
             Leader::Me => tracing::info!("this node is the embedded store's Raft leader in term {term}"),
             Leader::Other { address, .. } => {

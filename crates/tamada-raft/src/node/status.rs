@@ -133,6 +133,8 @@ impl Node {
                 )
             }
             Leader::Other { address, .. } => format!("the Raft leader {address} does not answer"),
+            Leader::Me if self.ticker.waits_for_disk() => format!("the Raft leader {own} is waiting for its disk"),
+            Leader::Me if unreachable.is_empty() => "no majority acknowledged in time".to_owned(),
             Leader::Me => format!("no majority acknowledged in time; no answer from {}", unreachable.join(", ")),
             Leader::Unknown => "the store's voters are electing a leader".to_owned(),
         }
