@@ -8,6 +8,7 @@ use crate::cluster::{SHORT_TTL, TestCluster, Timing, clock, signal, wait};
 use crate::dcs::DcsKind;
 use crate::processes;
 use crate::testbed::Testbed;
+use crate::testbed::disk::Disk;
 use crate::testbed::namespaces::{Machines, with_machines_if_possible};
 
 const EMBEDDED: DcsKind = DcsKind::Embedded { witnesses: 0 };
@@ -39,6 +40,38 @@ impl Primary {
     }
 }
 
+/// The host that a fault hits, by its roles.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Host {
+    RaftLeader,
+    Primary,
+    PrimaryAndRaftLeader,
+    Neither,
+}
+
+impl Host {
+    const ALL: [Self; 4] = [Self::RaftLeader, Self::Primary, Self::PrimaryAndRaftLeader, Self::Neither];
+
+    /// Switches the primary over until there is such a host, and returns its index.
+    fn arrange(self, cluster: &TestCluster) -> (usize, Primary) {
+        wait("the primary is on the right host", || {
+            let (primary, raft_leader) = (Primary::of(cluster), cluster.raft_leader()?);
+            let share_a_host = self == Self::PrimaryAndRaftLeader;
+            if share_a_host != (primary.index == raft_leader) {
+                let candidate = &cluster.members[if share_a_host { raft_leader } else { (raft_leader + 1) % 3 }].name;
+                cluster.ctl(primary.index, &["switchover", "--force", "--candidate", candidate]);
+                return None;
+            }
+            let index = match self {
+                Self::RaftLeader | Self::PrimaryAndRaftLeader => raft_leader,
+                Self::Primary => primary.index,
+                Self::Neither => (0..3).find(|index| ![primary.index, raft_leader].contains(index))?,
+            };
+            Some((index, primary))
+        })
+    }
+}
+
 #[test]
 fn a_primary_that_is_cut_off_from_the_raft_leader_keeps_its_lease() {
     cut_one_link(SHORT_TTL);
@@ -57,9 +90,7 @@ fn cut_one_link(timing: Timing) {
         }
         let mut cluster = TestCluster::on(Testbed::separate_machines(5), EMBEDDED, 3, timing);
         cluster.start_all();
-        cluster.wait_for_cluster(2);
-        let raft_leader = wait("the primary and the Raft leader are on two hosts", || separate_leaders(&cluster));
-        let primary = Primary::of(&cluster);
+        let (raft_leader, primary) = Host::RaftLeader.arrange(&cluster);
         cluster.testbed.cut(primary.index, raft_leader);
         cluster.testbed.cut(raft_leader, primary.index);
         primary.outlasts_its_lease(&cluster);
@@ -73,40 +104,76 @@ fn cut_one_link(timing: Timing) {
     });
 }
 
-/// The pauses between the stalls differ, so that the stalls begin at different times between two renewals.
+#[test]
+fn a_raft_leader_whose_disk_hangs_is_replaced_and_reported() {
+    hang_store_disks(SHORT_TTL, &[Host::RaftLeader]);
+}
+
 #[test]
 #[ignore = "make test-all"]
-#[expect(clippy::disallowed_methods, reason = "the pause chooses when the fault begins")]
-fn a_stall_of_two_seconds_on_any_host_does_not_restart_the_primary() {
-    let mut cluster = TestCluster::on(Testbed::loopback(), EMBEDDED, 3, INIT_TIMING);
+fn a_hung_disk_under_any_voter_does_not_cost_a_lease_of_three_seconds() {
+    hang_store_disks(INIT_TIMING, &Host::ALL);
+}
+
+fn hang_store_disks(timing: Timing, hosts: &[Host]) {
+    let disks: Option<Vec<Disk>>;
+    let mut cluster = TestCluster::on(Testbed::loopback(), EMBEDDED, 3, timing);
+    disks = (0..3).map(|index| Disk::mount(cluster.store_file_of(index).parent()?)).collect();
+    let Some(disks) = &disks else { return tamada_testing::skip("a disk that hangs needs root and a loop device") };
     cluster.start_all();
-    let primary = Primary::of(&cluster);
-    for round in 0..9 {
-        std::thread::sleep(Duration::from_millis(130) * round);
-        stall(&cluster, round as usize % 3, Duration::from_secs(2));
+    for host in hosts {
+        let (hung, primary) = host.arrange(&cluster);
+        let frozen = disks[hung].freeze();
         primary.outlasts_its_lease(&cluster);
+
+        wait("another voter is the Raft leader", || cluster.raft_leader().filter(|leader| *leader != hung));
+        wait("the hung voter logs the current term", || {
+            (logged_term(&cluster, hung)? == logged_term(&cluster, (hung + 1) % 3)?).then_some(())
+        });
+        wait_for_voter_health(&cluster, hung, false);
+        let (output, _) = cluster.ctl(primary.index, &["doctor"]);
+        assert!(output.contains("it cannot write to its disk; 2 of 3 voters are healthy"), "{output}");
+        drop(frozen);
+        wait_for_voter_health(&cluster, hung, true);
+        assert_eq!(cluster.postmaster(primary.index), primary.postmaster);
     }
 }
 
-/// Stops the agent, its guard and PostgreSQL.
+#[test]
+#[ignore = "make test-all"]
+fn a_stall_of_two_seconds_on_any_host_does_not_restart_the_primary() {
+    with_machines_if_possible(|machines| {
+        if machines == Machines::Shared {
+            return tamada_testing::skip("this system allows no network namespaces");
+        }
+        let mut cluster = TestCluster::on(Testbed::separate_machines(5), EMBEDDED, 3, INIT_TIMING);
+        cluster.start_all();
+        for host in Host::ALL.iter().chain(&Host::ALL) {
+            let (stalled, primary) = host.arrange(&cluster);
+            stall_for_two_seconds(&cluster, stalled);
+            primary.outlasts_its_lease(&cluster);
+        }
+    });
+}
+
+/// Drops the host's incoming packets, and stops its agent, guard and PostgreSQL. The processes stop one heartbeat
+/// later, so that the stall finds unacknowledged data on the connections of a Raft leader.
 #[expect(clippy::disallowed_methods, reason = "the length of the stall is the fault")]
-fn stall(cluster: &TestCluster, index: usize, time: Duration) {
+fn stall_for_two_seconds(cluster: &TestCluster, index: usize) {
     let parents = cluster.members[index].agent_pid().into_iter().chain(cluster.postmaster(index));
     let all: Vec<u32> = parents.flat_map(|pid| [vec![pid], processes::children(pid)].concat()).collect();
+    let others = || (0..3).filter(|other| *other != index);
+    let began = clock();
+    others().for_each(|other| cluster.testbed.cut(other, index));
+    std::thread::sleep(Duration::from_millis(150));
     all.iter().for_each(|pid| signal(*pid, Signal::STOP));
-    std::thread::sleep(time);
+    std::thread::sleep(Duration::from_secs(2).saturating_sub(began.elapsed()));
+    others().for_each(|other| cluster.testbed.reconnect(other, index));
     all.iter().for_each(|pid| signal(*pid, Signal::CONT));
 }
 
-/// Switches the primary away from the host of the Raft leader. Returns that host once the primary is elsewhere.
-fn separate_leaders(cluster: &TestCluster) -> Option<usize> {
-    let (leader, raft_leader) = (cluster.leader()?, cluster.raft_leader()?);
-    if leader != raft_leader {
-        return Some(raft_leader);
-    }
-    let candidate = &cluster.members[(leader + 1) % 3].name;
-    cluster.ctl_with(&cluster.remote_ctl_config(), &["switchover", "--force", "--candidate", candidate], "");
-    None
+fn logged_term(cluster: &TestCluster, index: usize) -> Option<u64> {
+    cluster.log(index).rsplit_once("Raft leader in term ")?.1.split_whitespace().next()?.parse().ok()
 }
 
 fn wait_for_voter_health(cluster: &TestCluster, index: usize, is_healthy: bool) {

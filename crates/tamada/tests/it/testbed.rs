@@ -71,6 +71,11 @@ impl Testbed {
         network::cut(&self.machines[from], to);
     }
 
+    /// Ends one [`Self::cut`].
+    pub fn reconnect(&self, from: usize, to: usize) {
+        network::heal(&self.machines[from], to);
+    }
+
     /// Impairs this host's link.
     pub fn impair(&self, host: usize, impair: Impairment) {
         self.cables[host].impair(impair);
