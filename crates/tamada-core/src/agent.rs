@@ -378,6 +378,9 @@ impl Agent {
         if self.cycle.observation_stale {
             return self.observe(now, effects);
         }
+        if self.restart_after_stall(sent_at, now) {
+            return;
+        }
         let cluster = match cluster {
             Ok(fact) => {
                 let last = self.dcs.last_read.as_ref().map(|last| last.requested_at);
@@ -578,7 +581,11 @@ impl Agent {
         if outcome != WriteOutcome::Done && essential {
             acting.actions.clear();
         }
+        let is_extra_renewal = acting.then == Then::DecideIfFailed;
         self.update_from_write(&write, &outcome, sent_at, now, effects);
+        if is_extra_renewal && self.restart_after_stall(sent_at, now) {
+            return;
+        }
         let Stage::Acting(acting) = &self.stage else {
             return;
         };

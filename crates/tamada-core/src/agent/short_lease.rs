@@ -12,12 +12,29 @@ use super::plan::{Then, plan};
 use super::{Acting, Agent, Effect, Stage};
 
 impl Agent {
-    /// When to renew without an HA cycle. Only a primary whose last cycle had nothing else to do renews this way.
+    /// When to renew without an HA cycle.
     pub(super) fn extra_renewal_at(&self, now: Now) -> Option<Mono> {
+        self.routine_renewal_at(now).filter(|_| self.is_idle())
+    }
+
+    /// Only a primary whose last cycle had nothing else to do renews without a cycle.
+    fn routine_renewal_at(&self, now: Now) -> Option<Mono> {
         let lease = self.state.lease.filter(|lease| lease.by == Grantor::Dcs && now.mono < lease.fence_at())?;
         let is_routine = self.status.reason == Some(Reason::LeaderWithLock) && !self.state.exit.shutting_down;
         let is_current = self.cluster().is_some() && !self.cycle.observation_stale && self.running.is_none();
-        lease.extra_renewal_at().filter(|_| self.is_idle() && is_routine && is_current)
+        lease.extra_renewal_at().filter(|_| is_routine && is_current)
+    }
+
+    /// Drops the result of a read or renewal that a stall has interrupted, so that a new renewal goes first. Otherwise
+    /// a read of the DCS and a probe of PostgreSQL would use up the rest of the lease. Returns whether it did so.
+    pub(super) fn restart_after_stall(&mut self, sent_at: Mono, now: Now) -> bool {
+        let was_interrupted = self.state.lease.and_then(|lease| lease.resumed_at).is_some_and(|at| sent_at < at);
+        let restarts = was_interrupted && self.routine_renewal_at(now).is_some_and(|at| now.mono >= at);
+        if restarts {
+            self.stage = Stage::Idle;
+            self.cycle.requested = true;
+        }
+        restarts
     }
 
     /// Returns whether a renewal was sent. It goes before a cycle that is due, because after a stall little time is left.

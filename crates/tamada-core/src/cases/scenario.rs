@@ -43,6 +43,8 @@ pub struct Scenario {
     delayed_answers: Option<VecDeque<Event>>,
     /// The same for the results of member key writes.
     delayed_member_writes: Option<VecDeque<Event>>,
+    /// The same for the result of the next DCS write.
+    delayed_write: Option<VecDeque<Event>>,
     /// Whether the output shows the timeline on which a rewind expects its source.
     shows_rewind_timelines: bool,
     output: Vec<String>,
@@ -73,6 +75,7 @@ impl Scenario {
             delayed_probes: None,
             delayed_answers: None,
             delayed_member_writes: None,
+            delayed_write: None,
             shows_rewind_timelines: false,
             output: Vec::new(),
             record: String::new(),
@@ -182,6 +185,7 @@ impl Scenario {
                 seen
             }
             "the member write ends" => self.delayed_member_writes.take().and_then(|mut writes| writes.pop_front()),
+            "the write ends" => self.delayed_write.take().and_then(|mut writes| writes.pop_front()),
             "a peer requests the status" => {
                 let now = self.fixture.now;
                 let mut report = self.agent().report(now);
@@ -216,6 +220,7 @@ impl Scenario {
             "show reports" => self.reports = Some(None),
             "probes are slow" => self.delayed_probes = Some(VecDeque::new()),
             "member writes are slow" => self.delayed_member_writes = Some(VecDeque::new()),
+            "the next write is slow" => self.delayed_write = Some(VecDeque::new()),
             "the previous agent armed the guard" => self.guarded = true,
             "show rewind timelines" => self.shows_rewind_timelines = true,
             "answers are slow" => self.delayed_answers = Some(VecDeque::new()),
@@ -310,10 +315,7 @@ impl Scenario {
         match effect {
             Effect::Observe { .. } => {
                 let seen = self.observed();
-                match &mut self.delayed_probes {
-                    Some(probes) => probes.push_back(seen),
-                    None => return Some(seen),
-                }
+                return unless_delayed(&mut self.delayed_probes, seen);
             }
             Effect::Gather(facts) => {
                 let mut asked = Gathered::default();
@@ -321,17 +323,14 @@ impl Scenario {
                     self.output.push(format!("asks {}", render::fact(fact)));
                 }
                 match self.fixture.answer(&facts, &mut asked) {
-                    Ok(()) => match &mut self.delayed_answers {
-                        Some(answers) => answers.push_back(Event::Gathered(Box::new(asked))),
-                        None => return Some(Event::Gathered(Box::new(asked))),
-                    },
+                    Ok(()) => return unless_delayed(&mut self.delayed_answers, Event::Gathered(Box::new(asked))),
                     Err(unanswered) => self.emit(format!("NO ANSWER: {}", unanswered.join("; "))),
                 }
             }
             Effect::Dcs { write, .. } => {
                 let outcome = self.write(&write);
                 self.emit(format!("dcs: {}: {}", render::write(&write), render::outcome(&outcome)));
-                return Some(Event::WriteDone(outcome));
+                return unless_delayed(&mut self.delayed_write, Event::WriteDone(outcome));
             }
             Effect::Command(command) => {
                 self.command(&command);
@@ -385,10 +384,7 @@ impl Scenario {
                 }
                 let name = self.fixture.me.name.clone();
                 self.fixture.cluster.members.insert(name, Arc::from(record));
-                match &mut self.delayed_member_writes {
-                    Some(writes) => writes.push_back(Event::MemberPublished),
-                    None => return Some(Event::MemberPublished),
-                }
+                return unless_delayed(&mut self.delayed_member_writes, Event::MemberPublished);
             }
             Effect::Exit(how) => {
                 self.exited = true;
@@ -558,6 +554,12 @@ impl Repeated {
         let times = std::mem::take(&mut self.times);
         (times > 0).then(|| format!("[{times} times more until {:.1} s]", self.last))
     }
+}
+
+fn unless_delayed(delayed: &mut Option<VecDeque<Event>>, event: Event) -> Option<Event> {
+    let Some(delayed) = delayed else { return Some(event) };
+    delayed.push_back(event);
+    None
 }
 
 fn job_end(tokens: &mut Tokens<'_>) -> JobEnd {
