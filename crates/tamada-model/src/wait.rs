@@ -13,7 +13,7 @@ pub enum Limit {
     /// This many times `postgresql.progress_timeout`. The limit doubles each time it passes, so that a program whose
     /// work cannot be observed finishes in the end.
     Setting(u32),
-    /// Nothing can be done about it.
+    /// The wait holds up no other step.
     None,
 }
 
@@ -65,20 +65,18 @@ waits! {
     Backends: "the stop", "sessions and background processes", "I/O, or an exit", 10, Limit::Seconds(10),
         "the programs that they run are killed, and suspended processes are resumed; the second time, the shutdown \
          becomes an immediate one";
-    Consumers: "the stop", "logical replication clients and base backups", "WAL or files are read", 10,
+    Consumers: "the stop", "logical replication clients", "new WAL is read", 10,
         Limit::Seconds(5), "their walsenders are terminated; the slots keep what was not confirmed";
     ShutdownCheckpoint: "the stop", "the shutdown checkpoint", WORK, 10, Limit::Seconds(30),
         "the programs that it runs are killed, and it is resumed if suspended; the second time, the shutdown becomes an \
          immediate one";
-    Standbys: "the stop", "standbys to confirm the last WAL", "WAL is read", 10, Limit::Seconds(15),
+    Standbys: "the stop", "standbys to confirm the last WAL", "new WAL is read", 10, Limit::Seconds(15),
         "their walsenders are terminated, before the shutdown checkpoint only the one furthest behind";
     Archiver: "archiving", "`archive_command`, in a stop or before a rewind, restore or crash recovery",
         "I/O, CPU time, or the next file", 10, Limit::Seconds(10),
         "the command is terminated; the unarchived WAL is kept, and archived later";
     Handshakes: "the stop", "connections that have not sent a startup packet", "none", 10, Limit::Seconds(1),
         "their processes are terminated";
-    Exit: "the stop", "killed processes to exit", "none", 10, Limit::None,
-        "the wait continues, because only the kernel can end it";
     Start: "the start", "the startup process", WORK, 10, Limit::Setting(1),
         "if `restore_command` hangs, PostgreSQL is restarted without it for a minute; otherwise the wait continues";
     Replay: "replay", "the `restore_command` of a standby that should stream", "I/O, CPU time, or the next file", 10,
@@ -87,8 +85,8 @@ waits! {
         "it is terminated, and the member continues as after a failed crash recovery";
     PrePromote: "the promotion", "`pre_promote`", WORK, 10, Limit::Setting(1),
         "the script is terminated and counts as failed, so the lock is released";
-    Conflict: "the promotion", "queries that conflict with replay, or a paused replay", "replay", 10, Limit::Seconds(2),
-        "the sessions in the way are terminated, or replay is resumed";
+    Conflict: "the promotion", "queries that conflict with replay", "replay", 10, Limit::Seconds(2),
+        "the sessions in the way are terminated";
     RecoveryCommand: "the promotion", "`restore_command` or `recovery_end_command`", "I/O, CPU time, or the next file",
         10, Limit::Seconds(15), "PostgreSQL is restarted without the command, and promoted with the WAL that it has";
     Promotion: "the promotion", "the startup process", "replay, I/O or CPU time", 10, Limit::Seconds(30),
@@ -105,6 +103,9 @@ waits! {
         "it is terminated, and the bootstrap has failed";
     KeptWal: "archiving of kept WAL", "`archive_command`", WORK, 10, Limit::Setting(1),
         "the command is terminated, and tried again";
+    Callback: "a callback", "its program", WORK, 30, Limit::None, "the next event kills it; no step waits for it";
+    Files: "a file operation", "the disk, for example to remove the data directory", "its thread runs", 30,
+        Limit::Seconds(600), "the job has failed";
 }
 
 impl Wait {

@@ -1,15 +1,15 @@
 //! Runs the operator's callback programs on start, stop, restart, reload and role change.
 //!
-//! The agent does not wait for a callback and ignores its exit code. Only the latest event matters: a new event kills
-//! the running callback and its children, and replaces any event that is still queued. `on_reload` has a separate
-//! queue.
+//! The agent does not wait for a callback and ignores its exit code, but reports one that hangs. Only the latest event
+//! matters: a new event kills the running callback and its children, and replaces any event that is still queued.
+//! `on_reload` has a separate queue.
 
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tamada_model::Role;
+use tamada_model::{Role, Wait};
 use tokio::process::{Child, Command};
 use tokio::sync::Notify;
 
@@ -76,9 +76,9 @@ impl Postgres {
         argv.extend([callback.text(), role.text(), config.scope.as_str()].map(str::to_owned));
         tracing::debug!(target: "patroni.postgresql.callback_executor", "CallbackExecutor.call({argv:?})");
         match callback {
-            Callback::OnReload => self.0.callbacks.reloads.submit(argv),
+            Callback::OnReload => self.0.callbacks.reloads.submit(argv, self),
             Callback::OnStart | Callback::OnStop | Callback::OnRestart | Callback::OnRoleChange => {
-                self.0.callbacks.events.submit(argv);
+                self.0.callbacks.events.submit(argv, self);
             }
         }
     }
@@ -99,18 +99,18 @@ impl Postgres {
 }
 
 impl Queue {
-    fn submit(self: &Arc<Self>, argv: Vec<String>) {
+    fn submit(self: &Arc<Self>, argv: Vec<String>, postgres: &Postgres) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.waiting = Some(argv);
         self.changed.notify_one();
         if !state.has_worker {
             state.has_worker = true;
-            tokio::spawn(Arc::clone(self).run_worker());
+            tokio::spawn(Arc::clone(self).run_worker(postgres.clone()));
         }
     }
 
     /// Runs until no event is waiting and no callback is running.
-    async fn run_worker(self: Arc<Self>) {
+    async fn run_worker(self: Arc<Self>, postgres: Postgres) {
         let mut running: Option<(Child, Vec<String>)> = None;
         loop {
             if let Some(argv) = self.take() {
@@ -126,8 +126,11 @@ impl Queue {
                     continue;
                 };
             };
+            let pid = child.id().unwrap_or_default().cast_signed();
             tokio::select! {
                 _ = child.wait() => running = None,
+                // This wait has no limit, because a callback may run for as long as the role lasts.
+                _ = postgres.program_stalls(pid, Wait::Callback) => {}
                 () = self.changed.notified() => {}
             }
         }

@@ -10,9 +10,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tamada_model::Wait;
+use tamada_model::{Live, Probe, Wait};
 
+use crate::inspect::data_dir;
 use crate::job::CancelToken;
+use crate::markers::Marker;
 use crate::watch::Watch;
 use crate::{PgError, Postgres, storage, wal};
 
@@ -24,11 +26,40 @@ const LONGEST_RETRY: Duration = Duration::from_secs(60);
 pub(crate) struct KeptWal {
     /// Cleared when WAL is kept. While it is set, the directory is not read again.
     is_checked: AtomicBool,
+    /// A former primary was started as a standby with its unarchived WAL still in `pg_wal`.
+    is_deferred: AtomicBool,
     archiving: tokio::sync::Mutex<()>,
 }
 
 impl Postgres {
-    /// Takes over the files that the stopped server has marked as ready.
+    /// Whether `pg_wal` has files that this member was to archive. Those of a copy or of an unfinished rewind came from
+    /// the source, and may be incomplete.
+    pub(crate) async fn has_unarchived_wal(&self) -> bool {
+        let markers = self.0.markers.clone();
+        let has_files = self.files(move |config| {
+            let is_own = data_dir::is_complete(&config.data_dir, &markers)
+                && markers.find(Marker::Rewind).is_none()
+                && !config.data_dir.join("backup_label").exists();
+            Ok(is_own && !wal::ready_files(&config.data_dir).is_empty())
+        });
+        has_files.await.unwrap_or(false) && self.archiver().await.is_some()
+    }
+
+    /// For a step that must continue even if the WAL cannot be kept.
+    pub(crate) async fn try_to_keep_unarchived_wal(&self) {
+        if self.has_unarchived_wal().await
+            && let Err(error) = self.keep_unarchived_wal().await
+        {
+            tracing::error!("{}", error.with_causes());
+        }
+    }
+
+    /// Keeps the WAL as soon as this member streams. A standby recycles none before it has replayed a new checkpoint.
+    pub(crate) fn defer_keeping_wal(&self) {
+        self.0.kept_wal.is_deferred.store(true, Ordering::Relaxed);
+    }
+
+    /// Takes over the files that the server has marked as ready.
     pub(crate) async fn keep_unarchived_wal(&self) -> Result<(), PgError> {
         let places = self.kept_wal_places();
         let kept = self.files(move |config| {
@@ -49,7 +80,20 @@ impl Postgres {
     }
 
     /// Called by each probe. It reads the disk only after the agent's start, and after WAL was kept.
-    pub(crate) fn archive_kept_wal_in_background(&self) {
+    pub(crate) fn archive_kept_wal_in_background(&self, probe: &Probe) {
+        let is_decided = |live: &&Live| live.is_primary() || live.is_streaming();
+        if let Some(live) = probe.live().filter(is_decided)
+            && self.0.kept_wal.is_deferred.swap(false, Ordering::Relaxed)
+            && !live.is_primary()
+        {
+            let postgres = self.clone();
+            tokio::spawn(async move {
+                // With `always`, the standby's own archiver is at work on these files.
+                if postgres.setting_after_restart("archive_mode").await.as_deref() == Some("on") {
+                    postgres.try_to_keep_unarchived_wal().await;
+                }
+            });
+        }
         if self.shared().system_id.is_none() || self.0.kept_wal.is_checked.swap(true, Ordering::Relaxed) {
             return;
         }
@@ -84,7 +128,10 @@ impl Postgres {
             let command = if is_ours { self.archive_command().await } else { None };
             let archived = match command {
                 Some(command) => self.archive(&command, &path, &cancel).await,
-                None => Err(PgError::Misconfigured("this data directory has no archive_command for it".to_owned())),
+                None => Err(PgError::Misconfigured(format!(
+                    "there is no such command; copy the files to the archive, and remove {}",
+                    place.display()
+                ))),
             };
             let forget =
                 move |_: &_| forget(&directory, &file).map_err(PgError::file("removing a file in", &directory));
@@ -111,7 +158,7 @@ impl Postgres {
 /// Returns the number of files. Each is durable here before PostgreSQL may remove its own.
 fn keep(data_dir: &Path, place: &Path) -> io::Result<usize> {
     let (from, to) = (data_dir.join("pg_wal"), place.join("pg_wal"));
-    let files = wal::ready_segments(data_dir);
+    let files = wal::ready_files(data_dir);
     let bytes: u64 = files.iter().filter_map(|file| fs::metadata(from.join(file)).ok()).map(|file| file.len()).sum();
     let mut builder = fs::DirBuilder::new();
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700).recursive(true).create(to.join("archive_status"))?;
@@ -126,6 +173,8 @@ fn keep(data_dir: &Path, place: &Path) -> io::Result<usize> {
         // A copy that was interrupted has no status file, and is replaced.
         if !status_file(place, file).exists() {
             fs::copy(from.join(file), to.join(file))?;
+            // A running standby renames a segment before it overwrites it.
+            fs::metadata(from.join(file))?;
             fs::File::open(to.join(file))?.sync_all()?;
             fs::File::create(status_file(place, file))?;
         }
@@ -148,7 +197,7 @@ fn forget(place: &Path, file: &str) -> io::Result<()> {
 
 /// The files that wait, oldest first. If there are none, the empty directories are removed.
 fn list_or_remove(place: &Path) -> Vec<String> {
-    let files = wal::ready_segments(place);
+    let files = wal::ready_files(place);
     if files.is_empty() {
         let _ = place.join("pg_wal/archive_status").ancestors().take(4).try_for_each(fs::remove_dir);
     }

@@ -68,7 +68,7 @@ impl Postgres {
         let primary = answers.live().filter(|live| live.is_primary());
         let overdue = self.0.stall.overdue(primary.map(Live::wal_position));
         self.start_stall_checks(primary);
-        let waits = self.update_watches(&answers).await;
+        let waits = self.update_watches(&answers);
         let shared = self.shared();
         PostgresFacts {
             observed_at: mono(),

@@ -400,7 +400,7 @@ impl Postgres {
         work: impl FnOnce(&PostgresConfig) -> Result<T, crate::PgError> + Send + 'static,
     ) -> Result<T, crate::PgError> {
         let config = self.config();
-        self.0.disk.run(JOB_FILES_TIMEOUT, move || work(&config)).await?
+        self.await_files(move || work(&config)).await?
     }
 
     /// Like [`Self::files`] with a short timeout, for work that an HA cycle waits for.
@@ -420,9 +420,6 @@ impl Postgres {
         self.config().data_dir.clone()
     }
 }
-
-/// A job may write megabytes to a busy disk, or delete a directory with many files.
-const JOB_FILES_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Enough for a few small files. A disk that takes longer is considered hung.
 const CYCLE_FILES_TIMEOUT: Duration = Duration::from_secs(2);

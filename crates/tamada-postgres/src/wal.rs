@@ -45,13 +45,13 @@ pub(crate) fn files_from(data_dir: &Path, place: SegmentPosition) -> io::Result<
     Ok(timelines.into_iter().filter_map(until).collect())
 }
 
-/// The segments that exist and have a `.ready` status file, in order.
-pub(crate) fn ready_segments(data_dir: &Path) -> Vec<String> {
+/// The segments and history files that exist and have a `.ready` status file, in order.
+pub(crate) fn ready_files(data_dir: &Path) -> Vec<String> {
     let wal = data_dir.join("pg_wal");
     let status_files = fs::read_dir(wal.join("archive_status")).into_iter().flatten().flatten();
     let mut segments: Vec<String> = status_files
         .filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".ready").map(str::to_owned))
-        .filter(|name| is_segment(name.strip_suffix(".partial").unwrap_or(name)) && wal.join(name).exists())
+        .filter(|name| name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'.') && wal.join(name).is_file())
         .collect();
     segments.sort_unstable();
     segments
@@ -120,21 +120,22 @@ mod tests {
     }
 
     #[test]
-    fn ready_segments_come_in_order() {
+    fn ready_files_come_in_order() {
         let dir = std::env::temp_dir().join(format!("tamada-wal-{}", std::process::id()));
         let status = dir.join("pg_wal/archive_status");
         fs::create_dir_all(&status).unwrap();
-        for name in ["000000010000000000000002", "000000010000000000000001", "000000010000000000000003.partial"] {
+        let names = ["000000010000000000000001", "000000010000000000000003.partial", "00000002.history"];
+        for name in names.iter().rev() {
             fs::write(status.join(format!("{name}.ready")), "").unwrap();
             fs::write(dir.join("pg_wal").join(name), "").unwrap();
         }
         fs::write(status.join(format!("{SEGMENT}.ready")), "").unwrap();
-        let ready = ready_segments(&dir);
-        assert_eq!(ready, ["000000010000000000000001", "000000010000000000000002", "000000010000000000000003.partial"]);
+        let ready = ready_files(&dir);
+        assert_eq!(ready, names);
         mark_done(&dir, &ready[0]).unwrap();
-        assert_eq!(ready_segments(&dir).len(), 2);
+        assert_eq!(ready_files(&dir).len(), 2);
         clear_archive_status(&dir).unwrap();
-        assert!(ready_segments(&dir).is_empty());
+        assert!(ready_files(&dir).is_empty());
         fs::remove_dir_all(dir).unwrap();
     }
 }

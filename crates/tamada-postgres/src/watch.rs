@@ -3,9 +3,10 @@
 //! A step samples the processes that it waits for and passes them to its [`Watch`]. The watch keeps the time of the last
 //! progress, tells the step when the limit has passed, and shows the wait to each probe, and so to `why`.
 //!
-//! `program.rs` watches the agent's children, `shutdown.rs` a server that stops, and `recovery.rs` one that starts or is
-//! promoted.
+//! `program.rs` watches the agent's children, `files.rs` its own file operations, `shutdown.rs` a server that stops, and
+//! `recovery.rs` one that starts or is promoted. No probe waits for a sample.
 
+mod files;
 mod program;
 mod recovery;
 mod shutdown;
@@ -17,20 +18,22 @@ use std::time::Duration;
 use tamada_model::{Lsn, Mono, Probe, Wait, Waiting};
 use tamada_net::clock::mono;
 
-pub(crate) use recovery::is_conflict;
-
 use crate::process::activity::{Activity, Work};
 use crate::{PgError, Postgres};
 
 /// A sample reads only `/proc`, but the title of a process that waits for a hung disk can block.
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+/// A slow flow of bytes adds up over this time.
+const FLOW_WINDOW: Duration = Duration::from_secs(2);
+/// The disks make progress unless one of their checks has made none for this long.
+const DISK_SILENCE: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct Watches {
     state: Arc<Mutex<State>>,
-    /// A start or promotion outlasts its job, so its watch is kept here.
-    recovery: tokio::sync::Mutex<Option<recovery::RecoveryProgress>>,
+    /// A start or promotion outlasts its job, so its watch is kept here. It is locked before `state`.
+    recovery: Mutex<Option<recovery::RecoveryProgress>>,
 }
 
 #[derive(Default)]
@@ -62,7 +65,7 @@ impl Entry {
     }
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -93,14 +96,14 @@ impl Postgres {
     }
 
     /// The probe's share of the watching. Returns the waits in progress.
-    pub(crate) async fn update_watches(&self, probe: &Probe) -> Vec<Waiting> {
+    pub(crate) fn update_watches(&self, probe: &Probe) -> Vec<Waiting> {
         if let Some(live) = probe.live() {
             let standbys = live.replication.iter().filter(|sender| !sender.is_logical && sender.state != "backup");
             lock(&self.0.watches.state).standbys =
                 standbys.map(|sender| (sender.pid, sender.flushed.unwrap_or_default())).collect();
         }
-        self.watch_startup_process(probe).await;
-        self.archive_kept_wal_in_background();
+        self.watch_startup_process(probe);
+        self.archive_kept_wal_in_background(probe);
         let state = lock(&self.0.watches.state);
         state.current.values().filter(|entry| !entry.waits_for.is_empty()).map(Entry::waiting).collect()
     }
@@ -140,7 +143,12 @@ impl Postgres {
     }
 
     async fn sample(&self, pid: i32) -> Vec<Activity> {
-        self.0.disk.samples.run(SAMPLE_TIMEOUT, move || Activity::of_family(pid)).await.unwrap_or_default()
+        let family = self.0.disk.samples.run(SAMPLE_TIMEOUT, move || Activity::of_family(pid));
+        let mut family = family.await.unwrap_or_default();
+        if self.0.stall.overdue(None).iter().all(|check| check.waited < DISK_SILENCE) {
+            family.iter_mut().for_each(Activity::count_disk_wait_as_work);
+        }
+        family
     }
 }
 
@@ -196,23 +204,25 @@ impl Watch {
         self.entry(|entry| entry.progressed_at = mono());
     }
 
-    /// Compares the processes with the last sample. `work` applies to PostgreSQL's own; any other is a program.
+    /// Compares the processes with an earlier sample. PostgreSQL's own never count as a [`Work::Program`].
     fn observe(&mut self, processes: &[Activity], work: Work) {
         let now = mono();
+        let mut is_adding_up = false;
         if let Some((at, before)) = &self.sample {
             let has_worked = |process: &Activity| {
-                let work = if process.purpose().is_some() { work } else { Work::Program };
+                let work = if work == Work::Program && process.purpose().is_some() { Work::Server } else { work };
                 process.has_worked(before.iter().find(|old| old.is_same(process)), now.since(*at), work)
             };
-            if processes.iter().any(has_worked) {
-                self.record_progress();
+            match processes.iter().any(has_worked) {
+                true => self.record_progress(),
+                false => is_adding_up = work != Work::Program && now.since(*at) < FLOW_WINDOW,
             }
         }
         self.set_waits_for(
             describe(processes).unwrap_or_else(|| self.waiting().wait.rule().waits_for.replace('`', "")),
         );
         // After a sample that failed, the next one is compared with the one before.
-        if !processes.is_empty() {
+        if !processes.is_empty() && !is_adding_up {
             self.sample = Some((now, processes.to_vec()));
         }
     }

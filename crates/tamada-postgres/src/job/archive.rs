@@ -9,13 +9,30 @@ use tamada_net::clock::Deadline;
 use super::{CancelToken, JobHandle};
 use crate::inspect::control;
 use crate::inspect::wal_sample::SegmentPosition;
+use crate::markers::Marker;
 use crate::process::child;
 use crate::{PgError, Postgres, wal};
+
+/// How the server archives its WAL.
+pub(crate) enum Archiver {
+    Command(String),
+    /// `archive_library`, which only the server can run.
+    Library,
+}
 
 impl Postgres {
     /// Archives or keeps the segments marked `.ready`, which a rewind or a single-user recovery would lose.
     pub(super) async fn archive_ready(&self, handle: &JobHandle) {
-        let Some(command) = self.archive_command().await else { return };
+        let command = match self.archiver().await {
+            Some(Archiver::Command(command)) => command,
+            Some(Archiver::Library) => return self.try_to_keep_unarchived_wal().await,
+            None => return,
+        };
+        // An unfinished rewind has replaced the files with the source's, which may be incomplete.
+        let markers = self.0.markers.clone();
+        if self.files(move |_| Ok(markers.find(Marker::Rewind).is_some())).await.unwrap_or(false) {
+            return;
+        }
         let cancel = handle.cancel.watched_by(self, Wait::Archiver);
         loop {
             let failure = match self.archive_all(&command, &cancel).await {
@@ -32,7 +49,7 @@ impl Postgres {
     }
 
     async fn archive_all(&self, command: &str, cancel: &CancelToken) -> Result<(), PgError> {
-        for segment in self.files(|config| Ok(wal::ready_segments(&config.data_dir))).await? {
+        for segment in self.files(|config| Ok(wal::ready_files(&config.data_dir))).await? {
             self.archive(command, &Path::new("pg_wal").join(&segment), cancel).await?;
             // If the status file cannot be renamed, the segment is archived twice, which an archive has to tolerate.
             let _ = self.files(move |config| Ok(wal::mark_done(&config.data_dir, &segment))).await;
@@ -43,20 +60,17 @@ impl Postgres {
     /// Saves a former primary's unarchived WAL before it starts as a standby, which would recycle that WAL.
     ///
     /// A member without an upstream that has crashed, or was stopped by an earlier agent, may be promoted in a moment.
-    /// Its start is not delayed.
+    /// Its start is not delayed: the WAL is kept when it streams.
     pub(super) async fn save_wal_of_former_primary(&self, has_upstream: bool, was_demoted: bool, handle: &JobHandle) {
         let Some(state) = self.shared().control.as_ref().map(|control| control.state) else { return };
         let is_clean = state == ControlState::ShutDown;
-        if !(is_clean && was_demoted || has_upstream && (is_clean || state.is_dirty_primary())) {
+        if !is_clean && !state.is_dirty_primary() {
             return;
         }
-        let has_own_wal = self.files(|config| {
-            Ok(!config.data_dir.join("backup_label").exists() && !wal::ready_segments(&config.data_dir).is_empty())
-        });
-        if has_own_wal.await.unwrap_or(false)
-            && self.archive_command().await.is_some()
-            && self.keep_unarchived_wal().await.is_err()
-        {
+        if !(has_upstream || is_clean && was_demoted) {
+            return self.defer_keeping_wal();
+        }
+        if self.has_unarchived_wal().await && self.keep_unarchived_wal().await.is_err() {
             self.archive_ready(handle).await;
         }
     }
@@ -81,10 +95,20 @@ impl Postgres {
         let _ = handle.cancel.watched_by(self, Wait::Archiver).with_timeout(LAST_SEGMENT_TIMEOUT, archive).await;
     }
 
+    pub(crate) async fn archiver(&self) -> Option<Archiver> {
+        let is_set = |value: &String| !value.is_empty();
+        self.setting_after_restart("archive_mode").await.filter(|mode| mode == "on" || mode == "always")?;
+        match self.setting_after_restart("archive_library").await.filter(is_set) {
+            Some(_) => Some(Archiver::Library),
+            None => self.setting_after_restart("archive_command").await.filter(is_set).map(Archiver::Command),
+        }
+    }
+
     pub(crate) async fn archive_command(&self) -> Option<String> {
-        let mode = self.setting_after_restart("archive_mode").await;
-        let command = self.setting_after_restart("archive_command").await;
-        command.filter(|line| !line.is_empty() && matches!(mode.as_deref(), Some("on" | "always")))
+        match self.archiver().await? {
+            Archiver::Command(command) => Some(command),
+            Archiver::Library => None,
+        }
     }
 
     /// `path` is absolute, or relative to the data directory.
@@ -92,9 +116,7 @@ impl Postgres {
         let segment = path.file_name().unwrap_or_default().to_string_lossy();
         let line = wal::expand(command, &path.to_string_lossy(), &segment);
         tracing::info!("Trying to archive {segment}: {line}");
-        let mut shell = tokio::process::Command::new("/bin/sh");
-        shell.arg("-c").arg(&line).current_dir(self.data_dir());
-        let failure = match child::run(shell, cancel).await {
+        let failure = match child::run(child::shell_in(&self.data_dir(), &line), cancel).await {
             Ok(0) => return Ok(()),
             Ok(code) => PgError::Exited {
                 tool: "archive_command".into(),

@@ -8,13 +8,12 @@ use std::collections::BTreeMap;
 use tamada_model::JobEnd;
 
 use super::{JobHandle, Outcome};
-use crate::Postgres;
 use crate::configure::files;
 use crate::process::child;
 use crate::process::orphans;
 use crate::process::pid_file::{self, PidFile};
 use crate::tools::Tool;
-use crate::wal;
+use crate::{PgError, Postgres, wal};
 
 impl Postgres {
     pub(super) async fn crash_recovery(&self, handle: &JobHandle) -> Outcome {
@@ -23,6 +22,10 @@ impl Postgres {
             return Ok(JobEnd::Failed("processes of the crashed server still hold its shared memory".to_owned()));
         }
         self.archive_ready(handle).await;
+        // The status files are the only record of what is still to be archived.
+        if handle.cancel.is_cancelled() {
+            return Err(PgError::Cancelled);
+        }
         let program = self.tools().file_name(Tool::Postgres).to_owned();
         let (options, stale_pid) = self
             .files(move |config| {

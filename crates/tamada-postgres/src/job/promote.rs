@@ -12,7 +12,6 @@ use crate::client::Row;
 use crate::process::{child, table};
 use crate::shell_words;
 use crate::tools::Tool;
-use crate::watch::is_conflict;
 use crate::{PgError, Postgres};
 
 impl Postgres {
@@ -101,10 +100,10 @@ impl Postgres {
             if next_wake.has_passed() {
                 let wait_event = replay.as_ref().and_then(|row| row.get(2)).map(str::to_owned);
                 // Each signal makes the process read its configuration, which would look like progress.
-                if !wait_event.as_deref().is_some_and(is_conflict) {
+                if wait_event.as_deref().is_none_or(is_waiting_for_wal) {
                     self.wake_startup().await;
                 }
-                self.watch_promotion(replay.and_then(|row| row.lsn(1)), wait_event).await;
+                self.watch_promotion(replay.and_then(|row| row.lsn(1)), wait_event);
                 next_wake = Deadline::after(WAKE_INTERVAL);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -170,6 +169,10 @@ impl Postgres {
         };
         tokio::time::timeout(QUERY_TIMEOUT, result).await.unwrap_or(Err(PgError::TimedOut(QUERY_TIMEOUT)))
     }
+}
+
+fn is_waiting_for_wal(wait_event: &str) -> bool {
+    ["RecoveryRetrieveRetryInterval", "RecoveryWalStream", "RecoveryApplyDelay"].contains(&wait_event)
 }
 
 fn is_startup(pid: i32) -> bool {

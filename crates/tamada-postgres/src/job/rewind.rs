@@ -395,8 +395,7 @@ impl Postgres {
         let path = Path::new("pg_wal").join(segment);
         let line = wal::expand(restore_command, &path.to_string_lossy(), segment);
         tracing::info!("Trying to fetch the missing wal: {}", pasteable::mask(&line));
-        let mut command = child::with_args(tokio::process::Command::new("/bin/sh"), ["-c", &line]);
-        command.current_dir(self.data_dir());
+        let command = child::shell_in(&self.data_dir(), &line);
         match child::run(command, &handle.cancel).await {
             Ok(0) => self.files(move |config| Ok(config.data_dir.join(path).exists())).await,
             Err(PgError::Cancelled) => Err(PgError::Cancelled),

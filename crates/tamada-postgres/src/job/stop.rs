@@ -151,8 +151,6 @@ impl Postgres {
                 return Ok(());
             }
         }
-        let watch = self.watch(Wait::Exit);
-        watch.set_waits_for(format!("the killed postmaster (pid {}) to exit", postmaster.pid));
         self.kill(postmaster).await;
         Ok(())
     }
@@ -189,7 +187,7 @@ impl Postgres {
     async fn watch_shutdown(&self, stop: &Stop, postmaster: &Postmaster, handle: &JobHandle) -> Infallible {
         let pid = postmaster.pid;
         // Reading the title of a process that waits for a hung disk can block too. Clients are then assumed to remain.
-        while self.0.disk.polls.run(READ_TIMEOUT, move || has_clients(pid)).await.unwrap_or(true) {
+        while self.0.disk.samples.run(READ_TIMEOUT, move || has_clients(pid)).await.unwrap_or(true) {
             tokio::time::sleep(CLIENT_POLL_INTERVAL).await;
         }
         handle.report(JobProgress::NoClients);

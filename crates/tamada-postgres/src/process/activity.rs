@@ -5,6 +5,7 @@
 
 use std::fmt;
 use std::fs;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -15,6 +16,8 @@ use super::{pasteable, table};
 const MIN_SERVER_BYTES: u64 = 64 * 1024;
 const MIN_SERVER_BYTES_PER_SECOND: u64 = 32 * 1024;
 const MAX_TITLE_LENGTH: usize = 160;
+/// PostgreSQL's processes that use no disk but those of the data directory, `pg_wal` and the tablespaces.
+const DATA_WRITERS: [&str; 5] = ["checkpointer", "startup", "walwriter", "walreceiver", "background writer"];
 
 /// One sample of a process.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -28,7 +31,11 @@ pub(crate) struct Activity {
     /// Includes the children that have exited.
     written: u64,
     /// Excludes them, because each program reads its libraries.
-    read: u64,
+    pub read: u64,
+    /// Only for a walsender.
+    pub open_files: Vec<PathBuf>,
+    /// It waits for a disk that completes other requests.
+    is_queued: bool,
     /// The time that it ran or waited for a CPU.
     runnable: Duration,
     timeslices: u64,
@@ -62,6 +69,10 @@ impl Activity {
             let read = |file: &str| read(&format!("{}/{file}", thread.path().display()));
             activity.add_thread(&read("stat"), &read("schedstat"), &read("io"));
         }
+        if activity.is("walsender") {
+            let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+            activity.open_files = descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).collect();
+        }
         Some(activity)
     }
 
@@ -83,6 +94,11 @@ impl Activity {
     /// The process and its descendants.
     pub fn of_family(pid: i32) -> Vec<Self> {
         [pid].into_iter().chain(table::descendants(pid)).filter_map(Self::of).collect()
+    }
+
+    /// Call this if the data disks make progress. One fsync may then take minutes without waking its process.
+    pub fn count_disk_wait_as_work(&mut self) {
+        self.is_queued = self.state == 'D' && DATA_WRITERS.iter().any(|kind| self.is(kind));
     }
 
     pub fn is_same(&self, other: &Self) -> bool {
@@ -113,6 +129,7 @@ impl Activity {
         // A long fsync moves no bytes, but each completed request wakes the process.
         let flushes = self.state == 'D' && before.state == 'D' && self.timeslices > before.timeslices;
         flushes
+            || self.is_queued
             || match work {
                 Work::Program => bytes > 0 || computes,
                 Work::Server => flows || computes,
@@ -174,6 +191,19 @@ mod tests {
         let in_fsync = Activity { state: 'D', ..idle };
         assert_eq!(counts_as(&in_fsync, in_fsync.clone()), [false; 3]);
         assert_eq!(counts_as(&in_fsync, Activity { timeslices: 1, ..in_fsync.clone() }), [true; 3]);
+    }
+
+    #[test]
+    fn one_long_fsync_on_a_working_data_disk_is_work_and_a_wait_for_another_mount_is_not() {
+        let has_worked = |title| {
+            let before = Activity { state: 'D', ..Activity::titled(2, 1, title) };
+            let mut after = before.clone();
+            after.count_disk_wait_as_work();
+            after.has_worked(Some(&before), Duration::from_secs(60), Work::ServerIo)
+        };
+        assert!(has_worked("postgres: main: checkpointer performing shutdown checkpoint"));
+        assert!(!has_worked("postgres: main: app app [local] COPY"));
+        assert!(!has_worked("cp /archive/000000010000000000000003 pg_wal/RECOVERYXLOG"));
     }
 
     #[test]

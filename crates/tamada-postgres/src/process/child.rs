@@ -49,6 +49,14 @@ pub(crate) fn command(program: &Path) -> Command {
     command
 }
 
+/// A shell that runs `line` in `directory`. It changes the directory itself, because a spawn that did so would block
+/// the agent while that disk hangs.
+pub(crate) fn shell_in(directory: &Path, line: &str) -> Command {
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", r#"cd -P "$1" && exec /bin/sh -c "$2""#, "sh"]).arg(directory).arg(line);
+    shell
+}
+
 /// Keeps the agent's passwords and its raised limit on open files from the program.
 pub(crate) fn isolate(command: &mut Command) -> &mut Command {
     file_limit::restore_in(command.as_std_mut());
@@ -102,7 +110,7 @@ pub(crate) async fn run_collecting(
     let (out, err) = (child.stdout.take(), child.stderr.take());
     let ended = {
         let mut reading = pin!(async { tokio::join!(read(out, &mut stdout), read(err, &mut stderr)) });
-        let mut ended = pin!(wait(&mut child, tool, cancel));
+        let mut ended = pin!(wait(&mut child, tool.clone(), cancel));
         tokio::select! {
             _ = &mut reading => ended.await,
             ended = &mut ended => {
@@ -114,7 +122,7 @@ pub(crate) async fn run_collecting(
     let [stdout, stderr] = [stdout, stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     match ended {
         Err(PgError::Stalled(waited)) => {
-            Ok(Output { code: -libc::SIGTERM, stdout, stderr: format!("{stderr}error: {waited}\n") })
+            Ok(Output { code: -libc::SIGTERM, stdout, stderr: format!("{stderr}{tool}: error: {waited}\n") })
         }
         other => other.map(|code| Output { code, stdout, stderr }),
     }

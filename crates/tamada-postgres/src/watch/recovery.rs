@@ -1,7 +1,7 @@
 //! Watches the startup process during a start, a promotion, or replay from the archive, and clears what is in its way.
 //!
-//! These outlast their jobs, so the probes drive this watch too. What cannot be cleared here is left to the core, which
-//! hands the lock over.
+//! These outlast their jobs, so the probes say which of them is under way, and a task takes the samples. What cannot be
+//! cleared here is left to the core, which hands the lock over.
 
 use std::time::Duration;
 
@@ -15,20 +15,26 @@ use crate::configure::parameters::Parameters;
 use crate::connect::StatementTimeout;
 use crate::process::activity::{Activity, Work};
 
-/// Enough to be promoted, or to begin streaming.
+/// Enough to be promoted, or to begin streaming, after the replay of the local WAL.
 const ARCHIVE_SUSPENSION: Duration = Duration::from_secs(60);
+/// A start or a replay from the archive may take hours, and each sample scans the process table.
+const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Terminates the sessions that block the startup process's lock or, since PostgreSQL does not say which snapshot or
-/// buffer pin is in the way, all that have been in a transaction for a second.
+/// Terminates the sessions that hold the lock which the startup process wants or, since PostgreSQL does not say which
+/// snapshot or buffer pin is in the way, all that have been in a transaction for a second.
+///
+/// `pg_blocking_pids` finds nothing for the startup process, which is not a backend.
 const TERMINATE_CONFLICTS: &str = "\
-SELECT pg_catalog.pg_wal_replay_resume(), count(pg_catalog.pg_terminate_backend(session.pid))
+SELECT count(pg_catalog.pg_terminate_backend(session.pid))
   FROM pg_catalog.pg_stat_activity AS session, pg_catalog.pg_stat_activity AS startup
  WHERE startup.backend_type = 'startup' AND session.backend_type = 'client backend'
    AND session.pid <> pg_catalog.pg_backend_pid()
-   AND CASE startup.wait_event
-       WHEN 'RecoveryPause' THEN false
-       WHEN 'relation' THEN session.pid = ANY (pg_catalog.pg_blocking_pids(startup.pid))
-       ELSE coalesce(session.xact_start < pg_catalog.now() - interval '1 s', session.backend_xmin IS NOT NULL) END";
+   AND CASE WHEN startup.wait_event = 'relation' THEN session.pid IN (
+                 SELECT held.pid
+                   FROM pg_catalog.pg_locks AS wanted JOIN pg_catalog.pg_locks AS held USING (database, relation)
+                  WHERE wanted.pid = startup.pid AND NOT wanted.granted AND held.granted)
+            WHEN startup.wait_event ~ '^(RecoveryConflict|BufferPin)'
+            THEN coalesce(session.xact_start < pg_catalog.now() - interval '1 s', session.backend_xmin IS NOT NULL) END";
 
 pub(super) struct RecoveryProgress {
     watch: Watch,
@@ -40,13 +46,19 @@ pub(super) struct RecoveryProgress {
     command: Option<(i32, Mono)>,
 }
 
+enum Remedy {
+    TerminateConflicts,
+    /// With the startup process and its programs.
+    RestartWithoutArchive(Vec<Activity>),
+}
+
 /// Whether the startup process, with this wait event, waits for a session.
-pub(crate) fn is_conflict(wait_event: &str) -> bool {
-    wait_event.starts_with("RecoveryConflict") || ["relation", "BufferPin", "RecoveryPause"].contains(&wait_event)
+fn is_conflict(wait_event: &str) -> bool {
+    wait_event.starts_with("RecoveryConflict") || ["relation", "BufferPin"].contains(&wait_event)
 }
 
 impl Postgres {
-    pub(super) async fn watch_startup_process(&self, probe: &Probe) {
+    pub(super) fn watch_startup_process(&self, probe: &Probe) {
         let is_promoted = self.role() == Role::Promoted;
         let should_stream = |live: &Live| {
             let has_upstream = self.shared().recovery.contains_key("primary_conninfo");
@@ -59,19 +71,22 @@ impl Postgres {
             Probe::Live(live) if !live.restore_command.is_empty() && should_stream(live) => Wait::Replay,
             Probe::Live(_) | Probe::Skipped | Probe::Failed { .. } => return self.end_recovery_watch(),
         };
-        self.check_recovery(step, None).await;
+        self.begin_recovery_watch(step);
     }
 
     /// For the promotion's job, which knows the replay position and the wait event.
-    pub(crate) async fn watch_promotion(&self, replayed: Option<Lsn>, wait_event: Option<String>) {
-        self.check_recovery(Wait::Promotion, Some((replayed, wait_event))).await;
+    pub(crate) fn watch_promotion(&self, replayed: Option<Lsn>, wait_event: Option<String>) {
+        self.begin_recovery_watch(Wait::Promotion);
+        if let Some(progress) = lock(&self.0.watches.recovery).as_mut() {
+            if replayed > progress.replayed {
+                progress.watch.record_progress();
+            }
+            (progress.replayed, progress.wait_event) = (replayed.max(progress.replayed), wait_event);
+        }
     }
 
     pub(crate) fn end_recovery_watch(&self) {
-        // If the watch is in use, the next probe ends it.
-        if let Ok(mut current) = self.0.watches.recovery.try_lock() {
-            *current = None;
-        }
+        *lock(&self.0.watches.recovery) = None;
     }
 
     /// Leaves out the commands after one of them has hung. They come back like any other change of the configuration.
@@ -83,51 +98,72 @@ impl Postgres {
         }
     }
 
-    async fn check_recovery(&self, step: Wait, replay: Option<(Option<Lsn>, Option<String>)>) {
-        let (Ok(mut current), Some(postmaster)) = (self.0.watches.recovery.try_lock(), self.postmaster()) else {
+    /// Does nothing if this step is being watched already.
+    fn begin_recovery_watch(&self, step: Wait) {
+        let Some(postmaster) = self.postmaster() else { return self.end_recovery_watch() };
+        let (of, mut current) = ((postmaster.pid, step), lock(&self.0.watches.recovery));
+        if current.as_ref().is_some_and(|progress| progress.of == of) {
             return;
-        };
-        let of = (postmaster.pid, step);
-        current.take_if(|progress| progress.of != of);
-        let progress = current.get_or_insert_with(|| {
-            let watch = self.watch(step);
-            RecoveryProgress { watch, of, replayed: None, wait_event: None, command: None }
-        });
-        let asks_server = replay.is_some();
-        if let Some((replayed, wait_event)) = replay {
-            if replayed > progress.replayed {
-                progress.watch.record_progress();
+        }
+        let (watch, postgres) = (self.watch(step), self.clone());
+        let id = watch.id;
+        *current = Some(RecoveryProgress { watch, of, replayed: None, wait_event: None, command: None });
+        tokio::spawn(async move {
+            let is_current =
+                || lock(&postgres.0.watches.recovery).as_ref().is_some_and(|progress| progress.watch.id == id);
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            while is_current() {
+                let server = postgres.sample_server().await;
+                if let Some(remedy) = postgres.check_recovery(id, &server) {
+                    postgres.apply_remedy(remedy).await;
+                }
+                tokio::time::sleep(if step == Wait::Promotion { SAMPLE_INTERVAL } else { SLOW_INTERVAL }).await;
             }
-            (progress.replayed, progress.wait_event) = (replayed.max(progress.replayed), wait_event);
-        }
-        let watch = &progress.watch;
-        let since_sample = watch.sample.as_ref().map_or(watch.waiting().elapsed, |(at, _)| mono().since(*at));
-        if since_sample < SAMPLE_INTERVAL {
-            return;
-        }
-        let server = self.sample_server().await;
-        let startup = with_programs(&server, |process| process.is("startup"));
+        });
+    }
+
+    /// Passes a sample to the watch with this ID, unless that has ended meanwhile.
+    fn check_recovery(&self, id: u64, server: &[Activity]) -> Option<Remedy> {
+        let may_restart = server.first().is_some_and(|postmaster| self.may_restart_without_archive(postmaster));
+        let running = self.postmaster().map(|postmaster| postmaster.pid);
+        let mut current = lock(&self.0.watches.recovery);
+        let progress = current.as_mut().filter(|progress| progress.watch.id == id)?;
+        let (postmaster, step) = progress.of;
+        let startup = with_programs(server, |process| process.is("startup"));
         // Without a startup process, the recovery is over or the server is shutting down.
         let is_over = if step == Wait::Replay { startup.len() < 2 } else { startup.is_empty() };
-        if is_over && !server.is_empty() {
+        if is_over && !server.is_empty() || running != Some(postmaster) {
             *current = None;
-            return;
+            return None;
         }
-        let may_restart = server.first().is_some_and(|postmaster| self.may_restart_without_archive(postmaster));
         let wait = progress.observe(&startup, may_restart);
-        if !progress.watch.is_overdue() {
-            return;
+        // If the command came back during a long replay, it would hang again, and the replay would start over.
+        if step != Wait::Replay && progress.watch.waiting().idle < SLOW_INTERVAL {
+            let until = &mut lock(&self.0.watches.state).archive_suspended_until;
+            *until = until.filter(|until| mono() < *until).map(|_| mono() + ARCHIVE_SUSPENSION);
         }
-        if wait == Wait::Conflict && asks_server {
-            progress.watch.expire();
-            self.terminate_conflicts().await;
-        } else if may_restart && wait != Wait::Promotion && progress.command_is_overdue() {
-            progress.watch.expire();
-            lock(&self.0.watches.state).archive_suspended_until = Some(mono() + ARCHIVE_SUSPENSION);
-            // PostgreSQL takes a command that is ended by a signal for a fatal error, so the command cannot be ended
-            // alone. The core starts the server again.
-            self.stop_now();
-            startup.iter().skip(1).for_each(|program| program.signal(Signal::KILL));
+        let remedy = match wait {
+            _ if !progress.watch.is_overdue() => return None,
+            Wait::Conflict => Remedy::TerminateConflicts,
+            Wait::Start | Wait::Replay | Wait::RecoveryCommand if may_restart && progress.command_is_overdue() => {
+                Remedy::RestartWithoutArchive(startup)
+            }
+            _ => return None,
+        };
+        progress.watch.expire();
+        Some(remedy)
+    }
+
+    async fn apply_remedy(&self, remedy: Remedy) {
+        match remedy {
+            Remedy::TerminateConflicts => self.terminate_conflicts().await,
+            Remedy::RestartWithoutArchive(startup) => {
+                lock(&self.0.watches.state).archive_suspended_until = Some(mono() + ARCHIVE_SUSPENSION);
+                // PostgreSQL takes a command that is ended by a signal for a fatal error, so the command cannot be
+                // ended alone. The core starts the server again.
+                self.stop_now();
+                startup.iter().skip(1).for_each(|program| program.signal(Signal::KILL));
+            }
         }
     }
 
@@ -142,7 +178,7 @@ impl Postgres {
             self.connect_locally("heartbeat", StatementTimeout::Short).await?.query_row(TERMINATE_CONFLICTS).await
         };
         match terminated.await {
-            Ok(row) => tracing::info!("sessions terminated for the promotion: {}", row.text(1)),
+            Ok(row) => tracing::info!("sessions terminated for the promotion: {}", row.text(0)),
             Err(error) => tracing::warn!("cannot terminate the sessions that block replay: {}", error.with_causes()),
         }
     }

@@ -6,7 +6,8 @@
 //! No step here loses a commit. An immediate shutdown leaves the end of the WAL unknown, so the core abandons a
 //! switchover after it, as it does if the candidate's walsender had to be terminated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use rustix::process::Signal;
 use tamada_model::{ControlState, Lsn, Wait};
@@ -20,6 +21,10 @@ use crate::process::postmaster::Postmaster;
 /// The processes that outlast the backends.
 const LATE: [&str; 6] = ["checkpointer", "walsender", "archiver", "logger", "stats collector", "io worker"];
 
+/// Decoding spills a segment's changes to a file that may be a few times as large.
+const MAX_SEGMENTS_PER_FILE: u64 = 4;
+const DEFAULT_SEGMENT_SIZE: u64 = 16 << 20;
+
 /// What the shutdown waits for now.
 struct Obstacle {
     wait: Wait,
@@ -29,6 +34,36 @@ struct Obstacle {
 struct Stage {
     watch: Watch,
     obstacle: Obstacle,
+    reads: WalsenderReads,
+}
+
+/// The files that each walsender has been seen with, and how much it had read at the last new one.
+///
+/// A walsender may close and reopen its segment for every page, so one sample can miss the file.
+#[derive(Default)]
+struct WalsenderReads(BTreeMap<i32, (BTreeSet<PathBuf>, u64)>);
+
+impl WalsenderReads {
+    /// Returns whether one of the processes has a new file.
+    fn observe(&mut self, processes: &[Activity]) -> bool {
+        let mut has_new_file = false;
+        for process in processes.iter().filter(|process| process.is("walsender")) {
+            let (files, read) = self.0.entry(process.pid).or_insert((BTreeSet::new(), process.read));
+            let known = files.len();
+            files.extend(process.open_files.iter().cloned());
+            if files.len() > known {
+                (*read, has_new_file) = (process.read, true);
+            }
+        }
+        has_new_file
+    }
+
+    /// Whether it has read more than its files hold. A logical walsender that has sent everything rereads the last WAL
+    /// page in a busy loop until its client confirms.
+    fn is_rereading(&self, process: &Activity, segment_size: u64) -> bool {
+        let since_new_file = self.0.get(&process.pid).map_or(0, |(_, read)| process.read.saturating_sub(*read));
+        since_new_file > MAX_SEGMENTS_PER_FILE * segment_size
+    }
 }
 
 impl Postgres {
@@ -53,21 +88,28 @@ impl Postgres {
         let state = state.ok().and_then(Result::ok).unwrap_or(ControlState::Unknown);
         let server = self.sample_server().await;
         let obstacle = obstacle(&server, state, &lock(&self.0.watches.state).standbys);
-        let mut watch = match stage.take().filter(|stage| stage.obstacle.wait == obstacle.wait) {
-            Some(Stage { mut watch, obstacle: before }) => {
+        let (mut watch, mut reads) = match stage.take().filter(|stage| stage.obstacle.wait == obstacle.wait) {
+            Some(Stage { mut watch, obstacle: before, reads }) => {
                 if has_moved_on(&before, &obstacle) {
                     watch.record_progress();
                     watch.expired_at = None;
                 }
-                watch
+                (watch, reads)
             }
-            None => self.watch(obstacle.wait),
+            None => (self.watch(obstacle.wait), WalsenderReads::default()),
         };
-        let work = if obstacle.wait == Wait::ShutdownCheckpoint { Work::Server } else { Work::ServerIo };
+        let computes = matches!(obstacle.wait, Wait::ShutdownCheckpoint | Wait::Archiver);
+        let work = if computes { Work::Server } else { Work::ServerIo };
+        let segment_size = self.shared().control.as_ref().and_then(control::segment_size);
+        let segment_size = segment_size.unwrap_or(DEFAULT_SEGMENT_SIZE);
+        if reads.observe(&obstacle.processes) {
+            watch.record_progress();
+        }
+        let advancing = obstacle.processes.iter().filter(|process| !reads.is_rereading(process, segment_size));
         // The walsenders are told to finish only when a checkpoint that was already running has ended.
         let is_behind_checkpoint = matches!(obstacle.wait, Wait::Consumers | Wait::Standbys);
         let checkpointer = server.iter().filter(|process| is_behind_checkpoint && process.is("checkpointer"));
-        watch.observe(&obstacle.processes.iter().chain(checkpointer).cloned().collect::<Vec<_>>(), work);
+        watch.observe(&advancing.chain(checkpointer).cloned().collect::<Vec<_>>(), work);
         if let Some(text) = describe(&obstacle.processes) {
             watch.set_waits_for(text);
         }
@@ -80,7 +122,7 @@ impl Postgres {
             }
             obstacle.clear();
         }
-        *stage = Some(Stage { watch, obstacle });
+        *stage = Some(Stage { watch, obstacle, reads });
     }
 }
 
@@ -152,6 +194,20 @@ impl Obstacle {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_walsender_advances_as_long_as_it_opens_new_segments() {
+        let mut reads = WalsenderReads::default();
+        let mut advances = |(segment, megabytes): (&str, u64)| {
+            let mut walsender = Activity::titled(11, 1, "postgres: main: walsender cdc [local] START_REPLICATION");
+            walsender.open_files = segment.split_whitespace().map(PathBuf::from).collect();
+            walsender.read = megabytes << 20;
+            reads.observe(std::slice::from_ref(&walsender));
+            !reads.is_rereading(&walsender, DEFAULT_SEGMENT_SIZE)
+        };
+        assert_eq!([("A1", 500), ("A1", 515), ("B7", 900), ("B7", 910)].map(&mut advances), [true; 4]);
+        assert_eq!([("B7", 990), ("", 1100), ("B7", 1200)].map(&mut advances), [false; 3]);
+    }
 
     #[test]
     fn the_obstacle_is_the_first_in_the_order_of_the_shutdown() {

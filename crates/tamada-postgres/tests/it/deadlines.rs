@@ -1,6 +1,7 @@
 //! Steps that hang are ended, and steps that make progress are not.
 
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
@@ -30,12 +31,21 @@ fn program(dir: &Path, name: &str, body: &str) -> String {
     dir.join(name).display().to_string()
 }
 
-/// Streams from the slot `feed`, and answers with keepalives that confirm nothing, until the server closes the socket.
-fn consume_without_confirming(dir: &Path, port: u16) {
-    let mut socket = std::os::unix::net::UnixStream::connect(dir.join(format!(".s.PGSQL.{port}"))).unwrap();
-    let message = |kind: &[u8], body: &[u8]| [kind, &(body.len() as u32 + 4).to_be_bytes(), body].concat();
+fn message(kind: &[u8], body: &[u8]) -> Vec<u8> {
+    [kind, &(body.len() as u32 + 4).to_be_bytes(), body].concat()
+}
+
+/// Streams from the slot `feed`.
+fn start_consuming(dir: &Path, port: u16) -> UnixStream {
+    let mut socket = UnixStream::connect(dir.join(format!(".s.PGSQL.{port}"))).unwrap();
     socket.write_all(&message(b"", b"\0\x03\0\0user\0postgres\0replication\0database\0\0")).unwrap();
     socket.write_all(&message(b"Q", b"START_REPLICATION SLOT feed LOGICAL 0/0\0")).unwrap();
+    socket
+}
+
+/// Answers with keepalives that confirm nothing, until the server closes the socket.
+fn consume_without_confirming(dir: &Path, port: u16) {
+    let mut socket = start_consuming(dir, port);
     let keepalive = message(b"d", &[&b"r"[..], &1_u64.to_be_bytes().repeat(4), &[0]].concat());
     tokio::spawn(async move {
         while socket.write_all(&keepalive).is_ok() {
@@ -71,13 +81,14 @@ async fn a_stop_ends_a_consumer_and_a_half_open_connection_and_the_standby_gets_
 }
 
 #[tokio::test]
-async fn wal_that_a_hanging_archiver_leaves_is_archived_after_the_demotion() {
+async fn wal_that_an_archiver_in_a_retry_loop_leaves_is_archived_after_the_demotion() {
     let a = Node::primary_with("a", |config, dir| {
         std::fs::create_dir(dir.join("archive")).unwrap();
         std::fs::write(dir.join("hangs"), "").unwrap();
         let dir = dir.display();
-        let command =
-            format!("if test -e {dir}/hangs; then sleep 600; fi; test -e {dir}/works && cp %p {dir}/archive/%f");
+        let command = format!(
+            "while test -e {dir}/hangs; do echo retrying; sleep 1; done; test -e {dir}/works && cp %p {dir}/archive/%f"
+        );
         config.parameters.extend([("archive_mode".into(), json!("on")), ("archive_command".into(), json!(command))]);
     })
     .await;
@@ -95,6 +106,86 @@ async fn wal_that_a_hanging_archiver_leaves_is_archived_after_the_demotion() {
     std::fs::write(a.dir().join("works"), "").unwrap();
     a.until("nothing is kept", |facts| facts.waits.is_empty() && !a.dir().join("data.unarchived").exists()).await;
     assert!(std::fs::read(a.dir().join("archive").join(&segment)).unwrap() == written);
+}
+
+/// A primary with one segment that its `archive_command` refuses until the file `works` exists.
+async fn primary_with_unarchived_wal(name: &str) -> (Node, String) {
+    let node = Node::primary_with(name, |config, dir| {
+        std::fs::create_dir(dir.join("archive")).unwrap();
+        let command = format!("test -e {0}/works && cp %p {0}/archive/%f", dir.display());
+        config.parameters.extend([("archive_mode".into(), json!("on")), ("archive_command".into(), json!(command))]);
+    })
+    .await;
+    let segment = node.sql("CREATE TABLE t (); SELECT pg_walfile_name(pg_switch_wal())").await.unwrap();
+    (node, segment)
+}
+
+async fn assert_archives(node: &Node, segment: &str) {
+    std::fs::write(node.dir().join("works"), "").unwrap();
+    let is_done = || node.dir().join("archive").join(segment).exists() && !node.dir().join("data.unarchived").exists();
+    node.until("the segment is archived", |_| is_done()).await;
+    let size = node.sql("SELECT setting FROM pg_settings WHERE name = 'wal_segment_size'").await.unwrap();
+    assert_eq!(std::fs::metadata(node.dir().join("archive").join(segment)).unwrap().len().to_string(), size);
+}
+
+#[tokio::test]
+async fn a_former_primary_that_starts_without_an_upstream_keeps_its_wal_when_it_streams() {
+    let (a, segment) = primary_with_unarchived_wal("a").await;
+    let b = Node::standby_of(&a, "b").await;
+    assert!(matches!(a.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(Some(_))));
+    // As after the agent's own restart, the start is no demotion.
+    a.postgres.set_role(Role::Replica);
+    let standby = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
+    assert_eq!(a.run(standby).await, JobEnd::Done);
+    assert!(!a.dir().join("data.unarchived").exists());
+
+    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    b.make_slot(&a).await;
+    a.postgres.change_upstream_by_reload(&b.upstream(), Role::Replica).await.unwrap();
+    assert_archives(&a, &segment).await;
+}
+
+#[tokio::test]
+async fn a_member_that_is_reinitialized_keeps_its_unarchived_wal() {
+    let (a, segment) = primary_with_unarchived_wal("a").await;
+    let b = Node::standby_of(&a, "b").await;
+    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    b.make_slot(&a).await;
+    let source = CloneSource::Member { member: b.member(), is_leader: true };
+    let job = Job::Reinitialize { source, then_follow: b.upstream(), only_basebackup: false };
+    assert_eq!(a.run(job).await, JobEnd::Done);
+    assert_archives(&a, &segment).await;
+}
+
+#[tokio::test]
+#[ignore = "make test-all"]
+#[expect(clippy::disallowed_methods, reason = "the pauses make the client slow")]
+async fn a_stop_waits_for_a_slow_consumer_that_reads_on() {
+    let a = Node::primary_with("a", |config, _| {
+        config.parameters.insert("wal_level".into(), "logical".into());
+        // Only the agent may end the wait for the last confirmation.
+        config.parameters.insert("wal_sender_timeout".into(), json!(0));
+        config.pg_hba = Some(["local all all trust", "host all all 127.0.0.1/32 md5"].map(str::to_owned).into());
+    })
+    .await;
+    a.sql("SELECT pg_create_logical_replication_slot('feed', 'test_decoding')").await;
+    a.sql("CREATE TABLE t (v text); ALTER TABLE t ALTER v SET STORAGE PLAIN").await;
+    a.sql("DO $$ BEGIN FOR i IN 1..3000 LOOP INSERT INTO t VALUES (repeat('x', 4000)); COMMIT; END LOOP; END $$").await;
+    a.sql("INSERT INTO t VALUES ('the last row')").await;
+    let mut socket = start_consuming(a.dir(), a.config.port);
+    // 12 MB at 1 MB/s take more than twice the limit.
+    let reading = std::thread::spawn(move || {
+        let mut received = Vec::new();
+        while (&mut socket).take(100_000).read_to_end(&mut received).is_ok_and(|length| length > 0) {
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        String::from_utf8_lossy(&received).contains("the last row")
+    });
+    let consumes = |live: &Live| live.replication.iter().any(|sender| sender.is_logical);
+    a.until("the consumer streams", |facts| facts.probe.live().is_some_and(consumes)).await;
+    let (end, seen) = run_watched(&a, Job::Stop(fast_stop())).await;
+    assert!(matches!(end, JobEnd::Stopped(Some(_))) && seen.contains("Consumers"), "{end:?}\n{seen}");
+    assert!(reading.join().unwrap(), "{seen}");
 }
 
 #[tokio::test]
@@ -179,6 +270,21 @@ async fn a_hook_is_terminated_only_when_it_makes_no_progress() {
     b.postgres.reconfigure(with_hook(&works), false).await;
     assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     assert!(matches!(b.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(Some(_))));
+}
+
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn a_callback_that_hangs_is_named_until_the_next_event_kills_it() {
+    let a = Node::primary("a").await;
+    let mut config = a.config.clone();
+    config.callbacks.insert("on_stop".into(), program(a.dir(), "hangs", "sleep 600"));
+    config.callbacks.insert("on_start".into(), "true".into());
+    a.postgres.reconfigure(config, false).await;
+    assert!(matches!(a.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(Some(_))));
+    let is_named = |waiting: &Waiting| waiting.wait == Wait::Callback && waiting.waits_for.contains("sleep");
+    a.until("the callback is named", |facts| facts.waits.iter().any(is_named)).await;
+    assert_eq!(a.run(Job::StartPrimary { timeout: TIMEOUT }).await, JobEnd::Done);
+    a.until("it is gone", |facts| facts.waits.is_empty()).await;
 }
 
 #[tokio::test]

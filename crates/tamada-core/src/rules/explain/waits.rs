@@ -11,10 +11,11 @@ const WORTH_MENTIONING: Duration = Duration::from_secs(2);
 
 pub(super) fn add_to(diagnosis: &mut Diagnosis, view: &View<'_>) {
     let waits = view.postgres().waits.iter();
-    // Kept WAL is archived in the background of whatever the member does, and matters only if that fails.
-    let mut steps =
-        waits.clone().filter(|waiting| waiting.elapsed >= WORTH_MENTIONING && waiting.wait != Wait::KeptWal);
-    let Some(waiting) = waits.clone().find(|waiting| waiting.is_stalled()).or_else(|| steps.next()) else { return };
+    // These run in the background of whatever the member does, and matter only if they stall.
+    let is_background = |waiting: &Waiting| matches!(waiting.wait, Wait::KeptWal | Wait::Callback);
+    let shown =
+        waits.filter(|waiting| waiting.is_stalled() || waiting.elapsed >= WORTH_MENTIONING && !is_background(waiting));
+    let Some(waiting) = shown.min_by_key(|waiting| (!waiting.is_stalled(), is_background(waiting))) else { return };
     let severity = diagnosis.code.severity();
     let is_the_cause = diagnosis.code == Code::NotStreaming && waiting.wait == Wait::Replay;
     if waiting.is_stalled() && (severity < Severity::Warning || is_the_cause) {
@@ -30,6 +31,7 @@ fn hint(waiting: &Waiting, view: &View<'_>) -> String {
     let then = waiting.wait.rule().then.replace('`', "");
     let next = match waiting.limit {
         _ if waiting.wait == Wait::KeptWal => "this member has the only copy of that WAL, and keeps trying".to_owned(),
+        _ if waiting.wait == Wait::Callback => then,
         _ if view.settings.pause
             && matches!(waiting.wait, Wait::Start | Wait::Replay | Wait::RecoveryCommand | Wait::Promotion) =>
         {
