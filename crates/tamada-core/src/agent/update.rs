@@ -7,10 +7,11 @@ use tamada_model::{
     CloneSource, Cluster, CopiedSlots, Job, JobEnd, Live, Mono, Now, PendingNames, PitrJob, PostgresFacts,
 };
 
-use crate::rules::{bootstrap, slots, synchronous};
+use crate::rules::{bootstrap, slots, stall, synchronous};
 use crate::types::action::{DcsWrite, WriteOutcome};
 use crate::types::decision::{Exit, Note, Reason};
 use crate::types::lease::HeldLease;
+use crate::types::state::complete_standbys::CompleteStandbys;
 use crate::types::state::copy_backoff::CopyBackoff;
 use crate::types::state::standby_progress::StandbyProgress;
 use crate::types::state::sync_proof::Proof;
@@ -125,7 +126,13 @@ impl Agent {
                 self.state.reclone.backoff = None;
             }
             self.state.sync.proof.observe(live);
-            self.track_standby_progress(live, postgres.observed_at);
+            // The standbys are not to blame for this member's disk. Without them in `/sync`, none could take over.
+            if !stall::disk_hangs(postgres) {
+                self.track_standby_progress(live, postgres.observed_at);
+            }
+            let cluster = self.cluster().filter(|_| stall::disk_hangs(postgres));
+            self.state.sync.complete =
+                cluster.and_then(|cluster| CompleteStandbys::of(live, cluster, postgres.observed_at));
             let shown = &live.synchronous;
             let key_leader = self.cluster().and_then(|cluster| cluster.sync.as_ref()?.value.leader.as_ref());
             let another_has_led = key_leader.is_some_and(|leader| *leader != self.setup.me.name);

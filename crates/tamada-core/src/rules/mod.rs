@@ -7,6 +7,7 @@ pub mod explain;
 pub mod failsafe;
 pub mod fencing;
 pub mod history;
+pub mod hung_wal;
 pub mod pitr;
 pub mod race;
 pub mod reclone;

@@ -28,7 +28,14 @@ pub fn longest_wait(facts: &PostgresFacts) -> Option<&Overdue> {
     facts.overdue.iter().max_by_key(|check| check.waited)
 }
 
-fn threshold(settings: &Settings) -> Duration {
+/// Whether a disk has made no progress between two probes. WAL senders may be waiting for it too.
+pub fn disk_hangs(facts: &PostgresFacts) -> bool {
+    let mut checks = facts.overdue.iter().filter(|check| matches!(check.awaited, Awaited::Flush(_) | Awaited::Read(_)));
+    checks.any(|check| check.waited >= POLL_INTERVAL)
+}
+
+/// The time without progress after which a member counts as stalled.
+pub fn threshold(settings: &Settings) -> Duration {
     match settings.primary_stall_timeout {
         Duration::ZERO => MAX_UNREPORTED,
         timeout => MAX_UNREPORTED.min(timeout / 2),

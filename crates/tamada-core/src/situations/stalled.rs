@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
-use tamada_model::{Cluster, FailoverKind, Overdue, Role};
+use tamada_model::{Cluster, FailoverKind, MemberName, Overdue, Role};
 
-use crate::rules::stall;
 use crate::rules::switchover::{Handling, Successors, on_leader, request_for_now, successors_of_stalled};
+use crate::rules::synchronous::Write;
+use crate::rules::{hung_wal, stall};
 use crate::types::decision::{Decision, Housekeeping, Note, Reason, Step, Verdict};
 use crate::types::state::DemotionMode;
 use crate::types::view::{ActiveJob, View};
@@ -26,7 +27,8 @@ pub fn decide(view: &View<'_>, cluster: &Cluster, check: &Overdue) -> Step {
         return meanwhile(view, busy);
     }
     if is_fencing {
-        return release(view, busy).unwrap_or_else(|| meanwhile(view, busy));
+        let step = complete_sync_key(view, cluster, busy).or_else(|| release(view, busy));
+        return step.unwrap_or_else(|| meanwhile(view, busy));
     }
     match renew(view) {
         Some(Renewal::Send(step)) => return step,
@@ -39,7 +41,8 @@ pub fn decide(view: &View<'_>, cluster: &Cluster, check: &Overdue) -> Step {
     if stall::time_left(check, view.settings) != Some(Duration::ZERO) {
         return meanwhile(view, busy);
     }
-    match successors_of_stalled(view, cluster) {
+    let completed = hung_wal::completed_key(view, cluster).map(|key| Cluster { sync: Some(key), ..cluster.clone() });
+    match successors_of_stalled(view, completed.as_ref().unwrap_or(cluster)) {
         Successors::Ask(fact) => Step::gather(fact),
         Successors::Yes(found) => fence(busy, None, found.notes),
         Successors::No(notes) => with_housekeeping(meanwhile(view, busy), Vec::new(), notes),
@@ -66,6 +69,19 @@ fn fence(busy: Option<ActiveJob<'_>>, requested: Option<FailoverKind>, notes: Ve
         None => Verdict::FenceAndDemote,
     };
     Decision::new(verdict, Reason::FencingStalledLeader { requested }).notes(notes).into()
+}
+
+/// Between the fencing and the release, makes the standbys electable that have every commit.
+fn complete_sync_key(view: &View<'_>, cluster: &Cluster, busy: Option<ActiveJob<'_>>) -> Option<Step> {
+    if view.is_running() || busy.is_some_and(|job| job.makes_primary(view)) {
+        return None;
+    }
+    let key = hung_wal::completed_key(view, cluster)?;
+    let names: Vec<&str> = key.value.standbys.iter().map(MemberName::as_str).collect();
+    let note =
+        Note::info(format!("Adding [{}] to /sync: they have all WAL that the hung disk flushed", names.join(", ")));
+    let write = Write::Key { sync: key.value, expected_version: Some(key.version) };
+    Some(Decision::stay(Reason::Stalled).notes(vec![note]).write_sync(write).into())
 }
 
 /// Releases the lock once PostgreSQL is gone. A killed process counts as gone even while it waits for the disk, because

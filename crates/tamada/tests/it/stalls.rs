@@ -1,9 +1,12 @@
 //! Disks that hang and processes that are stopped: the diagnosis, the failover, and the return of the member.
 
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::cluster::{TestCluster, wait};
+use crate::cluster::{TestCluster, pg_bin, poll_for, wait};
 use crate::dcs::DcsKind;
 use crate::processes::{children, signal};
 use crate::testbed::disk::Disk;
@@ -22,6 +25,26 @@ fn wait_for_stall(cluster: &TestCluster, index: usize, text: &str) {
 
 fn wait_for_rows(cluster: &TestCluster, index: usize, count: &str) {
     wait("the member has the rows", || cluster.sql(index, "select count(*) from t").ok().filter(|rows| rows == count));
+}
+
+/// A client that waits for as long as its connection is open.
+fn start_client(cluster: &TestCluster, index: usize, sql: &str) -> Child {
+    let (host, port) = (cluster.testbed.address(index), cluster.members[index].postgres.to_string());
+    let mut psql = Command::new(pg_bin().join("psql"));
+    psql.args(["-h", &host, "-p", &port, "-U", "postgres", "-d", "postgres", "-AtXqc", sql]);
+    psql.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("psql is installed")
+}
+
+/// Yama can forbid the agent to reach the sockets of a killed process.
+fn may_trace() -> bool {
+    std::fs::read_to_string("/proc/sys/kernel/yama/ptrace_scope").map_or(true, |scope| scope.trim() == "0")
+}
+
+fn pid_of(cluster: &TestCluster, index: usize, backend_type: &str) -> u32 {
+    let sql = format!("select pid from pg_stat_activity where backend_type = '{backend_type}'");
+    let pid = cluster.sql(index, &sql).expect("the server answers").parse().expect("a pid");
+    assert!(children(cluster.postmaster(index).expect("it runs")).contains(&pid));
+    pid
 }
 
 #[test]
@@ -46,6 +69,7 @@ fn a_leader_whose_disk_hangs_says_so_hands_over_and_rejoins() {
     cluster.configure(1, &json!({"pause": true}));
     wait("b has read the pause", || (cluster.status(1)?["pause"] == true).then_some(()));
     let frozen = disk.freeze();
+    let mut client = start_client(&cluster, 1, "insert into t values (0)");
     cluster.configure(1, &json!({"primary_stall_timeout": 4}));
     wait_for_stall(&cluster, 1, "does not complete; the cluster is paused");
     let codes = ["/primary", "/health", "/readiness", "/leader", "/liveness"].map(|path| code(&cluster, 1, path));
@@ -61,8 +85,16 @@ fn a_leader_whose_disk_hangs_says_so_hands_over_and_rejoins() {
     wait("writes resume", || cluster.sql(next, "insert into t values (2)").ok());
     wait_for_rows(&cluster, next, "2");
     wait_for_stall(&cluster, 1, "PostgreSQL is started when that has ended");
+    wait("the list shows the former leader", || {
+        let list = cluster.ctl(next, &["list"]).0;
+        (list.contains("Primary, no lock") && list.contains(" b is stalled: ")).then_some(())
+    });
+    if may_trace() {
+        wait("the client is disconnected", || client.try_wait().expect("psql is a child"));
+    }
 
     drop(frozen);
+    assert!(!client.wait().expect("psql is a child").success());
     assert_eq!(cluster.wait_for_cluster(2), next);
     wait_for_rows(&cluster, 1, "2");
 }
@@ -76,19 +108,18 @@ fn a_stalled_replica_is_no_successor_and_a_manual_failover_fences_a_stopped_post
     cluster.sql(leader, "create table t (n int); insert into t values (1)").expect("commits are acknowledged");
     wait_for_rows(&cluster, replica, "1");
 
-    let checkpointer = cluster.sql(replica, "select pid from pg_stat_activity where backend_type = 'checkpointer'");
-    let checkpointer: u32 = checkpointer.expect("the replica answers").parse().expect("a pid");
-    assert!(children(cluster.postmaster(replica).expect("it runs")).contains(&checkpointer));
-    signal(checkpointer, Signal::STOP);
+    let receiver = pid_of(&cluster, replica, "walreceiver");
+    signal(receiver, Signal::STOP);
     cluster.configure(leader, &json!({"primary_stall_timeout": 4}));
-    wait_for_stall(&cluster, replica, &format!("the checkpointer (pid {checkpointer}) is stopped"));
+    wait_for_stall(&cluster, replica, &format!("the walreceiver (pid {receiver}) is stopped"));
+    wait("the list shows it", || cluster.ctl(leader, &["list"]).0.contains("| stalled ").then_some(()));
     assert_eq!(code(&cluster, replica, "/replica"), Some(503));
 
     signal(cluster.postmaster(leader).expect("it runs"), Signal::STOP);
     wait_for_stall(&cluster, leader, "does not answer a new connection; no other member can take over");
     cluster.configure(leader, &json!({"primary_stall_timeout": 0}));
     wait_for_stall(&cluster, leader, "primary_stall_timeout is 0");
-    signal(checkpointer, Signal::CONT);
+    signal(receiver, Signal::CONT);
     wait("the replica is routed to again", || (code(&cluster, replica, "/replica") == Some(200)).then_some(()));
     assert_eq!(code(&cluster, leader, "/leader"), Some(200));
 
@@ -97,4 +128,106 @@ fn a_stalled_replica_is_no_successor_and_a_manual_failover_fences_a_stopped_post
     wait("writes resume", || cluster.sql(replica, "insert into t values (2)").ok());
     assert_eq!(cluster.wait_for_cluster(1), replica);
     wait_for_rows(&cluster, leader, "2");
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_replica_with_a_stopped_process_leaves_the_quorum_and_returns() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 3);
+    cluster.start_all();
+    let leader = cluster.wait_for_cluster(2);
+    let replica = (leader + 1) % 3;
+    cluster.configure(leader, &json!({"synchronous_mode": "quorum", "primary_stall_timeout": 4}));
+    let wait_for_quorum = |count: usize| {
+        wait("the leader waits for these standbys", || {
+            let sql = "select count(*) from pg_stat_replication where sync_state = 'quorum'";
+            cluster.sql(leader, sql).ok().filter(|found| *found == count.to_string())
+        })
+    };
+    for (backend_type, name) in [("startup", "startup process"), ("checkpointer", "checkpointer")] {
+        wait_for_quorum(2);
+        let pid = pid_of(&cluster, replica, backend_type);
+        signal(pid, Signal::STOP);
+        wait_for_stall(&cluster, replica, &format!("the {name} (pid {pid}) is stopped"));
+        assert_eq!(code(&cluster, replica, "/replica"), Some(503));
+        wait_for_quorum(1);
+        signal(pid, Signal::CONT);
+    }
+    wait_for_quorum(2);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_leader_whose_wal_and_log_are_on_a_hung_disk_hands_over() {
+    let disk;
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
+    let volume = cluster.data_dir(1).with_file_name("volume");
+    disk = Disk::mount(&volume);
+    let Some(disk) = &disk else { return tamada_testing::skip("a disk that hangs needs root and a loop device") };
+    cluster.start(0);
+    cluster.wait_for_cluster(0);
+    cluster.start(1);
+    cluster.wait_for_cluster(1);
+    cluster.stop(1);
+    let wal = cluster.data_dir(1).join("pg_wal");
+    assert!(Command::new("mv").arg(&wal).arg(&volume).status().expect("mv is installed").success());
+    std::os::unix::fs::symlink(volume.join("pg_wal"), &wal).expect("the data directory is writable");
+    cluster.write_configuration(1, &format!("log: {{dir: '{}'}}", volume.display()));
+    cluster.start(1);
+    cluster.wait_for_cluster(1);
+    let _switchover = cluster.start_switchover(0, 1);
+    wait("b is the primary", || cluster.leader().filter(|leader| *leader == 1));
+    cluster.wait_for_cluster(1);
+    cluster.sql(1, "create table t (n int); insert into t values (1)").expect("commits are acknowledged");
+    wait_for_rows(&cluster, 0, "1");
+
+    let frozen = disk.freeze();
+    cluster.configure(1, &json!({"primary_stall_timeout": 4}));
+    wait("writes resume", || cluster.sql(0, "insert into t values (2)").ok());
+    drop(frozen);
+    assert_eq!(cluster.wait_for_cluster(1), 0);
+    wait_for_rows(&cluster, 1, "2");
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_leader_whose_disk_hangs_before_any_standby_is_synchronous_hands_over() {
+    let disk;
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
+    disk = Disk::mount(&cluster.data_dir(0));
+    let Some(disk) = &disk else { return tamada_testing::skip("a disk that hangs needs root and a loop device") };
+    cluster.start(0);
+    cluster.wait_for_cluster(0);
+    cluster.start(1);
+    cluster.wait_for_cluster(1);
+    cluster.sql(0, "create table t (n int); insert into t values (1)").expect("commits are acknowledged");
+
+    let frozen = disk.freeze();
+    cluster.configure(0, &json!({"synchronous_mode": "quorum", "primary_stall_timeout": 4}));
+    wait("writes resume", || cluster.sql(1, "insert into t values (2)").ok());
+    drop(frozen);
+    assert_eq!(cluster.wait_for_cluster(1), 1);
+    wait_for_rows(&cluster, 0, "2");
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_lock_queue_that_fills_the_connection_table_is_no_stall() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
+    cluster.start_all();
+    let leader = cluster.wait_for_cluster(1);
+    cluster.configure(leader, &json!({"primary_stall_timeout": 4}));
+    cluster.sql(leader, "create table t (n int)").expect("commits are acknowledged");
+    let postmaster = cluster.postmaster(leader);
+    let clients: Vec<Child> =
+        (0..60).map(|_| start_client(&cluster, leader, "begin; lock t; select pg_sleep(600)")).collect();
+    wait("no connection slot is left", || {
+        cluster.sql(leader, "select 1").err().filter(|error| error.contains("too many clients"))
+    });
+    let unhealthy = || code(&cluster, leader, "/primary").filter(|code| *code != 200);
+    assert_eq!(poll_for(Duration::from_secs(12), unhealthy), None);
+    assert_eq!(cluster.postmaster(leader), postmaster);
+    for mut client in clients {
+        client.kill().and_then(|()| client.wait()).expect("psql is a child");
+    }
 }

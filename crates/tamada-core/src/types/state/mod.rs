@@ -1,6 +1,7 @@
 //! The state that the agent keeps between HA cycles. A decision changes it only through [`StateUpdate`]s, so that a
 //! decision can be printed and tested with all its consequences.
 
+pub mod complete_standbys;
 pub mod copy_backoff;
 pub mod failsafe;
 pub mod standby_progress;
@@ -20,6 +21,7 @@ use crate::types::fencing::{GuardState, WatchdogState};
 use crate::types::lease::{GrantedTtl, Grantor, HeldLease};
 use crate::types::pitr::PitrState;
 
+use complete_standbys::CompleteStandbys;
 use copy_backoff::CopyBackoff;
 use failsafe::{FailsafeGrant, FailsafeMembers};
 use standby_progress::StandbyProgress;
@@ -225,6 +227,8 @@ pub struct SyncReplicationState {
     pub proof: Proof,
     /// Which standbys keep confirming WAL. Empty unless PostgreSQL is a primary in synchronous mode.
     pub progress: StandbyProgress,
+    /// From the last probe that PostgreSQL answered. It outlasts the fencing.
+    pub complete: Option<CompleteStandbys>,
     /// The last requested `synchronous_standby_names`, and when. Cleared when the server shows it with no change
     /// pending, when the server is down, and when a job has ended.
     pub names_requested: Option<(SyncNames, Mono)>,
