@@ -97,11 +97,13 @@ fn restart(view: &View<'_>, conditions: &RestartConditions, busy: Option<&str>) 
 /// holds. That is allowed only in pause.
 ///
 /// The lock in the last read is not enough, because this member may have released it since. The lease must be valid
-/// too, with no release in flight.
+/// too, with no release in flight and no possible successor.
 fn would_become_a_primary(view: &View<'_>) -> bool {
     let is_standby = view.present().is_some_and(|present| present.recovery_configured);
-    let leads =
-        view.has_lock() && view.state.valid_lease(view.now.mono).is_some() && !view.state.leader.release_indeterminate;
+    let leads = view.has_lock()
+        && view.state.valid_lease(view.now.mono).is_some()
+        && !view.state.leader.release_indeterminate
+        && view.successor_lease_until().is_none();
     !view.is_running() && !is_standby && !leads && !view.settings.pause
 }
 

@@ -157,13 +157,15 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step 
 }
 
 /// The same instance may restart as the primary if this agent saw it crash, or stopped it for an abandoned switchover.
+/// If it may have a successor, it starts in recovery, and the other members are asked before its promotion.
 fn may_restart_as_primary(view: &View<'_>, present: &DataDirInfo) -> bool {
     let state_fits = present
         .control
         .as_ref()
         .is_some_and(|control| control.state.is_dirty_primary() || control.state == ControlState::ShutDown);
     let ours = view.state.postgres.crashed || view.state.start.restart_as == RestartAs::Leader;
-    state_fits && ours && view.role() == Role::Primary && !present.recovery_configured
+    let was_primary = view.role() == Role::Primary && !present.recovery_configured;
+    state_fits && ours && was_primary && view.successor_lease_until().is_none()
 }
 
 /// Checks for divergence, then starts PostgreSQL as a standby.

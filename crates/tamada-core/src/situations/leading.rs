@@ -196,11 +196,15 @@ pub fn yield_to_better_member(view: &View<'_>, cluster: &Cluster) -> Option<Step
     match race::health_check(view, cluster, None) {
         Candidacy::Ask(fact) => Some(Step::gather(fact)),
         Candidacy::Ineligible(reason @ Ineligible::OutrankedByPosition { .. }, notes) => {
-            let reason = Reason::NotHealthiest { was_primary: false, reason };
-            Some(Decision::new(Verdict::Release(None), reason).notes(notes).into())
+            Some(step_aside(reason, notes))
         }
         Candidacy::Ineligible(..) | Candidacy::Eligible(_) => None,
     }
+}
+
+/// Releases the lock instead of promoting.
+fn step_aside(reason: Ineligible, notes: Vec<Note>) -> Step {
+    Decision::new(Verdict::Release(None), Reason::NotHealthiest { was_primary: false, reason }).notes(notes).into()
 }
 
 /// Promotes if enough of the lease is left.
@@ -242,10 +246,7 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
 fn without_all_commits(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     match race::outdated_sync::check(view, cluster).filter(|_| !is_named(view, cluster))? {
         Candidacy::Ask(fact) => Some(Step::gather(fact)),
-        Candidacy::Ineligible(reason, notes) => {
-            let reason = Reason::NotHealthiest { was_primary: false, reason };
-            Some(Decision::new(Verdict::Release(None), reason).notes(notes).into())
-        }
+        Candidacy::Ineligible(reason, notes) => Some(step_aside(reason, notes)),
         Candidacy::Eligible(_) => None,
     }
 }
@@ -254,14 +255,14 @@ fn without_all_commits(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
 /// member that was cut off since the backup, and then it has a successor. The other members tell the two apart; if one
 /// does not answer, its lease is waited for.
 fn after_lapsed_lease(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
-    let until = view.state.race.successor_lease_until.filter(|until| view.now.mono < *until && !view.settings.pause)?;
+    let until = view.successor_lease_until()?;
     match race::outdated_sync::compare_with_all(view, cluster) {
         Candidacy::Ask(fact) => Some(Step::gather(fact)),
         Candidacy::Eligible(_) => None,
         Candidacy::Ineligible(
             reason @ (Ineligible::PrimaryAlive { .. } | Ineligible::OutrankedByTimeline { .. }),
-            _,
-        ) => Some(Decision::new(Verdict::Release(None), Reason::NotHealthiest { was_primary: false, reason }).into()),
+            notes,
+        ) => Some(step_aside(reason, notes)),
         Candidacy::Ineligible(..) => {
             Some(Decision::stay(Reason::LeaseLapsed { left: view.now.mono.until(until) }).into())
         }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use tamada_model::{Cluster, Live, MemberName, PeerResponse, Role, SynchronousMode};
+use tamada_model::{Cluster, Live, MemberName, PeerResponse, Role};
 
 use crate::rules::synchronous::{self, election::sync_voters};
 use crate::types::decision::{Fact, Ineligible};
@@ -16,8 +16,7 @@ use super::votes::{known_members, peer_queries};
 
 /// `None` if `/sync` can be trusted, or commits are asynchronous.
 pub fn check(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
-    let is_synchronous =
-        || synchronous::mode(view.settings) != SynchronousMode::Off || sync_voters(view, cluster).is_some();
+    let is_synchronous = || synchronous::is_on(view.settings) || sync_voters(view, cluster).is_some();
     (cluster.is_sync_outdated() && is_synchronous()).then(|| compare_with_all(view, cluster))
 }
 
