@@ -48,7 +48,10 @@ impl Postgres {
                 return Ok(());
             }
             if let Err(error) = self.apply_locked(&config_lock).await {
-                self.shared().sync_names = before;
+                // The file may have the dropped value, and the next write would then change it unannounced.
+                let mut shared = self.shared();
+                shared.sync_names = before;
+                shared.doubt_conf();
                 return Err(error);
             }
         }
@@ -111,9 +114,9 @@ impl Postgres {
         Ok(written.unwrap_or_default())
     }
 
-    /// Whether the file may name other standbys than the primary currently uses.
+    /// Whether the file may name other standbys than the server currently uses.
     pub(crate) fn pending_sync_names(&self, live: &Live) -> PendingNames {
-        if !live.is_primary() || !manages_sync_names(&self.config()) {
+        if !manages_sync_names(&self.config()) {
             return PendingNames::Nothing;
         }
         let mut written =

@@ -13,7 +13,7 @@ use super::files;
 use super::parameters::{Parameters, SYNC_NAMES};
 use super::pending::Step;
 use crate::callbacks::Callback;
-use crate::supervisor::{ConfigLock, InProgress, conf_path};
+use crate::supervisor::{ConfigLock, InProgress, SharedState, conf_path};
 use crate::{PgError, Postgres};
 
 pub(crate) const CONF: &str = "postgresql.conf";
@@ -60,6 +60,14 @@ impl ReloadState {
 
     fn should_reload(&self, files: u64) -> bool {
         self.loaded != Some(files) && (self.reload_needed || !self.paused)
+    }
+}
+
+impl SharedState {
+    /// `postgresql.conf` may differ from what the agent wants, until it has been written again.
+    pub(crate) fn doubt_conf(&mut self) {
+        self.conf_is_unknown = true;
+        self.reload.written.remove(CONF);
     }
 }
 
@@ -160,9 +168,8 @@ impl Postgres {
         });
         let done = done.await;
         let mut shared = self.shared();
-        shared.conf_is_unknown |= done.is_err();
         if done.is_err() {
-            shared.reload.written.remove(CONF);
+            shared.doubt_conf();
         }
         shared.reload.record_write(CONF, text, done?);
         self.log_changes(&shared.parameters, &wanted);

@@ -62,6 +62,19 @@ async fn probe_reports_a_change_of_sync_names_in_progress() {
     assert_eq!(sync_state(&node.probe().await), (only_b(), PendingNames::Nothing));
 }
 
+/// The standby would be promoted with the shown value, and lose it at its next restart.
+#[tokio::test]
+async fn a_standby_reports_sync_names_that_differ_from_the_file() {
+    let primary = Node::primary("a").await;
+    let node = Node::standby_with(&primary, "c", |config, _| config.synchronous_mode = SynchronousMode::On).await;
+    assert_eq!(sync_state(&node.probe().await), (SyncNames::off(), PendingNames::Nothing));
+    node.sql("ALTER SYSTEM SET synchronous_standby_names = 'b'").await;
+    node.sql("SELECT pg_reload_conf()").await;
+    node.until("the standby shows the value", |facts| sync_state(facts) == (only_b(), PendingNames::NotReloaded)).await;
+    node.postgres.set_sync_names(only_b()).await.unwrap();
+    assert_eq!(sync_state(&node.probe().await), (only_b(), PendingNames::Nothing));
+}
+
 #[tokio::test]
 async fn probe_reports_sync_names_that_differ_from_the_file() {
     let node = Node::primary_with("a", |config, _| config.synchronous_mode = SynchronousMode::On).await;

@@ -217,7 +217,7 @@ impl PgModel {
                 commits: SyncCommits::Flushed,
                 checkpointer_idle: node.sync_reloads_done == node.sync_reloads,
                 has_waiting_commit: false,
-                pending: match node.supervisor.conf_is_indeterminate && node.is_writable() {
+                pending: match node.supervisor.conf_is_indeterminate {
                     _ if !node.supervisor.sync_names_writers.is_empty() => PendingNames::BeingWritten,
                     true => PendingNames::NotReloaded,
                     false => PendingNames::Nothing,

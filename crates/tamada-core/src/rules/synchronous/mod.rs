@@ -18,8 +18,8 @@ pub mod quorum;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, FailsafeMode, KeyVersion, LeaderTimeline, MemberName, Settings, SyncMethod, SyncNames, SyncState,
-    SynchronousMode, Versioned,
+    Cluster, FailsafeMode, KeyVersion, LeaderTimeline, MemberName, PendingNames, Settings, SyncMethod, SyncNames,
+    SyncState, SynchronousMode, Versioned,
 };
 
 use crate::rules::failsafe;
@@ -156,6 +156,9 @@ pub fn next_step(view: &View<'_>, cluster: &Cluster) -> SyncStep {
 /// processed it. A busy checkpointer can take minutes, so after `PREPARE_TIMEOUT` the key is emptied instead, as it is
 /// when the parameter cannot be set. Strict mode keeps waiting for the checkpointer, and waits one loop for a parameter
 /// that was not applied.
+///
+/// A value that is in the file but not reloaded is overwritten first. It would otherwise replace the shown one at the
+/// next reload or restart, while the key still lists standbys.
 pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> {
     let nothing = SyncState::default();
     let key = cluster.sync.as_ref().map_or(&nothing, |sync| &sync.value);
@@ -173,17 +176,22 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
     let so_far = view.state.leader.preparing_since.map_or(Duration::ZERO, |since| view.now.mono.since(since));
     let is_pending = shown.may_change() || !view.state.sync.proof.is_in_force();
     let is_strict = view.settings.synchronous_mode_strict;
+    let is_unread = shown.pending == PendingNames::NotReloaded;
+    let has_failed = state.parameter_not_applied() || is_unread && so_far >= PREPARE_TIMEOUT;
     let step = match mode(view.settings) {
         SynchronousMode::Off => return None,
         _ if cluster.is_sync_outdated() => return Some(state.replace_outdated_key()),
         // Retry after one loop, since the disk may have been slow.
-        _ if is_strict && state.parameter_not_applied() && so_far < view.settings.loop_wait => {
+        _ if is_strict && has_failed && so_far < view.settings.loop_wait => {
             return Some(SyncStep::default());
         }
-        _ if state.parameter_not_applied() || is_pending && so_far >= PREPARE_TIMEOUT && !is_strict => {
+        _ if has_failed || is_pending && so_far >= PREPARE_TIMEOUT && !is_strict => {
             return state.exclude_all_standbys().or_else(|| state.is_key_indeterminate().then(|| state.rewrite_key()));
         }
-        _ if shown.may_change() => return Some(SyncStep::default()),
+        _ if shown.may_change() => {
+            let write = is_unread.then(|| Write::Parameter(shown.names.clone()));
+            return Some(SyncStep { write, notes: Vec::new() }.rate_limited(view));
+        }
         SynchronousMode::On if !key.needs_votes() => state.preset_for_priority(),
         SynchronousMode::Quorum | SynchronousMode::On => state.preset_for_quorum(),
     };
