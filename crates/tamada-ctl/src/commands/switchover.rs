@@ -200,11 +200,13 @@ fn check_candidate(named: &NamedCluster, candidate: &MemberName, eligible: &[Mem
     Ok(())
 }
 
-/// Whether synchronous mode is active and the candidate is not in `/sync`, so that it may lack acknowledged commits.
+/// Whether synchronous mode is active and the candidate may lack acknowledged commits: it is not in `/sync`, or
+/// that key is from a backup.
 fn is_asynchronous(named: &NamedCluster, candidate: &MemberName) -> bool {
     let sync = named.cluster.sync.as_ref().map(|sync| &sync.value).filter(|sync| sync.leader.is_some());
     let listed = |name: &MemberName| name.as_str().eq_ignore_ascii_case(candidate.as_str());
-    named.mode().synchronous && sync.is_some_and(|sync| !sync.leader.iter().chain(&sync.standbys).any(listed))
+    let is_unlisted = sync.is_some_and(|sync| !sync.leader.iter().chain(&sync.standbys).any(listed));
+    named.mode().synchronous && (is_unlisted || named.cluster.is_sync_outdated())
 }
 
 async fn choose_time(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<When, Failure> {

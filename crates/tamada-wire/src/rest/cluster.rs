@@ -113,7 +113,7 @@ fn stuck(member: &Member) -> Option<&str> {
 
 fn role(cluster: &Cluster, mode: ClusterMode, name: &MemberName) -> &'static str {
     let sync = cluster.sync.as_ref().map(|sync| &sync.value).filter(|sync| mode.synchronous && sync.lists(name));
-    match sync {
+    match sync.filter(|_| !cluster.is_sync_outdated()) {
         _ if cluster.leader_name() == Some(name) && mode.standby_cluster => "standby_leader",
         _ if cluster.leader_name() == Some(name) => "leader",
         Some(sync) if mode.quorum || sync.needs_votes() => "quorum_standby",

@@ -161,6 +161,15 @@ fn synchronous_standbys_are_flagged_by_mode() {
 }
 
 #[test]
+fn a_sync_key_from_a_backup_makes_no_member_synchronous() {
+    let mut report = standby();
+    report.is_synchronous_mode = true;
+    let cluster = std::sync::Arc::make_mut(report.cluster.as_mut().unwrap());
+    cluster.outdated_sync = Some(cluster.sync_version());
+    assert_eq!(fields(&report, &["sync_standby"]), json!(["absent"]));
+}
+
+#[test]
 fn each_mode_sets_its_metric() {
     let ones = |report: &Report| -> Vec<String> {
         let text = metrics_text(report, now());

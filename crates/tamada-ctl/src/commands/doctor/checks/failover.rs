@@ -41,6 +41,10 @@ fn successors<'a>(input: &Input<'a>, leader: &MemberFacts) -> Result<Vec<&'a str
         let reason = format!("{} already runs as a primary", primary.name);
         return Err(Impossible { reason, hint: format!("tamadactl why {scope} {}", primary.name) });
     }
+    if cluster.settings.synchronous_mode != SynchronousMode::Off && cluster.keys.is_sync_outdated() {
+        let reason = "the DCS has lost data, and the leader has not written /sync since".into();
+        return Err(Impossible { reason, hint: format!("tamadactl why {scope} {}", leader.name) });
+    }
     let rule = rule(input);
     let (mut candidates, mut reasons) = (Vec::new(), Vec::new());
     for member in cluster.members.iter().filter(|member| member.name != leader.name) {
