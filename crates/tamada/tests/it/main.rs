@@ -1,10 +1,11 @@
 //! End-to-end tests with the real binary, real PostgreSQL and a real DCS.
 
-/// Defines each test once for etcd and once for the embedded store, with this number of members.
+/// Defines each test once for the embedded store and, in `make test-all`, once for etcd, with this number of members.
 macro_rules! over_each_store {
     ($($test:ident: $members:literal,)*) => {
         mod over_etcd {
             $(#[test]
+            #[ignore = "make test-all"]
             fn $test() {
                 super::$test(crate::cluster::TestCluster::new(crate::dcs::DcsKind::Etcd, $members));
             })*

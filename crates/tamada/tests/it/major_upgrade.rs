@@ -13,6 +13,7 @@ use crate::dcs::{DcsKind, TestDcs};
 use crate::testbed::pgbackrest;
 
 #[test]
+#[ignore = "make test-all"]
 fn a_cluster_on_etcd_is_upgraded_with_pg_upgrade() {
     upgrade(TestCluster::new(DcsKind::Etcd, 2));
 }

@@ -81,6 +81,7 @@ fn a_cluster_on_the_embedded_store_is_upgraded_member_by_member() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn a_cluster_on_etcd_is_upgraded_member_by_member() {
     rolling_upgrade(DcsKind::Etcd);
 }
