@@ -16,14 +16,28 @@ use crate::client::{self, Host};
 
 /// While the listen queue is full, a new attempt follows this often. TCP's own retries back off to minutes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// One backend that hangs is no stall of the server, so a second connection follows. More of them would keep waking the
+/// postmaster, which counts as progress.
+const SECOND_CONNECTION_DELAY: Duration = Duration::from_secs(2);
 
 /// Ends with the answer. A refused connection is an answer too: the server is starting or stopping.
 pub(super) async fn check(host: Host, port: u16, postmaster: i32, wait: Wait) {
     wait.begin(Awaited::Connection, Witness::Process(postmaster));
-    while attempt(&host, port).await.is_err_and(|error| is_queue_full(&error)) {
-        sleep(RETRY_INTERVAL).await;
+    let second_opinion = async {
+        sleep(SECOND_CONNECTION_DELAY).await;
+        await_answer(&host, port).await;
+    };
+    tokio::select! {
+        () = await_answer(&host, port) => {}
+        () = second_opinion => {}
     }
     wait.end();
+}
+
+async fn await_answer(host: &Host, port: u16) {
+    while attempt(host, port).await.is_err_and(|error| is_queue_full(&error)) {
+        sleep(RETRY_INTERVAL).await;
+    }
 }
 
 fn is_queue_full(error: &io::Error) -> bool {

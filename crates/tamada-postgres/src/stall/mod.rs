@@ -7,7 +7,7 @@
 //! | the processes that write or replay WAL and checkpoints are not stopped; killed processes have exited | `processes.rs` |
 //!
 //! A probe starts the checks and never waits for them. A check that hangs is not started again, so all of them together
-//! keep one thread and one connection. They write no table and no WAL.
+//! keep one thread and at most two connections. They write no table and no WAL.
 
 mod connection;
 mod processes;
@@ -86,8 +86,10 @@ impl Checks {
     pub fn overdue(&self, flushed: Option<Lsn>) -> Vec<Overdue> {
         let mut state = self.state();
         state.flushed = flushed.unwrap_or(state.flushed);
-        let waits = [&self.disk, &self.scan, &self.connection, &self.stopped];
-        let overdue: Vec<Overdue> = waits.into_iter().filter_map(|wait| wait.overdue(state.flushed)).collect();
+        // The scan is many operations without a witness, so it counts only while the disks are not checked.
+        let scan = Some(&self.scan).filter(|_| state.postmaster.is_none());
+        let waits = [&self.disk, &self.connection, &self.stopped].into_iter().chain(scan);
+        let overdue: Vec<Overdue> = waits.filter_map(|wait| wait.overdue(state.flushed)).collect();
         overdue.into_iter().chain(state.killed.overdue()).collect()
     }
 

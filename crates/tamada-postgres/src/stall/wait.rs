@@ -87,13 +87,17 @@ impl Wait {
     }
 
     /// The first call that finds the check late has nothing to compare the witness with, and reports it as just late.
+    /// Little of the time before it counts, or one failed check and a long `loop_wait` would be a stall at once.
     pub fn overdue(&self, flushed: Lsn) -> Option<Overdue> {
         let now = mono();
         let mut guard = self.pending();
         let pending = guard.as_mut().filter(|pending| pending.count.is_some() || now.since(pending.since) >= LATE)?;
         let count = pending.witness.count(flushed);
         let waited = match pending.count.replace(count) {
-            None => LATE,
+            None => {
+                pending.since = pending.since.max(now - LATE * 2);
+                LATE
+            }
             Some(before) if before == count => now.since(pending.since),
             Some(_) => {
                 pending.since = now;
@@ -116,6 +120,8 @@ mod tests {
         wait.pending().as_mut().unwrap().since = mono() - minute;
         let waited = |flushed| wait.overdue(Lsn::new(flushed)).unwrap().waited;
         assert_eq!(waited(100), LATE);
+        assert!(waited(100) < minute, "the witness was not read during that minute");
+        wait.pending().as_mut().unwrap().since = mono() - minute;
         assert!(waited(100) >= minute);
         assert_eq!(waited(200), Duration::ZERO);
         assert!(waited(200) < minute);

@@ -91,7 +91,10 @@ async fn probe_of_a_hung_disk_times_out() {
         assert!(matches!(facts.data, DataDir::DataDirInfo(_)), "a slow read is no reason to stop: {facts:#?}");
         assert!(Node::is_primary(&facts), "the server itself responds");
     }
-    assert!(has_waited(&node.probe().await, &Awaited::Read(node.config.data_dir.clone())));
+    let read = Awaited::Read(node.config.data_dir.clone());
+    assert!(!has_waited(&node.probe().await, &read), "a server whose disks work is not stalled");
+    node.signal(libc::SIGQUIT);
+    node.until("the scan counts without a server", |facts| has_waited(facts, &read)).await;
     // Unblock the reader, then restore the file.
     std::fs::write(&file, version).unwrap();
     std::fs::remove_file(&file).unwrap();

@@ -224,7 +224,7 @@ fn a_lock_queue_that_fills_the_connection_table_is_no_stall() {
     wait("no connection slot is left", || {
         cluster.sql(leader, "select 1").err().filter(|error| error.contains("too many clients"))
     });
-    let unhealthy = || code(&cluster, leader, "/primary").filter(|code| *code != 200);
+    let unhealthy = || Some(code(&cluster, leader, "/primary")).filter(|code| *code != Some(200));
     assert_eq!(poll_for(Duration::from_secs(12), unhealthy), None);
     assert_eq!(cluster.postmaster(leader), postmaster);
     for mut client in clients {
