@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    CloneSource, Cluster, CopiedSlots, Job, JobEnd, Live, Mono, Now, PendingNames, PitrJob, PostgresFacts,
+    CloneSource, Cluster, CopiedSlots, Job, JobEnd, Live, Mono, Now, PendingNames, PitrJob, PostgresFacts, Probe,
 };
 
 use crate::rules::{bootstrap, slots, stall, synchronous};
@@ -116,6 +116,10 @@ impl Agent {
         let since = self.state.postgres.not_streaming_since.unwrap_or(now.mono);
         self.state.postgres.not_streaming_since = (is_disconnected && has_leader).then_some(since);
         self.state.postgres.previous_wal = self.state.postgres.wal;
+        // A server that does not answer may have flushed more WAL.
+        if matches!(postgres.probe, Probe::Failed { .. }) && self.state.demotion.is_none() {
+            self.state.sync.complete = None;
+        }
         if let Some(live) = postgres.probe.live() {
             self.state.postgres.wal = Some(live.wal_position());
             let told = self.cluster().map(|cluster| cluster.status.optime);

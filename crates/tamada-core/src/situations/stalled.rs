@@ -38,7 +38,9 @@ pub fn decide(view: &View<'_>, cluster: &Cluster, check: &Overdue) -> Step {
     if let Some(step) = requested(view, cluster, check, busy) {
         return step;
     }
-    if stall::time_left(check, view.settings) != Some(Duration::ZERO) {
+    // A server that is down is not started on a stalled disk, so waiting longer would serve no client.
+    let is_down = is_at_rest(view, busy) && !view.settings.pause && check.waited >= stall::threshold(view.settings);
+    if !is_down && stall::time_left(check, view.settings) != Some(Duration::ZERO) {
         return meanwhile(view, busy);
     }
     let completed = hung_wal::completed_key(view, cluster).map(|key| Cluster { sync: Some(key), ..cluster.clone() });
@@ -102,10 +104,13 @@ fn release(view: &View<'_>, busy: Option<ActiveJob<'_>>) -> Option<Step> {
 
 /// The regular decision, except that a stopped PostgreSQL is not started, rewound or removed until the stall has ended.
 fn meanwhile(view: &View<'_>, busy: Option<ActiveJob<'_>>) -> Step {
-    let is_at_rest = !view.is_running() && busy.is_none() && view.state.demotion.is_none();
     let has_duties = view.state.exit.shutting_down || view.settings.pause && view.has_lock();
-    if is_at_rest && !has_duties && stall::of(view.postgres(), view.settings).is_some() {
+    if is_at_rest(view, busy) && !has_duties && stall::of(view.postgres(), view.settings).is_some() {
         return Decision::stay(Reason::Stalled).into();
     }
     super::dispatch(view, regular_situation(view))
+}
+
+fn is_at_rest(view: &View<'_>, busy: Option<ActiveJob<'_>>) -> bool {
+    !view.is_running() && busy.is_none() && view.state.demotion.is_none()
 }

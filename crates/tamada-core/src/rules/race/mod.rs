@@ -52,7 +52,8 @@ fn eligibility(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     if let Some(recovery) = pitr::predated(view) {
         return Candidacy::ineligible(Ineligible::PredatesRecovery { timeline: recovery.timeline });
     }
-    if stall::of(view.postgres(), view.settings).is_some() {
+    // A stalled primary retakes its lock, and then hands over if another member can take over.
+    if stall::of(view.postgres(), view.settings).is_some() && !view.is_primary() {
         return Candidacy::ineligible(Ineligible::Stalled);
     }
     if let Some(seconds_left) = pre_promote_backoff(view) {
