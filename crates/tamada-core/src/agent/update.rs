@@ -279,6 +279,7 @@ impl Agent {
             WriteOutcome::Done => {
                 // A release that is still in flight can only affect the earlier lock.
                 self.state.leader.release_indeterminate = false;
+                self.state.race.successor_lease_until = None;
                 self.begin_leading(now);
                 self.state.failsafe.voters.forget();
             }

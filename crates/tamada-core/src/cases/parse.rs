@@ -427,7 +427,9 @@ fn instants(tokens: &mut Tokens<'_>, state: &mut AgentState, now: Now) -> bool {
         tokens.eat("ago");
         Some(since)
     };
-    if tokens.eat("lease lapsed") {
+    if tokens.eat("lease lapsed long ago") {
+        state.race.successor_lease_until = Some(now.mono);
+    } else if tokens.eat("lease lapsed") {
         state.race.successor_lease_until = Some(now.mono + Duration::from_secs(30));
     } else if tokens.eat("released after pre_promote") {
         state.race.promotion_refused = ago(tokens);

@@ -255,7 +255,7 @@ fn without_all_commits(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
 /// member that was cut off since the backup, and then it has a successor. The other members tell the two apart; if one
 /// does not answer, its lease is waited for.
 fn after_lapsed_lease(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
-    let until = view.successor_lease_until()?;
+    let until = view.state.race.successor_lease_until.filter(|_| !view.settings.pause)?;
     match race::outdated_sync::compare_with_all(view, cluster) {
         Candidacy::Ask(fact) => Some(Step::gather(fact)),
         Candidacy::Eligible(_) => None,
@@ -263,9 +263,8 @@ fn after_lapsed_lease(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
             reason @ (Ineligible::PrimaryAlive { .. } | Ineligible::OutrankedByTimeline { .. }),
             notes,
         ) => Some(step_aside(reason, notes)),
-        Candidacy::Ineligible(..) => {
-            Some(Decision::stay(Reason::LeaseLapsed { left: view.now.mono.until(until) }).into())
-        }
+        Candidacy::Ineligible(..) => (view.now.mono < until)
+            .then(|| Decision::stay(Reason::LeaseLapsed { left: view.now.mono.until(until) }).into()),
     }
 }
 
