@@ -295,12 +295,12 @@ fn data_loss_note(view: &View<'_>) -> Option<Note> {
 /// the request, and repeating it is harmless. An instance recorded as primary is first recorded as a replica, so that
 /// it goes through the normal promotion.
 fn promote_again(view: &View<'_>, lease: HeldLease) -> Step {
-    let Some(_standby) = view.live().and_then(|live| live.standby()) else {
-        return Decision::stay(Reason::PromotionUnderWay).into();
-    };
     if super::busy::promotion_is_overdue(view) {
         return Decision::new(Verdict::Demote(DemotionMode::Immediate), Reason::PromotionStalled).into();
     }
+    let Some(_standby) = view.live().and_then(|live| live.standby()) else {
+        return Decision::stay(Reason::PromotionUnderWay).into();
+    };
     if view.role() == Role::Primary {
         return Decision::stay(Reason::PromotionUnderWay).with_task(Housekeeping::SetRole(Role::Replica)).into();
     }

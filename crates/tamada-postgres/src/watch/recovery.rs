@@ -60,10 +60,8 @@ fn is_conflict(wait_event: &str) -> bool {
 impl Postgres {
     pub(super) fn watch_startup_process(&self, probe: &Probe) {
         let is_promoted = self.role() == Role::Promoted;
-        let should_stream = |live: &Live| {
-            let has_upstream = self.shared().recovery.contains_key("primary_conninfo");
-            has_upstream && live.standby().is_some_and(|standby| standby.receiver.is_none())
-        };
+        let should_stream =
+            |live: &Live| self.has_upstream() && live.standby().is_some_and(|standby| standby.receiver.is_none());
         let step = match probe {
             Probe::Live(live) if is_promoted && !live.is_primary() => Wait::Promotion,
             Probe::Failed { .. } | Probe::Rejecting if is_promoted => Wait::Promotion,
@@ -72,6 +70,10 @@ impl Postgres {
             Probe::Live(_) | Probe::Skipped | Probe::Failed { .. } => return self.end_recovery_watch(),
         };
         self.begin_recovery_watch(step);
+    }
+
+    fn has_upstream(&self) -> bool {
+        self.shared().recovery.contains_key("primary_conninfo")
     }
 
     /// For the promotion's job, which knows the replay position and the wait event.
@@ -126,6 +128,7 @@ impl Postgres {
     fn check_recovery(&self, id: u64, server: &[Activity]) -> Option<Remedy> {
         let may_restart = server.first().is_some_and(|postmaster| self.may_restart_without_archive(postmaster));
         let running = self.postmaster().map(|postmaster| postmaster.pid);
+        let has_upstream = self.has_upstream();
         let mut current = lock(&self.0.watches.recovery);
         let progress = current.as_mut().filter(|progress| progress.watch.id == id)?;
         let (postmaster, step) = progress.of;
@@ -136,7 +139,7 @@ impl Postgres {
             *current = None;
             return None;
         }
-        let wait = progress.observe(&startup, may_restart);
+        let wait = progress.observe(&startup, may_restart, has_upstream);
         // If the command came back during a long replay, it would hang again, and the replay would start over.
         if step != Wait::Replay && progress.watch.waiting().idle < SLOW_INTERVAL {
             let until = &mut lock(&self.0.watches.state).archive_suspended_until;
@@ -186,7 +189,7 @@ impl Postgres {
 
 impl RecoveryProgress {
     /// `startup` is the startup process and its programs. Returns what the step waits for now.
-    fn observe(&mut self, startup: &[Activity], may_restart: bool) -> Wait {
+    fn observe(&mut self, startup: &[Activity], may_restart: bool, has_upstream: bool) -> Wait {
         let (_, step) = self.of;
         self.watch.observe(startup, Work::Server);
         let command = startup.get(1).map(|shell| shell.pid);
@@ -207,6 +210,8 @@ impl RecoveryProgress {
         self.watch.set_waits_for(text + &detail);
         let wait = match &self.wait_event {
             _ if step != Wait::Promotion => step,
+            // Giving up the only source of WAL loses commits, so the operator's limit applies.
+            _ if self.command.is_some() && may_restart && !has_upstream => Wait::Replay,
             _ if self.watch.waiting().idle >= Wait::Promotion.fixed_limit() => Wait::Promotion,
             _ if self.command.is_some() && may_restart => Wait::RecoveryCommand,
             Some(event) if is_conflict(event) => Wait::Conflict,
