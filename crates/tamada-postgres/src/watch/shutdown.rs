@@ -107,8 +107,8 @@ impl Postgres {
         }
         let advancing = obstacle.processes.iter().filter(|process| !reads.is_rereading(process, segment_size));
         // The walsenders are told to finish only when a checkpoint that was already running has ended.
-        let is_behind_checkpoint = matches!(obstacle.wait, Wait::Consumers | Wait::Standbys);
-        let checkpointer = server.iter().filter(|process| is_behind_checkpoint && process.is("checkpointer"));
+        let is_walsender = matches!(obstacle.wait, Wait::Consumers | Wait::Standbys);
+        let checkpointer = server.iter().filter(|process| is_walsender && process.is("checkpointer"));
         watch.observe(&advancing.chain(checkpointer).cloned().collect::<Vec<_>>(), work);
         if let Some(text) = describe(&obstacle.processes) {
             watch.set_waits_for(text);
@@ -120,6 +120,9 @@ impl Postgres {
             if is_repeated || obstacle.wait == Wait::Archiver {
                 self.stop_now();
             }
+            obstacle.clear();
+        } else if watch.expired_at.is_some() && is_walsender {
+            // A terminated walsender blocks while it sends its last message to a full socket, until the next signal.
             obstacle.clear();
         }
         *stage = Some(Stage { watch, obstacle, reads });

@@ -157,10 +157,8 @@ async fn a_member_that_is_reinitialized_keeps_its_unarchived_wal() {
     assert_archives(&a, &segment).await;
 }
 
-#[tokio::test]
-#[ignore = "make test-all"]
-#[expect(clippy::disallowed_methods, reason = "the pauses make the client slow")]
-async fn a_stop_waits_for_a_slow_consumer_that_reads_on() {
+/// The slot `feed` has 12 MB of changes.
+async fn primary_with_a_backlog() -> Node {
     let a = Node::primary_with("a", |config, _| {
         config.parameters.insert("wal_level".into(), "logical".into());
         // Only the agent may end the wait for the last confirmation.
@@ -172,6 +170,24 @@ async fn a_stop_waits_for_a_slow_consumer_that_reads_on() {
     a.sql("CREATE TABLE t (v text); ALTER TABLE t ALTER v SET STORAGE PLAIN").await;
     a.sql("DO $$ BEGIN FOR i IN 1..3000 LOOP INSERT INTO t VALUES (repeat('x', 4000)); COMMIT; END LOOP; END $$").await;
     a.sql("INSERT INTO t VALUES ('the last row')").await;
+    a
+}
+
+#[tokio::test]
+async fn a_stop_stays_clean_if_a_consumer_has_a_full_socket() {
+    let a = primary_with_a_backlog().await;
+    let _never_read = start_consuming(a.dir(), a.config.port);
+    let consumes = |live: &Live| live.replication.iter().any(|sender| sender.is_logical);
+    a.until("the consumer streams", |facts| facts.probe.live().is_some_and(consumes)).await;
+    let (end, seen) = run_watched(&a, Job::Stop(fast_stop())).await;
+    assert!(matches!(end, JobEnd::Stopped(Some(_))) && seen.contains("Consumers"), "{end:?}\n{seen}");
+}
+
+#[tokio::test]
+#[ignore = "make test-all"]
+#[expect(clippy::disallowed_methods, reason = "the pauses make the client slow")]
+async fn a_stop_waits_for_a_slow_consumer_that_reads_on() {
+    let a = primary_with_a_backlog().await;
     let mut socket = start_consuming(a.dir(), a.config.port);
     // 12 MB at 1 MB/s take more than twice the limit.
     let reading = std::thread::spawn(move || {
