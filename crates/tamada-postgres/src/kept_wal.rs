@@ -42,7 +42,8 @@ impl Postgres {
                 && !config.data_dir.join("backup_label").exists();
             Ok(is_own && !wal::ready_files(&config.data_dir).is_empty())
         });
-        has_files.await.unwrap_or(false) && self.archiver().await.is_some()
+        // An empty command only suspends archiving, and the mode may be unknown after a stall.
+        has_files.await.unwrap_or(false) && self.setting_after_restart("archive_mode").await.as_deref() != Some("off")
     }
 
     /// For a step that must continue even if the WAL cannot be kept.
@@ -57,6 +58,11 @@ impl Postgres {
     /// Keeps the WAL as soon as this member streams. A standby recycles none before it has replayed a new checkpoint.
     pub(crate) fn defer_keeping_wal(&self) {
         self.0.kept_wal.is_deferred.store(true, Ordering::Relaxed);
+    }
+
+    /// After a rewind or a copy, the files that are marked as ready are the source's.
+    pub(crate) fn cancel_deferred_keeping(&self) {
+        self.0.kept_wal.is_deferred.store(false, Ordering::Relaxed);
     }
 
     /// Takes over the files that the server has marked as ready.
@@ -115,14 +121,15 @@ impl Postgres {
     async fn archive_kept_wal(&self, place: &Path) {
         let cancel = CancelToken::default().watched_by(self, Wait::KeptWal);
         let mut failing: Option<Watch> = None;
-        let mut pause = FIRST_RETRY;
+        let (mut pause, mut failures) = (FIRST_RETRY, 0_usize);
         loop {
             let directory = place.to_owned();
             let Ok(files) = self.files(move |_| Ok(list_or_remove(&directory))).await else {
                 // The disk hangs. The next probe tries again.
                 return self.0.kept_wal.is_checked.store(false, Ordering::Relaxed);
             };
-            let Some(file) = files.first().cloned() else { return };
+            // A file that the archive refuses must not hold up the others.
+            let Some(file) = failures.checked_rem(files.len()).map(|index| files[index].clone()) else { return };
             let (directory, path) = (place.to_owned(), place.join("pg_wal").join(&file));
             let is_ours = self.kept_wal_places().contains(&directory);
             let command = if is_ours { self.archive_command().await } else { None };
@@ -148,7 +155,7 @@ impl Postgres {
                         format!("archive_command to accept {} ({count} files are left): {error}", path.display());
                     failing.get_or_insert_with(|| self.watch(Wait::KeptWal)).set_waits_for(text);
                     tokio::time::sleep(pause).await;
-                    pause = LONGEST_RETRY.min(pause * 2);
+                    (pause, failures) = (LONGEST_RETRY.min(pause * 2), failures + 1);
                 }
             }
         }

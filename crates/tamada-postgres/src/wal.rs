@@ -62,12 +62,15 @@ pub(crate) fn mark_done(data_dir: &Path, segment: &str) -> io::Result<()> {
     fs::rename(status.join(format!("{segment}.ready")), status.join(format!("{segment}.done")))
 }
 
-/// Removes the archive status files, which a single-user server has no use for.
-pub(crate) fn clear_archive_status(data_dir: &Path) -> io::Result<()> {
+/// Removes the archive status files, so that a single-user server recycles no WAL. Returns the files that were archived.
+pub(crate) fn clear_archive_status(data_dir: &Path) -> io::Result<Vec<String>> {
+    let mut archived = Vec::new();
     for entry in fs::read_dir(data_dir.join("pg_wal/archive_status"))? {
-        fs::remove_file(entry?.path())?;
+        let entry = entry?;
+        archived.extend(entry.file_name().to_str().and_then(|name| name.strip_suffix(".done")).map(str::to_owned));
+        fs::remove_file(entry.path())?;
     }
-    Ok(())
+    Ok(archived)
 }
 
 /// `could not open file "…/pg_wal/0000…": …` → the segment.
@@ -134,7 +137,7 @@ mod tests {
         assert_eq!(ready, names);
         mark_done(&dir, &ready[0]).unwrap();
         assert_eq!(ready_files(&dir).len(), 2);
-        clear_archive_status(&dir).unwrap();
+        assert_eq!(clear_archive_status(&dir).unwrap(), [names[0]]);
         assert!(ready_files(&dir).is_empty());
         fs::remove_dir_all(dir).unwrap();
     }

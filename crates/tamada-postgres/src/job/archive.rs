@@ -23,17 +23,38 @@ pub(crate) enum Archiver {
 impl Postgres {
     /// Archives or keeps the segments marked `.ready`, which a rewind or a single-user recovery would lose.
     pub(super) async fn archive_ready(&self, handle: &JobHandle) {
+        self.archive_or_keep(handle).await;
+        if !handle.cancel.is_cancelled() {
+            self.cancel_deferred_keeping();
+        }
+    }
+
+    /// The same, but copies first, which is faster.
+    ///
+    /// # Errors
+    /// The job was cancelled, and the WAL may still be only in `pg_wal`.
+    pub(super) async fn save_unarchived_wal(&self, handle: &JobHandle) -> Result<(), PgError> {
+        if self.has_unarchived_wal().await && self.keep_unarchived_wal().await.is_err() {
+            self.archive_or_keep(handle).await;
+        }
+        if handle.cancel.is_cancelled() {
+            return Err(PgError::Cancelled);
+        }
+        self.cancel_deferred_keeping();
+        Ok(())
+    }
+
+    async fn archive_or_keep(&self, handle: &JobHandle) {
         let command = match self.archiver().await {
             Some(Archiver::Command(command)) => command,
-            Some(Archiver::Library) => return self.try_to_keep_unarchived_wal().await,
-            None => return,
+            Some(Archiver::Library) | None => return self.try_to_keep_unarchived_wal().await,
         };
         // An unfinished rewind has replaced the files with the source's, which may be incomplete.
         let markers = self.0.markers.clone();
         if self.files(move |_| Ok(markers.find(Marker::Rewind).is_some())).await.unwrap_or(false) {
             return;
         }
-        let cancel = handle.cancel.watched_by(self, Wait::Archiver);
+        let mut cancel = handle.cancel.watched_by(self, Wait::Archiver);
         loop {
             let failure = match self.archive_all(&command, &cancel).await {
                 Ok(()) | Err(PgError::Cancelled) => return,
@@ -45,6 +66,8 @@ impl Postgres {
             if !matches!(failure, PgError::Stalled(_)) {
                 return;
             }
+            // This limit doubles, so a command that is only slow finishes in the end.
+            cancel = handle.cancel.watched_by(self, Wait::KeptWal);
         }
     }
 
@@ -70,9 +93,8 @@ impl Postgres {
         if !(has_upstream || is_clean && was_demoted) {
             return self.defer_keeping_wal();
         }
-        if self.has_unarchived_wal().await && self.keep_unarchived_wal().await.is_err() {
-            self.archive_ready(handle).await;
-        }
+        // The start notices a cancellation itself.
+        let _ = self.save_unarchived_wal(handle).await;
     }
 
     /// Archives the segment with the shutdown checkpoint when a cluster is demoted to a standby cluster. Nothing more

@@ -76,7 +76,7 @@ impl Postgres {
         }
         let discarded = self.discarded_for(source).await;
         self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::Yes, handle).await?;
-        self.try_to_keep_unarchived_wal().await;
+        self.save_unarchived_wal(handle).await?;
         let role = self.role();
         let end = match self.clone_by(&methods, source, handle).await {
             Ok(()) => self.start_copy(source, upstream, handle).await,

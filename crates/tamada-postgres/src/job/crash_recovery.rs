@@ -27,13 +27,13 @@ impl Postgres {
             return Err(PgError::Cancelled);
         }
         let program = self.tools().file_name(Tool::Postgres).to_owned();
-        let (options, stale_pid) = self
+        let (options, stale_pid, archived) = self
             .files(move |config| {
                 // A missing directory has nothing to clear.
-                let _ = wal::clear_archive_status(&config.data_dir);
+                let archived = wal::clear_archive_status(&config.data_dir).unwrap_or_default();
                 files::remove_recovery(config)?;
                 let opts = std::fs::read_to_string(config.data_dir.join("postmaster.opts")).unwrap_or_default();
-                Ok((single_user_options(&opts), pid_file::stale_pid(&config.data_dir, &program)))
+                Ok((single_user_options(&opts), pid_file::stale_pid(&config.data_dir, &program), archived))
             })
             .await?;
         let mut command = child::command(&self.tools().path(Tool::Postgres));
@@ -43,6 +43,12 @@ impl Postgres {
         }
         command.arg("template1").envs(stale_pid.map(|pid| ("PG_GRANDPARENT_PID", pid.to_string())));
         let output = child::run_collecting(command, &handle.cancel, |_| {}).await?;
+        // Its checkpoint has marked some of them as ready, and an archive may refuse a file that it has.
+        self.files(move |config| {
+            archived.iter().for_each(|file| drop(wal::mark_done(&config.data_dir, file)));
+            Ok(())
+        })
+        .await?;
         if output.ok() {
             tracing::info!("Crash recovery finished with code={}", output.code);
             tracing::debug!(" stderr={}", output.stderr.trim());

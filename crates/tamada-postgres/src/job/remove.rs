@@ -40,7 +40,7 @@ impl Postgres {
 
     pub(super) async fn remove_data(&self, handle: &JobHandle) -> Outcome {
         self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::No, handle).await?;
-        self.try_to_keep_unarchived_wal().await;
+        self.save_unarchived_wal(handle).await?;
         let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
         self.set_role(Role::Uninitialized);
         self.files(move |config| {

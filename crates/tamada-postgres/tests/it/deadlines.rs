@@ -146,6 +146,20 @@ async fn a_former_primary_that_starts_without_an_upstream_keeps_its_wal_when_it_
 }
 
 #[tokio::test]
+async fn crash_recovery_does_not_mark_archived_wal_as_unarchived() {
+    let (a, segment) = primary_with_unarchived_wal("a").await;
+    assert_archives(&a, &segment).await;
+    let status = a.config.data_dir.join("pg_wal/archive_status");
+    a.until("it is marked", |_| status.join(format!("{segment}.done")).exists()).await;
+    a.sql("CREATE TABLE later ()").await;
+    a.signal(libc::SIGQUIT);
+    a.until("it has crashed", |facts| !facts.process.is_running()).await;
+    assert_eq!(a.run(Job::CrashRecovery).await, JobEnd::Done);
+    assert!(a.config.data_dir.join("pg_wal").join(&segment).exists());
+    assert!(!status.join(format!("{segment}.ready")).exists());
+}
+
+#[tokio::test]
 async fn a_member_that_is_reinitialized_keeps_its_unarchived_wal() {
     let (a, segment) = primary_with_unarchived_wal("a").await;
     let b = Node::standby_of(&a, "b").await;
