@@ -44,7 +44,7 @@ fn random_faults() {
     }
     run.stop_clients();
     eprintln!("random faults: {options}\n  faults: {}, {:?}", run.faults.values().sum::<usize>(), run.faults);
-    eprintln!("  agents that exited by themselves: {}", run.injector.exits);
+    failures.extend((run.injector.exits > 0).then(|| format!("{} agents exited by themselves", run.injector.exits)));
     let allowed = if options.is_synchronous() { Loss::Nothing } else { ASYNC_LOSS };
     failures.extend(run.check("commits", "public", &run.commits, allowed).err());
     failures.extend(run.check("local commits", "probes", &run.probes, Loss::AtMost(u64::MAX)).err());
