@@ -91,8 +91,13 @@ fn awaited_wal(view: &View<'_>) -> Option<Text> {
         WalSource::NoUpstream => waits("and has no upstream"),
         WalSource::Fails(error) => waits(&format!("and a replication connection to the upstream fails: {error}"))
             .hint("correct the quoted error; PostgreSQL keeps trying"),
-        WalSource::Available => waits("although the upstream accepts the agent's own request for it")
-            .hint("the WAL receiver's error is in PostgreSQL's log; this member's slot may be missing or in use"),
+        WalSource::Available => {
+            let slot = source_slot(view).map_or("this member's slot may be missing or in use".to_owned(), |slot| {
+                format!("check that the source has the slot {slot} (primary_slot_name), and that it is not in use")
+            });
+            waits("although the upstream accepts the agent's own request for it")
+                .hint(format!("the WAL receiver's error is in PostgreSQL's log; {slot}"))
+        }
     })
 }
 
