@@ -148,8 +148,13 @@ impl<'a> Member<'a> {
             "Group" => named.group.into(),
             "Member" => format!("{indent}{}", self.text("name")).into(),
             "Host" => self.address(ports).into(),
-            // The formats for programs keep Patroni's roles.
-            "Role" if format.is_table() && self.0.contains_key("primary_without_lock") => "Primary, no lock".into(),
+            // The formats for programs keep Patroni's roles, and so does any state that Patroni knows.
+            "Role"
+                if format.is_table()
+                    && ["primary_without_lock", "stalled"].iter().all(|key| self.0.contains_key(*key)) =>
+            {
+                "Primary, no lock".into()
+            }
             "Role" => title_case(self.text("role")).into(),
             "State" => self.text("state").into(),
             "TL" => self.0.get("timeline").cloned().unwrap_or_else(empty),
