@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Cluster, Lsn, Probe, Role, Timeline};
+use tamada_model::{Cluster, Live, Lsn, Probe, Role, Timeline};
 
 use crate::rules::fencing::{Fencing, fencing_status, pending_device};
 use crate::rules::history::HistoryUpdate;
@@ -179,6 +179,10 @@ pub fn with_housekeeping(step: Step, housekeeping: Vec<Housekeeping>, notes: Vec
 
 /// Makes PostgreSQL the primary.
 fn enforce(view: &View<'_>, cluster: &Arc<Cluster>, lease: HeldLease) -> Step {
+    // A promoted server that answers no query counts as a primary, so this comes first.
+    if !view.live().is_some_and(Live::is_primary) && super::busy::promotion_is_overdue(view) {
+        return Decision::new(Verdict::Demote(DemotionMode::Immediate), Reason::PromotionStalled).into();
+    }
     if view.is_primary() {
         return lead(view, cluster);
     }
@@ -295,9 +299,6 @@ fn data_loss_note(view: &View<'_>) -> Option<Note> {
 /// the request, and repeating it is harmless. An instance recorded as primary is first recorded as a replica, so that
 /// it goes through the normal promotion.
 fn promote_again(view: &View<'_>, lease: HeldLease) -> Step {
-    if super::busy::promotion_is_overdue(view) {
-        return Decision::new(Verdict::Demote(DemotionMode::Immediate), Reason::PromotionStalled).into();
-    }
     let Some(_standby) = view.live().and_then(|live| live.standby()) else {
         return Decision::stay(Reason::PromotionUnderWay).into();
     };

@@ -14,9 +14,8 @@ use super::{Text, race, why};
 pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     let (check, outlook) = match reason {
         Reason::FencingStalledLeader { requested } => {
-            let trigger = requested.map_or("primary_stall_timeout has passed".into(), |kind| {
-                format!("a {} was requested", kind.full_name())
-            });
+            let unasked = if view.is_running() { "primary_stall_timeout has passed" } else { "PostgreSQL is down" };
+            let trigger = requested.map_or(unasked.into(), |kind| format!("a {} was requested", kind.full_name()));
             (stall::longest_wait(view.postgres())?, Some(format!("{trigger}, and another member can take over")))
         }
         _ => {
