@@ -93,8 +93,9 @@ impl Layout {
             if self.linked_wal_dir() == server.wal_dir {
                 self.wal_link = None;
             }
-            for location in server.tablespaces.iter().filter(|_| server.major == Some(major)) {
-                is_shared |= self.tablespaces.remove(location);
+            for location in &server.tablespaces {
+                is_shared |=
+                    self.tablespaces.contains(location) && server.has_major(major) && self.tablespaces.remove(location);
             }
             if is_shared {
                 tracing::warn!(

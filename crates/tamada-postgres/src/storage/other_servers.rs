@@ -13,15 +13,21 @@ use crate::process::{pid_file, table};
 /// All paths are free of symbolic links.
 pub(super) struct OtherServer {
     pub data_dir: PathBuf,
-    pub major: Option<PgMajor>,
     pub wal_dir: Option<PathBuf>,
     pub tablespaces: Vec<PathBuf>,
+}
+
+impl OtherServer {
+    /// Read only for a server that shares a location, because any other's disk may hang.
+    pub fn has_major(&self, major: PgMajor) -> bool {
+        data_dir::major(&self.data_dir) == Some(major)
+    }
 }
 
 /// The data directory of another running server that keeps files of this major version in the location.
 pub(super) fn using_tablespace(own_data_dir: &Path, location: &Path, major: PgMajor) -> Option<PathBuf> {
     let uses = |server: &OtherServer| server.tablespaces.iter().any(|used| tree::is_same(used, location));
-    running(own_data_dir).into_iter().find(|server| server.major == Some(major) && uses(server)).map(|it| it.data_dir)
+    running(own_data_dir).into_iter().find(|server| uses(server) && server.has_major(major)).map(|it| it.data_dir)
 }
 
 /// The servers of the agent's user, except the one in `own_data_dir`.
@@ -38,7 +44,6 @@ pub(super) fn running(own_data_dir: &Path) -> Vec<OtherServer> {
             !as_seen_there.exists() || tree::is_same(path, &as_seen_there)
         };
         Some(OtherServer {
-            major: data_dir::major(&directory),
             wal_dir: Some(tree::resolved(&directory.join("pg_wal"))).filter(is_visible),
             tablespaces: locations.filter(is_visible).collect(),
             data_dir: directory,

@@ -92,9 +92,13 @@ async fn probe_of_a_hung_disk_times_out() {
         assert!(Node::is_primary(&facts), "the server itself responds");
     }
     let read = Awaited::Read(node.config.data_dir.clone());
-    assert!(!has_waited(&node.probe().await, &read), "a server whose disks work is not stalled");
+    let brief = Duration::from_secs(1);
+    assert!(!has_waited(&probe_with_timeout(brief, &node).await, &read), "a server whose disks work is not stalled");
     node.signal(libc::SIGQUIT);
-    node.until("the scan counts without a server", |facts| has_waited(facts, &read)).await;
+    let started = Instant::now();
+    while !has_waited(&probe_with_timeout(brief, &node).await, &read) {
+        assert!(started.elapsed() < TIMEOUT, "the scan counts without a server");
+    }
     // Unblock the reader, then restore the file.
     std::fs::write(&file, version).unwrap();
     std::fs::remove_file(&file).unwrap();
