@@ -25,6 +25,7 @@ mod repair;
 mod report;
 mod serve;
 mod short_lease;
+mod slow_check;
 mod timing;
 mod update;
 
@@ -48,6 +49,7 @@ use log_filter::LogFilter;
 use plan::{Action, Plan, Then, plan};
 use recheck::Recheck;
 use report::LastRead;
+use slow_check::SlowCheck;
 
 pub use arm::Arm;
 pub use event::{Effect, Event, JobId, RequestId, Setup};
@@ -129,6 +131,7 @@ struct Cycle {
     /// A job ended, or PostgreSQL was fenced, after the current observation began.
     observation_stale: bool,
     recheck: Recheck,
+    slow_check: Option<SlowCheck>,
 }
 
 #[derive(Debug, Default)]
@@ -407,7 +410,7 @@ impl Agent {
         };
         self.update_from_postgres(&postgres, now);
         self.fencing.promotion_unobserved = false;
-        let asked = self.reusable_responses(&cluster);
+        let asked = Gathered { divergence: self.take_slow_check(&cluster), ..self.reusable_responses(&cluster) };
         self.observed = Some(Box::new(Observation { cluster, postgres, job: self.job_view(), gathered: asked }));
         self.pending.iter_mut().for_each(|pending| pending.observed = true);
         self.decide_and_act(now, effects);
@@ -415,6 +418,7 @@ impl Agent {
 
     fn on_gathered(&mut self, asked: Gathered, now: Now, effects: &mut Vec<Effect>) {
         asked.failsafe_acks.iter().for_each(|acks| self.on_failsafe_acks(acks, now));
+        self.keep_slow_check(&asked, now);
         let Some(observed) = &mut self.observed else {
             return;
         };
@@ -472,11 +476,14 @@ impl Agent {
     // Meanwhile another member may have led and died; acting on the old view would retake the free lock without that
     // member's commits.
     fn view_is_stale(&self, now: Now) -> bool {
-        let max_age = self.setup.settings.retry_timeout + self.setup.settings.ttl / 10;
         match self.observed.as_ref().map(|observed| &observed.cluster) {
-            Some(DcsRead::Fresh { at, .. }) => now.mono.since(*at) > max_age,
+            Some(DcsRead::Fresh { at, .. }) => now.mono.since(*at) > self.max_view_age(),
             Some(DcsRead::Unreachable { .. }) | None => false,
         }
+    }
+
+    fn max_view_age(&self) -> Duration {
+        self.setup.settings.retry_timeout + self.setup.settings.ttl / 10
     }
 
     fn start_plan(&mut self, decision: Decision, plan: Plan, now: Now, effects: &mut Vec<Effect>) {
