@@ -65,6 +65,12 @@ fn number(value: &Value) -> Option<f64> {
 }
 
 fn integer(range: Range, value: &Value) -> Result<(), String> {
+    if range.zero_is_off {
+        let text = scalar_text(value);
+        let seconds = units::integer(&text, range.unit).and(units::real(&text, range.unit));
+        let is_valid = is_scalar(value) && seconds.is_some_and(|seconds| seconds == 0.0 || seconds >= 1.0);
+        return require(is_valid, "is neither 0 nor a time of at least 1 s, such as 30, 30s or 2min");
+    }
     let parses = is_scalar(value) && units::integer(&scalar_text(value), range.unit).is_some();
     require(parses, "is not an integer")
 }

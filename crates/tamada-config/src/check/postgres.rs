@@ -84,7 +84,7 @@ pub fn postgres(
         before_stop: text(effective, "postgresql.before_stop"),
         pg_ctl_timeout: integer(effective, "postgresql.pg_ctl_timeout", None)
             .map_or(Duration::from_secs(60), |seconds| Duration::from_secs(seconds.max(0) as u64)),
-        progress_timeout: integer(effective, "postgresql.progress_timeout", None)
+        progress_timeout: integer(effective, "postgresql.progress_timeout", Some("s"))
             .map_or(Duration::from_secs(60), |seconds| Duration::from_secs(seconds.max(0) as u64)),
         retry_timeout: settings.retry_timeout,
         synchronous_mode: settings.synchronous_mode,

@@ -74,7 +74,7 @@ pub(super) const ROWS: &[Row] = &[
     dynamic("master_stop_timeout", TIMEOUT, "Old name of `primary_stop_timeout`."),
     dynamic(
         "primary_stall_timeout",
-        TIMEOUT,
+        Kind::Integer(Range::LIMIT),
         "Time without progress of a disk or of PostgreSQL after which the leader hands over, if a replica can be \
          promoted. The default is 30 or `ttl`, whichever is longer; 0: a stall is only reported.",
     ),

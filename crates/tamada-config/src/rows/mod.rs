@@ -127,10 +127,15 @@ pub struct Range {
     /// `--validate-config` requires a YAML integer, not a string of digits.
     pub typed: bool,
     pub multiple_of: i64,
+    /// 0 turns something off, so a value that would only be clamped or rounded to it is invalid.
+    pub zero_is_off: bool,
 }
 
 impl Range {
-    pub const ANY: Range = Range { min: i64::MIN, max: i64::MAX, unit: None, typed: false, multiple_of: 1 };
+    pub const ANY: Range =
+        Range { min: i64::MIN, max: i64::MAX, unit: None, typed: false, multiple_of: 1, zero_is_off: false };
+    /// A time limit in seconds.
+    pub const LIMIT: Range = Range { zero_is_off: true, ..Self::from(0).unit("s") };
 
     pub const fn from(min: i64) -> Self {
         Range { min, ..Self::ANY }

@@ -130,7 +130,7 @@ pub(super) const ROWS: &[Row] = &[
     .default("60"),
     both(
         "postgresql.progress_timeout",
-        SECONDS,
+        Kind::Integer(Range::LIMIT),
         "Seconds that a tool, script or hook may go without [progress](deadlines.md) before it is terminated; 0: no limit.",
     )
     .default("60"),

@@ -95,6 +95,20 @@ fn errors_in_bootstrap_dcs_have_a_line_number() {
 }
 
 #[test]
+fn only_zero_turns_a_time_limit_off() {
+    let limits = |value: &str| {
+        let checked =
+            dynamic(&format!("{{primary_stall_timeout: {value}, postgresql: {{progress_timeout: {value}}}}}"));
+        (
+            checked.settings.primary_stall_timeout.as_secs(),
+            checked.postgres.progress_timeout.as_secs(),
+            checked.warnings.len(),
+        )
+    };
+    assert_eq!(["0", "2min", "500ms", "-5"].map(limits), [(0, 0, 0), (120, 120, 0), (30, 60, 2), (30, 60, 2)]);
+}
+
+#[test]
 fn invalid_dynamic_values_are_skipped() {
     let checked =
         dynamic("{maximum_lag_on_failover: 1MB, postgresql: {pg_ctl_timeout: soon}, synchronous_mode: maybe}");
