@@ -132,6 +132,8 @@ impl Postgres {
             let Some(file) = failures.checked_rem(files.len()).map(|index| files[index].clone()) else { return };
             let (directory, path) = (place.to_owned(), place.join("pg_wal").join(&file));
             let is_ours = self.kept_wal_places().contains(&directory);
+            // It is shown from the first failure on, with the time since that attempt began.
+            failing.get_or_insert_with(|| self.watch(Wait::KeptWal));
             let command = if is_ours { self.archive_command().await } else { None };
             let archived = match command {
                 Some(command) => self.archive(&command, &path, &cancel).await,
@@ -150,10 +152,10 @@ impl Postgres {
             {
                 Ok(()) => (failing, pause) = (None, FIRST_RETRY),
                 Err(error) => {
-                    let (count, error) = (files.len(), error.with_causes());
-                    let text =
-                        format!("archive_command to accept {} ({count} files are left): {error}", path.display());
-                    failing.get_or_insert_with(|| self.watch(Wait::KeptWal)).set_waits_for(text);
+                    let hung = matches!(error, PgError::Stalled(_));
+                    let (count, error) = (files.len(), if hung { "it hung".to_owned() } else { error.with_causes() });
+                    let text = format!("archive_command to accept {} (files left: {count}): {error}", path.display());
+                    failing.iter().for_each(|watch| watch.set_waits_for(text.clone()));
                     tokio::time::sleep(pause).await;
                     (pause, failures) = (LONGEST_RETRY.min(pause * 2), failures + 1);
                 }

@@ -30,7 +30,10 @@ pub(super) fn add_to(diagnosis: &mut Diagnosis, view: &View<'_>) {
 fn hint(waiting: &Waiting, view: &View<'_>) -> String {
     let then = waiting.wait.rule().then.replace('`', "");
     let next = match waiting.limit {
-        _ if waiting.wait == Wait::KeptWal => "this member has the only copy of that WAL, and keeps trying".to_owned(),
+        _ if waiting.wait == Wait::KeptWal => {
+            return "check archive_command and the archive; the agent keeps trying, because this may be the only copy. If the \
+                    archive has these files already, remove them from the .unarchived directory".to_owned();
+        }
         _ if waiting.wait == Wait::Callback => then,
         _ if view.settings.pause
             && matches!(waiting.wait, Wait::Start | Wait::Replay | Wait::RecoveryCommand | Wait::Promotion) =>
