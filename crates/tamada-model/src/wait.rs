@@ -54,7 +54,7 @@ macro_rules! waits {
 const WORK: &str = "I/O or CPU time";
 
 waits! {
-    Reconnect: "the switchover", "a candidate to stream from the primary", "none", 10, Limit::Seconds(8),
+    Reconnect: "the switchover", "a candidate to respond, and to stream from the primary", "none", 10, Limit::Seconds(8),
         "the request is refused, and the primary keeps running";
     PgBouncerProbe: "the check of PgBouncer", "the connections that look for a second process", "none", 10,
         Limit::Seconds(1), "the connections that have answered decide";

@@ -78,6 +78,9 @@ pub fn on_leader(view: &View<'_>, cluster: &Cluster) -> Handling {
             Handling::Demote { kind, to: request.value.candidate.clone(), notes }
         }
         Successors::No(why) => {
+            if let Some(name) = slow_candidate(view, cluster, &request.value) {
+                return Handling::Wait(Note::info(format!("switchover: waiting for the agent of {name} to respond")));
+            }
             notes.extend(why);
             notes.push(Note::warning(format!(
                 "{}: no healthy members found, {} is not possible",
@@ -104,17 +107,31 @@ fn await_streaming(
         return None;
     }
     let others = others.into_iter().map(MemberName::as_str).collect::<Vec<_>>().join(", ");
-    // A scheduled request waits until it is stale.
-    let since = view.state.leader.request_seen.as_ref().filter(|_| request.value.scheduled_at.is_none());
-    let limit = Wait::Reconnect.fixed_limit();
-    Some(match since.is_some_and(|(_, since)| view.now.mono.since(*since) >= limit) {
+    Some(match has_timed_out(view, &request.value) {
         false => Handling::Wait(Note::info(format!("switchover: waiting for {others} to stream from this primary"))),
         true => {
-            let seconds = limit.as_secs();
+            let seconds = Wait::Reconnect.fixed_limit().as_secs();
             let why = format!("switchover: {others} did not stream within {seconds} s, switchover is not possible");
             drop_request(request, vec![Note::warning(why)])
         }
     })
+}
+
+/// A switchover's candidate that streams, and whose agent did not respond in time. It is queried again, because a busy
+/// host can miss one short timeout.
+fn slow_candidate<'v>(view: &View<'v>, cluster: &Cluster, request: &FailoverRequest) -> Option<&'v MemberName> {
+    let live = view.live().filter(|_| request.kind() == FailoverKind::Switchover && !has_timed_out(view, request))?;
+    view.observed.gathered.peers.iter().flatten().find_map(|(name, response)| {
+        let is_wanted = request.candidate.as_ref().is_none_or(|candidate| candidate == name);
+        let is_slow = matches!(response, PeerResponse::Unreachable { .. }) && streams(live, cluster, name);
+        (is_wanted && is_slow).then_some(name)
+    })
+}
+
+/// Whether a switchover has waited long enough for its candidate. A scheduled one waits until it is stale.
+fn has_timed_out(view: &View<'_>, request: &FailoverRequest) -> bool {
+    let since = view.state.leader.request_seen.as_ref().filter(|_| request.scheduled_at.is_none());
+    since.is_some_and(|(_, since)| view.now.mono.since(*since) >= Wait::Reconnect.fixed_limit())
 }
 
 /// The member's own key may be a `loop_wait` old, so it counts only for one that streams through another member.
