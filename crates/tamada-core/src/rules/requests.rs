@@ -103,7 +103,7 @@ fn would_become_a_primary(view: &View<'_>) -> bool {
     let leads = view.has_lock()
         && view.state.valid_lease(view.now.mono).is_some()
         && !view.state.leader.release_indeterminate
-        && view.successor_lease_until().is_none();
+        && !view.may_have_successor();
     !view.is_running() && !is_standby && !leads && !view.settings.pause
 }
 

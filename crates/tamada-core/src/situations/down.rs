@@ -165,7 +165,7 @@ fn may_restart_as_primary(view: &View<'_>, present: &DataDirInfo) -> bool {
         .is_some_and(|control| control.state.is_dirty_primary() || control.state == ControlState::ShutDown);
     let ours = view.state.postgres.crashed || view.state.start.restart_as == RestartAs::Leader;
     let was_primary = view.role() == Role::Primary && !present.recovery_configured;
-    state_fits && ours && was_primary && view.successor_lease_until().is_none()
+    state_fits && ours && was_primary && !view.may_have_successor()
 }
 
 /// Checks for divergence, then starts PostgreSQL as a standby.

@@ -176,10 +176,10 @@ impl<'a> View<'a> {
         self.cluster().and_then(|cluster| cluster.leader_name()) == Some(&self.me.name)
     }
 
-    /// Until when another member may be the primary, although the lock names this one: the lock has outlasted this
+    /// Whether another member may be the primary, although the lock names this one: the lock has outlasted this
     /// member's lease, and may be from a backup of the DCS.
-    pub fn successor_lease_until(&self) -> Option<Mono> {
-        self.state.race.successor_lease_until.filter(|until| self.now.mono < *until && !self.settings.pause)
+    pub fn may_have_successor(&self) -> bool {
+        self.state.race.successor_lease_until.is_some_and(|until| self.now.mono < until && !self.settings.pause)
     }
 
     /// The data was overwritten by a point-in-time recovery that has not been completed on this member.
