@@ -89,7 +89,9 @@ impl Checks {
         // The scan is many operations without a witness, so it counts only while the disks are not checked.
         let scan = Some(&self.scan).filter(|_| state.postmaster.is_none());
         let waits = [&self.disk, &self.connection, &self.stopped].into_iter().chain(scan);
-        let overdue: Vec<Overdue> = waits.filter_map(|wait| wait.overdue(state.flushed)).collect();
+        // With one reading of the clock, the same check has waited longest at every probe.
+        let now = mono();
+        let overdue: Vec<Overdue> = waits.filter_map(|wait| wait.overdue(state.flushed, now)).collect();
         overdue.into_iter().chain(state.killed.overdue()).collect()
     }
 

@@ -88,8 +88,7 @@ impl Wait {
 
     /// The first call that finds the check late has nothing to compare the witness with, and reports it as just late.
     /// Little of the time before it counts, or one failed check and a long `loop_wait` would be a stall at once.
-    pub fn overdue(&self, flushed: Lsn) -> Option<Overdue> {
-        let now = mono();
+    pub fn overdue(&self, flushed: Lsn, now: Mono) -> Option<Overdue> {
         let mut guard = self.pending();
         let pending = guard.as_mut().filter(|pending| pending.count.is_some() || now.since(pending.since) >= LATE)?;
         let count = pending.witness.count(flushed);
@@ -118,7 +117,7 @@ mod tests {
         let wait = Wait::default();
         wait.begin(Awaited::Flush("/data".into()), Witness::Writes { device: 0, holds_wal: true });
         wait.pending().as_mut().unwrap().since = mono() - minute;
-        let waited = |flushed| wait.overdue(Lsn::new(flushed)).unwrap().waited;
+        let waited = |flushed| wait.overdue(Lsn::new(flushed), mono()).unwrap().waited;
         assert_eq!(waited(100), LATE);
         assert!(waited(100) < minute, "the witness was not read during that minute");
         wait.pending().as_mut().unwrap().since = mono() - minute;
@@ -126,6 +125,6 @@ mod tests {
         assert_eq!(waited(200), Duration::ZERO);
         assert!(waited(200) < minute);
         wait.end();
-        assert_eq!(wait.overdue(Lsn::new(200)), None);
+        assert_eq!(wait.overdue(Lsn::new(200), mono()), None);
     }
 }
