@@ -566,7 +566,7 @@ impl Agent {
     fn exit(&mut self, how: Exit, effects: &mut Vec<Effect>) {
         self.exited = true;
         let fatal = self.status.fatal.as_ref().filter(|_| how == Exit::Failure);
-        effects.extend(fatal.map(|fatal| Effect::LogExplanation(fatal.log_lines())));
+        effects.extend(fatal.map(|fatal| Effect::LogExplanation(fatal.code.severity(), fatal.log_lines())));
         effects.push(Effect::Exit(how));
     }
 

@@ -12,7 +12,7 @@ use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel
 use tamada_dcs::{Dcs, Grant, Renewal, WriteResult};
 use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
-use tamada_model::{Cluster, FailoverRequest, Job, MemberName, Mono, Reply, Report, Role, SlotPlan, State};
+use tamada_model::{Cluster, FailoverRequest, Job, MemberName, Mono, Reply, Report, Role, Severity, SlotPlan, State};
 use tamada_pgbouncer::{Pause, PgBouncers};
 use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, PgError, Postgres};
 use tamada_wire::keys::failsafe_document;
@@ -109,7 +109,7 @@ impl Executor {
             }
             Effect::Log(note) => log(&note),
             Effect::LogStatus(status) => self.log_status(&status),
-            Effect::LogExplanation(text) => text.lines().for_each(|line| tracing::info!("{line}")),
+            Effect::LogExplanation(severity, text) => log_explanation(severity, &text),
             Effect::PublishReport(mut report) => {
                 Arc::make_mut(&mut report).keep_newer_facts(&self.reports.borrow());
                 self.reports.send_replace(report);
@@ -356,6 +356,15 @@ fn initial_state(job: &Job, current: State) -> State {
         | Job::AbandonBootstrap
         | Job::RemoveData
         | Job::Pitr(_) => current,
+    }
+}
+
+fn log_explanation(severity: Severity, text: &str) {
+    for line in text.lines() {
+        match severity {
+            Severity::Ok | Severity::Info => tracing::info!("{line}"),
+            Severity::Warning | Severity::Fatal => tracing::warn!("{line}"),
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tamada_model::{
     Cluster, Document, Job, JobEnd, LostLock, Me, Member, Mono, PostgresFacts, Reply, Report, Request, Settings,
-    ShutdownPosition, State, Timeline,
+    Severity, ShutdownPosition, State, Timeline,
 };
 
 use crate::types::action::{Command, DcsWrite, WriteOutcome};
@@ -109,7 +109,7 @@ pub enum Effect {
     },
     Exit(Exit),
     /// Log the `Why:` and `Hint:` lines that explain the status message.
-    LogExplanation(String),
+    LogExplanation(Severity, String),
     /// The leader race has found that this lease cannot make a second primary, so the DCS client need not wait for it.
     DismissLostLock(LostLock),
 }

@@ -17,7 +17,7 @@ impl Agent {
         let report = self.report(now);
         let lines = report.diagnosis.log_lines();
         if !self.exited && self.status.log_filter.admits_explanation(&lines, now.mono) {
-            effects.push(Effect::LogExplanation(lines));
+            effects.push(Effect::LogExplanation(report.diagnosis.code.severity(), lines));
         }
         effects.extend(self.pause_reminder(now).map(Effect::Log));
         effects.push(Effect::PublishReport(Arc::new(report)));

@@ -373,8 +373,10 @@ impl Scenario {
             }
             Effect::Log(note) => self.emit(render::note(&note)),
             Effect::LogStatus(message) => self.emit(format!("status: {message}")),
-            Effect::LogExplanation(lines) if self.shows_explanations => lines.lines().for_each(|line| self.emit(line)),
-            Effect::LogExplanation(_) => {}
+            Effect::LogExplanation(_, lines) if self.shows_explanations => {
+                lines.lines().for_each(|line| self.emit(line))
+            }
+            Effect::LogExplanation(..) => {}
             Effect::PublishReport(report) => self.reported(report.lease_until),
             Effect::PublishMember { record, .. } => {
                 let text = render::member(&record);

@@ -432,7 +432,7 @@ impl World {
                 self.trace.record(self.now, Some(host), || format!("logs: {}", note.text));
             }
             Effect::LogStatus(message) => self.trace.record(self.now, Some(host), || format!("status: {message}")),
-            Effect::LogExplanation(text) => self.trace.record(self.now, Some(host), || text.replace('\n', " ")),
+            Effect::LogExplanation(_, text) => self.trace.record(self.now, Some(host), || text.replace('\n', " ")),
             Effect::PublishReport(report) => {
                 let member = &mut self.members[host.0];
                 member.cycles += 1;
