@@ -17,6 +17,7 @@ mod failsafe;
 mod fence;
 mod granted_ttl;
 mod jobs;
+mod known_facts;
 mod log_filter;
 pub mod plan;
 mod publish;
@@ -25,31 +26,30 @@ mod repair;
 mod report;
 mod serve;
 mod short_lease;
-mod slow_check;
 mod timing;
 mod update;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Cluster, Diagnosis, Mono, Now, PostgresFacts, Request, Settings, SynchronousMode};
+use tamada_model::{Cluster, Diagnosis, Mono, Now, PostgresFacts, Request, Settings, SynchronousMode, peer_timeout};
 
 use crate::rules::synchronous;
 use crate::situations::decide;
 use crate::types::action::{DcsWrite, WriteOutcome};
-use crate::types::decision::{Decision, Exit, Note, Reason, Step};
+use crate::types::decision::{Decision, Exit, Fact, Note, Reason, Step};
 use crate::types::lease::HeldLease;
 use crate::types::state::sync_proof::Proof;
 use crate::types::state::{AgentState, CheckpointAfterPromote};
 use crate::types::view::{DcsRead, Gathered, Observation, View};
 
 use jobs::RunningJob;
+use known_facts::KnownFacts;
 use log_filter::LogFilter;
 use plan::{Action, Plan, Then, plan};
 use recheck::Recheck;
 use report::LastRead;
-use slow_check::SlowCheck;
 
 pub use arm::Arm;
 pub use event::{Effect, Event, JobId, RequestId, Setup};
@@ -60,7 +60,7 @@ enum Stage {
     #[default]
     Idle,
     Observing,
-    Gathering,
+    Gathering(BTreeSet<Fact>),
     Acting(Box<Acting>),
     PublishingMember,
 }
@@ -131,7 +131,7 @@ struct Cycle {
     /// A job ended, or PostgreSQL was fenced, after the current observation began.
     observation_stale: bool,
     recheck: Recheck,
-    slow_check: Option<SlowCheck>,
+    known_facts: KnownFacts,
 }
 
 #[derive(Debug, Default)]
@@ -308,7 +308,7 @@ impl Agent {
     pub fn is_idle(&self) -> bool {
         match self.stage {
             Stage::Idle => true,
-            Stage::Observing | Stage::Gathering | Stage::Acting(_) | Stage::PublishingMember => false,
+            Stage::Observing | Stage::Gathering(_) | Stage::Acting(_) | Stage::PublishingMember => false,
         }
     }
 
@@ -336,6 +336,7 @@ impl Agent {
         self.cycle.requested = false;
         self.retry.not_before = None;
         self.cycle.last_started = Some(now);
+        self.cycle.known_facts.clear();
         self.observe(now, effects);
     }
 
@@ -354,7 +355,9 @@ impl Agent {
 
     fn observe(&mut self, now: Now, effects: &mut Vec<Effect>) {
         self.stage = Stage::Observing;
-        self.cycle.observation_stale = false;
+        if std::mem::take(&mut self.cycle.observation_stale) {
+            self.cycle.known_facts.clear();
+        }
         let timeout = self.timeout(now, self.setup.settings.retry_timeout);
         effects.push(Effect::Observe { timeout, leader_timeline: self.state.divergence.leader_timeline });
     }
@@ -410,7 +413,10 @@ impl Agent {
         };
         self.update_from_postgres(&postgres, now);
         self.fencing.promotion_unobserved = false;
-        let asked = Gathered { divergence: self.take_slow_check(&cluster), ..self.reusable_responses(&cluster) };
+        if let Some(last) = &self.observed {
+            self.cycle.known_facts.on_read(&last.cluster, &cluster, self.max_view_age());
+        }
+        let asked = self.reusable_responses(&cluster);
         self.observed = Some(Box::new(Observation { cluster, postgres, job: self.job_view(), gathered: asked }));
         self.pending.iter_mut().for_each(|pending| pending.observed = true);
         self.decide_and_act(now, effects);
@@ -418,7 +424,9 @@ impl Agent {
 
     fn on_gathered(&mut self, asked: Gathered, now: Now, effects: &mut Vec<Effect>) {
         asked.failsafe_acks.iter().for_each(|acks| self.on_failsafe_acks(acks, now));
-        self.keep_slow_check(&asked, now);
+        if let Stage::Gathering(facts) = &mut self.stage {
+            self.cycle.known_facts.insert(std::mem::take(facts), &asked);
+        }
         let Some(observed) = &mut self.observed else {
             return;
         };
@@ -456,9 +464,12 @@ impl Agent {
         let step = decide(&self.view(&observed, now));
         match step {
             Step::Gather(facts) => {
-                self.stage = Stage::Gathering;
-                effects.push(Effect::Gather(facts));
                 self.observed = Some(observed);
+                self.stage = Stage::Gathering(facts.clone());
+                match self.cycle.known_facts.take(&facts) {
+                    Some(known) => self.on_gathered(known, now, effects),
+                    None => effects.push(Effect::Gather(facts)),
+                }
             }
             Step::Decided(decision) if self.needs_recheck(&decision, &observed, now) => {
                 self.observed = Some(observed);
@@ -482,8 +493,10 @@ impl Agent {
         }
     }
 
+    /// A probe and a query of the peers fit in this time even if both time out. Otherwise that cycle would never end.
     fn max_view_age(&self) -> Duration {
-        self.setup.settings.retry_timeout + self.setup.settings.ttl / 10
+        let Settings { ttl, retry_timeout, .. } = self.setup.settings;
+        retry_timeout + (ttl / 10).max(peer_timeout(ttl) + Duration::from_millis(100))
     }
 
     fn start_plan(&mut self, decision: Decision, plan: Plan, now: Now, effects: &mut Vec<Effect>) {

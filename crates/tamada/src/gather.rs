@@ -9,7 +9,7 @@ use tamada_api::client::Client;
 use tamada_clock as clock;
 use tamada_core::{CompareWith, Event, Fact, FailsafeAcks, Gathered, PeerQuery};
 use tamada_dcs::{Dcs, Freshness};
-use tamada_model::{Cluster, MemberName, PeerResponse, Report, Timeline};
+use tamada_model::{Cluster, MemberName, PeerResponse, RecoveryMatch, Report, Timeline};
 use tamada_net::clock::Deadline;
 use tamada_postgres::{Postgres, ProbeOptions};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -109,8 +109,9 @@ pub async fn gather(facts: BTreeSet<Fact>, postgres: &Postgres, client: &Client)
         match fact {
             Fact::Peers(queries) => gathered.peers = Some(query_peers(client, &queries).await),
             Fact::RecoveryMatch(upstream) => {
-                let found = postgres.recovery_match(&upstream).await;
-                gathered.recovery_match = Some((upstream, found));
+                // A server that does not answer in time is left as it is until the next HA cycle.
+                let found = tokio::time::timeout(PROBE_TIMEOUT, postgres.recovery_match(&upstream)).await;
+                gathered.recovery_match = Some((upstream, found.unwrap_or(RecoveryMatch::Same)));
             }
             Fact::Divergence(beside, upstream) => {
                 let timeout =

@@ -63,7 +63,7 @@ impl Agent {
     fn may_be_leader(&self, now: Now) -> bool {
         let in_flight = match &self.stage {
             Stage::Acting(acting) => acting.in_flight.as_ref(),
-            Stage::Idle | Stage::Observing | Stage::Gathering | Stage::PublishingMember => None,
+            Stage::Idle | Stage::Observing | Stage::Gathering(_) | Stage::PublishingMember => None,
         };
         let asks_for_lock = match in_flight {
             Some(InFlight::Write { write, .. }) => write.requests_lock(),
@@ -74,7 +74,7 @@ impl Agent {
 
     fn is_gathering(&self) -> bool {
         match self.stage {
-            Stage::Gathering => true,
+            Stage::Gathering(_) => true,
             Stage::Idle | Stage::Observing | Stage::Acting(_) | Stage::PublishingMember => false,
         }
     }
