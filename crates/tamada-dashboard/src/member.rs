@@ -62,7 +62,7 @@ fn view(why: &MemberWhy, facts: &Facts<'_>, mode: ClusterMode, head: Lsn) -> Mem
     let lag = |at: Option<Lsn>| {
         at.filter(|_| !is_leader && !is_primary).map(|at| head.since(keys.effective_position(own_timeline, at)).bytes())
     };
-    let is_listed = mode.synchronous && keys.sync.as_ref().is_some_and(|sync| sync.value.lists(&name));
+    let is_listed = mode.synchronous && keys.trusted_sync().is_ok_and(|sync| sync.lists(&name));
     let tags = key.into_iter().flat_map(|key| &key.tags.0);
     let is_web = |url: &String| url.starts_with("http://") || url.starts_with("https://");
     MemberView {
@@ -140,7 +140,7 @@ impl MemberView {
 
 #[cfg(test)]
 mod tests {
-    use tamada_model::{HistoryEntry, KeyVersion, Versioned, Wall};
+    use tamada_model::{HistoryEntry, KeyVersion, SyncState, Versioned, Wall};
 
     use super::*;
 
@@ -154,10 +154,15 @@ mod tests {
             HistoryEntry { timeline: 1, lsn: Lsn::new(500), reason: String::new(), at: None, new_leader: None };
         let mut keys = Cluster { leader: key("a".into()), history: key(vec![promotion]), ..Cluster::default() };
         keys.status.optime = Lsn::new(900);
+        let row = |member: &MemberView| json!([member.upstream, member.receive_lag, member.replay_lag]);
+        views(&facts(&keys, &statuses), ClusterMode::default()).iter().map(row).collect()
+    }
+
+    fn facts<'a>(keys: &'a Cluster, statuses: &Value) -> Facts<'a> {
         let statuses = statuses.as_object().unwrap();
-        let facts = Facts {
+        Facts {
             at: Wall::default(),
-            keys: &keys,
+            keys,
             dcs: "raft",
             dcs_error: None,
             dcs_nodes: Vec::new(),
@@ -165,9 +170,18 @@ mod tests {
             members: statuses.keys().map(|name| MemberWhy { name: name.clone(), ..MemberWhy::default() }).collect(),
             statuses: statuses.clone().into_iter().collect(),
             checkup: None,
-        };
-        let row = |member: &MemberView| json!([member.upstream, member.receive_lag, member.replay_lag]);
-        views(&facts, ClusterMode::default()).iter().map(row).collect()
+        }
+    }
+
+    #[test]
+    fn an_outdated_sync_key_makes_no_member_synchronous() {
+        let sync = SyncState { leader: Some("a".into()), standbys: vec!["b".into()], ..SyncState::default() };
+        let mut keys = Cluster { sync: key(sync), ..Cluster::default() };
+        let mode = ClusterMode { synchronous: true, ..ClusterMode::default() };
+        let shown = |keys: &Cluster| views(&facts(keys, &json!({"b": {}})), mode)[0].synchronous;
+        assert_eq!(shown(&keys), Some("sync"));
+        keys.outdated_sync = Some(keys.sync_version());
+        assert_eq!(shown(&keys), None);
     }
 
     fn standby(timeline: u32, received: u64, replayed: u64) -> Value {

@@ -1,7 +1,8 @@
 //! The cluster's keys as read from the DCS.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::fmt;
+use std::sync::{Arc, LazyLock};
 
 use crate::{Document, Duplicate, Lsn, Member, MemberName, Mono, Pitr, ShutdownPosition, SystemId, Timeline, Wall};
 
@@ -39,6 +40,7 @@ pub struct Cluster {
     pub members: Members,
     /// A request that names a leader, a candidate or both.
     pub failover: Option<Versioned<FailoverRequest>>,
+    /// As stored. To learn which members have every commit, use [`Self::trusted_sync`].
     pub sync: Option<Versioned<SyncState>>,
     pub status: Status,
     /// `None`: no or unreadable history. `Some([])`: the cluster is on its first timeline.
@@ -63,6 +65,16 @@ pub struct LostLock {
     pub until: Mono,
 }
 
+/// `/sync` may be from a backup, so it is unknown which members have every acknowledged commit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct OutdatedSync;
+
+impl fmt::Display for OutdatedSync {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the DCS has lost data, and the leader has not written /sync since")
+    }
+}
+
 /// The member keys. Records are large and change one at a time, so copies of the map share them.
 pub type Members = BTreeMap<MemberName, Arc<Member>>;
 
@@ -76,6 +88,15 @@ impl Cluster {
     pub fn is_sync_outdated(&self) -> bool {
         let of_members = self.members.values().filter_map(|member| member.outdated_sync.as_ref());
         of_members.chain(&self.outdated_sync).any(|outdated| *outdated == self.sync_version())
+    }
+
+    /// `/sync`, unless it is outdated. An absent key counts as an empty one, which has no leader and lists no member.
+    pub fn trusted_sync(&self) -> Result<&SyncState, OutdatedSync> {
+        static EMPTY: LazyLock<SyncState> = LazyLock::new(SyncState::default);
+        if self.is_sync_outdated() {
+            return Err(OutdatedSync);
+        }
+        Ok(self.sync.as_ref().map_or(&*EMPTY, |sync| &sync.value))
     }
 
     /// The cluster's system identifier; `None` before the bootstrap has finished, and when the key is malformed.

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{
     CandidateRule, Cluster, Document, FailoverKind, FailoverRequest, Live, Member, MemberName, Mono, Obstacle,
-    PeerResponse, Reply, ReplyBody, Report, Request, RequiredWal, SyncState, WalBytes, Wall,
+    PeerResponse, Reply, ReplyBody, Report, Request, RequiredWal, WalBytes, Wall,
 };
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -182,11 +182,11 @@ fn candidates(
     if request.leader.is_some() && request.leader.as_ref() != cluster.leader_name() {
         return Err("leader name does not match".into());
     }
-    let no_standbys = SyncState::default();
-    let sync = cluster.sync.as_ref().map_or(&no_standbys, |sync| &sync.value);
+    let sync = (report.is_synchronous_mode && kind == FailoverKind::Switchover).then(|| cluster.trusted_sync());
+    let sync = sync.transpose().map_err(|outdated| not_possible(&outdated.to_string()))?;
     let rule = CandidateRule {
         leader: cluster.leader_name().filter(|_| !is_named && !synchronous_only),
-        listed_in: (synchronous_only && kind == FailoverKind::Switchover).then_some(sync),
+        listed_in: sync.filter(|_| synchronous_only),
         ..CandidateRule::new(cluster)
     };
     match &request.candidate {
@@ -194,7 +194,7 @@ fn candidates(
             return Err("candidate name does not match with sync_standby".into());
         }
         Some(name) if !cluster.members.contains_key(name) => return Err("candidate does not exists".into()),
-        None if synchronous_only && !cluster.members.keys().any(|name| sync.lists(name)) => {
+        None if rule.listed_in.is_some_and(|sync| !cluster.members.keys().any(|name| sync.lists(name))) => {
             return Err(not_possible("can not find sync_standby"));
         }
         Some(_) | None => {}
@@ -226,7 +226,7 @@ fn leaders_rule<'a>(kind: FailoverKind, report: &Report, cluster: &'a Cluster) -
         return CandidateRule::new(cluster);
     }
     let is_synchronous = report.is_synchronous_mode && !report.is_standby_cluster && kind == FailoverKind::Switchover;
-    let sync = cluster.sync.as_ref().map(|sync| &sync.value).filter(|sync| is_synchronous && sync.leader.is_some());
+    let sync = cluster.trusted_sync().ok().filter(|sync| is_synchronous && sync.leader.is_some());
     let live = report.postgres.as_ref().and_then(|facts| facts.probe.live());
     let own = live.filter(|live| live.is_primary()).map(Live::wal_position).unwrap_or_default();
     let check_timeline = cluster.config.as_ref().and_then(|config| config.value.get("check_timeline"));
@@ -466,6 +466,20 @@ mod tests {
         let synchronous = Report { is_synchronous_mode: true, ..fixture::leader() };
         let none = "switchover is not possible: can not find sync_standby";
         assert_eq!(feasible(SWITCHOVER, "a", "", &synchronous, &cluster), none);
+    }
+
+    #[test]
+    fn an_outdated_sync_key_refuses_a_synchronous_switchover_but_no_failover() {
+        let mut cluster = fixture::three_members();
+        cluster.outdated_sync = Some(cluster.sync_version());
+        let refusal = "switchover is not possible: the DCS has lost data, and the leader has not written /sync since";
+        for is_quorum_mode in [false, true] {
+            let report = Report { is_synchronous_mode: true, is_quorum_mode, ..fixture::leader() };
+            assert_eq!(feasible(SWITCHOVER, "a", "b", &report, &cluster), refusal);
+            assert_eq!(feasible(SWITCHOVER, "a", "", &report, &cluster), refusal);
+            assert_eq!(feasible(FAILOVER, "", "b", &report, &cluster), "b ");
+        }
+        assert_eq!(feasible(SWITCHOVER, "a", "b", &fixture::leader(), &cluster), "b ");
     }
 
     #[test]

@@ -203,10 +203,10 @@ fn check_candidate(named: &NamedCluster, candidate: &MemberName, eligible: &[Mem
 /// Whether synchronous mode is active and the candidate may lack acknowledged commits: it is not in `/sync`, or
 /// that key is from a backup.
 fn is_asynchronous(named: &NamedCluster, candidate: &MemberName) -> bool {
-    let sync = named.cluster.sync.as_ref().map(|sync| &sync.value).filter(|sync| sync.leader.is_some());
     let listed = |name: &MemberName| name.as_str().eq_ignore_ascii_case(candidate.as_str());
-    let is_unlisted = sync.is_some_and(|sync| !sync.leader.iter().chain(&sync.standbys).any(listed));
-    named.mode().synchronous && (is_unlisted || named.cluster.is_sync_outdated())
+    let sync = named.cluster.trusted_sync();
+    let is_safe = sync.is_ok_and(|sync| sync.leader.is_none() || sync.leader.iter().chain(&sync.standbys).any(listed));
+    named.mode().synchronous && !is_safe
 }
 
 async fn choose_time(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<When, Failure> {

@@ -68,6 +68,12 @@ impl Etcd {
         Some(String::from_utf8(bytes).expect("our values are text"))
     }
 
+    /// Empty if there is no such key.
+    pub fn version(&self, key: &str) -> String {
+        let answer = self.call("range", json!({"key": encoded(key)}));
+        answer["kvs"][0]["mod_revision"].as_str().unwrap_or_default().to_owned()
+    }
+
     fn call(&self, call: &str, body: Value) -> Value {
         let response = self.try_call(call, body).expect("etcd answers");
         assert_eq!(response.status, 200, "{}", response.text());

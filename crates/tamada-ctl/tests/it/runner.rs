@@ -94,7 +94,10 @@ impl<'e> Runner<'e> {
     }
 
     fn filled(&self, text: &str) -> String {
-        let text = text.replace("{port}", &self.member.port.to_string()).replace("{dir}", &self.directory.text());
+        let mut text = text.replace("{port}", &self.member.port.to_string()).replace("{dir}", &self.directory.text());
+        if text.contains("{sync-version}") {
+            text = text.replace("{sync-version}", &self.etcd.version(&format!("{}sync", self.base)));
+        }
         text.replace("{etcd}", &self.etcd.port.to_string())
     }
 

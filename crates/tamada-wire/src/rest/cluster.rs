@@ -112,8 +112,7 @@ fn stuck(member: &Member) -> Option<&str> {
 }
 
 fn role(cluster: &Cluster, mode: ClusterMode, name: &MemberName) -> &'static str {
-    let sync = cluster.sync.as_ref().map(|sync| &sync.value).filter(|sync| mode.synchronous && sync.lists(name));
-    match sync.filter(|_| !cluster.is_sync_outdated()) {
+    match cluster.trusted_sync().ok().filter(|sync| mode.synchronous && sync.lists(name)) {
         _ if cluster.leader_name() == Some(name) && mode.standby_cluster => "standby_leader",
         _ if cluster.leader_name() == Some(name) => "leader",
         Some(sync) if mode.quorum || sync.needs_votes() => "quorum_standby",

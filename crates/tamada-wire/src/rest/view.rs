@@ -163,7 +163,7 @@ impl<'a> StatusView<'a> {
     /// is not listed, or the key may be from a backup.
     fn is_listed_by_quorum(&self) -> Option<bool> {
         let is_replica = self.live.is_some() && self.role() == Role::Replica;
-        let sync = &self.report.cluster.as_ref().filter(|cluster| !cluster.is_sync_outdated())?.sync.as_ref()?.value;
+        let sync = self.report.cluster.as_ref()?.trusted_sync().ok()?;
         let is_listed = is_replica && self.report.is_synchronous_mode && sync.lists(&self.report.name);
         is_listed.then_some(self.report.is_quorum_mode || sync.needs_votes())
     }

@@ -74,7 +74,8 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// In pause no member would replace a leader whose restart fails. A switchover would replace a scheduled one.
+/// In pause, or while `/sync` is outdated, no member would replace a leader whose restart fails. A switchover would
+/// replace a scheduled one.
 fn undisturbed_leader(named: &NamedCluster) -> Result<&MemberName, String> {
     if named.mode().pause {
         return Err("the cluster is paused; resume it, or restart the members by name".to_owned());
@@ -83,6 +84,9 @@ fn undisturbed_leader(named: &NamedCluster) -> Result<&MemberName, String> {
         return Err(
             "a switchover or failover is requested; wait for it, or cancel it with the flush command".to_owned()
         );
+    }
+    if named.mode().synchronous {
+        named.cluster.trusted_sync().map_err(|outdated| format!("{outdated}; wait until it has"))?;
     }
     named.cluster.leader_name().ok_or_else(|| "the cluster has no leader".to_owned())
 }
@@ -362,8 +366,8 @@ impl Rolling<'_> {
         while self.named.mode().synchronous {
             let leader = self.status(ctx, self.leader).await?;
             let NamedCluster { cluster, .. } = self.read_unchanged_cluster(ctx).await?;
-            let sync = cluster.sync.as_ref().map(|sync| sync.value.clone()).unwrap_or_default();
-            let rule = CandidateRule { listed_in: Some(&sync), ..CandidateRule::new(&cluster) };
+            let sync = cluster.trusted_sync().map_err(|outdated| outdated.to_string())?;
+            let rule = CandidateRule { listed_in: Some(sync), ..CandidateRule::new(&cluster) };
             let mut candidates =
                 cluster.members.iter().filter(|(name, key)| rule.obstacles_in_keys(name, key).next().is_none());
             if candidates.any(|(name, _)| leader.has_synchronous_standby(name)) {

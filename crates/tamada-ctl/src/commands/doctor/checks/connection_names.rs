@@ -8,7 +8,8 @@ use crate::commands::doctor::finding::{Code, Findings, Status};
 
 pub fn conflicts(input: &Input<'_>, findings: &mut Findings) {
     let cluster = input.cluster;
-    let has_no_standby = cluster.keys.sync.as_ref().is_some_and(|sync| sync.value.standbys.is_empty());
+    let has_no_standby =
+        cluster.keys.trusted_sync().is_ok_and(|sync| sync.leader.is_some() && sync.standbys.is_empty());
     let (severity, consequence) = match cluster.settings.synchronous_mode_strict && has_no_standby {
         true => (Status::Critical, "; there is no synchronous standby, so commits wait"),
         false => (Status::Warning, ""),

@@ -2,7 +2,9 @@
 
 use std::net::IpAddr;
 
-use tamada_model::{CandidateRule, PeerResponse, PeerStatus, RequiredWal, SyncState, SynchronousMode, host_and_port};
+use tamada_model::{
+    CandidateRule, OutdatedSync, PeerResponse, PeerStatus, RequiredWal, SyncState, SynchronousMode, host_and_port,
+};
 
 use super::Input;
 use crate::commands::doctor::finding::{Code, Findings, Status};
@@ -41,11 +43,11 @@ fn successors<'a>(input: &Input<'a>, leader: &MemberFacts) -> Result<Vec<&'a str
         let reason = format!("{} already runs as a primary", primary.name);
         return Err(Impossible { reason, hint: format!("tamadactl why {scope} {}", primary.name) });
     }
-    if cluster.settings.synchronous_mode != SynchronousMode::Off && cluster.keys.is_sync_outdated() {
-        let reason = "the DCS has lost data, and the leader has not written /sync since".into();
-        return Err(Impossible { reason, hint: format!("tamadactl why {scope} {}", leader.name) });
-    }
-    let rule = rule(input);
+    let sync = sync_state(input).map_err(|outdated| Impossible {
+        reason: outdated.to_string(),
+        hint: format!("tamadactl why {scope} {}", leader.name),
+    })?;
+    let rule = rule(input, sync);
     let (mut candidates, mut reasons) = (Vec::new(), Vec::new());
     for member in cluster.members.iter().filter(|member| member.name != leader.name) {
         let name = member.name.as_str();
@@ -64,7 +66,7 @@ fn successors<'a>(input: &Input<'a>, leader: &MemberFacts) -> Result<Vec<&'a str
             false => Impossible { reason: reasons.join("; "), hint: format!("tamadactl why {scope}") },
         });
     };
-    check_votes(input)?;
+    check_votes(input, sync)?;
     check_dcs_majority(input, leader)?;
     Ok(candidates.into_iter().filter(|(rank, _)| *rank == best).map(|(_, name)| name).collect())
 }
@@ -85,15 +87,17 @@ fn answer(member: &MemberFacts) -> Option<&PeerStatus> {
 }
 
 /// `/sync`, if it restricts the race.
-fn sync_state<'a>(input: &Input<'a>) -> Option<&'a SyncState> {
-    let sync = &input.cluster.keys.sync.as_ref()?.value;
-    (input.cluster.settings.synchronous_mode != SynchronousMode::Off && sync.leader.is_some()).then_some(sync)
+fn sync_state<'a>(input: &Input<'a>) -> Result<Option<&'a SyncState>, OutdatedSync> {
+    if input.cluster.settings.synchronous_mode == SynchronousMode::Off {
+        return Ok(None);
+    }
+    input.cluster.keys.trusted_sync().map(|sync| sync.leader.is_some().then_some(sync))
 }
 
 /// As in the race, lag does not count in synchronous mode or in a standby cluster. Under quorum commit a member need not
 /// be in `/sync`, because the votes decide.
-fn rule<'a>(input: &Input<'a>) -> CandidateRule<'a> {
-    let (keys, settings, sync) = (&input.cluster.keys, &input.cluster.settings, sync_state(input));
+fn rule<'a>(input: &Input<'a>, sync: Option<&'a SyncState>) -> CandidateRule<'a> {
+    let (keys, settings) = (&input.cluster.keys, &input.cluster.settings);
     let is_standby_cluster = settings.standby_cluster.is_some();
     CandidateRule {
         listed_in: sync.filter(|_| settings.synchronous_mode == SynchronousMode::On),
@@ -110,9 +114,9 @@ fn rule<'a>(input: &Input<'a>) -> CandidateRule<'a> {
 }
 
 /// Under quorum commit, `quorum + 1` standbys of `/sync` must take part: only then does one of them have every commit.
-fn check_votes(input: &Input<'_>) -> Result<(), Impossible> {
+fn check_votes(input: &Input<'_>, sync: Option<&SyncState>) -> Result<(), Impossible> {
     let by_quorum = input.cluster.settings.synchronous_mode == SynchronousMode::Quorum;
-    let Some(sync) = sync_state(input).filter(|_| by_quorum) else { return Ok(()) };
+    let Some(sync) = sync.filter(|_| by_quorum) else { return Ok(()) };
     let listed = input.cluster.members.iter().filter(|member| sync.lists(&member.name));
     let (voters, needed) = (listed.filter_map(answer).filter(|peer| !peer.restored).count(), sync.quorum as usize + 1);
     if voters >= needed {

@@ -150,9 +150,11 @@ fn a_name_on_two_connections_is_found_on_a_leader_that_reports_no_conflicts() {
     assert_eq!(case.findings(), ["warning connection-name-conflict"]);
     assert!(case.message("members").contains("from 10.0.0.2 and 10.1.0.2 have the name of the member b"));
     case.cluster().settings.synchronous_mode_strict = true;
-    case.cluster().keys.sync = versioned(tamada_model::SyncState::default());
+    case.cluster().keys.sync = versioned(SyncState { leader: Some("a".into()), ..SyncState::default() });
     assert!(case.findings().contains(&"critical connection-name-conflict".to_owned()));
     assert!(case.message("members").ends_with("so commits wait"));
+    case.cluster().keys.outdated_sync = Some(case.cluster().keys.sync_version());
+    assert_eq!(case.findings(), ["warning connection-name-conflict"]);
 }
 
 #[test]
@@ -204,6 +206,20 @@ fn synchronous_mode_needs_the_standbys_in_the_sync_key() {
     assert_eq!(case.message("failover"), "if a failed now, b would be promoted");
     case.cluster().members[2].status = PeerResponse::Starting;
     assert!(case.message("failover").ends_with("needs 2 of the standbys in /sync, and 1 can vote"));
+}
+
+#[test]
+fn an_outdated_sync_key_names_no_successor() {
+    let mut case = Case::healthy();
+    let keys = &mut case.cluster().keys;
+    keys.sync = versioned(SyncState { leader: Some("a".into()), standbys: vec!["b".into()], ..SyncState::default() });
+    keys.outdated_sync = Some(keys.sync_version());
+    assert_eq!(case.findings(), NONE);
+    for mode in [SynchronousMode::On, SynchronousMode::Quorum] {
+        case.cluster().settings.synchronous_mode = mode;
+        assert_eq!(case.findings(), ["warning failover-impossible"]);
+        assert!(case.message("failover").ends_with("the leader has not written /sync since"));
+    }
 }
 
 #[test]

@@ -71,7 +71,7 @@ pub fn plan(named: &NamedCluster, leader: &MemberName, pending: &Pending) -> Vec
 }
 
 fn is_synchronous(named: &NamedCluster, name: &MemberName) -> bool {
-    named.mode().synchronous && named.cluster.sync.as_ref().is_some_and(|sync| sync.value.lists(name))
+    named.mode().synchronous && named.cluster.trusted_sync().is_ok_and(|sync| sync.lists(name))
 }
 
 /// In synchronous mode only a synchronous standby can take over.

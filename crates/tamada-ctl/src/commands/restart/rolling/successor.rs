@@ -11,7 +11,7 @@ use crate::members::NamedCluster;
 /// The best member that has every logical slot, if another lacks one. `None` leaves the choice to the leader race.
 pub fn for_slots(named: &NamedCluster, statuses: &Statuses) -> Option<MemberName> {
     let cluster = &named.cluster;
-    let listed_in = cluster.sync.as_ref().map(|sync| &sync.value).filter(|_| named.mode().synchronous);
+    let listed_in = if named.mode().synchronous { Some(cluster.trusted_sync().ok()?) } else { None };
     let rule = CandidateRule { listed_in, ..CandidateRule::new(cluster) };
     let (mut holders, mut is_blocked) = (Vec::new(), false);
     for (name, status) in statuses {
