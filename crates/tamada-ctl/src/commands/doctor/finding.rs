@@ -140,6 +140,11 @@ impl Outcome {
         self
     }
 
+    /// A finding that several members share belongs to the cluster, and its message names them.
+    pub fn on_members(&mut self, members: &[&str]) -> &mut Self {
+        if let [only] = members { self.on(only) } else { self }
+    }
+
     pub fn hint(&mut self, hint: impl Into<String>) {
         self.hint = Some(hint.into());
     }

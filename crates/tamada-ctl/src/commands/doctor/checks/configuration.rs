@@ -1,5 +1,7 @@
 //! The checks for configuration that is not in force as written, or that leaves the cluster open.
 
+use std::collections::BTreeMap;
+
 use super::{Input, facts, restricted};
 use crate::commands::doctor::finding::{Code, Findings, Status};
 
@@ -38,13 +40,11 @@ pub fn restarts(input: &Input<'_>, findings: &mut Findings) -> String {
 }
 
 pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
+    // Every member reports a mistake in the dynamic configuration, so each text is one finding.
+    let [mut unapplied, mut ignored]: [BTreeMap<&str, Vec<&str>>; 2] = Default::default();
     for (name, facts) in input.each(findings, facts) {
-        for unapplied in &facts.unapplied {
-            let message = format!("{name} could not apply {unapplied}");
-            findings
-                .add(Status::Warning, Code::SettingNotApplied, message)
-                .on(name)
-                .hint("correct or remove the value");
+        for text in &facts.unapplied {
+            unapplied.entry(text).or_default().push(name);
         }
         match &facts.host {
             Err(reason) => findings.not_checked_on(name, reason),
@@ -74,10 +74,19 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
                 format!("correct the file before the agent restarts, then: tamadactl reload {} {name}", input.scope);
             findings.add(Status::Warning, Code::ReloadRejected, message).on(name).hint(hint);
         }
-        for ignored in facts.restricted.iter().flat_map(|restricted| &restricted.ignored_settings) {
-            let hint = format!("tamadactl show-config {} --effective {name}", input.scope);
-            findings.add(Status::Warning, Code::SettingIgnored, format!("{name}: {ignored}")).on(name).hint(hint);
+        for text in facts.restricted.iter().flat_map(|restricted| &restricted.ignored_settings) {
+            ignored.entry(text).or_default().push(name);
         }
+    }
+    for (text, names) in unapplied {
+        let message = format!("{} could not apply {text}", names.join(", "));
+        let hint = "correct or remove the value";
+        findings.add(Status::Warning, Code::SettingNotApplied, message).on_members(&names).hint(hint);
+    }
+    for (text, names) in ignored {
+        let message = format!("{}: {text}", names.join(", "));
+        let hint = format!("tamadactl show-config {} --effective {}", input.scope, names[0]);
+        findings.add(Status::Warning, Code::SettingIgnored, message).on_members(&names).hint(hint);
     }
     "no member ignores a key or has failed to apply one".to_owned()
 }

@@ -427,3 +427,17 @@ fn the_manual_has_a_row_for_each_code() {
         assert!(page.contains(&format!("| `{}` |", code.text())), "{} is missing", code.text());
     }
 }
+
+#[test]
+fn a_setting_that_several_members_report_is_one_finding() {
+    let mut case = Case::healthy();
+    for (index, ignored) in [vec!["tll"], vec!["tll", "wachdog"], vec!["tll"]].into_iter().enumerate() {
+        let facts = &mut case.diagnosed(index).facts;
+        facts.restricted.as_mut().unwrap().ignored_settings = ignored.into_iter().map(str::to_owned).collect();
+        facts.unapplied.extend((index > 0).then(|| "work_mem".to_owned()));
+    }
+    let outcomes = case.outcomes();
+    let found = outcomes.iter().filter(|outcome| outcome.code.is_some());
+    let found: Vec<_> = found.map(|outcome| (outcome.member.as_deref(), outcome.message.as_str())).collect();
+    assert_eq!(found, [(None, "b, c could not apply work_mem"), (None, "a, b, c: tll"), (Some("b"), "b: wachdog")]);
+}
