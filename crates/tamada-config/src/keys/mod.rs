@@ -162,6 +162,9 @@ impl Search<'_> {
             // `ineffective` names the section as a whole.
             _ if row.is_of_unused_dcs(self.root) => {}
             _ if row.path == "bootstrap.dcs" => {}
+            (_, Value::Object(entries)) if row.path.starts_with("postgresql.parameters") => {
+                self.parameters(entries, &path)
+            }
             (Kind::Section, Value::Object(entries)) => self.section(entries, &path, row.path),
             (Kind::Integer(range), value) => {
                 let number = units::integer(&scalar_text(value), range.unit);
@@ -171,6 +174,27 @@ impl Search<'_> {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Only the server knows its parameters, but none has the name of a top-level or `postgresql` key. A name with a dot
+    /// may be an extension's, so it counts only if it leads into a section of the dynamic configuration.
+    fn parameters(&mut self, entries: &Document, written: &str) {
+        let settings: Vec<_> = rows_in("").chain(rows_in("postgresql")).collect();
+        for (name, _) in entries.iter().filter(|(_, value)| !value.is_null()) {
+            let row = settings.iter().find(|row| match name.split_once('.') {
+                Some((first, _)) => row.key() == first && row.is_dynamic() && row.kind.is_collection(),
+                None => row.key() == name,
+            });
+            let Some(row) = row else { continue };
+            let name = redact::key(name);
+            let setting = join(row.section(), &name);
+            let advice = match (row.layer, self.layer) {
+                (Layer::Local, _) | (Layer::Both, Layer::Local) => format!("set {setting} in the local configuration"),
+                (Layer::Dynamic | Layer::Both, _) => format!("use edit-config --set {setting}=VALUE"),
+            };
+            let problem = format!("is a Tamada setting, not a PostgreSQL parameter; remove it here, and {advice}");
+            self.report(join(written, &name), problem);
         }
     }
 
