@@ -1,5 +1,6 @@
-//! Disks that hang and processes that are stopped: the diagnosis, the failover, and the return of the member.
+//! Disks that hang or fail, and processes that are stopped: the diagnosis, the failover, and the return of the member.
 
+use std::fs;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ fn start_client(cluster: &TestCluster, index: usize, sql: &str) -> Child {
 
 /// Yama can forbid the agent to reach the sockets of a killed process.
 fn may_trace() -> bool {
-    std::fs::read_to_string("/proc/sys/kernel/yama/ptrace_scope").map_or(true, |scope| scope.trim() == "0")
+    fs::read_to_string("/proc/sys/kernel/yama/ptrace_scope").map_or(true, |scope| scope.trim() == "0")
 }
 
 fn pid_of(cluster: &TestCluster, index: usize, backend_type: &str) -> u32 {
@@ -230,4 +231,104 @@ fn a_lock_queue_that_fills_the_connection_table_is_no_stall() {
     for mut client in clients {
         client.kill().and_then(|()| client.wait()).expect("psql is a child");
     }
+}
+
+/// What the leader keeps on the disk.
+#[derive(Clone, Copy)]
+enum Volume {
+    Data,
+    Tablespace,
+}
+
+/// Runs `fault` on the leader `a`, whose synchronous standby is `b`, and then expects `a` to follow `b` with all rows.
+fn with_leader_on_a_disk(volume: Volume, fault: impl FnOnce(&TestCluster, &Disk)) {
+    let disk;
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
+    let location = cluster.base.join("space");
+    disk = match volume {
+        Volume::Data => Disk::mount(&cluster.data_dir(0)),
+        Volume::Tablespace => Disk::mount(&location),
+    };
+    let Some(disk) = &disk else { return tamada_testing::skip("a disk that fails needs root and a loop device") };
+    cluster.start(0);
+    cluster.wait_for_cluster(0);
+    let run = |sql: &str| drop(cluster.sql(0, sql).expect("commits are acknowledged"));
+    run("create table t (n int)");
+    if let Volume::Tablespace = volume {
+        let location = location.display();
+        run(&format!("create tablespace space location '{location}'"));
+        run("alter table t set tablespace space");
+        let mapped = format!("basebackup: [{{tablespace-mapping: '{location}={location}-b'}}, ");
+        let text = fs::read_to_string(cluster.config(1)).expect("it was written").replace("basebackup: [", &mapped);
+        fs::write(cluster.config(1), text).expect("the test directory is writable");
+    }
+    cluster.configure(0, &json!({"synchronous_mode": "quorum"}));
+    cluster.start(1);
+    wait("b is in the quorum", || cluster.listed("/quorum").next());
+    cluster.sql(0, "insert into t values (0)").expect("commits are acknowledged");
+
+    fault(&cluster, disk);
+    let leader = cluster.wait_for_cluster(1);
+    wait_for_rows(&cluster, 0, &cluster.sql(leader, "select count(*) from t").expect("the leader answers"));
+}
+
+/// Commits on `a` for as long as it lets a client, and expects `b` to take over with each of those commits.
+fn expect_failover_without_loss(cluster: &TestCluster) {
+    cluster.configure(1, &json!({"primary_stall_timeout": 4}));
+    let insert = |n: u32| start_client(cluster, 0, &format!("insert into t values ({n})"));
+    let (mut acknowledged, mut client) = (0, insert(1));
+    wait("writes resume", || {
+        if client.try_wait().expect("psql is a child").is_some_and(|status| status.success()) {
+            acknowledged += 1;
+            client = insert(acknowledged + 1);
+        }
+        cluster.sql(1, "insert into t values (-1)").ok()
+    });
+    cluster.configure(1, &json!({"primary_stall_timeout": null}));
+    acknowledged += u32::from(client.kill().and_then(|()| client.wait()).expect("psql is a child").success());
+    let lost = format!("select generate_series(0, {acknowledged}) except select n from t");
+    assert_eq!(cluster.sql(1, &lost).as_deref(), Ok(""));
+    assert_eq!(code(cluster, 0, "/primary"), Some(503));
+}
+
+fn assert_logged(cluster: &TestCluster, cause: &str) {
+    wait(&format!("the log of a says: {cause}"), || cluster.log(0).contains(cause).then_some(()));
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_leader_whose_tablespace_hangs_hands_over() {
+    with_leader_on_a_disk(Volume::Tablespace, |cluster, disk| {
+        let _frozen = disk.freeze();
+        expect_failover_without_loss(cluster);
+        assert_logged(cluster, &format!("a write to {}/space", cluster.base.display()));
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_leader_whose_reads_hang_hands_over() {
+    with_leader_on_a_disk(Volume::Data, |cluster, disk| {
+        let Some(_blocked) = disk.block_reads() else { return tamada_testing::skip("blocked reads need cgroup v1") };
+        expect_failover_without_loss(cluster);
+        assert_logged(cluster, &format!("a read from {}", cluster.data_dir(0).display()));
+    });
+}
+
+fn fail_and_remount(cluster: &TestCluster, disk: &Disk) {
+    disk.fail();
+    expect_failover_without_loss(cluster);
+    assert_logged(cluster, "Input/output error");
+    wait("the disk can be unmounted while the agent runs", || disk.remount().then_some(()));
+}
+
+#[test]
+fn a_leader_whose_tablespace_has_io_errors_hands_over() {
+    with_leader_on_a_disk(Volume::Tablespace, fail_and_remount);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_leader_whose_data_directory_has_io_errors_hands_over() {
+    with_leader_on_a_disk(Volume::Data, fail_and_remount);
 }

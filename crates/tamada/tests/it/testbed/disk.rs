@@ -1,9 +1,10 @@
-//! A file system that can be frozen, as if its disk hung: writes and flushes block, and cannot be killed.
+//! A file system whose disk can hang or fail. A process that waits for it cannot be killed.
 //!
 //! A shell owns the mount. It thaws and unmounts when its input ends, so a test that is killed leaves nothing frozen.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -11,19 +12,36 @@ use std::sync::Mutex;
 
 use crate::cluster::in_own_session;
 
-/// `$1` is the mount point and `$2` its owner. Each line of input is an option of fsfreeze(8).
+/// `$1` is the mount point and `$2` its owner. Each line of input is a call of one of the functions.
+///
+/// `remount` uses a copy of the image, because another test's mount namespace can keep the failed file system alive.
 const KEEPER: &str = r#"
-    PATH=$PATH:/usr/sbin:/sbin
-    truncate -s 512M "$1.img" && mkfs.ext4 -q "$1.img" && mount -o loop "$1.img" "$1"
-    mounted=$?
-    rm -f "$1.img"
+    PATH=$PATH:/usr/sbin:/sbin at=$1
+    attach() { exec 3<"$at.img" && mount -o loop "$at.img" "$at"; }
+    freeze() { fsfreeze -f "$at"; }
+    thaw() { fsfreeze -u "$at"; }
+    limit_reads() {
+        limited=yes cgroup=/sys/fs/cgroup/blkio$(sed -n 's/^[0-9]*:blkio://p' /proc/self/cgroup)
+        echo "$(mountpoint -d "$at") $1" >"$cgroup/blkio.throttle.read_bps_device"
+    }
+    remount() { cp /dev/fd/3 "$at.img" && umount "$at" && attach; }
+    truncate -s 512M "$at.img" && mkfs.ext4 -q "$at.img" && attach
+    mounted=$? limited=
+    rm -f "$at.img"
     [ $mounted = 0 ] || exit
     trap '' PIPE
-    rmdir "$1/lost+found" && chown "$2" "$1" && chmod 700 "$1" && echo done
-    while read -r option; do mountpoint -q "$1" && fsfreeze "$option" "$1" && echo done || echo failed; done
-    mountpoint -q "$1" && fsfreeze -u "$1" 2>/dev/null
-    umount -l "$1"
+    rmdir "$at/lost+found" && chown "$2" "$at" && chmod 700 "$at" && echo done
+    while read -r call; do
+        mountpoint -q "$at" && $call && echo done || echo failed
+        rm -f "$at.img"
+    done
+    [ "$limited" ] && mountpoint -q "$at" && limit_reads 0
+    mountpoint -q "$at" && thaw 2>/dev/null
+    umount -l "$at"
 "#;
+
+/// `EXT4_IOC_SHUTDOWN`. With the argument 0 it flushes first, which a server with `fsync = off` needs.
+const SHUTDOWN: libc::Ioctl = libc::_IOR::<u32>(b'X' as u32, 125);
 
 /// Declare it before the cluster that uses it, so that it is dropped after that.
 pub struct Disk {
@@ -31,8 +49,11 @@ pub struct Disk {
     at: PathBuf,
 }
 
-/// Thaws the disk when it is dropped.
-pub struct Frozen<'d>(&'d Disk);
+/// Ends the hang when it is dropped.
+pub struct Frozen<'d> {
+    disk: &'d Disk,
+    undo: &'static str,
+}
 
 impl Disk {
     /// Mounts an empty ext4 file system at a new directory, which gets the owner of its parent. `None` without root or
@@ -49,9 +70,31 @@ impl Disk {
         disk.ask("").then_some(disk)
     }
 
+    /// Blocks writes and flushes.
     pub fn freeze(&self) -> Frozen<'_> {
-        assert!(self.ask("-f\n"), "{} cannot be frozen", self.at.display());
-        Frozen(self)
+        assert!(self.ask("freeze\n"), "{} cannot be frozen", self.at.display());
+        Frozen { disk: self, undo: "thaw\n" }
+    }
+
+    /// Blocks the reads that miss the page cache, by a limit of one byte per second. `None` without the `blkio`
+    /// controller of cgroup v1.
+    pub fn block_reads(&self) -> Option<Frozen<'_>> {
+        self.ask("limit_reads 1\n").then(|| Frozen { disk: self, undo: "limit_reads 0\n" })
+    }
+
+    /// Makes reads and writes fail with `EIO`, until [`Self::remount`].
+    pub fn fail(&self) {
+        let root = fs::File::open(&self.at).expect("the mount point exists");
+        let [own, parent] = [root.metadata(), fs::metadata(self.at.join(".."))].map(|of| of.expect("it exists").dev());
+        assert_ne!(own, parent, "{} is not mounted", self.at.display());
+        // SAFETY: the descriptor is open, and the call only reads the `u32`.
+        let result = unsafe { libc::ioctl(root.as_raw_fd(), SHUTDOWN, &0u32) };
+        assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
+    }
+
+    /// Fails while a process has a file open on the disk.
+    pub fn remount(&self) -> bool {
+        self.ask("remount\n")
     }
 
     fn ask(&self, request: &str) -> bool {
@@ -65,7 +108,7 @@ impl Disk {
 
 impl Drop for Frozen<'_> {
     fn drop(&mut self) {
-        self.0.ask("-u\n");
+        self.disk.ask(self.undo);
     }
 }
 
