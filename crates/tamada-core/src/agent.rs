@@ -33,7 +33,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Cluster, Diagnosis, Mono, Now, PostgresFacts, Request, Settings, SynchronousMode, peer_timeout};
+use tamada_model::{Cluster, Diagnosis, Mono, Now, PostgresFacts, Request, Settings, SynchronousMode};
 
 use crate::rules::synchronous;
 use crate::situations::decide;
@@ -496,7 +496,7 @@ impl Agent {
     /// A probe and a query of the peers fit in this time even if both time out. Otherwise that cycle would never end.
     fn max_view_age(&self) -> Duration {
         let Settings { ttl, retry_timeout, .. } = self.setup.settings;
-        retry_timeout + (ttl / 10).max(peer_timeout(ttl) + Duration::from_millis(100))
+        retry_timeout + (ttl / 10).max(self.state.race.peer_timeout(ttl) + Duration::from_millis(100))
     }
 
     fn start_plan(&mut self, decision: Decision, plan: Plan, now: Now, effects: &mut Vec<Effect>) {
@@ -629,6 +629,7 @@ impl Agent {
         if acting.then == Then::ObserveAgain {
             self.cycle.requested = true;
         }
+        self.state.race.repeats_query = self.observed.as_ref().is_some_and(|seen| seen.gathered.peers.is_some());
         self.publish_report(now, effects);
         let dcs_unreachable = self.cluster().is_none();
         let join_aborted = self.state.exit.join_aborted;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, Live, Member, MemberName, Members, PeerResponse, PeerStatus, Role, SynchronousMode, WalBytes, peer_timeout,
+    Cluster, Live, Member, MemberName, Members, PeerResponse, PeerStatus, Role, SynchronousMode, WalBytes,
 };
 
 use crate::rules::synchronous::election::sync_voters;
@@ -165,7 +165,7 @@ pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&Memb
 /// If the DCS can end a session early, the former leader gets the full timeout too: if it is a Patroni member, its
 /// response is all that prevents a second primary.
 pub fn peer_queries(view: &View<'_>, cluster: &Cluster, members: &Members) -> BTreeSet<PeerQuery> {
-    let full = peer_timeout(view.settings.ttl);
+    let full = view.state.race.peer_timeout(view.settings.ttl);
     let former_leader = view.state.race.cluster_with_leader.as_ref().and_then(|cluster| cluster.leader_name());
     let may_have_lease = |name| view.state.dcs_ends_sessions_early && former_leader == Some(name);
     members

@@ -135,6 +135,16 @@ pub struct RaceState {
     pub successor_lease_until: Option<Mono>,
     /// When the lock was released because `pre_promote` failed. The member stays out of the race for `ttl`.
     pub promotion_refused: Option<Mono>,
+    /// The last HA cycle queried the peers too.
+    pub repeats_query: bool,
+}
+
+impl RaceState {
+    /// How long a peer may take to respond. The first query is short, so that a lost host delays little. A repeated one
+    /// gets up to a quarter of `ttl`, or the vote of a busy or distant member would never arrive.
+    pub fn peer_timeout(&self, ttl: Duration) -> Duration {
+        tamada_model::peer_timeout(if self.repeats_query { ttl * 5 / 2 } else { ttl })
+    }
 }
 
 /// This member's bootstrap of the cluster. Replaced when a bootstrap begins.
