@@ -31,6 +31,7 @@ mod kept_wal;
 mod keywords;
 mod leader_name;
 mod markers;
+mod missing_wal;
 mod options;
 mod pgbackrest;
 mod pgpass;

@@ -29,6 +29,7 @@ use crate::inspect::local_wal::ReplayProgress;
 use crate::inspect::sender_names::SenderNames;
 use crate::leader_name::LeaderName;
 use crate::markers::Markers;
+use crate::missing_wal::MissingWal;
 use crate::process::postmaster::Postmaster;
 use crate::process::tool_run::CurrentRun;
 use crate::process::watched::ProcessHandle;
@@ -60,6 +61,8 @@ pub(crate) struct Inner {
     pub listing_backups: tokio::sync::Mutex<()>,
     /// Held while pgBackRest reads the WAL archive too.
     pub reading_archive: tokio::sync::Mutex<()>,
+    /// Held while the flag file of the implied `restore_command` is created or removed.
+    pub changing_wal_flag: Arc<tokio::sync::Mutex<()>>,
     /// The number of running jobs. While there is one, probes do not change the role or state.
     pub jobs: Arc<AtomicUsize>,
     config: RwLock<Arc<PostgresConfig>>,
@@ -153,6 +156,8 @@ pub(crate) struct SharedState {
     pub replay: ReplayProgress,
     /// Replaced when the replay position moves. If stale, a standby is reported as unable to catch up.
     pub standstill: StandstillWatch,
+    /// If stale, a failover waits for the backup repository.
+    pub missing_wal: MissingWal,
     /// Where the running server listens; set at start and at adoption.
     pub addresses: Addresses,
     /// The parameters last written to `postgresql.conf`.
@@ -258,6 +263,7 @@ impl Postgres {
             history: None,
             replay: ReplayProgress::default(),
             standstill: StandstillWatch::default(),
+            missing_wal: MissingWal::default(),
             addresses: Addresses::new(&config, sockets(&config)),
             parameters: BTreeMap::new(),
             conf_is_unknown: true,
@@ -293,6 +299,7 @@ impl Postgres {
             monitoring: tokio::sync::Mutex::new(()),
             listing_backups: tokio::sync::Mutex::new(()),
             reading_archive: tokio::sync::Mutex::new(()),
+            changing_wal_flag: Arc::default(),
             jobs: Arc::default(),
             config: RwLock::new(Arc::new(config)),
             senders: watch::Sender::new(Vec::new()),

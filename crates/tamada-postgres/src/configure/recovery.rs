@@ -115,16 +115,6 @@ pub(crate) fn for_standby(
     Recovery { parameters, signal: Signal::Standby, passwords }
 }
 
-/// The `restore_command` that a `backup` section implies. A standby cluster gets none: its own repository may hold the
-/// timelines of an earlier promotion, which are not its source's.
-///
-/// PostgreSQL stops if the command exits with a status above 125, as the shell does for a missing program. A member
-/// that could stream must not depend on the repository in that way.
-pub(crate) fn implied_restore_command(config: &PostgresConfig) -> Option<String> {
-    let repository = config.pgbackrest.as_ref().filter(|_| !config.is_standby_cluster)?;
-    Some(format!("{} || exit 1", crate::pgbackrest::restore_command(repository, &config.data_dir)))
-}
-
 /// The recovery configuration that the operator gave for a custom bootstrap.
 pub(crate) fn to_target(config: &PostgresConfig, recovery_conf: &Document, major: PgMajor) -> Recovery {
     let standby = recovery_conf.get("standby_mode").and_then(boolean).unwrap_or(false);

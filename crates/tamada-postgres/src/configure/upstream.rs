@@ -17,7 +17,7 @@ use crate::callbacks::Callback;
 use crate::connect::StatementTimeout;
 use crate::dsn::{DEFAULTS, Dsn};
 use crate::supervisor::conf_path;
-use crate::{PgError, Postgres};
+use crate::{PgError, Postgres, missing_wal};
 
 /// The current value of a recovery parameter in the running server.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -72,10 +72,9 @@ impl Postgres {
         if let Some(command) = shared.kept_restore_command.clone() {
             wanted.parameters.entry("restore_command".into()).or_insert(command);
         }
-        // Data that follows no member may have diverged. With the archive's history files it would not even start.
-        if let Some(command) =
-            recovery::implied_restore_command(&config).filter(|_| matches!(upstream, Upstream::Member(_)))
-        {
+        // The command does nothing without an upstream, but PostgreSQL 13 would need a restart to remove it.
+        let is_needed = matches!(upstream, Upstream::Member(_)) || major < PgMajor::of(14);
+        if let Some(command) = missing_wal::implied_restore_command(&config).filter(|_| is_needed) {
             wanted.parameters.entry("restore_command".into()).or_insert(command);
         }
         let mut problems = BTreeMap::new();
@@ -93,10 +92,11 @@ impl Postgres {
         wanted
     }
 
-    /// The command with which this member reads the WAL archive as a standby.
+    /// The command with which the agent reads the WAL archive.
     pub(crate) fn restore_command(&self) -> Option<String> {
         let configured = self.wanted_recovery(&Upstream::None).parameters.remove("restore_command");
-        configured.or_else(|| recovery::implied_restore_command(&self.config())).filter(|command| !command.is_empty())
+        let configured = configured.filter(|command| !missing_wal::is_implied(command));
+        configured.or_else(|| missing_wal::repository_command(&self.config())).filter(|command| !command.is_empty())
     }
 
     pub async fn recovery_match(&self, upstream: &Upstream) -> RecoveryMatch {

@@ -211,10 +211,14 @@ impl Postgres {
             }
             Activity::Restoring | Activity::OutOfWal => match self.request_next_wal(&recovering).await {
                 Ok(is_known) => (is_known.then(|| waiting(WalSource::Available)), true),
-                Err(PgError::Refused { sqlstate, message }) if sqlstate == UNDEFINED_FILE => (
-                    Some(Standstill::Stuck(Stuck::WalRemoved { error: message, has_archive: recovering.has_archive })),
-                    true,
-                ),
+                Err(PgError::Refused { sqlstate, message }) if sqlstate == UNDEFINED_FILE => {
+                    // The repository has until the next check to deliver the WAL.
+                    if self.record_missing_wal(&recovering.primary_conninfo).await {
+                        return;
+                    }
+                    let stuck = Stuck::WalRemoved { error: message, has_archive: recovering.has_archive };
+                    (Some(Standstill::Stuck(stuck)), true)
+                }
                 Err(PgError::Refused { message, .. }) if message.contains(NOT_IN_HISTORY) => {
                     // The core rewinds the data if it can, and reports a rewind that fails.
                     match self.can_rewind(Deadline::after(CHECK_INTERVAL)).await {

@@ -29,6 +29,7 @@ impl Postgres {
             return Ok(JobEnd::Cancelled);
         }
         self.stop_advancing();
+        self.leave_repository().await;
         if let Err(error) = self.restore_histories().await {
             tracing::warn!("{}", error.with_causes());
         }

@@ -26,7 +26,7 @@ use crate::storage::{self, preserve};
 use crate::supervisor::{conf_path, is_inside};
 use crate::tools::Tool;
 use crate::wal;
-use crate::{PgError, Postgres};
+use crate::{PgError, Postgres, missing_wal};
 
 /// pg_rewind copies the source's WAL since the fork, which is at least a few segments.
 const MIN_FREE_MB: u64 = 64;
@@ -308,7 +308,9 @@ impl Postgres {
             return Err(PgError::Cancelled);
         }
         let was_interrupted = self.write_rewind_markers(lineage).await?;
-        let in_files = self.setting_after_restart("restore_command").await.filter(|command| !command.is_empty());
+        let in_files = self.setting_after_restart("restore_command").await;
+        // The implied command serves only a running standby.
+        let in_files = in_files.filter(|command| !command.is_empty() && !missing_wal::is_implied(command));
         let restores_itself = in_files.is_some() && self.can_restore_target_wal();
         // A former primary's files have no recovery parameters.
         let restore_command = in_files.or_else(|| self.restore_command());

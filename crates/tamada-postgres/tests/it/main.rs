@@ -19,6 +19,7 @@ mod libpq;
 mod member_names;
 mod pending_restart;
 mod promote;
+mod repository;
 mod restore;
 mod restore_storage;
 mod rewind;

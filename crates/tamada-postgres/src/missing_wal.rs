@@ -1,0 +1,121 @@
+//! Lets a standby read the backup repository, but only for WAL that its upstream has removed.
+//!
+//! PostgreSQL runs `restore_command` whenever streaming ends and in every promotion, so a repository that hangs would
+//! delay each failover. The command that a `backup` section implies therefore fails at once unless a flag file exists.
+//! A change of the parameter itself would need a restart on PostgreSQL 13.
+
+use std::time::Duration;
+use std::{fs, io};
+
+use tamada_model::{PostgresConfig, Probe, Role};
+
+use crate::process::{child, table};
+use crate::{PgError, Postgres, pgbackrest};
+
+/// Relative to the data directory. Backups and clones leave out the contents of `pg_wal`.
+const FLAG: &str = "pg_wal/tamada.wal-missing";
+/// How long a change of the flag waits for an earlier one.
+const TURN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A postmaster's pid and its `primary_conninfo`.
+type Follower = (i32, String);
+
+#[derive(Default)]
+pub(crate) struct MissingWal {
+    /// Set when the upstream refuses the next WAL; cleared when the standby streams, stops or gets another upstream.
+    refused: Option<Follower>,
+    /// Whether the flag exists, and under which postmaster that was established.
+    flag: Option<(i32, bool)>,
+}
+
+/// A standby cluster gets no command: its own repository may hold the timelines of an earlier promotion, which are not
+/// its source's.
+pub(crate) fn repository_command(config: &PostgresConfig) -> Option<String> {
+    let repository = config.pgbackrest.as_ref().filter(|_| !config.is_standby_cluster)?;
+    Some(pgbackrest::restore_command(repository, &config.data_dir))
+}
+
+/// History files come only from the upstream: the repository may have one of a member that failed after its promotion.
+///
+/// Every failure becomes status 1, because PostgreSQL stops at one above 125, as for a missing or killed program.
+pub(crate) fn implied_restore_command(config: &PostgresConfig) -> Option<String> {
+    let command = repository_command(config)?;
+    Some(format!("case %f in *.history) exit 1;; esac; test -e {FLAG} && {command} || exit 1"))
+}
+
+pub(crate) fn is_implied(restore_command: &str) -> bool {
+    restore_command.contains(FLAG)
+}
+
+impl Postgres {
+    /// Records that this upstream has removed the next WAL. Returns whether the repository is tried from now on.
+    pub(crate) async fn record_missing_wal(&self, primary_conninfo: &str) -> bool {
+        let refused = self.postmaster().map(|postmaster| (postmaster.pid, primary_conninfo.to_owned()));
+        self.shared().missing_wal.refused = refused;
+        self.update_flag().await == Some(true)
+    }
+
+    /// Also ends a read of the repository that is under way.
+    pub(crate) async fn leave_repository(&self) {
+        self.shared().missing_wal.refused = None;
+        self.update_flag().await;
+    }
+
+    /// Called by each probe.
+    pub(crate) fn follow_missing_wal(&self, probe: &Probe) {
+        let receiver = probe.live().and_then(|live| live.standby()?.receiver.as_ref());
+        // A receiver has a timeline only after the first message from the upstream.
+        if receiver.is_some_and(|receiver| receiver.timeline.is_some()) && !self.is_stuck() {
+            self.shared().missing_wal.refused = None;
+        }
+        if self.flag_change().is_some() {
+            let postgres = self.clone();
+            tokio::spawn(async move { postgres.update_flag().await });
+        }
+    }
+
+    /// The wanted state of the flag, if it differs from the known one.
+    fn flag_change(&self) -> Option<(i32, bool)> {
+        let pid = self.postmaster()?.pid;
+        let shared = &mut *self.shared();
+        let upstream = shared.recovery.get("primary_conninfo").filter(|_| shared.role == Role::Replica);
+        let missing = &mut shared.missing_wal;
+        missing.refused.take_if(|(postmaster, conninfo)| *postmaster != pid || Some(&*conninfo) != upstream);
+        let has_command = shared.recovery.get("restore_command").is_some_and(|command| is_implied(command));
+        let was_set = missing.flag.is_some_and(|(_, is_set)| is_set);
+        let wanted = Some((pid, has_command && missing.refused.is_some()));
+        wanted.filter(|_| (has_command || was_set) && wanted != missing.flag)
+    }
+
+    /// Returns the new state, if it has changed. The next probe repeats a change that fails.
+    async fn update_flag(&self) -> Option<bool> {
+        let turn = tokio::time::timeout(TURN_TIMEOUT, self.0.changing_wal_flag.clone().lock_owned()).await.ok()?;
+        let (postmaster, is_set) = self.flag_change()?;
+        let postgres = self.clone();
+        // The thread records the result itself, because it may outlast the timeout.
+        let changed = self.files_quick(move |config| {
+            let (_turn, path) = (turn, config.data_dir.join(FLAG));
+            match if is_set { fs::write(&path, "") } else { fs::remove_file(&path).map(|()| end_read(postmaster)) } {
+                Err(error) if is_set || error.kind() != io::ErrorKind::NotFound => {
+                    return Err(PgError::file("updating", &path)(error));
+                }
+                Ok(()) | Err(_) => postgres.shared().missing_wal.flag = Some((postmaster, is_set)),
+            }
+            Ok(())
+        });
+        let warn = |error: &PgError| tracing::warn!("cannot update {FLAG}, will retry: {}", error.with_causes());
+        changed.await.inspect_err(warn).ok()?;
+        if is_set {
+            tracing::info!("the upstream has removed the next WAL: reading it from the backup repository");
+            self.wake_startup().await;
+        }
+        Some(is_set)
+    }
+}
+
+/// Kills the programs of the implied command. Its shell stays, and reports an ordinary failure.
+fn end_read(postmaster: i32) {
+    for shell in table::descendants(postmaster).into_iter().filter(|pid| is_implied(&table::title(*pid))) {
+        child::kill_all(&table::descendants(shell));
+    }
+}
