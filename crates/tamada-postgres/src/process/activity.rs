@@ -28,6 +28,8 @@ pub(crate) struct Activity {
     pub title: String,
     /// `T` if it is suspended; `D` if a thread waits for a disk.
     state: char,
+    /// The kernel function in which it sleeps; `0` or empty if it runs, or the kernel does not say.
+    wait_channel: String,
     /// Includes the children that have exited.
     written: u64,
     /// Excludes them, because each program reads its libraries.
@@ -62,6 +64,7 @@ impl Activity {
             parent: stat.parent,
             start_ticks: stat.start_ticks,
             title: table::title(pid),
+            wait_channel: read(&format!("/proc/{pid}/wchan")),
             written: counter(&read(&format!("/proc/{pid}/io")), "wchar: "),
             ..Self::default()
         };
@@ -107,6 +110,11 @@ impl Activity {
 
     pub fn is_suspended(&self) -> bool {
         self.state == 'T'
+    }
+
+    /// `false` only if it is known to wait for something else.
+    pub fn may_wait_for_child(&self) -> bool {
+        matches!(self.wait_channel.as_str(), "" | "0" | "kernel_wait4") || self.wait_channel.starts_with("do_wait")
     }
 
     /// The title of one of PostgreSQL's processes, without its prefix.

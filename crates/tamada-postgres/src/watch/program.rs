@@ -5,7 +5,7 @@ use std::time::Duration;
 use tamada_model::Wait;
 
 use crate::Postgres;
-use crate::process::activity::Work;
+use crate::process::activity::{Activity, Work};
 
 /// Each sample scans the process table, and a copy may run for hours.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -20,7 +20,7 @@ impl Postgres {
         let work = if matches!(wait, Wait::Archiver | Wait::KeptWal) { Work::Server } else { Work::Program };
         while !watch.is_overdue() {
             tokio::time::sleep(if wait == Wait::Callback { REPORT_INTERVAL } else { INTERVAL }).await;
-            let mut processes = self.sample(pid).await;
+            let mut processes = without_wal_streamer(&self.sample(pid).await);
             if wait == Wait::PostBootstrap {
                 processes.extend(self.sample_server().await.into_iter().filter(|process| process.purpose().is_some()));
             }
@@ -30,5 +30,37 @@ impl Postgres {
             }
         }
         watch.expire()
+    }
+}
+
+/// `pg_basebackup` forks a child that streams WAL even while the data connection hangs. The child's work is progress
+/// only at the end, when the parent waits for it.
+fn without_wal_streamer(processes: &[Activity]) -> Vec<Activity> {
+    let is_streamer = |child: &Activity| {
+        let has_forked_it = |parent: &&Activity| parent.pid == child.parent && parent.title == child.title;
+        child.title.contains(" -X stream ")
+            && processes.iter().find(has_forked_it).is_some_and(|parent| !parent.may_wait_for_child())
+    };
+    processes.iter().filter(|process| !is_streamer(process)).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_wal_streamer_counts_once_its_parent_waits_for_it() {
+        let mut shell = crate::process::child::command("/bin/sh".as_ref());
+        shell.args(["-c", ": -X stream ; (read line); true"]).stdin(std::process::Stdio::piped());
+        let shell = shell.spawn().unwrap();
+        let pid = shell.id().unwrap().cast_signed();
+        let counts = async {
+            let mut count = 0;
+            while count < 2 {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                count = without_wal_streamer(&Activity::of_family(pid)).len();
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), counts).await.unwrap();
     }
 }

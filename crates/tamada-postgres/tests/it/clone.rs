@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use tamada_model::*;
 use tamada_postgres::{Cancellation, JobHandle};
@@ -280,5 +281,31 @@ pub async fn await_file(path: &std::path::Path) {
     while !path.exists() {
         assert!(started.elapsed() < TIMEOUT, "{path:?} did not appear");
         tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_basebackup_whose_data_connection_hangs_is_ended_although_wal_arrives() {
+    let a = Node::primary("a").await;
+    let b = Node::with("b", |config, _| {
+        config.basebackup = json!([{"checkpoint": "fast"}, {"max-rate": "512k"}]);
+        config.progress_timeout = Duration::from_secs(2);
+    })
+    .await;
+    let sender = |facts: &PostgresFacts, state: &str| {
+        facts.probe.live()?.replication.iter().find(|sender| sender.state == state).map(|sender| sender.pid)
+    };
+    let hangs = async {
+        let facts = a.until("WAL is streamed", |facts| sender(facts, "streaming").is_some()).await;
+        let data_sender = Pid::from_raw(sender(&facts, "backup").unwrap()).unwrap();
+        kill_process(data_sender, Signal::STOP).unwrap();
+        while sender(&a.probe().await, "streaming").is_some() {
+            a.sql("SELECT pg_logical_emit_message(true, '', ''), pg_sleep(0.1)").await;
+        }
+        kill_process(data_sender, Signal::CONT).unwrap();
+    };
+    tokio::select! {
+        end = b.run(clone_from(&a)) => panic!("the second attempt has ended too: {end:?}"),
+        () = hangs => {}
     }
 }
