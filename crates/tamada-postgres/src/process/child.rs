@@ -1,9 +1,8 @@
 //! Runs child programs: short ones with a timeout, and long ones until they are cancelled or make no
 //! progress.
 //!
-//! A long program (initdb, pg_basebackup, a script) must not outlive the agent, or the next agent would start the same
-//! work in the same directory. So each one gets SIGKILL when the agent dies, and has a process group of its own,
-//! through which its children can be killed too.
+//! A program must not outlive the agent, or the next agent would start the same work in the same directory. So each one
+//! runs in a [`ProcessGroup`].
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -14,6 +13,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 
+use super::group::ProcessGroup;
 use super::{file_limit, secrets, table};
 use crate::PgError;
 use crate::job::CancelToken;
@@ -67,7 +67,11 @@ pub(crate) fn isolate(command: &mut Command) -> &mut Command {
 pub(crate) async fn output(mut command: Command, timeout: Duration) -> Result<Output, PgError> {
     isolate(&mut command).stdout(Stdio::piped()).stderr(Stdio::piped());
     let name = name(&command);
-    match tokio::time::timeout(timeout, command.output()).await {
+    let run = async {
+        let (child, group) = ProcessGroup::spawn(&mut command)?;
+        child.wait_with_output().await.inspect(|_| group.release())
+    };
+    match tokio::time::timeout(timeout, run).await {
         Err(_) => Err(PgError::TimedOut(timeout)),
         Ok(Err(source)) => Err(PgError::NotRun { tool: name, source }),
         Ok(Ok(output)) => Ok(Output {
@@ -94,8 +98,8 @@ pub(crate) async fn run_reporting_group(
     cancel: &CancelToken,
     started: impl FnOnce(i32),
 ) -> Result<i32, PgError> {
-    let (mut child, tool) = spawn(command, cancel, started)?;
-    wait(&mut child, tool, cancel).await
+    let (mut child, group, tool) = spawn(command, cancel, started)?;
+    wait(&mut child, group, tool, cancel).await
 }
 
 /// Like [`run_reporting_group`], and collects the output. A program that stalls has failed, with that as its last line.
@@ -105,12 +109,12 @@ pub(crate) async fn run_collecting(
     started: impl FnOnce(i32),
 ) -> Result<Output, PgError> {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let (mut child, tool) = spawn(command, cancel, started)?;
+    let (mut child, group, tool) = spawn(command, cancel, started)?;
     let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
     let (out, err) = (child.stdout.take(), child.stderr.take());
     let ended = {
         let mut reading = pin!(async { tokio::join!(read(out, &mut stdout), read(err, &mut stderr)) });
-        let mut ended = pin!(wait(&mut child, tool.clone(), cancel));
+        let mut ended = pin!(wait(&mut child, group, tool.clone(), cancel));
         tokio::select! {
             _ = &mut reading => ended.await,
             ended = &mut ended => {
@@ -129,23 +133,34 @@ pub(crate) async fn run_collecting(
 }
 
 /// Also returns the program's name.
-fn spawn(mut command: Command, cancel: &CancelToken, started: impl FnOnce(i32)) -> Result<(Child, String), PgError> {
+fn spawn(
+    mut command: Command,
+    cancel: &CancelToken,
+    started: impl FnOnce(i32),
+) -> Result<(Child, ProcessGroup, String), PgError> {
     if cancel.is_cancelled() {
         return Err(PgError::Cancelled);
     }
-    die_with_agent(isolate(&mut command));
     let tool = name(&command);
-    let child = command.spawn().map_err(|source| PgError::NotRun { tool: tool.clone(), source })?;
-    started(child.id().unwrap_or_default().cast_signed());
-    Ok((child, tool))
+    let spawned = ProcessGroup::spawn(isolate(&mut command));
+    let (child, group) = spawned.map_err(|source| PgError::NotRun { tool: tool.clone(), source })?;
+    started(group.id);
+    Ok((child, group, tool))
 }
 
-async fn wait(child: &mut Child, tool: String, cancel: &CancelToken) -> Result<i32, PgError> {
-    let pid = child.id().unwrap_or_default().cast_signed();
+async fn wait(child: &mut Child, group: ProcessGroup, tool: String, cancel: &CancelToken) -> Result<i32, PgError> {
     tokio::select! {
-        status = child.wait() => status.map(code).map_err(|source| PgError::NotRun { tool, source }),
-        error = cancel.interrupts(pid) => {
-            terminate(child, pid, &tool).await;
+        status = child.wait() => {
+            group.release();
+            status.map(code).map_err(|source| PgError::NotRun { tool, source })
+        }
+        error = cancel.interrupts(group.id) => {
+            terminate(child, group.id, &tool).await;
+            // A shell exits at once, while its children still clean up or ignore the signal.
+            tokio::spawn(async move {
+                tokio::time::sleep(GRACE).await;
+                drop(group);
+            });
             Err(error)
         }
     }
@@ -156,17 +171,6 @@ async fn read(stream: Option<impl tokio::io::AsyncRead + Unpin>, bytes: &mut Vec
     if let Some(mut stream) = stream {
         // After a read error, keep what was read so far.
         while stream.read_buf(bytes).await.is_ok_and(|length| length > 0) {}
-    }
-}
-
-fn die_with_agent(command: &mut Command) {
-    command.process_group(0);
-    // SAFETY: prctl between fork and exec is a plain system call.
-    unsafe {
-        command.pre_exec(|| {
-            libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
-            Ok(())
-        });
     }
 }
 

@@ -162,3 +162,32 @@ async fn a_restart_runs_a_checkpoint_first_unless_its_caller_has() {
     assert_eq!(node.postgres.run(restart, handle).await, JobEnd::Done);
     assert_eq!(checkpoints(), before + 1);
 }
+
+/// The agent's exit is imitated by dropping its runtime.
+#[test]
+fn an_archive_command_that_the_agent_runs_ends_with_the_agent() {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let sleeper = |node: &Node| std::fs::read_to_string(node.dir().join("pid")).ok()?.trim().parse::<i32>().ok();
+    let node = runtime().block_on(async {
+        let node = Node::primary_with("a", |config, dir| {
+            // Only the agent passes an absolute path.
+            let command = format!("case %p in /*) sleep 100 & echo $! > {}/pid; wait;; esac; false", dir.display());
+            config
+                .parameters
+                .extend([("archive_mode".into(), "on".into()), ("archive_command".into(), command.into())]);
+        })
+        .await;
+        node.sql("CREATE TABLE t (); SELECT pg_switch_wal()").await;
+        assert!(matches!(node.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(Some(_))));
+        let standby = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
+        assert_eq!(node.run(standby).await, JobEnd::Done);
+        node.until("the command hangs", |_| sleeper(&node).is_some()).await;
+        node
+    });
+    let has_exited = async {
+        while !tamada_postgres::process_table::title(sleeper(&node).unwrap()).is_empty() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    runtime().block_on(async { tokio::time::timeout(TIMEOUT, has_exited).await }).expect("the command's child exits");
+}
