@@ -7,10 +7,10 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
-use tamada_model::{Live, Probe, Wait};
+use tamada_model::{Probe, Role, Wait};
 
 use crate::inspect::data_dir;
 use crate::job::CancelToken;
@@ -26,8 +26,8 @@ const LONGEST_RETRY: Duration = Duration::from_secs(60);
 pub(crate) struct KeptWal {
     /// Cleared when WAL is kept. While it is set, the directory is not read again.
     is_checked: AtomicBool,
-    /// A former primary was started as a standby with its unarchived WAL still in `pg_wal`.
-    is_deferred: AtomicBool,
+    /// The last postmaster whose `pg_wal` was searched for unarchived WAL while it ran as a standby.
+    searched_standby: AtomicI32,
     archiving: tokio::sync::Mutex<()>,
 }
 
@@ -55,14 +55,25 @@ impl Postgres {
         }
     }
 
-    /// Keeps the WAL as soon as this member streams. A standby recycles none before it has replayed a new checkpoint.
-    pub(crate) fn defer_keeping_wal(&self) {
-        self.0.kept_wal.is_deferred.store(true, Ordering::Relaxed);
-    }
-
-    /// After a rewind or a copy, the files that are marked as ready are the source's.
-    pub(crate) fn cancel_deferred_keeping(&self) {
-        self.0.kept_wal.is_deferred.store(false, Ordering::Relaxed);
+    /// A former primary that was started without an upstream still has its unarchived WAL in `pg_wal`. It recycles none
+    /// before it has replayed a new checkpoint, so each standby is searched once, when it has an upstream.
+    fn keep_wal_of_standby(&self, probe: &Probe) {
+        let is_standby = probe.live().is_some_and(|live| !live.is_primary()) && self.role() != Role::Promoted;
+        if !is_standby || self.is_busy() || !self.has_upstream() {
+            return;
+        }
+        let Some(pid) = self.postmaster().map(|postmaster| postmaster.pid) else { return };
+        if self.0.kept_wal.searched_standby.swap(pid, Ordering::Relaxed) == pid {
+            return;
+        }
+        let postgres = self.clone();
+        tokio::spawn(async move {
+            let has_files = postgres.files(|config| Ok(has_marked_wal_ready(&config.data_dir))).await.unwrap_or(false);
+            // With `always`, the standby's own archiver is at work on these files.
+            if has_files && postgres.setting_after_restart("archive_mode").await.as_deref() == Some("on") {
+                postgres.try_to_keep_unarchived_wal().await;
+            }
+        });
     }
 
     /// Takes over the files that the server has marked as ready.
@@ -85,21 +96,9 @@ impl Postgres {
         Ok(())
     }
 
-    /// Called by each probe. It reads the disk only after the agent's start, and after WAL was kept.
+    /// Called by each probe. It reads the disk only after the agent's or a standby's start, and after WAL was kept.
     pub(crate) fn archive_kept_wal_in_background(&self, probe: &Probe) {
-        let is_decided = |live: &&Live| live.is_primary() || live.is_streaming();
-        if let Some(live) = probe.live().filter(is_decided)
-            && self.0.kept_wal.is_deferred.swap(false, Ordering::Relaxed)
-            && !live.is_primary()
-        {
-            let postgres = self.clone();
-            tokio::spawn(async move {
-                // With `always`, the standby's own archiver is at work on these files.
-                if postgres.setting_after_restart("archive_mode").await.as_deref() == Some("on") {
-                    postgres.try_to_keep_unarchived_wal().await;
-                }
-            });
-        }
+        self.keep_wal_of_standby(probe);
         if self.shared().system_id.is_none() || self.0.kept_wal.is_checked.swap(true, Ordering::Relaxed) {
             return;
         }
@@ -164,6 +163,14 @@ impl Postgres {
     }
 }
 
+/// Whether this server has marked a file as ready itself. pg_rewind copies the source's status files before it writes the
+/// backup label, which PostgreSQL then renames.
+fn has_marked_wal_ready(data_dir: &Path) -> bool {
+    let modified = |path: PathBuf| fs::metadata(path).and_then(|file| file.modified()).ok();
+    let copied_at = modified(data_dir.join("backup_label.old"));
+    wal::ready_files(data_dir).iter().any(|file| modified(status_file(data_dir, file)) > copied_at)
+}
+
 /// Returns the number of files. Each is durable here before PostgreSQL may remove its own.
 fn keep(data_dir: &Path, place: &Path) -> io::Result<usize> {
     let (from, to) = (data_dir.join("pg_wal"), place.join("pg_wal"));
@@ -211,4 +218,24 @@ fn list_or_remove(place: &Path) -> Vec<String> {
         let _ = place.join("pg_wal/archive_status").ancestors().take(4).try_for_each(fs::remove_dir);
     }
     files
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn status_files_that_are_older_than_the_backup_label_are_the_sources() {
+        let dir = std::env::temp_dir().join(format!("tamada-kept-wal-{}", std::process::id()));
+        fs::create_dir_all(dir.join("pg_wal/archive_status")).unwrap();
+        let is_own_after = |(file, time): (&str, u64)| {
+            let time = std::time::UNIX_EPOCH + Duration::from_secs(time);
+            fs::File::create(dir.join(file)).unwrap().set_modified(time).unwrap();
+            has_marked_wal_ready(&dir)
+        };
+        let status = "pg_wal/archive_status/A1.ready";
+        let writes = [("pg_wal/A1", 1), (status, 2), ("backup_label.old", 2), (status, 3)];
+        assert_eq!(writes.map(is_own_after), [false, true, false, true]);
+        fs::remove_dir_all(dir).unwrap();
+    }
 }

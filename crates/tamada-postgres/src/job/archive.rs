@@ -21,30 +21,22 @@ pub(crate) enum Archiver {
 }
 
 impl Postgres {
-    /// Archives or keeps the segments marked `.ready`, which a rewind or a single-user recovery would lose.
-    pub(super) async fn archive_ready(&self, handle: &JobHandle) {
-        self.archive_or_keep(handle).await;
-        if !handle.cancel.is_cancelled() {
-            self.cancel_deferred_keeping();
-        }
-    }
-
-    /// The same, but copies first, which is faster.
+    /// Like [`Self::archive_ready`], but copies first, which is faster.
     ///
     /// # Errors
     /// The job was cancelled, and the WAL may still be only in `pg_wal`.
     pub(super) async fn save_unarchived_wal(&self, handle: &JobHandle) -> Result<(), PgError> {
         if self.has_unarchived_wal().await && self.keep_unarchived_wal().await.is_err() {
-            self.archive_or_keep(handle).await;
+            self.archive_ready(handle).await;
         }
         if handle.cancel.is_cancelled() {
             return Err(PgError::Cancelled);
         }
-        self.cancel_deferred_keeping();
         Ok(())
     }
 
-    async fn archive_or_keep(&self, handle: &JobHandle) {
+    /// Archives or keeps the segments marked `.ready`, which a rewind or a single-user recovery would lose.
+    pub(super) async fn archive_ready(&self, handle: &JobHandle) {
         let command = match self.archiver().await {
             Some(Archiver::Command(command)) => command,
             Some(Archiver::Library) | None => return self.try_to_keep_unarchived_wal().await,
@@ -83,18 +75,14 @@ impl Postgres {
     /// Saves a former primary's unarchived WAL before it starts as a standby, which would recycle that WAL.
     ///
     /// A member without an upstream that has crashed, or was stopped by an earlier agent, may be promoted in a moment.
-    /// Its start is not delayed: the WAL is kept when it streams.
+    /// Its start is not delayed: the WAL is kept when it gets an upstream.
     pub(super) async fn save_wal_of_former_primary(&self, has_upstream: bool, was_demoted: bool, handle: &JobHandle) {
         let Some(state) = self.shared().control.as_ref().map(|control| control.state) else { return };
         let is_clean = state == ControlState::ShutDown;
-        if !is_clean && !state.is_dirty_primary() {
-            return;
+        if is_clean && was_demoted || has_upstream && (is_clean || state.is_dirty_primary()) {
+            // The start notices a cancellation itself.
+            let _ = self.save_unarchived_wal(handle).await;
         }
-        if !(has_upstream || is_clean && was_demoted) {
-            return self.defer_keeping_wal();
-        }
-        // The start notices a cancellation itself.
-        let _ = self.save_unarchived_wal(handle).await;
     }
 
     /// Archives the segment with the shutdown checkpoint when a cluster is demoted to a standby cluster. Nothing more

@@ -72,7 +72,7 @@ impl Postgres {
         self.begin_recovery_watch(step);
     }
 
-    fn has_upstream(&self) -> bool {
+    pub(crate) fn has_upstream(&self) -> bool {
         self.shared().recovery.contains_key("primary_conninfo")
     }
 

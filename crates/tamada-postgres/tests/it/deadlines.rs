@@ -129,8 +129,8 @@ async fn assert_archives(node: &Node, segment: &str) {
 }
 
 #[tokio::test]
-async fn a_former_primary_that_starts_without_an_upstream_keeps_its_wal_when_it_streams() {
-    let (a, segment) = primary_with_unarchived_wal("a").await;
+async fn a_former_primary_that_starts_without_an_upstream_keeps_its_wal_when_it_gets_one() {
+    let (mut a, segment) = primary_with_unarchived_wal("a").await;
     let b = Node::standby_of(&a, "b").await;
     assert!(matches!(a.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(Some(_))));
     // As after the agent's own restart, the start is no demotion.
@@ -138,6 +138,7 @@ async fn a_former_primary_that_starts_without_an_upstream_keeps_its_wal_when_it_
     let standby = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
     assert_eq!(a.run(standby).await, JobEnd::Done);
     assert!(!a.dir().join("data.unarchived").exists());
+    a.postgres = a.restarted_agent().await;
 
     assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     b.make_slot(&a).await;
