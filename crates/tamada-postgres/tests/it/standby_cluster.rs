@@ -117,3 +117,22 @@ async fn without_sql_access_a_listed_name_that_has_a_slot_is_not_used() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_promotion_gives_up_its_only_source_of_wal_after_progress_timeout() {
+    let limit = Duration::from_secs(2);
+    let (first, second) = (Node::primary("a").await, Node::new("b").await);
+    let restore_command = Some(format!("test -e {}/hangs && sleep 600; exit 1", second.dir().display()));
+    let archive = Upstream::Remote(RemoteMember { restore_command, ..RemoteMember::default() }.into());
+    let copy = Job::Clone { source: CloneSource::Remote(remote(&first).into()), then_follow: archive.clone() };
+    assert_eq!(second.run(copy).await, JobEnd::Done);
+    second.postgres.reconfigure(PostgresConfig { progress_timeout: limit, ..second.config.clone() }, false).await;
+    std::fs::write(second.dir().join("hangs"), "").unwrap();
+
+    let has_limit = |waiting: &Waiting| waiting.waits_for.contains("restore_command") && waiting.limit == Some(limit);
+    let shown = second.until("the limit is progress_timeout", |facts| facts.waits.iter().any(has_limit));
+    assert_eq!(tokio::join!(second.run(Job::Promote { wait: TIMEOUT }), shown).0, JobEnd::StillStarting);
+    let start = Job::StartStandby { upstream: archive, role: Role::StandbyLeader, timeout: None };
+    assert_eq!(second.run(start).await, JobEnd::Done);
+    assert_eq!(second.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+}
