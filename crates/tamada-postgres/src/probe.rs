@@ -214,7 +214,7 @@ impl Postgres {
         newest: Timeline,
         deadline: Deadline,
     ) -> Option<TimelineFingerprint> {
-        let segment_size = self.shared().control.as_ref().and_then(control::segment_size)?;
+        let segment_size = self.segment_size()?;
         let data_dir = self.data_dir();
         let later = (replayed.number() + 1..=newest.number()).rev().filter_map(Timeline::new);
         let known =
@@ -229,7 +229,7 @@ impl Postgres {
     ///
     /// The disk does not respond in time.
     pub async fn timeline_fingerprint(&self, timeline: Timeline) -> Result<Option<TimelineFingerprint>, PgError> {
-        let Some(segment_size) = self.shared().control.as_ref().and_then(control::segment_size) else {
+        let Some(segment_size) = self.segment_size() else {
             return Ok(None);
         };
         let data_dir = self.data_dir();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tamada_model::{LocalWal, Lsn, Mono, Standby, Timeline};
 
 use super::wal_sample::SegmentPosition;
-use super::{control, waldump};
+use super::waldump;
 use crate::{PgError, Postgres, wal};
 
 /// The startup process waits for new WAL only after it has read all local WAL. `RecoveryWalAll` is the name that
@@ -85,8 +85,7 @@ impl Postgres {
     }
 
     pub(super) async fn files_from(&self, from: Lsn) -> Result<BTreeMap<Timeline, Lsn>, PgError> {
-        let segment_size = self.shared().control.as_ref().and_then(control::segment_size);
-        let place = segment_size.and_then(|size| SegmentPosition::at(from, size));
+        let place = self.segment_size().and_then(|size| SegmentPosition::at(from, size));
         let place = place.ok_or_else(|| {
             PgError::Misconfigured("the WAL segment size is unknown: pg_control was not read".to_owned())
         })?;

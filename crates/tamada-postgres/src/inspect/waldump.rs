@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tamada_model::{Control, ControlState, Lsn, ShutdownPosition, Timeline, WalBytes};
 
-use super::control;
 use super::wal_sample::SegmentPosition;
 use crate::process::child::{self, Output};
 use crate::tools::Tool;
@@ -139,7 +138,7 @@ async fn run(postgres: &Postgres, timeline: Timeline, from: Lsn, options: &[&str
 /// Unless it is given a file, pg_waldump reads the segment size from whichever segment the directory lists first. It
 /// fails if that one is preallocated and still all zeros, and a cleanly stopped primary would then count as diverged.
 async fn first_and_last_segment(postgres: &Postgres, timeline: Timeline, from: Lsn) -> Option<[String; 2]> {
-    let size = postgres.shared().control.as_ref().and_then(control::segment_size)?;
+    let size = postgres.segment_size()?;
     let end = *postgres.files_from(from).await.ok()?.get(&timeline)?;
     Some([SegmentPosition::at(from, size)?, SegmentPosition::before(end, size)?].map(|place| place.file_name(timeline)))
 }

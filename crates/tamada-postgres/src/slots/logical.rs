@@ -11,7 +11,7 @@ use tamada_model::{CopiedSlots, LogicalSlot, Lsn, Slot, SlotPlan, SlotServerRole
 use super::slot_files::{self, has_wal};
 use crate::client::Client;
 use crate::connect::StatementTimeout;
-use crate::inspect::{control, monitor};
+use crate::inspect::monitor;
 use crate::{PgError, Postgres};
 
 /// "undefined_file": WAL is gone. "object_not_in_prerequisite_state": the slot was invalidated.
@@ -272,7 +272,7 @@ impl Postgres {
         if let Some(why) = self.start_obstacle([slot.name.clone()]).await? {
             return Ok(Some(why));
         }
-        let segment_size = self.shared().control.as_ref().and_then(control::segment_size);
+        let segment_size = self.segment_size();
         let data_dir = self.data_dir();
         let is_here = self.files_quick(move |_| Ok(has_wal(&data_dir, needed, segment_size))).await?;
         Ok((!is_here).then(|| {

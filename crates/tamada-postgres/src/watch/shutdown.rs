@@ -100,8 +100,7 @@ impl Postgres {
         };
         let computes = matches!(obstacle.wait, Wait::ShutdownCheckpoint | Wait::Archiver);
         let work = if computes { Work::Server } else { Work::ServerIo };
-        let segment_size = self.shared().control.as_ref().and_then(control::segment_size);
-        let segment_size = segment_size.unwrap_or(DEFAULT_SEGMENT_SIZE);
+        let segment_size = self.segment_size().unwrap_or(DEFAULT_SEGMENT_SIZE);
         if reads.observe(&obstacle.processes) {
             watch.record_progress();
         }
