@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use tamada_model::{Lsn, Mono, Probe, Standby, Standstill, Stuck, Timeline, WalSource};
+use tamada_model::{LocalWal, Lsn, Mono, Probe, Standby, Standstill, Stuck, Timeline, WalSource};
 use tamada_net::clock::{Deadline, mono};
 
 use super::startup_process::{self, Activity};
 use super::wal_sample::{self, SegmentPosition};
-use super::{control, history, replication_commands};
+use super::{control, history, local_wal, replication_commands};
 use crate::connect::StatementTimeout;
 use crate::{ConnInfo, PgError, Postgres};
 
@@ -187,7 +187,7 @@ impl Postgres {
             timeline: Some(timeline),
             segment: place.map_or(position.to_string(), |place| place.file_name(timeline)),
             activity: match row.get(2) {
-                Some("RecoveryRetrieveRetryInterval" | "RecoveryWalStream") => Activity::OutOfWal,
+                Some(event) if local_wal::from_wait_event(event) == LocalWal::Replayed => Activity::OutOfWal,
                 // The wait event is new in PostgreSQL 15.
                 Some("RestoreCommand") | None => Activity::Restoring,
                 Some(_) => Activity::Replaying,

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tamada_model::{JobEnd, Role};
+use tamada_model::{JobEnd, LocalWal, Role};
 use tamada_net::clock::Deadline;
 
 use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
 use crate::client::Row;
+use crate::inspect::local_wal;
 use crate::process::{child, table};
 use crate::shell_words;
 use crate::tools::Tool;
@@ -101,7 +102,7 @@ impl Postgres {
             if next_wake.has_passed() {
                 let wait_event = replay.as_ref().and_then(|row| row.get(2)).map(str::to_owned);
                 // Each signal makes the process read its configuration, which would look like progress.
-                if wait_event.as_deref().is_none_or(is_waiting_for_wal) {
+                if wait_event.as_deref().map(local_wal::from_wait_event) != Some(LocalWal::Replaying) {
                     self.wake_startup().await;
                 }
                 self.watch_promotion(replay.and_then(|row| row.lsn(1)), wait_event);
@@ -170,10 +171,6 @@ impl Postgres {
         };
         tokio::time::timeout(QUERY_TIMEOUT, result).await.unwrap_or(Err(PgError::TimedOut(QUERY_TIMEOUT)))
     }
-}
-
-fn is_waiting_for_wal(wait_event: &str) -> bool {
-    ["RecoveryRetrieveRetryInterval", "RecoveryWalStream", "RecoveryApplyDelay"].contains(&wait_event)
 }
 
 fn is_startup(pid: i32) -> bool {
