@@ -13,13 +13,6 @@ use crate::markers::Marker;
 use crate::process::child;
 use crate::{PgError, Postgres, wal};
 
-/// How the server archives its WAL.
-pub(crate) enum Archiver {
-    Command(String),
-    /// `archive_library`, which only the server can run.
-    Library,
-}
-
 impl Postgres {
     /// Like [`Self::archive_ready`], but copies first, which is faster.
     ///
@@ -37,10 +30,7 @@ impl Postgres {
 
     /// Archives or keeps the segments marked `.ready`, which a rewind or a single-user recovery would lose.
     pub(super) async fn archive_ready(&self, handle: &JobHandle) {
-        let command = match self.archiver().await {
-            Some(Archiver::Command(command)) => command,
-            Some(Archiver::Library) | None => return self.try_to_keep_unarchived_wal().await,
-        };
+        let Some(command) = self.archive_command().await else { return self.try_to_keep_unarchived_wal().await };
         // An unfinished rewind has replaced the files with the source's, which may be incomplete.
         let markers = self.0.markers.clone();
         if self.files(move |_| Ok(markers.find(Marker::Rewind).is_some())).await.unwrap_or(false) {
@@ -105,19 +95,13 @@ impl Postgres {
         let _ = handle.cancel.watched_by(self, Wait::Archiver).with_timeout(LAST_SEGMENT_TIMEOUT, archive).await;
     }
 
-    pub(crate) async fn archiver(&self) -> Option<Archiver> {
+    /// `None` also with an `archive_library`, which only the server can run.
+    pub(crate) async fn archive_command(&self) -> Option<String> {
         let is_set = |value: &String| !value.is_empty();
         self.setting_after_restart("archive_mode").await.filter(|mode| mode == "on" || mode == "always")?;
         match self.setting_after_restart("archive_library").await.filter(is_set) {
-            Some(_) => Some(Archiver::Library),
-            None => self.setting_after_restart("archive_command").await.filter(is_set).map(Archiver::Command),
-        }
-    }
-
-    pub(crate) async fn archive_command(&self) -> Option<String> {
-        match self.archiver().await? {
-            Archiver::Command(command) => Some(command),
-            Archiver::Library => None,
+            Some(_) => None,
+            None => self.setting_after_restart("archive_command").await.filter(is_set),
         }
     }
 
