@@ -72,6 +72,13 @@ pub(crate) fn process_type(title: &str) -> Option<&str> {
     Some(rest.split_once(": ").map_or(rest, |(_, process_type)| process_type))
 }
 
+/// Changes whenever the process or thread has run. The kernel answers from memory.
+pub(crate) fn context_switches(pid: i32) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let counts = status.lines().filter_map(|line| line.split_once("voluntary_ctxt_switches:"));
+    counts.map(|(_, count)| count.trim().parse::<u64>().ok()).sum()
+}
+
 pub(crate) fn executable(pid: i32) -> Option<PathBuf> {
     fs::read_link(format!("/proc/{pid}/exe")).ok()
 }

@@ -1,12 +1,11 @@
 //! Watches a file operation of a job. Removing a large data directory, or copying a backlog of WAL, has no fixed length.
 
-use std::fs;
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tamada_model::Wait;
 
+use crate::process::table;
 use crate::{PgError, Postgres};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -17,10 +16,10 @@ impl Postgres {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PgError> {
-        let thread = Arc::new(OnceLock::<PathBuf>::new());
+        let thread = Arc::new(OnceLock::new());
         let own = Arc::clone(&thread);
         let work = move || {
-            own.get_or_init(|| Path::new("/proc").join(fs::read_link("/proc/thread-self").unwrap_or_default()));
+            own.get_or_init(|| rustix::thread::gettid().as_raw_pid());
             work()
         };
         let stalled = async {
@@ -29,7 +28,7 @@ impl Postgres {
             watch.set_waits_for(format!("the disk of {}", self.data_dir().display()));
             let mut before = None;
             while !watch.is_overdue() {
-                let now = thread.get().and_then(|thread| context_switches(thread));
+                let now = thread.get().and_then(|thread| table::context_switches(*thread));
                 if std::mem::replace(&mut before, now) != now {
                     watch.record_progress();
                 }
@@ -42,11 +41,4 @@ impl Postgres {
             error = stalled => Err(error),
         }
     }
-}
-
-/// The kernel answers from memory.
-fn context_switches(thread: &Path) -> Option<u64> {
-    let status = fs::read_to_string(thread.join("status")).ok()?;
-    let counts = status.lines().filter_map(|line| line.split_once("voluntary_ctxt_switches:"));
-    counts.map(|(_, count)| count.trim().parse::<u64>().ok()).sum()
 }
