@@ -38,11 +38,7 @@ impl Witness {
                 let wal = if holds_wal { flushed.bytes() } else { 0 };
                 device_statistic(device, WRITES_COMPLETED).unwrap_or(0).wrapping_add(wal)
             }
-            Witness::Process(pid) => {
-                let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-                let counts = status.lines().filter_map(|line| line.split_once("voluntary_ctxt_switches:"));
-                counts.filter_map(|(_, count)| count.trim().parse::<u64>().ok()).sum()
-            }
+            Witness::Process(pid) => crate::process::table::context_switches(pid).unwrap_or(0),
         }
     }
 }
