@@ -79,7 +79,8 @@ pub fn on_leader(view: &View<'_>, cluster: &Cluster) -> Handling {
         }
         Successors::No(why) => {
             if let Some(name) = slow_candidate(view, cluster, &request.value) {
-                return Handling::Wait(Note::info(format!("switchover: waiting for the agent of {name} to respond")));
+                let act = kind.full_name();
+                return Handling::Wait(Note::info(format!("{act}: waiting for the agent of {name} to respond")));
             }
             notes.extend(why);
             notes.push(Note::warning(format!(
@@ -117,18 +118,18 @@ fn await_streaming(
     })
 }
 
-/// A switchover's candidate that streams, and whose agent did not respond in time. It is queried again, because a busy
+/// A candidate that may be streaming, and whose agent did not respond in time. It is queried again, because a busy
 /// host can miss one short timeout.
 fn slow_candidate<'v>(view: &View<'v>, cluster: &Cluster, request: &FailoverRequest) -> Option<&'v MemberName> {
-    let live = view.live().filter(|_| request.kind() == FailoverKind::Switchover && !has_timed_out(view, request))?;
-    view.observed.gathered.peers.iter().flatten().find_map(|(name, response)| {
+    let responses = view.observed.gathered.peers.as_ref().filter(|_| !has_timed_out(view, request))?;
+    responses.iter().find_map(|(name, response)| {
         let is_wanted = request.candidate.as_ref().is_none_or(|candidate| candidate == name);
-        let is_slow = matches!(response, PeerResponse::Unreachable { .. }) && streams(live, cluster, name);
-        (is_wanted && is_slow).then_some(name)
+        let may_stream = view.live().map_or(view.is_primary(), |live| streams(live, cluster, name));
+        (is_wanted && may_stream && matches!(response, PeerResponse::Unreachable { .. })).then_some(name)
     })
 }
 
-/// Whether a switchover has waited long enough for its candidate. A scheduled one waits until it is stale.
+/// Whether a request has waited long enough for its candidate. A scheduled one waits until it is stale.
 fn has_timed_out(view: &View<'_>, request: &FailoverRequest) -> bool {
     let since = view.state.leader.request_seen.as_ref().filter(|_| request.scheduled_at.is_none());
     since.is_some_and(|(_, since)| view.now.mono.since(*since) >= Wait::Reconnect.fixed_limit())
