@@ -661,6 +661,7 @@ components:
           properties:
             timeline: {type: integer}
             checksum: {type: string}
+        xlog_age_ms: {type: integer, description: Tamada. How long before the request a slow quorum voter read its position.}
         reads_own_wal: {$ref: "#/components/schemas/Flag"}
         replication_state: {enum: [streaming, in archive recovery]}
         logical_slots:

@@ -13,6 +13,8 @@ use crate::{
 #[derive(Clone, PartialEq, Debug)]
 pub struct PostgresFacts {
     pub observed_at: Mono,
+    /// When the query was sent. The WAL positions are no older than this.
+    pub queried_at: Mono,
     pub data: DataDir,
     pub process: Process,
     pub probe: Probe,
@@ -636,6 +638,8 @@ pub struct PeerStatus {
     pub replayed: Lsn,
     /// It was started recently and has more WAL than it reports. Patroni does not send this.
     pub replays_local_wal: bool,
+    /// How long before the request it read its position, if PostgreSQL was too slow for a new reading.
+    pub position_age: std::time::Duration,
     pub timeline: Option<Timeline>,
     /// The most recent ancestors of its timeline with their switch points, oldest first. Patroni does not send this.
     pub history: Vec<(Timeline, Lsn)>,

@@ -116,14 +116,15 @@ impl Report {
     pub fn postmaster_exited(&mut self, state: State, now: Mono) {
         let Some(before) = self.postgres.as_deref().cloned() else { return };
         let (process, answers) = (Process::Absent, Probe::Skipped);
-        self.update_postgres(Arc::new(PostgresFacts { observed_at: now, process, probe: answers, state, ..before }));
+        let facts = PostgresFacts { observed_at: now, queried_at: now, process, probe: answers, state, ..before };
+        self.update_postgres(Arc::new(facts));
     }
 
     /// Keeps the facts of `published` if they are newer. An HA cycle that waited for the DCS reports facts that are up to
     /// `retry_timeout` old.
     pub fn keep_newer_facts(&mut self, published: &Report) {
-        let seen_at = self.postgres.as_ref().map(|facts| facts.observed_at);
-        if let Some(newer) = published.postgres.as_ref().filter(|facts| Some(facts.observed_at) > seen_at) {
+        let seen_at = self.postgres.as_ref().map(|facts| facts.queried_at);
+        if let Some(newer) = published.postgres.as_ref().filter(|facts| Some(facts.queried_at) > seen_at) {
             self.update_postgres(newer.clone());
         }
     }

@@ -56,6 +56,7 @@ impl Postgres {
             }
             Err(why) => (DataDir::Unreadable(why), self.known_process(), Status::Unknown),
         };
+        let queried_at = mono();
         let answers = self.query_server(status, options.leader_timeline, deadline).await;
         self.update_start_state(&answers).await;
         if let (Some(fingerprint), DataDir::DataDirInfo(_)) = (fingerprint, &data) {
@@ -73,6 +74,7 @@ impl Postgres {
         let shared = self.shared();
         PostgresFacts {
             observed_at: mono(),
+            queried_at,
             data,
             process,
             probe: answers,

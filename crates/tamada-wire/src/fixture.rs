@@ -65,6 +65,7 @@ pub fn three_members() -> Cluster {
 fn facts(live: Live, role: Role) -> PostgresFacts {
     PostgresFacts {
         observed_at: now(),
+        queried_at: now(),
         data: DataDir::Empty,
         process: Process::Absent,
         probe: Probe::Live(Box::new(live)),

@@ -5,12 +5,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, Response, StatusCode};
 use serde_json::Value;
-use tamada_model::{MemberName, Now, Report};
+use tamada_model::{MemberName, Mono, Now, Report};
 use tamada_wire::json;
 use tamada_wire::rest::{self, ClusterMode, StatusView, TimedFlags};
 
 use super::query::Query;
-use super::refresh::Freshness;
+use super::refresh::{Freshness, position_age_ms};
 use super::response::{ApiResponse, ContentType, ResponseBody};
 use super::route::{Read, Route};
 use super::{AgentHandle, Inquiry, Server, access, health, probe};
@@ -24,6 +24,7 @@ impl<D: AgentHandle> Server<D> {
         let policy = self.policy();
         let response = match Route::of(request.method(), request.uri().path()) {
             Route::Read(endpoint) => {
+                let requested_at = self.agent.now().mono;
                 match endpoint {
                     Read::Status => self.refresher.refresh(&self.agent, Freshness::of_status).await,
                     Read::Health | Read::Readiness => {
@@ -33,7 +34,7 @@ impl<D: AgentHandle> Server<D> {
                     Read::Liveness | Read::Cluster | Read::History | Read::Config | Read::Failsafe | Read::Why => {}
                     Read::Progress | Read::OpenApi => {}
                 }
-                self.handle_read(endpoint, &request)
+                self.handle_read(endpoint, &request, requested_at)
             }
             Route::Diagnostics => self.inquire(Inquiry::Diagnostics).await,
             Route::HealthStatusOnly => {
@@ -54,7 +55,7 @@ impl<D: AgentHandle> Server<D> {
         response.into_response(version, &policy, self.date.at(self.agent.now().wall))
     }
 
-    fn handle_read(&self, endpoint: Read, request: &Request<Incoming>) -> ApiResponse {
+    fn handle_read(&self, endpoint: Read, request: &Request<Incoming>, requested_at: Mono) -> ApiResponse {
         let (report, now) = (self.agent.report(), self.agent.now());
         let view = StatusView::new(&report, now.mono);
         let query = || Query::parse(request.uri().query());
@@ -65,14 +66,15 @@ impl<D: AgentHandle> Server<D> {
             }
             Read::Liveness => ApiResponse::StatusOnly(ApiResponse::health_status(probe::is_alive(&report, now.mono))),
             Read::Readiness => ApiResponse::StatusOnly(ApiResponse::health_status(probe::is_ready(&query(), &view))),
-            Read::Status if let Some(addresses) = self.agent.virtual_ips() => {
-                let mut document = rest::status_document(&report, now.mono);
-                document["vip"] = addresses;
-                ApiResponse::json(StatusCode::OK, &document)
-            }
             Read::Status => {
-                let body = self.status.body(&report, now);
-                ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Json, body }
+                let mut document = rest::status_document(&report, now.mono);
+                if let Some(addresses) = self.agent.virtual_ips() {
+                    document["vip"] = addresses;
+                }
+                if let Some(age) = position_age_ms(&report, requested_at) {
+                    document["xlog_age_ms"] = age.into();
+                }
+                ApiResponse::json(StatusCode::OK, &document)
             }
             Read::Progress => {
                 ApiResponse::json(StatusCode::OK, &rest::progress_document(self.agent.progress().as_ref()))

@@ -28,7 +28,8 @@ pub(super) struct Freshness {
 
 impl Freshness {
     pub fn of_status(report: &Report, _: Mono) -> Self {
-        Self { max_age: STATUS_MAX_AGE, timeout: status_probe_timeout(report.ttl), leader_timeline: None }
+        let max_age = if is_voter(report) { Duration::ZERO } else { STATUS_MAX_AGE };
+        Self { max_age, timeout: status_probe_timeout(report.ttl), leader_timeline: None }
     }
 
     pub fn of_health_check(report: &Report, now: Mono) -> Self {
@@ -48,6 +49,18 @@ impl Freshness {
             leader_timeline: report.cluster.as_ref().and_then(|cluster| cluster.leader_member()?.timeline),
         }
     }
+}
+
+/// Under quorum commit a standby's position is a vote, and must cover every commit that the standby has confirmed.
+fn is_voter(report: &Report) -> bool {
+    report.is_quorum_mode && !report.role.is_primary()
+}
+
+/// How many milliseconds before the request a voter read its position; `None` if it has read it since.
+pub(super) fn position_age_ms(report: &Report, requested_at: Mono) -> Option<u64> {
+    let facts = report.postgres.as_ref().filter(|facts| is_voter(report) && facts.probe.live().is_some())?;
+    let age = requested_at.since(facts.queried_at);
+    (!age.is_zero()).then(|| age.as_nanos().div_ceil(1_000_000) as u64)
 }
 
 /// The reply must reach a peer before that peer gives up, or a member with a slow PostgreSQL counts as unreachable.
@@ -149,6 +162,17 @@ mod tests {
             let waits = (0..3).filter(|_| check().is_pending()).count();
             assert_eq!((waits, agent.probes.load(Ordering::Relaxed)), (expected_waits, expected_probes), "{age} ms");
         }
+    }
+
+    #[test]
+    fn a_voter_always_probes_and_reports_the_age_of_an_older_position() {
+        let voter = Report { is_quorum_mode: true, ..fixture::standby() };
+        let queried_at = voter.postgres.as_ref().unwrap().queried_at;
+        let moment = Duration::from_micros(1500);
+        assert_eq!(Freshness::of_status(&voter, queried_at).max_age, Duration::ZERO);
+        assert_eq!(position_age_ms(&voter, queried_at - moment), None);
+        assert_eq!(position_age_ms(&voter, queried_at + moment), Some(2));
+        assert_eq!(position_age_ms(&fixture::standby(), queried_at + moment), None);
     }
 
     #[test]

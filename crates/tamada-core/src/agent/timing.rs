@@ -6,7 +6,7 @@ use tamada_model::{CloneSource, Job, Mono, Now, PitrPhase, Wall};
 
 use crate::rules::stall;
 use crate::rules::synchronous::PREPARE_TIMEOUT;
-use crate::types::decision::Reason;
+use crate::types::decision::{Ineligible, Reason};
 use crate::types::pitr::PitrStatus;
 
 use super::Agent;
@@ -69,11 +69,12 @@ impl Agent {
             Some(Reason::PreparingSyncReplication) if !self.sync_preparation_is_slow() => Duration::from_millis(20),
             Some(
                 Reason::WaitingForSuccessorsWal { .. }
-                | Reason::NotHealthiest {
-                    reason: crate::types::decision::Ineligible::BehindPublishedPosition { .. },
-                    ..
-                },
+                | Reason::NotHealthiest { reason: Ineligible::BehindPublishedPosition { .. }, .. },
             ) => Duration::from_millis(50),
+            // A voter that was too slow for the first query is usually in time for the second.
+            Some(Reason::NotHealthiest { reason: Ineligible::QuorumNotReached { .. }, .. }) if self.race_is_new() => {
+                Duration::from_millis(250)
+            }
             // A reload normally takes effect within this time. If it does not, the slower interval below applies.
             Some(Reason::DetachingFromUpstream { .. }) if self.status.changed => Duration::from_millis(100),
             Some(
@@ -122,6 +123,11 @@ impl Agent {
         let overdue =
             self.observed.as_ref().and_then(|seen| stall::cycle_interval(&seen.postgres, &self.setup.settings));
         interval.min(overdue.unwrap_or(loop_wait)).min(loop_wait)
+    }
+
+    fn race_is_new(&self) -> bool {
+        let both = self.state.leaderless.since.zip(self.cycle.last_started);
+        both.is_some_and(|(since, last)| last.mono.since(since) < Duration::from_secs(1))
     }
 
     /// A switchover waits for its candidate to stream, and no event announces that.

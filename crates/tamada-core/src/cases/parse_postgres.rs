@@ -342,6 +342,7 @@ impl LocalPostgres {
         let changed = ChangedValue { old: "100".into(), new: "200".into() };
         PostgresFacts {
             observed_at: Mono::default(),
+            queried_at: Mono::default(),
             process,
             probe: self.answers(),
             overdue: self.overdue.clone(),
@@ -492,6 +493,8 @@ pub fn peer(name: &MemberName, tokens: &mut Tokens<'_>) -> Peer {
             record.supports_quorum_failsafe = true;
         } else if tokens.eat("replays local WAL") {
             status.replays_local_wal = true;
+        } else if tokens.eat("position age") {
+            status.position_age = tokens.seconds();
         } else if tokens.eat("restored a backup") {
             status.restored = true;
         } else if tokens.eat("copy of slot") {

@@ -67,6 +67,7 @@ impl PgModel {
         let answers = self.answers(host, node, leader_timeline);
         PostgresFacts {
             observed_at: at.mono,
+            queried_at: at.mono,
             data: self.data_dir(node, &answers),
             overdue: self.overdue(node),
             process: running(node).map_or(Process::Absent, |server| Process::Running {

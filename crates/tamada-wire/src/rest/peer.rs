@@ -2,6 +2,8 @@
 //!
 //! Only the body counts, not the HTTP status. A member that responds without a WAL position does not block a promotion.
 
+use std::time::Duration;
+
 use serde_json::Value;
 use tamada_model::document::truthy;
 use tamada_model::{Lsn, PeerResponse, PeerStatus, Role, Tags, Timeline};
@@ -44,6 +46,7 @@ fn peer_status(body: Value) -> Result<PeerStatus, &'static str> {
         position,
         replayed: wal.get("replayed_location").and_then(Value::as_u64).map(Lsn::new).unwrap_or_default(),
         replays_local_wal: field("reads_own_wal").is_some(),
+        position_age: Duration::from_millis(field("xlog_age_ms").and_then(Value::as_u64).unwrap_or(0)),
         timeline: timeline.and_then(Timeline::new),
         history: body.get("history").map(keys::parse_history_array).unwrap_or_default(),
         fingerprint: body.get("origin").and_then(keys::parse_fingerprint),

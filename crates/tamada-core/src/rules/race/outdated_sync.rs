@@ -12,7 +12,7 @@ use crate::types::decision::{Fact, Ineligible};
 use crate::types::view::View;
 
 use super::Candidacy;
-use super::votes::{known_members, peer_queries};
+use super::votes::{known_members, peer_queries, predates_race};
 
 /// `None` if `/sync` can be trusted, or commits are asynchronous.
 pub fn check(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
@@ -39,6 +39,7 @@ pub fn compare_with_all(view: &View<'_>, cluster: &Cluster) -> Candidacy {
             Some(PeerResponse::Answered(peer)) if !peer.in_recovery => Ineligible::PrimaryAlive { member },
             Some(PeerResponse::Answered(peer))
                 if let Some(theirs) = peer.timeline
+                    && !predates_race(view, peer)
                     && !peer.replays_local_wal =>
             {
                 if theirs > timeline {

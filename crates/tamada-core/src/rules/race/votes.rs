@@ -12,7 +12,7 @@ use tamada_model::{
 use crate::rules::synchronous::election::sync_voters;
 use crate::rules::{failsafe, switchover, synchronous};
 use crate::types::decision::{Fact, Ineligible, Note};
-use crate::types::view::{PeerQuery, View};
+use crate::types::view::{DcsRead, PeerQuery, View};
 
 use super::Candidacy;
 use super::backoff::grace_seconds_left;
@@ -65,6 +65,9 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
                     )));
                     peer_is_starting |= former_leader(view, cluster) != Some(name);
                 }
+                Vote::NotAhead if predates_race(view, status) => {
+                    notes.push(Note::info(format!("No vote from {name}: it read its position before the race began")));
+                }
                 Vote::NotAhead if bound.is_some() && status.may_have_acked_failsafe() => {
                     notes.push(Note::info(format!(
                         "No vote from {name}: it may have acknowledged a primary in failsafe mode"
@@ -92,6 +95,13 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
         Some(ineligible) => Candidacy::Ineligible(ineligible, notes),
         None => Candidacy::Eligible(notes),
     }
+}
+
+/// The peer may have read its position while there was still a leader, and confirmed commits since.
+pub(super) fn predates_race(view: &View<'_>, status: &PeerStatus) -> bool {
+    let DcsRead::Fresh { at, .. } = view.observed.cluster else { return true };
+    let race_age = view.state.leaderless.since.map_or(Duration::ZERO, |opened| at.since(opened));
+    !view.has_lock() && status.position_age > race_age
 }
 
 /// Whether `candidate` would get the votes that it needs under quorum commit, if the members answered it as they have
