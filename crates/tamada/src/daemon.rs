@@ -174,6 +174,7 @@ fn assemble(
         duplicates: Default::default(),
         dcs: store,
         postgres,
+        recovery_changes: Default::default(),
         client: client.clone(),
         events,
         panicked: Default::default(),

@@ -12,18 +12,21 @@ use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel
 use tamada_dcs::{Dcs, Grant, Renewal, WriteResult};
 use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
-use tamada_model::{Cluster, FailoverRequest, Job, MemberName, Mono, Reply, Report, Role, Severity, SlotPlan, State};
+use tamada_model::{
+    Cluster, FailoverRequest, Job, JobEnd, MemberName, Mono, Reply, Report, Role, Severity, SlotPlan, State,
+};
 use tamada_pgbouncer::{Pause, PgBouncers};
 use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, PgError, Postgres};
 use tamada_wire::keys::failsafe_document;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+use crate::detach::{RecoveryChanges, await_or_detach};
 use crate::metrics::{AgentMetrics, DcsOperation};
 use crate::name::{DuplicateLog, Name};
 use crate::vip::Vips;
 use crate::{gather, pgbouncer, process};
 
-/// How long an HA cycle waits for a change of `synchronous_standby_names` to take effect.
+/// How long an HA cycle waits for a command, at most.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct Executor {
@@ -33,6 +36,7 @@ pub struct Executor {
     pub duplicates: DuplicateLog,
     pub dcs: Arc<dyn Dcs>,
     pub postgres: Postgres,
+    pub recovery_changes: RecoveryChanges,
     pub client: Client,
     pub events: mpsc::Sender<Event>,
     /// Notified when a task panics. Its event will never arrive, and the core would wait forever.
@@ -77,8 +81,8 @@ impl Executor {
                 });
             }
             Effect::Gather(facts) => {
-                let (postgres, client) = (self.postgres.clone(), self.client.clone());
-                self.spawn(async move { gather::gather(facts, &postgres, &client).await });
+                let (postgres, client, timeout) = (self.postgres.clone(), self.client.clone(), self.command_timeout());
+                self.spawn(async move { gather::gather(facts, &postgres, &client, timeout).await });
             }
             Effect::Dcs { write, timeout } => {
                 let (dcs, metrics, events) = (self.dcs.clone(), self.metrics.clone(), self.events.clone());
@@ -156,7 +160,16 @@ impl Executor {
         let ends_postgres = matches!(job, Job::Stop(_) | Job::AbandonBootstrap);
         self.follow_progress(id, handle.progress.subscribe(), ends_postgres);
         let (postgres, pause) = (self.postgres.clone(), self.pgbouncer_pause(&job));
+        let changes = self.recovery_changes.clone();
         self.spawn(async move {
+            // A stop does not wait, because it must end even while the disk hangs.
+            if !matches!(job, Job::Stop(_)) {
+                tokio::select! {
+                    biased;
+                    () = changes.ended() => {}
+                    () = handle.cancel.cancelled() => return Event::JobEnded { id, end: JobEnd::Cancelled },
+                }
+            }
             let end = match pause {
                 Some(pause) => pgbouncer::run(pause, &postgres, job, handle).await,
                 None => postgres.run(job, handle).await,
@@ -209,14 +222,13 @@ impl Executor {
     fn command(&self, command: Command) {
         let postgres = self.postgres.clone();
         match command {
-            Command::Repoint { upstream, role } => self.spawn(async move {
+            Command::Repoint { upstream, role } => self.change_recovery(async move {
                 if let Err(error) = postgres.change_upstream_by_reload(&upstream, role).await {
                     tracing::error!(
                         "could not configure PostgreSQL to follow its new upstream: {}",
                         error.with_causes()
                     );
                 }
-                Event::CommandDone
             }),
             Command::SetRole(role) => {
                 postgres.switch_role(role);
@@ -224,25 +236,18 @@ impl Executor {
             }
             Command::FireRoleChange(role) => self.fire(Callback::OnRoleChange, role),
             Command::FireOnStart => self.fire(Callback::OnStart, postgres.role()),
-            Command::ReconnectNow => self.spawn(async move {
-                postgres.wake_startup().await;
-                Event::CommandDone
-            }),
-            Command::ResumeReplay => self.spawn(async move {
-                postgres.resume_replay().await;
-                Event::CommandDone
-            }),
-            Command::MoveHistoryFilesAside => self.spawn(async move {
+            Command::ReconnectNow => self.run_command(async move { postgres.wake_startup().await }),
+            Command::ResumeReplay => self.change_recovery(async move { postgres.resume_replay().await }),
+            Command::MoveHistoryFilesAside => self.change_recovery(async move {
                 if let Err(error) = postgres.put_histories_aside().await {
                     tracing::error!("{}", error.with_causes());
                 }
-                Event::CommandDone
             }),
             Command::SyncSlots(plan) => {
                 self.slots.send_replace(Some(plan));
                 self.spawn(async { Event::CommandDone });
             }
-            Command::SetSyncNames(names) => self.spawn_with_timeout(async move {
+            Command::SetSyncNames(names) => self.run_command(async move {
                 if let Err(error) = postgres.set_sync_names(names).await {
                     tracing::error!("synchronous_standby_names could not be set: {}", error.with_causes());
                 }
@@ -257,23 +262,24 @@ impl Executor {
         }
     }
 
-    /// Waits for `work` for at most [`COMMAND_TIMEOUT`], or less with a short lease. After that it continues in the
-    /// background, and a later HA cycle sees the result.
-    ///
-    /// On an overloaded primary, setting `synchronous_standby_names` can take so long that a waiting HA cycle would
-    /// miss the lease renewal, and a healthy primary would be stopped.
-    ///
-    /// Do not use this for work that conflicts with a job: a standby that is configured to follow an upstream while it
-    /// is being promoted would come up as a standby after its next restart.
-    fn spawn_with_timeout(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let timeout = COMMAND_TIMEOUT.min(self.loop_wait / 2);
+    /// On an overloaded or stalled host, a command can take so long that a waiting HA cycle would miss the renewal of
+    /// the lease. After this time it continues in the background, and a later HA cycle sees the result.
+    fn command_timeout(&self) -> Duration {
+        COMMAND_TIMEOUT.min(self.loop_wait / 2)
+    }
+
+    fn run_command(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let timeout = self.command_timeout();
         self.spawn(async move {
-            let ended = tokio::time::timeout(timeout, tokio::spawn(work)).await;
-            if let Ok(Err(error)) = ended
-                && error.is_panic()
-            {
-                std::panic::resume_unwind(error.into_panic());
-            }
+            await_or_detach(timeout, work).await;
+            Event::CommandDone
+        });
+    }
+
+    fn change_recovery(&self, change: impl Future<Output = ()> + Send + 'static) {
+        let (changes, timeout) = (self.recovery_changes.clone(), self.command_timeout());
+        self.spawn(async move {
+            changes.run(timeout, change).await;
             Event::CommandDone
         });
     }

@@ -14,6 +14,7 @@ use tamada_net::clock::Deadline;
 use tamada_postgres::{Postgres, ProbeOptions};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::detach::await_or_detach;
 use crate::metrics::{AgentMetrics, DcsOperation};
 use crate::name::Name;
 
@@ -103,14 +104,16 @@ pub async fn probe_on_demand(
     }
 }
 
-pub async fn gather(facts: BTreeSet<Fact>, postgres: &Postgres, client: &Client) -> Event {
+/// `leader_timeout` limits what only a leader gathers, because it does not renew its lease meanwhile.
+pub async fn gather(facts: BTreeSet<Fact>, postgres: &Postgres, client: &Client, leader_timeout: Duration) -> Event {
     let mut gathered = Gathered::default();
     for fact in facts {
         match fact {
             Fact::Peers(queries) => gathered.peers = Some(query_peers(client, &queries).await),
             Fact::RecoveryMatch(upstream) => {
-                // A server that does not answer in time is left as it is until the next HA cycle.
-                let found = tokio::time::timeout(PROBE_TIMEOUT, postgres.recovery_match(&upstream)).await;
+                // A server that does not answer in time is left as it is until a later HA cycle finds its answer.
+                let (postgres, wanted) = (postgres.clone(), upstream.clone());
+                let found = await_or_detach(PROBE_TIMEOUT, async move { postgres.recovery_match(&wanted).await }).await;
                 gathered.recovery_match = Some((upstream, found.unwrap_or(RecoveryMatch::Same)));
             }
             Fact::Divergence(beside, upstream) => {
@@ -119,13 +122,17 @@ pub async fn gather(facts: BTreeSet<Fact>, postgres: &Postgres, client: &Client)
                 gathered.divergence.insert(beside, postgres.divergence(&upstream, timeout).await);
             }
             Fact::TimelineFingerprint(timeline) => {
-                gathered.fingerprint = Some(postgres.timeline_fingerprint(timeline).await.ok().flatten())
+                let found = postgres.timeline_fingerprint(timeline).await;
+                gathered.fingerprint = Some(found.map_err(|error| error.with_causes()));
             }
             Fact::Failsafe(query) => {
                 let answers = client.send_failsafe(&query.claim, &query.members, query.timeout).await;
                 gathered.failsafe_acks = Some(Box::new(FailsafeAcks { query: *query, answers }));
             }
-            Fact::HistoryFile(timeline) => gathered.history_file = Some(postgres.history_file(timeline).await),
+            Fact::HistoryFile(timeline) => {
+                let found = tokio::time::timeout(leader_timeout, postgres.history_file(timeline)).await;
+                gathered.history_file = Some(found.ok().flatten());
+            }
         }
     }
     Event::Gathered(Box::new(gathered))

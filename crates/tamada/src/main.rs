@@ -8,6 +8,7 @@ mod data_dir_lock;
 mod dcs;
 mod dcs_requests;
 mod dcs_wait;
+mod detach;
 mod diagnostics;
 mod drive;
 mod execute;

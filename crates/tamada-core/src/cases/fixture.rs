@@ -37,7 +37,7 @@ pub struct Fixture {
     pub disconnected: Vec<MemberName>,
     pub recovery: Option<RecoveryMatch>,
     /// The local timeline's fingerprint. The outer `None` means that the case does not define it.
-    pub origin: Option<Option<TimelineFingerprint>>,
+    pub origin: Option<Result<Option<TimelineFingerprint>, String>>,
     pub divergence: BTreeMap<CompareWith, Divergence>,
     pub history_file: Option<Option<HistoryFile>>,
     pub renewal: Option<WriteOutcome>,
@@ -122,7 +122,8 @@ impl Fixture {
             ("the", "DCS ends sessions early") => self.state.dcs_ends_sessions_early = true,
             ("initialize", "") => self.set_initialize(&mut tokens),
             ("request", "") => self.set_request(&mut tokens),
-            ("fingerprint", "") => self.origin = Some(parse::fingerprint_or_none(&mut tokens)),
+            ("fingerprint", "") => self.origin = Some(Ok(parse::fingerprint_or_none(&mut tokens))),
+            ("fingerprint", "error") => self.origin = Some(Err(tokens.rest().to_owned())),
             ("published", "fingerprint") => {
                 let origin = parse::fingerprint(&mut tokens);
                 self.cluster.status.timeline = Some(origin.timeline);
@@ -426,7 +427,7 @@ impl Fixture {
                 asked.history_file.is_some()
             }
             Fact::TimelineFingerprint(_) => {
-                asked.fingerprint = self.origin;
+                asked.fingerprint = self.origin.clone();
                 asked.fingerprint.is_some()
             }
             Fact::Failsafe(question) => {

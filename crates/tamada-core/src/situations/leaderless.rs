@@ -202,6 +202,7 @@ fn race_outlook(reason: &Ineligible) -> RaceOutlook {
         | Ineligible::LagsBehindLeader { .. }
         | Ineligible::PositionUnknown
         | Ineligible::TimelineUnknown
+        | Ineligible::FingerprintUnreadable
         | Ineligible::PrimaryAlive { .. }
         | Ineligible::LeaseMayRun { .. }
         | Ineligible::SyncKeyOutdated { .. }

@@ -374,7 +374,7 @@ fn history_needed(view: &View<'_>, cluster: &Cluster, timeline: Timeline) -> His
 
 /// The local timeline and its start, if this cycle has verified that `/history` records them.
 fn newly_recorded(view: &View<'_>, cluster: &Cluster) -> Option<(Timeline, Lsn)> {
-    let mine = view.timeline().filter(|_| view.observed.gathered.history_file.is_some())?;
+    let mine = view.timeline().filter(|_| matches!(view.observed.gathered.history_file, Some(Some(_))))?;
     let is_recorded = history_needed(view, cluster, mine) == HistoryUpdate::Nothing;
     history::recorded_start(cluster, mine)
         .filter(|recorded| is_recorded && view.state.leader.history_verified != Some(*recorded))

@@ -644,6 +644,8 @@ pub enum Ineligible {
     },
     PositionUnknown,
     TimelineUnknown,
+    /// The disk did not return the first record of a timeline in time.
+    FingerprintUnreadable,
     PrimaryAlive {
         member: MemberName,
     },

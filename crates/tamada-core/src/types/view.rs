@@ -58,10 +58,10 @@ pub struct Gathered {
     pub peers: Option<BTreeMap<MemberName, PeerResponse>>,
     pub recovery_match: Option<(Upstream, RecoveryMatch)>,
     pub divergence: BTreeMap<CompareWith, Divergence>,
-    /// The inner `None`: there is no such file.
+    /// The inner `None`: there is no such file, or the disk did not answer in time.
     pub history_file: Option<Option<HistoryFile>>,
-    /// The inner `None`: the timeline's first record is not in the local WAL.
-    pub fingerprint: Option<Option<TimelineFingerprint>>,
+    /// The inner `None`: the timeline's first record is not in the local WAL. An error: the disk did not answer.
+    pub fingerprint: Option<Result<Option<TimelineFingerprint>, String>>,
     /// The other members' responses to `POST /failsafe`.
     pub failsafe_acks: Option<Box<FailsafeAcks>>,
     /// The result of this cycle's lock renewal.

@@ -39,7 +39,7 @@ impl World {
                     self.local_latency()
                 }
                 Fact::TimelineFingerprint(timeline) => {
-                    asked.fingerprint = Some(self.pg.fingerprint_of(host, *timeline));
+                    asked.fingerprint = Some(Ok(self.pg.fingerprint_of(host, *timeline)));
                     self.local_latency()
                 }
                 Fact::HistoryFile(timeline) => {

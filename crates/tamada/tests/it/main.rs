@@ -60,6 +60,7 @@ mod repair;
 mod rest_tls;
 mod router;
 mod slots;
+mod stalled_replica;
 mod stalls;
 mod standby_cluster;
 mod startup;

@@ -105,7 +105,9 @@ pub(super) fn ineligible(reason: &Ineligible, view: &View<'_>) -> Code {
         I::Stalled => Code::Stalled,
         I::ForeignSystemId => Code::SystemIdChanged,
         I::PositionUnknown => Code::PositionUnknown,
-        I::TimelineUnknown | I::TimelineBehindCluster { mine: None, .. } => Code::TimelineUnknown,
+        I::TimelineUnknown | I::FingerprintUnreadable | I::TimelineBehindCluster { mine: None, .. } => {
+            Code::TimelineUnknown
+        }
         I::TimelineBehindCluster { mine: Some(_), .. } | I::SupersededBy { .. } => Code::TimelineBehind,
         I::TimelineForkDiffers { .. }
         | I::TimelineFingerprintDiffers { .. }

@@ -125,6 +125,7 @@ pub(super) fn cause(reason: &Ineligible, view: &View<'_>) -> String {
              maximum_lag_on_failover",
             behind("the former leader", *left, *leader)
         ),
+        I::FingerprintUnreadable => "this member cannot compare timelines: a read from pg_wal timed out".into(),
         I::TimelineUnknown => "this member's timeline is unknown, and check_timeline is on".into(),
         I::PrimaryAlive { member } => format!("{member} is still running as primary"),
         I::LeaseMayRun { holder, seconds_left } => lease_may_run(holder.as_ref(), *seconds_left),
@@ -245,6 +246,7 @@ fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
         I::TimelineBehindCluster { mine: None, .. } | I::TimelineUnknown => {
             "the agent reads the timeline over a local replication connection; check that pg_hba allows it".into()
         }
+        I::FingerprintUnreadable => "check the kernel log, and the volume of pg_wal".into(),
         I::ForeignSystemId
         | I::Stalled
         | I::CandidateIsAnother { .. }

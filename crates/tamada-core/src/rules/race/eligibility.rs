@@ -199,10 +199,14 @@ fn check_switch_point(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
 
 fn check_fingerprint(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     let published = cluster.status.fingerprint?;
-    let mine = match (view.timeline(), view.observed.gathered.fingerprint) {
+    let mine = match (view.timeline(), &view.observed.gathered.fingerprint) {
         (Some(mine), _) if mine < published.timeline => return None,
         (Some(mine), _) if mine == published.timeline => view.present()?.fingerprint,
-        (Some(_) | None, Some(found)) => found,
+        (Some(_) | None, Some(Ok(found))) => *found,
+        (Some(_) | None, Some(Err(error))) => {
+            let note = Note::warning(format!("cannot read the start of timeline {}: {error}", published.timeline));
+            return Some(Candidacy::Ineligible(Ineligible::FingerprintUnreadable, vec![note]));
+        }
         (Some(_) | None, None) => return Some(Candidacy::Ask(Fact::TimelineFingerprint(published.timeline))),
     };
     if mine? == published {
