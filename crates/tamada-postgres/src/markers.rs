@@ -7,7 +7,8 @@
 //! need an empty one and pg_rewind deletes unknown files. A copy also gets a marker inside the directory as soon as
 //! files appear there. The contents count as an unfinished copy only if the outer marker exists, and either the inner
 //! one exists or `pg_control` (which a copy writes last) is missing. A manual restore replaces the contents and with
-//! them the inner marker; the outer one is then ignored.
+//! them the inner marker; the outer one is then ignored. It is also ignored for data that the copy's [`Baseline`] shows
+//! to have appeared meanwhile.
 //!
 //! The outer marker also names the working process group, so that a copy that outlived its agent is killed before the
 //! next one starts.
@@ -16,9 +17,11 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::process::table;
+use crate::storage::Baseline;
 
 /// The kinds of marker file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -164,16 +167,29 @@ impl Markers {
     /// Whether `data_dir` holds the remains of an unfinished copy.
     pub fn is_unfinished_copy(&self, data_dir: &Path) -> bool {
         self.find(Marker::Copy).is_some()
-            && (data_dir.join(INNER).exists() || !data_dir.join("global/pg_control").exists())
+            && (is_marked_inside(data_dir) || !data_dir.join("global/pg_control").exists())
+            && !Baseline::load(self).has_other_data(data_dir)
     }
 }
 
 /// Writes the inner marker, but only once the copy has started to write.
 pub(crate) fn mark_inside(data_dir: &Path) {
-    if data_dir.join("PG_VERSION").exists() && !data_dir.join(INNER).exists() {
+    mark_inside_if(data_dir, || true);
+}
+
+/// The directory is opened first, so that the marker cannot land on a volume that is mounted after the check.
+pub(crate) fn mark_inside_if(data_dir: &Path, is_own: impl FnOnce() -> bool) {
+    let Ok(directory) = fs::File::open(data_dir) else { return };
+    let has = |name: &str| rustix::fs::statat(&directory, name, AtFlags::empty()).is_ok();
+    if has("PG_VERSION") && !has(INNER) && is_own() {
+        let flags = OFlags::CREATE | OFlags::WRONLY | OFlags::CLOEXEC;
         // A full disk makes the copy fail anyway, and then the copy itself is cleaned up.
-        let _ = fs::write(data_dir.join(INNER), "");
+        let _ = rustix::fs::openat(&directory, INNER, flags, Mode::RUSR | Mode::WUSR);
     }
+}
+
+pub(crate) fn is_marked_inside(data_dir: &Path) -> bool {
+    data_dir.join(INNER).exists()
 }
 
 pub(crate) fn unmark_inside(data_dir: &Path) -> io::Result<()> {

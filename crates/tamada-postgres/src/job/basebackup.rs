@@ -43,6 +43,7 @@ impl Postgres {
             wal_dir: options.wal_dir(),
             mapping: options.tablespace_mapping(),
             source_tablespaces: self.source_tablespaces(source).await,
+            replaces: source.replaces,
         };
         let command = |targets: &Targets| {
             let mut command = child::command(&self.tools().path(Tool::PgBasebackup));

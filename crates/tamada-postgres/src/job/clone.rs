@@ -12,6 +12,7 @@ use crate::dsn::{self, Dsn};
 use crate::inspect::data_dir;
 use crate::markers::Marker;
 use crate::pgpass;
+use crate::storage::Replaces;
 use crate::{PgError, Postgres};
 
 /// The server to copy from, in the form that replica methods need.
@@ -21,6 +22,8 @@ pub(super) struct Source {
     /// The file that holds the password, if there is one.
     pub passfile: Option<PathBuf>,
     pub server: Upstream,
+    /// The local data that the copy may remove.
+    pub replaces: Replaces,
 }
 
 impl Postgres {
@@ -36,7 +39,7 @@ impl Postgres {
             Some(marker) => self.methods_after_restore(source, &marker)?,
             None => self.methods(source),
         };
-        self.clone_by(&methods, source, handle).await?;
+        self.clone_by(&methods, source, Replaces::Nothing, handle).await?;
         self.start_copy(source, upstream, handle).await
     }
 
@@ -67,6 +70,8 @@ impl Postgres {
         only_basebackup: bool,
         handle: &JobHandle,
     ) -> Outcome {
+        let markers = self.0.markers.clone();
+        let replaces = self.files(move |config| Ok(Replaces::current(&config.data_dir, &markers))).await?;
         let methods = if only_basebackup { vec!["basebackup".to_owned()] } else { self.methods(source) };
         if let Err(error) = self.check_source_reachable(source, &methods).await {
             let why = error.with_causes();
@@ -78,7 +83,7 @@ impl Postgres {
         self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::Yes, handle).await?;
         self.save_unarchived_wal(handle).await?;
         let role = self.role();
-        let end = match self.clone_by(&methods, source, handle).await {
+        let end = match self.clone_by(&methods, source, replaces, handle).await {
             Ok(()) => self.start_copy(source, upstream, handle).await,
             Err(error) if self.has_complete_data().await? => {
                 self.reread_version().await?;
@@ -122,11 +127,17 @@ impl Postgres {
         self.files(move |config| Ok(data_dir::is_complete(&config.data_dir, &markers))).await
     }
 
-    async fn clone_by(&self, methods: &[String], source: &CloneSource, handle: &JobHandle) -> Result<(), PgError> {
+    async fn clone_by(
+        &self,
+        methods: &[String],
+        source: &CloneSource,
+        replaces: Replaces,
+        handle: &JobHandle,
+    ) -> Result<(), PgError> {
         self.enter_state(State::CreatingReplica, handle);
         self.forget_data();
         self.set_role(Role::Uninitialized);
-        let copied = self.copy(methods, source, handle).await;
+        let copied = self.copy(methods, source, replaces, handle).await;
         self.enter_state(State::Stopped, handle);
         copied
     }
@@ -160,8 +171,14 @@ impl Postgres {
     }
 
     /// Tries each method until one succeeds.
-    async fn copy(&self, methods: &[String], source: &CloneSource, handle: &JobHandle) -> Result<(), PgError> {
-        let server = self.source(source).await?;
+    async fn copy(
+        &self,
+        methods: &[String],
+        source: &CloneSource,
+        replaces: Replaces,
+        handle: &JobHandle,
+    ) -> Result<(), PgError> {
+        let server = self.source(source, replaces).await?;
         let mut last =
             PgError::Misconfigured("no replica method works without a leader: set no_leader for one".to_owned());
         for method in methods {
@@ -221,7 +238,7 @@ impl Postgres {
     }
 
     /// Builds the connection string and the password file for the source.
-    async fn source(&self, source: &CloneSource) -> Result<Source, PgError> {
+    async fn source(&self, source: &CloneSource, replaces: Replaces) -> Result<Source, PgError> {
         let config = self.config();
         let dsn = match source {
             CloneSource::Member { member, .. } => Some((dsn::replication(&config, member), member.port)),
@@ -236,14 +253,14 @@ impl Postgres {
             CloneSource::Remote(remote) => Upstream::Remote(remote.clone()),
             CloneSource::WithoutLeader => Upstream::None,
         };
-        let Some((dsn, port)) = dsn else { return Ok(Source { dsn: String::new(), passfile: None, server }) };
+        let Some((dsn, port)) = dsn else { return Ok(Source { dsn: String::new(), passfile: None, server, replaces }) };
         let lines =
             pgpass::lines(&pgpass::Server { host: dsn.get("host").unwrap_or_default(), port }, &config.replication);
         let has_password = self.files(move |config| {
             pgpass::write(&config.pgpass, &lines).map_err(PgError::file("writing the password file", &config.pgpass))
         });
         let passfile = has_password.await?.then(|| config.pgpass.clone());
-        Ok(Source { dsn: self.connection_string(dsn), passfile, server })
+        Ok(Source { dsn: self.connection_string(dsn), passfile, server, replaces })
     }
 
     fn connection_string(&self, mut dsn: Dsn) -> String {

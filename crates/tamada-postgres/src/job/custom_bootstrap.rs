@@ -20,6 +20,7 @@ use crate::configure::recovery::{self, Recovery};
 use crate::configure::{auto_conf, files};
 use crate::inspect::data_dir::{self, Files};
 use crate::process::tool_run::ToolExit;
+use crate::storage::Replaces;
 use crate::storage::staging::{Destinations, Targets};
 use crate::supervisor::CustomBootstrap;
 use crate::{PgError, Postgres, bootstrap_record, shell_words};
@@ -57,9 +58,9 @@ impl Postgres {
         let found = self.files(move |config| {
             let is_present = matches!(data_dir::scan(&config.data_dir, &markers), Files::Present(_));
             let status = bootstrap_record::method(config).filter(|_| is_present).map(|method| method.status);
-            Ok((status, bootstrap_record::unfinished(config)))
+            Ok((status, bootstrap_record::unfinished(config), Replaces::current(&config.data_dir, &markers)))
         });
-        let (status, unfinished) = found.await?;
+        let (status, unfinished, mut replaces) = found.await?;
         match status {
             Some(MethodStatus::Unfinished) => {
                 if self.discover().await?.is_some() {
@@ -75,12 +76,19 @@ impl Postgres {
             }
             Some(MethodStatus::AlreadyRun | MethodStatus::NeedsEmptyDirectory) | None => {
                 self.check_empty(handle).await?;
+                replaces = Replaces::Nothing;
             }
         }
-        self.run_bootstrap_command(name, section, handle).await
+        self.run_bootstrap_command(name, section, replaces, handle).await
     }
 
-    async fn run_bootstrap_command(&self, name: &str, section: &Document, handle: &JobHandle) -> Result<(), PgError> {
+    async fn run_bootstrap_command(
+        &self,
+        name: &str,
+        section: &Document,
+        replaces: Replaces,
+        handle: &JobHandle,
+    ) -> Result<(), PgError> {
         let config = self.config();
         let standard = vec![("scope", config.scope.clone()), ("datadir", config.data_dir.display().to_string())];
         let method = MethodCommand::for_bootstrap(name, section, standard)?;
@@ -92,7 +100,8 @@ impl Postgres {
         let label = "Running custom bootstrap script";
         self.forget_data();
         self.set_role(Role::Uninitialized);
-        let ended = self.fill_directory(label, filler, &Destinations::default(), command, finish, handle).await;
+        let destinations = Destinations { replaces, ..Destinations::default() };
+        let ended = self.fill_directory(label, filler, &destinations, command, finish, handle).await;
         if keeps_data && !ended.as_ref().is_ok_and(ToolExit::is_success) {
             self.clean_up_copy(filler).await?;
         }

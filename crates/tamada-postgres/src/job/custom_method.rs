@@ -32,7 +32,7 @@ impl Postgres {
         let keep = section.get("keep_data").is_some_and(truthy);
         let filler = if keep { CopyMethod::ScriptKeepingData } else { CopyMethod::Script };
         let source_tablespaces = self.source_tablespaces(source).await;
-        let destinations = Destinations { source_tablespaces, ..Destinations::default() };
+        let destinations = Destinations { source_tablespaces, replaces: source.replaces, ..Destinations::default() };
         method.result(self.run_replica_method(filler, &destinations, |_| command, handle).await?)
     }
 }

@@ -19,7 +19,7 @@ use crate::process::orphans;
 use crate::process::pid_file::{self, PidFile};
 use crate::process::tool_run::ToolExit;
 use crate::storage::staging::{Destinations, Targets};
-use crate::storage::{self, Layout, preserve};
+use crate::storage::{self, Baseline, Layout, preserve};
 use crate::{PgError, Postgres, bootstrap_record};
 
 const MARK_INTERVAL: Duration = Duration::from_millis(20);
@@ -91,12 +91,16 @@ impl Postgres {
         let layout = self.begin_copy(filler, destinations.clone()).await?;
         let run = async {
             let (layout, targets) = self.make_room(layout, filler, destinations.clone()).await?;
+            self.shared().copy_layout = Some(layout.clone());
             let started = |group| self.0.markers.record_process_group(Marker::Copy, group);
+            let program = self.run_tool(label, command(&targets), &handle.cancel, started);
             let exit = tokio::select! {
-                exit = self.with_inner_marker(self.run_tool(label, command(&targets), &handle.cancel, started)) => exit?,
+                exit = self.with_inner_marker(&layout, program) => exit?,
                 // With `keep_data`, the size of the directory says nothing about the progress.
                 never = self.keep_measuring(), if filler == CopyMethod::Script => match never {},
             };
+            let layout =
+                if filler == CopyMethod::Tool && exit.is_success() { self.end_staging(layout).await? } else { layout };
             Ok::<_, PgError>((exit, layout, targets))
         };
         let ended = run.await;
@@ -106,10 +110,19 @@ impl Postgres {
             if !ended.as_ref().is_ok_and(|(exit, ..)| exit.is_success()) {
                 markers.kill_leftover_processes(Marker::Copy);
             }
-            preserve::restore(&markers)?;
+            if Baseline::load(&markers).has_other_data(&config.data_dir) {
+                preserve::restore_interrupted(&markers)?;
+            } else {
+                preserve::restore(&markers)?;
+            }
             let (exit, mut layout, targets) = ended?;
             if exit.is_success() {
-                markers::mark_inside(&targets.data_dir);
+                if filler == CopyMethod::Tool {
+                    markers::mark_inside(&targets.data_dir);
+                } else {
+                    layout.mark_inside();
+                }
+                layout.exclude_appeared(major);
                 layout.unstage(&targets)?;
                 layout.complete()?;
                 if filler != CopyMethod::Tool {
@@ -123,6 +136,14 @@ impl Postgres {
             Ok(exit)
         })
         .await
+    }
+
+    /// Fails if other data has taken the place to which the staged files are about to move.
+    async fn end_staging(&self, mut layout: Layout) -> Result<Layout, PgError> {
+        let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
+        let layout = self.files(move |_| layout.begin_writing(false, major, &markers).map(|()| layout)).await?;
+        self.shared().copy_layout = Some(layout.clone());
+        Ok(layout)
     }
 
     /// Fails if a server uses the data directory. The pid file of one that has crashed is removed, because pgBackRest
@@ -168,6 +189,11 @@ impl Postgres {
                 layout.take_fingerprint();
             }
             layout.claim(&destinations, major);
+            layout.record_empty(major, &markers);
+            // The check follows the baseline, so that one of them notices a volume whenever it is mounted.
+            if filler != CopyMethod::Delta {
+                destinations.replaces.check(&config.data_dir, &markers)?;
+            }
             layout.save(&markers);
             write_marker(&markers);
             Ok(layout)
@@ -198,15 +224,17 @@ impl Postgres {
                     in_place
                 }
                 CopyMethod::ScriptKeepingData => {
-                    markers::mark_inside(&config.data_dir);
+                    layout.mark_inside();
                     in_place
                 }
                 CopyMethod::Delta => {
                     layout.prepare_delta(config, major, &markers)?;
-                    markers::mark_inside(&config.data_dir);
+                    layout.mark_inside();
                     in_place
                 }
             };
+            layout.record_empty(major, &markers);
+            layout.begin_writing(filler == CopyMethod::Tool, major, &markers)?;
             Ok((layout, targets))
         })
         .await
@@ -218,6 +246,9 @@ impl Postgres {
         let Some(mut layout) = self.shared().copy_layout.take() else { return Ok(()) };
         let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
         self.files(move |config| {
+            if layout.has_other_data() {
+                return layout.leave_other_data(&markers);
+            }
             // The marker no longer names a process group, whose number may be reused.
             write_marker(&markers);
             if !filler.keeps_data() {
@@ -227,7 +258,7 @@ impl Postgres {
             if layout.is_unchanged() || layout.is_empty(major) {
                 return erase_markers(&config.data_dir, &markers);
             }
-            markers::mark_inside(&config.data_dir);
+            layout.mark_inside();
             if config.data_dir.join("PG_VERSION").exists() {
                 tracing::warn!(
                     "the failed method has changed the data, so PostgreSQL is not started until a copy succeeds"
@@ -239,26 +270,26 @@ impl Postgres {
     }
 
     /// Keeps the marker inside the data directory in place while `run` writes there.
-    async fn with_inner_marker<T>(&self, run: impl Future<Output = T>) -> T {
+    async fn with_inner_marker<T>(&self, layout: &Layout, run: impl Future<Output = T>) -> T {
         let (in_progress, ended) = oneshot::channel();
         let run = async {
             let done = run.await;
             drop(in_progress);
             done
         };
-        tokio::join!(run, self.keep_marking(ended)).0
+        tokio::join!(run, self.keep_marking(layout, ended)).0
     }
 
     /// Returns only when no marker write is in flight. One that landed after the copy was complete would stay forever.
-    async fn keep_marking(&self, mut ended: oneshot::Receiver<Infallible>) {
+    async fn keep_marking(&self, layout: &Layout, mut ended: oneshot::Receiver<Infallible>) {
         loop {
             tokio::select! {
                 _ = &mut ended => return,
                 () = tokio::time::sleep(MARK_INTERVAL) => {}
             }
-            let data_dir = self.data_dir();
+            let layout = layout.clone();
             // A disk that hangs holds up the program as well.
-            let _ = self.0.disk.run(MARK_TIMEOUT, move || markers::mark_inside(&data_dir)).await;
+            let _ = self.0.disk.run(MARK_TIMEOUT, move || layout.mark_inside()).await;
         }
     }
 }

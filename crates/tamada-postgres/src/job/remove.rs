@@ -20,6 +20,9 @@ impl Postgres {
         // Without a layout the data stays: the bootstrap never began to write, has `keep_data`, or can be continued.
         let layout = self.shared().copy_layout.take();
         self.files(move |config| {
+            if let Some(layout) = layout.as_ref().filter(|layout| layout.has_other_data()) {
+                return layout.leave_other_data(&markers);
+            }
             let restored = if wrote_trust { files::restore_hba(config) } else { Ok(()) };
             let Some(mut layout) = layout else { return restored };
             layout.save(&markers);

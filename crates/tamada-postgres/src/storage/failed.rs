@@ -18,6 +18,7 @@ const NAMES: u8 = 10;
 impl Layout {
     /// Moves the cluster's files to the `.failed` directories as far as possible, and links those to each other.
     pub fn keep_for_diagnosis(&mut self, major: PgMajor) -> Result<(), PgError> {
+        self.check_no_other_data()?;
         self.follow_links();
         self.exclude_shared(major);
         let mut files = self.internal_files()?;

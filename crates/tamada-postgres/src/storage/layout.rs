@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tamada_model::{PgMajor, PostgresConfig};
 
 use super::staging::STAGING;
-use super::{failed, fingerprint, other_servers, ownership, tree};
+use super::{Baseline, failed, fingerprint, other_servers, ownership, tree};
 use crate::PgError;
 use crate::inspect::data_dir;
 use crate::markers::{Marker, Markers};
@@ -37,6 +37,7 @@ pub(crate) struct Layout {
     fingerprint: Option<u64>,
     /// The failed copy has been removed, so whatever is in the data directory belongs to the host.
     rolled_back: bool,
+    pub(super) baseline: Baseline,
 }
 
 impl Layout {
@@ -70,6 +71,7 @@ impl Layout {
             tablespaces: BTreeSet::new(),
             fingerprint: None,
             rolled_back: false,
+            baseline: Baseline::default(),
         };
         layout.follow_links();
         Ok(layout)
@@ -79,12 +81,16 @@ impl Layout {
     pub(super) fn follow_links(&mut self) {
         let wal = ownership::link_target(&self.data_dir.join("pg_wal"));
         self.wal_dirs.extend(wal.map(|directory| tree::resolved(&directory)));
-        let links = ownership::tablespace_links(&self.data_dir);
+        let mut links = ownership::tablespace_links(&self.data_dir);
+        let staged = ownership::tablespace_links(&self.data_dir.join(STAGING));
+        links.extend(staged.into_iter().filter(|(_, location)| !location.ends_with(STAGING)));
         self.tablespaces.extend(links.iter().map(|(_, location)| tree::resolved(location)));
     }
 
-    /// Excludes from removal the directories in which another running server keeps files with the same names.
+    /// Excludes from removal the directories in which another running server keeps files with the same names, and
+    /// those in which other data has appeared.
     pub fn exclude_shared(&mut self, major: PgMajor) {
+        self.exclude_appeared(major);
         if self.wal_dirs.is_empty() && self.tablespaces.is_empty() {
             return;
         }
@@ -161,9 +167,14 @@ impl Layout {
         self.exclude_shared(major);
         self.fingerprint = None;
         self.save(markers);
+        self.check_no_other_data()?;
+        // The markers of a rewind stay for data that is only unmounted.
+        let has_data = self.data_dir.join("global").exists();
         // First, so that a half removed directory does not look like a database.
         tree::remove(&self.data_dir.join("global/pg_control"))?;
-        markers.erase_rewind();
+        if has_data {
+            markers.erase_rewind();
+        }
         for directory in self.wal_dirs.union(&self.tablespaces) {
             let files = self.external_files(directory, major)?;
             if !files.is_empty() {
@@ -273,6 +284,7 @@ impl Layout {
             "tablespaces": self.tablespaces.iter().map(text).collect::<Value>(),
             "fingerprint": self.fingerprint,
             "rolled_back": self.rolled_back,
+            "baseline": self.baseline.to_json(),
         });
         if let Err(error) = markers.write_text(Marker::Layout, &saved.to_string()) {
             tracing::warn!(
@@ -294,6 +306,7 @@ impl Layout {
             tablespaces: serde_json::from_value(field("tablespaces")?).ok()?,
             fingerprint: saved.get("fingerprint")?.as_u64(),
             rolled_back: saved.get("rolled_back")?.as_bool()?,
+            baseline: Baseline::load(markers),
         })
     }
 }

@@ -4,6 +4,7 @@
 //! create, a symbolic link to one, a mount point or `lost+found`. `docs/operate/bootstrap-and-replicas.md` has the rules.
 //! Everything here may wait for a disk, and runs on a blocking thread.
 
+mod appeared;
 mod failed;
 mod fingerprint;
 mod layout;
@@ -23,6 +24,7 @@ use tamada_model::PostgresConfig;
 use crate::PgError;
 use crate::inspect::data_dir;
 use crate::markers::{self, Marker, Markers};
+pub(crate) use appeared::{Baseline, Replaces};
 pub(crate) use fingerprint::{forget_harmless_rewind, rewind_baseline, size_of_cluster};
 pub(crate) use layout::Layout;
 

@@ -1,7 +1,8 @@
 //! Where initdb and pg_basebackup write.
 //!
-//! Both refuse a directory that is not empty, even if it holds only `lost+found`. They then write to a staging
-//! subdirectory of the data, WAL or tablespace directory, whose contents are moved up when they have finished.
+//! Both write to a staging subdirectory of the data, WAL or tablespace directory, whose contents are moved up when they
+//! have finished. They refuse a directory that holds even `lost+found`. They would also overwrite a volume that is
+//! mounted on their target while they run, and empty it when they fail.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,12 +11,12 @@ use std::path::{Path, PathBuf};
 
 use tamada_model::PgMajor;
 
-use super::{Layout, ownership, tree};
+use super::{Layout, Replaces, ownership, tree};
 use crate::PgError;
 
 pub(super) const STAGING: &str = ".tamada-staging";
 
-/// The directories that a copy is to fill, apart from the data directory.
+/// The directories that a copy is to fill, apart from the data directory, and the data that it may remove.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Destinations {
     /// The option `waldir`.
@@ -24,6 +25,7 @@ pub(crate) struct Destinations {
     pub mapping: BTreeMap<PathBuf, PathBuf>,
     /// The source's tablespaces: OID and location. Empty if the source could not be queried.
     pub source_tablespaces: Vec<(String, PathBuf)>,
+    pub replaces: Replaces,
 }
 
 /// The directories to pass to the tool.
@@ -105,7 +107,7 @@ impl Layout {
             false => (source, location),
         });
         Targets {
-            data_dir: empty_directory_in(&self.data_dir),
+            data_dir: self.data_dir.join(STAGING),
             wal_dir: wal_dir.map(|directory| empty_directory_in(&directory)),
             mapping: mapping.filter(|(source, target)| source != target).collect(),
         }
@@ -143,11 +145,5 @@ fn includes<'a>(directories: impl IntoIterator<Item = &'a PathBuf>, directory: &
 }
 
 fn empty_directory_in(directory: &Path) -> PathBuf {
-    match tree::entries(directory).unwrap_or_default().first() {
-        Some(entry) => {
-            tracing::info!("{} exists and is kept; the new files are written to {STAGING} first", entry.display());
-            directory.join(STAGING)
-        }
-        None => directory.to_owned(),
-    }
+    if directory.exists() { directory.join(STAGING) } else { directory.to_owned() }
 }

@@ -130,13 +130,13 @@ async fn a_copy_that_was_cancelled_leaves_nothing() {
     let handle = JobHandle::new(State::Stopped);
     let (postgres, job, job_handle) = (node.postgres.clone(), clone_from(&primary), handle.clone());
     let running = tokio::spawn(async move { postgres.run(job, job_handle).await });
-    await_file(&node.config.data_dir.join("copy.underway")).await;
+    await_file(&node.config.data_dir.join(".tamada-staging/base")).await;
     let facts = node.probe().await;
     assert_eq!((facts.data, facts.state), (DataDir::Empty, State::CreatingReplica));
     assert_eq!(handle.cancel.cancel(), Cancellation::InTime);
     assert_eq!(tokio::time::timeout(TIMEOUT, running).await.unwrap().unwrap(), JobEnd::Cancelled);
     assert_eq!(node.probe().await.data, DataDir::Empty);
-    assert!(!node.config.data_dir.join("PG_VERSION").exists());
+    assert!(!node.config.data_dir.join(".tamada-staging").exists());
 }
 
 /// The agent is killed during a clone. The next agent sees an empty directory and clones again.
@@ -150,11 +150,11 @@ async fn interrupted_clone_counts_as_empty() {
     primary.make_slot(&node).await;
     let (postgres, job) = (node.postgres.clone(), clone_from(&primary));
     let running = tokio::spawn(async move { postgres.run(job, JobHandle::new(State::Stopped)).await });
-    await_file(&node.config.data_dir.join("copy.underway")).await;
+    await_file(&node.config.data_dir.join(".tamada-staging/base")).await;
     // Simulates kill -9: the job stops where it is. Here the runtime kills pg_basebackup instead of the kernel.
     running.abort();
     assert!(running.await.unwrap_err().is_cancelled());
-    assert!(node.config.data_dir.join("PG_VERSION").exists());
+    assert!(node.config.data_dir.join(".tamada-staging").exists());
     assert!(node.dir().join("data.copy-underway").exists());
 
     let successor = Node::with("c", |config, _| {
@@ -223,7 +223,7 @@ async fn clone_does_not_outlive_a_killed_agent() {
         .stdout(std::process::Stdio::null())
         .spawn()
         .unwrap();
-    await_file(&node.config.data_dir.join("copy.underway")).await;
+    await_file(&node.config.data_dir.join(".tamada-staging/base")).await;
     agent.kill().unwrap();
     agent.wait().unwrap();
     // A child of pg_basebackup may have outlived the agent; the next agent kills it.

@@ -31,6 +31,7 @@ mod standby_cluster;
 mod stop;
 mod storage;
 mod storage_of_others;
+mod storage_returns;
 mod synchronous;
 mod template;
 mod tls;
