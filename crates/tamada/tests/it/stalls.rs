@@ -240,7 +240,8 @@ enum Volume {
     Tablespace,
 }
 
-/// Runs `fault` on the leader `a`, whose synchronous standby is `b`, and then expects `a` to follow `b` with all rows.
+/// Runs `fault` on the leader `a`, whose synchronous standby is `b`, and then expects `a` to follow `b` with all rows,
+/// without a clone.
 fn with_leader_on_a_disk(volume: Volume, fault: impl FnOnce(&TestCluster, &Disk)) {
     let disk;
     let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
@@ -270,22 +271,56 @@ fn with_leader_on_a_disk(volume: Volume, fault: impl FnOnce(&TestCluster, &Disk)
     fault(&cluster, disk);
     let leader = cluster.wait_for_cluster(1);
     wait_for_rows(&cluster, 0, &cluster.sql(leader, "select count(*) from t").expect("the leader answers"));
+    // A clone may be tried while the volume is unmounted, but it must not replace the data.
+    let log = cluster.log(0);
+    for line in ["Removing data directory", "replica has been created using"] {
+        assert!(!log.contains(line), "the log of a says: {line}");
+    }
 }
 
-/// Commits on `a` for as long as it lets a client, and expects `b` to take over with each of those commits.
-fn expect_failover_without_loss(cluster: &TestCluster) {
-    cluster.configure(1, &json!({"primary_stall_timeout": 4}));
-    let insert = |n: u32| start_client(cluster, 0, &format!("insert into t values ({n})"));
-    let (mut acknowledged, mut client) = (0, insert(1));
-    wait("writes resume", || {
-        if client.try_wait().expect("psql is a child").is_some_and(|status| status.success()) {
-            acknowledged += 1;
-            client = insert(acknowledged + 1);
+/// Inserts 1, 2, 3 and so on into `a`, until a commit fails or hangs.
+struct Writer {
+    acknowledged: u32,
+    client: Child,
+}
+
+impl Writer {
+    const COMMITS_BEFORE_FAULT: u32 = 3;
+
+    /// Returns when commits have been acknowledged, and the next one is under way.
+    fn start(cluster: &TestCluster) -> Self {
+        let mut writer = Self { acknowledged: 0, client: start_client(cluster, 0, "insert into t values (1)") };
+        wait("a acknowledges commits", || {
+            writer.advance(cluster);
+            (writer.acknowledged >= Self::COMMITS_BEFORE_FAULT).then_some(())
+        });
+        writer
+    }
+
+    fn advance(&mut self, cluster: &TestCluster) {
+        if self.client.try_wait().expect("psql is a child").is_some_and(|status| status.success()) {
+            self.acknowledged += 1;
+            self.client = start_client(cluster, 0, &format!("insert into t values ({})", self.acknowledged + 1));
         }
+    }
+
+    /// Returns the number of acknowledged commits.
+    fn stop(mut self) -> u32 {
+        let last = self.client.kill().and_then(|()| self.client.wait()).expect("psql is a child");
+        self.acknowledged + u32::from(last.success())
+    }
+}
+
+/// Expects `b` to take over with each commit that `a` has acknowledged to the writer, before or during the fault.
+fn expect_failover_without_loss(cluster: &TestCluster, mut writer: Writer) {
+    cluster.configure(1, &json!({"primary_stall_timeout": 4}));
+    wait("writes resume", || {
+        writer.advance(cluster);
         cluster.sql(1, "insert into t values (-1)").ok()
     });
     cluster.configure(1, &json!({"primary_stall_timeout": null}));
-    acknowledged += u32::from(client.kill().and_then(|()| client.wait()).expect("psql is a child").success());
+    let acknowledged = writer.stop();
+    assert!(acknowledged >= Writer::COMMITS_BEFORE_FAULT, "only {acknowledged} commits were acknowledged");
     let lost = format!("select generate_series(0, {acknowledged}) except select n from t");
     assert_eq!(cluster.sql(1, &lost).as_deref(), Ok(""));
     assert_eq!(code(cluster, 0, "/primary"), Some(503));
@@ -299,8 +334,9 @@ fn assert_logged(cluster: &TestCluster, cause: &str) {
 #[ignore = "make test-all"]
 fn a_leader_whose_tablespace_hangs_hands_over() {
     with_leader_on_a_disk(Volume::Tablespace, |cluster, disk| {
+        let writer = Writer::start(cluster);
         let _frozen = disk.freeze();
-        expect_failover_without_loss(cluster);
+        expect_failover_without_loss(cluster, writer);
         assert_logged(cluster, &format!("a write to {}/space", cluster.base.display()));
     });
 }
@@ -309,15 +345,20 @@ fn a_leader_whose_tablespace_hangs_hands_over() {
 #[ignore = "make test-all"]
 fn a_leader_whose_reads_hang_hands_over() {
     with_leader_on_a_disk(Volume::Data, |cluster, disk| {
-        let Some(_blocked) = disk.block_reads() else { return tamada_testing::skip("blocked reads need cgroup v1") };
-        expect_failover_without_loss(cluster);
+        let mut writer = Writer::start(cluster);
+        let Some(_blocked) = disk.block_reads() else {
+            wait("the last insert ends", || writer.client.try_wait().expect("psql is a child"));
+            return tamada_testing::skip("blocked reads need cgroup v1");
+        };
+        expect_failover_without_loss(cluster, writer);
         assert_logged(cluster, &format!("a read from {}", cluster.data_dir(0).display()));
     });
 }
 
 fn fail_and_remount(cluster: &TestCluster, disk: &Disk) {
+    let writer = Writer::start(cluster);
     disk.fail();
-    expect_failover_without_loss(cluster);
+    expect_failover_without_loss(cluster, writer);
     assert_logged(cluster, "Input/output error");
     wait("the disk can be unmounted while the agent runs", || disk.remount().then_some(()));
 }
