@@ -1,9 +1,12 @@
-"""The result tables in Markdown, with each target met or missed."""
+"""The result tables in Markdown. The benchmark's own output shows each target as met or missed; the manual does not."""
 
 from collections.abc import Sequence
 
 from .model import Sample, Settings, System
 from .rows import SECTIONS, ZERO, Row
+
+HEADER = "| | Tamada | Other |\n|---|---|---|\n"
+HEADER_WITH_TARGETS = "| | Tamada | Other | Target | |\n|---|---|---|---|---|\n"
 
 
 def values(samples: Sequence[Sample], case: str, metric: str, system: System) -> list[float]:
@@ -52,7 +55,7 @@ def _expected_samples(row: Row, settings: Settings) -> int:
     return settings.switchovers if row.case.startswith("pgbouncer") else settings.runs
 
 
-def tables(samples: Sequence[Sample], settings: Settings) -> dict[str, str]:
+def tables(samples: Sequence[Sample], settings: Settings, *, with_targets: bool) -> dict[str, str]:
     """The table of each section. Rows and sections without a sample are left out."""
     result = {}
     for section, rows in SECTIONS.items():
@@ -64,10 +67,10 @@ def tables(samples: Sequence[Sample], settings: Settings) -> dict[str, str]:
             expected = _expected_samples(row, settings)
             other = f"{_figure(row, others, expected)} ({row.other})" if others and row.other else ""
             if ours or other:
-                verdict = _verdict(row, ours, others, expected)
-                lines.append(
-                    f"| {' | '.join([row.title, _figure(row, ours, expected), other, _target(row), verdict])} |\n"
-                )
+                cells = [row.title, _figure(row, ours, expected), other]
+                if with_targets:
+                    cells += [_target(row), _verdict(row, ours, others, expected)]
+                lines.append(f"| {' | '.join(cells)} |\n")
         if lines:
-            result[section] = "| | Tamada | Other | Target | |\n|---|---|---|---|---|\n" + "".join(lines)
+            result[section] = (HEADER_WITH_TARGETS if with_targets else HEADER) + "".join(lines)
     return result

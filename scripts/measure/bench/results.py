@@ -34,12 +34,13 @@ class Results:
 
     def markdown(self) -> str:
         failures = "".join(f"\nThe job {job} failed: {reason}\n" for job, reason in self.failures.items())
-        tables = report.tables(self._samples, self._settings)
+        tables = report.tables(self._samples, self._settings, with_targets=True)
         return "\n".join(f"## {section}\n\n{table}" for section, table in tables.items()) + failures
 
     def publish(self, docs: Path) -> None:
         samples = self._samples
-        publish(docs, report.tables(samples, self._settings), chart.svg(samples), headline.table(samples))
+        tables = report.tables(samples, self._settings, with_targets=False)
+        publish(docs, tables, chart.svg(samples), headline.table(samples))
 
     def _save(self) -> None:
         content = self._header | {"samples": [asdict(sample) for sample in self._samples], "failures": self.failures}
