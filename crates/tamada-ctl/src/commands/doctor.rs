@@ -35,7 +35,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     outcomes.sort_by_key(|outcome| outcome.status);
     let verdict = outcomes.first().map_or(Status::Ok, |worst| worst.status.verdict());
     let document = || {
-        let results: Vec<Value> = outcomes.iter().map(Outcome::to_json).collect();
+        let results: Vec<Value> = outcomes.iter().flat_map(Outcome::results).collect();
         json!({"cluster": scope, "status": verdict.text(), "results": results})
     };
     ctx.console.print(match Format::from_args(args) {
@@ -56,7 +56,7 @@ pub async fn results(ctx: &mut Context, scope: &str, group: Option<i64>) -> Resu
     let observed = observe::observe(ctx, scope, group).await?;
     let mut outcomes = checks::run(&observed, Limits { backup_age: DEFAULT_MAX_BACKUP_AGE });
     outcomes.sort_by_key(|outcome| outcome.status);
-    Ok(outcomes.iter().map(Outcome::to_json).collect())
+    Ok(outcomes.iter().flat_map(Outcome::results).collect())
 }
 
 fn code(text: &str) -> Result<Code, Failure> {
@@ -110,6 +110,6 @@ fn sheet(outcomes: &[Outcome]) -> Sheet {
     let columns = vec!["status", "check", "code", "member", "message", "hint"];
     let cell = |value: &Value| Value::from(value.as_str().unwrap_or_default().replace(['\t', '\n'], " "));
     let row = |object: Value| columns.iter().map(|column| cell(&object[column])).collect();
-    let rows = outcomes.iter().map(Outcome::to_json).map(row).collect();
+    let rows = outcomes.iter().flat_map(Outcome::results).map(row).collect();
     Sheet { title: None, columns, rows, empty: EmptyCells::Kept }
 }

@@ -109,8 +109,8 @@ fn a_well_set_up_cluster_passes_and_each_neglect_is_found() {
         cluster.sql(leader, "select pg_switch_wal() from pg_logical_emit_message(false, 'test', '')").unwrap();
     }
     let on_careless = ["no-fencing", "watchdog-unusable", "certificate-expiring", "setting-ignored", "rest-api-open"];
-    let on_leader = ["restart-pending", "archiving-fails", "slot-retains-wal"];
-    let mut expected = ["timing-adjusted", "failover-impossible", "setting-not-applied"].map(str::to_owned).to_vec();
+    let on_leader = ["restart-pending", "setting-not-applied", "archiving-fails", "slot-retains-wal"];
+    let mut expected = vec!["timing-adjusted".to_owned(), "failover-impossible".to_owned()];
     expected.extend(["replica-method-missing", "pg-waldump-missing"].map(|code| format!("{code} {}", name(other))));
     expected.extend(on_careless.map(|code| format!("{code} {}", name(careless))));
     expected.extend(on_leader.map(|code| format!("{code} {}", name(leader))));

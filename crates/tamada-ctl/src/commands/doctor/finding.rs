@@ -129,32 +129,40 @@ pub struct Outcome {
     pub status: Status,
     /// `None` for a check that has passed.
     pub code: Option<Code>,
-    pub member: Option<String>,
+    /// Empty for a finding about the cluster.
+    pub members: Vec<String>,
     pub message: String,
     pub hint: Option<String>,
 }
 
 impl Outcome {
     pub fn on(&mut self, member: &str) -> &mut Self {
-        self.member = Some(member.to_owned());
-        self
+        self.on_members(&[member])
     }
 
-    /// A finding that several members share belongs to the cluster, and its message names them.
     pub fn on_members(&mut self, members: &[&str]) -> &mut Self {
-        if let [only] = members { self.on(only) } else { self }
+        self.members = members.iter().map(ToString::to_string).collect();
+        self
     }
 
     pub fn hint(&mut self, hint: impl Into<String>) {
         self.hint = Some(hint.into());
     }
 
-    pub fn to_json(&self) -> Value {
+    /// One result for each member, because programs select findings by member.
+    pub fn results(&self) -> Vec<Value> {
+        match self.members.as_slice() {
+            [] => vec![self.to_json(None)],
+            members => members.iter().map(|member| self.to_json(Some(member))).collect(),
+        }
+    }
+
+    fn to_json(&self, member: Option<&str>) -> Value {
         json!({
             "check": self.check,
             "status": self.status.text(),
             "code": self.code.map(Code::text),
-            "member": self.member,
+            "member": member,
             "message": self.message,
             "hint": self.hint,
         })
@@ -174,7 +182,7 @@ impl Findings {
 
     pub fn add(&mut self, status: Status, code: Code, message: impl Into<String>) -> &mut Outcome {
         let (check, message) = (self.check, message.into());
-        self.outcomes.push_mut(Outcome { check, status, code: Some(code), member: None, message, hint: None })
+        self.outcomes.push_mut(Outcome { check, status, code: Some(code), members: Vec::new(), message, hint: None })
     }
 
     pub fn not_checked(&mut self, reason: &str) {
@@ -186,7 +194,7 @@ impl Findings {
     }
 
     pub fn has_any_on(&self, member: &str) -> bool {
-        self.outcomes.iter().any(|outcome| outcome.member.as_deref() == Some(member))
+        self.outcomes.iter().any(|outcome| outcome.members.iter().any(|name| name == member))
     }
 
     /// A check has passed only if it has no finding. A part that could not be checked is a finding.
@@ -194,6 +202,6 @@ impl Findings {
         if !self.outcomes.is_empty() {
             return self.outcomes;
         }
-        vec![Outcome { check: self.check, status: Status::Ok, code: None, member: None, message, hint: None }]
+        vec![Outcome { check: self.check, status: Status::Ok, code: None, members: Vec::new(), message, hint: None }]
     }
 }

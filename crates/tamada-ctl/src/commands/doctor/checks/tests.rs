@@ -429,7 +429,7 @@ fn the_manual_has_a_row_for_each_code() {
 }
 
 #[test]
-fn a_setting_that_several_members_report_is_one_finding() {
+fn a_setting_that_several_members_report_is_one_finding_with_a_result_for_each() {
     let mut case = Case::healthy();
     for (index, ignored) in [vec!["tll"], vec!["tll", "wachdog"], vec!["tll"]].into_iter().enumerate() {
         let facts = &mut case.diagnosed(index).facts;
@@ -438,6 +438,6 @@ fn a_setting_that_several_members_report_is_one_finding() {
     }
     let outcomes = case.outcomes();
     let found = outcomes.iter().filter(|outcome| outcome.code.is_some());
-    let found: Vec<_> = found.map(|outcome| (outcome.member.as_deref(), outcome.message.as_str())).collect();
-    assert_eq!(found, [(None, "b, c could not apply work_mem"), (None, "a, b, c: tll"), (Some("b"), "b: wachdog")]);
+    let found: Vec<_> = found.map(|outcome| (outcome.results().len(), outcome.message.as_str())).collect();
+    assert_eq!(found, [(2, "b, c could not apply work_mem"), (3, "a, b, c: tll"), (1, "b: wachdog")]);
 }
