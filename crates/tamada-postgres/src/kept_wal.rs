@@ -34,21 +34,25 @@ pub(crate) struct KeptWal {
 impl Postgres {
     /// Whether `pg_wal` has files that this member was to archive. Those of a copy or of an unfinished rewind came from
     /// the source, and may be incomplete.
-    pub(crate) async fn has_unarchived_wal(&self) -> bool {
+    pub(crate) async fn has_unarchived_wal(&self) -> Result<bool, PgError> {
         let markers = self.0.markers.clone();
         let has_files = self.files(move |config| {
             let is_own = data_dir::is_complete(&config.data_dir, &markers)
                 && markers.find(Marker::Rewind).is_none()
                 && !config.data_dir.join("backup_label").exists();
-            Ok(is_own && !wal::ready_files(&config.data_dir).is_empty())
+            Ok(is_own && !wal::unarchived(&config.data_dir)?.is_empty())
         });
-        // An empty command only suspends archiving, and the mode may be unknown after a stall.
-        has_files.await.unwrap_or(false) && self.setting_after_restart("archive_mode").await.as_deref() != Some("off")
+        match has_files.await {
+            Ok(false) => Ok(false),
+            // An empty command only suspends archiving, and the mode may be unknown after a stall.
+            _ if self.setting_after_restart("archive_mode").await.as_deref() == Some("off") => Ok(false),
+            other => other,
+        }
     }
 
     /// For a step that must continue even if the WAL cannot be kept.
     pub(crate) async fn try_to_keep_unarchived_wal(&self) {
-        if self.has_unarchived_wal().await
+        if self.has_unarchived_wal().await.unwrap_or(true)
             && let Err(error) = self.keep_unarchived_wal().await
         {
             tracing::error!("{}", error.with_causes());
@@ -164,17 +168,18 @@ impl Postgres {
 }
 
 /// Whether this server has marked a file as ready itself. pg_rewind copies the source's status files before it writes the
-/// backup label, which PostgreSQL then renames.
+/// backup label, which PostgreSQL then renames. An unreadable status may hide such a file.
 fn has_marked_wal_ready(data_dir: &Path) -> bool {
     let modified = |path: PathBuf| fs::metadata(path).and_then(|file| file.modified()).ok();
     let copied_at = modified(data_dir.join("backup_label.old"));
-    wal::ready_files(data_dir).iter().any(|file| modified(status_file(data_dir, file)) > copied_at)
+    wal::ready_files(data_dir)
+        .map_or(true, |files| files.iter().any(|file| modified(status_file(data_dir, file)) > copied_at))
 }
 
 /// Returns the number of files. Each is durable here before PostgreSQL may remove its own.
 fn keep(data_dir: &Path, place: &Path) -> io::Result<usize> {
     let (from, to) = (data_dir.join("pg_wal"), place.join("pg_wal"));
-    let files = wal::ready_files(data_dir);
+    let files = wal::ready_files(data_dir)?;
     let bytes: u64 = files.iter().filter_map(|file| fs::metadata(from.join(file)).ok()).map(|file| file.len()).sum();
     let mut builder = fs::DirBuilder::new();
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700).recursive(true).create(to.join("archive_status"))?;
@@ -213,7 +218,12 @@ fn forget(place: &Path, file: &str) -> io::Result<()> {
 
 /// The files that wait, oldest first. If there are none, the empty directories are removed.
 fn list_or_remove(place: &Path) -> Vec<String> {
-    let files = wal::ready_files(place);
+    let files = wal::unarchived(place).unwrap_or_else(|error| {
+        if place.exists() {
+            tracing::error!("{error}; then restart the agent");
+        }
+        Vec::new()
+    });
     if files.is_empty() {
         let _ = place.join("pg_wal/archive_status").ancestors().take(4).try_for_each(fs::remove_dir);
     }

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use tamada_model::{Lsn, Timeline};
 
+use crate::PgError;
 use crate::inspect::wal_sample::SegmentPosition;
 
 /// 24 hexadecimal digits.
@@ -46,15 +47,38 @@ pub(crate) fn files_from(data_dir: &Path, place: SegmentPosition) -> io::Result<
 }
 
 /// The segments and history files that exist and have a `.ready` status file, in order.
-pub(crate) fn ready_files(data_dir: &Path) -> Vec<String> {
+pub(crate) fn ready_files(data_dir: &Path) -> io::Result<Vec<String>> {
     let wal = data_dir.join("pg_wal");
-    let status_files = fs::read_dir(wal.join("archive_status")).into_iter().flatten().flatten();
-    let mut segments: Vec<String> = status_files
-        .filter_map(|entry| entry.file_name().to_str()?.strip_suffix(".ready").map(str::to_owned))
-        .filter(|name| name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'.') && wal.join(name).is_file())
-        .collect();
+    let mut segments = Vec::new();
+    for entry in if_found(fs::read_dir(wal.join("archive_status")))?.into_iter().flatten() {
+        if let Some(name) = entry?.file_name().to_str().and_then(|name| name.strip_suffix(".ready"))
+            && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'.')
+            && if_found(fs::metadata(wal.join(name)))?.is_some_and(|file| file.is_file())
+        {
+            segments.push(name.to_owned());
+        }
+    }
     segments.sort_unstable();
-    segments
+    Ok(segments)
+}
+
+/// Like [`ready_files`], with an error that says what to do.
+pub(crate) fn unarchived(data_dir: &Path) -> Result<Vec<String>, PgError> {
+    ready_files(data_dir).map_err(|error| {
+        PgError::Misconfigured(format!(
+            "cannot tell which WAL in {} is not archived: {error}; make that directory and its archive_status \
+             readable, or move the unreadable one away to give that WAL up",
+            data_dir.join("pg_wal").display()
+        ))
+    })
+}
+
+/// `None` if the file does not exist.
+pub(crate) fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
 }
 
 pub(crate) fn mark_done(data_dir: &Path, segment: &str) -> io::Result<()> {
@@ -133,12 +157,12 @@ mod tests {
             fs::write(dir.join("pg_wal").join(name), "").unwrap();
         }
         fs::write(status.join(format!("{SEGMENT}.ready")), "").unwrap();
-        let ready = ready_files(&dir);
+        let ready = ready_files(&dir).unwrap();
         assert_eq!(ready, names);
         mark_done(&dir, &ready[0]).unwrap();
-        assert_eq!(ready_files(&dir).len(), 2);
+        assert_eq!(ready_files(&dir).unwrap().len(), 2);
         assert_eq!(clear_archive_status(&dir).unwrap(), [names[0]]);
-        assert!(ready_files(&dir).is_empty());
+        assert!(ready_files(&dir).unwrap().is_empty());
         fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -17,9 +17,9 @@ impl Postgres {
     /// Like [`Self::archive_ready`], but copies first, which is faster.
     ///
     /// # Errors
-    /// The job was cancelled, and the WAL may still be only in `pg_wal`.
+    /// The job was cancelled or the archive status is unreadable, and the WAL may still be only in `pg_wal`.
     pub(super) async fn save_unarchived_wal(&self, handle: &JobHandle) -> Result<(), PgError> {
-        if self.has_unarchived_wal().await && self.keep_unarchived_wal().await.is_err() {
+        if self.has_unarchived_wal().await? && self.keep_unarchived_wal().await.is_err() {
             self.archive_ready(handle).await;
         }
         if handle.cancel.is_cancelled() {
@@ -54,7 +54,7 @@ impl Postgres {
     }
 
     async fn archive_all(&self, command: &str, cancel: &CancelToken) -> Result<(), PgError> {
-        for segment in self.files(|config| Ok(wal::ready_files(&config.data_dir))).await? {
+        for segment in self.files(|config| wal::unarchived(&config.data_dir)).await? {
             self.archive(command, &Path::new("pg_wal").join(&segment), cancel).await?;
             // If the status file cannot be renamed, the segment is archived twice, which an archive has to tolerate.
             let _ = self.files(move |config| Ok(wal::mark_done(&config.data_dir, &segment))).await;
@@ -70,7 +70,7 @@ impl Postgres {
         let Some(state) = self.shared().control.as_ref().map(|control| control.state) else { return };
         let is_clean = state == ControlState::ShutDown;
         if is_clean && was_demoted || has_upstream && (is_clean || state.is_dirty_primary()) {
-            // The start notices a cancellation itself.
+            // The start notices a cancellation itself, and the search of the standby reports an unreadable status.
             let _ = self.save_unarchived_wal(handle).await;
         }
     }

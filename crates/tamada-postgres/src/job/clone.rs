@@ -79,6 +79,9 @@ impl Postgres {
                 "not reinitialized, and nothing removed: cannot open a replication connection to the source: {why}"
             )));
         }
+        if let Err(error) = self.has_unarchived_wal().await {
+            return Ok(JobEnd::Deferred(format!("not reinitialized, and nothing removed: {}", error.with_causes())));
+        }
         let discarded = self.discarded_for(source).await;
         self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::Yes, handle).await?;
         self.save_unarchived_wal(handle).await?;

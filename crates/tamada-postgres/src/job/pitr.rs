@@ -133,7 +133,7 @@ impl Postgres {
         loop {
             let last = segment.clone();
             let is_waiting = move |name: &String| *name <= last;
-            if !self.files(move |config| Ok(wal::ready_files(&config.data_dir).iter().any(is_waiting))).await? {
+            if !self.files(move |config| Ok(wal::unarchived(&config.data_dir)?.iter().any(is_waiting))).await? {
                 return Ok(JobEnd::Done);
             }
             let now = client.query_row(ARCHIVER).await?;

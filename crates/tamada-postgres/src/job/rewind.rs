@@ -67,6 +67,9 @@ impl Postgres {
             let why = format!("cannot rewind from {}: {why}", from.name);
             return Ok(if is_partial { JobEnd::Failed(why) } else { JobEnd::Deferred(why) });
         }
+        if let Err(error) = self.has_unarchived_wal().await {
+            return Ok(JobEnd::Deferred(format!("cannot rewind from {}: {}", from.name, error.with_causes())));
+        }
         if self.discover().await?.is_some() {
             // Keep the server running for read-only clients until the source is usable.
             if let Err(why) = self.check_source(&from, upstream, source_has_checkpointed).await {

@@ -172,6 +172,18 @@ async fn a_member_that_is_reinitialized_keeps_its_unarchived_wal() {
     assert_archives(&a, &segment).await;
 }
 
+#[tokio::test]
+async fn data_with_an_unreadable_archive_status_is_not_removed() {
+    let (a, _) = primary_with_unarchived_wal("a").await;
+    let status = a.config.data_dir.join("pg_wal/archive_status");
+    std::fs::rename(&status, a.dir().join("status")).unwrap();
+    std::fs::write(&status, "").unwrap();
+    let end = a.run(Job::RemoveData).await;
+    assert!(matches!(&end, JobEnd::Failed(why) if why.contains("to give that WAL up")), "{end:?}");
+    std::fs::remove_file(status).unwrap();
+    assert_eq!(a.run(Job::RemoveData).await, JobEnd::Done);
+}
+
 /// The slot `feed` has 12 MB of changes.
 async fn primary_with_a_backlog() -> Node {
     let a = Node::primary_with("a", |config, _| {
