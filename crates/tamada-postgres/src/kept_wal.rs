@@ -7,10 +7,12 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tamada_model::{Probe, Role, Wait};
+use tamada_model::{Mono, Probe, Role, Wait};
+use tamada_net::clock::mono;
 
 use crate::inspect::data_dir;
 use crate::job::CancelToken;
@@ -21,14 +23,24 @@ use crate::{PgError, Postgres, storage, wal};
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 /// As often as PostgreSQL's archiver.
 const LONGEST_RETRY: Duration = Duration::from_secs(60);
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(crate) struct KeptWal {
     /// Cleared when WAL is kept. While it is set, the directory is not read again.
     is_checked: AtomicBool,
-    /// The last postmaster whose `pg_wal` was searched for unarchived WAL while it ran as a standby.
-    searched_standby: AtomicI32,
+    /// Locked during an attempt.
+    search: Arc<tokio::sync::Mutex<Search>>,
     archiving: tokio::sync::Mutex<()>,
+}
+
+/// The search of a running standby's `pg_wal` for unarchived WAL.
+#[derive(Default)]
+struct Search {
+    postmaster: i32,
+    /// `None` after a success.
+    due: Option<Mono>,
+    pause: Duration,
 }
 
 impl Postgres {
@@ -60,24 +72,76 @@ impl Postgres {
     }
 
     /// A former primary that was started without an upstream still has its unarchived WAL in `pg_wal`. It recycles none
-    /// before it has replayed a new checkpoint, so each standby is searched once, when it has an upstream.
+    /// before it has replayed a new checkpoint, so each standby is searched when it has an upstream, until that succeeds.
     fn keep_wal_of_standby(&self, probe: &Probe) {
         let is_standby = probe.live().is_some_and(|live| !live.is_primary()) && self.role() != Role::Promoted;
         if !is_standby || self.is_busy() || !self.has_upstream() {
             return;
         }
         let Some(pid) = self.postmaster().map(|postmaster| postmaster.pid) else { return };
-        if self.0.kept_wal.searched_standby.swap(pid, Ordering::Relaxed) == pid {
+        let Ok(mut search) = Arc::clone(&self.0.kept_wal.search).try_lock_owned() else { return };
+        if search.postmaster != pid {
+            *search = Search { postmaster: pid, due: Some(mono()), pause: FIRST_RETRY };
+        }
+        if search.due.is_none_or(|due| mono() < due) {
             return;
         }
         let postgres = self.clone();
         tokio::spawn(async move {
-            let has_files = postgres.files(|config| Ok(has_marked_wal_ready(&config.data_dir))).await.unwrap_or(false);
-            // With `always`, the standby's own archiver is at work on these files.
-            if has_files && postgres.setting_after_restart("archive_mode").await.as_deref() == Some("on") {
-                postgres.try_to_keep_unarchived_wal().await;
+            match postgres.save_wal_of_standby(pid).await {
+                Ok(()) => search.due = None,
+                Err(PgError::Cancelled) => {}
+                Err(error) => {
+                    tracing::error!("cannot save the unarchived WAL, will retry: {}", error.with_causes());
+                    search.due = Some(mono() + search.pause);
+                    search.pause = LONGEST_RETRY.min(search.pause * 2);
+                }
             }
         });
+    }
+
+    async fn save_wal_of_standby(&self, pid: i32) -> Result<(), PgError> {
+        // With `always`, the standby's own archiver is at work on these files.
+        if !self.files(|config| Ok(has_marked_wal_ready(&config.data_dir))).await?
+            || self.setting_after_restart("archive_mode").await.as_deref() == Some("always")
+            || !self.has_unarchived_wal().await?
+        {
+            return Ok(());
+        }
+        let Err(error) = self.keep_unarchived_wal().await else { return Ok(()) };
+        let Some(command) = self.archive_command().await else { return Err(error) };
+        tracing::warn!("{}; archiving it from pg_wal instead", error.with_causes());
+        // A rewind may overwrite the files of a stopped server.
+        let stops = async {
+            while self.postmaster().is_some_and(|postmaster| postmaster.pid == pid) {
+                tokio::time::sleep(STOP_CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            archived = self.archive_wal_of_standby(&command) => archived,
+            () = stops => Err(PgError::Cancelled),
+        }
+    }
+
+    async fn archive_wal_of_standby(&self, command: &str) -> Result<(), PgError> {
+        let cancel = CancelToken::default().watched_by(self, Wait::KeptWal);
+        for file in self.files(|config| wal::unarchived(&config.data_dir)).await? {
+            // A job may archive these files itself, and a primary does.
+            if self.is_busy() || matches!(self.role(), Role::Promoted | Role::Primary) {
+                return Err(PgError::Cancelled);
+            }
+            let archived = self.archive(command, &Path::new("pg_wal").join(&file), &cancel).await;
+            self.files(move |config| {
+                if report_if_recycled(&config.data_dir, &file) {
+                    return Ok(());
+                }
+                archived?;
+                wal::mark_done(&config.data_dir, &file)
+                    .map_err(PgError::file("marking WAL as archived in", &config.data_dir))
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     /// Takes over the files that the server has marked as ready.
@@ -190,21 +254,35 @@ fn keep(data_dir: &Path, place: &Path) -> io::Result<usize> {
             free >> 20
         )));
     }
+    let mut kept = Vec::new();
     for file in &files {
         // A copy that was interrupted has no status file, and is replaced.
         if !status_file(place, file).exists() {
-            fs::copy(from.join(file), to.join(file))?;
-            // A running standby renames a segment before it overwrites it.
-            fs::metadata(from.join(file))?;
+            let copied = fs::copy(from.join(file), to.join(file));
+            if report_if_recycled(data_dir, file) {
+                wal::if_found(fs::remove_file(to.join(file)))?;
+                continue;
+            }
+            copied?;
             fs::File::open(to.join(file))?.sync_all()?;
             fs::File::create(status_file(place, file))?;
         }
+        kept.push(file);
     }
     for directory in to.join("archive_status").ancestors().take(5) {
         fs::File::open(directory)?.sync_all()?;
     }
-    files.iter().try_for_each(|file| wal::mark_done(data_dir, file))?;
-    Ok(files.len())
+    kept.iter().try_for_each(|file| wal::if_found(wal::mark_done(data_dir, file)).map(drop))?;
+    Ok(kept.len())
+}
+
+/// Call this after the file was read: a running standby renames a segment before it overwrites it.
+fn report_if_recycled(data_dir: &Path, file: &str) -> bool {
+    let is_gone = matches!(data_dir.join("pg_wal").join(file).try_exists(), Ok(false));
+    if is_gone {
+        tracing::error!("WAL file {file} was recycled before it was archived: take a new backup");
+    }
+    is_gone
 }
 
 fn status_file(place: &Path, file: &str) -> PathBuf {

@@ -184,6 +184,30 @@ async fn data_with_an_unreadable_archive_status_is_not_removed() {
     assert_eq!(a.run(Job::RemoveData).await, JobEnd::Done);
 }
 
+#[tokio::test]
+async fn a_standby_that_cannot_copy_its_wal_archives_it_in_spite_of_a_failure_and_a_recycled_file() {
+    let (a, recycled) = primary_with_unarchived_wal("a").await;
+    let segment = a.sql("CREATE TABLE u (); SELECT pg_walfile_name(pg_switch_wal())").await.unwrap();
+    a.sql("CHECKPOINT").await;
+    assert!(matches!(a.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(Some(_))));
+    let (mut config, dir) = (a.config.clone(), a.dir().display());
+    let command = format!(
+        "mkdir {dir}/failed && exit 1; rm -f pg_wal/{recycled}; cp %p {dir}/archive/%f && echo %p >> {dir}/paths"
+    );
+    config.parameters.insert("archive_command".into(), json!(command));
+    a.postgres.reconfigure(config, false).await;
+    a.postgres.set_role(Role::Replica);
+    let standby = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
+    assert_eq!(a.run(standby).await, JobEnd::Done);
+    for place in ["data".to_owned(), a.config.data_dir.to_string_lossy().replace('/', "_")] {
+        std::fs::write(a.dir().join(place + ".unarchived"), "").unwrap();
+    }
+    a.postgres.change_upstream_by_reload(&Node::new("b").await.upstream(), Role::Replica).await.unwrap();
+    let paths = || std::fs::read_to_string(a.dir().join("paths")).unwrap_or_default();
+    a.until("the later segment is archived", |_| paths().contains(&segment)).await;
+    assert!(paths().starts_with("pg_wal/"), "{}", paths());
+}
+
 /// The slot `feed` has 12 MB of changes.
 async fn primary_with_a_backlog() -> Node {
     let a = Node::primary_with("a", |config, _| {
