@@ -116,6 +116,8 @@ pub(crate) struct SharedState {
     pub leader_name: Option<LeaderName>,
     /// An adopted standby may have been told to promote. Cleared when it has answered whether it was.
     pub may_be_promoting: bool,
+    /// Whether the upstream that this agent last wrote is a standby cluster's source without a host.
+    pub follows_archive: Option<bool>,
     /// Set by the first callback event, never cleared.
     pub callback_called: bool,
     /// Set from the start of a bootstrap to the end of `post_bootstrap`. Suppresses callbacks.
@@ -246,6 +248,7 @@ impl Postgres {
             source_name: SourceName::default(),
             leader_name: None,
             may_be_promoting: false,
+            follows_archive: None,
             callback_called: false,
             bootstrapping: false,
             custom_bootstrap: None,

@@ -68,6 +68,7 @@ impl Postgres {
         let written = wanted.clone();
         self.files(move |config| files::write_recovery(config, &written)).await?;
         self.shared().recovery = wanted.parameters;
+        self.shared().follows_archive = Some(matches!(upstream, Upstream::Remote(source) if source.host.is_none()));
         Ok(())
     }
 }

@@ -76,6 +76,12 @@ impl Postgres {
         self.shared().recovery.contains_key("primary_conninfo")
     }
 
+    /// Whether an archive may be the only source of WAL. The configuration cannot tell, because a standby cluster is
+    /// promoted by removing its source. So an adopted server without `primary_conninfo` counts, which loses no commit.
+    fn may_follow_archive(&self) -> bool {
+        !self.has_upstream() && self.shared().follows_archive != Some(false)
+    }
+
     /// For the promotion's job, which knows the replay position and the wait event.
     pub(crate) fn watch_promotion(&self, replayed: Option<Lsn>, wait_event: Option<String>) {
         self.begin_recovery_watch(Wait::Promotion);
@@ -128,7 +134,7 @@ impl Postgres {
     fn check_recovery(&self, id: u64, server: &[Activity]) -> Option<Remedy> {
         let may_restart = server.first().is_some_and(|postmaster| self.may_restart_without_archive(postmaster));
         let running = self.postmaster().map(|postmaster| postmaster.pid);
-        let has_upstream = self.has_upstream();
+        let may_follow_archive = self.may_follow_archive();
         let mut current = lock(&self.0.watches.recovery);
         let progress = current.as_mut().filter(|progress| progress.watch.id == id)?;
         let (postmaster, step) = progress.of;
@@ -139,7 +145,7 @@ impl Postgres {
             *current = None;
             return None;
         }
-        let wait = progress.observe(&startup, may_restart, has_upstream);
+        let wait = progress.observe(&startup, may_restart, may_follow_archive);
         // If the command came back during a long replay, it would hang again, and the replay would start over.
         if step != Wait::Replay && progress.watch.waiting().idle < SLOW_INTERVAL {
             let until = &mut lock(&self.0.watches.state).archive_suspended_until;
@@ -189,7 +195,7 @@ impl Postgres {
 
 impl RecoveryProgress {
     /// `startup` is the startup process and its programs. Returns what the step waits for now.
-    fn observe(&mut self, startup: &[Activity], may_restart: bool, has_upstream: bool) -> Wait {
+    fn observe(&mut self, startup: &[Activity], may_restart: bool, may_follow_archive: bool) -> Wait {
         let (_, step) = self.of;
         self.watch.observe(startup, Work::Server);
         let command = startup.get(1).map(|shell| shell.pid);
@@ -211,7 +217,7 @@ impl RecoveryProgress {
         let wait = match &self.wait_event {
             _ if step != Wait::Promotion => step,
             // Giving up the only source of WAL loses commits, so the operator's limit applies.
-            _ if self.command.is_some() && may_restart && !has_upstream => Wait::Replay,
+            _ if self.command.is_some() && may_restart && may_follow_archive => Wait::Replay,
             _ if self.watch.waiting().idle >= Wait::Promotion.fixed_limit() => Wait::Promotion,
             _ if self.command.is_some() && may_restart => Wait::RecoveryCommand,
             Some(event) if is_conflict(event) => Wait::Conflict,

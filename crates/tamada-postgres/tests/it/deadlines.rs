@@ -208,6 +208,23 @@ async fn a_standby_that_cannot_copy_its_wal_archives_it_in_spite_of_a_failure_an
     assert!(paths().starts_with("pg_wal/"), "{}", paths());
 }
 
+#[tokio::test]
+async fn only_the_promotion_of_a_standby_that_follows_an_archive_gets_the_long_limit() {
+    let archive = Upstream::Remote(RemoteMember::default().into());
+    for (upstream, wait) in [(Upstream::None, Wait::RecoveryCommand), (archive, Wait::Replay)] {
+        let a = Node::primary_with("a", |config, dir| {
+            let command = format!("while test -e {}/hangs; do sleep 1; done; exit 1", dir.display());
+            config.recovery_conf.insert("restore_command".into(), json!(command));
+        })
+        .await;
+        assert_eq!(a.run(Job::ChangeUpstream { upstream, role: Role::Replica }).await, JobEnd::Done);
+        std::fs::write(a.dir().join("hangs"), "").unwrap();
+        assert_eq!(a.run(Job::Promote { wait: Duration::ZERO }).await, JobEnd::StillStarting);
+        a.until("the limit applies", |facts| facts.waits.iter().any(|waiting| waiting.wait == wait)).await;
+        std::fs::remove_file(a.dir().join("hangs")).unwrap();
+    }
+}
+
 /// The slot `feed` has 12 MB of changes.
 async fn primary_with_a_backlog() -> Node {
     let a = Node::primary_with("a", |config, _| {
