@@ -47,6 +47,8 @@ struct State {
     standbys: BTreeMap<i32, Lsn>,
     /// Until then a standby runs without its `restore_command`, which has hung.
     archive_suspended_until: Option<Mono>,
+    /// The last segment for which a suspension was ended early.
+    archive_retried_for: Option<String>,
 }
 
 struct Entry {

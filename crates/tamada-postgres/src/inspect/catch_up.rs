@@ -216,7 +216,9 @@ impl Postgres {
                     if self.record_missing_wal(&recovering.primary_conninfo).await {
                         return;
                     }
-                    let stuck = Stuck::WalRemoved { error: message, has_archive: recovering.has_archive };
+                    let has_archive = recovering.has_archive || self.has_configured_archive();
+                    self.retry_archive_for(&recovering.segment);
+                    let stuck = Stuck::WalRemoved { error: message, has_archive };
                     (Some(Standstill::Stuck(stuck)), true)
                 }
                 Err(PgError::Refused { message, .. }) if message.contains(NOT_IN_HISTORY) => {

@@ -106,6 +106,25 @@ impl Postgres {
         }
     }
 
+    /// Whether the agent has written a `restore_command`, or the empty value that suspends one.
+    pub(crate) fn has_configured_archive(&self) -> bool {
+        let is_turned_off =
+            self.config().recovery_conf.get("restore_command").is_some_and(|command| command.as_str() == Some(""));
+        self.shared().recovery.get("restore_command").is_some_and(|command| !command.is_empty() || !is_turned_off)
+    }
+
+    /// Ends a suspension, because only the archive can have this segment. It does so once per segment: PostgreSQL 13
+    /// restarts to get the command back, which would put off an automatic clone forever.
+    pub(crate) fn retry_archive_for(&self, segment: &str) {
+        if self.role() == Role::Promoted {
+            return;
+        }
+        let mut state = lock(&self.0.watches.state);
+        if state.archive_retried_for.as_deref() != Some(segment) && state.archive_suspended_until.take().is_some() {
+            state.archive_retried_for = Some(segment.to_owned());
+        }
+    }
+
     /// Does nothing if this step is being watched already.
     fn begin_recovery_watch(&self, step: Wait) {
         let Some(postmaster) = self.postmaster() else { return self.end_recovery_watch() };
