@@ -155,12 +155,7 @@ async fn wait(child: &mut Child, group: ProcessGroup, tool: String, cancel: &Can
             status.map(code).map_err(|source| PgError::NotRun { tool, source })
         }
         error = cancel.interrupts(group.id) => {
-            terminate(child, group.id, &tool).await;
-            // A shell exits at once, while its children still clean up or ignore the signal.
-            tokio::spawn(async move {
-                tokio::time::sleep(GRACE).await;
-                drop(group);
-            });
+            terminate(child, &group, &tool).await;
             Err(error)
         }
     }
@@ -174,18 +169,19 @@ async fn read(stream: Option<impl tokio::io::AsyncRead + Unpin>, bytes: &mut Vec
     }
 }
 
-async fn terminate(child: &mut Child, pid: i32, tool: &str) {
+async fn terminate(child: &mut Child, processes: &ProcessGroup, tool: &str) {
+    let pid = processes.id;
     tracing::info!("Terminating {tool}");
     let Some(group) = Pid::from_raw(pid) else { return };
     // The group may have exited already. A suspended process handles SIGTERM only when it continues.
     let _ = kill_process_group(group, Signal::TERM);
     let _ = kill_process_group(group, Signal::CONT);
-    if tokio::time::timeout(GRACE, child.wait()).await.is_err() {
+    if tokio::time::timeout(GRACE, processes.wait(child)).await.is_err() {
         let descendants = table::descendants(pid);
         let _ = kill_process_group(group, Signal::KILL);
         kill_all(&descendants);
         // A process that hangs in the kernel runs no more code of its own.
-        if tokio::time::timeout(GRACE, child.wait()).await.is_err() {
+        if tokio::time::timeout(GRACE, processes.wait(child)).await.is_err() {
             tracing::warn!("{tool} (pid {pid}) has not exited after SIGKILL; it probably waits for a disk or a mount");
         }
     }

@@ -5,9 +5,13 @@
 
 use std::io;
 use std::process::Stdio;
+use std::time::Duration;
 
 use tokio::process::{Child, Command};
 
+use super::table;
+
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const KILL_GROUP_AT_EOF: &str = "trap '' HUP INT TERM; read line; kill -s KILL 0";
 
 /// The group is killed when this is dropped.
@@ -33,6 +37,16 @@ impl ProcessGroup {
         let killer =
             killer.inspect_err(|error| tracing::warn!("the children of pid {id} may outlive the agent: {error}"));
         Ok((child, Self { id, killer: killer.ok() }))
+    }
+
+    /// Waits for the program and the rest of its group. A terminated shell exits at once, while its children still
+    /// clean up or ignore the signal.
+    pub async fn wait(&self, program: &mut Child) {
+        let _ = program.wait().await;
+        let killer = self.killer.as_ref().and_then(Child::id).map(u32::cast_signed);
+        while table::all().iter().any(|stat| stat.group == self.id && !stat.zombie && Some(stat.pid) != killer) {
+            tokio::time::sleep(EXIT_CHECK_INTERVAL).await;
+        }
     }
 
     /// For a program that has exited by itself. A daemon that it has started keeps running.

@@ -225,6 +225,17 @@ async fn only_the_promotion_of_a_standby_that_follows_an_archive_gets_the_long_l
     }
 }
 
+#[tokio::test]
+async fn a_step_continues_only_after_the_children_of_a_terminated_script_have_exited() {
+    let a = Node::primary("a").await;
+    let script = program(a.dir(), "hangs", "(trap 'sleep 3; touch $0.done; exit' TERM; sleep 600 & wait) & wait");
+    let config =
+        PostgresConfig { before_stop: Some(script), progress_timeout: Duration::from_secs(1), ..a.config.clone() };
+    a.postgres.reconfigure(config, false).await;
+    assert!(matches!(a.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(_)));
+    assert!(a.dir().join("hangs.done").exists());
+}
+
 /// The slot `feed` has 12 MB of changes.
 async fn primary_with_a_backlog() -> Node {
     let a = Node::primary_with("a", |config, _| {
