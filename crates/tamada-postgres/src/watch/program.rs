@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_wal_streamer_counts_once_its_parent_waits_for_it() {
+    async fn the_wal_streamer_counts_only_while_its_parent_waits_for_it() {
         let mut shell = crate::process::child::command("/bin/sh".as_ref());
         shell.args(["-c", ": -X stream ; (read line); true"]).stdin(std::process::Stdio::piped());
         let shell = shell.spawn().unwrap();
@@ -59,6 +59,16 @@ mod tests {
             while count < 2 {
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 count = without_wal_streamer(&Activity::of_family(pid)).len();
+            }
+            // A suspended parent does not wait for its child. Not every kernel shows that.
+            Activity::of(pid).unwrap().signal(rustix::process::Signal::STOP);
+            let is_shown = || std::fs::read(format!("/proc/{pid}/wchan")).is_ok_and(|name| name.len() > 1);
+            loop {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                let family = Activity::of_family(pid);
+                if family[0].is_suspended() && (!is_shown() || without_wal_streamer(&family) == family[..1]) {
+                    break;
+                }
             }
         };
         tokio::time::timeout(Duration::from_secs(60), counts).await.unwrap();

@@ -299,10 +299,15 @@ async fn a_basebackup_whose_data_connection_hangs_is_ended_although_wal_arrives(
         let facts = a.until("WAL is streamed", |facts| sender(facts, "streaming").is_some()).await;
         let data_sender = Pid::from_raw(sender(&facts, "backup").unwrap()).unwrap();
         kill_process(data_sender, Signal::STOP).unwrap();
-        while sender(&a.probe().await, "streaming").is_some() {
+        let (streamer, started) = (sender(&facts, "streaming").unwrap(), Instant::now());
+        let streams = || std::path::Path::new(&format!("/proc/{streamer}")).exists();
+        // The source ends neither connection by itself this early.
+        while streams() && started.elapsed() < TIMEOUT / 2 {
             a.sql("SELECT pg_logical_emit_message(true, '', ''), pg_sleep(0.1)").await;
         }
+        let has_ended = !streams();
         kill_process(data_sender, Signal::CONT).unwrap();
+        assert!(has_ended, "pg_basebackup still streams WAL");
     };
     tokio::select! {
         end = b.run(clone_from(&a)) => panic!("the second attempt has ended too: {end:?}"),
