@@ -13,6 +13,7 @@ mod custom_method;
 mod discarded;
 mod fill;
 mod follow;
+mod fork_segments;
 mod handle;
 mod method_command;
 mod pitr;

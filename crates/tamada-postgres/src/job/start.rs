@@ -84,6 +84,7 @@ impl Postgres {
     ) -> Result<Started, PgError> {
         let parameters = self.prepare(&self.config(), role).await?;
         if !role.is_primary() {
+            self.remove_partial_fork_segments().await?;
             self.put_histories_aside_for_start().await?;
         }
         let postmaster = self.launch(&parameters, output, deadline, handle).await?;

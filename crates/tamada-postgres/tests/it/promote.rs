@@ -275,3 +275,32 @@ async fn a_new_agent_recognizes_a_promotion_that_still_replays() {
     std::fs::remove_file(hold).unwrap();
     standby.until("it is the primary", Node::is_primary).await;
 }
+
+/// b has all of timeline 1. Of timeline 2 it has received the history file, and the first segment or a part of it.
+#[tokio::test]
+async fn a_partly_received_segment_of_a_new_timeline_hides_no_commit() {
+    let as_standby = || Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
+    for (is_partial, rows) in [(true, "2000"), (false, "2001")] {
+        let a = Node::primary("a").await;
+        let b = Node::standby_of(&a, "b").await;
+        b.until("b streams", Node::streams).await;
+        a.sql("CREATE TABLE t AS SELECT generate_series(1, 2000) AS i").await;
+        b.replays_all_of(&a).await;
+        a.run(Job::Stop(Stop { mode: StopMode::Immediate, ..fast_stop() })).await;
+        b.run(Job::Stop(Stop { mode: StopMode::Immediate, ..fast_stop() })).await;
+        assert_eq!(a.run(as_standby()).await, JobEnd::Done);
+        assert_eq!(a.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+        a.sql("INSERT INTO t VALUES (0)").await;
+        let segment = a.sql("SELECT pg_walfile_name(pg_current_wal_lsn())").await.unwrap();
+        for name in ["00000002.history", &segment] {
+            let mut bytes = std::fs::read(a.config.data_dir.join("pg_wal").join(name)).unwrap();
+            if is_partial && name == segment {
+                bytes[20_000..].fill(0);
+            }
+            std::fs::write(b.config.data_dir.join("pg_wal").join(name), bytes).unwrap();
+        }
+        assert_eq!(b.run(as_standby()).await, JobEnd::Done);
+        assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+        assert_eq!(b.sql("SELECT count(*) FROM t").await.as_deref(), Some(rows));
+    }
+}

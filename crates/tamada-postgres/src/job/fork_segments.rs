@@ -1,0 +1,70 @@
+//! Removes a timeline's first segment if a standby has received nothing in it but a copy of older WAL.
+//!
+//! That segment repeats the parent timeline's WAL up to the fork, and a standby streams it from its start. PostgreSQL
+//! reads only the newest timeline's file. If the upstream fails during the copy, a promotion therefore panics, and after
+//! the restart the WAL ends where the copy does: before commits that this standby has confirmed.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use tamada_model::{SegmentSize, Timeline};
+
+use crate::inspect::history;
+use crate::wal::if_found;
+use crate::{PgError, Postgres};
+
+impl Postgres {
+    /// The server must be stopped.
+    pub(super) async fn remove_partial_fork_segments(&self) -> Result<(), PgError> {
+        let replayed = self.shared().control.as_ref().and_then(|control| control.timeline());
+        let Some((replayed, size)) = replayed.zip(self.segment_size().and_then(SegmentSize::new)) else {
+            return Ok(());
+        };
+        self.files(move |config| {
+            let later = replayed.number() + 1..=history::newest(&config.data_dir, replayed).number();
+            let mut later = later.rev().filter_map(Timeline::new);
+            let removed = later.try_for_each(|timeline| remove_if_partial(&config.data_dir, timeline, size));
+            removed.map_err(PgError::file("comparing WAL segments in", &config.data_dir))
+        })
+        .await
+    }
+}
+
+fn remove_if_partial(data_dir: &Path, timeline: Timeline, size: SegmentSize) -> io::Result<()> {
+    let parents = history::read(data_dir, timeline).map(|file| history::parents_in(&file.lines)).unwrap_or_default();
+    let Some((_, fork)) = parents.last() else { return Ok(()) };
+    let path = |timeline: Timeline| data_dir.join("pg_wal").join(size.file_name(timeline, *fork));
+    // The file that PostgreSQL reads in its place.
+    let Some(older) = parents.iter().rev().map(|(parent, _)| path(*parent)).find(|path| path.exists()) else {
+        return Ok(());
+    };
+    let segment = path(timeline);
+    if if_found(adds_nothing(&segment, &older))? == Some(true) {
+        tracing::info!("removing {}: it has only a part of the WAL in {}", segment.display(), older.display());
+        fs::remove_file(segment)?;
+    }
+    Ok(())
+}
+
+/// Whether `segment` has only zeros from its first difference on. PostgreSQL creates a segment filled with zeros.
+fn adds_nothing(segment: &Path, older: &Path) -> io::Result<bool> {
+    let (mut segment, mut older) = (File::open(segment)?, File::open(older)?);
+    let (mut new, mut old, mut has_ended) = (Vec::new(), Vec::new(), false);
+    loop {
+        for (file, page) in [(&mut segment, &mut new), (&mut older, &mut old)] {
+            page.clear();
+            file.take(8192).read_to_end(page)?;
+        }
+        if new.is_empty() {
+            return Ok(true);
+        }
+        if has_ended || new != old {
+            let shared = if has_ended { 0 } else { new.iter().zip(&old).take_while(|(new, old)| new == old).count() };
+            if new[shared..].iter().any(|byte| *byte != 0) {
+                return Ok(false);
+            }
+            has_ended = true;
+        }
+    }
+}
