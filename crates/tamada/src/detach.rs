@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_net::clock::Deadline;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 /// Returns `None` if `work` takes longer than `limit`. It then continues in the background.
 pub async fn await_or_detach<T: Send + 'static>(
@@ -25,13 +26,13 @@ pub struct RecoveryChanges(Arc<Mutex<()>>);
 impl RecoveryChanges {
     /// A change that cannot begin within `limit` is dropped, and a later HA cycle decides whether it is still wanted.
     pub async fn run(&self, limit: Duration, change: impl Future<Output = ()> + Send + 'static) {
-        let start = Instant::now();
+        let deadline = Deadline::after(limit);
         let Ok(turn) = timeout(limit, self.0.clone().lock_owned()).await else { return };
         let work = async move {
             change.await;
             drop(turn);
         };
-        await_or_detach(limit.saturating_sub(start.elapsed()), work).await;
+        await_or_detach(deadline.left(), work).await;
     }
 
     pub async fn ended(&self) {
