@@ -46,7 +46,7 @@ fn a_lost_primary_is_replaced_and_rejoins_by_itself(mut cluster: TestCluster) {
 
 fn an_interrupted_bootstrap_starts_again(mut cluster: TestCluster) {
     cluster.start(0);
-    wait("initdb is at work", || cluster.base.join("pg-a/base").exists().then_some(()));
+    wait("initdb is at work", || cluster.base.join("pg-a/.tamada-staging/base").exists().then_some(()));
     cluster.kill_agent(0);
     cluster.start(0);
     assert_eq!(cluster.wait_for_cluster(0), 0);
