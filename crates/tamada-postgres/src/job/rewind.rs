@@ -78,17 +78,7 @@ impl Postgres {
             if let Some(why) = self.missing_privilege(&from, upstream).await {
                 return Ok(JobEnd::Failed(why));
             }
-            let fast = Stop {
-                mode: StopMode::Fast,
-                checkpoint: CheckpointFirst::No,
-                timeout: None,
-                report_shutdown: false,
-                purpose: "rewind".to_owned(),
-            };
-            if let Err(error) = self.stop(&fast, RunCallback::Yes, handle).await {
-                tracing::warn!("Can not run pg_rewind because postgres is still running");
-                return Err(error);
-            }
+            self.stop_for_rewind(handle).await?;
         }
         self.archive_ready(handle).await;
         if let Err(why) = self.check_source(&from, upstream, source_has_checkpointed).await {
@@ -148,6 +138,21 @@ impl Postgres {
             );
         }
         Ok(JobEnd::Done)
+    }
+
+    async fn stop_for_rewind(&self, handle: &JobHandle) -> Result<(), PgError> {
+        let fast = Stop {
+            mode: StopMode::Fast,
+            checkpoint: CheckpointFirst::No,
+            timeout: None,
+            report_shutdown: false,
+            purpose: "rewind".to_owned(),
+        };
+        if let Err(error) = self.stop(&fast, RunCallback::Yes, handle).await {
+            tracing::warn!("Can not run pg_rewind because postgres is still running");
+            return Err(error);
+        }
+        Ok(())
     }
 
     /// Calls the functions that pg_rewind needs on the source. pg_rewind itself first calls the last one when it has
