@@ -294,7 +294,7 @@ impl Ticker {
             Role::Leader => {
                 let quorum = self.check_quorum(tick);
                 self.quorum.set(quorum);
-                if quorum == Quorum::Held {
+                if quorum == Quorum::Held && !self.is_removed() {
                     self.heartbeat(heartbeats, network).await;
                 }
             }
@@ -348,6 +348,15 @@ impl Ticker {
                 self.send_heartbeats(network);
             }
         }
+    }
+
+    /// Whether this node's removal is committed. As the leader it serves no requests, so its heartbeats would only
+    /// delay the election of a successor.
+    fn is_removed(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        let config = &metrics.membership_config;
+        config.membership().get_node(&self.me).is_none() && metrics.last_applied >= *config.log_id()
     }
 
     /// Determines, on the leader, whether it still has a quorum.

@@ -144,6 +144,11 @@ impl Node {
         loop {
             let leader = self.leader();
             match self.at_leader(request, &leader, deadline, sent).await {
+                // A removed node never learns of the next leader, so the caller has to find another route.
+                Err(Failure::NotLeader) if !self.is_member() && !self.is_empty() => {
+                    sent.set(false);
+                    return Err(unreachable(self.unavailable_reason()));
+                }
                 Err(Failure::NotLeader) => sent.set(false),
                 response => return response,
             }
@@ -180,18 +185,25 @@ impl Node {
         Err(sent.failure(lost))
     }
 
-    /// Executes a request as the leader. It ends when there is another leader, even if openraft waits for a hung disk.
+    /// Executes a request as the leader. It ends with the leadership, even if openraft cannot answer: while it waits
+    /// for a hung disk, or after this node's removal.
+    ///
+    /// A removed leader takes no new request. openraft would accept writes until its next tick, then step down and
+    /// never learn whether they were committed.
     pub(super) async fn while_leader(&self, request: &Request, sent: &Sent) -> Result<Reply, Failure> {
-        let disk_hangs = async {
+        if !self.is_member() {
+            return Err(Failure::NotLeader);
+        }
+        let cannot_answer = async {
             self.leader_replaced(&Leader::Me).await;
-            while !self.ticker.waits_for_disk() {
+            while self.is_member() && !self.ticker.waits_for_disk() {
                 sleep(RETRY_INTERVAL).await;
             }
         };
         tokio::select! {
             biased;
             response = self.as_leader(request, sent) => response,
-            () = disk_hangs => Err(sent.failure(LEADER_CHANGED.to_owned())),
+            () = cannot_answer => Err(sent.failure(LEADER_CHANGED.to_owned())),
         }
     }
 

@@ -132,6 +132,18 @@ async fn the_leader_may_be_removed_too() {
     voters.until(rest, "another node is the leader", another_leads).await;
 }
 
+/// The removed leader steps down up to a second later, and must not have a write in flight then.
+#[tokio::test]
+async fn a_removed_leader_accepts_no_writes() {
+    let voters = Voters::new(3).await;
+    let leader = voters.leader(0).await;
+    let client = voters.client((leader + 1) % 3);
+    let term = voters.client(leader).status(TIMEOUT).await.expect("a status").term;
+    client.change(MemberChange::Remove { address: voters.address(leader) }, TIMEOUT).await.expect("it goes");
+    done(&client, put("a", "1")).await;
+    assert!(client.status(TIMEOUT).await.expect("a status").term > term, "the removed leader took the write");
+}
+
 #[tokio::test]
 async fn duplicate_self_addr_is_reported() {
     let mut voters = Voters::prepared(3);
