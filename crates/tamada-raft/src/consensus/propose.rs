@@ -60,7 +60,7 @@ async fn run(raft: Raft, mut waiting: mpsc::Receiver<Proposal>) {
         let (batch, left) = next_batch(first, &mut waiting);
         next = left;
         if !batch.is_empty() {
-            propose(&raft, batch).await;
+            propose_in_term(&raft, batch).await;
         }
     }
 }
@@ -83,7 +83,21 @@ fn next_batch(first: Proposal, waiting: &mut mpsc::Receiver<Proposal>) -> (Vec<P
     (batch, None)
 }
 
-async fn propose(raft: &Raft, batch: Vec<Proposal>) {
+/// An entry holds up the next one only within its term. openraft never answers for an entry that a snapshot has
+/// replaced, which would block all writes when this node is the leader again.
+async fn propose_in_term(raft: &Raft, batch: Vec<Proposal>) {
+    let mut metrics = raft.server_metrics();
+    let vote = metrics.borrow().vote;
+    let mut entry = Box::pin(propose(raft.clone(), batch));
+    tokio::select! {
+        biased;
+        () = &mut entry => return,
+        _ = metrics.wait_for(|metrics| metrics.vote != vote) => {}
+    }
+    tokio::spawn(entry);
+}
+
+async fn propose(raft: Raft, batch: Vec<Proposal>) {
     let (commands, waiting): (Vec<_>, Vec<_>) =
         batch.into_iter().map(|proposal| (proposal.command, proposal.done)).unzip();
     // Sending fails if the caller has given up, which is fine.
