@@ -2,10 +2,12 @@
 //!
 //! The record is a file inside the data directory. So it lasts exactly as long as the data, even where only that
 //! directory is persistent, and every copy of the data inherits it.
+//!
+//! After initdb, an empty file records that `post_bootstrap` is pending. Copies do not inherit that one.
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tamada_model::document::truthy;
 use tamada_model::{BootstrapMethod, Document, MethodStatus, PostgresConfig};
@@ -15,6 +17,7 @@ use crate::configure::files;
 
 const UNFINISHED: &str = "unfinished";
 const DONE: &str = "done";
+const POST_BOOTSTRAP: &str = "tamada.post_bootstrap";
 
 /// Holds the stage and the digest of the method's section.
 fn path(config: &PostgresConfig) -> PathBuf {
@@ -99,7 +102,25 @@ fn write(config: &PostgresConfig, stage: &str, digest: &str) -> Result<(), PgErr
     if !files::write_changed(config, &path, &format!("{stage} {digest}\n"))? {
         return Ok(());
     }
-    fs::File::open(&config.data_dir).and_then(|directory| directory.sync_all()).map_err(PgError::file("writing", &path))
+    sync_directory(config, &path)
+}
+
+pub(crate) fn require_post_bootstrap(config: &PostgresConfig) -> Result<(), PgError> {
+    let path = config.data_dir.join(POST_BOOTSTRAP);
+    files::write_changed(config, &path, "")?;
+    sync_directory(config, &path)
+}
+
+pub(crate) fn needs_post_bootstrap(data_dir: &Path) -> bool {
+    data_dir.join(POST_BOOTSTRAP).exists()
+}
+
+pub(crate) fn clear_post_bootstrap(config: &PostgresConfig) -> Result<(), PgError> {
+    files::remove(&config.data_dir.join(POST_BOOTSTRAP))
+}
+
+fn sync_directory(config: &PostgresConfig, file: &Path) -> Result<(), PgError> {
+    fs::File::open(&config.data_dir).and_then(|directory| directory.sync_all()).map_err(PgError::file("writing", file))
 }
 
 #[cfg(test)]

@@ -48,6 +48,7 @@ impl Postgres {
         let (scan, fingerprint) = self.scan(timeout / 2).await;
         // After a scan that did not end, no other read is waited for.
         let disk_deadline = if fingerprint.is_some() { deadline } else { Deadline::after(Duration::ZERO) };
+        let needs_post_bootstrap = matches!(&scan, Ok(Some((contents, _))) if contents.needs_post_bootstrap);
         let (data, process, status) = match scan {
             Ok(Some((contents, method))) => self.probe_existing_data(contents, method, disk_deadline).await,
             Ok(None) => {
@@ -70,6 +71,9 @@ impl Postgres {
         let primary = answers.live().filter(|live| live.is_primary());
         let overdue = self.0.stall.overdue(primary.map(Live::wal_position));
         self.start_stall_checks(primary);
+        if needs_post_bootstrap && primary.is_some() {
+            self.resume_post_bootstrap();
+        }
         let waits = self.update_watches(&answers);
         let shared = self.shared();
         PostgresFacts {

@@ -122,6 +122,8 @@ pub(crate) struct SharedState {
     pub callback_called: bool,
     /// Set from the start of a bootstrap to the end of `post_bootstrap`. Suppresses callbacks.
     pub bootstrapping: bool,
+    /// Held during an attempt to finish an interrupted bootstrap, and during the delay after a failed one.
+    pub resuming_post_bootstrap: Arc<tokio::sync::Mutex<()>>,
     /// Set when a custom bootstrap method has finished; cleared at the end of `post_bootstrap` or when the bootstrap is
     /// abandoned.
     pub custom_bootstrap: Option<CustomBootstrap>,
@@ -251,6 +253,7 @@ impl Postgres {
             follows_archive: None,
             callback_called: false,
             bootstrapping: false,
+            resuming_post_bootstrap: Arc::default(),
             custom_bootstrap: None,
             adopted_unfinished_bootstrap: false,
             stopped_recovery: None,

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use tamada_model::PgMajor;
 
+use crate::bootstrap_record;
 use crate::markers::{self, Marker};
 use crate::process::pid_file::{self, PidFile};
 
@@ -26,6 +27,7 @@ pub(crate) struct Contents {
     pub unfinished_rewind: bool,
     pub rewind_shows_no_write: bool,
     pub unfinished_restore: bool,
+    pub needs_post_bootstrap: bool,
     pub pid_file: Option<PidFile>,
 }
 
@@ -41,6 +43,7 @@ pub(crate) fn scan(data_dir: &Path, markers: &markers::Markers) -> Files {
             unfinished_rewind: markers.find(Marker::Rewind).is_some(),
             rewind_shows_no_write: markers.find(Marker::RewindBaseline).is_some(),
             unfinished_restore: markers.find(Marker::UnfinishedRestore).is_some(),
+            needs_post_bootstrap: bootstrap_record::needs_post_bootstrap(data_dir),
             pid_file: pid_file::read(data_dir),
         })),
     }

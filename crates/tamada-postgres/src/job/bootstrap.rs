@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use tamada_model::{Role, Secret, State};
+use tamada_model::{PostgresConfig, Role, Secret, State};
 
 use super::fill::CopyMethod;
 use super::remove::immediately;
@@ -12,6 +12,7 @@ use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
 use crate::configure::files;
 use crate::inspect::data_dir::{self, Files};
+use crate::markers::Marker;
 use crate::options::{Program, options};
 use crate::process::child;
 use crate::storage::staging::{Destinations, Targets};
@@ -39,8 +40,6 @@ impl Postgres {
         self.enter_state(State::InitDb, handle);
         self.run_initdb(handle).await.inspect_err(|_| self.enter_state(State::InitDbFailed, handle))?;
         self.reread_version().await?;
-        self.end_restore().await?;
-        self.files(files::prepare_first_start).await?;
         let start =
             Start { role: Role::Primary, timeout: None, callback: Some(Callback::OnStart), state: State::Starting };
         self.start(start, handle).await.map(Into::into)
@@ -92,9 +91,14 @@ impl Postgres {
             command.arg("-D").arg(&targets.data_dir);
             command
         };
-        self.fill_directory("running", CopyMethod::Tool, &destinations, command, |_| Ok(()), handle)
-            .await?
-            .into_result()
+        // A restarted agent adopts a complete directory, so every later step must be done or recorded by then.
+        let markers = self.0.markers.clone();
+        let finish = move |config: &PostgresConfig| {
+            markers.erase(Marker::UnfinishedRestore);
+            files::prepare_first_start(config)?;
+            bootstrap_record::require_post_bootstrap(config)
+        };
+        self.fill_directory("running", CopyMethod::Tool, &destinations, command, finish, handle).await?.into_result()
     }
 
     pub(super) async fn reread_version(&self) -> Result<(), PgError> {

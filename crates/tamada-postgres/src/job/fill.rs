@@ -129,6 +129,7 @@ impl Postgres {
                     layout.clear_leftovers(&destinations, major, &markers)?;
                 }
                 markers.erase(Marker::RestoreCommand);
+                bootstrap_record::clear_post_bootstrap(config)?;
                 finish(config)?;
                 erase_markers(&config.data_dir, &markers)?;
                 markers.erase_rewind();

@@ -15,6 +15,7 @@ mod fill;
 mod follow;
 mod fork_segments;
 mod handle;
+mod interrupted_bootstrap;
 mod method_command;
 mod pitr;
 mod post_bootstrap;

@@ -38,9 +38,7 @@ impl Postgres {
 
     async fn create_users_and_run_script(&self, handle: &JobHandle) -> Result<(), PgError> {
         let config = self.config();
-        let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
-        client.timeout = Some(super::STATEMENT_TIMEOUT);
-        disable_logging_and_sync_commit(&mut client).await?;
+        let mut client = self.connect_for_roles().await?;
         if let (Some(name), Some(_)) = (&config.superuser.username, &config.superuser.password) {
             client.query(&create_or_alter_role(name, &config.superuser, "SUPERUSER")).await?;
         }
@@ -53,10 +51,18 @@ impl Postgres {
             );
         }
         drop(client);
+        self.files(bootstrap_record::clear_post_bootstrap).await?;
         if self.shared().custom_bootstrap.is_some() { self.finish_custom_bootstrap(handle).await } else { Ok(()) }
     }
 
-    async fn create_other_users(&self, config: &PostgresConfig, client: &mut Client) -> Result<(), PgError> {
+    pub(super) async fn connect_for_roles(&self) -> Result<Client, PgError> {
+        let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
+        client.timeout = Some(super::STATEMENT_TIMEOUT);
+        disable_logging_and_sync_commit(&mut client).await?;
+        Ok(client)
+    }
+
+    pub(super) async fn create_other_users(&self, config: &PostgresConfig, client: &mut Client) -> Result<(), PgError> {
         if let Some(name) = &config.replication.username {
             client.query(&create_or_alter_role(name, &config.replication, "REPLICATION")).await?;
         }
@@ -72,8 +78,12 @@ impl Postgres {
         Ok(())
     }
 
-    /// The script gets a connection string as its argument. If it fails, the bootstrap fails.
-    async fn run_post_bootstrap_script(&self, config: &PostgresConfig, handle: &JobHandle) -> Result<(), PgError> {
+    /// The script gets a connection string as its argument.
+    pub(super) async fn run_post_bootstrap_script(
+        &self,
+        config: &PostgresConfig,
+        handle: &JobHandle,
+    ) -> Result<(), PgError> {
         let Some(line) = &config.bootstrap.post_bootstrap else { return Ok(()) };
         let args = shell_words::split(line).unwrap_or_default();
         let Some((program, args)) = args.split_first() else {

@@ -3,7 +3,7 @@
 use serde_json::json;
 use tamada_model::*;
 
-use crate::node::{Node, document, fast_stop};
+use crate::node::{Node, TIMEOUT, document, fast_stop};
 
 #[tokio::test]
 async fn bootstrap_creates_users_and_logs_no_passwords() {
@@ -26,6 +26,7 @@ async fn bootstrap_creates_users_and_logs_no_passwords() {
     assert!(present.system_id.is_some() && present.major.is_some());
 
     assert_eq!(node.run(Job::PostBootstrap).await, JobEnd::Done);
+    assert!(!node.config.data_dir.join("tamada.post_bootstrap").exists());
     let roles = "SELECT string_agg(rolname || rolsuper || rolreplication || rolcanlogin, ' ' ORDER BY rolname) \
                  FROM pg_roles WHERE rolname !~ '^pg_'";
     let roles = node.sql(roles).await.unwrap();
@@ -44,6 +45,39 @@ async fn bootstrap_creates_users_and_logs_no_passwords() {
     let parent = std::fs::read_to_string(format!("/proc/{}/stat", node.pid())).unwrap();
     let parent: u32 = parent.rsplit_once(") ").unwrap().1.split(' ').nth(1).unwrap().parse().unwrap();
     assert_ne!(parent, std::process::id(), "the server must not be the agent's child");
+}
+
+/// Restarts the agent, and probes until no `post_bootstrap` is pending.
+async fn resume(node: &mut Node) {
+    node.postgres = node.restarted_agent().await;
+    if node.probe().await.process == Process::Absent {
+        assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT }).await, JobEnd::Done);
+    }
+    node.until("post_bootstrap has run", |_| !node.config.data_dir.join("tamada.post_bootstrap").exists()).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_bootstrap_is_finished_and_keeps_its_commits() {
+    for (is_stopped, exit_code) in [(true, 0), (false, 1)] {
+        let mut node = Node::with("a", |config, dir| {
+            let script = format!("/bin/sh -c 'echo run >> {}/runs; exit {exit_code}'", dir.display());
+            config.bootstrap.post_bootstrap = Some(script);
+        })
+        .await;
+        assert_eq!(node.run(Job::Bootstrap).await, JobEnd::Done);
+        node.sql("CREATE TABLE t AS SELECT 42 AS x").await;
+        if is_stopped {
+            node.run(Job::Stop(fast_stop())).await;
+        }
+        resume(&mut node).await;
+        let replica = Node::standby_of(&node, "b").await;
+        assert_eq!(replica.sql("SELECT x FROM t").await.as_deref(), Some("42"));
+
+        // The agent was killed after it had created the roles.
+        std::fs::write(node.config.data_dir.join("tamada.post_bootstrap"), "").unwrap();
+        resume(&mut node).await;
+        assert_eq!(std::fs::read_to_string(node.dir().join("runs")).unwrap(), "run\n");
+    }
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@ use crate::processes::signal;
 over_each_store! {
     a_lost_primary_is_replaced_and_rejoins_by_itself: 3,
     an_interrupted_bootstrap_starts_again: 1,
+    a_bootstrap_interrupted_after_initdb_is_finished: 2,
     an_agent_killed_and_restarted_finds_its_primary_running: 2,
     an_orphaned_primary_is_stopped_while_the_dcs_is_unreachable: 2,
     a_primary_is_demoted_during_a_dcs_outage_and_recovers: 2,
@@ -51,6 +52,14 @@ fn an_interrupted_bootstrap_starts_again(mut cluster: TestCluster) {
     cluster.start(0);
     assert_eq!(cluster.wait_for_cluster(0), 0);
     assert_eq!(cluster.sql(0, "select count(*) from pg_roles where rolname = 'replicator'").as_deref(), Ok("1"));
+}
+
+fn a_bootstrap_interrupted_after_initdb_is_finished(mut cluster: TestCluster) {
+    cluster.start_all();
+    let first = wait("PostgreSQL is starting", || (0..2).find(|index| cluster.postmaster(*index).is_some()));
+    cluster.kill_host(first);
+    cluster.start(first);
+    assert_eq!(cluster.wait_for_cluster(1), first);
 }
 
 fn an_agent_killed_and_restarted_finds_its_primary_running(mut cluster: TestCluster) {
