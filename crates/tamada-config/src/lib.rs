@@ -40,7 +40,7 @@ pub use check::{RouterConfig, RouterSettings, check_for_router};
 pub use environment::Environment;
 pub use error::{LoadError, Location, ValidationError, format_errors};
 pub use generate::{Generated, RunningServer, generate};
-pub use keys::{in_local as ignored_keys, misspelt_dcs_keys, nearest as nearest_key};
+pub use keys::{in_local as ignored_keys, is_misplaced_setting, misspelt_dcs_keys, nearest as nearest_key};
 pub use layers::{Layers, Origin, Setting};
 pub use local::{LocalConfig, Source, load};
 pub use private_file::{print_private, write_private};

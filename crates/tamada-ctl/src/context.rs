@@ -37,7 +37,7 @@ const DCS_TIMEOUT: Duration = Duration::from_secs(10);
 const DCS_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 pub struct Context {
-    /// The program name: `tamadactl`, `patronictl` or `tamada ctl`.
+    /// The program name for hints: `tamadactl` or `patronictl`.
     pub prog: String,
     pub console: Console,
     pub env: Env,
@@ -51,10 +51,15 @@ pub struct Context {
     dcs_clients: BTreeMap<(String, Option<i64>), Arc<dyn Dcs>>,
 }
 
+/// The agents' hints say `tamadactl`, and one output should not have two names for it.
+fn name_in_hints(prog: &str) -> &str {
+    if prog.ends_with(" ctl") { "tamadactl" } else { prog }
+}
+
 impl Context {
     pub fn new(prog: &str, console: Console, env: Env, setup: Setup, child_has_terminal: ChildHasTerminal) -> Self {
         Self {
-            prog: prog.to_owned(),
+            prog: name_in_hints(prog).to_owned(),
             console,
             env,
             if_interrupted: None,
@@ -351,5 +356,10 @@ mod tests {
         assert_eq!(url("http://h:8008").as_deref(), Some("http://h:8008/restart"));
         assert_eq!(url("http:///patroni"), None);
         assert_eq!(url("nonsense"), None);
+    }
+
+    #[test]
+    fn hints_have_one_name_for_tamadactl() {
+        assert_eq!(["tamada ctl", "patronictl"].map(name_in_hints), ["tamadactl", "patronictl"]);
     }
 }

@@ -108,6 +108,17 @@ impl<'a> CandidateRule<'a> {
         self.obstacles_in_keys(name, member).next().or_else(|| self.obstacle_in_response(response))
     }
 
+    /// The obstacle to show an operator. A member that stalls or fails also leaves `/sync`, which is only the effect.
+    pub fn cause(&self, name: &MemberName, member: &Member, response: Option<&PeerResponse>) -> Option<Obstacle> {
+        use Obstacle::{NotRunning, NotSynchronous, Stalled, Starting, Unreachable};
+        let obstacle = self.obstacle(name, member, response)?;
+        Some(match (obstacle, response.and_then(|_| self.obstacle_in_response(response))) {
+            (NotSynchronous | NotRunning, _) if member.stalled.is_some() => Stalled,
+            (NotSynchronous, Some(failure @ (Stalled | Starting | NotRunning | Unreachable { .. }))) => failure,
+            (obstacle, _) => obstacle,
+        })
+    }
+
     /// The obstacles that are known without a request to the member.
     pub fn obstacles_in_keys(&self, name: &MemberName, member: &Member) -> impl Iterator<Item = Obstacle> + use<> {
         [

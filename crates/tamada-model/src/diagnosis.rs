@@ -8,12 +8,20 @@ use crate::Now;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Diagnosis {
     pub code: Code,
-    /// When the member got this code.
+    /// When the member got this code; for a stall, when the progress stopped.
     pub since: Now,
     /// The cause, with names and numbers; `None` if the status message says it all.
     pub cause: Option<String>,
     /// What an operator can do.
     pub hint: Option<String>,
+}
+
+/// The entry of [`crate::PendingConfiguration`] that is no setting: the server could not be asked what is in effect.
+pub struct Unverified;
+
+impl Unverified {
+    pub const ITEM: &'static str = "verification";
+    pub const HINT: &'static str = "check that the agent can open a new connection to PostgreSQL as the superuser";
 }
 
 impl Diagnosis {

@@ -101,3 +101,11 @@ pub struct Now {
     pub mono: Mono,
     pub wall: Wall,
 }
+
+impl Sub<Duration> for Now {
+    type Output = Now;
+    fn sub(self, time: Duration) -> Now {
+        let micros = i64::try_from(time.as_micros()).unwrap_or_default();
+        Now { mono: self.mono - time, wall: Wall(self.wall.0 - micros) }
+    }
+}

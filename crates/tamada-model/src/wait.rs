@@ -2,6 +2,7 @@
 //! and what happens then. `docs/reference/deadlines.md` is checked against it.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::{Job, rough_duration};
@@ -157,6 +158,8 @@ pub struct Waiting {
     pub idle: Duration,
     /// The limit that applies to this attempt.
     pub limit: Option<Duration>,
+    /// For [`Wait::KeptWal`], the directory with the copies; `None` if the WAL is still in `pg_wal`.
+    pub kept_in: Option<PathBuf>,
 }
 
 impl Waiting {

@@ -109,8 +109,8 @@ pub enum SetupError {
     #[error("postgresql.data_dir {0:?} is not a directory: remove what is there or choose another path.")]
     NotADirectory(PathBuf),
     #[error(
-        "{data_dir:?} belongs to uid {owner}, but the agent runs as uid {we}: start the agent as that user or run \
-         `chown -R {we} {}`.", data_dir.display()
+        "{data_dir:?} belongs to uid {owner}, but the agent runs as uid {we}. Is its volume mounted? If so, start the \
+         agent as that user or run `chown -R {we} {}`.", data_dir.display()
     )]
     WrongOwner { data_dir: PathBuf, owner: u32, we: u32 },
     #[error(
@@ -119,8 +119,8 @@ pub enum SetupError {
     )]
     WrongMode { data_dir: PathBuf, mode: u32 },
     #[error(
-        "{data_dir:?} does not exist and cannot be created in {parent:?} ({why}): create it, owned by the agent's user, \
-         or choose another postgresql.data_dir."
+        "{data_dir:?} does not exist and cannot be created in {parent:?} ({why}). Is its volume mounted? If so, create \
+         the directory, owned by the agent's user, or choose another postgresql.data_dir."
     )]
     CannotCreate { data_dir: PathBuf, parent: PathBuf, why: String },
     #[error("cannot access {path:?} ({why}): check the permissions of the directories above it.")]

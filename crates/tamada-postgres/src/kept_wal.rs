@@ -21,7 +21,7 @@ use crate::watch::Watch;
 use crate::{PgError, Postgres, storage, wal};
 
 const FIRST_RETRY: Duration = Duration::from_secs(1);
-/// As often as PostgreSQL's archiver.
+/// As often as PostgreSQL's archiver. The hint of `why` names this time.
 const LONGEST_RETRY: Duration = Duration::from_secs(60);
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -174,8 +174,10 @@ impl Postgres {
         tokio::spawn(async move {
             let _only_task = postgres.0.kept_wal.archiving.lock().await;
             for place in places {
+                postgres.report_kept_wal_in(Some(place.clone()));
                 postgres.archive_kept_wal(&place).await;
             }
+            postgres.report_kept_wal_in(None);
         });
     }
 

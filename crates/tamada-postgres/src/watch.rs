@@ -12,6 +12,7 @@ mod recovery;
 mod shutdown;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -49,6 +50,8 @@ struct State {
     archive_suspended_until: Option<Mono>,
     /// The last segment for which a suspension was ended early.
     archive_retried_for: Option<String>,
+    /// The directory whose kept WAL is being archived.
+    kept_in: Option<PathBuf>,
 }
 
 struct Entry {
@@ -63,7 +66,7 @@ struct Entry {
 impl Entry {
     fn waiting(&self) -> Waiting {
         let (elapsed, idle) = (mono().since(self.since), mono().since(self.progressed_at));
-        Waiting { wait: self.wait, waits_for: self.waits_for.clone(), elapsed, idle, limit: self.limit }
+        Waiting { wait: self.wait, waits_for: self.waits_for.clone(), elapsed, idle, limit: self.limit, kept_in: None }
     }
 }
 
@@ -107,7 +110,13 @@ impl Postgres {
         self.watch_startup_process(probe);
         self.archive_kept_wal_in_background(probe);
         let state = lock(&self.0.watches.state);
-        state.current.values().filter(|entry| !entry.waits_for.is_empty()).map(Entry::waiting).collect()
+        let kept_in = |entry: &Entry| state.kept_in.clone().filter(|_| entry.wait == Wait::KeptWal);
+        let entries = state.current.values().filter(|entry| !entry.waits_for.is_empty());
+        entries.map(|entry| Waiting { kept_in: kept_in(entry), ..entry.waiting() }).collect()
+    }
+
+    pub(crate) fn report_kept_wal_in(&self, directory: Option<PathBuf>) {
+        lock(&self.0.watches.state).kept_in = directory;
     }
 
     /// Evidence of progress that no process shows.

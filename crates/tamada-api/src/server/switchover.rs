@@ -29,6 +29,9 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// before, or if the read began at least this long after the write.
 const READ_LAG: Duration = Duration::from_secs(1);
 
+const SYNCHRONOUS_HINT: &str = "Hint: name a member that tamadactl list shows as Sync Standby or Quorum Standby; if \
+    the replicas have just started, wait until they have caught up, and try again";
+
 impl<D: AgentHandle> Server<D> {
     pub(super) async fn change_leader(
         &self,
@@ -89,7 +92,9 @@ impl<D: AgentHandle> Server<D> {
         cluster: &Cluster,
     ) -> Result<(), ApiResponse> {
         let impossible = |text| ApiResponse::text(StatusCode::PRECONDITION_FAILED, text);
-        let candidates = candidates(kind, request, report, cluster).map_err(impossible)?;
+        let candidates = candidates(kind, request, report, cluster).map_err(|text| {
+            ApiResponse::WithWarnings(Box::new(impossible(text)), unlisted(request, report, cluster))
+        })?;
         let mut requests = self.agent.client().poll_peers(&candidates, PEER_TIMEOUT);
         let mut responses = BTreeMap::new();
         while let Some((name, response)) = requests.next().await {
@@ -253,9 +258,9 @@ fn reasons(
 ) -> Vec<String> {
     let rule = leaders_rule(request.kind(), report, cluster);
     let obstacles = requested_members(request, cluster);
-    let obstacles: Vec<_> =
-        obstacles.map(|(name, key)| (name, rule.obstacle(name, key, responses.get(name)))).collect();
+    let obstacles: Vec<_> = obstacles.map(|(name, key)| (name, rule.cause(name, key, responses.get(name)))).collect();
     let is_blocked = obstacles.iter().flat_map(|(_, obstacle)| obstacle).any(Obstacle::blocks_open_race);
+    let is_unlisted = obstacles.iter().any(|(_, obstacle)| *obstacle == Some(Obstacle::NotSynchronous));
     let is_disconnected = |name: &MemberName| match (request.kind(), responses.get(name)) {
         (FailoverKind::Switchover, Some(PeerResponse::Answered(status))) => {
             status.body["replication_state"] != "streaming"
@@ -275,7 +280,22 @@ fn reasons(
         }
     }
     lines.extend(is_blocked.then(|| format!("Hint: {}", Obstacle::SLOTS_HINT)));
+    lines.extend((is_unlisted && !is_blocked).then(|| SYNCHRONOUS_HINT.to_owned()));
     lines
+}
+
+/// Like [`reasons`], for a switchover that `/sync` rules out before any member is asked.
+fn unlisted(request: &FailoverRequest, report: &Report, cluster: &Cluster) -> Vec<String> {
+    let names_leader = request.leader.is_some() && request.leader.as_ref() == cluster.leader_name();
+    let Some(sync) = cluster.trusted_sync().ok().filter(|_| report.is_synchronous_mode && names_leader) else {
+        return Vec::new();
+    };
+    let rule = CandidateRule { listed_in: Some(sync), ..CandidateRule::new(cluster) };
+    let members =
+        requested_members(request, cluster).filter(|(name, _)| !sync.lists(name) && rule.leader != Some(*name));
+    let causes: Vec<_> = members.filter_map(|(name, key)| Some((name, rule.cause(name, key, None)?))).collect();
+    let hint = causes.iter().any(|(_, cause)| *cause == Obstacle::NotSynchronous).then(|| SYNCHRONOUS_HINT.to_owned());
+    causes.iter().map(|(name, cause)| format!("{name} {cause}")).chain(hint).collect()
 }
 
 /// A request that is in the failover key and has no outcome yet.
@@ -493,6 +513,25 @@ mod tests {
         let lags = "b is 1.0 GB behind the leader (0/0 < 0/40000000); maximum_lag_on_failover is 1.0 MB";
         assert_eq!(lines[0], lags);
         assert!(lines.len() == 2 && lines[1].starts_with("c "), "{lines:?}");
+    }
+
+    #[test]
+    fn a_candidate_outside_sync_is_refused_for_its_failure_or_else_with_a_hint() {
+        let mut cluster = fixture::three_members();
+        let report = Report { is_synchronous_mode: true, ..fixture::leader() };
+        let request = FailoverRequest { leader: Some("a".into()), candidate: Some("c".into()), scheduled_at: None };
+        let after = |response| reasons(&request, &report, &cluster, &BTreeMap::from([("c".into(), response)]));
+        let status =
+            |stalled| PeerResponse::Answered(Box::new(tamada_model::PeerStatus { stalled, ..Default::default() }));
+        let wait = ["c is not a synchronous standby", SYNCHRONOUS_HINT];
+        let stalled = [format!("c {}", Obstacle::Stalled)];
+        assert_eq!(after(status(false)), wait);
+        assert_eq!(after(status(true)), stalled);
+        assert_eq!(after(PeerResponse::Starting), ["c is still starting PostgreSQL"]);
+        assert_eq!(unlisted(&request, &report, &cluster), wait);
+        assert!(unlisted(&request, &fixture::leader(), &cluster).is_empty());
+        cluster.members.insert("c".into(), Arc::new(Member { stalled: Some("a write".into()), ..Member::default() }));
+        assert_eq!(unlisted(&request, &report, &cluster), stalled);
     }
 
     fn pending(kind: FailoverKind, candidate: Option<&str>) -> PendingRequest {

@@ -1,7 +1,7 @@
 //! `GET /tamada/why`: the diagnosis in the agent's last report.
 
 use hyper::StatusCode;
-use tamada_model::{Code, Diagnosis, Mono, Now, Progress, Report, Wall, rough_duration};
+use tamada_model::{Code, Diagnosis, Now, Progress, Report, Severity, Unverified, rough_duration};
 use tamada_wire::rest::{StatusView, WhyDocument};
 
 use super::response::ApiResponse;
@@ -14,11 +14,18 @@ pub(super) fn respond(report: &Report, progress: Option<Progress>, now: Now) -> 
 /// A parameter that is not in force changes no decision, so the agent's diagnosis does not mention it.
 fn with_unapplied_configuration(report: &Report) -> Diagnosis {
     let mut diagnosis = report.diagnosis.clone();
-    let reasons: Vec<&String> = report.postgres.iter().flat_map(|facts| facts.pending_configuration.values()).collect();
+    // A server that is down or stalled cannot be asked for its configuration, which is no second problem.
+    let is_healthy = diagnosis.code.severity() == Severity::Ok;
+    let pending = report.postgres.iter().flat_map(|facts| &facts.pending_configuration);
+    let (items, reasons): (Vec<&String>, Vec<&String>) =
+        pending.filter(|(item, _)| is_healthy || *item != Unverified::ITEM).unzip();
     if !reasons.is_empty() {
         let causes: Vec<&str> = diagnosis.cause.iter().chain(reasons).map(String::as_str).collect();
         diagnosis.cause = Some(causes.join("; "));
         diagnosis.hint.get_or_insert_with(|| {
+            if items == [Unverified::ITEM] {
+                return Unverified::HINT.to_owned();
+            }
             format!("correct the configuration: tamadactl show-config {} --effective {}", report.scope, report.name)
         });
     }
@@ -35,13 +42,8 @@ fn stalled(report: &Report, now: Now) -> Option<Diagnosis> {
             report.diagnosis.code
         )),
         hint: Some("check this host's disks and load, and restart the agent if it does not recover".into()),
-        ..Diagnosis::new(Code::AgentStalled, earlier(now, report.next_cycle))
+        ..Diagnosis::new(Code::AgentStalled, now - now.mono.since(report.next_cycle))
     })
-}
-
-fn earlier(now: Now, mono: Mono) -> Now {
-    let micros = i64::try_from(now.mono.since(mono).as_micros()).unwrap_or_default();
-    Now { mono, wall: Wall::from_micros(now.wall.micros() - micros) }
 }
 
 #[cfg(test)]
@@ -49,6 +51,16 @@ mod tests {
     use tamada_wire::fixture;
 
     use super::*;
+
+    #[test]
+    fn a_server_that_cannot_be_asked_is_no_configuration_mistake() {
+        let mut report = fixture::leader();
+        let facts = std::sync::Arc::make_mut(report.postgres.as_mut().unwrap());
+        facts.pending_configuration.insert(Unverified::ITEM.into(), "cannot check".into());
+        assert_eq!(with_unapplied_configuration(&report).hint.as_deref(), Some(Unverified::HINT));
+        report.diagnosis.code = Code::Stalled;
+        assert_eq!(with_unapplied_configuration(&report), report.diagnosis);
+    }
 
     #[test]
     fn a_cycle_that_is_overdue_by_one_ttl_replaces_the_diagnosis() {

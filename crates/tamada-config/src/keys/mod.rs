@@ -64,6 +64,13 @@ pub fn misspelt_dcs_keys(local: &LocalConfig) -> Vec<String> {
     warnings(findings, |path| local.location(path))
 }
 
+const NOT_A_PARAMETER: &str = "is a Tamada setting, not a PostgreSQL parameter";
+
+/// Whether this is the warning that the parameter `name` is a Tamada setting. Members report their warnings as text.
+pub fn is_misplaced_setting(warning: &str, name: &str) -> bool {
+    warning.contains(&format!(".{name}: {NOT_A_PARAMETER}"))
+}
+
 /// Warnings about the dynamic configuration. `local` may name custom replica methods.
 pub fn in_dynamic(dynamic: &Document, local: &Document) -> Vec<String> {
     warnings(find(dynamic, Layer::Dynamic, local), |_| Some(Location::Dynamic))
@@ -193,7 +200,7 @@ impl Search<'_> {
                 (Layer::Local, _) | (Layer::Both, Layer::Local) => format!("set {setting} in the local configuration"),
                 (Layer::Dynamic | Layer::Both, _) => format!("use edit-config --set {setting}=VALUE"),
             };
-            let problem = format!("is a Tamada setting, not a PostgreSQL parameter; remove it here, and {advice}");
+            let problem = format!("{NOT_A_PARAMETER}; remove it here, and {advice}");
             self.report(join(written, &name), problem);
         }
     }

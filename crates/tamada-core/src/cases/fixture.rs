@@ -102,7 +102,15 @@ fn waiting(name: &str, tokens: &mut Tokens<'_>) -> Waiting {
     let elapsed = tokens.seconds();
     let idle = if tokens.eat("idle") { tokens.seconds() } else { Duration::ZERO };
     tokens.eat("for");
-    Waiting { wait, waits_for: tokens.rest().to_owned(), elapsed, idle, limit: wait.limit(Duration::from_secs(60), 0) }
+    let kept_in = (wait == Wait::KeptWal).then(|| "/data.unarchived/7".into());
+    Waiting {
+        wait,
+        kept_in,
+        waits_for: tokens.rest().to_owned(),
+        elapsed,
+        idle,
+        limit: wait.limit(Duration::from_secs(60), 0),
+    }
 }
 
 pub fn versioned<T>(value: T) -> Versioned<T> {

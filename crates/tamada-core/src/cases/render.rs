@@ -1,14 +1,14 @@
 //! Renders decisions and effects as the output lines of a text case.
 
 use tamada_model::{
-    CheckpointFirst, CloneSource, ConsumerHistory, Job, LeaderTimeline, Member, MemberName, Severity, SlotConsumer,
-    SlotPlan, SlotServerRole, Status, Stop, StopMode, Upstream,
+    CheckpointFirst, CloneSource, Code, ConsumerHistory, Job, LeaderTimeline, Member, MemberName, Severity,
+    SlotConsumer, SlotPlan, SlotServerRole, Status, Stop, StopMode, Upstream,
 };
 
 use crate::agent::plan::{Action, Plan, Then};
 use crate::rules::explain::diagnose;
 use crate::types::action::{Command, DcsWrite, WriteOutcome};
-use crate::types::decision::{Decision, Fact, Note, NoteLevel, Verdict};
+use crate::types::decision::{Decision, Fact, Note, NoteLevel, Reason, Verdict};
 use crate::types::view::View;
 
 pub fn decision(decision: &Decision, plan: &Plan, view: &View<'_>) -> Vec<String> {
@@ -19,6 +19,11 @@ pub fn decision(decision: &Decision, plan: &Plan, view: &View<'_>) -> Vec<String
     if let Some(diagnosis) = diagnose(&decision.reason, view) {
         let code = diagnosis.code;
         assert!(diagnosis.cause.is_some() || code.severity() < Severity::Warning, "{code} has no cause: {lines:?}");
+        // A promotion is reported as stalled before it is given up, and the agent keeps that time.
+        let is_given_up = matches!(decision.reason, Reason::PromotionStalled);
+        let is_stall = matches!(code, Code::Stalled | Code::StepStalled) && !is_given_up;
+        let is_new = view.postgres().overdue.iter().any(|check| check.waited.is_zero());
+        assert!(!is_stall || is_new || diagnosis.since != view.now, "{code} must count from the last progress");
         lines.extend(diagnosis.cause.map(|cause| format!("why: {cause} [{code}]")));
         lines.extend(diagnosis.hint.map(|hint| format!("hint: {hint}")));
     }

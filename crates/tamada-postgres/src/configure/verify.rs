@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tamada_model::units::integer;
-use tamada_model::{ChangedValue, PendingConfiguration, PendingRestart, PgMajor, PostgresConfig, State};
+use tamada_model::{ChangedValue, PendingConfiguration, PendingRestart, PgMajor, PostgresConfig, State, Unverified};
 
 use super::access::AccessFile;
 use super::compare::{Setting, automatic_wal_buffers};
@@ -58,12 +58,13 @@ impl Postgres {
                 self.report_findings(&config, &view);
                 self.record_last_good(view).await;
             }
-            Err(PgError::Rejecting { .. }) => self.shared().schedule.run_within(SLOW_RETRY),
+            // The probe and the stall checks report a server that does not answer.
+            Err(PgError::Rejecting { .. } | PgError::TimedOut(_)) => self.shared().schedule.run_within(SLOW_RETRY),
             Err(error) => {
                 let reason =
                     format!("cannot check which configuration is in effect, will retry: {}", error.with_causes());
                 let mut shared = self.shared();
-                shared.pending.report(Step::Verify, [("verification".to_owned(), reason)].into());
+                shared.pending.report(Step::Verify, [(Unverified::ITEM.to_owned(), reason)].into());
                 shared.schedule.run_within(SLOW_RETRY);
             }
         }

@@ -159,13 +159,14 @@ fn counter(io: &str, name: &str) -> u64 {
     io.lines().find_map(|line| line.strip_prefix(name)?.parse().ok()).unwrap_or_default()
 }
 
-/// `archiver archiving 000000010000000000000003 (pid 7)`. Of another program only the name is shown, because its
+/// `archiver at file 000000010000000000000003 (pid 7)`. Of another program only the name is shown, because its
 /// arguments may hold secrets.
 impl fmt::Display for Activity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let program = || self.title.split(' ').next().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
         let name: String =
             pasteable::mask(self.purpose().unwrap_or_else(program)).chars().take(MAX_TITLE_LENGTH).collect();
+        let name = name.replacen("archiver archiving ", "archiver at file ", 1);
         let state = match self.state {
             'D' => ", in disk I/O",
             'T' => ", suspended",
@@ -212,6 +213,12 @@ mod tests {
         assert!(has_worked("postgres: main: checkpointer performing shutdown checkpoint"));
         assert!(!has_worked("postgres: main: app app [local] COPY"));
         assert!(!has_worked("cp /archive/000000010000000000000003 pg_wal/RECOVERYXLOG"));
+    }
+
+    #[test]
+    fn the_archiver_is_shown_with_its_file() {
+        let archiver = Activity::titled(7, 1, "postgres: main: archiver archiving 00000002.history");
+        assert_eq!(archiver.to_string(), "archiver at file 00000002.history (pid 7)");
     }
 
     #[test]

@@ -95,13 +95,15 @@ async fn wal_that_an_archiver_in_a_retry_loop_leaves_is_archived_after_the_demot
     let segment = a.sql("CREATE TABLE t (); SELECT pg_walfile_name(pg_switch_wal())").await.unwrap();
     let (end, seen) = run_watched(&a, Job::Stop(fast_stop())).await;
     assert!(matches!(end, JobEnd::Stopped(Some(_))), "{end:?}");
-    assert!(seen.contains("for archiver archiving 0000") && seen.contains("which runs sleep"), "{seen}");
+    assert!(seen.contains("for archiver at file 0000") && seen.contains("which runs sleep"), "{seen}");
     let written = std::fs::read(a.config.data_dir.join("pg_wal").join(&segment)).unwrap();
 
     std::fs::remove_file(a.dir().join("hangs")).unwrap();
     let standby = Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None };
     assert_eq!(a.run(standby).await, JobEnd::Done);
-    let fails = |waiting: &Waiting| waiting.wait == Wait::KeptWal && waiting.waits_for.contains("code=1");
+    let fails = |waiting: &Waiting| {
+        waiting.wait == Wait::KeptWal && waiting.kept_in.is_some() && waiting.waits_for.contains("code=1")
+    };
     a.until("the failure is shown", |facts| facts.waits.iter().any(fails)).await;
     std::fs::write(a.dir().join("works"), "").unwrap();
     a.until("nothing is kept", |facts| facts.waits.is_empty() && !a.dir().join("data.unarchived").exists()).await;

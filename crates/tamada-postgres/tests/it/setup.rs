@@ -48,6 +48,10 @@ async fn a_directory_with_wrong_permissions() {
 async fn a_directory_that_cannot_be_made() {
     let error = refused(|config| config.data_dir = "/proc/data".into()).await;
     assert!(matches!(error, SetupError::CannotCreate { .. }), "{error}");
+    let mount_point = SetupError::WrongOwner { data_dir: "/data".into(), owner: 0, we: 26 };
+    for error in [error, mount_point] {
+        assert!(error.to_string().contains("Is its volume mounted? If so, "), "{error}");
+    }
     let error = refused(|config| config.data_dir = "/etc/passwd".into()).await;
     assert!(matches!(error, SetupError::NotADirectory(_)), "{error}");
 }

@@ -38,7 +38,7 @@ fn waits(node: &Node, now: crate::Moment) -> Vec<Waiting> {
     let is_promoting = node.server.as_ref().is_some_and(|server| server.phase == Phase::Promoting);
     let hung = node.hung_promotion.filter(|(incarnation, _)| is_promoting && *incarnation == node.incarnation);
     let (wait, limit) = (Wait::Promotion, Some(Wait::Promotion.fixed_limit()));
-    let waiting = |idle| Waiting { wait, waits_for: "startup".to_owned(), elapsed: idle, idle, limit };
+    let waiting = |idle| Waiting { wait, waits_for: "startup".to_owned(), elapsed: idle, idle, limit, kept_in: None };
     hung.map(|(_, since)| waiting(now.since(since))).into_iter().collect()
 }
 

@@ -16,6 +16,8 @@ mod standbys;
 mod standstill;
 mod waits;
 
+use std::time::Duration;
+
 use tamada_model::{Cluster, Code, Diagnosis, Lsn, MemberName, Probe, Severity};
 
 use crate::types::decision::Reason;
@@ -26,8 +28,10 @@ pub use remedy::catch_up_remedy;
 /// The diagnosis, as of now; `None` for an intermediate step, during which the previous diagnosis stays true.
 pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
     let code = code::of(reason, view)?;
-    if let Some(Text { cause, hint }) = stall::explain(reason, view).filter(|_| code.severity() != Severity::Fatal) {
-        return Some(Diagnosis { code: Code::Stalled, since: view.now, cause: Some(cause), hint });
+    if let Some(Text { cause, hint, lasted }) =
+        stall::explain(reason, view).filter(|_| code.severity() != Severity::Fatal)
+    {
+        return Some(Diagnosis { code: Code::Stalled, since: view.now - lasted, cause: Some(cause), hint });
     }
     let tables = [leader::explain, replica::explain, race::explain, data::explain, postgres::explain, pitr::explain];
     let text = || tables.iter().find_map(|explain| explain(reason, view));
@@ -43,8 +47,9 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
         Some((code, text)) => (code, Some(text)),
         None => (code, text()),
     };
+    let since = text.as_ref().map_or(view.now, |text| view.now - text.lasted);
     let (cause, hint) = text.map_or((None, None), |text| (Some(text.cause), text.hint));
-    let mut diagnosis = Diagnosis { code, since: view.now, cause, hint };
+    let mut diagnosis = Diagnosis { code, since, cause, hint };
     waits::add_to(&mut diagnosis, view);
     if !matches!(reason, Reason::PostgresUnresponsive { .. }) {
         add_query_failure(&mut diagnosis, view);
@@ -55,7 +60,7 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
 /// A failed monitoring query is usually the real cause, and a member that has one is not healthy.
 fn add_query_failure(diagnosis: &mut Diagnosis, view: &View<'_>) {
     let Probe::Failed { error } = &view.postgres().probe else { return };
-    let Text { cause, hint } = postgres::query_failure(error);
+    let Text { cause, hint, .. } = postgres::query_failure(error);
     diagnosis.cause = Some(diagnosis.cause.iter().chain([&cause]).cloned().collect::<Vec<_>>().join("; "));
     if diagnosis.code.severity() == Severity::Ok {
         (diagnosis.code, diagnosis.hint) = (Code::PostgresUnresponsive, hint);
@@ -66,13 +71,19 @@ fn add_query_failure(diagnosis: &mut Diagnosis, view: &View<'_>) {
 struct Text {
     cause: String,
     hint: Option<String>,
+    /// How long the cause has existed, if it is reported only after a while.
+    lasted: Duration,
 }
 
 fn why(cause: impl Into<String>) -> Text {
-    Text { cause: cause.into(), hint: None }
+    Text { cause: cause.into(), hint: None, lasted: Duration::ZERO }
 }
 
 impl Text {
+    fn lasted(self, lasted: Duration) -> Self {
+        Self { lasted, ..self }
+    }
+
     fn hint(self, hint: impl Into<String>) -> Self {
         Self { hint: Some(hint.into()), ..self }
     }

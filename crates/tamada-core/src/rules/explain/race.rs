@@ -52,7 +52,7 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
 /// Patroni's status message speaks of "a different leader", so the cause first says that there is none.
 fn without_leader(reason: &Ineligible, view: &View<'_>) -> Text {
     let hint = wait_for_lease(reason, view).or_else(|| hint(reason, view));
-    Text { cause: format!("the cluster has no leader, and {}", cause(reason, view)), hint }
+    Text { hint, ..why(format!("the cluster has no leader, and {}", cause(reason, view))) }
 }
 
 /// Replaces the hints that offer a manual failover. While the lease of a vanished lock may run, the eligible members wait

@@ -71,7 +71,7 @@ fn inconclusive_check(leader: &MemberName, reason: &str, view: &View<'_>) -> Tex
     };
     match standstill::held_replay(view) {
         _ if leader_failed => text.hint("if this lasts, correct the quoted error; the check is retried"),
-        Some(Text { cause, hint }) => Text { cause: format!("{}; {cause}", text.cause), hint },
+        Some(Text { cause, hint, lasted }) => Text { cause: format!("{}; {cause}", text.cause), hint, lasted },
         None => text,
     }
 }

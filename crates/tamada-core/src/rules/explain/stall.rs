@@ -26,7 +26,21 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     let outlook = outlook.map(|outlook| format!("; {outlook}")).unwrap_or_default();
     // The duration is in whole steps, so that the log repeats the line only now and then.
     let cause = format!("no progress for at least {}: {}{outlook}", in_steps(check.waited), check.awaited);
-    Some(why(cause).hint(remedy(&check.awaited)))
+    let is_fencing = matches!(reason, Reason::FencingStalledLeader { .. });
+    let handover = manual_handover(check, view).filter(|_| !is_fencing).unwrap_or_default();
+    Some(why(cause).hint(remedy(&check.awaited) + &handover).lasted(check.waited))
+}
+
+/// The end of the hint for a leader that keeps the lock however long the stall lasts.
+fn manual_handover(check: &Overdue, view: &View<'_>) -> Option<String> {
+    let keeps_lock =
+        view.has_lock() && view.state.demotion.is_none() && stall::time_left(check, view.settings).is_none();
+    let scope = &view.me.scope;
+    let resume = match view.settings.primary_stall_timeout.is_zero() {
+        true => String::new(),
+        false => format!(", or end the pause: tamadactl resume {scope}"),
+    };
+    keeps_lock.then(|| format!("; to replace this leader: tamadactl failover {scope} --candidate NAME{resume}"))
 }
 
 fn in_steps(waited: Duration) -> String {

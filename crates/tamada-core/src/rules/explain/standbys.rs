@@ -33,5 +33,10 @@ pub(super) fn stalled(view: &View<'_>) -> Option<(Code, Text)> {
         false => "commits wait for no standby, and no other member can take over automatically".to_owned(),
     };
     let hint = format!("check the disk of {first} and the network between the two: {}", ask(first, view));
-    Some((Code::StandbyStalled, why(format!("{}; {consequence}", causes.join("; "))).hint(hint)))
+    let since = match view.state.sync.progress.of(first) {
+        Progress::Stalled { since } => since,
+        Progress::Confirming | Progress::CatchingUp | Progress::OnProbation { .. } => view.now.mono,
+    };
+    let text = why(format!("{}; {consequence}", causes.join("; "))).hint(hint);
+    Some((Code::StandbyStalled, text.lasted(view.now.mono.since(since))))
 }

@@ -25,9 +25,10 @@ pub(super) fn of_start(code: Code, view: &View<'_>) -> Option<(Code, Text)> {
         return None;
     }
     match awaited_wal(view) {
-        Some(Text { cause, hint }) => {
-            Some((Code::NotStreaming, Text { cause: format!("PostgreSQL cannot finish starting: {cause}"), hint }))
-        }
+        Some(Text { cause, hint, lasted }) => Some((
+            Code::NotStreaming,
+            Text { cause: format!("PostgreSQL cannot finish starting: {cause}"), hint, lasted },
+        )),
         None if is_ok => Some((
             Code::Starting,
             why(format!("PostgreSQL accepts no connections yet{}", postgres::consistency_point(view))),
@@ -47,8 +48,8 @@ pub(super) fn not_streaming(view: &View<'_>) -> Option<(Code, Text)> {
     let lag = positions.filter(|(mine, leader)| mine < leader);
     let lag = lag.map(|(mine, leader)| format!(", and is {}", behind("the leader", mine, leader))).unwrap_or_default();
     let summary = format!("PostgreSQL does not stream from its upstream{lag}");
-    if let Some(Text { cause, hint }) = held_replay(view).or_else(|| awaited_wal(view)) {
-        return Some((Code::NotStreaming, Text { cause: format!("{summary}: {cause}"), hint }));
+    if let Some(Text { cause, hint, lasted }) = held_replay(view).or_else(|| awaited_wal(view)) {
+        return Some((Code::NotStreaming, Text { cause: format!("{summary}: {cause}"), hint, lasted }));
     }
     let (archive, unless) = match has_archive {
         true => ("; its only source of WAL is restore_command", "unless it is still catching up from the archive, "),

@@ -20,6 +20,7 @@ pub(super) fn add_to(diagnosis: &mut Diagnosis, view: &View<'_>) {
     let is_the_cause = diagnosis.code == Code::NotStreaming && waiting.wait == Wait::Replay;
     if waiting.is_stalled() && (severity < Severity::Warning || is_the_cause) {
         (diagnosis.code, diagnosis.hint) = (Code::StepStalled, Some(hint(waiting, view)));
+        diagnosis.since = view.now - waiting.idle;
     } else if severity == Severity::Ok {
         return;
     }
@@ -31,8 +32,13 @@ fn hint(waiting: &Waiting, view: &View<'_>) -> String {
     let then = waiting.wait.rule().then.replace('`', "");
     let next = match waiting.limit {
         _ if waiting.wait == Wait::KeptWal => {
-            return "check archive_command and the archive; the agent keeps trying, because this may be the only copy. If the \
-                    archive has these files already, remove them from the .unarchived directory".to_owned();
+            let removal = waiting.kept_in.as_ref().map_or(String::new(), |directory| {
+                format!(". If the archive already has all WAL under {}, remove that directory", directory.display())
+            });
+            return format!(
+                "check archive_command and the archive; this may be the only copy, so the agent retries within a \
+                 minute of each failure or timeout (postgresql.progress_timeout){removal}"
+            );
         }
         _ if waiting.wait == Wait::Callback => then,
         _ if view.settings.pause

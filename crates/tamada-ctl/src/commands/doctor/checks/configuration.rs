@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use tamada_config::is_misplaced_setting;
+use tamada_model::Unverified;
+
 use super::{Input, facts, restricted};
 use crate::commands::doctor::finding::{Code, Findings, Status};
 
@@ -78,14 +81,27 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
             ignored.entry(text).or_default().push(name);
         }
     }
-    for (text, names) in unapplied {
+    let edit = format!("tamadactl edit-config {}", input.scope);
+    for (text, mut names) in unapplied {
+        let item = text.split_once(": ").map_or(text, |(item, _)| item);
+        // PostgreSQL refuses a Tamada setting too, but the other finding says where it belongs.
+        names.retain(|name| !ignored.iter().any(|(text, on)| on.contains(name) && is_misplaced_setting(text, item)));
+        if names.is_empty() {
+            continue;
+        }
         let message = format!("{} could not apply {text}", names.join(", "));
-        let hint = "correct or remove the value";
+        let hint = match item {
+            Unverified::ITEM => Unverified::HINT.to_owned(),
+            _ => format!("correct the value; to remove a parameter from the dynamic configuration: {edit} -p NAME="),
+        };
         findings.add(Status::Warning, Code::SettingNotApplied, message).on_members(&names).hint(hint);
     }
     for (text, names) in ignored {
         let message = format!("{}: {text}", names.join(", "));
-        let hint = format!("tamadactl show-config {} --effective {}", input.scope, names[0]);
+        let hint = format!(
+            "tamadactl show-config {} --effective {}; to remove a key from the dynamic configuration: {edit} -s KEY=",
+            input.scope, names[0]
+        );
         findings.add(Status::Warning, Code::SettingIgnored, message).on_members(&names).hint(hint);
     }
     "no member ignores a key or has failed to apply one".to_owned()

@@ -52,7 +52,7 @@ fn successors<'a>(input: &Input<'a>, leader: &MemberFacts) -> Result<Vec<&'a str
     for member in cluster.members.iter().filter(|member| member.name != leader.name) {
         let name = member.name.as_str();
         let reads_dcs = member.diagnostics.as_ref().map_or(true, |diagnosed| diagnosed.facts.reads_dcs);
-        match rule.obstacle(&member.name, &member.key, Some(&member.status)) {
+        match rule.cause(&member.name, &member.key, Some(&member.status)) {
             Some(obstacle) => reasons.push(format!("{name} {obstacle}")),
             None if !reads_dcs => reasons.push(format!("{name} cannot read the DCS")),
             None => {

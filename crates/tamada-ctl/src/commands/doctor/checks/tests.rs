@@ -429,6 +429,17 @@ fn the_manual_has_a_row_for_each_code() {
 }
 
 #[test]
+fn a_tamada_setting_among_the_parameters_is_one_finding_that_says_how_to_remove_it() {
+    let mut case = Case::healthy();
+    let facts = &mut case.diagnosed(0).facts;
+    facts.restricted.as_mut().unwrap().ignored_settings =
+        vec!["postgresql.parameters.ttl: is a Tamada setting, not a PostgreSQL parameter".to_owned()];
+    facts.unapplied.push("ttl: unrecognized configuration parameter".to_owned());
+    let hints: Vec<_> = case.outcomes().into_iter().filter_map(|outcome| outcome.hint).collect();
+    assert!(matches!(&hints[..], [hint] if hint.ends_with(" -s KEY=")), "{hints:?}");
+}
+
+#[test]
 fn a_setting_that_several_members_report_is_one_finding_with_a_result_for_each() {
     let mut case = Case::healthy();
     for (index, ignored) in [vec!["tll"], vec!["tll", "wachdog"], vec!["tll"]].into_iter().enumerate() {
