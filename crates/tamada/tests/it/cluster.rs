@@ -530,12 +530,15 @@ impl TestCluster {
         }
     }
 
+    /// Panics after [`LIMIT`]. `statement_timeout` does not make a commit fail that waits for a standby.
     pub fn sql(&self, index: usize, sql: &str) -> Result<String, String> {
         let (host, port) = (self.testbed.address(index), self.members[index].postgres.to_string());
-        let mut psql = Command::new(pg_bin().join("psql"));
+        let mut psql = Command::new("timeout");
+        psql.args(["--foreground", &LIMIT.as_secs().to_string()]).arg(pg_bin().join("psql"));
         psql.args(["-h", &host, "-p", &port, "-U", "postgres", "-d", "postgres", "-AtXqc", sql]);
         psql.env("PGCONNECT_TIMEOUT", "30");
-        let out = self.client_machine().run_blocking(move || psql.output()).expect("psql is installed");
+        let out = self.client_machine().run_blocking(move || psql.output()).expect("timeout is installed");
+        assert_ne!(out.status.code(), Some(124), "timed out after {LIMIT:?}: {sql}");
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).trim().to_owned();
         if out.status.success() { Ok(text(out.stdout)) } else { Err(text(out.stderr)) }
     }

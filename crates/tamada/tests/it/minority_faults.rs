@@ -16,6 +16,14 @@ const EMBEDDED: DcsKind = DcsKind::Embedded { witnesses: 0 };
 const INIT_TIMING: Timing = Timing { ttl: 3, loop_wait: 1, retry_timeout: 1 };
 const VOTER_HEALTHY: &str = "tamada_store_voter_healthy{";
 
+/// The mode that `tamada init` writes.
+fn start_in_quorum_mode(cluster: &mut TestCluster) {
+    cluster.start_all();
+    let leader = cluster.wait_for_cluster(2);
+    cluster.sql(leader, "create table t (n int)").expect("the primary is writable");
+    cluster.configure(leader, &serde_json::json!({"synchronous_mode": "quorum"}));
+}
+
 /// The primary's server at the start of a fault.
 struct Primary {
     index: usize,
@@ -25,6 +33,7 @@ struct Primary {
 impl Primary {
     fn of(cluster: &TestCluster) -> Self {
         let index = cluster.wait_for_cluster(2);
+        wait("both standbys are in the quorum", || (cluster.listed("/quorum").count() == 2).then_some(()));
         Self { index, postmaster: cluster.postmaster(index) }
     }
 
@@ -36,7 +45,7 @@ impl Primary {
             (since.elapsed() > cluster.ttl()).then_some(())
         });
         assert_eq!(cluster.leader(), Some(self.index));
-        cluster.sql(self.index, "select txid_current()").expect("the primary is writable");
+        cluster.sql(self.index, "insert into t values (1)").expect("commits are acknowledged");
     }
 }
 
@@ -89,7 +98,7 @@ fn cut_one_link(timing: Timing) {
             return tamada_testing::skip("this system allows no network namespaces");
         }
         let mut cluster = TestCluster::on(Testbed::separate_machines(5), EMBEDDED, 3, timing);
-        cluster.start_all();
+        start_in_quorum_mode(&mut cluster);
         let (raft_leader, primary) = Host::RaftLeader.arrange(&cluster);
         cluster.testbed.cut(primary.index, raft_leader);
         cluster.testbed.cut(raft_leader, primary.index);
@@ -120,7 +129,7 @@ fn hang_store_disks(timing: Timing, hosts: &[Host]) {
     let mut cluster = TestCluster::on(Testbed::loopback(), EMBEDDED, 3, timing);
     disks = (0..3).map(|index| Disk::mount(cluster.store_file_of(index).parent()?)).collect();
     let Some(disks) = &disks else { return tamada_testing::skip("a disk that hangs needs root and a loop device") };
-    cluster.start_all();
+    start_in_quorum_mode(&mut cluster);
     for host in hosts {
         let (hung, primary) = host.arrange(&cluster);
         let frozen = disks[hung].freeze();
@@ -147,7 +156,7 @@ fn a_stall_of_two_seconds_on_any_host_does_not_restart_the_primary() {
             return tamada_testing::skip("this system allows no network namespaces");
         }
         let mut cluster = TestCluster::on(Testbed::separate_machines(5), EMBEDDED, 3, INIT_TIMING);
-        cluster.start_all();
+        start_in_quorum_mode(&mut cluster);
         for host in Host::ALL.iter().chain(&Host::ALL) {
             let (stalled, primary) = host.arrange(&cluster);
             stall_for_two_seconds(&cluster, stalled);
