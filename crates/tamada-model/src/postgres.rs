@@ -398,6 +398,8 @@ pub struct Standby {
     /// Replay waits for `recovery_min_apply_delay`, and PostgreSQL does not stream. It connects again only when it has
     /// replayed all WAL that it has.
     pub waits_for_delay: bool,
+    /// The startup process's wait event, while a session is in the way of replay.
+    pub replay_conflict: Option<String>,
     pub local_wal: LocalWal,
     /// The WAL receiver, if there is one. Its timeline is set only once it has a `latest_end_lsn`.
     pub receiver: Option<WalReceiver>,

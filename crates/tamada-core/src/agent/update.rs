@@ -115,6 +115,7 @@ impl Agent {
         let has_leader = self.cluster().is_some_and(|cluster| !cluster.is_unlocked());
         let since = self.state.postgres.not_streaming_since.unwrap_or(now.mono);
         self.state.postgres.not_streaming_since = (is_disconnected && has_leader).then_some(since);
+        self.track_blocked_wal(postgres.probe.live(), now.mono);
         self.state.postgres.previous_wal = self.state.postgres.wal;
         // A server that does not answer may have flushed more WAL.
         if matches!(postgres.probe, Probe::Failed { .. }) && self.state.demotion.is_none() {
@@ -147,6 +148,21 @@ impl Agent {
             self.state.sync.names_not_reloaded_since = (shown.pending == PendingNames::NotReloaded).then_some(unread);
             self.state.sync.names_requested.take_if(|(names, _)| !shown.may_change() && *names == shown.names);
         }
+    }
+
+    fn track_blocked_wal(&mut self, live: Option<&Live>, now: Mono) {
+        let history = &mut self.state.postgres;
+        let lacks_standbys = live.filter(|live| live.is_primary()).is_some_and(|live| {
+            // PostgreSQL has matched the names: a standby that is not listed is `async`.
+            let listed = live.replication.iter().filter(|sender| sender.sync_state != "async");
+            listed.filter(|sender| sender.state == "streaming").count() < live.synchronous.names.count as usize
+        });
+        history.lacks_standbys_since = lacks_standbys.then(|| history.lacks_standbys_since.unwrap_or(now));
+        let blocked =
+            live.and_then(Live::standby).filter(|standby| standby.replay_conflict.is_some() || standby.replay_paused);
+        history.replay_blocked = blocked
+            .and_then(|standby| standby.replayed)
+            .map(|at| history.replay_blocked.filter(|(before, _)| *before == at).unwrap_or((at, now)));
     }
 
     fn track_standby_progress(&mut self, live: &Live, probed_at: Mono) {

@@ -78,6 +78,7 @@ struct Extra {
     from_archive: bool,
     replay_paused: bool,
     waits_for_delay: bool,
+    has_replay_conflict: bool,
     standstill: Option<Standstill>,
     slots: Vec<Slot>,
     failover_slots: Vec<String>,
@@ -218,6 +219,8 @@ impl LocalPostgres {
             self.live.replay_paused = true;
         } else if tokens.eat("replay delayed") {
             self.live.waits_for_delay = true;
+        } else if tokens.eat("replay conflicts") {
+            self.live.has_replay_conflict = true;
         } else if tokens.eat("checkpoint on tl") {
             self.control_timeline = Some(tokens.timeline());
         } else if tokens.eat("misses logical slot") {
@@ -393,6 +396,7 @@ impl LocalPostgres {
             replayed: Some(self.at),
             replay_paused: self.live.replay_paused,
             waits_for_delay: self.live.waits_for_delay,
+            replay_conflict: self.live.has_replay_conflict.then(|| "RecoveryConflictSnapshot".to_owned()),
             stuck: match &self.live.standstill {
                 Some(Standstill::Stuck(stuck)) => Some(stuck.clone()),
                 Some(Standstill::Waiting { .. }) | None => None,

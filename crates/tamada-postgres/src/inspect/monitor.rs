@@ -47,7 +47,8 @@ const STATE: &str = "\
 SELECT CASE WHEN pg_is_in_recovery() THEN 0
        ELSE ('x' || substr(pg_walfile_name(pg_current_wal_flush_lsn()), 1, 8))::bit(32)::int END,
        CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END,
-       CASE WHEN pg_is_in_recovery() AND (pg_last_wal_receive_lsn() IS NULL OR status IS DISTINCT FROM 'streaming')
+       CASE WHEN pg_is_in_recovery() AND (pg_last_wal_receive_lsn() IS NULL OR status IS DISTINCT FROM 'streaming'
+                                          OR pg_last_wal_replay_lsn() < pg_last_wal_receive_lsn())
        THEN (SELECT coalesce(wait_event, '') FROM pg_stat_activity WHERE backend_type = 'startup') END,
        pg_last_wal_replay_lsn(), pg_last_wal_receive_lsn(),
        CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() ELSE false END,
@@ -106,12 +107,18 @@ fn standby(row: &Row) -> Standby {
         replayed: row.lsn(3),
         replayed_at: row.timestamp(6),
         replay_paused: row.boolean(5),
-        waits_for_delay: row.get(2) == Some("RecoveryApplyDelay"),
+        waits_for_delay: row.get(2) == Some("RecoveryApplyDelay") && row.get(9) != Some("streaming"),
+        replay_conflict: row.get(2).filter(|event| is_conflict(event)).map(str::to_owned),
         local_wal: row.get(2).filter(|_| row.get(4).is_none()).map_or(LocalWal::Replayed, local_wal::from_wait_event),
         receiver: row.get(9).map(|_| receiver(row)),
         timeline: None,
         stuck: None,
     }
+}
+
+/// Whether the startup process, with this wait event, waits for a session.
+pub(crate) fn is_conflict(wait_event: &str) -> bool {
+    wait_event.starts_with("RecoveryConflict") || ["relation", "BufferPin"].contains(&wait_event)
 }
 
 /// The receiver's timeline is valid only after the first message from the upstream, which may take long if that is

@@ -13,6 +13,7 @@ use super::{SAMPLE_INTERVAL, Watch, lock, with_programs};
 use crate::Postgres;
 use crate::configure::parameters::Parameters;
 use crate::connect::StatementTimeout;
+use crate::inspect::monitor::is_conflict;
 use crate::process::activity::{Activity, Work};
 
 /// Enough to be promoted, or to begin streaming, after the replay of the local WAL.
@@ -50,11 +51,6 @@ enum Remedy {
     TerminateConflicts,
     /// With the startup process and its programs.
     RestartWithoutArchive(Vec<Activity>),
-}
-
-/// Whether the startup process, with this wait event, waits for a session.
-fn is_conflict(wait_event: &str) -> bool {
-    wait_event.starts_with("RecoveryConflict") || ["relation", "BufferPin"].contains(&wait_event)
 }
 
 impl Postgres {

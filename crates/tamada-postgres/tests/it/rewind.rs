@@ -532,6 +532,18 @@ async fn standby_whose_checkpoint_is_not_in_its_history_is_stuck() {
 }
 
 #[tokio::test]
+async fn streaming_standby_whose_replay_waits_for_a_session_says_so() {
+    let a = Node::primary("a").await;
+    a.sql("CREATE TABLE t ()").await;
+    let b = Node::standby_of(&a, "b").await;
+    let session = b.connect().await;
+    session.simple_query("BEGIN; TABLE t").await.unwrap();
+    a.sql("DROP TABLE t").await;
+    let conflict = |facts: &PostgresFacts| facts.probe.live()?.standby()?.replay_conflict.clone();
+    b.until("replay waits for the lock", |facts| conflict(facts).as_deref() == Some("relation")).await;
+}
+
+#[tokio::test]
 async fn delayed_standby_that_has_lost_its_connection_says_so() {
     let a = Node::primary("a").await;
     let b = Node::standby_with(&a, "b", |config, _| {

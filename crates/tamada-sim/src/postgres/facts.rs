@@ -232,6 +232,7 @@ impl PgModel {
         Standby {
             stuck: self.stuck(host, node),
             waits_for_delay: false,
+            replay_conflict: None,
             received: recovery.received,
             replayed: Some(recovery.replayed),
             replayed_at: recovery.replayed_at.map(Self::wall_at),

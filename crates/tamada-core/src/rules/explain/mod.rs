@@ -37,9 +37,11 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
     let text = || tables.iter().find_map(|explain| explain(reason, view));
     let hidden_problem = match code.severity() {
         _ if let Some(found) = standstill::of_start(code, view) => Some(found),
-        Severity::Ok => {
-            standstill::not_streaming(view).or_else(|| leader::name_conflict(view)).or_else(|| standbys::stalled(view))
-        }
+        Severity::Ok => standstill::not_streaming(view)
+            .or_else(|| leader::name_conflict(view))
+            .or_else(|| standbys::stalled(view))
+            .or_else(|| standbys::missing(view))
+            .or_else(|| standstill::not_replaying(view)),
         Severity::Info => postgres::retried_failure(view),
         Severity::Warning | Severity::Fatal => None,
     };

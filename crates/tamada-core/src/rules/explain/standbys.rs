@@ -1,11 +1,28 @@
-//! Explains why a healthy leader does not use a connected standby for synchronous replication.
+//! Explains why a healthy leader lacks a synchronous standby, or does not use one that is connected.
 
 use tamada_model::{Code, MemberName};
 
 use crate::types::state::standby_progress::Progress;
 use crate::types::view::View;
 
+use super::standstill::RECONNECT_TIME;
 use super::{Text, ask, why};
+
+/// Judges by the connections, because strict mode keeps the last standby in `/sync` after it has gone.
+pub(super) fn missing(view: &View<'_>) -> Option<(Code, Text)> {
+    let lasted = view.now.mono.since(view.state.postgres.lacks_standbys_since?);
+    let names = &view.live().filter(|_| lasted >= RECONNECT_TIME)?.synchronous.names;
+    let cause = match names.names.is_empty() {
+        true => "commits wait, because there is no synchronous standby".to_owned(),
+        false => format!("too few synchronous standbys stream; commits wait for {names}"),
+    };
+    let otherwise = match view.settings.synchronous_mode_strict {
+        true => "; or turn synchronous_mode_strict off, and accept commits that only this member has",
+        false => "",
+    };
+    let hint = format!("start or repair a standby (tamadactl why {}){otherwise}", view.me.scope);
+    Some((Code::StandbyStalled, why(cause).hint(hint).lasted(lasted)))
+}
 
 pub(super) fn stalled(view: &View<'_>) -> Option<(Code, Text)> {
     let (live, cluster) = (view.live()?, view.cluster()?);

@@ -1,4 +1,4 @@
-//! Explanations for a standby that the agent has nothing to do for, but that does not stream or does not finish starting.
+//! Explanations for a standby that the agent has nothing to do for, but that does not stream, replay or finish starting.
 
 use std::time::Duration;
 
@@ -10,7 +10,9 @@ use crate::types::view::View;
 use super::{Text, behind, catch_up_remedy, code, postgres, why};
 
 /// Three of PostgreSQL's attempts to connect, at the default `wal_retrieve_retry_interval`.
-const RECONNECT_TIME: Duration = Duration::from_secs(15);
+pub(super) const RECONNECT_TIME: Duration = Duration::from_secs(15);
+/// Twice the default `max_standby_streaming_delay`, within which PostgreSQL ends a conflict by itself.
+const BLOCKED_REPLAY_TIME: Duration = Duration::from_secs(60);
 
 /// Replaces `code` for a standby that accepts no connections, which is never healthy.
 pub(super) fn of_start(code: Code, view: &View<'_>) -> Option<(Code, Text)> {
@@ -65,6 +67,20 @@ pub(super) fn not_streaming(view: &View<'_>) -> Option<(Code, Text)> {
         )),
     };
     Some((Code::NotStreaming, text))
+}
+
+/// The agent ends no session for this: the operator has allowed queries to hold up replay.
+pub(super) fn not_replaying(view: &View<'_>) -> Option<(Code, Text)> {
+    let (at, since) = view.state.postgres.replay_blocked?;
+    let lasted = Some(view.now.mono.since(since)).filter(|lasted| *lasted >= BLOCKED_REPLAY_TIME)?;
+    let text = match &view.live()?.standby()?.replay_conflict {
+        Some(event) => why(format!("replay waits at {at} for a conflicting session, in wait event {event}"))
+            .hint("end that session (see pg_stat_activity on this member), or lower max_standby_streaming_delay"),
+        None => why(format!("replay is paused at {at}")).hint(
+            "unless PostgreSQL's log says that a parameter paused it, resume with: SELECT pg_wal_replay_resume()",
+        ),
+    };
+    Some((Code::StepStalled, text.lasted(lasted)))
 }
 
 /// PostgreSQL starts a WAL receiver only when it has replayed all WAL that it has.

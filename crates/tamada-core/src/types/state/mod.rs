@@ -199,6 +199,10 @@ pub struct ProbeHistory {
     pub caught_up: CaughtUp,
     /// Since when this standby has not streamed although there is a leader. For the diagnosis only.
     pub not_streaming_since: Option<Mono>,
+    /// Since when fewer standbys have streamed than this primary's commits need. For the diagnosis only.
+    pub lacks_standbys_since: Option<Mono>,
+    /// Where and since when a pause or a session has blocked replay. For the diagnosis only.
+    pub replay_blocked: Option<(Lsn, Mono)>,
 }
 
 /// The check whether the local data has diverged from the leader's history.
