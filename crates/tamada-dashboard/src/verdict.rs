@@ -72,7 +72,7 @@ pub fn of(overview: &Overview<'_>) -> Verdict {
     }
     match overview.members.iter().find(|member| member.is_leader) {
         Some(leader) if !leader.responds => silent_leader(leader, overview),
-        Some(leader) if leader.has(Code::Stalled) => {
+        Some(leader) if leader.has(Code::Stalled) || leader.has(Code::AgentStalled) && !overview.mode.pause => {
             let headline = format!("The leader {} is stalled", leader.name());
             Verdict::new(Level::Critical, headline).explained_by(leader, overview)
         }
@@ -247,6 +247,8 @@ mod tests {
             ("lock=a a:leading* b:following", Info, "a is the primary; the checks are running"),
             ("lock=a a:leading* b:following old-doctor=critical", Info, "a is the primary; the checks are running"),
             ("lock=a a:stalled* b:following doctor=ok", Critical, "The leader a is stalled"),
+            ("lock=a a:agent-stalled* b:following doctor=ok", Critical, "The leader a is stalled"),
+            ("lock=a a:agent-stalled* paused", Warning, "a is the primary; automatic failover is paused"),
             ("lock=a a:leading* b:stalled doctor=ok", Warning, "a is the primary; b needs attention"),
             ("lock=a a:leading* b:cloning doctor=warning", Info, "a is the primary; b is busy"),
             ("lock=a a:leading* doctor=warning", Warning, "a is the primary; doctor reports disk-space-low"),

@@ -1,6 +1,6 @@
 //! The checks of the members' states and of the network between them.
 
-use tamada_model::{Duplicate, PeerResponse, PeerStatus, Severity};
+use tamada_model::{Code as WhyCode, Duplicate, PeerResponse, PeerStatus, Severity, SynchronousMode};
 use tamada_wire::rest::MemberWhy;
 
 use super::{Input, facts};
@@ -53,7 +53,9 @@ fn own_warning(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings)
     let is_problem =
         |why: &&MemberWhy| [Severity::Warning, Severity::Fatal].map(Severity::text).contains(&&*why.severity);
     let Some(why) = member.why.as_ref().filter(is_problem) else { return };
-    if findings.has_any_on(name) || Code::ALL.iter().any(|code| code.text() == why.code) {
+    // The check for `step-stalled` sees only the agent's own steps, and not replay.
+    let has_check = Code::ALL.iter().any(|code| *code != Code::StepStalled && code.text() == why.code);
+    if findings.has_any_on(name) || has_check {
         return;
     }
     let cause = why.cause.as_ref().or(why.status.as_ref()).map(|cause| format!(": {cause}")).unwrap_or_default();
@@ -82,6 +84,12 @@ fn state(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
         _ if let Some(cause) = &member.key.stalled => {
             findings.add(status, Code::Stalled, format!("{name} is stalled: {cause}")).on(name).hint(why);
         }
+        // In a pause, a stalled agent does not fail the health checks.
+        _ if let Some(cause) =
+            cause_of(WhyCode::AgentStalled, member).filter(|_| is_leader && !input.cluster.settings.pause) =>
+        {
+            findings.add(status, Code::Stalled, format!("the agent of {name} is stalled: {cause}")).on(name).hint(why);
+        }
         PeerResponse::Starting | PeerResponse::WithoutWal { .. } => {
             let state = member.key.state.as_deref().filter(|_| !member.key.is_running()).unwrap_or("not responding");
             let message = format!("PostgreSQL on {name} is not running ({state})");
@@ -92,8 +100,31 @@ fn state(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
             .add(Status::Critical, Code::OtherPrimary, format!("{name} runs as a primary without the leader lock"))
             .on(name)
             .hint(format!("see {why} before you resume or restart anything: a demotion may discard its commits")),
-        PeerResponse::Answered(_) => {}
+        PeerResponse::Answered(peer) => {
+            if let Some(cause) = cause_of(WhyCode::StandbyStalled, member).filter(|_| commits_wait(input, peer)) {
+                let message = format!("commits wait on {name}: {cause}");
+                findings.add(Status::Critical, Code::NeedsAttention, message).on(name).hint(why);
+            }
+        }
     }
+}
+
+/// The cause in the member's `why`, if that has this code.
+fn cause_of(code: WhyCode, member: &MemberFacts) -> Option<&str> {
+    member.why.as_ref().filter(|why| why.code == code.text()).map(|why| why.cause.as_deref().unwrap_or_default())
+}
+
+/// For a primary that reports `standby-stalled`, which it also does while commits continue without that standby.
+fn commits_wait(input: &Input<'_>, primary: &PeerStatus) -> bool {
+    let settings = &input.cluster.settings;
+    // Outside synchronous mode, the only cause is the operator's own `synchronous_standby_names`.
+    if settings.synchronous_mode == SynchronousMode::Off {
+        return true;
+    }
+    let lists_standbys = input.cluster.keys.trusted_sync().is_ok_and(|sync| !sync.standbys.is_empty());
+    let mut senders = primary.body["replication"].as_array().into_iter().flatten();
+    (settings.synchronous_mode_strict || lists_standbys)
+        && !senders.any(|sender| sender["state"] == "streaming" && sender["sync_state"] != "async")
 }
 
 fn standby(input: &Input<'_>, member: &MemberFacts, peer: &PeerStatus, findings: &mut Findings) {

@@ -281,11 +281,34 @@ fn a_warning_of_why_is_reported_once() {
     };
     assert_eq!(findings(|case| report(case, tamada_model::Code::Following)), NONE);
     assert_eq!(findings(|case| report(case, tamada_model::Code::AgentStalled)), ["warning needs-attention"]);
+    assert_eq!(findings(|case| report(case, tamada_model::Code::StepStalled)), ["warning needs-attention"]);
     let stuck = findings(|case| {
         report(case, tamada_model::Code::WalRemoved);
         case.status(1).body["stuck"] = json!("no WAL");
     });
     assert_eq!(stuck, ["warning not-streaming"]);
+}
+
+#[test]
+fn a_warning_of_the_leader_is_critical_if_clients_cannot_write() {
+    let reporting = |code: &str| {
+        let (mut case, code, severity) = (Case::healthy(), code.to_owned(), "warning".to_owned());
+        case.cluster().members[0].why = Some(tamada_wire::rest::MemberWhy { code, severity, ..Default::default() });
+        case
+    };
+    let mut case = reporting("agent-stalled");
+    assert_eq!(case.findings(), ["critical stalled"]);
+    case.cluster().settings.pause = true;
+    assert_eq!(case.findings()[0], "warning needs-attention");
+
+    let mut case = reporting("standby-stalled");
+    case.cluster().settings.synchronous_mode = tamada_model::SynchronousMode::Quorum;
+    assert_eq!(case.findings()[0], "warning needs-attention");
+    case.cluster().settings.synchronous_mode_strict = true;
+    assert_eq!(case.findings()[0], "critical needs-attention");
+    assert!(case.message("members").starts_with("commits wait on a"));
+    case.status(0).body["replication"] = json!([{"state": "streaming", "sync_state": "quorum"}]);
+    assert_eq!(case.findings()[0], "warning needs-attention");
 }
 
 #[test]
