@@ -12,6 +12,7 @@ use serde_json::json;
 use crate::cluster::{SHORT_TTL, TestCluster, Timing, pg_bin, wait};
 use crate::dcs::DcsKind;
 use crate::guard::guards;
+use crate::processes::is_frozen;
 use crate::testbed::Testbed;
 use crate::testbed::namespaces::with_machines;
 use owners::{Owners, ip_output};
@@ -75,6 +76,27 @@ fn wait_until_served(cluster: &TestCluster, ip: &'static str, member: usize) {
         psql.args(["-h", ip, "-U", "postgres", "-AtXc", "show data_directory"]).env("PGCONNECT_TIMEOUT", "2");
         let out = cluster.client_machine().run_blocking(move || psql.output()).unwrap();
         (String::from_utf8_lossy(&out.stdout).trim() == data_dir).then_some(())
+    });
+}
+
+/// Freezes the agent while its `vip` thread sleeps. One that is frozen between checking its lease and renewing an
+/// address adds the address for a moment when it continues, as `docs/operate/virtual-ip.md` says.
+fn freeze_between_renewals(cluster: &TestCluster, member: usize) {
+    let agent = cluster.members[member].agent_pid().unwrap();
+    let mut threads = fs::read_dir(format!("/proc/{agent}/task")).unwrap().map(|thread| thread.unwrap().path());
+    let keeper = threads.find(|thread| fs::read_to_string(thread.join("comm")).is_ok_and(|name| name == "vip\n"));
+    let keeper = keeper.expect("the agent manages addresses");
+    let read = |file| fs::read_to_string(keeper.join(file)).unwrap();
+    wait("the agent is frozen between two renewals", || {
+        read("stat").find(") S ")?;
+        let call = read("syscall");
+        cluster.freeze_agent(member);
+        wait("all its threads have stopped", || is_frozen(agent).then_some(()));
+        if read("syscall") != call {
+            cluster.thaw_agent(member);
+            return None;
+        }
+        Some(())
     });
 }
 
@@ -189,7 +211,7 @@ fn a_failed_owner_loses_its_address_before_the_next_one_takes_it() {
         owners.wait_for(READER, Some(last));
         reload(&cluster, reader, SECTION);
 
-        cluster.freeze_agent(last);
+        freeze_between_renewals(&cluster, last);
         clear_lifetime(&cluster, last, "10.0.0.101/24");
         owners.wait_for(READER, Some(reader));
         wait_for_removal_by_guard(&cluster, last, 0, READER);
@@ -235,7 +257,7 @@ fn without_the_dcs_the_address_stays_only_in_failsafe_mode() {
         assert_eq!(owners.removals(V4), removals);
 
         // Without the replica's acknowledgement, failsafe mode ends.
-        cluster.freeze_agent(1 - primary);
+        freeze_between_renewals(&cluster, 1 - primary);
         owners.wait_for(V4, None);
         cluster.thaw_agent(1 - primary);
         cluster.start_dcs();

@@ -84,7 +84,7 @@ fn at_the_shortest_ttl_the_address_is_never_on_two_hosts() {
             if is_killed {
                 cluster.kill_agent(former);
             } else {
-                cluster.freeze_agent(former);
+                super::freeze_between_renewals(&cluster, former);
             }
             for ip in [V4, V6] {
                 wait_until_served(&cluster, ip, 1 - former);
