@@ -67,11 +67,16 @@ impl<D: AgentHandle> Server<D> {
             Read::Liveness => ApiResponse::StatusOnly(ApiResponse::health_status(probe::is_alive(&report, now.mono))),
             Read::Readiness => ApiResponse::StatusOnly(ApiResponse::health_status(probe::is_ready(&query(), &view))),
             Read::Status => {
+                let (addresses, age) = (self.agent.virtual_ips(), position_age_ms(&report, requested_at));
+                if addresses.is_none() && age.is_none() {
+                    let body = self.status.body(&report, now);
+                    return ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Json, body };
+                }
                 let mut document = rest::status_document(&report, now.mono);
-                if let Some(addresses) = self.agent.virtual_ips() {
+                if let Some(addresses) = addresses {
                     document["vip"] = addresses;
                 }
-                if let Some(age) = position_age_ms(&report, requested_at) {
+                if let Some(age) = age {
                     document["xlog_age_ms"] = age.into();
                 }
                 ApiResponse::json(StatusCode::OK, &document)
