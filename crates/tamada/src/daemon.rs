@@ -175,6 +175,7 @@ fn assemble(
         dcs: store,
         postgres,
         recovery_changes: Default::default(),
+        slow_comparisons: Default::default(),
         client: client.clone(),
         events,
         panicked: Default::default(),

@@ -86,6 +86,7 @@ impl Driver {
                 }
                 self.executor.dcs_is_readable = cluster.is_ok();
                 if let Ok(cluster) = cluster {
+                    self.executor.slow_comparisons.observe(cluster, postgres);
                     let cluster = cluster.clone();
                     if let Some(exit) = self.update_from_cluster(&cluster) {
                         return Some(exit);

@@ -13,7 +13,7 @@ use tamada_dcs::{Dcs, Grant, Renewal, WriteResult};
 use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
 use tamada_model::{
-    Cluster, FailoverRequest, Job, JobEnd, MemberName, Mono, Reply, Report, Role, Severity, SlotPlan, State,
+    Cluster, FailoverRequest, Job, JobEnd, MemberName, Mono, Reply, Report, Role, Severity, SlotPlan, State, Upstream,
 };
 use tamada_pgbouncer::{Pause, PgBouncers};
 use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, PgError, Postgres};
@@ -23,6 +23,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use crate::detach::{RecoveryChanges, await_or_detach};
 use crate::metrics::{AgentMetrics, DcsOperation};
 use crate::name::{DuplicateLog, Name};
+use crate::slow_comparison::SlowComparisons;
 use crate::vip::Vips;
 use crate::{gather, pgbouncer, process};
 
@@ -37,6 +38,7 @@ pub struct Executor {
     pub dcs: Arc<dyn Dcs>,
     pub postgres: Postgres,
     pub recovery_changes: RecoveryChanges,
+    pub slow_comparisons: SlowComparisons,
     pub client: Client,
     pub events: mpsc::Sender<Event>,
     /// Notified when a task panics. Its event will never arrive, and the core would wait forever.
@@ -82,7 +84,8 @@ impl Executor {
             }
             Effect::Gather(facts) => {
                 let (postgres, client, timeout) = (self.postgres.clone(), self.client.clone(), self.command_timeout());
-                self.spawn(async move { gather::gather(facts, &postgres, &client, timeout).await });
+                let checks = self.slow_comparisons.checks();
+                self.spawn(async move { gather::gather(facts, &postgres, &client, &checks, timeout).await });
             }
             Effect::Dcs { write, timeout } => {
                 let (dcs, metrics, events) = (self.dcs.clone(), self.metrics.clone(), self.events.clone());
@@ -155,6 +158,7 @@ impl Executor {
     }
 
     fn start(&mut self, id: JobId, job: Job) {
+        self.slow_comparisons.forget();
         let handle = JobHandle::new(initial_state(&job, self.postgres.state()));
         self.running.insert(id, (job.text(), handle.cancel.clone()));
         let ends_postgres = matches!(job, Job::Stop(_) | Job::AbandonBootstrap);
@@ -216,10 +220,14 @@ impl Executor {
 
     pub fn job_ended(&mut self, id: JobId) {
         self.running.remove(&id);
+        self.slow_comparisons.forget();
         self.watchdog.job_ended();
     }
 
-    fn command(&self, command: Command) {
+    fn command(&mut self, command: Command) {
+        if matches!(command, Command::Repoint { upstream: Upstream::None, .. }) {
+            self.slow_comparisons.forget();
+        }
         let postgres = self.postgres.clone();
         match command {
             Command::Repoint { upstream, role } => self.change_recovery(async move {

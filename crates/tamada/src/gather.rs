@@ -17,11 +17,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::detach::await_or_detach;
 use crate::metrics::{AgentMetrics, DcsOperation};
 use crate::name::Name;
+use crate::slow_comparison::Checks;
 
 /// A server that has not responded within this time is reported as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// For the divergence check against the leader. A leader that has just failed does not respond, and a standby that
-/// waited for it would miss the leader race. The check is repeated in a later HA cycle.
+/// waited for it would miss the leader race. A slower check completes in the background.
 const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// For the divergence check against a cascading upstream. It runs in every HA cycle, so an unreachable upstream must
 /// not delay the cycle; the standby can follow the leader instead.
@@ -105,7 +106,13 @@ pub async fn probe_on_demand(
 }
 
 /// `leader_timeout` limits what only a leader gathers, because it does not renew its lease meanwhile.
-pub async fn gather(facts: BTreeSet<Fact>, postgres: &Postgres, client: &Client, leader_timeout: Duration) -> Event {
+pub async fn gather(
+    facts: BTreeSet<Fact>,
+    postgres: &Postgres,
+    client: &Client,
+    checks: &Checks,
+    leader_timeout: Duration,
+) -> Event {
     let mut gathered = Gathered::default();
     for fact in facts {
         match fact {
@@ -116,10 +123,14 @@ pub async fn gather(facts: BTreeSet<Fact>, postgres: &Postgres, client: &Client,
                 let found = await_or_detach(PROBE_TIMEOUT, async move { postgres.recovery_match(&wanted).await }).await;
                 gathered.recovery_match = Some((upstream, found.unwrap_or(RecoveryMatch::Same)));
             }
-            Fact::Divergence(beside, upstream) => {
-                let timeout =
-                    if beside == CompareWith::CascadeUpstream { CASCADE_UPSTREAM_TIMEOUT } else { DIVERGENCE_TIMEOUT };
-                gathered.divergence.insert(beside, postgres.divergence(&upstream, timeout).await);
+            Fact::Divergence(target, upstream) => {
+                let found = match target {
+                    CompareWith::CascadeUpstream => postgres.divergence(&upstream, CASCADE_UPSTREAM_TIMEOUT).await,
+                    CompareWith::Leader | CompareWith::Source => {
+                        checks.compare(postgres, target, &upstream, DIVERGENCE_TIMEOUT).await
+                    }
+                };
+                gathered.divergence.insert(target, found);
             }
             Fact::TimelineFingerprint(timeline) => {
                 let found = postgres.timeline_fingerprint(timeline).await;

@@ -23,6 +23,7 @@ mod process;
 mod router;
 mod runtime;
 mod signals;
+mod slow_comparison;
 mod timer;
 mod tls_files;
 mod unsupervised;

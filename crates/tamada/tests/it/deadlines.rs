@@ -1,4 +1,4 @@
-//! A switchover and a promotion that would wait forever.
+//! A switchover, a promotion and a divergence check that would wait forever.
 
 use std::fs;
 
@@ -53,4 +53,22 @@ fn a_promotion_that_waits_for_restore_command_warns_and_then_does_without() {
     shows("/metrics", &["code=\"step-stalled\""]);
     shows("/tamada/diagnostics", &["as restore_command"]);
     wait("b takes writes", || cluster.sql(1, "insert into t default values").ok());
+}
+
+#[test]
+fn a_member_follows_a_new_leader_whose_connections_are_slow() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
+    cluster.start(0);
+    cluster.wait_for_cluster(0);
+    cluster.start(1);
+    cluster.wait_for_cluster(1);
+    cluster.stop(0);
+    wait("b takes writes", || cluster.sql(1, "create table t ()").ok());
+    // The divergence check makes at least two connections, one after the other.
+    cluster.sql(1, "alter system set pre_auth_delay = 1").unwrap();
+    cluster.sql(1, "select pg_reload_conf()").unwrap();
+
+    cluster.start(0);
+    wait("a has the table", || cluster.sql(0, "table t").ok());
+    assert!(cluster.log(0).contains("timed out"));
 }
