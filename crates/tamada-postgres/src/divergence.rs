@@ -243,6 +243,9 @@ impl Postgres {
     async fn stale_history(&self, local: &LocalPosition, leader: &LeaderPosition) -> Option<StaleHistoryFile> {
         let theirs = leader.history.as_ref().filter(|_| leader.timeline > local.timeline)?;
         let end = (local.timeline, local.lsn);
+        if self.may_target_skipped_timeline(end, leader.timeline, theirs).await {
+            return Some(StaleHistoryFile::Followed);
+        }
         let found = self.files_quick(move |config| Ok(history::stale_file(&config.data_dir, end))).await;
         let (file, how) = found.ok()??;
         let hides = match file.timeline.cmp(&leader.timeline) {

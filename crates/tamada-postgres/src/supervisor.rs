@@ -174,8 +174,10 @@ pub(crate) struct SharedState {
     pub sync_names: Option<SyncNames>,
     /// The recovery parameters last wanted; written with every postgresql.conf.
     pub recovery: BTreeMap<String, String>,
-    /// The postmaster's options for a point-in-time recovery; set only while that job starts the server.
+    /// The postmaster's options for a recovery target; set only while the job that needs them starts the server.
     pub recovery_options: Vec<String>,
+    /// The timeline that the standby targeted when this agent last started it.
+    pub newest_history_at_start: Option<Timeline>,
     /// The `restore_command` that came with the data; read at adoption and whenever the upstream is set.
     pub kept_restore_command: Option<String>,
     pub recovery_cache: RecoveryCache,
@@ -276,6 +278,7 @@ impl Postgres {
             sync_names: None,
             recovery: BTreeMap::new(),
             recovery_options: Vec::new(),
+            newest_history_at_start: None,
             kept_restore_command: None,
             recovery_cache: RecoveryCache::default(),
             receiver: None,

@@ -32,6 +32,7 @@ mod start;
 mod start_failure;
 mod start_fallback;
 mod stop;
+mod unreached_timeline;
 
 use tamada_model::{Job, JobEnd, State};
 

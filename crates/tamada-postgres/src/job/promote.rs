@@ -22,6 +22,10 @@ impl Postgres {
             Role::Promoted => return self.promote_again(wait, handle).await,
             Role::Replica | Role::StandbyLeader | Role::Demoted | Role::Uninitialized => {}
         }
+        if self.leave_unreached_timeline(handle).await? {
+            // The restart has cleared `synchronous_standby_names`, so the next HA cycle prepares the promotion again.
+            return Ok(JobEnd::StillStarting);
+        }
         if !self.run_pre_promote(handle).await? {
             return Ok(JobEnd::PrePromoteRefused);
         }
@@ -162,7 +166,7 @@ impl Postgres {
         self.query_on_heartbeat(self.postmaster()?.pid, REPLAY_STATUS).await.ok()
     }
 
-    async fn query_on_heartbeat(&self, pid: i32, sql: &str) -> Result<Row, PgError> {
+    pub(super) async fn query_on_heartbeat(&self, pid: i32, sql: &str) -> Result<Row, PgError> {
         let result = async {
             let mut client = self.heartbeat(pid).await?;
             let row = client.query_row(sql).await?;

@@ -86,6 +86,8 @@ impl Postgres {
         if !role.is_primary() {
             self.remove_partial_fork_segments().await?;
             self.put_histories_aside_for_start().await?;
+            let newest = self.newest_history().await;
+            self.shared().newest_history_at_start = newest;
         }
         let postmaster = self.launch(&parameters, output, deadline, handle).await?;
         self.await_ready(&postmaster, deadline, handle).await

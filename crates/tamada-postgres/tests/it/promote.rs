@@ -300,6 +300,9 @@ async fn a_partly_received_segment_of_a_new_timeline_hides_no_commit() {
             std::fs::write(b.config.data_dir.join("pg_wal").join(name), bytes).unwrap();
         }
         assert_eq!(b.run(as_standby()).await, JobEnd::Done);
+        if is_partial {
+            assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::StillStarting);
+        }
         assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
         assert_eq!(b.sql("SELECT count(*) FROM t").await.as_deref(), Some(rows));
     }

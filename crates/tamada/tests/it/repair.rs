@@ -133,3 +133,38 @@ fn diverged_data_is_kept_while_a_rewind_is_refused_and_replaced_once_one_has_rui
     assert_eq!(cluster.log(A).matches(CLONED_AGAIN).count(), 1);
     assert!(!cluster.data_dir(A).with_extension("rewind-underway").exists());
 }
+
+/// a restarts onto timeline 2 and fails. Only its history file has reached b and c.
+#[test]
+fn all_members_follow_a_standby_that_had_only_the_history_file_of_a_timeline() {
+    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 3);
+    cluster.start(A);
+    cluster.wait_for_cluster(0);
+    [B, C].into_iter().for_each(|member| cluster.start(member));
+    cluster.wait_for_cluster(2);
+    cluster.configure(A, &json!({"maximum_lag_on_failover": 1 << 30}));
+    cluster.sql(A, "create table t ()").unwrap();
+    for member in [C, B] {
+        wait("the replica has the table", || cluster.sql(member, "table t").ok());
+        cluster.stop(member);
+        cluster.sql(A, "create temporary table more_wal ()").unwrap();
+    }
+    cluster.stop(A);
+    cluster.start(A);
+    wait("a takes writes", || cluster.sql(A, "insert into t default values").ok());
+    cluster.kill_host(A);
+    let file = |cluster: &TestCluster, member, id| cluster.data_dir(member).join(format!("pg_wal/0000000{id}.history"));
+    for member in [B, C] {
+        fs::hard_link(file(&cluster, A, 2), file(&cluster, member, 2)).unwrap();
+        cluster.start(member);
+    }
+
+    let leader = cluster.wait_for_cluster(1);
+    let history = fs::read_to_string(file(&cluster, leader, 3)).unwrap();
+    assert_eq!(history.lines().count(), 1, "{history}");
+    cluster.start(A);
+    cluster.sql(leader, "create table later ()").unwrap();
+    for member in [A, B, C] {
+        wait("the member follows timeline 3", || cluster.sql(member, "table later").ok());
+    }
+}

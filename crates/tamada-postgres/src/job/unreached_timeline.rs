@@ -1,0 +1,113 @@
+//! Handles a standby that has a timeline's history file, but none of its WAL.
+//!
+//! PostgreSQL makes that timeline its recovery target, and only a restart changes the target to one that does not
+//! descend from it.
+//!
+//! Example: a restarts onto timeline 2 at 900 and fails. b and c have its history file, and WAL up to 500 and 400. If b
+//! were promoted now, it would record that timeline 1 ended at 900 and timeline 2 at 500, and no member could follow it
+//! or be rewound from it. So b restarts with timeline 1 as its target, and is promoted from there to timeline 3. c
+//! restarts when it has fetched that history file.
+
+use std::time::Duration;
+
+use tamada_model::{Lsn, State, Timeline};
+use tamada_net::clock::Deadline;
+
+use super::JobHandle;
+use super::start::Start;
+use crate::inspect::history;
+use crate::{PgError, Postgres, missing_wal};
+
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The command line has the target after the restart below, and in a point-in-time recovery.
+const RECOVERY: &str = "SELECT setting = 'latest' AND source <> 'command line', current_setting('restore_command'), \
+     (SELECT wait_event = 'RecoveryRetrieveRetryInterval' FROM pg_catalog.pg_stat_activity \
+      WHERE backend_type = 'startup') \
+     FROM pg_catalog.pg_settings WHERE name = 'recovery_target_timeline'";
+
+impl Postgres {
+    /// Returns whether the server was restarted.
+    pub(super) async fn leave_unreached_timeline(&self, handle: &JobHandle) -> Result<bool, PgError> {
+        let Some(timeline) = self.better_target().await else { return Ok(false) };
+        if !self.may_change_target().await || handle.cancel.is_cancelled() {
+            return Ok(false);
+        }
+        tracing::info!(
+            "restarting PostgreSQL before its promotion: it follows a timeline after {timeline} and has none of its WAL"
+        );
+        let set_target = async {
+            // The WAL may have arrived during the shutdown.
+            let target = self.better_target().await.map_or("latest".to_owned(), |timeline| timeline.to_string());
+            self.shared().recovery_options = vec![format!("--recovery_target_timeline={target}")];
+        };
+        let start = Start { role: self.role(), timeout: None, callback: None, state: State::Starting };
+        let started = self.stop_work_and_start(start, set_target, handle).await;
+        self.shared().recovery_options.clear();
+        started.map(|_| true)
+    }
+
+    /// A promotion also replays what the archive has, so an operator's `restore_command` must have found nothing.
+    async fn may_change_target(&self) -> bool {
+        let Some(postmaster) = self.postmaster() else { return false };
+        self.query_on_heartbeat(postmaster.pid, RECOVERY).await.is_ok_and(|row| {
+            let (follows_latest, command, has_tried_archive) = (row.boolean(0), row.text(1), row.boolean(2));
+            follows_latest && (command.is_empty() || missing_wal::is_implied(&command) || has_tried_archive)
+        })
+    }
+
+    /// The last timeline with local WAL, if recovery targets a later one. `None` also if that cannot be determined.
+    async fn better_target(&self) -> Option<Timeline> {
+        let deadline = Deadline::after(CHECK_TIMEOUT);
+        let find = async {
+            let newest = self.newest_history().await.filter(|newest| *newest > Timeline::FIRST)?;
+            // The usual promotion ends here, without a connection or a process.
+            if self.timeline_fingerprint(newest).await.ok()?.is_some() {
+                return None;
+            }
+            let replayed = self.end_of_data(deadline).await?;
+            let (mut reached, mut target) = (replayed.0, replayed.0);
+            for (timeline, start) in self.timelines_after(replayed, newest).await {
+                target = timeline;
+                if self.timeline_fingerprint(timeline).await.ok()?.is_some()
+                    || self.has_wal_from(timeline, start).await.ok()?
+                {
+                    reached = timeline;
+                }
+            }
+            (reached < target).then_some(reached)
+        };
+        deadline.limit(find).await.flatten()
+    }
+
+    /// Whether the running standby may target a timeline that the leader's history skips, and would target the leader's
+    /// after a restart.
+    pub(crate) async fn may_target_skipped_timeline(
+        &self,
+        replayed: (Timeline, Lsn),
+        leader: Timeline,
+        ancestors: &[(Timeline, Lsn)],
+    ) -> bool {
+        let mut later = self.timelines_after(replayed, leader).await;
+        let has_leaders_file = later.pop().is_some_and(|(timeline, _)| timeline == leader);
+        let at_start = self.shared().newest_history_at_start;
+        let is_skipped = |timeline: Timeline| ancestors.iter().all(|(ancestor, _)| *ancestor != timeline);
+        has_leaders_file && later.iter().any(|(timeline, _)| Some(*timeline) >= at_start && is_skipped(*timeline))
+    }
+
+    pub(super) async fn newest_history(&self) -> Option<Timeline> {
+        let recorded = self.shared().control.as_ref()?.timeline()?;
+        self.files_quick(move |config| Ok(history::newest(&config.data_dir, recorded))).await.ok()
+    }
+
+    /// The timelines up to `last` whose history files continue from this position, each with its start.
+    async fn timelines_after(&self, position: (Timeline, Lsn), last: Timeline) -> Vec<(Timeline, Lsn)> {
+        let mut found = Vec::new();
+        for timeline in (position.0.number() + 1..=last.number()).filter_map(Timeline::new) {
+            let parents = self.local_history(timeline).await.unwrap_or_default();
+            let fork = parents.last().filter(|_| history::contains_position(&parents, timeline, position));
+            found.extend(fork.map(|(_, start)| (timeline, *start)));
+        }
+        found
+    }
+}
