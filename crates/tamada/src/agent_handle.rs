@@ -30,6 +30,7 @@ pub struct ChannelHandle {
     pub client: Client,
     pub postgres: Postgres,
     pub vip: VipStatus,
+    pub embedded_store: Option<tamada_raft::Client>,
     pub dashboard: Dashboard,
     pub agent_metrics: AgentMetrics,
     /// What the optional parts add to `GET /metrics`.
@@ -84,6 +85,10 @@ impl AgentHandle for ChannelHandle {
 
     fn progress(&self) -> Option<Progress> {
         self.postgres.progress()
+    }
+
+    fn voter_problem(&self) -> Option<String> {
+        self.embedded_store.as_ref()?.local_problem()
     }
 
     fn add_metrics(&self, page: &mut Page) {

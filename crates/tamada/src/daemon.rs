@@ -213,6 +213,7 @@ fn assemble(
     let handle = ChannelHandle {
         dashboard: Dashboard::new(configuration.layers(), latest.clone()),
         agent_metrics: executor.metrics.clone(),
+        embedded_store: embedded.as_ref().map(EmbeddedNode::client),
         reports: latest,
         requests,
         probes,
@@ -224,10 +225,8 @@ fn assemble(
     };
     serve_rest(listener, restapi_config, handle)?;
     process::notify_ready();
-    Ok((
-        Driver { agent, executor, events: event_inbox, requests: request_inbox, configuration, restapi, log },
-        embedded,
-    ))
+    let driver = Driver { agent, executor, events: event_inbox, requests: request_inbox, configuration, restapi, log };
+    Ok((driver, embedded))
 }
 
 /// A deadline that is left in the guard's shared file must not stop a primary that has been supervised since, for example

@@ -114,6 +114,10 @@ impl EmbeddedNode {
         Ok(Self { client: Client::remote(raft.partners.clone(), security(raft)), voter: None, endpoint: None })
     }
 
+    pub fn client(&self) -> Client {
+        self.client.clone()
+    }
+
     /// The metric of the local voter, for a member that is configured to run one.
     pub fn metrics(&self, config: &DcsConfig) -> Option<metrics::Source> {
         config.raft()?.voter.as_ref()?;

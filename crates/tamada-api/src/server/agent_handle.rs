@@ -71,6 +71,11 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Why this member's voter takes no part in the embedded store. Never blocks.
+    fn voter_problem(&self) -> Option<String> {
+        None
+    }
+
     /// Adds the metrics that are not part of the report. Never blocks.
     fn add_metrics(&self, _page: &mut Page) {}
 

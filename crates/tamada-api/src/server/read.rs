@@ -88,7 +88,7 @@ impl<D: AgentHandle> Server<D> {
             Read::History => history(&report),
             Read::Config => config(&report),
             Read::Failsafe => failsafe(&report),
-            Read::Why => super::why::respond(&report, self.agent.progress(), now),
+            Read::Why => super::why::respond(&report, self.agent.progress(), self.agent.voter_problem(), now),
             Read::OpenApi => {
                 let body = Bytes::from_static(OPENAPI.as_bytes());
                 ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Other("application/yaml"), body }

@@ -6,8 +6,14 @@ use tamada_wire::rest::{StatusView, WhyDocument};
 
 use super::response::ApiResponse;
 
-pub(super) fn respond(report: &Report, progress: Option<Progress>, now: Now) -> ApiResponse {
+pub(super) fn respond(
+    report: &Report,
+    progress: Option<Progress>,
+    voter_problem: Option<String>,
+    now: Now,
+) -> ApiResponse {
     let diagnosis = stalled(report, now).unwrap_or_else(|| with_unapplied_configuration(report));
+    let diagnosis = with_voter_problem(diagnosis, voter_problem);
     ApiResponse::json(StatusCode::OK, &WhyDocument::new(report, &diagnosis, progress, now.mono).to_json())
 }
 
@@ -28,6 +34,17 @@ fn with_unapplied_configuration(report: &Report) -> Diagnosis {
             }
             format!("correct the configuration: tamadactl show-config {} --effective {}", report.scope, report.name)
         });
+    }
+    diagnosis
+}
+
+/// The agent uses the other voters meanwhile. If that fails too, its diagnosis already quotes the store's error.
+fn with_voter_problem(mut diagnosis: Diagnosis, problem: Option<String>) -> Diagnosis {
+    if let Some(problem) = problem.filter(|_| !matches!(diagnosis.code, Code::DcsUnreachable | Code::FailsafeLeading)) {
+        let before = diagnosis.cause.take().map(|cause| cause + "; ").unwrap_or_default();
+        diagnosis.cause = Some(format!("{before}this member's voter is not healthy: {problem}"));
+        let hint = "check the disk of raft.data_dir and the network between the voters: tamadactl store status";
+        diagnosis.hint.get_or_insert_with(|| hint.to_owned());
     }
     diagnosis
 }

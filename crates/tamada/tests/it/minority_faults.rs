@@ -140,6 +140,9 @@ fn hang_store_disks(timing: Timing, hosts: &[Host]) {
             (logged_term(&cluster, hung)? == logged_term(&cluster, (hung + 1) % 3)?).then_some(())
         });
         wait_for_voter_health(&cluster, hung, false);
+        wait("why reports the voter", || {
+            cluster.get(hung, "/tamada/why").filter(|(_, body)| body.contains("voter is not healthy"))
+        });
         let (output, _) = cluster.ctl(primary.index, &["doctor"]);
         assert!(output.contains("it cannot write to its disk; 2 of 3 voters are healthy"), "{output}");
         drop(frozen);
