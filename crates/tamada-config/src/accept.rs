@@ -8,7 +8,6 @@ use tamada_model::document::{boolean, scalar_text};
 use tamada_model::units;
 
 use crate::address::hosts_and_port;
-use crate::check::split_chroot;
 use crate::path::{is_scalar, split_names};
 use crate::redact;
 use crate::rows::{Kind, Range};
@@ -124,6 +123,23 @@ fn peers(default_port: Option<u16>, value: &Value) -> Result<(), String> {
         Some(item) => Err(format!("`{}` is not host:port", redact::address(item))),
         None => Ok(()),
     }
+}
+
+/// Separates the addresses in `zookeeper.hosts` from the chroot path that may follow the last one.
+pub fn split_chroot(hosts: &Value) -> (Value, Option<String>) {
+    let mut hosts = hosts.clone();
+    let last = match &mut hosts {
+        Value::Array(items) => items.last_mut(),
+        other => Some(other),
+    };
+    let mut chroot = None;
+    // A URL is left whole, and reported as not being an address.
+    if let Some(Value::String(last)) = last
+        && let Some(start) = last.find('/').filter(|_| !last.contains("://"))
+    {
+        chroot = Some(last.split_off(start).trim().trim_end_matches('/').to_owned());
+    }
+    (hosts, chroot.filter(|path| !path.is_empty()))
 }
 
 fn watchdog_mode(value: &Value) -> Result<(), String> {

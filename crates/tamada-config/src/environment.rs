@@ -11,7 +11,7 @@ use tamada_model::document::{self, boolean};
 use tamada_model::{Document, units};
 
 use crate::error::{Location, Locations, ValidationError};
-use crate::keys::nearest;
+use crate::nearest::nearest;
 use crate::path;
 use crate::probe;
 use crate::rows::{self, Env, Kind, Row};

@@ -3,8 +3,7 @@
 use std::fmt::Write;
 
 use crate::controlled::CONTROLLED;
-use crate::rows::{self, Kind, Layer, Range, Row};
-use crate::timing::Timer;
+use crate::rows::{self, Kind, Layer, Range, Row, Timer};
 
 const INTRODUCTION: &str = "\
 # Configuration reference

@@ -13,27 +13,7 @@ use tamada_model::Document;
 use tamada_model::document::scalar_text;
 
 use crate::error::{Location, ValidationError};
-
-/// One of the three settings.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Timer {
-    Ttl,
-    LoopWait,
-    RetryTimeout,
-}
-
-impl Timer {
-    /// The minimum in seconds for this DCS. etcd grants no lease shorter than 2 s.
-    pub fn min(self, dcs: Option<&str>) -> f64 {
-        match (self, dcs) {
-            (Self::LoopWait, _) => 0.1,
-            (Self::Ttl, Some("raft")) => 0.5,
-            (Self::RetryTimeout, Some("raft")) => 0.1,
-            (Self::Ttl, _) => 2.0,
-            (Self::RetryTimeout, _) => 0.3,
-        }
-    }
-}
+use crate::rows::Timer;
 
 /// The values in force.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -8,8 +8,9 @@ use tamada_model::Document;
 use tamada_model::document::{boolean, scalar_text};
 use tamada_model::units;
 
+use crate::accept::{check_value, split_chroot};
 use crate::address::hosts_and_port;
-use crate::check::{RESERVED_NAME, split_chroot};
+use crate::check::RESERVED_NAME;
 use crate::local::LocalConfig;
 use crate::path::{at, text};
 use crate::probe::{self, ListenPorts, Programs};
@@ -165,7 +166,7 @@ impl Validator<'_> {
             Kind::Bool | Kind::TagBool => check(value.is_boolean(), "is not a boolean"),
             Kind::Integer(range) => integer(range, value),
             Kind::TagPriority => integer(Range::from(0).typed(), value),
-            Kind::Real { .. } => crate::accept::check_value(kind, value).map_err(|_| wrong_value()),
+            Kind::Real { .. } => check_value(kind, value).map_err(|_| wrong_value()),
             Kind::Seconds(beat) => seconds(beat.min(rows::chosen_dcs(self.document)), value),
             Kind::Choice(choices, case) => check(is_chosen(choices, case, value), &wrong_value()),
             Kind::Maps => check(value.is_array(), "is not a list"),

@@ -5,7 +5,7 @@ use tamada_model::{ConsulConfig, ConsulConsistency, ConsulService, Document};
 use crate::address::{hosts_and_port, unbracket};
 use crate::path::{at, flag, port, scalars, secret, text};
 
-use super::dcs::{Problem, port_problem, tls_files};
+use super::dcs_common::{Problem, port_problem, tls_files};
 use super::url::Url;
 
 const DEFAULT_PORT: u16 = 8500;

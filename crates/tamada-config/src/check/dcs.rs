@@ -1,15 +1,12 @@
 //! Selects the DCS, and builds the cluster's key prefix.
 
-use tamada_model::{DcsConfig, DcsScope, Document, MemberName, Settings, TlsFiles};
+use tamada_model::{DcsConfig, DcsScope, Document, MemberName, Settings};
 
 use crate::environment::Environment;
-use crate::path::{at, file, port, section, text};
+use crate::path::{section, text};
 use crate::rows::chosen_dcs;
 
 use super::{consul, etcd, kubernetes, raft, zookeeper};
-
-/// A key of the DCS section, or an empty string for the section itself, and what is wrong with it.
-pub type Problem = (&'static str, String);
 
 /// The name and content of the first DCS section that is present.
 fn chosen(effective: &Document) -> (&'static str, Document) {
@@ -81,15 +78,6 @@ pub fn fixed_part(dcs: &DcsConfig) -> DcsConfig {
         kubernetes.retriable_http_codes.clear();
     }
     dcs
-}
-
-pub fn tls_files(section: &Document) -> TlsFiles {
-    TlsFiles { cert: file(section, "cert"), key: file(section, "key"), ca: file(section, "cacert") }
-}
-
-pub fn port_problem(section: &Document) -> Option<Problem> {
-    let is_invalid = at(section, "port").is_some() && port(section, "port").is_none_or(|port| port == 0);
-    is_invalid.then(|| ("port", "is not a port from 1 to 65535".to_owned()))
 }
 
 pub fn scope(effective: &Document, settings: &Settings) -> DcsScope {

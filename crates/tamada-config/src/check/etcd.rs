@@ -5,7 +5,7 @@ use tamada_model::{Document, Etcd3Config, EtcdEndpoints};
 use crate::address::hosts_and_port;
 use crate::path::{flag, port, scalars, secret, text};
 
-use super::dcs::{Problem, tls_files};
+use super::dcs_common::{Problem, tls_files};
 use super::url::Url;
 
 const DEFAULT_PORT: u16 = 2379;

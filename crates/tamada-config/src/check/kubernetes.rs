@@ -12,7 +12,7 @@ use crate::address::unbracket;
 use crate::environment::Environment;
 use crate::path::{self, at, file, flag, is_scalar, port, scalars, text};
 
-use super::dcs::Problem;
+use super::dcs_common::Problem;
 
 pub fn kubernetes(section: &Document, effective: &Document, environment: &Environment) -> KubernetesConfig {
     let default = KubernetesConfig::default();

@@ -8,6 +8,7 @@ mod authentication;
 mod consul;
 mod ctl;
 mod dcs;
+mod dcs_common;
 mod dcs_url;
 mod etcd;
 mod kubernetes;
@@ -37,7 +38,7 @@ use crate::error::ValidationError;
 use crate::local::LocalConfig;
 use crate::path::at;
 use crate::restart_only::StartValues;
-use crate::{dynamic, effective, keys, rows, timing};
+use crate::{effective, keys, last_valid, rows, timing};
 
 pub use ctl::{CtlSettings, check_for_ctl};
 pub use dcs::dcs_servers;
@@ -49,7 +50,6 @@ pub use settings::settings;
 pub use slots::permanent as permanent_slots;
 pub use vip::{VipAddress, VipConfig, VipRole, listen_warning};
 pub use voter::{VoterSettings, check_for_voter};
-pub use zookeeper::split_chroot;
 
 /// A member's complete, validated configuration.
 #[derive(Clone, PartialEq, Debug)]
@@ -99,8 +99,8 @@ fn check_with(
     if stored.is_none() {
         errors.extend(initial_errors(local, &initial));
     }
-    let dynamic::Resolved { in_force: dynamic_in_force, warnings: dynamic_warnings, .. } =
-        dynamic::resolve(stored.unwrap_or(&initial), &Document::new());
+    let last_valid::Resolved { in_force: dynamic_in_force, warnings: dynamic_warnings, .. } =
+        last_valid::resolve(stored.unwrap_or(&initial), &Document::new());
     let mut warnings = local.warnings().to_vec();
     warnings.extend(keys::in_local(local, &dynamic_in_force));
     warnings.extend(dynamic_warnings);

@@ -11,8 +11,8 @@ use super::required::error_at;
 use super::{dcs, raft};
 use crate::address::{split, unbracket};
 use crate::error::ValidationError;
-use crate::keys::nearest;
 use crate::local::LocalConfig;
+use crate::nearest::nearest;
 use crate::path::{at, integer, text};
 
 /// The guard has room for twice as many, so that a reload can replace them all.

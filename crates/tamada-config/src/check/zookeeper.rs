@@ -6,11 +6,12 @@ use serde_json::Value;
 use tamada_model::document::scalar_text;
 use tamada_model::{Document, ExhibitorConfig, Secret, ZooKeeperAcl, ZooKeeperConfig, ZooKeeperSession};
 
+use crate::accept::split_chroot;
 use crate::address::{hosts_and_port, unbracket};
 use crate::path::{self, at, flag, integer, is_scalar, port, scalars, scalars_in, secret};
 use crate::redact;
 
-use super::dcs::{Problem, port_problem, tls_files};
+use super::dcs_common::{Problem, port_problem, tls_files};
 
 const DEFAULT_PORT: u16 = 2181;
 const DEFAULT_POLL_SECONDS: i64 = 300;
@@ -36,23 +37,6 @@ pub fn exhibitor(section: &Document) -> ExhibitorConfig {
         poll_interval: Duration::from_secs(seconds.clamp(1, u32::MAX.into()).unsigned_abs()),
         session: session(section),
     }
-}
-
-/// Separates the addresses in `hosts` from the chroot path that may follow the last one.
-pub fn split_chroot(hosts: &Value) -> (Value, Option<String>) {
-    let mut hosts = hosts.clone();
-    let last = match &mut hosts {
-        Value::Array(items) => items.last_mut(),
-        other => Some(other),
-    };
-    let mut chroot = None;
-    // A URL is left whole, and reported as not being an address.
-    if let Some(Value::String(last)) = last
-        && let Some(start) = last.find('/').filter(|_| !last.contains("://"))
-    {
-        chroot = Some(last.split_off(start).trim().trim_end_matches('/').to_owned());
-    }
-    (hosts, chroot.filter(|path| !path.is_empty()))
 }
 
 fn session(section: &Document) -> ZooKeeperSession {

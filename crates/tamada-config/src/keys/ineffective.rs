@@ -4,7 +4,8 @@ use serde_json::Value;
 use tamada_model::Document;
 use tamada_model::document::{boolean, scalar_text, truthy};
 
-use super::{DYNAMIC_ONLY, Finding, MAX_WARNINGS, nearest};
+use super::{DYNAMIC_ONLY, Finding, MAX_WARNINGS};
+use crate::nearest::nearest;
 use crate::path::{at, flag, section, text};
 use crate::rows::{self, Kind, Layer};
 use crate::sample::PLACEHOLDER;

@@ -4,20 +4,20 @@
 //! lose against another key.
 
 mod ineffective;
-mod nearest;
 
 use serde_json::Value;
 use tamada_model::document::{boolean, same, scalar_text};
 use tamada_model::{Document, units};
 
 use crate::error::{Location, ValidationError};
+use crate::last_valid::LAST_VALID;
 use crate::local::LocalConfig;
+use crate::nearest::{misspelt_tag, nearest};
 use crate::path::{at, is_scalar, section, text, texts};
 use crate::rows::{self, Kind, Layer, Row, TakesEffect};
-use crate::{controlled, dynamic, redact};
+use crate::{controlled, redact};
 
 pub use ineffective::is_superseded;
-pub use nearest::nearest;
 
 /// More warnings than this mean the wrong file, and would flood the log.
 const MAX_WARNINGS: usize = 100;
@@ -226,12 +226,12 @@ impl Search<'_> {
         }
         let takes_methods = section == "postgresql" || section == "bootstrap";
         let is_method = takes_methods && (value.get("command").is_some() || self.methods.contains(&path));
-        let is_read = if is_local { path == "postgresql.name" } else { path == dynamic::LAST_VALID };
+        let is_read = if is_local { path == "postgresql.name" } else { path == LAST_VALID };
         if is_method || is_read {
             return;
         }
         if section == "tags" {
-            if let Some(tag) = nearest::misspelt_tag(key, rows_in(section).map(Row::key)) {
+            if let Some(tag) = misspelt_tag(key, rows_in(section).map(Row::key)) {
                 let problem = format!("is only published as a custom tag; did you mean tags.{tag}?");
                 self.report(join(written, &redact::key(key)), problem);
             }

@@ -2,8 +2,7 @@
 //!
 //! The paths are those in `/config`. In a configuration file they are under `bootstrap.dcs`.
 
-use super::{Kind, Range, Row, dynamic};
-use crate::timing::Timer;
+use super::{Kind, Range, Row, Timer, dynamic};
 
 const fn at_least(min: i64) -> Kind {
     Kind::Integer(Range::from(min))

@@ -17,8 +17,6 @@ use std::fmt;
 
 use tamada_model::Document;
 
-use crate::timing::Timer;
-
 /// One parameter.
 #[derive(Clone, Copy, Debug)]
 pub struct Row {
@@ -114,6 +112,27 @@ impl Kind {
             self,
             Kind::Section | Kind::Map | Kind::SecretMap | Kind::Maps | Kind::Texts | Kind::Names | Kind::Options
         )
+    }
+}
+
+/// One of the three settings that `timing` adjusts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Timer {
+    Ttl,
+    LoopWait,
+    RetryTimeout,
+}
+
+impl Timer {
+    /// The minimum in seconds for this DCS. etcd grants no lease shorter than 2 s.
+    pub fn min(self, dcs: Option<&str>) -> f64 {
+        match (self, dcs) {
+            (Self::LoopWait, _) => 0.1,
+            (Self::Ttl, Some("raft")) => 0.5,
+            (Self::RetryTimeout, Some("raft")) => 0.1,
+            (Self::Ttl, _) => 2.0,
+            (Self::RetryTimeout, _) => 0.3,
+        }
     }
 }
 

@@ -1,8 +1,8 @@
-//! Parser events in one form for both parser libraries, and the adapter for the YAML 1.2 parser.
+//! Parser events and errors in one form for both parser libraries, and the adapter for the YAML 1.2 parser.
 
 use saphyr_parser::{Event as Saphyr, Marker, Parser, ScalarStyle, StrInput, Tag};
 
-use super::load::{Problem, YamlError};
+use super::limits::Limit;
 
 /// What `!!` stands for.
 pub const CORE_TAG_PREFIX: &str = "tag:yaml.org,2002:";
@@ -17,6 +17,32 @@ pub struct Position {
 impl Position {
     pub fn error(self, problem: impl Into<Problem>) -> YamlError {
         YamlError { line: self.line, column: self.column, problem: problem.into() }
+    }
+}
+
+/// Text that is not one YAML document within the limits. Line and column count from 1.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("line {line}, column {column}: {problem}")]
+pub struct YamlError {
+    pub line: usize,
+    pub column: usize,
+    pub problem: Problem,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum Problem {
+    /// Reported by the parser.
+    #[error("{0}")]
+    Syntax(String),
+    #[error("{0}")]
+    Invalid(&'static str),
+    #[error(transparent)]
+    Limit(#[from] Limit),
+}
+
+impl From<&'static str> for Problem {
+    fn from(message: &'static str) -> Self {
+        Problem::Invalid(message)
     }
 }
 

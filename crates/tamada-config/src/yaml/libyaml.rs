@@ -3,8 +3,7 @@
 use std::ffi::CStr;
 use std::mem::MaybeUninit;
 
-use super::events::{Event, Events, Position};
-use super::load::{Problem, YamlError};
+use super::events::{Event, Events, Position, Problem, YamlError};
 
 pub struct Yaml11<'t> {
     /// A raw pointer from a `Box`, because the parser keeps a pointer to itself.

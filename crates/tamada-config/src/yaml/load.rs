@@ -8,7 +8,7 @@ use std::rc::Rc;
 use serde_json::{Map, Value};
 use tamada_model::document::scalar_text;
 
-use super::events::{CORE_TAG_PREFIX, Event, Events, Position, Yaml12};
+use super::events::{CORE_TAG_PREFIX, Event, Events, Position, Problem, Yaml12, YamlError};
 use super::libyaml::Yaml11;
 use super::limits::{Budget, Limit, MAX_DEPTH, Usage};
 use super::scalar::{self, ScalarType};
@@ -20,32 +20,6 @@ pub struct Loaded {
     pub lines: BTreeMap<String, usize>,
     /// Keys that a mapping has twice, with the line of the occurrence that is ignored.
     pub duplicates: BTreeMap<String, usize>,
-}
-
-/// Text that is not one YAML document within the limits. Line and column count from 1.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("line {line}, column {column}: {problem}")]
-pub struct YamlError {
-    pub line: usize,
-    pub column: usize,
-    pub problem: Problem,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Problem {
-    /// Reported by the parser.
-    #[error("{0}")]
-    Syntax(String),
-    #[error("{0}")]
-    Invalid(&'static str),
-    #[error(transparent)]
-    Limit(#[from] Limit),
-}
-
-impl From<&'static str> for Problem {
-    fn from(message: &'static str) -> Self {
-        Problem::Invalid(message)
-    }
 }
 
 /// The one document in the text; an empty text is `null`.

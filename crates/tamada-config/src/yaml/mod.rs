@@ -14,5 +14,6 @@ mod scalar;
 
 pub use dump::{DumpOptions, Keys, Layout, dump, dump_flow, dump_with};
 pub use encoding::{ReadError, read_text};
+pub use events::{Problem, YamlError};
 pub use limits::{Budget, Limit, MAX_DEPTH};
-pub use load::{Loaded, Problem, YamlError, load, load_within, parse};
+pub use load::{Loaded, load, load_within, parse};
