@@ -8,7 +8,7 @@ use crate::{check, effective, keys, timing};
 /// The settings of a member whose own file overrides nothing, and the warnings about adjusted timeouts. `dcs` is the
 /// name of the DCS section.
 pub fn shared_settings(in_force: &Document, dcs: &str) -> (Settings, Vec<String>) {
-    let (timing, adjustments) = timing::timing(in_force, Some(dcs)).unwrap_or((timing::DEFAULT, Vec::new()));
+    let (timing, adjustments) = timing::timing(in_force, Some(dcs)).unwrap_or_default();
     let effective = effective::effective(&Document::new(), in_force, &mut Vec::new());
     (check::settings(in_force, &effective, timing, &mut Vec::new()), adjustments)
 }

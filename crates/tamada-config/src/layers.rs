@@ -185,10 +185,7 @@ impl Walk<'_> {
                     self.add(row.path.to_owned(), value, Origin::Derived(other.path), None);
                 }
             }
-            None => {
-                let value = serde_json::from_str(row.default).unwrap_or_else(|_| row.default.into());
-                self.add(row.path.to_owned(), value, Origin::Default, None);
-            }
+            None => self.add(row.path.to_owned(), row.default_value(), Origin::Default, None),
         }
     }
 

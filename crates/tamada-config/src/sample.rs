@@ -13,7 +13,7 @@ use crate::environment::Environment;
 use crate::path::{at, section_mut, text};
 use crate::private_file::{create_parent, write_private};
 use crate::probe::{self, Programs};
-use crate::rows::DCS_SECTIONS;
+use crate::rows::{DCS_SECTIONS, dynamic, local};
 use crate::yaml::{DumpOptions, dump_with};
 
 /// Marks a value that the operator must fill in.
@@ -53,11 +53,11 @@ pub(crate) fn template(host: &str, address: &str) -> Document {
         "name": host,
         "restapi": {"connect_address": at(8008), "listen": at(8008)},
         "log": {
-            "type": "plain",
-            "level": "INFO",
-            "traceback_level": "ERROR",
-            "format": "%(asctime)s %(levelname)s: %(message)s",
-            "max_queue_size": 1000,
+            "type": local::LOG_TYPE.default_value(),
+            "level": local::LOG_LEVEL.default_value(),
+            "traceback_level": local::LOG_TRACEBACK_LEVEL.default_value(),
+            "format": local::LOG_FORMAT.default_value(),
+            "max_queue_size": local::LOG_MAX_QUEUE_SIZE.default_value(),
         },
         "postgresql": {
             "data_dir": PLACEHOLDER,
@@ -77,9 +77,9 @@ pub(crate) fn template(host: &str, address: &str) -> Document {
             "nostream": false,
         },
         "bootstrap": {"dcs": {
-            "ttl": 30,
-            "loop_wait": 10,
-            "retry_timeout": 10,
+            "ttl": dynamic::TTL.default_value(),
+            "loop_wait": dynamic::LOOP_WAIT.default_value(),
+            "retry_timeout": dynamic::RETRY_TIMEOUT.default_value(),
             "postgresql": {"use_slots": true, "parameters": controlled::defaults()},
         }},
     }) else {

@@ -13,7 +13,8 @@ use tamada_model::Document;
 use tamada_model::document::scalar_text;
 
 use crate::error::{Location, ValidationError};
-use crate::rows::Timer;
+use crate::rows::dynamic::{LOOP_WAIT, RETRY_TIMEOUT, TTL};
+use crate::rows::{Row, Timer};
 
 /// The values in force.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,11 +24,15 @@ pub struct Timing {
     pub retry_timeout: Duration,
 }
 
+impl Default for Timing {
+    fn default() -> Self {
+        let default = |row: Row| row.whole_seconds(&Document::new());
+        Self { ttl: default(TTL), loop_wait: default(LOOP_WAIT), retry_timeout: default(RETRY_TIMEOUT) }
+    }
+}
+
 /// Longer times would overflow the arithmetic on deadlines.
 pub const MAX_SECONDS: f64 = 1e9;
-
-pub const DEFAULT: Timing =
-    Timing { ttl: Duration::from_secs(30), loop_wait: Duration::from_secs(10), retry_timeout: Duration::from_secs(10) };
 
 /// Milliseconds, printed as seconds: `5`, `0.5`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,16 +63,16 @@ impl fmt::Display for Millis {
 pub fn timing(dynamic: &Document, dcs: Option<&str>) -> Result<(Timing, Vec<String>), Vec<ValidationError>> {
     let mut warnings = Vec::new();
     let mut errors = Vec::new();
-    let mut read = |key: &str, default: f64, timer: Timer| match seconds(dynamic.get(key), default) {
-        Some(value) => at_least(key, value, timer.min(dcs), &mut warnings),
+    let mut read = |row: Row, timer: Timer| match seconds(dynamic, row) {
+        Some(value) => at_least(row.path, value, timer.min(dcs), &mut warnings),
         None => {
-            errors.push(not_a_number(key));
-            Millis::of_seconds(default)
+            errors.push(not_a_number(row.path));
+            Millis(0)
         }
     };
-    let loop_wait = read("loop_wait", 10.0, Timer::LoopWait);
-    let retry_timeout = read("retry_timeout", 10.0, Timer::RetryTimeout);
-    let ttl = read("ttl", 30.0, Timer::Ttl);
+    let loop_wait = read(LOOP_WAIT, Timer::LoopWait);
+    let retry_timeout = read(RETRY_TIMEOUT, Timer::RetryTimeout);
+    let ttl = read(TTL, Timer::Ttl);
     if !errors.is_empty() {
         return Err(errors);
     }
@@ -79,9 +84,9 @@ fn not_a_number(key: &str) -> ValidationError {
     ValidationError { path: key.to_owned(), location: Some(Location::Dynamic), problem }
 }
 
-fn seconds(value: Option<&Value>, default: f64) -> Option<f64> {
-    let value = match value {
-        None | Some(Value::Null) => return Some(default),
+fn seconds(dynamic: &Document, row: Row) -> Option<f64> {
+    let value = match dynamic.get(row.path) {
+        None | Some(Value::Null) => return row.default.parse().ok(),
         Some(Value::Bool(flag)) => return Some(f64::from(u8::from(*flag))),
         Some(value) => scalar_text(value).trim().parse::<f64>().ok()?,
     };

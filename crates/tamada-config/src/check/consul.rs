@@ -3,14 +3,15 @@
 use tamada_model::{ConsulConfig, ConsulConsistency, ConsulService, Document};
 
 use crate::address::{hosts_and_port, unbracket};
-use crate::path::{at, flag, port, scalars, secret, text};
+use crate::path::{flag, port, scalars, secret, text};
+use crate::rows::dcs::{CONSUL_HOST, CONSUL_VERIFY, SERVICE_CHECK_INTERVAL};
 
 use super::dcs_common::{Problem, port_problem, tls_files};
 use super::url::Url;
 
 const DEFAULT_PORT: u16 = 8500;
 
-pub fn consul(section: &Document, scope: String) -> ConsulConfig {
+pub fn consul(section: &Document, effective: &Document) -> ConsulConfig {
     let (https, host, port) = address(section).unwrap_or_default();
     let tls = tls_files(section);
     let consistency = match text(section, "consistency").map(|mode| mode.to_lowercase()).as_deref() {
@@ -19,26 +20,26 @@ pub fn consul(section: &Document, scope: String) -> ConsulConfig {
         Some(_) | None => ConsulConsistency::Default,
     };
     ConsulConfig {
-        scope,
+        scope: text(effective, "scope").unwrap_or_default(),
         host,
         port,
         https,
-        verify: tls.ca.is_some() || at(section, "verify").is_none() || flag(section, "verify"),
+        verify: tls.ca.is_some() || CONSUL_VERIFY.flag(effective),
         tls,
         token: secret(section, "token"),
         datacenter: text(section, "dc"),
         consistency,
         checks: scalars(section, "checks").unwrap_or_default(),
-        service: flag(section, "register_service").then(|| service(section)),
+        service: flag(section, "register_service").then(|| service(section, effective)),
     }
 }
 
-fn service(section: &Document) -> ConsulService {
+fn service(section: &Document, effective: &Document) -> ConsulService {
     let mut tags = scalars(section, "service_tags").unwrap_or_default();
     tags.sort();
     ConsulService {
         tags,
-        check_interval: text(section, "service_check_interval").unwrap_or_else(|| "5s".to_owned()),
+        check_interval: SERVICE_CHECK_INTERVAL.text(effective),
         check_tls_server_name: text(section, "service_check_tls_server_name"),
     }
 }
@@ -51,7 +52,7 @@ fn address(section: &Document) -> Result<(bool, String, u16), Problem> {
     }
     let hosts = scalars(section, "host").unwrap_or_default();
     let (host, port_of_host) = match hosts.as_slice() {
-        [] => (ConsulConfig::default().host, DEFAULT_PORT),
+        [] => hosts_and_port(CONSUL_HOST.default, None).unwrap_or_default(),
         // The check of the value's type reports an invalid address.
         [host] => hosts_and_port(host, Some(DEFAULT_PORT)).unwrap_or_default(),
         [..] => return Err(("host", "has several addresses: name one Consul agent, usually the local one".to_owned())),

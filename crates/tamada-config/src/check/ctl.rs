@@ -1,14 +1,11 @@
 //! The settings of `tamadactl`: how to reach the DCS and the members' REST API.
 
-use std::time::Duration;
-
-use tamada_model::{CtlConfig, DcsConfig, DcsScope, DcsTimeouts, Document, MemberName, Settings, TlsFiles};
+use tamada_model::{CtlConfig, DcsConfig, DcsScope, Document, MemberName, Settings, TlsFiles};
 
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
 use crate::path::{file, flag, integer, secret, text};
 use crate::rows;
-use crate::timing;
 
 use super::dcs_url::dcs_from_url;
 use super::restapi::basic_auth;
@@ -26,7 +23,6 @@ pub struct CtlSettings {
     pub group: Option<i64>,
     /// The name and `api_url` of the member that the file describes, if it is an agent's.
     pub member: Option<(MemberName, String)>,
-    retry_timeout: Duration,
 }
 
 impl CtlSettings {
@@ -35,7 +31,7 @@ impl CtlSettings {
         DcsScope {
             base: dcs::base(&self.namespace, cluster),
             name: MemberName::new(""),
-            timeouts: DcsTimeouts { retry_timeout: self.retry_timeout, ..Settings::default().dcs_timeouts() },
+            timeouts: Settings::default().dcs_timeouts(),
         }
     }
 }
@@ -74,7 +70,6 @@ pub fn check_for_ctl(local: &LocalConfig, dcs_url: Option<&str>) -> Result<CtlSe
         ctl: ctl(&document),
         group: integer(&document, "citus.group", None),
         member: member(&document),
-        retry_timeout: timing::DEFAULT.retry_timeout,
     })
 }
 

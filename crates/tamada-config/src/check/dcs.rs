@@ -5,6 +5,7 @@ use tamada_model::{DcsConfig, DcsScope, Document, MemberName, Settings};
 use crate::environment::Environment;
 use crate::path::{section, text};
 use crate::rows::chosen_dcs;
+use crate::rows::local::NAMESPACE;
 
 use super::{consul, etcd, kubernetes, raft, zookeeper};
 
@@ -17,9 +18,9 @@ fn chosen(effective: &Document) -> (&'static str, Document) {
 pub fn dcs_config(effective: &Document, environment: &Environment) -> DcsConfig {
     let (name, section) = chosen(effective);
     match name {
-        "consul" => DcsConfig::Consul(consul::consul(&section, text(effective, "scope").unwrap_or_default())),
+        "consul" => DcsConfig::Consul(consul::consul(&section, effective)),
         "etcd" => DcsConfig::Etcd2(etcd::etcd(&section)),
-        "exhibitor" => DcsConfig::Exhibitor(zookeeper::exhibitor(&section)),
+        "exhibitor" => DcsConfig::Exhibitor(zookeeper::exhibitor(&section, effective)),
         "kubernetes" => DcsConfig::Kubernetes(kubernetes::kubernetes(&section, effective, environment)),
         "raft" => DcsConfig::Raft(raft::raft(effective)),
         "zookeeper" => DcsConfig::ZooKeeper(zookeeper::zookeeper(&section)),
@@ -92,7 +93,7 @@ pub fn scope(effective: &Document, settings: &Settings) -> DcsScope {
 pub fn namespace(document: &Document) -> String {
     match chosen_dcs(document) {
         Some("kubernetes") => String::new(),
-        Some(_) | None => text(document, "namespace").unwrap_or_else(|| "service".to_owned()),
+        Some(_) | None => NAMESPACE.text(document),
     }
 }
 

@@ -11,22 +11,22 @@ use tamada_model::{Document, KubernetesAccess, KubernetesConfig, KubernetesPort}
 use crate::address::unbracket;
 use crate::environment::Environment;
 use crate::path::{self, at, file, flag, is_scalar, port, scalars, text};
+use crate::rows::dcs as key;
 
 use super::dcs_common::Problem;
 
 pub fn kubernetes(section: &Document, effective: &Document, environment: &Environment) -> KubernetesConfig {
     let default = KubernetesConfig::default();
-    let text_or = |key: &str, default: String| text(section, key).unwrap_or(default);
     let ports = at(section, "ports").and_then(Value::as_array);
     KubernetesConfig {
         access: access(section, environment),
-        namespace: namespace(effective).map_or(default.namespace, |(_, namespace)| namespace),
+        namespace: namespace(effective).map_or(key::KUBERNETES_NAMESPACE.default.into(), |(_, namespace)| namespace),
         labels: labels(section, "labels"),
-        scope_label: text_or("scope_label", default.scope_label),
-        role_label: text_or("role_label", default.role_label),
-        leader_label_value: text_or("leader_label_value", default.leader_label_value),
-        follower_label_value: text_or("follower_label_value", default.follower_label_value),
-        standby_leader_label_value: text_or("standby_leader_label_value", default.standby_leader_label_value),
+        scope_label: key::SCOPE_LABEL.text(effective),
+        role_label: key::ROLE_LABEL.text(effective),
+        leader_label_value: key::LEADER_LABEL_VALUE.text(effective),
+        follower_label_value: key::FOLLOWER_LABEL_VALUE.text(effective),
+        standby_leader_label_value: key::STANDBY_LEADER_LABEL_VALUE.text(effective),
         tmp_role_label: text(section, "tmp_role_label"),
         bootstrap_labels: labels(section, "bootstrap_labels"),
         use_endpoints: flag(section, "use_endpoints"),

@@ -5,32 +5,26 @@ use tamada_model::document::scalar_text;
 use tamada_model::{Document, LogConfig, LogLevel};
 
 use crate::path::{at, file, flag, integer, section, text};
+use crate::rows::local as key;
 
 pub fn log(effective: &Document, warnings: &mut Vec<String>) -> LogConfig {
-    let default = LogConfig::default();
-    let json = text(effective, "log.type").is_some_and(|kind| kind.eq_ignore_ascii_case("json"));
-    let level_at = |path: &str| text(effective, path).and_then(|name| level(&name));
-    let (format, json_fields) = format(effective, json, &default.format, warnings);
+    let json = key::LOG_TYPE.text(effective).eq_ignore_ascii_case("json");
+    let (format, json_fields) = format(effective, json, warnings);
     LogConfig {
         json,
-        level: level_at("log.level").unwrap_or(default.level),
+        level: key::LOG_LEVEL.read(effective, level),
         format,
         json_fields,
         dateformat: text(effective, "log.dateformat"),
         static_fields: section(effective, "log.static_fields").cloned().unwrap_or_default(),
         dir: file(effective, "log.dir"),
         mode: integer(effective, "log.mode", None).and_then(|mode| u32::try_from(mode).ok()),
-        file_num: integer_or(effective, "log.file_num", default.file_num),
-        file_size: integer_or(effective, "log.file_size", default.file_size),
+        file_num: key::LOG_FILE_NUM.integer(effective),
+        file_size: key::LOG_FILE_SIZE.integer(effective),
         loggers: loggers(effective, warnings),
         deduplicate_heartbeat_logs: flag(effective, "log.deduplicate_heartbeat_logs"),
-        max_queue_size: integer_or(effective, "log.max_queue_size", default.max_queue_size),
+        max_queue_size: key::LOG_MAX_QUEUE_SIZE.integer(effective),
     }
-}
-
-/// The configured number if it fits into `N`, else the default.
-fn integer_or<N: TryFrom<i64>>(effective: &Document, path: &str, default: N) -> N {
-    integer(effective, path, None).and_then(|number| N::try_from(number).ok()).unwrap_or(default)
 }
 
 fn level(name: &str) -> Option<LogLevel> {
@@ -58,13 +52,9 @@ fn loggers(effective: &Document, warnings: &mut Vec<String>) -> std::collections
 }
 
 /// Returns the format of a plain log line and the fields of a JSON log line.
-fn format(
-    effective: &Document,
-    json: bool,
-    default: &str,
-    warnings: &mut Vec<String>,
-) -> (String, Vec<(String, String)>) {
-    match (json, at(effective, "log.format")) {
+fn format(effective: &Document, json: bool, warnings: &mut Vec<String>) -> (String, Vec<(String, String)>) {
+    let default = key::LOG_FORMAT.default;
+    match (json, at(effective, key::LOG_FORMAT.path)) {
         (false, Some(Value::String(pattern))) => (pattern.clone(), Vec::new()),
         (false, None) => (default.to_owned(), Vec::new()),
         (false, Some(_)) => {

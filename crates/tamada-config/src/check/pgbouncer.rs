@@ -4,17 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tamada_model::document::scalar_text;
-use tamada_model::{Document, Secret, units};
+use tamada_model::{Document, Secret};
 
 use super::required::error_at;
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
 use crate::path::{at, section, texts};
+use crate::rows::pgbouncer::{CONSOLES, DATABASES, MAX_PAUSE, PAUSE_TIMEOUT};
 
-const CONSOLES: &str = "pgbouncer.consoles";
-const DATABASES: &str = "pgbouncer.databases";
-const PAUSE_TIMEOUT: (&str, f64) = ("pgbouncer.pause_timeout", 3.0);
-const MAX_PAUSE: (&str, f64) = ("pgbouncer.max_pause", 30.0);
 const LONGEST_PAUSE: f64 = 3600.0;
 /// `POST /switchover` waits 20 s for the result, which includes the checkpoint and the promotion.
 const LONGEST_ADVISED_TIMEOUT: f64 = 15.0;
@@ -43,48 +40,44 @@ pub fn errors(local: &LocalConfig, effective: &Document) -> Vec<ValidationError>
         let problem = "must name databases that clients use; remove the key to pause all of them";
         problems.push((DATABASES, problem.to_owned()));
     }
-    let (pause_timeout, max_pause) = (seconds(effective, PAUSE_TIMEOUT), seconds(effective, MAX_PAUSE));
+    let (pause_timeout, max_pause) = (PAUSE_TIMEOUT.real(effective), MAX_PAUSE.real(effective));
     if max_pause > LONGEST_PAUSE {
-        problems.push((MAX_PAUSE.0, format!("must not be greater than {LONGEST_PAUSE}")));
+        problems.push((MAX_PAUSE, format!("must not be greater than {LONGEST_PAUSE}")));
     } else if pause_timeout >= max_pause {
-        problems.push((PAUSE_TIMEOUT.0, format!("must be less than {}, which is {max_pause}", MAX_PAUSE.0)));
+        problems.push((PAUSE_TIMEOUT, format!("must be less than {}, which is {max_pause}", MAX_PAUSE.path)));
     }
-    problems.into_iter().map(|(path, problem)| error_at(local, path, problem)).collect()
+    problems.into_iter().map(|(row, problem)| error_at(local, row.path, problem)).collect()
 }
 
 pub fn pgbouncer(effective: &Document, warnings: &mut Vec<String>) -> Option<PgBouncerConfig> {
     section(effective, "pgbouncer")?;
-    let pause_timeout = seconds(effective, PAUSE_TIMEOUT);
+    let pause_timeout = PAUSE_TIMEOUT.real(effective);
     if pause_timeout > LONGEST_ADVISED_TIMEOUT {
         warnings.push(format!(
             "{} is {pause_timeout} s: a switchover that waits that long for a transaction completes, but may be \
              reported as \"status unknown\"",
-            PAUSE_TIMEOUT.0
+            PAUSE_TIMEOUT.path
         ));
     }
     Some(PgBouncerConfig {
         consoles: consoles(effective),
         databases: databases(effective),
         pause_timeout: Duration::from_secs_f64(pause_timeout),
-        max_pause: Duration::from_secs_f64(seconds(effective, MAX_PAUSE)),
+        max_pause: Duration::from_secs_f64(MAX_PAUSE.real(effective)),
     })
 }
 
 /// A single string is one console, although it has spaces.
 fn consoles(effective: &Document) -> Vec<Secret> {
-    let Some(value) = at(effective, CONSOLES) else { return Vec::new() };
+    let Some(value) = at(effective, CONSOLES.path) else { return Vec::new() };
     let entries = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
     entries.iter().map(|entry| Secret::new(scalar_text(entry))).collect()
 }
 
 fn databases(effective: &Document) -> Vec<String> {
-    let names: BTreeSet<_> = match at(effective, DATABASES).and_then(|value| value.as_array()) {
+    let names: BTreeSet<_> = match at(effective, DATABASES.path).and_then(|value| value.as_array()) {
         Some(names) => names.iter().map(|name| scalar_text(name).to_string()).collect(),
-        None => texts(effective, DATABASES).into_iter().flatten().collect(),
+        None => texts(effective, DATABASES.path).into_iter().flatten().collect(),
     };
     names.into_iter().collect()
-}
-
-fn seconds(effective: &Document, (path, default): (&str, f64)) -> f64 {
-    at(effective, path).and_then(|value| units::real(&scalar_text(value), None)).unwrap_or(default)
 }

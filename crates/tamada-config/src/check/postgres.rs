@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use serde_json::Value;
 use tamada_model::document::{scalar_text, truthy};
@@ -14,6 +13,8 @@ use crate::controlled;
 use crate::directory::{absolute, directory};
 use crate::environment::Environment;
 use crate::path::{at, file, file_lines, flag, integer, section, text, texts};
+use crate::rows::local::PGBACKREST_PROGRAM;
+use crate::rows::postgresql as key;
 
 const DEFAULT_PORT: u16 = 5432;
 const ROLES: [&str; 3] = ["primary", "replica", "standby_leader"];
@@ -51,12 +52,12 @@ pub fn postgres(
         connect_address,
         config_dir: directory(effective, "postgresql.config_dir").unwrap_or_else(|| data_dir.clone()),
         data_dir,
-        config_base_name: text(effective, "postgresql.config_base_name").unwrap_or_else(|| "postgresql".to_owned()),
+        config_base_name: key::CONFIG_BASE_NAME.text(effective),
         custom_conf: file(effective, "postgresql.custom_conf"),
         bin_dir: file(effective, "postgresql.bin_dir").unwrap_or_default(),
         bin_names: commands(effective, "postgresql.bin_name"),
         pgpass: absolute(&file(effective, "postgresql.pgpass").unwrap_or_else(|| home(environment).join("pgpass"))),
-        database: text(effective, "postgresql.database").unwrap_or_else(|| "postgres".to_owned()),
+        database: key::DATABASE.text(effective),
         krbsrvname: text(effective, "postgresql.krbsrvname"),
         superuser: credentials(effective, "superuser").unwrap_or_default(),
         replication: credentials(effective, "replication").unwrap_or_default(),
@@ -82,10 +83,8 @@ pub fn postgres(
         callbacks: commands(effective, "postgresql.callbacks"),
         pre_promote: text(effective, "postgresql.pre_promote"),
         before_stop: text(effective, "postgresql.before_stop"),
-        pg_ctl_timeout: integer(effective, "postgresql.pg_ctl_timeout", None)
-            .map_or(Duration::from_secs(60), |seconds| Duration::from_secs(seconds.max(0) as u64)),
-        progress_timeout: integer(effective, "postgresql.progress_timeout", Some("s"))
-            .map_or(Duration::from_secs(60), |seconds| Duration::from_secs(seconds.max(0) as u64)),
+        pg_ctl_timeout: key::PG_CTL_TIMEOUT.whole_seconds(effective),
+        progress_timeout: key::PROGRESS_TIMEOUT.whole_seconds(effective),
         retry_timeout: settings.retry_timeout,
         synchronous_mode: settings.synchronous_mode,
         bootstrap: bootstrap(effective),
@@ -95,7 +94,7 @@ pub fn postgres(
 
 /// Paths are made absolute, because PostgreSQL runs the `restore_command` in the data directory.
 fn pgbackrest(effective: &Document) -> Option<PgBackRestConfig> {
-    let program = file(effective, "backup.pgbackrest.program").unwrap_or_else(|| "pgbackrest".into());
+    let program = PathBuf::from(PGBACKREST_PROGRAM.text(effective));
     Some(PgBackRestConfig {
         stanza: text(effective, "backup.pgbackrest.stanza")?,
         program: if program.components().count() > 1 { absolute(&program) } else { program },

@@ -4,8 +4,6 @@
 //! changed with `tamadactl store`. Addresses are normalized, so that `DB1:2222` in one file and `db1:2222` in another
 //! name the same voter.
 
-use std::path::PathBuf;
-
 use serde_json::Value;
 use tamada_model::document::scalar_text;
 use tamada_model::{Document, RaftConfig, RaftVoter, TlsFiles};
@@ -13,6 +11,7 @@ use tamada_model::{Document, RaftConfig, RaftVoter, TlsFiles};
 use crate::address::{authority, hosts_and_port};
 use crate::directory::absolute;
 use crate::path::{at, file, secret, split_names, text};
+use crate::rows::raft::DATA_DIR;
 
 /// Hosts that are valid for listening but not for connecting.
 const WILDCARD_HOSTS: [&str; 4] = ["", "*", "0.0.0.0", "::"];
@@ -22,7 +21,7 @@ pub fn raft(effective: &Document) -> RaftConfig {
         voter: address(effective, "raft.self_addr").map(|self_addr| RaftVoter {
             self_addr,
             bind_addr: listen_address(effective, "raft.bind_addr"),
-            data_dir: file(effective, "raft.data_dir").unwrap_or_else(|| PathBuf::from(".")),
+            data_dir: DATA_DIR.text(effective).into(),
         }),
         partners: partners(effective),
         password: secret(effective, "raft.password"),

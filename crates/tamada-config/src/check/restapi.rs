@@ -7,7 +7,8 @@ use tamada_model::{BasicAuth, Document, RestApiConfig, Secret, ServerTokens, Tls
 use crate::address::hosts_and_port;
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
-use crate::path::{at, file, flag, integer, secret, section, split_names, text};
+use crate::path::{at, file, flag, secret, section, split_names, text};
+use crate::rows::local::REQUEST_QUEUE_SIZE;
 
 use super::required::error_at;
 
@@ -22,8 +23,7 @@ pub fn restapi(effective: &Document) -> RestApiConfig {
         allowlist_include_members: flag(effective, "restapi.allowlist_include_members"),
         http_extra_headers: headers(effective, "restapi.http_extra_headers"),
         https_extra_headers: headers(effective, "restapi.https_extra_headers"),
-        request_queue_size: integer(effective, "restapi.request_queue_size", None)
-            .map_or(5, |size| size.clamp(0, 4096) as u32),
+        request_queue_size: REQUEST_QUEUE_SIZE.clamped(effective) as u32,
         server_tokens: server_tokens(effective),
         tls: TlsFiles {
             cert: file(effective, "restapi.certfile"),

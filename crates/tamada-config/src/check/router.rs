@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
-use tamada_model::{CtlConfig, DcsConfig, DcsScope, Document, LogConfig, WalBytes, units};
+use tamada_model::{CtlConfig, DcsConfig, DcsScope, Document, LogConfig, WalBytes};
 
 use crate::address::hosts_and_port;
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
-use crate::path::{at, flag, integer, text};
+use crate::path::{at, flag, text};
+use crate::rows::{DCS_SECTIONS, Row, router as key};
 
 use super::ctl::check_for_ctl;
 use super::{dcs, log, required};
@@ -77,8 +78,7 @@ pub fn check_for_router(local: &LocalConfig) -> Result<RouterSettings, Vec<Valid
         return Err(errors);
     };
     let mut warnings = local.warnings().to_vec();
-    warnings
-        .extend(crate::keys::in_sections(local, &[&["router", "log", "ctl"][..], &crate::rows::DCS_SECTIONS].concat()));
+    warnings.extend(crate::keys::in_sections(local, &[&["router", "log", "ctl"][..], &DCS_SECTIONS].concat()));
     let (dcs_scope, log) = (access.dcs_scope(&scope), log::log(document, &mut warnings));
     Ok(RouterSettings { scope, dcs: access.dcs, dcs_scope, ctl: access.ctl, router, log, warnings })
 }
@@ -93,28 +93,22 @@ impl RouterSettings {
 /// `None` without the section.
 pub fn router(document: &Document) -> Option<RouterConfig> {
     at(document, "router")?;
-    let seconds = |path: &str, default: f64| {
-        let seconds = text(document, path).and_then(|text| units::real(&text, None)).filter(|value| !value.is_nan());
-        Duration::from_secs_f64(seconds.unwrap_or(default).clamp(0.0, MAX_SECONDS))
-    };
-    let count = |path: &str, default: i64, min: i64, max: u32| {
-        integer(document, path, None).unwrap_or(default).clamp(min, max.into()) as usize
-    };
-    let max_lag = integer(document, "router.max_lag", Some("B")).unwrap_or(16 << 20);
+    let seconds = |row: Row| Duration::from_secs_f64(row.real(document).clamp(0.0, MAX_SECONDS));
+    let count = |row: Row| row.clamped(document).min(1 << 24) as usize;
     Some(RouterConfig {
         read_write: text(document, "router.read_write"),
         read_only: text(document, "router.read_only"),
         http_listen: text(document, "router.http_listen"),
-        max_lag: WalBytes::new(max_lag.try_into().unwrap_or(0)),
+        max_lag: WalBytes::new(key::MAX_LAG.clamped(document)),
         fallback_to_primary: flag(document, "router.fallback_to_primary"),
         read_only_affinity: flag(document, "router.read_only_affinity"),
-        hold_timeout: seconds("router.hold_timeout", 10.0),
-        max_held: count("router.max_held", 1000, 0, 1 << 24),
-        max_connections: count("router.max_connections", 20_000, 1, 1 << 24),
-        connect_timeout: seconds("router.connect_timeout", 2.0),
-        check_interval: seconds("router.check_interval", 1.0),
-        check_timeout: seconds("router.check_timeout", 1.5),
-        threads: count("router.threads", 1, 1, 64),
+        hold_timeout: seconds(key::HOLD_TIMEOUT),
+        max_held: count(key::MAX_HELD),
+        max_connections: count(key::MAX_CONNECTIONS),
+        connect_timeout: seconds(key::CONNECT_TIMEOUT),
+        check_interval: seconds(key::CHECK_INTERVAL),
+        check_timeout: seconds(key::CHECK_TIMEOUT),
+        threads: count(key::THREADS),
     })
 }
 

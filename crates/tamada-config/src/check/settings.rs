@@ -7,49 +7,35 @@ use tamada_model::document::{scalar_text, truthy};
 use tamada_model::{Document, FailsafeMode, RemoteMember, Settings, SynchronousMode, WalBytes};
 
 use crate::path::{at, flag, integer, section, text, texts};
+use crate::rows::{Row, dynamic as key};
 use crate::timing::Timing;
 
 use super::{slots, watchdog};
 
 /// `dynamic` must hold valid values only. Missing keys get their defaults.
 pub fn settings(dynamic: &Document, effective: &Document, timing: Timing, warnings: &mut Vec<String>) -> Settings {
-    let default = Settings::default();
     let standby_cluster = standby_cluster(dynamic);
     let strict = flag(dynamic, "synchronous_mode_strict");
-    let use_slots = at(dynamic, "postgresql.use_slots").is_none() || flag(dynamic, "postgresql.use_slots");
     Settings {
         ttl: timing.ttl,
         loop_wait: timing.loop_wait,
         retry_timeout: timing.retry_timeout,
-        maximum_lag_on_failover: integer(dynamic, "maximum_lag_on_failover", None)
-            .map_or(default.maximum_lag_on_failover, |bytes| WalBytes::new(bytes.max(0) as u64)),
-        maximum_lag_on_syncnode: integer(dynamic, "maximum_lag_on_syncnode", None)
-            .unwrap_or(default.maximum_lag_on_syncnode),
-        primary_start_timeout: seconds_or_old_key(
-            dynamic,
-            "primary_start_timeout",
-            "master_start_timeout",
-            default.primary_start_timeout,
-        ),
-        primary_stop_timeout: seconds_or_old_key(
-            dynamic,
-            "primary_stop_timeout",
-            "master_stop_timeout",
-            default.primary_stop_timeout,
-        ),
-        primary_stall_timeout: seconds(dynamic, "primary_stall_timeout", default.primary_stall_timeout.max(timing.ttl)),
-        primary_race_backoff: seconds(dynamic, "primary_race_backoff", default.primary_race_backoff),
+        maximum_lag_on_failover: WalBytes::new(key::MAXIMUM_LAG_ON_FAILOVER.clamped(dynamic)),
+        maximum_lag_on_syncnode: key::MAXIMUM_LAG_ON_SYNCNODE.integer(dynamic),
+        primary_start_timeout: seconds_or_old_key(dynamic, key::PRIMARY_START_TIMEOUT, "master_start_timeout"),
+        primary_stop_timeout: seconds_or_old_key(dynamic, key::PRIMARY_STOP_TIMEOUT, "master_stop_timeout"),
+        primary_stall_timeout: stall_timeout(dynamic, timing.ttl),
+        primary_race_backoff: key::PRIMARY_RACE_BACKOFF.whole_seconds(dynamic),
         check_timeline: flag(dynamic, "check_timeline"),
-        max_timelines_history: integer(dynamic, "max_timelines_history", None)
-            .map_or(0, |number| number.max(0) as usize),
+        max_timelines_history: key::MAX_TIMELINES_HISTORY.clamped(dynamic) as usize,
         pause: flag(dynamic, "pause"),
         synchronous_mode: if standby_cluster.is_some() { SynchronousMode::Off } else { synchronous_mode(dynamic) },
         synchronous_mode_strict: strict,
         synchronous_node_count: node_count(dynamic, strict),
         failsafe_mode: failsafe_mode(dynamic),
-        member_slots_ttl: seconds(dynamic, "member_slots_ttl", default.member_slots_ttl),
+        member_slots_ttl: key::MEMBER_SLOTS_TTL.whole_seconds(dynamic),
         standby_cluster,
-        use_slots,
+        use_slots: key::USE_SLOTS.flag(dynamic),
         use_pg_rewind: flag(effective, "postgresql.use_pg_rewind"),
         remove_data_directory_on_rewind_failure: flag(effective, "postgresql.remove_data_directory_on_rewind_failure"),
         remove_data_directory_on_diverged_timelines: flag(
@@ -63,14 +49,16 @@ pub fn settings(dynamic: &Document, effective: &Document, timing: Timing, warnin
     }
 }
 
-fn seconds(dynamic: &Document, key: &str, default: Duration) -> Duration {
-    integer(dynamic, key, Some("s")).map_or(default, |seconds| Duration::from_secs(seconds.max(0) as u64))
+fn stall_timeout(dynamic: &Document, ttl: Duration) -> Duration {
+    let default = Settings::default().primary_stall_timeout.max(ttl);
+    integer(dynamic, "primary_stall_timeout", Some("s"))
+        .map_or(default, |seconds| Duration::from_secs(seconds.max(0) as u64))
 }
 
 /// The old name is read only if the new one is absent.
-fn seconds_or_old_key(dynamic: &Document, key: &str, old: &str, default: Duration) -> Duration {
-    let key = if dynamic.contains_key(key) { key } else { old };
-    seconds(dynamic, key, default)
+fn seconds_or_old_key(dynamic: &Document, row: Row, old: &'static str) -> Duration {
+    let path = if dynamic.contains_key(row.path) { row.path } else { old };
+    Row { path, ..row }.whole_seconds(dynamic)
 }
 
 fn synchronous_mode(dynamic: &Document) -> SynchronousMode {
@@ -95,7 +83,7 @@ fn is_quorum(dynamic: &Document, key: &str) -> bool {
 
 /// At least one in strict mode.
 fn node_count(dynamic: &Document, strict: bool) -> u32 {
-    let count = integer(dynamic, "synchronous_node_count", None).unwrap_or(1);
+    let count: i64 = key::SYNCHRONOUS_NODE_COUNT.integer(dynamic);
     count.clamp(i64::from(strict), i64::from(u32::MAX)) as u32
 }
 

@@ -14,6 +14,7 @@ use crate::error::ValidationError;
 use crate::local::LocalConfig;
 use crate::nearest::nearest;
 use crate::path::{at, integer, text};
+use crate::rows::{Range, Row, vip as key};
 
 /// The guard has room for twice as many, so that a reload can replace them all.
 const MAX_ADDRESSES: usize = 16;
@@ -57,18 +58,16 @@ pub fn errors(local: &LocalConfig, effective: &Document) -> Vec<ValidationError>
 }
 
 pub fn vip(effective: &Document, postgres: &PostgresConfig, warnings: &mut Vec<String>) -> VipConfig {
-    let default = Announcements::default();
-    let mut limited = |path: &str, unit, min: u32, max: u32| {
-        let value = integer(effective, path, unit)?;
-        let limited = value.clamp(min.into(), max.into());
-        if limited != value {
-            warnings.push(format!("{path}={value} is not between {min} and {max}; using {limited}"));
+    let mut limited = |row: Row| {
+        let (value, limited) = (row.integer::<i64>(effective), row.clamped(effective));
+        let Range { min, max, .. } = row.range();
+        if !(min..=max).contains(&value) {
+            warnings.push(format!("{}={value} is not between {min} and {max}; using {limited}", row.path));
         }
-        u32::try_from(limited).ok()
+        limited
     };
-    let count = limited("vip.announce_count", None, 1, 100).unwrap_or(default.count);
-    let pause = limited("vip.announce_interval", Some("ms"), 10, 10_000);
-    let pause = pause.map_or(default.pause, |millis| Duration::from_millis(millis.into()));
+    let count = limited(key::ANNOUNCE_COUNT) as u32;
+    let pause = Duration::from_millis(limited(key::ANNOUNCE_INTERVAL));
     let addresses = addresses(effective).0;
     warnings
         .extend(addresses.iter().filter_map(|address| listen_warning(address.vip.ip(), &postgres.listen_addresses)));

@@ -8,13 +8,13 @@ use tamada_model::{Document, ExhibitorConfig, Secret, ZooKeeperAcl, ZooKeeperCon
 
 use crate::accept::split_chroot;
 use crate::address::{hosts_and_port, unbracket};
-use crate::path::{self, at, flag, integer, is_scalar, port, scalars, scalars_in, secret};
+use crate::path::{self, at, flag, is_scalar, port, scalars, scalars_in, secret};
 use crate::redact;
+use crate::rows::dcs::POLL_INTERVAL;
 
 use super::dcs_common::{Problem, port_problem, tls_files};
 
 const DEFAULT_PORT: u16 = 2181;
-const DEFAULT_POLL_SECONDS: i64 = 300;
 
 /// ZooKeeper's permission bits.
 const PERMISSIONS: [(&str, u8); 6] =
@@ -28,13 +28,12 @@ pub fn zookeeper(section: &Document) -> ZooKeeperConfig {
     ZooKeeperConfig { hosts, chroot, session: session(section) }
 }
 
-pub fn exhibitor(section: &Document) -> ExhibitorConfig {
+pub fn exhibitor(section: &Document, effective: &Document) -> ExhibitorConfig {
     let hosts = scalars(section, "hosts").unwrap_or_default();
-    let seconds = integer(section, "poll_interval", None).unwrap_or(DEFAULT_POLL_SECONDS);
     ExhibitorConfig {
         hosts: hosts.iter().map(|host| unbracket(host).to_owned()).collect(),
         port: port(section, "port").unwrap_or_default(),
-        poll_interval: Duration::from_secs(seconds.clamp(1, u32::MAX.into()).unsigned_abs()),
+        poll_interval: Duration::from_secs(POLL_INTERVAL.clamped(effective).min(u32::MAX.into())),
         session: session(section),
     }
 }

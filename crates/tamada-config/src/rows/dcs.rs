@@ -1,6 +1,6 @@
 //! The parameters of the sections for an external DCS.
 
-use super::{Case, Kind, Range, Row, local};
+use super::{Case, Kind, Range, Row, local, table};
 
 /// The tables of all DCS sections, in order of precedence.
 pub(super) const TABLES: [&[Row]; 11] = [
@@ -21,9 +21,10 @@ const fn section(name: &'static str, help: &'static str) -> Row {
     local(name, Kind::Section, help).one_of("dcs").restart()
 }
 
-const CONSUL: &[Row] = &[
+table![
+    CONSUL,
     section("consul", "Use Consul as the DCS."),
-    local("consul.host", Kind::Peer, "Address of the Consul agent.")
+    CONSUL_HOST = local("consul.host", Kind::Peer, "Address of the Consul agent.")
         .one_of("consul")
         .default("127.0.0.1:8500")
         .restart()
@@ -43,10 +44,11 @@ const CONSUL: &[Row] = &[
         .default("http")
         .restart(),
     local("consul.token", Kind::Secret, "ACL token.").generic_env("PATRONI_CONSUL_TOKEN"),
-    local("consul.verify", Kind::Bool, "Verify Consul's certificate. With `cacert` it is always verified.")
-        .default("true")
-        .restart()
-        .generic_env("PATRONI_CONSUL_VERIFY"),
+    CONSUL_VERIFY =
+        local("consul.verify", Kind::Bool, "Verify Consul's certificate. With `cacert` it is always verified.")
+            .default("true")
+            .restart()
+            .generic_env("PATRONI_CONSUL_VERIFY"),
     local(
         "consul.cacert",
         Kind::Text,
@@ -79,9 +81,10 @@ const CONSUL: &[Row] = &[
         .generic_env("PATRONI_CONSUL_REGISTER_SERVICE"),
     local("consul.service_tags", Kind::Texts, "Further tags of the service.")
         .generic_env("PATRONI_CONSUL_SERVICE_TAGS"),
-    local("consul.service_check_interval", Kind::Text, "How often Consul checks the member's REST API.")
-        .default("5s")
-        .generic_env("PATRONI_CONSUL_SERVICE_CHECK_INTERVAL"),
+    SERVICE_CHECK_INTERVAL =
+        local("consul.service_check_interval", Kind::Text, "How often Consul checks the member's REST API.")
+            .default("5s")
+            .generic_env("PATRONI_CONSUL_SERVICE_CHECK_INTERVAL"),
     local(
         "consul.service_check_tls_server_name",
         Kind::Text,
@@ -90,7 +93,8 @@ const CONSUL: &[Row] = &[
     .generic_env("PATRONI_CONSUL_SERVICE_CHECK_TLS_SERVER_NAME"),
 ];
 
-const EXHIBITOR: &[Row] = &[
+table![
+    EXHIBITOR,
     section("exhibitor", "Use ZooKeeper as the DCS, and ask Exhibitor for its servers."),
     local("exhibitor.hosts", Kind::Names, "Hosts that run Exhibitor. They are asked for the current list.")
         .required()
@@ -100,7 +104,7 @@ const EXHIBITOR: &[Row] = &[
         .required()
         .restart()
         .generic_env("PATRONI_EXHIBITOR_PORT"),
-    local(
+    POLL_INTERVAL = local(
         "exhibitor.poll_interval",
         Kind::Integer(Range::from(1)),
         "Seconds between requests for the list of ZooKeeper servers.",
@@ -109,7 +113,8 @@ const EXHIBITOR: &[Row] = &[
     .restart(),
 ];
 
-const KUBERNETES: &[Row] = &[
+table![
+    KUBERNETES,
     section("kubernetes", "Use the Kubernetes API as the DCS."),
     local(
         "kubernetes.labels",
@@ -119,30 +124,33 @@ const KUBERNETES: &[Row] = &[
     .required()
     .restart()
     .generic_env("PATRONI_KUBERNETES_LABELS"),
-    local("kubernetes.namespace", Kind::Text, "Namespace of the pods. A top-level `namespace` overrides it.")
-        .default("default")
-        .restart()
-        .generic_env("PATRONI_KUBERNETES_NAMESPACE"),
-    local("kubernetes.scope_label", Kind::Text, "Label that holds the cluster's name.")
+    KUBERNETES_NAMESPACE =
+        local("kubernetes.namespace", Kind::Text, "Namespace of the pods. A top-level `namespace` overrides it.")
+            .default("default")
+            .restart()
+            .generic_env("PATRONI_KUBERNETES_NAMESPACE"),
+    SCOPE_LABEL = local("kubernetes.scope_label", Kind::Text, "Label that holds the cluster's name.")
         .default("cluster-name")
         .restart()
         .generic_env("PATRONI_KUBERNETES_SCOPE_LABEL"),
-    local("kubernetes.role_label", Kind::Text, "Label of a pod that holds the member's role.")
+    ROLE_LABEL = local("kubernetes.role_label", Kind::Text, "Label of a pod that holds the member's role.")
         .default("role")
         .restart()
         .generic_env("PATRONI_KUBERNETES_ROLE_LABEL"),
-    local("kubernetes.leader_label_value", Kind::Text, "Value of the role label on the primary.")
+    LEADER_LABEL_VALUE = local("kubernetes.leader_label_value", Kind::Text, "Value of the role label on the primary.")
         .default("primary")
         .restart()
         .generic_env("PATRONI_KUBERNETES_LEADER_LABEL_VALUE"),
-    local("kubernetes.follower_label_value", Kind::Text, "Value of the role label on a replica.")
-        .default("replica")
-        .restart()
-        .generic_env("PATRONI_KUBERNETES_FOLLOWER_LABEL_VALUE"),
-    local("kubernetes.standby_leader_label_value", Kind::Text, "Value of the role label on a standby leader.")
-        .default("primary")
-        .restart()
-        .generic_env("PATRONI_KUBERNETES_STANDBY_LEADER_LABEL_VALUE"),
+    FOLLOWER_LABEL_VALUE =
+        local("kubernetes.follower_label_value", Kind::Text, "Value of the role label on a replica.")
+            .default("replica")
+            .restart()
+            .generic_env("PATRONI_KUBERNETES_FOLLOWER_LABEL_VALUE"),
+    STANDBY_LEADER_LABEL_VALUE =
+        local("kubernetes.standby_leader_label_value", Kind::Text, "Value of the role label on a standby leader.")
+            .default("primary")
+            .restart()
+            .generic_env("PATRONI_KUBERNETES_STANDBY_LEADER_LABEL_VALUE"),
     local(
         "kubernetes.tmp_role_label",
         Kind::Text,

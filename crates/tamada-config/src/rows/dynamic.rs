@@ -2,7 +2,7 @@
 //!
 //! The paths are those in `/config`. In a configuration file they are under `bootstrap.dcs`.
 
-use super::{Kind, Range, Row, Timer, dynamic};
+use super::{Kind, Range, Row, Timer, dynamic, table};
 
 const fn at_least(min: i64) -> Kind {
     Kind::Integer(Range::from(min))
@@ -10,42 +10,43 @@ const fn at_least(min: i64) -> Kind {
 
 const TIMEOUT: Kind = Kind::Integer(Range::from(0).unit("s"));
 
-pub(super) const ROWS: &[Row] = &[
-    dynamic(
+table![
+    ROWS,
+    TTL = dynamic(
         "ttl",
         Kind::Seconds(Timer::Ttl),
         "Time within which a lost primary is replaced. The leader lock expires after `ttl` minus 1 s, but is not \
          shortened below 4 s.",
     )
     .default("30"),
-    dynamic(
+    LOOP_WAIT = dynamic(
         "loop_wait",
         Kind::Seconds(Timer::LoopWait),
         "Longest time between two HA cycles. A change in the DCS or in PostgreSQL starts a cycle at once.",
     )
     .default("10"),
-    dynamic(
+    RETRY_TIMEOUT = dynamic(
         "retry_timeout",
         Kind::Seconds(Timer::RetryTimeout),
         "Timeout of a request to the DCS or PostgreSQL. If `loop_wait + 2*retry_timeout` exceeds `ttl`, `loop_wait` \
          is shortened, then this.",
     )
     .default("10"),
-    dynamic(
+    MAXIMUM_LAG_ON_FAILOVER = dynamic(
         "maximum_lag_on_failover",
         at_least(0),
         "Bytes of WAL that a replica may be behind the leader's last published position and still be promoted \
          automatically.",
     )
     .default("1048576"),
-    dynamic(
+    MAXIMUM_LAG_ON_SYNCNODE = dynamic(
         "maximum_lag_on_syncnode",
         at_least(-1),
         "Bytes of WAL that a synchronous standby may be behind the most advanced replica before it is replaced; 0 \
          or -1: no limit.",
     )
     .default("-1"),
-    dynamic("max_timelines_history", Kind::Integer(Range::ANY), "Number of entries kept in `/history`; 0: all.")
+    MAX_TIMELINES_HISTORY = dynamic("max_timelines_history", Kind::Integer(Range::ANY), "Number of entries kept in `/history`; 0: all.")
         .default("0"),
     dynamic(
         "auto_reinitialize",
@@ -56,7 +57,7 @@ pub(super) const ROWS: &[Row] = &[
     .default("false"),
     dynamic("check_timeline", Kind::Truthy, "Do not promote a replica whose timeline is older than the cluster's.")
         .default("false"),
-    dynamic(
+    PRIMARY_START_TIMEOUT = dynamic(
         "primary_start_timeout",
         TIMEOUT,
         "Time that a crashed primary has to restart before a failover; 0: fail over at once if a replica can be \
@@ -64,7 +65,7 @@ pub(super) const ROWS: &[Row] = &[
     )
     .default("300"),
     dynamic("master_start_timeout", TIMEOUT, "Old name of `primary_start_timeout`."),
-    dynamic(
+    PRIMARY_STOP_TIMEOUT = dynamic(
         "primary_stop_timeout",
         TIMEOUT,
         "In synchronous mode, time to wait for PostgreSQL to stop before it is killed; 0: no limit.",
@@ -77,7 +78,7 @@ pub(super) const ROWS: &[Row] = &[
         "Time without progress of a disk or of PostgreSQL after which the leader hands over, if a replica can be \
          promoted. The default is 30 or `ttl`, whichever is longer; 0: a stall is only reported.",
     ),
-    dynamic(
+    PRIMARY_RACE_BACKOFF = dynamic(
         "primary_race_backoff",
         Kind::Integer(Range::ANY),
         "Seconds that replicas delay the leader race while they still receive WAL, so that a primary that lost only \
@@ -98,7 +99,7 @@ pub(super) const ROWS: &[Row] = &[
          replication.",
     )
     .default("false"),
-    dynamic("synchronous_node_count", at_least(1), "Number of standbys that must acknowledge a commit.").default("1"),
+    SYNCHRONOUS_NODE_COUNT = dynamic("synchronous_node_count", at_least(1), "Number of standbys that must acknowledge a commit.").default("1"),
     dynamic(
         "failsafe_mode",
         Kind::FailsafeMode,
@@ -108,7 +109,7 @@ pub(super) const ROWS: &[Row] = &[
     .default("false"),
     dynamic("pause", Kind::Truthy, "Maintenance mode: no automatic failover. Set by `tamadactl pause`.")
         .default("false"),
-    dynamic(
+    MEMBER_SLOTS_TTL = dynamic(
         "member_slots_ttl",
         Kind::Integer(Range::from(0).unit("s")),
         "Time for which a member's replication slot is kept after its member key has expired.",
@@ -154,7 +155,7 @@ pub(super) const ROWS: &[Row] = &[
         Kind::Text,
         "PostgreSQL's `recovery_min_apply_delay` for the standby leader.",
     ),
-    dynamic("postgresql.use_slots", Kind::Bool, "Manage replication slots for members, and the permanent `slots`.")
+    USE_SLOTS = dynamic("postgresql.use_slots", Kind::Bool, "Manage replication slots for members, and the permanent `slots`.")
         .default("true"),
     dynamic(
         "postgresql.parameters.max_connections",

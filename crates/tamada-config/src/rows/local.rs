@@ -1,18 +1,19 @@
 //! The local parameters, except for the DCS and `postgresql` sections.
 
-use super::{Case, Kind, Range, Row, local};
+use super::{Case, Kind, Range, Row, local, table};
 
 const LEVELS: Kind = Kind::Choice(&["DEBUG", "INFO", "WARN", "WARNING", "ERROR", "FATAL", "CRITICAL"], Case::Exact);
 const THREADS: Kind = Kind::Integer(Range::from(5).typed());
 const ANY_INTEGER: Kind = Kind::Integer(Range::ANY.typed());
 
-pub(super) const ROOT: &[Row] = &[
+table![
+    ROOT,
     local("name", Kind::Text, "Name of this member; unique in its cluster.").required().restart().env("PATRONI_NAME"),
     local("scope", Kind::Text, "Name of the cluster. Also sets PostgreSQL's `cluster_name`.")
         .required()
         .restart()
         .env("PATRONI_SCOPE"),
-    local("namespace", Kind::Scalar, "Prefix of the keys in the DCS: `/<namespace>/<scope>/`.")
+    NAMESPACE = local("namespace", Kind::Scalar, "Prefix of the keys in the DCS: `/<namespace>/<scope>/`.")
         .restart()
         .default("service")
         .env("PATRONI_NAMESPACE"),
@@ -30,13 +31,15 @@ pub(super) const ROOT: &[Row] = &[
     .env("PATRONI_THREAD_STACK_SIZE"),
 ];
 
-pub(super) const LOG: &[Row] = &[
+table![
+    LOG,
     local("log", Kind::Section, "Destination, level and format of the agent's log."),
-    local("log.type", Kind::Choice(&["plain", "json"], Case::Exact), "Lines of text, or one JSON object per line.")
-        .default("plain")
-        .env("PATRONI_LOG_TYPE"),
-    local("log.level", LEVELS, "Lowest level that is logged.").default("INFO").env("PATRONI_LOG_LEVEL"),
-    local(
+    LOG_TYPE =
+        local("log.type", Kind::Choice(&["plain", "json"], Case::Exact), "Lines of text, or one JSON object per line.")
+            .default("plain")
+            .env("PATRONI_LOG_TYPE"),
+    LOG_LEVEL = local("log.level", LEVELS, "Lowest level that is logged.").default("INFO").env("PATRONI_LOG_LEVEL"),
+    LOG_TRACEBACK_LEVEL = local(
         "log.traceback_level",
         Kind::Choice(&["DEBUG", "ERROR"], Case::Any),
         "Accepted for compatibility; the log has no tracebacks.",
@@ -44,7 +47,7 @@ pub(super) const LOG: &[Row] = &[
     .ignored()
     .default("ERROR")
     .env("PATRONI_LOG_TRACEBACK_LEVEL"),
-    local(
+    LOG_FORMAT = local(
         "log.format",
         Kind::LogFormat,
         "Python-style format of a line. For `json`, also a list of fields, each `field` or `{field: new_name}`.",
@@ -57,7 +60,7 @@ pub(super) const LOG: &[Row] = &[
     local("log.static_fields", Kind::Map, "Fields added to every JSON line.")
         .default("{}")
         .env("PATRONI_LOG_STATIC_FIELDS"),
-    local(
+    LOG_MAX_QUEUE_SIZE = local(
         "log.max_queue_size",
         ANY_INTEGER,
         "Number of records that may wait to be written. Further records are dropped and counted.",
@@ -66,8 +69,10 @@ pub(super) const LOG: &[Row] = &[
     .env("PATRONI_LOG_MAX_QUEUE_SIZE"),
     local("log.dir", Kind::Text, "Directory of `patroni.log`. Without it the log goes to standard error.")
         .env("PATRONI_LOG_DIR"),
-    local("log.file_num", ANY_INTEGER, "Number of rotated log files to keep.").default("4").env("PATRONI_LOG_FILE_NUM"),
-    local("log.file_size", ANY_INTEGER, "Size in bytes at which the log file is rotated.")
+    LOG_FILE_NUM = local("log.file_num", ANY_INTEGER, "Number of rotated log files to keep.")
+        .default("4")
+        .env("PATRONI_LOG_FILE_NUM"),
+    LOG_FILE_SIZE = local("log.file_size", ANY_INTEGER, "Size in bytes at which the log file is rotated.")
         .default("25000000")
         .env("PATRONI_LOG_FILE_SIZE"),
     local("log.mode", Kind::Integer(Range::from(0).to(0o777).typed()), "Permissions of the log files, such as `0640`.")
@@ -109,7 +114,8 @@ pub(super) const CTL: &[Row] = &[
     local("ctl.authentication.password", Kind::Secret, "Password.").env("PATRONI_CTL_PASSWORD"),
 ];
 
-pub(super) const RESTAPI: &[Row] = &[
+table![
+    RESTAPI,
     local("restapi", Kind::Section, "The REST API of this member.").required(),
     local("restapi.thread_pool_size", THREADS, "Accepted for compatibility; there is no thread pool.")
         .ignored()
@@ -171,7 +177,7 @@ pub(super) const RESTAPI: &[Row] = &[
     local("restapi.https_extra_headers", Kind::Map, "Headers added to every response when HTTPS is enabled.")
         .default("{}")
         .env("PATRONI_RESTAPI_HTTPS_EXTRA_HEADERS"),
-    local(
+    REQUEST_QUEUE_SIZE = local(
         "restapi.request_queue_size",
         Kind::Integer(Range::from(0).to(4096).typed()),
         "Backlog of the listening socket.",
@@ -248,11 +254,13 @@ pub(super) const CITUS: &[Row] = &[
         .env("PATRONI_CITUS_GROUP"),
 ];
 
-pub(super) const BACKUP: &[Row] = &[
+table![
+    BACKUP,
     local("backup", Kind::Section, "The backup tool behind `tamadactl backups` and `tamadactl pitr`."),
     local("backup.pgbackrest", Kind::Section, "pgBackRest, which runs as the agent's user."),
     local("backup.pgbackrest.stanza", Kind::Text, "The stanza of this cluster.").required(),
-    local("backup.pgbackrest.program", Kind::Text, "Its path, or a name to look for in `PATH`.").default("pgbackrest"),
+    PGBACKREST_PROGRAM = local("backup.pgbackrest.program", Kind::Text, "Its path, or a name to look for in `PATH`.")
+        .default("pgbackrest"),
     local("backup.pgbackrest.config", Kind::Text, "pgBackRest's configuration file, if it is not the default one."),
     local(
         "backup.pgbackrest.repo",
@@ -261,13 +269,14 @@ pub(super) const BACKUP: &[Row] = &[
     ),
 ];
 
-pub(super) const GUARD: &[Row] = &[
+table![
+    GUARD,
     local(
         "guard",
         Kind::Section,
         "The guard: a second process that stops the primary when its lease ends and the agent is frozen or dead.",
     ),
-    local(
+    GUARD_MODE = local(
         "guard.mode",
         Kind::WatchdogMode,
         "`automatic`: use a guard if it can be started. `required`: never become leader without one.",
@@ -276,20 +285,21 @@ pub(super) const GUARD: &[Row] = &[
     .env("PATRONI_GUARD_MODE"),
 ];
 
-pub(super) const WATCHDOG: &[Row] = &[
+table![
+    WATCHDOG,
     local(
         "watchdog",
         Kind::Section,
         "The kernel watchdog, which resets the host if the leader's agent stops sending keepalives.",
     ),
-    local(
+    WATCHDOG_MODE = local(
         "watchdog.mode",
         Kind::WatchdogMode,
         "`automatic`: use the device if it is available. `required`: never become leader without it.",
     )
     .default("automatic"),
-    local("watchdog.device", Kind::Text, "Path of the watchdog device.").default("/dev/watchdog"),
-    local(
+    WATCHDOG_DEVICE = local("watchdog.device", Kind::Text, "Path of the watchdog device.").default("/dev/watchdog"),
+    SAFETY_MARGIN = local(
         "watchdog.safety_margin",
         Kind::Integer(Range::from(-1).typed()),
         "Seconds by which the watchdog's timeout is shorter than `ttl`; -1: the largest margin. The timeout never \

@@ -2,20 +2,33 @@
 //! change takes effect, and a help text.
 //!
 //! The environment mapping, the validation at startup, `--validate-config` and `docs/reference/configuration.md` are
-//! all derived from these rows.
+//! all derived from these rows. A key whose default is a number or a text is read through its row, as in
+//! `HOLD_TIMEOUT.real(document)`, so that the agent uses the default that the reference prints.
 
-mod dcs;
-mod dynamic;
-mod local;
-mod pgbouncer;
-mod postgresql;
-mod raft;
-mod router;
-mod vip;
+pub(crate) mod dcs;
+pub(crate) mod dynamic;
+pub(crate) mod local;
+pub(crate) mod pgbouncer;
+pub(crate) mod postgresql;
+pub(crate) mod raft;
+mod read;
+pub(crate) mod router;
+pub(crate) mod vip;
 
 use std::fmt;
 
 use tamada_model::Document;
+
+/// Declares a constant list of rows. A row written as `NAME = row` also becomes a constant of its own.
+macro_rules! table {
+    ($table:ident $([$done:expr])*, $name:ident = $row:expr, $($rest:tt)*) => {
+        pub const $name: Row = $row;
+        table![$table $([$done])* [$name], $($rest)*];
+    };
+    ($table:ident $([$done:expr])*, $row:expr, $($rest:tt)*) => { table![$table $([$done])* [$row], $($rest)*]; };
+    ($table:ident $([$done:expr])*,) => { pub(super) const $table: &[Row] = &[$($done),*]; };
+}
+use table;
 
 /// One parameter.
 #[derive(Clone, Copy, Debug)]

@@ -1,6 +1,6 @@
 //! The parameters of the `postgresql` section.
 
-use super::{Kind, Range, Row, both, local};
+use super::{Kind, Range, Row, both, local, table};
 
 const SECONDS: Kind = Kind::Integer(Range::from(0));
 
@@ -27,7 +27,8 @@ pub(super) const ADDRESSES: &[Row] = &[
     .env("PATRONI_POSTGRESQL_PROXY_ADDRESS"),
 ];
 
-pub(super) const ROWS: &[Row] = &[
+table![
+    ROWS,
     local("postgresql.data_dir", Kind::DataDir, "Data directory.")
         .required()
         .restart()
@@ -66,10 +67,10 @@ pub(super) const ROWS: &[Row] = &[
         .restart()
         .env("PATRONI_POSTGRESQL_BIN_DIR"),
     both("postgresql.custom_conf", Kind::Scalar, "Configuration file to include instead of `postgresql.base.conf`."),
-    both("postgresql.config_base_name", Kind::Scalar, "Name of the configuration file without `.conf`.")
+    CONFIG_BASE_NAME = both("postgresql.config_base_name", Kind::Scalar, "Name of the configuration file without `.conf`.")
         .restart()
         .default("postgresql"),
-    both("postgresql.database", Kind::Scalar, "Database that the agent connects to.").default("postgres"),
+    DATABASE = both("postgresql.database", Kind::Scalar, "Database that the agent connects to.").default("postgres"),
     both("postgresql.krbsrvname", Kind::Scalar, "libpq's `krbsrvname` for replication connections."),
     both(
         "postgresql.parameters",
@@ -122,13 +123,13 @@ pub(super) const ROWS: &[Row] = &[
         Kind::Scalar,
         "Command that runs before PostgreSQL is stopped. Its exit code is only logged.",
     ),
-    both(
+    PG_CTL_TIMEOUT = both(
         "postgresql.pg_ctl_timeout",
         SECONDS,
         "Seconds to wait for PostgreSQL to start, when no other timeout applies.",
     )
     .default("60"),
-    both(
+    PROGRESS_TIMEOUT = both(
         "postgresql.progress_timeout",
         Kind::Integer(Range::LIMIT),
         "Seconds that a tool, script or hook may go without [progress](deadlines.md) before it is terminated; 0: no limit.",

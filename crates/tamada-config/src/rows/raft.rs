@@ -1,8 +1,9 @@
 //! The parameters of the `raft` section.
 
-use super::{Kind, Row, local};
+use super::{Kind, Row, local, table};
 
-pub(super) const ROWS: &[Row] = &[
+table![
+    ROWS,
     local(
         "raft",
         Kind::Section,
@@ -31,10 +32,11 @@ pub(super) const ROWS: &[Row] = &[
     .required()
     .restart()
     .env("PATRONI_RAFT_PARTNER_ADDRS"),
-    local("raft.data_dir", Kind::Text, "Directory of the voter's data. Must be outside `postgresql.data_dir`.")
-        .restart()
-        .default(".")
-        .env("PATRONI_RAFT_DATA_DIR"),
+    DATA_DIR =
+        local("raft.data_dir", Kind::Text, "Directory of the voter's data. Must be outside `postgresql.data_dir`.")
+            .restart()
+            .default(".")
+            .env("PATRONI_RAFT_DATA_DIR"),
     local(
         "raft.password",
         Kind::Secret,

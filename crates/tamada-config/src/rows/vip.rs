@@ -1,8 +1,9 @@
 //! The parameters of the `vip` section.
 
-use super::{Kind, Range, Row, local};
+use super::{Kind, Range, Row, local, table};
 
-pub(super) const ROWS: &[Row] = &[
+table![
+    ROWS,
     local(
         "vip",
         Kind::Section,
@@ -16,13 +17,13 @@ pub(super) const ROWS: &[Row] = &[
          `role` (`primary`, the default, or `replica`) and, for a replica, `max_lag` (such as `16MB`).",
     )
     .required(),
-    local(
+    ANNOUNCE_COUNT = local(
         "vip.announce_count",
         Kind::Integer(Range::from(1).to(100)),
         "How many times a new owner announces an address. Two more announcements follow after 1 s and 5 s.",
     )
     .default("3"),
-    local(
+    ANNOUNCE_INTERVAL = local(
         "vip.announce_interval",
         Kind::Integer(Range::from(10).to(10_000).unit("ms")),
         "The time between those announcements, in milliseconds.",
