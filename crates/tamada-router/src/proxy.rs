@@ -52,21 +52,6 @@ pub struct Options {
     pub read_only_affinity: bool,
 }
 
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            read_write: None,
-            read_only: None,
-            hold_timeout: Duration::from_secs(10),
-            max_held: 1000,
-            max_connections: 20_000,
-            connect_timeout: Duration::from_secs(2),
-            threads: 1,
-            read_only_affinity: false,
-        }
-    }
-}
-
 impl Options {
     fn address(&self, port: Port) -> Option<SocketAddr> {
         match port {
@@ -109,7 +94,7 @@ impl Proxy {
     ) -> Result<Self, ProxyError> {
         let mut workers = Vec::new();
         worker::grow(&mut workers, options.threads)?;
-        let shared = Arc::new(Shared::new(routes, suspects));
+        let shared = Arc::new(Shared::new(options.clone(), routes, suspects));
         shared.configure(options, &workers);
         workers[0].handle().spawn(Arc::clone(&shared).follow_routes());
         listeners.serve(workers[0].handle(), &shared);

@@ -125,7 +125,8 @@ fn settings(config: &RouterConfig) -> Settings {
             connect_timeout: config.connect_timeout,
             threads: config.threads,
             read_only_affinity: config.read_only_affinity,
-            ..Options::default()
+            read_write: None,
+            read_only: None,
         },
         policy: Policy {
             uses_replicas: config.read_only.is_some(),

@@ -32,7 +32,6 @@ pub(super) struct Shared {
     pub rejection_log: Throttle,
 }
 
-#[derive(Default)]
 struct Settings {
     options: Options,
     max_connections: usize,
@@ -40,9 +39,9 @@ struct Settings {
 }
 
 impl Shared {
-    pub fn new(routes: watch::Receiver<Routes>, suspects: mpsc::Sender<Backend>) -> Self {
+    pub fn new(options: Options, routes: watch::Receiver<Routes>, suspects: mpsc::Sender<Backend>) -> Self {
         Self {
-            settings: Mutex::default(),
+            settings: Mutex::new(Settings { options, max_connections: 0, workers: Vec::new() }),
             table: Mutex::new(Table::new(routes.clone())),
             routes,
             suspects,

@@ -45,7 +45,10 @@ impl Router {
             read_only: Some(free_address()),
             hold_timeout: TIMEOUT,
             connect_timeout: TIMEOUT,
-            ..Options::default()
+            max_held: 1000,
+            max_connections: 20_000,
+            threads: 1,
+            read_only_affinity: false,
         };
         let ((routes, receiver), (sender, suspects)) = (watch::channel(routes), mpsc::channel(16));
         let proxy = Proxy::start(Listeners::bind(&options).unwrap(), options.clone(), receiver, sender).unwrap();
