@@ -4,7 +4,7 @@ use serde_json::Value;
 use tamada_model::Document;
 use tamada_model::document::{boolean, scalar_text, truthy};
 
-use super::{DYNAMIC_ONLY, Finding, MAX_WARNINGS};
+use super::{DYNAMIC_ONLY, Finding, Hint, MAX_WARNINGS, Problem, finding};
 use crate::nearest::nearest;
 use crate::path::{at, flag, section, text};
 use crate::rows::{self, Kind, Layer};
@@ -56,10 +56,6 @@ pub(super) fn find(document: &Document, layer: Layer) -> Vec<Finding> {
         Layer::Dynamic | Layer::Both => findings.extend(slot_keys(document).take(MAX_WARNINGS + 1)),
     }
     findings
-}
-
-fn finding(path: impl Into<String>, problem: impl Into<String>) -> Finding {
-    Finding { path: path.into(), problem: problem.into() }
 }
 
 fn is_set(document: &Document, path: &str) -> bool {
@@ -158,8 +154,8 @@ fn slot_keys(dynamic: &Document) -> impl Iterator<Item = Finding> {
         let known = move || SLOT_KEYS.into_iter().chain(extra_key);
         let keys = slot.as_object().into_iter().flat_map(Document::keys);
         keys.filter(move |key| !known().any(|known| known == key.as_str())).map(move |key| {
-            let hint = nearest(key, known()).map(|known| format!("; did you mean {known}?")).unwrap_or_default();
-            finding(format!("{path}.{}", redact::key(key)), format!("unknown key, ignored{hint}"))
+            let hint = nearest(key, known()).map(|known| Hint::Nearest(known.to_owned()));
+            Finding { path: format!("{path}.{}", redact::key(key)), problem: Problem::UnknownKey(hint) }
         })
     })
 }

@@ -5,6 +5,8 @@
 
 mod ineffective;
 
+use std::fmt;
+
 use serde_json::Value;
 use tamada_model::document::{boolean, same, scalar_text};
 use tamada_model::{Document, units};
@@ -32,7 +34,40 @@ const LEGACY_USERS: [(&str, &str); 3] = [
 /// A key without effect.
 struct Finding {
     path: String,
-    problem: String,
+    problem: Problem,
+}
+
+enum Problem {
+    UnknownKey(Option<Hint>),
+    Other(String),
+}
+
+/// What an unknown key was probably meant to be.
+enum Hint {
+    Nearest(String),
+    /// A known path that was written as one key.
+    Nested(&'static str),
+    Parameter,
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let hint = match self {
+            Problem::Other(text) => return f.write_str(text),
+            Problem::UnknownKey(hint) => hint,
+        };
+        f.write_str("unknown key, ignored")?;
+        match hint {
+            None => Ok(()),
+            Some(Hint::Nearest(path)) => write!(f, "; did you mean {path}?"),
+            Some(Hint::Nested(path)) => write!(f, "; did you mean nested sections instead of the dots in {path}?"),
+            Some(Hint::Parameter) => f.write_str(PARAMETER_HINT),
+        }
+    }
+}
+
+fn finding(path: impl Into<String>, problem: impl Into<String>) -> Finding {
+    Finding { path: path.into(), problem: Problem::Other(problem.into()) }
 }
 
 /// Warnings about the local configuration, `bootstrap.dcs` included. `dynamic` may name custom replica methods.
@@ -55,11 +90,12 @@ pub fn in_sections(local: &LocalConfig, sections: &[&str]) -> Vec<String> {
 
 /// Warnings about the unknown keys that are in a DCS section, or resemble such a section or one of its keys.
 pub fn misspelt_dcs_keys(local: &LocalConfig) -> Vec<String> {
-    let is_of_dcs = |path: &str| path.split(['.', '?']).next().is_some_and(|first| rows::DCS_SECTIONS.contains(&first));
+    let is_of_dcs = |path: &str| path.split('.').next().is_some_and(|first| rows::DCS_SECTIONS.contains(&first));
     let mut findings = find(local.document(), Layer::Local, &Document::new());
-    findings.retain(|Finding { path, problem }| {
-        let suggestion = problem.split_once("did you mean ").map(|(_, known)| known);
-        problem.starts_with("unknown key") && (is_of_dcs(path) || suggestion.is_some_and(is_of_dcs))
+    findings.retain(|Finding { path, problem }| match problem {
+        Problem::UnknownKey(Some(Hint::Nearest(known))) if is_of_dcs(known) => true,
+        Problem::UnknownKey(_) => is_of_dcs(path),
+        Problem::Other(_) => false,
     });
     warnings(findings, |path| local.location(path))
 }
@@ -91,8 +127,8 @@ pub fn local_overrides(local: &LocalConfig, dynamic: &Document) -> Vec<String> {
                 entry.map(|(_, hidden)| hidden).filter(|_| controlled::find(key).is_none())
             };
             if hidden.is_some_and(|hidden| !hidden.is_null() && !is_equal(value, hidden)) {
-                let problem = "overrides a different value in the dynamic configuration".to_owned();
-                findings.push(Finding { path: join(path, &redact::key(key)), problem });
+                let problem = "overrides a different value in the dynamic configuration";
+                findings.push(finding(join(path, &redact::key(key)), problem));
             }
         }
     }
@@ -101,8 +137,9 @@ pub fn local_overrides(local: &LocalConfig, dynamic: &Document) -> Vec<String> {
 
 fn warnings(findings: Vec<Finding>, place: impl Fn(&str) -> Option<Location>) -> Vec<String> {
     let is_cut = findings.len() > MAX_WARNINGS;
-    let line = |Finding { path, problem }| ValidationError { location: place(&path), path, problem }.to_string();
-    let lines = findings.into_iter().take(MAX_WARNINGS).map(line);
+    let error =
+        |Finding { path, problem }| ValidationError { location: place(&path), path, problem: problem.to_string() };
+    let lines = findings.into_iter().take(MAX_WARNINGS).map(error).map(|error| error.to_string());
     lines.chain(is_cut.then(|| format!("more than {MAX_WARNINGS} keys are ignored; the rest is not listed"))).collect()
 }
 
@@ -137,7 +174,7 @@ fn rows_in(section: &str) -> impl Iterator<Item = &'static Row> {
 
 impl Search<'_> {
     fn report(&mut self, path: String, problem: impl Into<String>) {
-        self.findings.push(Finding { path, problem: problem.into() });
+        self.findings.push(finding(path, problem));
     }
 
     fn belongs_here(&self, row: &Row) -> bool {
@@ -240,10 +277,9 @@ impl Search<'_> {
             let problem = "has an unknown key without a value, ignored; put a password that has a comma in quotes";
             self.report(written.to_owned(), problem);
         } else {
-            let hint = self.suggestion(section, key).map(|known| format!("; did you mean {known}?"));
             let may_be_parameter = !is_local && ["", "postgresql"].contains(&section) && is_scalar(value);
-            let hint = hint.or_else(|| may_be_parameter.then(|| PARAMETER_HINT.to_owned()));
-            self.report(join(written, &redact::key(key)), format!("unknown key, ignored{}", hint.unwrap_or_default()));
+            let hint = self.suggestion(section, key).or(may_be_parameter.then_some(Hint::Parameter));
+            self.findings.push(Finding { path: join(written, &redact::key(key)), problem: Problem::UnknownKey(hint) });
         }
     }
 
@@ -255,16 +291,16 @@ impl Search<'_> {
     }
 
     /// A similar key of the same section, or else the closest place where exactly this key is known.
-    fn suggestion(&self, section: &str, key: &str) -> Option<String> {
+    fn suggestion(&self, section: &str, key: &str) -> Option<Hint> {
         let candidates = rows_in(section).filter(|row| self.layer == Layer::Local || row.is_dynamic());
         let in_section = nearest(&redact::key(key), candidates.map(Row::key));
-        in_section.map(|known| join(section, known)).or_else(|| {
+        in_section.map(|known| Hint::Nearest(join(section, known))).or_else(|| {
             let elsewhere = rows::all().filter(|row| row.is_literal() && (row.key() == key || row.path == key));
             let row = elsewhere.min_by_key(|row| (!row.path.starts_with(section), !self.belongs_here(row)))?;
             Some(match row.layer {
-                _ if row.path == key && key.contains('.') => format!("nested sections instead of the dots in {key}"),
-                Layer::Dynamic if self.layer == Layer::Local => format!("bootstrap.dcs.{}", row.path),
-                Layer::Local | Layer::Dynamic | Layer::Both => row.path.to_owned(),
+                _ if row.path == key && key.contains('.') => Hint::Nested(row.path),
+                Layer::Dynamic if self.layer == Layer::Local => Hint::Nearest(format!("bootstrap.dcs.{}", row.path)),
+                Layer::Local | Layer::Dynamic | Layer::Both => Hint::Nearest(row.path.to_owned()),
             })
         })
     }
