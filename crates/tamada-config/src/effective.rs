@@ -13,10 +13,7 @@ use tamada_model::document::truthy;
 use crate::controlled;
 use crate::legacy;
 use crate::path::section;
-
-/// Keys of `postgresql` that only the local configuration may set.
-const LOCAL_ONLY: [&str; 7] =
-    ["connect_address", "proxy_address", "listen", "config_dir", "data_dir", "pgpass", "authentication"];
+use crate::rows;
 
 /// Top-level keys that are not copied from the local configuration as they are.
 const DYNAMIC_ONLY: [&str; 5] = ["ttl", "loop_wait", "retry_timeout", "standby_cluster", "postgresql"];
@@ -29,7 +26,9 @@ pub fn effective(local: &Document, dynamic: &Document, warnings: &mut Vec<String
     if let Some(Value::Object(wanted)) = postgresql.shift_remove("parameters") {
         take_dynamic_parameters(&mut parameters, &wanted, warnings);
     }
-    postgresql.retain(|key, _| !LOCAL_ONLY.contains(&key.as_str()));
+    for local_only in rows::all().filter(|row| !row.is_dynamic() && row.section() == "postgresql") {
+        postgresql.shift_remove(local_only.key());
+    }
     let mut result = Document::new();
     overlay_local(local, &mut result, &mut postgresql, &mut parameters);
     postgresql.insert("parameters".to_owned(), Value::Object(parameters.values));

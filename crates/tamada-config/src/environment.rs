@@ -32,46 +32,6 @@ const OLD_NAMES: [(&str, &str); 3] = [
     ("PATRONI_LOG_DATEFMT", "PATRONI_LOG_DATEFORMAT"),
 ];
 
-/// Suffixes that are valid for any section, as in `PATRONI_<SECTION>_<SUFFIX>`.
-const GENERIC_SUFFIXES: &[(Syntax, &[&str])] = &[
-    (Syntax::Integer, &["PORT"]),
-    (Syntax::List, &["HOSTS", "PORTS", "CHECKS", "SERVICE_TAGS", "RETRIABLE_HTTP_CODES"]),
-    (Syntax::Map, &["LABELS", "SET_ACLS", "AUTH_DATA", "BOOTSTRAP_LABELS"]),
-    (Syntax::Bool, &["USE_PROXIES", "REGISTER_SERVICE", "USE_ENDPOINTS", "BYPASS_API_SERVICE", "VERIFY"]),
-    (
-        Syntax::Text,
-        &[
-            "HOST",
-            "PROTOCOL",
-            "SRV",
-            "SRV_SUFFIX",
-            "URL",
-            "PROXY",
-            "CACERT",
-            "CERT",
-            "KEY",
-            "TOKEN",
-            "DC",
-            "CONSISTENCY",
-            "SERVICE_CHECK_INTERVAL",
-            "SERVICE_CHECK_TLS_SERVER_NAME",
-            "NAMESPACE",
-            "CONTEXT",
-            "SCOPE_LABEL",
-            "ROLE_LABEL",
-            "POD_IP",
-            "KEY_PASSWORD",
-            "USE_SSL",
-            "GROUP",
-            "DATABASE",
-            "LEADER_LABEL_VALUE",
-            "FOLLOWER_LABEL_VALUE",
-            "STANDBY_LEADER_LABEL_VALUE",
-            "TMP_ROLE_LABEL",
-        ],
-    ),
-];
-
 /// The environment variables that the configuration is read from.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Environment {
@@ -223,11 +183,17 @@ impl Environment {
 }
 
 /// The section, suffix and syntax of a variable such as `PATRONI_ETCD3_HOST`. `None` if a row names the variable with
-/// `Env::Own`.
+/// `Env::Own`. The suffix of any `Env::Generic` row is valid for every section.
 fn generic_variable(name: &str) -> Option<(&str, &str, Syntax)> {
     let (section, suffix) = name.strip_prefix(PREFIX)?.split_once('_')?;
-    let (syntax, _) = GENERIC_SUFFIXES.iter().find(|(_, suffixes)| suffixes.contains(&suffix))?;
-    (!section.is_empty() && !has_row_of_its_own(name)).then_some((section, suffix, *syntax))
+    let is_of_suffix = |row: &&Row| matches!(row.env, Env::Generic(_)) && row.key().to_uppercase() == suffix;
+    let syntax = match suffix {
+        // Patroni reads these differently from what a row's type would suggest.
+        "GROUP" | "DATABASE" | "USE_SSL" => Syntax::Text,
+        "RETRIABLE_HTTP_CODES" => Syntax::List,
+        _ => Syntax::of(rows::all().find(is_of_suffix)?),
+    };
+    (!section.is_empty() && !has_row_of_its_own(name)).then_some((section, suffix, syntax))
 }
 
 fn has_row_of_its_own(name: &str) -> bool {

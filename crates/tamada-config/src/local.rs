@@ -7,7 +7,7 @@ use serde_json::Value;
 use tamada_model::{Document, document};
 
 use crate::environment::{CONFIGURATION, Environment, Settings};
-use crate::error::{LoadError, Location, Locations, ValidationError, location_of};
+use crate::error::{LoadError, Location, ValidationError, location_of};
 use crate::redact;
 use crate::yaml::{self, Budget};
 
@@ -19,11 +19,9 @@ const MAX_DUPLICATES: usize = 20;
 /// A member's local configuration, not yet validated.
 #[derive(Clone, PartialEq, Debug)]
 pub struct LocalConfig {
-    document: Document,
-    locations: Locations,
+    settings: Settings,
     source: Source,
     environment: Environment,
-    warnings: Vec<String>,
     /// The path that was given, if it does not exist.
     missing: Option<PathBuf>,
 }
@@ -53,7 +51,7 @@ pub fn load(path: Option<&Path>, environment: Environment) -> Result<LocalConfig
 
 impl LocalConfig {
     pub fn document(&self) -> &Document {
-        &self.document
+        &self.settings.document
     }
 
     pub fn source(&self) -> &Source {
@@ -70,11 +68,12 @@ impl LocalConfig {
 
     /// Where a key is set. For a missing key, the location of its section or file.
     pub fn location(&self, path: &str) -> Option<Location> {
+        let locations = &self.settings.locations;
         // A section that exists only through variables has no location of its own.
         let below = format!("{path}.");
-        let first_below = self.locations.range(below.clone()..).next().filter(|(key, _)| key.starts_with(&below));
-        let location = self.locations.get(path).or(first_below.map(|(_, location)| location));
-        location.or_else(|| location_of(&self.locations, path)).cloned().or_else(|| self.path().map(whole_file))
+        let first_below = locations.range(below.clone()..).next().filter(|(key, _)| key.starts_with(&below));
+        let location = locations.get(path).or(first_below.map(|(_, location)| location));
+        location.or_else(|| location_of(locations, path)).cloned().or_else(|| self.path().map(whole_file))
     }
 
     /// The path that was given, if it does not exist.
@@ -84,7 +83,7 @@ impl LocalConfig {
 
     /// Warnings about values that were skipped.
     pub fn warnings(&self) -> &[String] {
-        &self.warnings
+        &self.settings.warnings
     }
 
     pub fn environment(&self) -> &Environment {
@@ -100,12 +99,12 @@ impl LocalConfig {
     /// The configuration as one YAML document, variables included, as `--validate-config --print` shows it.
     pub fn to_yaml(&self) -> String {
         let how = yaml::DumpOptions { width: 80, ..yaml::DumpOptions::default() };
-        yaml::dump_with(&Value::Object(self.document.clone()), how)
+        yaml::dump_with(&Value::Object(self.settings.document.clone()), how)
     }
 
     /// Whether both have the same keys and values. Locations are not compared.
     pub fn has_same_content(&self, other: &LocalConfig) -> bool {
-        same_documents(&self.document, &other.document)
+        same_documents(&self.settings.document, &other.settings.document)
     }
 }
 
@@ -121,20 +120,13 @@ fn from_variables(environment: Environment) -> Result<LocalConfig, LoadError> {
     if let Some(text) = environment.get(CONFIGURATION) {
         let location = |line| Location::Variable { name: Arc::from(CONFIGURATION), line: Some(line) };
         let read = read_document(text, &location, &mut Budget::default()).map_err(one)?;
-        if let Some(Settings { document, locations, mut warnings }) = read.filter(|read| !read.document.is_empty()) {
-            warnings.extend(environment.replaced_by_configuration());
-            return Ok(LocalConfig {
-                document,
-                locations,
-                source: Source::Variable,
-                environment,
-                warnings,
-                missing: None,
-            });
+        if let Some(mut settings) = read.filter(|read| !read.document.is_empty()) {
+            settings.warnings.extend(environment.replaced_by_configuration());
+            return Ok(LocalConfig { settings, source: Source::Variable, environment, missing: None });
         }
     }
-    let Settings { document, locations, warnings } = environment.checked_settings().map_err(one)?;
-    Ok(LocalConfig { document, locations, source: Source::Environment, warnings, environment, missing: None })
+    let settings = environment.checked_settings().map_err(one)?;
+    Ok(LocalConfig { settings, source: Source::Environment, environment, missing: None })
 }
 
 fn one(error: ValidationError) -> LoadError {
@@ -160,8 +152,7 @@ fn from_path(path: &Path, environment: Environment) -> Result<LocalConfig, LoadE
     if environment.get(CONFIGURATION).is_some_and(|text| !text.is_empty()) {
         all.warnings.push(format!("{CONFIGURATION} is ignored because a configuration file is given"));
     }
-    let Settings { document, locations, warnings } = all;
-    Ok(LocalConfig { document, locations, source: Source::Path(path.to_owned()), environment, warnings, missing: None })
+    Ok(LocalConfig { settings: all, source: Source::Path(path.to_owned()), environment, missing: None })
 }
 
 /// The file itself, or the `.yml` and `.yaml` files of a directory in the order of their names.

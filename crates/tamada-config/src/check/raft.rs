@@ -4,13 +4,11 @@
 //! changed with `tamadactl store`. Addresses are normalized, so that `DB1:2222` in one file and `db1:2222` in another
 //! name the same voter.
 
-use serde_json::Value;
-use tamada_model::document::scalar_text;
 use tamada_model::{Document, RaftConfig, RaftVoter, TlsFiles};
 
 use crate::address::{authority, hosts_and_port};
 use crate::directory::absolute;
-use crate::path::{at, file, secret, split_names, text};
+use crate::path::{file, scalars, secret, text};
 use crate::rows::raft::DATA_DIR;
 
 /// Hosts that are valid for listening but not for connecting.
@@ -105,11 +103,7 @@ pub fn warnings(raft: &RaftConfig, effective: &Document) -> Vec<String> {
 
 /// The other voters' addresses, without duplicates and without `self_addr`.
 pub(super) fn partners(effective: &Document) -> Vec<String> {
-    let listed = match at(effective, "raft.partner_addrs") {
-        Some(Value::Array(items)) => items.iter().map(scalar_text).collect(),
-        Some(Value::String(text)) => split_names(text),
-        Some(_) | None => Vec::new(),
-    };
+    let listed = scalars(effective, "raft.partner_addrs").unwrap_or_default();
     let self_addr = address(effective, "raft.self_addr");
     let mut partners = Vec::new();
     for partner in listed.iter().filter_map(|text| normalize_address(text)) {

@@ -7,7 +7,7 @@ use tamada_model::{BasicAuth, Document, RestApiConfig, Secret, ServerTokens, Tls
 use crate::address::hosts_and_port;
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
-use crate::path::{at, file, flag, secret, section, split_names, text};
+use crate::path::{at, file, flag, scalars, secret, section, text};
 use crate::rows::local::REQUEST_QUEUE_SIZE;
 
 use super::required::error_at;
@@ -19,7 +19,7 @@ pub fn restapi(effective: &Document) -> RestApiConfig {
         connect_address: address("restapi.connect_address").unwrap_or_else(|| listen.clone()),
         listen,
         authentication: basic_auth(effective, "restapi"),
-        allowlist: allowlist(effective),
+        allowlist: scalars(effective, "restapi.allowlist").unwrap_or_default(),
         allowlist_include_members: flag(effective, "restapi.allowlist_include_members"),
         http_extra_headers: headers(effective, "restapi.http_extra_headers"),
         https_extra_headers: headers(effective, "restapi.https_extra_headers"),
@@ -104,14 +104,6 @@ pub fn warnings(effective: &Document) -> Vec<String> {
          this member's failsafe requests and, with verify_client: required, its queries in the leader race",
     );
     warnings
-}
-
-fn allowlist(effective: &Document) -> Vec<String> {
-    match at(effective, "restapi.allowlist") {
-        Some(Value::Array(items)) => items.iter().map(scalar_text).collect(),
-        Some(Value::String(text)) => split_names(text),
-        Some(_) | None => Vec::new(),
-    }
 }
 
 fn headers(effective: &Document, path: &str) -> Vec<(String, String)> {

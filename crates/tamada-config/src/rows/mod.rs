@@ -375,17 +375,10 @@ pub fn all() -> impl Iterator<Item = &'static Row> {
     [local::ROOT, local::LOG, local::CTL, local::RESTAPI, local::BOOTSTRAP]
         .into_iter()
         .chain(dcs::TABLES)
-        .chain([local::CITUS, postgresql::ADDRESSES, postgresql::AUTHENTICATION, postgresql::ROWS])
-        .chain([
-            local::BACKUP,
-            vip::ROWS,
-            router::ROWS,
-            pgbouncer::ROWS,
-            local::GUARD,
-            local::WATCHDOG,
-            local::TAGS,
-            dynamic::ROWS,
-        ])
+        .chain([local::CITUS, postgresql::ADDRESSES])
+        .chain(postgresql::AUTHENTICATION)
+        .chain([postgresql::ROWS, local::BACKUP, vip::ROWS, router::ROWS, pgbouncer::ROWS])
+        .chain([local::GUARD, local::WATCHDOG, local::TAGS, dynamic::ROWS])
         .flatten()
 }
 

@@ -198,7 +198,7 @@ macro_rules! user {
     ($user:literal, $env:literal, $help:literal, $($refine:ident),*) => {
         [
             local(concat!("postgresql.authentication.", $user), Kind::Section, $help)$(.$refine())*,
-            user!(name $user, $env).required(),
+            user!(key $user, $env, "username", "USERNAME", Kind::Text, "User name.").required(),
             user!(key $user, $env, "password", "PASSWORD", Kind::Secret, "Password."),
             user!(key $user, $env, "sslmode", "SSLMODE", Kind::Scalar, "libpq's `sslmode`."),
             user!(key $user, $env, "sslcert", "SSLCERT", Kind::Scalar, "Client certificate file."),
@@ -212,31 +212,15 @@ macro_rules! user {
             user!(key $user, $env, "sslnegotiation", "SSLNEGOTIATION", Kind::Scalar, "As in libpq (PostgreSQL 17+)."),
         ]
     };
-    (name $user:literal, $env:literal) => {
-        user!(key $user, $env, "username", "USERNAME", Kind::Text, "User name.")
-    };
     (key $user:literal, $env:literal, $key:literal, $suffix:literal, $kind:expr, $help:literal) => {
         local(concat!("postgresql.authentication.", $user, ".", $key), $kind, $help)
             .env(concat!("PATRONI_", $env, "_", $suffix))
     };
 }
 
-const REPLICATION: [Row; 13] =
-    user!("replication", "REPLICATION", "The user for streaming replication and base backups.", required);
-const SUPERUSER: [Row; 13] =
-    user!("superuser", "SUPERUSER", "The superuser, with which the agent manages PostgreSQL.", required);
-const REWIND: [Row; 13] = user!("rewind", "REWIND", "The user for pg_rewind. If unset, the superuser is used.",);
-
-pub(super) const AUTHENTICATION: &[Row] = &{
-    let section =
-        local("postgresql.authentication", Kind::Section, "The PostgreSQL users that the agent logs in as.").required();
-    let mut rows = [section; 40];
-    let mut at = 0;
-    while at < 13 {
-        rows[1 + at] = REPLICATION[at];
-        rows[14 + at] = SUPERUSER[at];
-        rows[27 + at] = REWIND[at];
-        at += 1;
-    }
-    rows
-};
+pub(super) const AUTHENTICATION: [&[Row]; 4] = [
+    &[local("postgresql.authentication", Kind::Section, "The PostgreSQL users that the agent logs in as.").required()],
+    &user!("replication", "REPLICATION", "The user for streaming replication and base backups.", required),
+    &user!("superuser", "SUPERUSER", "The superuser, with which the agent manages PostgreSQL.", required),
+    &user!("rewind", "REWIND", "The user for pg_rewind. If unset, the superuser is used.",),
+];
