@@ -41,12 +41,15 @@ struct Checker<'a> {
 /// Adds the defaults that apply to `layer`, so that they are printed too.
 pub fn vip(layer: &mut Layer, place: &str, host: &Host, report: &mut Report) -> Option<Vip> {
     let mut checker = Checker { layer, place, host, report };
-    let constants =
-        [(MANAGER_TYPE, "basic"), (DCS_TYPE, "etcd"), (INTERVAL, "1000"), (RETRY_NUM, "3"), (RETRY_AFTER, "250")];
-    for (key, value) in constants {
+    checker.default(RETRY_NUM, &DEFAULT_RETRIES.to_string());
+    for (key, value) in [(MANAGER_TYPE, "basic"), (DCS_TYPE, "etcd"), (INTERVAL, "1000"), (RETRY_AFTER, "250")] {
         checker.default(key, value);
     }
-    let is_hetzner = checker.choice(MANAGER_TYPE, &[("basic", false), ("hetzner", true)]);
+    let is_hetzner = match checker.required(MANAGER_TYPE)?.as_str() {
+        "basic" => Some(false),
+        "hetzner" => Some(true),
+        _ => checker.invalid(MANAGER_TYPE, "basic or hetzner"),
+    };
     let address = checker.address(is_hetzner == Some(true));
     let manager = is_hetzner.and_then(|is_hetzner| if is_hetzner { checker.hetzner() } else { checker.basic(address) });
     let trigger = checker.trigger();
@@ -314,13 +317,6 @@ impl Checker<'_> {
 
     fn parsed<T: FromStr>(&mut self, key: Key, expected: &str) -> Option<T> {
         self.required(key)?.trim().parse().ok().or_else(|| self.invalid(key, expected))
-    }
-
-    fn choice<T: Copy>(&mut self, key: Key, choices: &[(&str, T)]) -> Option<T> {
-        let text = self.required(key)?;
-        let names: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();
-        let chosen = choices.iter().find(|(name, _)| *name == text).map(|(_, value)| *value);
-        chosen.or_else(|| self.invalid(key, &names.join(" or ")))
     }
 
     fn milliseconds(&mut self, key: Key) -> Option<Duration> {
