@@ -65,6 +65,22 @@ struct ParseState {
     error: Option<ValidationError>,
 }
 
+/// `None` if the text does not have the expected syntax.
+type Parsed = Result<Option<Value>, Limit>;
+
+impl ParseState {
+    fn parse_yaml(&mut self, variable: &str, text: &str) -> Parsed {
+        match yaml::load_within(text, &mut self.budget).map_err(|error| error.problem) {
+            Ok(loaded) => {
+                self.settings.warnings.extend(loaded.deprecation.map(|warning| format!("{variable}: {warning}")));
+                Ok(Some(loaded.value))
+            }
+            Err(yaml::Problem::Limit(limit)) => Err(limit),
+            Err(yaml::Problem::Syntax(_) | yaml::Problem::Invalid(_)) => Ok(None),
+        }
+    }
+}
+
 impl Environment {
     pub fn new(variables: impl IntoIterator<Item = (String, String)>) -> Self {
         Self { variables: variables.into_iter().collect() }
@@ -159,7 +175,7 @@ impl Environment {
     fn put(&self, state: &mut ParseState, name: &str, path: &str, syntax: Syntax) {
         let Some((name, text)) = self.value_of(name).filter(|_| state.error.is_none()) else { return };
         let location = Location::Variable { name: Arc::from(name), line: None };
-        match syntax.read(text, &mut state.budget) {
+        match syntax.read(text, |text| state.parse_yaml(name, text)) {
             Ok(Some(value)) => {
                 path::set(&mut state.settings.document, path, value);
                 state.settings.locations.insert(path.to_owned(), location);
@@ -256,37 +272,25 @@ impl Syntax {
         }
     }
 
-    /// `None` if the text does not have this syntax.
-    fn read(self, text: &str, budget: &mut Budget) -> Result<Option<Value>, Limit> {
+    fn read(self, text: &str, parse_yaml: impl FnOnce(&str) -> Parsed) -> Parsed {
         Ok(match self {
             Syntax::Text => Some(Value::from(text)),
             Syntax::Integer => units::integer(text, None).map(Value::from),
             Syntax::Real => units::real(text, None).map(Value::from),
             Syntax::Bool => boolean(&Value::from(text)).map(Value::from),
             Syntax::LogFormat if has_placeholder(text) => Some(Value::from(text)),
-            Syntax::List | Syntax::LogFormat => list(text, budget)?,
-            Syntax::Map => map(text, budget)?,
+            Syntax::List | Syntax::LogFormat => parse_yaml(&as_list(text))?.filter(Value::is_array),
+            Syntax::Map => parse_yaml(&as_map(text))?.filter(Value::is_object),
         })
     }
 }
 
-fn list(text: &str, budget: &mut Budget) -> Result<Option<Value>, Limit> {
-    let bare = !text.trim().starts_with('-') && !text.contains('[');
-    let text = if bare { format!("[{text}]") } else { text.to_owned() };
-    Ok(parse(&text, budget)?.filter(Value::is_array))
+fn as_list(text: &str) -> String {
+    if text.trim().starts_with('-') || text.contains('[') { text.to_owned() } else { format!("[{text}]") }
 }
 
-fn map(text: &str, budget: &mut Budget) -> Result<Option<Value>, Limit> {
-    let text = if text.trim().starts_with('{') { text.to_owned() } else { format!("{{{text}}}") };
-    Ok(parse(&text, budget)?.filter(Value::is_object))
-}
-
-fn parse(text: &str, budget: &mut Budget) -> Result<Option<Value>, Limit> {
-    match yaml::load_within(text, budget).map_err(|error| error.problem) {
-        Ok(loaded) => Ok(Some(loaded.value)),
-        Err(yaml::Problem::Limit(limit)) => Err(limit),
-        Err(yaml::Problem::Syntax(_) | yaml::Problem::Invalid(_)) => Ok(None),
-    }
+fn as_map(text: &str) -> String {
+    if text.trim().starts_with('{') { text.to_owned() } else { format!("{{{text}}}") }
 }
 
 /// Whether the text contains `%(word)`.

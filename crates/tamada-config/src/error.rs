@@ -29,7 +29,7 @@ impl fmt::Display for Location {
         match self {
             Location::File { file, line: 0 } => write!(f, "{}", file.display()),
             Location::File { file, line } => write!(f, "{}:{line}", file.display()),
-            Location::Variable { name, line: None } => write!(f, "{name}"),
+            Location::Variable { name, line: None | Some(0) } => write!(f, "{name}"),
             Location::Variable { name, line: Some(line) } => write!(f, "{name}:{line}"),
             Location::Dynamic => f.write_str("dynamic configuration"),
         }

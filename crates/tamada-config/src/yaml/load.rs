@@ -20,6 +20,8 @@ pub struct Loaded {
     pub lines: BTreeMap<String, usize>,
     /// Keys that a mapping has twice, with the line of the occurrence that is ignored.
     pub duplicates: BTreeMap<String, usize>,
+    /// The warning for a text that could only be read as YAML 1.2. The caller adds where the text is from.
+    pub deprecation: Option<String>,
 }
 
 /// The one document in the text; an empty text is `null`.
@@ -38,7 +40,7 @@ pub fn load_within(text: &str, budget: &mut Budget) -> Result<Loaded, YamlError>
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     refuse_nul(text)?;
     let mut loaded = Loaded::default();
-    if let Some(root) = compose(text, &mut budget.parsed)? {
+    if let Some(root) = compose(text, &mut loaded, &mut budget.parsed)? {
         loaded.value = root.expand("", &mut loaded, &mut budget.expanded)?;
     }
     Ok(loaded)
@@ -54,13 +56,14 @@ fn refuse_nul(text: &str) -> Result<(), YamlError> {
 
 /// Parses with libyaml (YAML 1.1). After a syntax error the text is tried as YAML 1.2, which earlier releases of Tamada
 /// read.
-fn compose(text: &str, usage: &mut Usage) -> Result<Option<Rc<Node>>, YamlError> {
+fn compose(text: &str, loaded: &mut Loaded, usage: &mut Usage) -> Result<Option<Rc<Node>>, YamlError> {
     let before = *usage;
     let error = match compose_yaml_1_1(text, usage) {
         Err(error @ YamlError { problem: Problem::Syntax(_), .. }) => error,
         result => return result,
     };
     *usage = before;
+    loaded.deprecation = Some(format!("is read as YAML 1.2, which a later release will refuse; correct {error}"));
     Composer::new(Yaml12::new(text), usage).document().map_err(|second| match second.problem {
         Problem::Limit(_) => second,
         Problem::Syntax(_) | Problem::Invalid(_) => error,

@@ -288,3 +288,9 @@ fn the_manual_has_every_key() {
         assert!([format!("`{}`", key.name), format!("`--{}`", key.name)].iter().any(|name| manual.contains(name)));
     }
 }
+
+#[test]
+fn yaml_1_2_is_read_with_a_warning() {
+    let (settings, messages) = with_minimal("", "trigger-value: &x.y db1\n");
+    assert!(settings.is_some() && messages.starts_with("F: is read as YAML 1.2"), "{messages}");
+}
