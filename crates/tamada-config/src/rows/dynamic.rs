@@ -46,13 +46,14 @@ table![
          or -1: no limit.",
     )
     .default("-1"),
-    MAX_TIMELINES_HISTORY = dynamic("max_timelines_history", Kind::Integer(Range::ANY), "Number of entries kept in `/history`; 0: all.")
-        .default("0"),
+    MAX_TIMELINES_HISTORY =
+        dynamic("max_timelines_history", Kind::Integer(Range::ANY), "Number of entries kept in `/history`; 0: all.")
+            .default("0"),
     dynamic(
         "auto_reinitialize",
         Kind::Bool,
-        "Clone a replica again if that loses no commit: it is only too far behind, or a failed pg_rewind has ruined its \
-         data.",
+        "Clone a replica again if that loses no commit: it is only too far behind, or a failed pg_rewind has ruined \
+         its data.",
     )
     .default("false"),
     dynamic("check_timeline", Kind::Truthy, "Do not promote a replica whose timeline is older than the cluster's.")
@@ -99,7 +100,9 @@ table![
          replication.",
     )
     .default("false"),
-    SYNCHRONOUS_NODE_COUNT = dynamic("synchronous_node_count", at_least(1), "Number of standbys that must acknowledge a commit.").default("1"),
+    SYNCHRONOUS_NODE_COUNT =
+        dynamic("synchronous_node_count", at_least(1), "Number of standbys that must acknowledge a commit.")
+            .default("1"),
     dynamic(
         "failsafe_mode",
         Kind::FailsafeMode,
@@ -155,8 +158,9 @@ table![
         Kind::Text,
         "PostgreSQL's `recovery_min_apply_delay` for the standby leader.",
     ),
-    USE_SLOTS = dynamic("postgresql.use_slots", Kind::Bool, "Manage replication slots for members, and the permanent `slots`.")
-        .default("true"),
+    USE_SLOTS =
+        dynamic("postgresql.use_slots", Kind::Bool, "Manage replication slots for members, and the permanent `slots`.")
+            .default("true"),
     dynamic(
         "postgresql.parameters.max_connections",
         Kind::Integer(Range::from(1).to(262_143)),

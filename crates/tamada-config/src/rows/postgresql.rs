@@ -67,9 +67,10 @@ table![
         .restart()
         .env("PATRONI_POSTGRESQL_BIN_DIR"),
     both("postgresql.custom_conf", Kind::Scalar, "Configuration file to include instead of `postgresql.base.conf`."),
-    CONFIG_BASE_NAME = both("postgresql.config_base_name", Kind::Scalar, "Name of the configuration file without `.conf`.")
-        .restart()
-        .default("postgresql"),
+    CONFIG_BASE_NAME =
+        both("postgresql.config_base_name", Kind::Scalar, "Name of the configuration file without `.conf`.")
+            .restart()
+            .default("postgresql"),
     DATABASE = both("postgresql.database", Kind::Scalar, "Database that the agent connects to.").default("postgres"),
     both("postgresql.krbsrvname", Kind::Scalar, "libpq's `krbsrvname` for replication connections."),
     both(
@@ -132,7 +133,8 @@ table![
     PROGRESS_TIMEOUT = both(
         "postgresql.progress_timeout",
         Kind::Integer(Range::LIMIT),
-        "Seconds that a tool, script or hook may go without [progress](deadlines.md) before it is terminated; 0: no limit.",
+        "Seconds that a tool, script or hook may go without [progress](deadlines.md) before it is terminated; \
+         0: no limit.",
     )
     .default("60"),
     both(
