@@ -25,8 +25,6 @@ use tokio::sync::mpsc;
 
 use device::{Device, Disarm};
 
-const UNSUPPORTED: &str = "Watchdog not supported";
-
 /// A handle to the watchdog thread; clones share it. The device has its own thread so that a slow or hanging driver
 /// cannot delay the lease renewal.
 #[derive(Clone)]
@@ -280,26 +278,25 @@ impl Worker {
         self.config.mode == WatchdogMode::Required
     }
 
-    /// Checks that the device is writable and that `ttl` allows a timeout of at least a second.
-    fn check_usable(&self) -> Result<(), String> {
-        Device::check_access(&self.config)?;
+    /// Checks that `ttl` allows a timeout of at least a second.
+    fn check_ttl(&self) -> Result<(), String> {
+        let ttl = self.times().ttl.as_secs_f64();
         match self.wanted() {
-            0 => {
-                let ttl = self.times().ttl.as_secs_f64();
-                Err(format!("{UNSUPPORTED} because its timeout is in whole seconds, and a ttl of {ttl} s is too short"))
-            }
+            0 => Err(format!(
+                "Watchdog not supported because its timeout is in whole seconds, and a ttl of {ttl} s is too short"
+            )),
             _ => Ok(()),
         }
     }
 
     /// Opens the device, which starts its timer, and sets the timeout.
     fn start(&mut self) -> Result<(), String> {
-        let opened = self
-            .check_usable()
-            .and_then(|()| Device::open(&self.config))
-            .map_err(|reason| self.log_not_started(reason));
+        Device::check_access(&self.config).map_err(|reason| self.log_not_started(reason))?;
+        // A warning in every mode, because only the short ttl prevents the device's use.
+        self.check_ttl().inspect_err(|reason| tracing::warn!("{reason}"))?;
+        let device = Device::open(&self.config).map_err(|reason| self.log_not_started(reason))?;
         let mut running =
-            Running { device: opened?, timeout: 0, wanted: self.wanted(), ends_at: Mono::default(), failure: None };
+            Running { device, timeout: 0, wanted: self.wanted(), ends_at: Mono::default(), failure: None };
         let set =
             running.set(running.wanted).map_err(|error| self.log_not_started(format!("{}: {error}", running.device)));
         let checked = set.and_then(|()| self.check_timeout(&running));
@@ -349,10 +346,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Warns if the watchdog is required, or if only a short `ttl` prevents its use.
+    /// Warns if the watchdog is required.
     fn log_not_started(&self, reason: String) -> String {
         match self.config.mode {
-            _ if reason.starts_with(UNSUPPORTED) => tracing::warn!("{reason}"),
             WatchdogMode::Required => tracing::warn!("Could not activate watchdog: {reason}"),
             WatchdogMode::Automatic | WatchdogMode::Off => tracing::debug!("Could not activate watchdog: {reason}"),
         }
@@ -415,7 +411,7 @@ impl Worker {
                 WatchdogState::Failed(reason.clone())
             }
             (WatchdogMode::Required, None, Some(_)) => WatchdogState::Running,
-            (WatchdogMode::Required, None, None) => match self.check_usable() {
+            (WatchdogMode::Required, None, None) => match Device::check_access(&self.config).and(self.check_ttl()) {
                 Ok(()) => WatchdogState::Inactive,
                 Err(reason) => WatchdogState::Failed(reason),
             },
