@@ -2,7 +2,7 @@
 
 use tamada_dcs::{CREDENTIAL_SETTINGS, DcsError};
 
-use crate::tls_hint::TlsProblem;
+use crate::tls_hint;
 
 /// `None` if the DCS may be down.
 pub fn remedy(error: &DcsError) -> Option<&'static str> {
@@ -10,12 +10,8 @@ pub fn remedy(error: &DcsError) -> Option<&'static str> {
         DcsError::Refused(_) => Some(
             "fix the cause that the error names, in this command's configuration or in the DCS; a retry will not help",
         ),
-        DcsError::Unreachable(reason) => tls_remedy(reason),
+        DcsError::Unreachable(reason) => tls_hint::for_dcs(reason),
     }
-}
-
-pub fn tls_remedy(reason: &str) -> Option<&'static str> {
-    TlsProblem::of(reason).map(TlsProblem::remedy_for_dcs)
 }
 
 /// Whether a backend's message asks for a token, a password or an identity.

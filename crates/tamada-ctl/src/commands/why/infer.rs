@@ -5,8 +5,7 @@ use tamada_model::{Cluster, Code, Duplicate, Lsn, Member, MemberName, Severity};
 use tamada_wire::rest::MemberWhy;
 
 use crate::failure::Failure;
-use crate::tls_hint::TlsProblem;
-use crate::{clock, dcs_hint};
+use crate::{clock, dcs_hint, tls_hint};
 
 use super::Problem;
 use super::survey::{Response, Survey};
@@ -217,12 +216,12 @@ fn unreachable_hint(name: &MemberName, error: &str, survey: &Survey) -> String {
     let mut answered = survey.members.iter().filter(|(_, it)| matches!(it, Response::Why(_) | Response::Status(_)));
     match (
         answered.find(|(other, _)| api_url(name).is_some() && api_url(other) == api_url(name)),
-        TlsProblem::of(error),
+        tls_hint::for_member(error),
     ) {
         (Some((other, _)), _) => {
             format!("{other} has that address now; if {name} is its former name, wait until this key has expired")
         }
-        (None, Some(problem)) => problem.remedy_for_member().to_owned(),
+        (None, Some(remedy)) => remedy.to_owned(),
         (None, None) => format!(
             "check the host, the network and the agent's log on {name}. An agent opens its REST API only after it has read \
              the DCS once"

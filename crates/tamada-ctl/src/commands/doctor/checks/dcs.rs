@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::commands::doctor::finding::{Code, Findings, Status};
 use crate::commands::doctor::observe::{DcsNodes, Observed};
-use crate::dcs_hint;
 use crate::dcs_kind::DcsKind;
+use crate::{dcs_hint, tls_hint};
 
 pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
     let dcs = &observed.dcs;
@@ -37,7 +37,7 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
         let Some(problem) = &node.problem else { continue };
         let remedy = match node.responds {
             true => node.remedy.unwrap_or("this node runs; start the other voters, or repair its network to them"),
-            false => dcs_hint::tls_remedy(problem).unwrap_or("start that node or repair the network to it"),
+            false => tls_hint::for_dcs(problem).unwrap_or("start that node or repair the network to it"),
         };
         findings
             .add(Status::Warning, Code::DcsNodeDown, format!("DCS node {}: {problem}; {count}", node.address))

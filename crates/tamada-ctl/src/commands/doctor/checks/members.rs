@@ -4,10 +4,9 @@ use tamada_model::{Code as WhyCode, Duplicate, PeerResponse, PeerStatus, Severit
 use tamada_wire::rest::MemberWhy;
 
 use super::{Input, facts};
-use crate::clock;
 use crate::commands::doctor::finding::{Code, Findings, Status};
 use crate::commands::doctor::observe::MemberFacts;
-use crate::tls_hint::TlsProblem;
+use crate::{clock, tls_hint};
 
 pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
     let (scope, keys) = (input.scope, &input.cluster.keys);
@@ -77,10 +76,10 @@ fn state(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
         PeerResponse::Unreachable { error } => findings
             .add(status, Code::AgentUnreachable, format!("the REST API of {name} does not respond: {error}"))
             .on(name)
-            .hint(TlsProblem::of(error).map_or(
-                "check that its agent runs, and that this host can reach its restapi.connect_address",
-                TlsProblem::remedy_for_member,
-            )),
+            .hint(
+                tls_hint::for_member(error)
+                    .unwrap_or("check that its agent runs, and that this host can reach its restapi.connect_address"),
+            ),
         _ if let Some(cause) = &member.key.stalled => {
             findings.add(status, Code::Stalled, format!("{name} is stalled: {cause}")).on(name).hint(why);
         }
