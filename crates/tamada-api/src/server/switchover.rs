@@ -347,12 +347,15 @@ impl PendingRequest {
     }
 
     fn success(&self, leader: &MemberName) -> String {
-        let done = self.kind.short_name().trim_end_matches("over");
+        let done = match self.kind {
+            FailoverKind::Switchover => "switched",
+            FailoverKind::ManualFailover => "failed",
+        };
         match &self.candidate {
             Some(candidate) if candidate != leader => {
-                format!("{}ed over to \"{leader}\" instead of \"{candidate}\"", capitalized(done))
+                format!("{} over to \"{leader}\" instead of \"{candidate}\"", capitalized(done))
             }
-            Some(_) | None => format!("Successfully {done}ed over to \"{leader}\""),
+            Some(_) | None => format!("Successfully {done} over to \"{leader}\""),
         }
     }
 
