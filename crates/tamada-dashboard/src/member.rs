@@ -1,5 +1,6 @@
 //! One member in the overview: its key, its status and its diagnosis combined, with its lag and its upstream.
 
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 use tamada_config::masked_entry;
 use tamada_ctl::endpoint;
@@ -8,26 +9,31 @@ use tamada_wire::rest::{ClusterMode, MemberWhy};
 
 use crate::overview::Facts;
 
+#[derive(Serialize)]
 pub struct MemberView {
-    pub why: MemberWhy,
+    name: String,
     /// It holds the leader lock. False for all members while the DCS cannot be read.
+    #[serde(rename = "leader")]
     pub is_leader: bool,
-    pub responds: bool,
     /// Its PostgreSQL responds, and is not in recovery.
+    #[serde(rename = "primary")]
     pub is_primary: bool,
-    pub timeline: Option<u64>,
-    pub pending_restart: bool,
+    pub responds: bool,
     /// `sync` or `quorum`, if the `sync` key lists it.
     synchronous: Option<&'static str>,
     /// The member that sends it WAL.
     upstream: Option<String>,
     address: Option<String>,
     dashboard_url: Option<String>,
-    position: Option<Lsn>,
+    pub timeline: Option<u64>,
+    lsn: Option<String>,
     receive_lag: Option<u64>,
     replay_lag: Option<u64>,
+    pending_restart: bool,
     guard: Value,
     tags: Map<String, Value>,
+    pub why: MemberWhy,
+    progress: Option<String>,
 }
 
 pub fn views(facts: &Facts<'_>, mode: ClusterMode) -> Vec<MemberView> {
@@ -66,7 +72,9 @@ fn view(why: &MemberWhy, facts: &Facts<'_>, mode: ClusterMode, head: Lsn) -> Mem
     let tags = key.into_iter().flat_map(|key| &key.tags.0);
     let is_web = |url: &String| url.starts_with("http://") || url.starts_with("https://");
     MemberView {
+        name: why.name.clone(),
         why: why.clone(),
+        progress: why.progress.as_ref().map(ToString::to_string),
         is_leader,
         responds: ![Code::AgentUnreachable, Code::MemberAbsent].iter().any(|code| code.text() == why.code),
         is_primary,
@@ -79,7 +87,7 @@ fn view(why: &MemberWhy, facts: &Facts<'_>, mode: ClusterMode, head: Lsn) -> Mem
             false => format!("{host}:{port}"),
         }),
         dashboard_url: key.and_then(|key| endpoint(key.api_url.as_deref()?, "/ui/")).filter(is_web),
-        position: newest_position(status),
+        lsn: newest_position(status).map(|lsn| lsn.to_string()),
         receive_lag: lag(newest_position(status)),
         replay_lag: lag(position(status, "replayed_location")),
         guard: status["guard"].as_str().into(),
@@ -107,7 +115,7 @@ fn intended_upstream(name: &MemberName, status: &Value, keys: &Cluster) -> Optio
 
 impl MemberView {
     pub fn name(&self) -> &str {
-        &self.why.name
+        &self.name
     }
 
     pub fn has(&self, code: Code) -> bool {
@@ -115,26 +123,9 @@ impl MemberView {
     }
 
     pub fn to_json(&self, actions: Value) -> Value {
-        json!({
-            "name": self.name(),
-            "leader": self.is_leader,
-            "primary": self.is_primary,
-            "responds": self.responds,
-            "synchronous": self.synchronous,
-            "upstream": self.upstream,
-            "address": self.address,
-            "dashboard_url": self.dashboard_url,
-            "timeline": self.timeline,
-            "lsn": self.position.map(|lsn| lsn.to_string()),
-            "receive_lag": self.receive_lag,
-            "replay_lag": self.replay_lag,
-            "pending_restart": self.pending_restart,
-            "guard": self.guard,
-            "tags": self.tags,
-            "why": self.why.to_json(),
-            "progress": self.why.progress.as_ref().map(ToString::to_string),
-            "actions": actions,
-        })
+        let mut member = json!(self);
+        member["actions"] = actions;
+        member
     }
 }
 
@@ -186,6 +177,19 @@ mod tests {
 
     fn standby(timeline: u32, received: u64, replayed: u64) -> Value {
         json!({"timeline": timeline, "xlog": {"received_location": received, "replayed_location": replayed}})
+    }
+
+    #[test]
+    fn the_page_gets_every_field() {
+        let members = views(&facts(&Cluster::default(), &json!({"b": standby(2, 16, 0)})), ClusterMode::default());
+        let expected = concat!(
+            r#"{"name":"b","leader":false,"primary":false,"responds":true,"synchronous":null,"upstream":null,"#,
+            r#""address":null,"dashboard_url":null,"timeline":2,"lsn":"0/10","receive_lag":0,"replay_lag":null,"#,
+            r#""pending_restart":false,"guard":null,"tags":{},"why":{"name":"b","role":null,"state":null,"code":"","#,
+            r#""severity":"","status":null,"since":null,"seconds":null,"cause":null,"hint":null,"progress":null,"#,
+            r#""paused_since":null},"progress":null,"actions":[]}"#,
+        );
+        assert_eq!(members[0].to_json(json!([])).to_string(), expected);
     }
 
     #[test]

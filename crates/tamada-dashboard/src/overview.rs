@@ -68,7 +68,7 @@ pub fn document(report: &Report, facts: Facts<'_>) -> Value {
         "served_by": report.name.as_str(),
         "version": env!("CARGO_PKG_VERSION"),
         "collected_at": millis(facts.at),
-        "verdict": verdict::of(&overview).to_json(),
+        "verdict": verdict::of(&overview),
         "leader": overview.leader(),
         "paused": mode.pause,
         "standby_cluster": mode.standby_cluster,

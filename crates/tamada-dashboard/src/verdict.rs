@@ -2,13 +2,14 @@
 //!
 //! The rules are tried from the worst state to the best. Causes and hints are those of `why` and `doctor`.
 
-use serde_json::{Value, json};
+use serde::Serialize;
 use tamada_model::{Code, Severity};
 
 use crate::member::MemberView;
 use crate::overview::Overview;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "lowercase")]
 enum Level {
     /// Clients cannot write, or data is at risk.
     Critical,
@@ -18,7 +19,7 @@ enum Level {
     Ok,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Serialize)]
 pub struct Verdict {
     level: Level,
     headline: String,
@@ -36,17 +37,6 @@ impl Verdict {
         let (name, why) = (member.name(), &member.why);
         let cause = why.cause.as_ref().or(why.status.as_ref()).map(|cause| format!("{name}: {cause}"));
         Self { cause, hint: why.hint.clone(), command: Some(overview.commands.line("why", &[name])), ..self }
-    }
-
-    pub fn to_json(&self) -> Value {
-        let level = match self.level {
-            Level::Critical => "critical",
-            Level::Warning => "warning",
-            Level::Info => "info",
-            Level::Ok => "ok",
-        };
-        let Self { headline, cause, hint, command, .. } = self;
-        json!({"level": level, "headline": headline, "cause": cause, "hint": hint, "command": command})
     }
 }
 
@@ -198,6 +188,7 @@ fn names(members: &[&MemberView]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
     use tamada_ctl::Problem;
     use tamada_model::{Cluster, KeyVersion, Versioned, Wall};
     use tamada_wire::rest::{ClusterMode, MemberWhy};
@@ -236,6 +227,13 @@ mod tests {
         let mode = ClusterMode { pause: value("paused").is_some(), ..ClusterMode::default() };
         let verdict = of(&Overview::new("main", mode, facts));
         (verdict.level, verdict.headline)
+    }
+
+    #[test]
+    fn the_page_gets_every_field() {
+        let expected = r#"{"level":"ok","headline":"h","cause":null,"hint":null,"command":null}"#;
+        assert_eq!(json!(Verdict::new(Level::Ok, "h")).to_string(), expected);
+        assert_eq!(json!([Level::Critical, Level::Warning, Level::Info]), json!(["critical", "warning", "info"]));
     }
 
     #[test]

@@ -1,173 +1,253 @@
 //! The bodies of `/tamada/diagnostics` and `/tamada/settings`. They hold facts only; `tamadactl doctor` has the rules.
+//!
+//! Unknown keys are ignored and a missing `Option` is `None`, so a later version may add fields.
 
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tamada_model::Wall;
 
-use crate::record::records;
+use crate::adapters::{iso, iso_or_error, optional_iso, or_error};
 
 pub const DIAGNOSTICS_PATH: &str = "/tamada/diagnostics";
 pub const SETTINGS_PATH: &str = "/tamada/settings";
 
-records! {
-    /// What a member reports about itself and its host.
-    struct Diagnostics {
-        member: String,
-        /// The member's clock when the request arrived and when the response left, so that the caller can tell clock
-        /// skew from delay.
-        received_at: Wall,
-        sent_at: Wall,
-        /// Whether the member has read the DCS within `ttl`.
-        reads_dcs: bool,
-        /// `raft.self_addr`, if the agent is configured to run a voter.
-        voter: Option<String>,
-        peers: Vec<Peer>,
-        /// As in `GET /patroni`; `None` if the guard is switched off.
-        guard: Option<String>,
-        /// Parameters and files that could not be applied, each with the reason.
-        unapplied: Vec<String>,
-        /// What a step that makes no progress waits for, as in `why`.
-        stalled_step: Option<String>,
-        server: Result<Server, String>,
-        host: Result<Host, String>,
-        /// `None` from an older agent.
-        routing: Option<Routing>,
-        /// Only for callers that may write.
-        restricted: Option<Restricted>,
+/// What a member reports about itself and its host.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Diagnostics {
+    pub member: String,
+    /// The member's clock when the request arrived and when the response left, so that the caller can tell clock
+    /// skew from delay.
+    #[serde(with = "iso")]
+    pub received_at: Wall,
+    #[serde(with = "iso")]
+    pub sent_at: Wall,
+    /// Whether the member has read the DCS within `ttl`.
+    pub reads_dcs: bool,
+    /// `raft.self_addr`, if the agent is configured to run a voter.
+    pub voter: Option<String>,
+    pub peers: Vec<Peer>,
+    /// As in `GET /patroni`; `None` if the guard is switched off.
+    pub guard: Option<String>,
+    /// Parameters and files that could not be applied, each with the reason.
+    pub unapplied: Vec<String>,
+    /// What a step that makes no progress waits for, as in `why`.
+    pub stalled_step: Option<String>,
+    #[serde(with = "or_error")]
+    pub server: Result<Server, String>,
+    #[serde(with = "or_error")]
+    pub host: Result<Host, String>,
+    /// `None` from an older agent.
+    pub routing: Option<Routing>,
+    /// Only for callers that may write.
+    pub restricted: Option<Restricted>,
+}
+
+/// The result of connecting to another member. `None` is success.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Peer {
+    pub member: String,
+    pub rest_error: Option<String>,
+    /// Also `None` if that member's PostgreSQL is not expected to run.
+    pub postgres_error: Option<String>,
+}
+
+/// What PostgreSQL reports.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Server {
+    /// Whether `archive_mode` makes this server archive WAL in its present role.
+    pub archives: bool,
+    /// The WAL file of the last attempt, if that attempt failed.
+    pub failed_archive: Option<String>,
+    pub max_wal_bytes: u64,
+    pub slots: Vec<Slot>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Slot {
+    pub name: String,
+    pub active: bool,
+    pub retained_bytes: u64,
+    /// PostgreSQL has removed WAL that the slot needs.
+    pub lost: bool,
+}
+
+/// What the host's file systems and devices show.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Host {
+    pub volumes: Vec<Volume>,
+    pub certificates: Vec<Certificate>,
+    pub watchdog: Option<Watchdog>,
+    /// The entries of `create_replica_methods` whose program is missing or not executable.
+    pub methods_without_program: Vec<String>,
+    /// `None` from a version that does not check it.
+    pub has_waldump: Option<bool>,
+    #[serde(with = "or_error")]
+    pub archive_backlog: Result<ArchiveBacklog, String>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Volume {
+    pub path: String,
+    #[serde(with = "or_error")]
+    pub space: Result<Space, String>,
+}
+
+/// Blocks that are reserved for root count as neither.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Space {
+    pub used_bytes: u64,
+    pub free_bytes: u64,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Certificate {
+    /// The key or parameter that names the file.
+    pub setting: String,
+    pub file: String,
+    #[serde(with = "iso_or_error")]
+    pub expires_at: Result<Wall, String>,
+}
+
+/// The watchdog device, unless `watchdog.mode` is `off`.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Watchdog {
+    pub device: String,
+    pub required: bool,
+    /// Why the agent cannot use the device.
+    pub problem: Option<String>,
+}
+
+/// The WAL files that wait to be archived.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct ArchiveBacklog {
+    pub files: u64,
+    #[serde(default, with = "optional_iso")]
+    pub oldest_at: Option<Wall>,
+}
+
+/// The state of the router, the virtual IP and the pausing of PgBouncer.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Routing {
+    pub problems: Vec<Problem>,
+    pub has_router: bool,
+    pub has_pgbouncer: bool,
+    pub router_sources: Vec<RouterSource>,
+}
+
+/// Something that the member is configured to do, and fails to do.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Problem {
+    /// A code of `tamadactl doctor`.
+    pub code: String,
+    pub message: String,
+    pub hint: String,
+}
+
+/// The address from which this member's router connects to the PostgreSQL of `member`.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct RouterSource {
+    pub member: String,
+    pub address: String,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct HbaRules(#[serde(with = "or_error")] pub Result<Vec<HbaRule>, String>);
+
+/// A TCP rule of `pg_hba.conf`. Lists are separated by commas.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct HbaRule {
+    pub line: u64,
+    pub kind: String,
+    pub databases: String,
+    pub users: String,
+    pub address: String,
+    pub netmask: Option<String>,
+    pub method: String,
+}
+
+/// Facts that would help an attacker.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Restricted {
+    /// Write requests need no password, certificate or listed address.
+    pub rest_is_open: bool,
+    /// Why the embedded store is easy to break into.
+    pub raft_weakness: Option<String>,
+    /// The warnings about keys that have no effect.
+    pub ignored_settings: Vec<String>,
+    /// In the order in which they apply. `None` from an older agent.
+    pub hba_rules: Option<HbaRules>,
+    /// Why the last reload was rejected, until a valid file is loaded.
+    pub rejected_reload: Option<String>,
+}
+
+/// The configuration that a member's agent runs with.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Settings {
+    pub member: String,
+    pub settings: Vec<Setting>,
+    /// What was written and has no effect, each with the reason.
+    pub ignored: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Setting {
+    pub key: String,
+    /// Secrets are masked.
+    #[serde(default)]
+    pub value: Value,
+    /// `default`, `dynamic`, `file`, `environment`, `derived` or `start`.
+    pub layer: String,
+    /// The file and line, the variable, or the key that the value is derived from.
+    pub source: Option<String>,
+    pub note: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::DeserializeOwned;
+    use serde_json::json;
+
+    use super::*;
+    use crate::json::spaced;
+
+    const DIAGNOSTICS: &str = include_str!("../samples/diagnostics.json");
+    const SETTINGS: &str = include_str!("../samples/settings.json");
+
+    /// Sets or removes one field of a sample, and returns that field after the body was parsed and written again.
+    fn round_trip<T: Serialize + DeserializeOwned>(sample: &str, pointer: &str, value: Option<Value>) -> Option<Value> {
+        let mut body: Value = serde_json::from_str(sample).unwrap();
+        let (parent, key) = pointer.rsplit_once('/').unwrap();
+        let parent = body.pointer_mut(parent).unwrap().as_object_mut().unwrap();
+        parent.remove(key).unwrap();
+        parent.extend(value.map(|value| (key.to_owned(), value)));
+        let parsed: T = serde_json::from_value(body).ok()?;
+        Some(json!(parsed).pointer(pointer).unwrap().clone())
     }
 
-    /// The result of connecting to another member. `None` is success.
-    struct Peer {
-        member: String,
-        rest_error: Option<String>,
-        /// Also `None` if that member's PostgreSQL is not expected to run.
-        postgres_error: Option<String>,
+    #[test]
+    fn bodies_keep_their_bytes_and_unknown_keys_are_ignored() {
+        let later_version = DIAGNOSTICS.replace('{', r#"{"added": 1, "#);
+        assert_eq!(spaced(&json!(serde_json::from_str::<Diagnostics>(&later_version).unwrap())), DIAGNOSTICS);
+        assert_eq!(spaced(&json!(serde_json::from_str::<Settings>(SETTINGS).unwrap())), SETTINGS);
     }
 
-    /// What PostgreSQL reports.
-    struct Server {
-        /// Whether `archive_mode` makes this server archive WAL in its present role.
-        archives: bool,
-        /// The WAL file of the last attempt, if that attempt failed.
-        failed_archive: Option<String>,
-        max_wal_bytes: u64,
-        slots: Vec<Slot>,
+    #[test]
+    fn an_optional_field_may_be_missing_but_not_malformed() {
+        for pointer in ["/routing", "/host/has_waldump", "/host/archive_backlog/oldest_at", "/restricted/hba_rules"] {
+            let with = |value| round_trip::<Diagnostics>(DIAGNOSTICS, pointer, value);
+            let found = [None, Some(Value::Null), Some(json!("text"))].map(with);
+            assert_eq!(found, [Some(Value::Null), Some(Value::Null), None], "{pointer}");
+        }
+        assert_eq!(round_trip::<Settings>(SETTINGS, "/settings/0/value", None), Some(Value::Null));
+        assert_eq!(round_trip::<Diagnostics>(DIAGNOSTICS, "/server", None), None);
     }
 
-    struct Slot {
-        name: String,
-        active: bool,
-        retained_bytes: u64,
-        /// PostgreSQL has removed WAL that the slot needs.
-        lost: bool,
-    }
-
-    /// What the host's file systems and devices show.
-    struct Host {
-        volumes: Vec<Volume>,
-        certificates: Vec<Certificate>,
-        watchdog: Option<Watchdog>,
-        /// The entries of `create_replica_methods` whose program is missing or not executable.
-        methods_without_program: Vec<String>,
-        /// `None` from a version that does not check it.
-        has_waldump: Option<bool>,
-        archive_backlog: Result<ArchiveBacklog, String>,
-    }
-
-    struct Volume {
-        path: String,
-        space: Result<Space, String>,
-    }
-
-    /// Blocks that are reserved for root count as neither.
-    struct Space {
-        used_bytes: u64,
-        free_bytes: u64,
-    }
-
-    struct Certificate {
-        /// The key or parameter that names the file.
-        setting: String,
-        file: String,
-        expires_at: Result<Wall, String>,
-    }
-
-    /// The watchdog device, unless `watchdog.mode` is `off`.
-    struct Watchdog {
-        device: String,
-        required: bool,
-        /// Why the agent cannot use the device.
-        problem: Option<String>,
-    }
-
-    /// The WAL files that wait to be archived.
-    struct ArchiveBacklog {
-        files: u64,
-        oldest_at: Option<Wall>,
-    }
-
-    /// The state of the router, the virtual IP and the pausing of PgBouncer.
-    struct Routing {
-        problems: Vec<Problem>,
-        has_router: bool,
-        has_pgbouncer: bool,
-        router_sources: Vec<RouterSource>,
-    }
-
-    /// Something that the member is configured to do, and fails to do.
-    struct Problem {
-        /// A code of `tamadactl doctor`.
-        code: String,
-        message: String,
-        hint: String,
-    }
-
-    /// The address from which this member's router connects to the PostgreSQL of `member`.
-    struct RouterSource {
-        member: String,
-        address: String,
-    }
-
-    /// A TCP rule of `pg_hba.conf`. Lists are separated by commas.
-    struct HbaRule {
-        line: u64,
-        kind: String,
-        databases: String,
-        users: String,
-        address: String,
-        netmask: Option<String>,
-        method: String,
-    }
-
-    /// Facts that would help an attacker.
-    struct Restricted {
-        /// Write requests need no password, certificate or listed address.
-        rest_is_open: bool,
-        /// Why the embedded store is easy to break into.
-        raft_weakness: Option<String>,
-        /// The warnings about keys that have no effect.
-        ignored_settings: Vec<String>,
-        /// In the order in which they apply. `None` from an older agent.
-        hba_rules: Option<Result<Vec<HbaRule>, String>>,
-        /// Why the last reload was rejected, until a valid file is loaded.
-        rejected_reload: Option<String>,
-    }
-
-    /// The configuration that a member's agent runs with.
-    struct Settings {
-        member: String,
-        settings: Vec<Setting>,
-        /// What was written and has no effect, each with the reason.
-        ignored: Vec<String>,
-    }
-
-    struct Setting {
-        key: String,
-        /// Secrets are masked.
-        value: Value,
-        /// `default`, `dynamic`, `file`, `environment`, `derived` or `start`.
-        layer: String,
-        /// The file and line, the variable, or the key that the value is derived from.
-        source: Option<String>,
-        note: Option<String>,
+    #[test]
+    fn a_fact_may_be_an_error() {
+        let error = Some(json!({"error": "no disk"}));
+        let of_host = ["/host/volumes/0/space", "/host/certificates/0/expires_at", "/host/archive_backlog"];
+        for pointer in ["/server", "/host", "/restricted/hba_rules"].into_iter().chain(of_host) {
+            assert_eq!(round_trip::<Diagnostics>(DIAGNOSTICS, pointer, error.clone()), error, "{pointer}");
+        }
     }
 }

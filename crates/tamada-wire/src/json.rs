@@ -6,8 +6,8 @@
 use std::fmt;
 use std::io::{self, Write};
 
-use serde_core::de::{MapAccess, Visitor};
-use serde_core::{Deserializer, Serialize};
+use serde::de::{MapAccess, Visitor};
+use serde::{Deserializer, Serialize};
 use serde_json::ser::Formatter;
 use serde_json::{Number, Serializer, Value};
 use tamada_model::Document;

@@ -3,13 +3,13 @@
 //! Patroni and third-party tools depend on these formats. Each has its parser next to its serializer, and golden
 //! samples in `samples/`. The crate does no network I/O and reads no clock.
 
+mod adapters;
 pub mod backups;
 pub mod diagnostics;
 #[cfg(any(test, feature = "fixture"))]
 pub mod fixture;
 pub mod json;
 pub mod keys;
-pub mod record;
 pub mod rest;
 pub mod time;
 pub mod url;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use serde_json::json;
 use tamada_api::client::Client;
 use tamada_api::server::Inquiry;
 use tamada_clock as clock;
@@ -18,7 +19,6 @@ use tamada_config::Layers;
 use tamada_model::{Member, MemberName, Mono, Report};
 use tamada_postgres::{Postgres, Upkeep};
 use tamada_wire::diagnostics::{Diagnostics, Peer, Server, Setting, Settings, Slot};
-use tamada_wire::record::Json;
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
@@ -66,7 +66,7 @@ impl Collector {
         let layers = self.layers.borrow().clone();
         let received = clock::now();
         let may_write = match inquiry {
-            Inquiry::Settings => return settings(&layers, report).to_json(),
+            Inquiry::Settings => return json!(settings(&layers, report)),
             Inquiry::Diagnostics => false,
             Inquiry::FullDiagnostics => true,
         };
@@ -84,7 +84,7 @@ impl Collector {
         if let (Inquiry::Diagnostics, Ok(host)) = (inquiry, &mut collected.host) {
             exposure::hide_paths(host);
         }
-        Diagnostics { received_at: received.wall, sent_at: clock::now().wall, restricted, ..collected }.to_json()
+        json!(Diagnostics { received_at: received.wall, sent_at: clock::now().wall, restricted, ..collected })
     }
 
     async fn collect_or_reuse(&self, layers: &Arc<Layers>, report: &Report, received: Mono) -> Diagnostics {

@@ -14,7 +14,7 @@ pub(super) fn respond(
 ) -> ApiResponse {
     let diagnosis = stalled(report, now).unwrap_or_else(|| with_unapplied_configuration(report));
     let diagnosis = with_voter_problem(diagnosis, voter_problem);
-    ApiResponse::json(StatusCode::OK, &WhyDocument::new(report, &diagnosis, progress, now.mono).to_json())
+    ApiResponse::json(StatusCode::OK, &serde_json::json!(WhyDocument::new(report, &diagnosis, progress, now.mono)))
 }
 
 /// A parameter that is not in force changes no decision, so the agent's diagnosis does not mention it.

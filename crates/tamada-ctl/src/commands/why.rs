@@ -75,7 +75,7 @@ fn document(survey: &Survey, problem: Option<&Problem>, members: &[MemberWhy]) -
         "leader": survey.cluster().and_then(|cluster| cluster.leader_name()).map(|leader| leader.as_str()),
         "paused": survey.dcs.as_ref().ok().map(|named| named.mode().pause),
         "problem": problem,
-        "members": members.iter().map(MemberWhy::to_json).collect::<Value>(),
+        "members": members,
     })
 }
 
@@ -135,7 +135,7 @@ mod tests {
         let elapsed = Duration::from_secs(200);
         let progress = Some(Progress { program: "pg_basebackup".into(), bytes: None, percent: Some(42), elapsed });
         let member = MemberWhy { name: "b".into(), code: "cloning".into(), progress, ..MemberWhy::default() };
-        let body = WhyDocument { member, scope: "test".into(), members: [].into() }.to_json();
+        let body = json!(WhyDocument { member, scope: "test".into(), members: [].into() });
         let received = WhyDocument::parse(&body).unwrap();
         assert_eq!(paragraph(&received.member), "b: cloning\n  Copy:   pg_basebackup: 42%, 0:03:20 elapsed");
     }

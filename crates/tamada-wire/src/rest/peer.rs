@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
+use serde::Deserialize;
 use serde_json::Value;
 use tamada_model::document::truthy;
 use tamada_model::{Lsn, PeerResponse, PeerStatus, Role, Tags, Timeline};
 
 use crate::keys;
-use crate::record::Json;
 
 pub fn parse_peer_status(body: &[u8]) -> PeerResponse {
     let body: Value = match serde_json::from_slice(body) {
@@ -57,7 +57,7 @@ fn peer_status(body: Value) -> Result<PeerStatus, &'static str> {
         failsafe_unknown: field("failsafe_mode_is_unknown").is_some(),
         has_no_lease: field("cluster_unlocked").and(field("dcs_last_seen")).is_some() && field("has_lease").is_none(),
         restored: field("restored").is_some(),
-        logical_slots: body.get("logical_slots").and_then(Json::from_json),
+        logical_slots: body.get("logical_slots").and_then(|names| Vec::deserialize(names).ok()),
         body,
     })
 }

@@ -2,65 +2,52 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::{Value, json};
 use tamada_model::{Diagnosis, MemberName, Mono, Progress, Report, Wall};
 
 use super::{StatusView, parse_progress, progress_document};
-use crate::json::Fields;
-use crate::time::{self, ZonedTime};
+use crate::adapters::{or_absent, whole_seconds};
 
 /// One member's diagnosis. The code and the severity are texts, because a later version may send others.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+/// Every field is written, so that scripts need not test for it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct MemberWhy {
     pub name: String,
+    #[serde(default, deserialize_with = "or_absent")]
     pub role: Option<String>,
+    #[serde(default, deserialize_with = "or_absent")]
     pub state: Option<String>,
     pub code: String,
     pub severity: String,
     /// The status message in the member's log.
+    #[serde(default, deserialize_with = "or_absent")]
     pub status: Option<String>,
+    #[serde(default, with = "whole_seconds")]
     pub since: Option<Wall>,
     /// The time since then, measured by the member's monotonic clock.
+    #[serde(default, deserialize_with = "or_absent")]
     pub seconds: Option<u64>,
+    #[serde(default, deserialize_with = "or_absent")]
     pub cause: Option<String>,
+    #[serde(default, deserialize_with = "or_absent")]
     pub hint: Option<String>,
     /// Of the program that copies or restores the data directory, if one runs.
+    #[serde(default, serialize_with = "write_progress", deserialize_with = "read_progress")]
     pub progress: Option<Progress>,
     /// When the member's agent first read the current pause.
+    #[serde(default, with = "whole_seconds")]
     pub paused_since: Option<Wall>,
 }
 
-impl MemberWhy {
-    pub fn to_json(&self) -> Value {
-        self.fields().into_value()
-    }
-
-    /// Every field is present, so that scripts need not test for it.
-    fn fields(&self) -> Fields {
-        let whole_seconds = |at: Wall| ZonedTime::utc(Wall::from_micros(at.seconds() * 1_000_000)).iso();
-        let mut fields = Fields::default();
-        fields.put("name", self.name.as_str());
-        fields.put("role", self.role.as_deref());
-        fields.put("state", self.state.as_deref());
-        fields.put("code", self.code.as_str());
-        fields.put("severity", self.severity.as_str());
-        fields.put("status", self.status.as_deref());
-        fields.put("since", self.since.map(whole_seconds));
-        fields.put("seconds", self.seconds);
-        fields.put("cause", self.cause.as_deref());
-        fields.put("hint", self.hint.as_deref());
-        fields.put("progress", progress_document(self.progress.as_ref())["progress"].take());
-        fields.put("paused_since", self.paused_since.map(whole_seconds));
-        fields
-    }
-}
-
 /// The body of the response.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WhyDocument {
+    #[serde(flatten)]
     pub member: MemberWhy,
     pub scope: String,
     /// The `api_url` of each member in the last read of the DCS. `tamadactl why` finds them by it while the DCS is down.
+    #[serde(default, serialize_with = "write_members", deserialize_with = "read_members")]
     pub members: BTreeMap<MemberName, String>,
 }
 
@@ -88,37 +75,65 @@ impl WhyDocument {
         Self { member, scope: report.scope.clone(), members }
     }
 
-    pub fn to_json(&self) -> Value {
-        let mut fields = self.member.fields();
-        fields.put("scope", self.scope.as_str());
-        let members = self.members.iter().map(|(name, url)| (name.to_string(), url.as_str().into()));
-        fields.put("members", Value::Object(members.collect()));
-        fields.into_value()
-    }
-
     /// `None` for any other document. Patroni and older versions answer this path with their status document.
     pub fn parse(body: &Value) -> Option<Self> {
-        let text = |key: &str| body.get(key)?.as_str().map(str::to_owned);
-        let member = MemberWhy {
-            name: text("name")?,
-            role: text("role"),
-            state: text("state"),
-            code: text("code")?,
-            severity: text("severity")?,
-            status: text("status"),
-            since: text("since").and_then(|since| time::instant(&since)),
-            seconds: body.get("seconds").and_then(Value::as_u64),
-            cause: text("cause"),
-            hint: text("hint"),
-            progress: parse_progress(body),
-            paused_since: text("paused_since").and_then(|since| time::instant(&since)),
-        };
-        Some(Self { member, scope: text("scope")?, members: body.get("members").map(api_urls).unwrap_or_default() })
+        Self::deserialize(body).ok()
     }
+}
+
+fn write_progress<S: Serializer>(progress: &Option<Progress>, out: S) -> Result<S::Ok, S::Error> {
+    progress_document(progress.as_ref())["progress"].serialize(out)
+}
+
+fn read_progress<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Progress>, D::Error> {
+    Value::deserialize(from).map(|progress| parse_progress(&json!({"progress": progress})))
+}
+
+fn write_members<S: Serializer>(members: &BTreeMap<MemberName, String>, out: S) -> Result<S::Ok, S::Error> {
+    out.collect_map(members.iter().map(|(name, url)| (name.as_str(), url)))
+}
+
+fn read_members<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<MemberName, String>, D::Error> {
+    Ok(api_urls(&Value::deserialize(from)?))
 }
 
 /// Parses `{"name": "api_url"}`, which is also the body of `GET /failsafe`.
 pub fn api_urls(object: &Value) -> BTreeMap<MemberName, String> {
     let entries = object.as_object().into_iter().flatten();
     entries.filter_map(|(name, url)| Some((MemberName::new(name), url.as_str()?.to_owned()))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::json::spaced;
+
+    const SAMPLE: &str = include_str!("../../samples/why.json");
+
+    fn round_trip(body: &Value) -> Option<String> {
+        WhyDocument::parse(body).map(|document| spaced(&json!(document)))
+    }
+
+    #[test]
+    fn the_body_has_whole_seconds_and_no_unknown_keys() {
+        let received = SAMPLE.replace("+00:00", ".75+00:00").replace('{', r#"{"added": 1, "#);
+        assert_eq!(round_trip(&serde_json::from_str(&received).unwrap()).unwrap(), SAMPLE);
+    }
+
+    #[test]
+    fn only_four_fields_must_be_present_and_well_formed() {
+        let sample: Value = serde_json::from_str(SAMPLE).unwrap();
+        for key in sample.as_object().unwrap().keys() {
+            let (mut body, mut expected) = (sample.clone(), sample.clone());
+            expected[key] = if key == "members" { json!({}) } else { Value::Null };
+            let is_required = ["name", "code", "severity", "scope"].contains(&key.as_str());
+            let expected = (!is_required).then(|| spaced(&expected));
+            for malformed in [Value::Null, json!(-1), json!([])] {
+                body[key] = malformed;
+                assert_eq!(round_trip(&body), expected, "{body}");
+            }
+            body.as_object_mut().unwrap().remove(key);
+            assert_eq!(round_trip(&body), expected, "{body}");
+        }
+    }
 }

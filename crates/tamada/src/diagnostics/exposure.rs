@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tamada_config::Layers;
 use tamada_model::{Document, RaftConfig, Report, RestApiConfig, VerifyClient};
-use tamada_wire::diagnostics::{HbaRule, Host, Restricted};
+use tamada_wire::diagnostics::{HbaRule, HbaRules, Host, Restricted};
 
 /// Without TLS, a recorded handshake lets an attacker test passwords offline.
 const MIN_PASSWORD_LENGTH: usize = 16;
@@ -21,7 +21,7 @@ pub fn restricted(
         rest_is_open: is_open(&layers.checked.restapi),
         raft_weakness: layers.checked.dcs.raft().and_then(weakness),
         ignored_settings: layers.ignored(stored_config(report)),
-        hba_rules: Some(hba_rules),
+        hba_rules: Some(HbaRules(hba_rules)),
         rejected_reload,
     }
 }

@@ -13,7 +13,6 @@ use tamada_dcs::etcd::survey::survey;
 use tamada_model::{Cluster, DcsConfig, Etcd3Config, Member, MemberName, PeerResponse, Settings, SystemId, Wall};
 use tamada_wire::backups::parse_catalog;
 use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics};
-use tamada_wire::record::Json;
 use tamada_wire::rest::{MemberWhy, WhyDocument, parse_peer_status};
 use tokio::net::TcpStream;
 
@@ -261,7 +260,7 @@ async fn diagnose(ctx: &Context, name: &MemberName, key: &Member) -> Result<Diag
         response = send(ctx, key, Method::GET, DIAGNOSTICS_PATH, DIAGNOSTICS_TIMEOUT).await?;
     }
     let answered_at = clock::now();
-    let facts = serde_json::from_slice(&response.body).ok().and_then(|body| Diagnostics::from_json(&body));
+    let facts = serde_json::from_slice(&response.body).and_then(serde_json::from_value::<Diagnostics>).ok();
     match facts {
         Some(facts) if facts.member == name.as_str() => Ok(Diagnosed { facts, requested_at, answered_at }),
         Some(facts) => Err(format!("its api_url leads to the member {}", facts.member)),

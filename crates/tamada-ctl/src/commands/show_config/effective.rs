@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use hyper::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tamada_config::yaml;
 use tamada_model::MemberName;
 use tamada_wire::diagnostics::{SETTINGS_PATH, Setting, Settings};
 use tamada_wire::json;
-use tamada_wire::record::Json;
 
 use crate::cli::{Args, EFFECTIVE};
 use crate::context::{Context, Request};
@@ -22,8 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn show(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(), Failure> {
     let settings = fetch(ctx, named, args.text(EFFECTIVE).map(MemberName::new)).await?;
     match Format::from_args(args) {
-        Format::Json => ctx.console.print(json::spaced(&settings.to_json())),
-        Format::Yaml => ctx.console.print(yaml::dump(&settings.to_json())),
+        Format::Json => ctx.console.print(json::spaced(&json!(settings))),
+        Format::Yaml => ctx.console.print(yaml::dump(&json!(settings))),
         Format::Tsv => {
             sheet(&settings).print(&mut ctx.console, Format::Tsv);
             settings.ignored.iter().for_each(|line| ctx.console.warn(line));
@@ -47,7 +46,7 @@ async fn fetch(ctx: &Context, named: &NamedCluster, wanted: Option<MemberName>) 
     let request = Request { method: Method::POST, path: SETTINGS_PATH, body: None, timeout: TIMEOUT };
     let response = ctx.call(member, request).await;
     let response = response.map_err(|error| Failure::Command(format!("{name} does not respond: {error}")))?;
-    let settings = serde_json::from_slice(&response.body).ok().and_then(|body| Settings::from_json(&body));
+    let settings = serde_json::from_slice(&response.body).and_then(serde_json::from_value::<Settings>).ok();
     settings.ok_or_else(|| {
         Failure::Command(match response.status {
             401 | 403 => format!(

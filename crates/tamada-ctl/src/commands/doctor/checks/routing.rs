@@ -28,7 +28,7 @@ pub fn routing(input: &Input<'_>, findings: &mut Findings) -> String {
     let routers: Vec<_> = reports.iter().filter(|(_, routing)| routing.has_router).collect();
     let mut open_to_other_hosts = Vec::new();
     for (server, facts) in &members {
-        let rules = match facts.restricted.as_ref().and_then(|restricted| restricted.hba_rules.as_ref()) {
+        let rules = match facts.restricted.as_ref().and_then(|restricted| Some(&restricted.hba_rules.as_ref()?.0)) {
             Some(Ok(rules)) => rules.as_slice(),
             Some(Err(_)) | None if routers.is_empty() => continue,
             Some(Err(error)) => {
