@@ -29,6 +29,15 @@ impl Diagnosis {
         Self { code, since, cause: None, hint: None }
     }
 
+    /// The hint for an unreachable DCS. The core does not know the kind of DCS, and so has no `status_command`.
+    pub fn dcs_hint(status_command: Option<&str>) -> String {
+        format!(
+            "start the DCS nodes (with the embedded store, Tamada on the other hosts), or repair the network to them; \
+             check with `{}`",
+            status_command.unwrap_or("tamadactl doctor")
+        )
+    }
+
     /// The `Why:` and `Hint:` lines, each if there is one.
     pub fn log_lines(&self) -> String {
         let why = self.cause.iter().map(|cause| format!("Why: {cause} [{}]", self.code));

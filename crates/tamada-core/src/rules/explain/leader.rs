@@ -1,16 +1,14 @@
 //! Explanations for a member that holds the lock, loses it or gives it up, and for an unreachable DCS.
 
-use tamada_model::{Code, FailoverKind, MemberName, SynchronousMode};
+use tamada_model::{Code, Diagnosis, FailoverKind, MemberName, SynchronousMode};
 
 use crate::types::decision::Reason;
 use crate::types::view::View;
 
 use super::{Text, race, resume, why};
 
-const CHECK_DCS: &str = "start the DCS nodes (with the embedded store, Tamada on the other hosts), or repair the \
-                         network to them; check with `tamadactl doctor`";
-
 pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
+    let check_dcs = || Diagnosis::dcs_hint(None);
     Some(match reason {
         Reason::LeaseLapsed { left } => why(format!(
             "the lock has outlasted this member's lease and may be from a backup of the DCS; this member waits up to \
@@ -53,19 +51,19 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
         Reason::SwitchoverAbandoned { needed: None } => {
             why("PostgreSQL did not shut down cleanly, so no successor is known to have all commits")
         }
-        Reason::DcsUnreachable { reason } => why(reason).hint(CHECK_DCS),
+        Reason::DcsUnreachable { reason } => why(reason).hint(check_dcs()),
         Reason::DcsUnreachableLeaseValid { reason, timeout } => {
             why(format!("{reason}; this primary is demoted in {timeout:.1?} unless it can renew the leader lock"))
-                .hint(CHECK_DCS)
+                .hint(check_dcs())
         }
         Reason::DcsUnreachableLeaseEnding { reason } => {
-            why(format!("the leader lock is about to expire and could not be renewed: {reason}")).hint(CHECK_DCS)
+            why(format!("the leader lock is about to expire and could not be renewed: {reason}")).hint(check_dcs())
         }
         Reason::LeadingByFailsafe { reason } | Reason::LeadingByFailsafeQuorum { reason } => {
-            why(format!("the leader lock cannot be renewed: {reason}")).hint(CHECK_DCS)
+            why(format!("the leader lock cannot be renewed: {reason}")).hint(check_dcs())
         }
         Reason::DcsUnreachableRestartingReadOnly => {
-            why("restarting the demoted primary as a read-only standby").hint(CHECK_DCS)
+            why("restarting the demoted primary as a read-only standby").hint(check_dcs())
         }
         _ => return None,
     })

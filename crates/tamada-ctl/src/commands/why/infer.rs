@@ -1,7 +1,7 @@
 //! Diagnoses what no agent reports: members that run Patroni, do not respond or are absent, and the cluster as a whole.
 
 use serde_json::Value;
-use tamada_model::{Cluster, Code, Duplicate, Lsn, Member, MemberName, Severity};
+use tamada_model::{Cluster, Code, Diagnosis, Duplicate, Lsn, Member, MemberName, Severity};
 use tamada_wire::rest::MemberWhy;
 
 use crate::failure::Failure;
@@ -135,13 +135,10 @@ fn of_response(name: &MemberName, response: &Response, survey: &Survey) -> Optio
     })
 }
 
-/// In the agent's hint for an unreachable DCS, this precedes the command.
-const CHECK_DCS_WITH: &str = "repair the network to them; check with ";
-
 /// Adds what the agent's HA cycle does not know: which kind of DCS there is, and the state of the virtual IPs.
 fn completed(mut why: MemberWhy, survey: &Survey) -> MemberWhy {
-    if let Some((remedy, _)) = why.hint.as_deref().and_then(|hint| hint.split_once(CHECK_DCS_WITH)) {
-        why.hint = Some(format!("{remedy}{CHECK_DCS_WITH}`{}`", survey.dcs_kind.status_command()));
+    if why.hint == Some(Diagnosis::dcs_hint(None)) {
+        why.hint = Some(Diagnosis::dcs_hint(Some(survey.dcs_kind.status_command())));
     }
     let is_leader = survey.cluster().and_then(Cluster::leader_name).is_some_and(|leader| leader.as_str() == why.name);
     if is_leader && !survey.missing_addresses.is_empty() {
@@ -278,6 +275,13 @@ mod tests {
         };
         assert!(hint(Code::Leading).starts_with("try again"));
         assert!(hint(Code::DcsUnreachable).starts_with("start the DCS nodes"));
+    }
+
+    #[test]
+    fn an_agents_hint_gets_the_status_command_of_the_dcs() {
+        let why = MemberWhy { hint: Some(Diagnosis::dcs_hint(None)), ..diagnosis("a", Code::DcsUnreachable) };
+        let hint = completed(why, &without_dcs(Response::NotQueried)).hint.unwrap();
+        assert!(hint.ends_with("; check with `etcdctl endpoint status --cluster`"), "{hint}");
     }
 
     #[test]
