@@ -1,7 +1,7 @@
 //! The promotions in the `history` key, each with what it lost.
 
 use serde_json::{Value, json};
-use tamada_model::{Cluster, HistoryEntry};
+use tamada_model::{Cluster, HistoryEntry, Loss};
 use tamada_wire::time;
 
 use crate::overview::millis;
@@ -16,34 +16,30 @@ pub fn promotions(keys: &Cluster, leader_timeline: Option<u64>) -> Value {
     let promotion = |entry: &HistoryEntry| {
         let from = u64::from(entry.timeline);
         let to = next.replace(from).filter(|to| *to > from).unwrap_or(from + 1);
-        let (reason, loss, detail) = split_loss(&entry.reason);
+        let loss = match entry.loss {
+            Some(Loss::Potential(_)) => "possible",
+            Some(Loss::Nothing) => "none",
+            Some(Loss::Discarded(_)) => "lost",
+            None => "unrecorded",
+        };
         json!({
             "from": from,
             "to": to,
             "lsn": entry.lsn.to_string(),
             "at": entry.at.as_deref().and_then(time::instant).map(millis),
             "leader": entry.new_leader.as_ref().map(|name| name.as_str()),
-            "reason": reason,
+            "reason": entry.reason,
             "loss": loss,
-            "loss_detail": detail,
+            "loss_detail": entry.loss.as_ref().map(Loss::to_string),
         })
     };
     entries.map(promotion).collect()
 }
 
-/// PostgreSQL's reason, and the kind and text of the loss that the leader has appended to it.
-fn split_loss(reason: &str) -> (&str, &'static str, Option<&str>) {
-    let kinds = [("; may have lost ", "possible"), ("; lost nothing", "none"), ("; lost ", "lost")];
-    let found = kinds.into_iter().find_map(|(marker, kind)| Some((reason.find(marker)?, kind)));
-    match found {
-        Some((start, kind)) => (&reason[..start], kind, Some(&reason[start + "; ".len()..])),
-        None => (reason, "unrecorded", None),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use tamada_model::{KeyVersion, Lsn, Versioned};
+    use tamada_model::{KeyVersion, Versioned};
+    use tamada_wire::keys::parse_history;
 
     use super::*;
 
@@ -55,14 +51,8 @@ mod tests {
             (4, "r; lost 3 transactions, 9 bytes of WAL from 0/1 to 0/A"),
             (5, "r; may have lost what a wrote after 0/B"),
         ];
-        let entry = |(timeline, reason): (u32, &str)| HistoryEntry {
-            timeline,
-            lsn: Lsn::new(1),
-            reason: reason.to_owned(),
-            at: None,
-            new_leader: None,
-        };
-        let history = Versioned { version: KeyVersion::new("1"), value: entries.map(entry).into() };
+        let stored = serde_json::to_vec(&entries.map(|(timeline, reason)| (timeline, 1, reason))).unwrap();
+        let history = Versioned { version: KeyVersion::new("1"), value: parse_history(&stored).unwrap() };
         let promotions = promotions(&Cluster { history: Some(history), ..Cluster::default() }, Some(7));
         let column =
             |field: &str| promotions.as_array().unwrap().iter().map(|row| row[field].clone()).collect::<Value>();

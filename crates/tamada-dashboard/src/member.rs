@@ -141,8 +141,14 @@ mod tests {
 
     /// Each member's upstream, receive lag and replay lag. The leader `a` has published 900, and timeline 1 ended at 500.
     fn replication(statuses: Value) -> Value {
-        let promotion =
-            HistoryEntry { timeline: 1, lsn: Lsn::new(500), reason: String::new(), at: None, new_leader: None };
+        let promotion = HistoryEntry {
+            timeline: 1,
+            lsn: Lsn::new(500),
+            reason: String::new(),
+            loss: None,
+            at: None,
+            new_leader: None,
+        };
         let mut keys = Cluster { leader: key("a".into()), history: key(vec![promotion]), ..Cluster::default() };
         keys.status.optime = Lsn::new(900);
         let row = |member: &MemberView| json!([member.upstream, member.receive_lag, member.replay_lag]);

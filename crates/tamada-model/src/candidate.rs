@@ -282,8 +282,14 @@ mod tests {
     /// `a` leads on timeline 2, which began at 0/2000.
     fn cluster() -> Cluster {
         let version = KeyVersion::new("1");
-        let entry =
-            HistoryEntry { timeline: 1, lsn: Lsn::new(0x2000), reason: String::new(), at: None, new_leader: None };
+        let entry = HistoryEntry {
+            timeline: 1,
+            lsn: Lsn::new(0x2000),
+            reason: String::new(),
+            loss: None,
+            at: None,
+            new_leader: None,
+        };
         Cluster {
             leader: Some(Versioned { version: version.clone(), value: "a".into() }),
             history: Some(Versioned { version, value: vec![entry] }),

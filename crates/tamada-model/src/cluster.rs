@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
-use crate::{Document, Duplicate, Lsn, Member, MemberName, Mono, Pitr, ShutdownPosition, SystemId, Timeline, Wall};
+use crate::{
+    Document, Duplicate, Loss, Lsn, Member, MemberName, Mono, Pitr, ShutdownPosition, SystemId, Timeline, Wall,
+};
 
 /// The version of a key in the DCS (in etcd, `mod_revision`). It is compared for equality only: a conditional write
 /// carries the version that was read.
@@ -315,7 +317,9 @@ pub struct HistoryEntry {
     /// The parent timeline, which ends at `lsn`.
     pub timeline: u32,
     pub lsn: Lsn,
+    /// PostgreSQL's reason for the new timeline.
     pub reason: String,
+    pub loss: Option<Loss>,
     /// ISO 8601 with zone; known for promotions the cluster has seen.
     pub at: Option<String>,
     pub new_leader: Option<MemberName>,

@@ -96,6 +96,25 @@ impl fmt::Display for Discarded {
     }
 }
 
+/// The data loss of a promotion or, until that is known, its potential loss.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Loss {
+    Potential(PotentialLoss),
+    Nothing,
+    Discarded(Discarded),
+}
+
+/// This text is stored in `/history`, and `tamada-wire` parses it.
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Potential(potential) => write!(f, "may have lost {potential}"),
+            Self::Nothing => f.write_str("lost nothing"),
+            Self::Discarded(discarded) => write!(f, "lost {discarded}"),
+        }
+    }
+}
+
 impl PostgresFacts {
     /// Why this standby can never catch up by itself, whether it accepts connections, is starting or fails to start.
     pub fn stuck(&self) -> Option<&Stuck> {

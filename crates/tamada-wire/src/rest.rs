@@ -20,6 +20,7 @@ mod tests;
 pub use cluster::{ClusterMode, cluster_document};
 pub use failsafe::{claim_json, parse_claim, parse_failsafe_reply};
 pub use history::history_document;
+pub(crate) use history::split_loss;
 pub use metrics::{escape_label, metrics_text};
 pub use peer::parse_peer_status;
 pub use progress::{parse_progress, progress_document};

@@ -275,6 +275,7 @@ impl Fixture {
                 timeline,
                 lsn,
                 reason: "no recovery target specified".into(),
+                loss: None,
                 at: known.then(|| "2026-07-20T10:00:00+00:00".into()),
                 new_leader: known
                     .then(|| if tokens.is_empty() && !by_another { self.me.name.clone() } else { "x".into() }),

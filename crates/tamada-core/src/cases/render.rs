@@ -167,7 +167,7 @@ pub fn write(write: &DcsWrite) -> String {
                 .map(|entry| {
                     let known = if entry.at.is_some() { "" } else { " incomplete" };
                     let leader = entry.new_leader.as_ref().map_or(String::new(), |name| format!(" then led by {name}"));
-                    let lost = entry.reason.split_once("; ").map_or(String::new(), |(_, lost)| format!(", {lost}"));
+                    let lost = entry.loss.as_ref().map_or(String::new(), |loss| format!(", {loss}"));
                     format!("{} at {}{leader}{known}{lost}", entry.timeline, entry.lsn)
                 })
                 .collect();

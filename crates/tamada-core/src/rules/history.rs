@@ -1,7 +1,7 @@
 //! Maintains the `/history` key, the list of the cluster's promotions. Safety depends on it: a primary whose timeline
 //! is behind the key may not take the lock again.
 
-use tamada_model::{Cluster, HistoryEntry, HistoryFile, Lsn, MemberName, PotentialLoss, Timeline};
+use tamada_model::{Cluster, HistoryEntry, HistoryFile, Loss, Lsn, MemberName, PotentialLoss, Timeline};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HistoryUpdate {
@@ -55,15 +55,16 @@ pub fn rewritten(
     potential_loss: Option<&PotentialLoss>,
 ) -> Vec<HistoryEntry> {
     let mut entries = merge_with_file(Some(file), cluster);
+    // The key does not store a reported position that precedes the promotion.
+    let as_stored =
+        |loss: &PotentialLoss| PotentialLoss { last_reported: loss.last_reported.max(loss.from), ..loss.clone() };
+    let loss = potential_loss.map(as_stored).map(Loss::Potential);
     // After a second promotion under the same lock, the loss is already recorded.
-    let potential_loss = potential_loss.map(|potential_loss| format!("{MAY_HAVE_LOST}{potential_loss}"));
-    let potential_loss = potential_loss.filter(|told| !entries.iter().any(|entry| entry.reason.ends_with(told)));
+    let loss = loss.filter(|loss| !entries.iter().any(|entry| entry.loss.as_ref() == Some(loss)));
     if let Some(last) = entries.last_mut() {
         last.at = Some(file.modified.clone());
         last.new_leader = Some(me.clone());
-        if let Some(potential_loss) = potential_loss.filter(|_| cause(&last.reason) == last.reason) {
-            last.reason.push_str(&potential_loss);
-        }
+        last.loss = last.loss.take().or(loss);
     }
     latest(entries, keep)
 }
@@ -99,21 +100,12 @@ fn merge_with_file(file: Option<&HistoryFile>, cluster: &Cluster) -> Vec<History
                 timeline: *timeline,
                 lsn: *lsn,
                 reason: told.map_or(reason, |entry| &entry.reason).clone(),
+                loss: told.and_then(|entry| entry.loss.clone()),
                 at: told.and_then(|entry| entry.at.clone()),
                 new_leader: told.and_then(|entry| entry.new_leader.clone()),
             }
         })
         .collect()
-}
-
-/// Suffixes of an entry's reason: the promotion's actual data loss or, until that is known, its potential loss.
-const NOTHING: &str = "; lost nothing";
-const LOST: &str = "; lost ";
-const MAY_HAVE_LOST: &str = "; may have lost ";
-
-/// The reason without its suffix.
-fn cause(reason: &str) -> &str {
-    reason.split(LOST).next().and_then(|reason| reason.split(MAY_HAVE_LOST).next()).unwrap_or_default()
 }
 
 /// Adds the WAL that rewound members have discarded to the entry of the promotion that lost it. `None` if nothing
@@ -125,21 +117,16 @@ pub fn with_losses(cluster: &Cluster) -> Option<Vec<HistoryEntry>> {
         let Some(discarded) = &member.discarded else { continue };
         let promotion = (discarded.timeline.number(), discarded.from);
         let Some(entry) = entries.iter_mut().find(|entry| (entry.timeline, entry.lsn) == promotion) else { continue };
-        // A replica that was ahead discards only part of what the former primary does, so the largest loss is kept.
-        let cost = match discarded.transactions {
-            Some(0) if entry.reason.contains(&format!("{MAY_HAVE_LOST}what {name} wrote ")) => NOTHING.to_owned(),
-            Some(0) => continue,
-            Some(_) | None if lost_up_to(&entry.reason) < Some(discarded.to) => format!("{LOST}{discarded}"),
-            Some(_) | None => continue,
-        };
-        entry.reason = format!("{}{cost}", cause(&entry.reason));
+        entry.loss = Some(match (&entry.loss, discarded.transactions) {
+            (Some(Loss::Potential(potential)), Some(0)) if potential.leader.as_ref() == Some(name) => Loss::Nothing,
+            (_, Some(0)) => continue,
+            // A replica that was ahead discards only part of what the former primary does, so the largest loss is kept.
+            (Some(Loss::Discarded(recorded)), _) if recorded.to >= discarded.to => continue,
+            (Some(_) | None, _) => Loss::Discarded(*discarded),
+        });
         changed = true;
     }
     changed.then_some(entries)
-}
-
-fn lost_up_to(reason: &str) -> Option<Lsn> {
-    Lsn::parse(reason.split_once(LOST)?.1.rsplit_once(" to ")?.1)
 }
 
 #[cfg(test)]
@@ -156,6 +143,7 @@ mod tests {
             timeline: 1,
             lsn: Lsn::new(lsn),
             reason: String::new(),
+            loss: None,
             at: Some("then".to_owned()),
             new_leader: Some("a".into()),
         };
@@ -181,7 +169,8 @@ mod tests {
             modified: "now".to_owned(),
         };
         let value = rewritten(&Cluster::default(), &file, &"b".into(), 0, Some(&potential_loss));
-        assert_eq!(value[0].reason, "promoted; may have lost what a wrote after 0/7");
+        let text = |entry: &HistoryEntry| format!("{}; {}", entry.reason, entry.loss.as_ref().unwrap());
+        assert_eq!(text(&value[0]), "promoted; may have lost what a wrote after 0/7");
         let mut cluster =
             Cluster { history: Some(Versioned { value, version: KeyVersion::new("1") }), ..Cluster::default() };
         let mut reason_after = |name: &str, transactions| {
@@ -189,7 +178,7 @@ mod tests {
                 Discarded { timeline: Timeline::FIRST, from, to: Lsn::new(9), transactions: Some(transactions) };
             let member = Member { discarded: Some(discarded), ..Member::default() };
             cluster.members = [(name.into(), Arc::new(member))].into_iter().collect();
-            with_losses(&cluster).map(|value| value[0].reason.clone())
+            with_losses(&cluster).map(|value| text(&value[0]))
         };
         assert_eq!(reason_after("c", 0), None);
         assert_eq!(reason_after("a", 0).as_deref(), Some("promoted; lost nothing"));
@@ -207,7 +196,7 @@ mod tests {
         for lsn in [8, 9] {
             let file = HistoryFile { timeline: Timeline::FIRST, lines: lines.clone(), modified: "now".to_owned() };
             let value = rewritten(&cluster, &file, &"a".into(), 0, potential_loss.as_ref());
-            let told: Vec<bool> = value.iter().map(|entry| entry.reason.contains(MAY_HAVE_LOST)).collect();
+            let told: Vec<bool> = value.iter().map(|entry| matches!(entry.loss, Some(Loss::Potential(_)))).collect();
             assert_eq!(told, [true, false][..lines.len()]);
             cluster.history = Some(Versioned { value, version: KeyVersion::new("1") });
             lines.push((2, Lsn::new(lsn), "no recovery target specified".to_owned()));

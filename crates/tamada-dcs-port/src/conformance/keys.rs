@@ -136,6 +136,7 @@ pub async fn history_and_status_are_overwritten(fixture: Fixture) -> CheckResult
         timeline: 1,
         lsn: Lsn::new(83_886_240),
         reason: "no recovery target specified".into(),
+        loss: None,
         at: Some("2026-11-23T09:00:00.123456+00:00".into()),
         new_leader: Some(MemberName::from("b")),
     };

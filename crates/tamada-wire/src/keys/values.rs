@@ -224,10 +224,14 @@ pub fn parse_history(value: &[u8]) -> Option<Vec<HistoryEntry>> {
 
 fn parse_history_entry(line: &Value) -> Option<HistoryEntry> {
     let line = line.as_array()?;
+    let timeline = u32::try_from(line.first()?.as_u64()?).ok()?;
+    let text = line.get(2).and_then(Value::as_str).unwrap_or_default();
+    let (reason, loss) = crate::rest::split_loss(text, timeline).unzip();
     Some(HistoryEntry {
-        timeline: u32::try_from(line.first()?.as_u64()?).ok()?,
+        timeline,
         lsn: lsn(line.get(1)?)?,
-        reason: line.get(2).and_then(Value::as_str).unwrap_or_default().to_owned(),
+        reason: reason.unwrap_or(text).to_owned(),
+        loss,
         at: line.get(3).and_then(Value::as_str).map(str::to_owned),
         new_leader: line.get(4).and_then(Value::as_str).map(MemberName::from),
     })

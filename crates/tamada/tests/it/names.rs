@@ -151,7 +151,8 @@ fn every_name_is_read_back_from_the_dcs_keys() {
         let sync = SyncState { leader: leader.clone(), standbys: vec![name.clone()], ..SyncState::default() };
         let request = FailoverRequest { leader: leader.clone(), candidate, scheduled_at: None };
         let at = Some("2026-01-01T00:00:00+00:00".to_owned());
-        let history = [HistoryEntry { timeline: 1, lsn: Lsn::new(1), reason: String::new(), at, new_leader: leader }];
+        let history =
+            [HistoryEntry { timeline: 1, lsn: Lsn::new(1), reason: String::new(), loss: None, at, new_leader: leader }];
         let failsafe = BTreeMap::from([(name.clone(), "http://a/patroni".to_owned())]);
         let values = [
             (keys::member_key(&name), "{}".to_owned()),
