@@ -106,7 +106,7 @@ impl Environment {
 
     /// The names of the variables that set a configuration key.
     pub fn recognised(&self) -> Vec<String> {
-        let known: BTreeSet<&str> = rows::all().filter_map(|row| row.env.name()).collect();
+        let known: BTreeSet<_> = rows::all().filter_map(Row::variable).collect();
         let is_ours = |name: &str| {
             name == CONFIGURATION
                 || known.contains(name)
@@ -165,8 +165,9 @@ impl Environment {
     fn unknown(&self) -> impl Iterator<Item = String> {
         let recognised = self.recognised();
         let is_unknown = move |name: &&String| name.starts_with(PREFIX) && recognised.binary_search(name).is_err();
-        self.variables.keys().filter(is_unknown).map(|name| {
-            let known = rows::all().filter_map(|row| row.env.name()?.strip_prefix(PREFIX));
+        let known: Vec<_> = rows::all().filter_map(Row::variable).collect();
+        self.variables.keys().filter(is_unknown).map(move |name| {
+            let known = known.iter().filter_map(|known| known.strip_prefix(PREFIX));
             let hint = nearest(&name[PREFIX.len()..], known).map(|known| format!("; did you mean {PREFIX}{known}?"));
             format!("{name}: unknown variable, ignored{}", hint.unwrap_or_default())
         })
@@ -202,7 +203,7 @@ impl Environment {
 /// `Env::Own`. The suffix of any `Env::Generic` row is valid for every section.
 fn generic_variable(name: &str) -> Option<(&str, &str, Syntax)> {
     let (section, suffix) = name.strip_prefix(PREFIX)?.split_once('_')?;
-    let is_of_suffix = |row: &&Row| matches!(row.env, Env::Generic(_)) && row.key().to_uppercase() == suffix;
+    let is_of_suffix = |row: &&Row| row.env == Env::Generic && row.key().to_uppercase() == suffix;
     let syntax = match suffix {
         // Patroni reads these differently from what a row's type would suggest.
         "GROUP" | "DATABASE" | "USE_SSL" => Syntax::Text,
@@ -215,7 +216,7 @@ fn generic_variable(name: &str) -> Option<(&str, &str, Syntax)> {
 fn has_row_of_its_own(name: &str) -> bool {
     rows::all().any(|row| match row.env {
         Env::Own(own) => own == name,
-        Env::None | Env::IfSection(_) | Env::Generic(_) => false,
+        Env::None | Env::IfSection(_) | Env::Generic => false,
     })
 }
 

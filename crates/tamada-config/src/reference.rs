@@ -60,7 +60,7 @@ fn table_of(row: &Row) -> &'static str {
 }
 
 fn write_row(page: &mut String, row: &Row) {
-    let variable = row.env.name().map(|name| format!("<br>`{name}`")).unwrap_or_default();
+    let variable = row.variable().map(|name| format!("<br>`{name}`")).unwrap_or_default();
     let default = if row.default.is_empty() { String::new() } else { format!("`{}`", row.default) };
     let layer = match row.layer {
         Layer::Local => "local",

@@ -204,16 +204,7 @@ pub enum Env {
     /// Read only if another variable has created the section (`PATRONI_ETCD3_USERNAME`).
     IfSection(&'static str),
     /// Read by the generic rule for `PATRONI_<SECTION>_<SUFFIX>`.
-    Generic(&'static str),
-}
-
-impl Env {
-    pub fn name(self) -> Option<&'static str> {
-        match self {
-            Env::None => None,
-            Env::Own(name) | Env::IfSection(name) | Env::Generic(name) => Some(name),
-        }
-    }
+    Generic,
 }
 
 /// Whether `--validate-config` expects the parameter when its section is present.
@@ -272,6 +263,11 @@ const fn local(path: &'static str, kind: Kind, help: &'static str) -> Row {
     row(Layer::Local, path, kind, help)
 }
 
+/// Most keys of a DCS section are read only at the start, and have a variable that is named after their path.
+const fn dcs_key(path: &'static str, kind: Kind, help: &'static str) -> Row {
+    local(path, kind, help).restart().generic_env()
+}
+
 const fn both(path: &'static str, kind: Kind, help: &'static str) -> Row {
     row(Layer::Both, path, kind, help)
 }
@@ -285,8 +281,8 @@ impl Row {
         Row { env: Env::Own(name), ..self }
     }
 
-    const fn generic_env(self, name: &'static str) -> Row {
-        Row { env: Env::Generic(name), ..self }
+    const fn generic_env(self) -> Row {
+        Row { env: Env::Generic, ..self }
     }
 
     const fn if_section(self, name: &'static str) -> Row {
@@ -323,6 +319,15 @@ impl Row {
 
     const fn ignored(self) -> Row {
         Row { takes_effect: TakesEffect::Never, ..self }
+    }
+
+    /// The name of the environment variable.
+    pub fn variable(&self) -> Option<String> {
+        match self.env {
+            Env::None => None,
+            Env::Own(name) | Env::IfSection(name) => Some(name.to_owned()),
+            Env::Generic => Some(format!("PATRONI_{}", self.path.replace('.', "_").to_uppercase())),
+        }
     }
 
     /// The last part of the path.

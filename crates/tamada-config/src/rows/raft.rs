@@ -1,6 +1,6 @@
 //! The parameters of the `raft` section.
 
-use super::{Kind, Row, local, table};
+use super::{Kind, Row, dcs_key, local, table};
 
 table![
     ROWS,
@@ -45,15 +45,9 @@ table![
     )
     .restart()
     .env("PATRONI_RAFT_PASSWORD"),
-    local("raft.cacert", Kind::Text, "CA certificates that verify the voters' certificates. Enables TLS.")
-        .restart()
-        .generic_env("PATRONI_RAFT_CACERT"),
-    local("raft.cert", Kind::Text, "Certificate that this member presents to voters and to clients of `etcd_addr`.")
-        .restart()
-        .generic_env("PATRONI_RAFT_CERT"),
-    local("raft.key", Kind::Text, "Private key of the certificate, unless it is in the same file.")
-        .restart()
-        .generic_env("PATRONI_RAFT_KEY"),
+    dcs_key("raft.cacert", Kind::Text, "CA certificates that verify the voters' certificates. Enables TLS."),
+    dcs_key("raft.cert", Kind::Text, "Certificate that this member presents to voters and to clients of `etcd_addr`."),
+    dcs_key("raft.key", Kind::Text, "Private key of the certificate, unless it is in the same file."),
     local(
         "raft.etcd_addr",
         Kind::Listen { many: false },

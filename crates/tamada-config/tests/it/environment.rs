@@ -127,7 +127,7 @@ fn recognised_variables_are_to_be_removed_even_if_they_have_no_effect() {
 
 #[test]
 fn rows_and_variables_are_unambiguous() {
-    let mut names: Vec<_> = rows::all().filter_map(|row| row.env.name()).collect();
+    let mut names: Vec<_> = rows::all().filter_map(|row| row.variable()).collect();
     let count = names.len();
     names.sort_unstable();
     names.dedup();

@@ -116,7 +116,7 @@ fn outcome(row: &Row, source: Source, value: Value) -> (Option<CheckedConfig>, S
     match source {
         Source::File => drop(patch(&mut local, nested.as_object().unwrap())),
         Source::Dynamic => drop(patch(&mut dynamic, nested.as_object().unwrap())),
-        Source::Variable => environment = variables(&[(row.env.name().unwrap(), &scalar_text(&value))]),
+        Source::Variable => environment = variables(&[(&row.variable().unwrap(), &scalar_text(&value))]),
     }
     let directory = TempDir::new();
     let local = load(Some(&directory.file("a.yml", &Value::Object(local).to_string())), environment).unwrap();
@@ -158,7 +158,7 @@ fn keys() -> impl Iterator<Item = &'static Row> {
 fn every_key_is_obeyed_or_named_wherever_it_is_set() {
     let mut silent = Vec::new();
     for row in keys() {
-        let sources = [Source::File, Source::Dynamic].into_iter().chain(row.env.name().map(|_| Source::Variable));
+        let sources = [Source::File, Source::Dynamic].into_iter().chain(row.variable().map(|_| Source::Variable));
         let ignoring = sources.filter(|source| !is_obeyed_or_named(row, *source));
         silent.extend(ignoring.map(|source| format!("{} in {source:?}", row.path)));
     }
