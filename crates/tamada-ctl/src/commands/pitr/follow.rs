@@ -132,7 +132,9 @@ async fn wants_promotion(ctx: &mut Context, args: &Args, pitr: &Pitr, member: &M
         return Ok(true);
     }
     if let Some((host, port)) = member.address() {
-        ctx.console.print(format_args!("You can check the data now, read-only: psql -h {host} -p {port}"));
+        // Through the Unix socket: after `tamada init`, the superuser needs a certificate to connect over TCP.
+        let command = format!("sudo -u postgres psql -p {port}");
+        ctx.console.print(format_args!("You can check the data now, read-only. On {host}, run: {command}"));
         ctx.console.print("A table that an unfinished transaction drops or alters stays locked until the promotion.");
     }
     let question = format!("Promote {}, and discard the later transactions on all members?", pitr.member);
