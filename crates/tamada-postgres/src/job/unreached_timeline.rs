@@ -26,19 +26,41 @@ const RECOVERY: &str = "SELECT setting = 'latest' AND source <> 'command line', 
       WHERE backend_type = 'startup') \
      FROM pg_catalog.pg_settings WHERE name = 'recovery_target_timeline'";
 
+#[derive(Debug, thiserror::Error)]
+enum Undecided {
+    #[error("{0} cannot be read")]
+    Unreadable(&'static str),
+    #[error("only restore_command may still deliver it")]
+    Archive,
+    #[error("{}", .0.with_causes())]
+    Failed(#[from] PgError),
+}
+
+/// The promotion continues, because an error that lasts would leave the cluster without a primary.
+fn or_warn<T: Default>(checked: Result<T, Undecided>) -> T {
+    checked.unwrap_or_else(|cause| {
+        tracing::warn!(
+            "cannot check that PostgreSQL has WAL of the timeline that it follows: {cause}; the promotion continues. \
+             If the other members cannot follow afterwards, reinitialize them"
+        );
+        T::default()
+    })
+}
+
 impl Postgres {
     /// Returns whether the server was restarted.
     pub(super) async fn leave_unreached_timeline(&self, handle: &JobHandle) -> Result<bool, PgError> {
-        let Some(timeline) = self.better_target().await else { return Ok(false) };
-        if !self.may_change_target().await || handle.cancel.is_cancelled() {
+        let Some(timeline) = or_warn(self.better_target().await) else { return Ok(false) };
+        if !or_warn(self.may_change_target().await) || handle.cancel.is_cancelled() {
             return Ok(false);
         }
         tracing::info!(
             "restarting PostgreSQL before its promotion: it follows a timeline after {timeline} and has none of its WAL"
         );
         let set_target = async {
-            // The WAL may have arrived during the shutdown.
-            let target = self.better_target().await.map_or("latest".to_owned(), |timeline| timeline.to_string());
+            // The WAL may have arrived during the shutdown. If that is unknown, `timeline` could lose confirmed commits.
+            let target =
+                or_warn(self.better_target().await).map_or("latest".to_owned(), |timeline| timeline.to_string());
             self.shared().recovery_options = vec![format!("--recovery_target_timeline={target}")];
         };
         let start = Start { role: self.role(), timeout: None, callback: None, state: State::Starting };
@@ -48,36 +70,34 @@ impl Postgres {
     }
 
     /// A promotion also replays what the archive has, so an operator's `restore_command` must have found nothing.
-    async fn may_change_target(&self) -> bool {
-        let Some(postmaster) = self.postmaster() else { return false };
-        self.query_on_heartbeat(postmaster.pid, RECOVERY).await.is_ok_and(|row| {
-            let (follows_latest, command, has_tried_archive) = (row.boolean(0), row.text(1), row.boolean(2));
-            follows_latest && (command.is_empty() || missing_wal::is_implied(&command) || has_tried_archive)
-        })
+    async fn may_change_target(&self) -> Result<bool, Undecided> {
+        let Some(postmaster) = self.postmaster() else { return Ok(false) };
+        let row = self.query_on_heartbeat(postmaster.pid, RECOVERY).await?;
+        let (follows_latest, command, has_tried_archive) = (row.boolean(0), row.text(1), row.boolean(2));
+        let archive_may_have_wal = !(command.is_empty() || missing_wal::is_implied(&command) || has_tried_archive);
+        if follows_latest && archive_may_have_wal { Err(Undecided::Archive) } else { Ok(follows_latest) }
     }
 
-    /// The last timeline with local WAL, if recovery targets a later one. `None` also if that cannot be determined.
-    async fn better_target(&self) -> Option<Timeline> {
+    /// The last timeline with local WAL, if recovery targets a later one.
+    async fn better_target(&self) -> Result<Option<Timeline>, Undecided> {
         let deadline = Deadline::after(CHECK_TIMEOUT);
         let find = async {
-            let newest = self.newest_history().await.filter(|newest| *newest > Timeline::FIRST)?;
+            let newest = self.newest_history().await.ok_or(Undecided::Unreadable("the newest timeline"))?;
             // The usual promotion ends here, without a connection or a process.
-            if self.timeline_fingerprint(newest).await.ok()?.is_some() {
-                return None;
+            if newest == Timeline::FIRST || self.timeline_fingerprint(newest).await?.is_some() {
+                return Ok(None);
             }
-            let replayed = self.end_of_data(deadline).await?;
+            let replayed = self.end_of_data(deadline).await.ok_or(Undecided::Unreadable("the replay position"))?;
             let (mut reached, mut target) = (replayed.0, replayed.0);
             for (timeline, start) in self.timelines_after(replayed, newest).await {
                 target = timeline;
-                if self.timeline_fingerprint(timeline).await.ok()?.is_some()
-                    || self.has_wal_from(timeline, start).await.ok()?
-                {
+                if self.timeline_fingerprint(timeline).await?.is_some() || self.has_wal_from(timeline, start).await? {
                     reached = timeline;
                 }
             }
-            (reached < target).then_some(reached)
+            Ok((reached < target).then_some(reached))
         };
-        deadline.limit(find).await.flatten()
+        deadline.limit(find).await.unwrap_or(Err(Undecided::Failed(PgError::TimedOut(CHECK_TIMEOUT))))
     }
 
     /// Whether the running standby may target a timeline that the leader's history skips, and would target the leader's

@@ -168,3 +168,21 @@ fn all_members_follow_a_standby_that_had_only_the_history_file_of_a_timeline() {
         wait("the member follows timeline 3", || cluster.sql(member, "table later").ok());
     }
 }
+
+#[test]
+fn a_promotion_that_cannot_check_its_timeline_warns_and_continues() {
+    let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);
+    cluster.start(A);
+    cluster.wait_for_cluster(0);
+    cluster.write_configuration(B, "  bin_name: {pg_waldump: missing-waldump}");
+    cluster.start(B);
+    cluster.wait_for_cluster(1);
+    cluster.configure(A, &json!({"maximum_lag_on_failover": 1 << 30}));
+    cluster.kill_host(A);
+    let wal = cluster.data_dir(B).join("pg_wal");
+    fs::write(wal.join("000000020000000100000000"), "").unwrap();
+    fs::write(wal.join("00000002.history"), "1\t1/28\tno recovery target specified\n").unwrap();
+
+    wait("b takes writes", || cluster.sql(B, "create table t ()").ok());
+    wait("b has warned", || cluster.log(B).find("cannot check that PostgreSQL has WAL of the timeline"));
+}
