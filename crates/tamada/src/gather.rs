@@ -127,7 +127,11 @@ pub async fn gather(
                 let found = match target {
                     CompareWith::CascadeUpstream => postgres.divergence(&upstream, CASCADE_UPSTREAM_TIMEOUT).await,
                     CompareWith::Leader | CompareWith::Source => {
-                        checks.compare(postgres, target, &upstream, DIVERGENCE_TIMEOUT).await
+                        let compare = |timeout| {
+                            let (postgres, upstream) = (postgres.clone(), upstream.clone());
+                            async move { postgres.divergence(&upstream, timeout).await }
+                        };
+                        checks.compare(target, &upstream, DIVERGENCE_TIMEOUT, compare).await
                     }
                 };
                 gathered.divergence.insert(target, found);
