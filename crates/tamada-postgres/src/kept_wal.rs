@@ -174,10 +174,8 @@ impl Postgres {
         tokio::spawn(async move {
             let _only_task = postgres.0.kept_wal.archiving.lock().await;
             for place in places {
-                postgres.report_kept_wal_in(Some(place.clone()));
                 postgres.archive_kept_wal(&place).await;
             }
-            postgres.report_kept_wal_in(None);
         });
     }
 
@@ -202,7 +200,7 @@ impl Postgres {
             let (directory, path) = (place.to_owned(), place.join("pg_wal").join(&file));
             let is_ours = self.kept_wal_places().contains(&directory);
             // It is shown from the first failure on, with the time since that attempt began.
-            failing.get_or_insert_with(|| self.watch(Wait::KeptWal));
+            failing.get_or_insert_with(|| self.watch(Wait::KeptWal).kept_in(place.to_owned()));
             let command = if is_ours { self.archive_command().await } else { None };
             let archived = match command {
                 Some(command) => self.archive(&command, &path, &cancel).await,

@@ -50,8 +50,6 @@ struct State {
     archive_suspended_until: Option<Mono>,
     /// The last segment for which a suspension was ended early.
     archive_retried_for: Option<String>,
-    /// The directory whose kept WAL is being archived.
-    kept_in: Option<PathBuf>,
 }
 
 struct Entry {
@@ -61,12 +59,14 @@ struct Entry {
     since: Mono,
     progressed_at: Mono,
     limit: Option<Duration>,
+    kept_in: Option<PathBuf>,
 }
 
 impl Entry {
     fn waiting(&self) -> Waiting {
         let (elapsed, idle) = (mono().since(self.since), mono().since(self.progressed_at));
-        Waiting { wait: self.wait, waits_for: self.waits_for.clone(), elapsed, idle, limit: self.limit, kept_in: None }
+        let (waits_for, kept_in) = (self.waits_for.clone(), self.kept_in.clone());
+        Waiting { wait: self.wait, waits_for, elapsed, idle, limit: self.limit, kept_in }
     }
 }
 
@@ -91,7 +91,8 @@ impl Postgres {
             let mut state = lock(&state);
             state.next_id += 1;
             let (id, waits_for) = (state.next_id, String::new());
-            state.current.insert(id, Entry { wait, waits_for, since: now, progressed_at: now, limit: None });
+            let entry = Entry { wait, waits_for, since: now, progressed_at: now, limit: None, kept_in: None };
+            state.current.insert(id, entry);
             id
         };
         let watch =
@@ -110,13 +111,7 @@ impl Postgres {
         self.watch_startup_process(probe);
         self.archive_kept_wal_in_background(probe);
         let state = lock(&self.0.watches.state);
-        let kept_in = |entry: &Entry| state.kept_in.clone().filter(|_| entry.wait == Wait::KeptWal);
-        let entries = state.current.values().filter(|entry| !entry.waits_for.is_empty());
-        entries.map(|entry| Waiting { kept_in: kept_in(entry), ..entry.waiting() }).collect()
-    }
-
-    pub(crate) fn report_kept_wal_in(&self, directory: Option<PathBuf>) {
-        lock(&self.0.watches.state).kept_in = directory;
+        state.current.values().filter(|entry| !entry.waits_for.is_empty()).map(Entry::waiting).collect()
     }
 
     /// Evidence of progress that no process shows.
@@ -205,6 +200,11 @@ impl Watch {
     fn set_wait(&self, wait: Wait) {
         let expiries = lock(&self.state).expiries.get(&wait).copied().unwrap_or_default();
         self.entry(|entry| (entry.wait, entry.limit) = (wait, wait.limit(self.progress_timeout, expiries)));
+    }
+
+    pub fn kept_in(self, directory: PathBuf) -> Self {
+        self.entry(|entry| entry.kept_in = Some(directory));
+        self
     }
 
     pub fn set_waits_for(&self, text: String) {
