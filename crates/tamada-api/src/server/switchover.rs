@@ -256,8 +256,15 @@ fn reasons(
     cluster: &Cluster,
     responses: &BTreeMap<MemberName, PeerResponse>,
 ) -> Vec<String> {
-    let rule = leaders_rule(request.kind(), report, cluster);
-    let obstacles = requested_members(request, cluster);
+    reasons_under(&leaders_rule(request.kind(), report, cluster), request, responses)
+}
+
+fn reasons_under(
+    rule: &CandidateRule<'_>,
+    request: &FailoverRequest,
+    responses: &BTreeMap<MemberName, PeerResponse>,
+) -> Vec<String> {
+    let obstacles = requested_members(request, rule.cluster);
     let obstacles: Vec<_> = obstacles.map(|(name, key)| (name, rule.cause(name, key, responses.get(name)))).collect();
     let is_blocked = obstacles.iter().flat_map(|(_, obstacle)| obstacle).any(Obstacle::blocks_open_race);
     let is_unlisted = obstacles.iter().any(|(_, obstacle)| *obstacle == Some(Obstacle::NotSynchronous));
@@ -290,12 +297,7 @@ fn unlisted(request: &FailoverRequest, report: &Report, cluster: &Cluster) -> Ve
     let Some(sync) = cluster.trusted_sync().ok().filter(|_| report.is_synchronous_mode && names_leader) else {
         return Vec::new();
     };
-    let rule = CandidateRule { listed_in: Some(sync), ..CandidateRule::new(cluster) };
-    let members =
-        requested_members(request, cluster).filter(|(name, _)| !sync.lists(name) && rule.leader != Some(*name));
-    let causes: Vec<_> = members.filter_map(|(name, key)| Some((name, rule.cause(name, key, None)?))).collect();
-    let hint = causes.iter().any(|(_, cause)| *cause == Obstacle::NotSynchronous).then(|| SYNCHRONOUS_HINT.to_owned());
-    causes.iter().map(|(name, cause)| format!("{name} {cause}")).chain(hint).collect()
+    reasons_under(&CandidateRule { listed_in: Some(sync), ..CandidateRule::new(cluster) }, request, &BTreeMap::new())
 }
 
 /// A request that is in the failover key and has no outcome yet.
