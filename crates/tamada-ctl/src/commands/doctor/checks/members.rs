@@ -120,10 +120,12 @@ fn commits_wait(input: &Input<'_>, primary: &PeerStatus) -> bool {
     if settings.synchronous_mode == SynchronousMode::Off {
         return true;
     }
-    let lists_standbys = input.cluster.keys.trusted_sync().is_ok_and(|sync| !sync.standbys.is_empty());
-    let mut senders = primary.body["replication"].as_array().into_iter().flatten();
-    (settings.synchronous_mode_strict || lists_standbys)
-        && !senders.any(|sender| sender["state"] == "streaming" && sender["sync_state"] != "async")
+    // While the two change, `synchronous_standby_names` never requires fewer standbys than `/sync` does.
+    let sync = input.cluster.keys.trusted_sync();
+    let required = sync.map_or(0, |sync| sync.standbys.len().saturating_sub(sync.quorum as usize));
+    let senders = primary.body["replication"].as_array().into_iter().flatten();
+    let streaming = senders.filter(|sender| sender["state"] == "streaming" && sender["sync_state"] != "async");
+    streaming.count() < required.max(usize::from(settings.synchronous_mode_strict))
 }
 
 fn standby(input: &Input<'_>, member: &MemberFacts, peer: &PeerStatus, findings: &mut Findings) {

@@ -309,6 +309,11 @@ fn a_warning_of_the_leader_is_critical_if_clients_cannot_write() {
     assert!(case.message("members").starts_with("commits wait on a"));
     case.status(0).body["replication"] = json!([{"state": "streaming", "sync_state": "quorum"}]);
     assert_eq!(case.findings()[0], "warning needs-attention");
+    for (quorum, finding) in [(1, "warning needs-attention"), (0, "critical needs-attention")] {
+        let (leader, standbys) = (Some("a".into()), vec!["b".into(), "c".into()]);
+        case.cluster().keys.sync = versioned(SyncState { leader, quorum, standbys, ..SyncState::default() });
+        assert!(case.findings().iter().any(|found| found == finding), "{:?}", case.findings());
+    }
 }
 
 #[test]
