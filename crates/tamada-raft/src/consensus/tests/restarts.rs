@@ -4,7 +4,7 @@ use openraft::{LogIdOptionExt, RaftMetrics};
 use tokio::time::timeout;
 
 use super::super::NodeAddr;
-use super::cluster::{Cluster, TIMEOUT};
+use super::cluster::{Cluster, Node, TIMEOUT};
 
 type Metrics = RaftMetrics<u64, NodeAddr>;
 
@@ -71,6 +71,16 @@ async fn large_entries_do_not_fill_the_disk() {
     cluster.stop_all().await;
 }
 
+async fn purge_log(node: &Node) {
+    let last = node.raft.metrics().borrow().last_log_index;
+    node.raft.trigger().snapshot().await.unwrap();
+    let snapshot = |metrics: &Metrics| metrics.snapshot.index() >= last;
+    node.raft.wait(Some(TIMEOUT)).metrics(snapshot, "a snapshot").await.unwrap();
+    node.raft.trigger().purge_log(last.unwrap()).await.unwrap();
+    let purged = |metrics: &Metrics| metrics.purged.index() == last;
+    node.raft.wait(Some(TIMEOUT)).metrics(purged, "a purged log").await.unwrap();
+}
+
 /// The entries that the follower lacks have been purged on the leader.
 #[tokio::test]
 async fn lagging_follower_receives_a_snapshot() {
@@ -79,14 +89,7 @@ async fn lagging_follower_receives_a_snapshot() {
     let away = (leader + 1) % 3;
     cluster.stop(away).await;
     cluster.node(leader).put("a", "1").await;
-    let last = cluster.node(leader).raft.metrics().borrow().last_log_index;
-    cluster.node(leader).raft.trigger().snapshot().await.unwrap();
-    let long = Some(TIMEOUT);
-    let snapshot = |metrics: &Metrics| metrics.snapshot.index() >= last;
-    cluster.node(leader).raft.wait(long).metrics(snapshot, "a snapshot").await.unwrap();
-    cluster.node(leader).raft.trigger().purge_log(last.unwrap()).await.unwrap();
-    let purged = |metrics: &Metrics| metrics.purged.index() == last;
-    cluster.node(leader).raft.wait(long).metrics(purged, "a purged log").await.unwrap();
+    purge_log(cluster.node(leader)).await;
     cluster.node(leader).put("b", "2").await;
 
     cluster.start(away).await;
@@ -96,5 +99,30 @@ async fn lagging_follower_receives_a_snapshot() {
     cluster.stop(away).await;
     cluster.start(away).await;
     assert_eq!(cluster.node(away).local_value("a").unwrap(), "1");
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn an_entry_that_a_snapshot_replaces_blocks_no_later_proposal() {
+    let mut cluster = Cluster::of(3).await;
+    cluster.put("a", "1").await;
+    let former = cluster.leader().await;
+    cluster.isolate(former);
+    tokio::select! {
+        biased;
+        _ = cluster.node(former).try_to_put("a", "lost") => panic!("an isolated leader has answered"),
+        _ = cluster.leader_other_than(former) => {}
+    }
+    // The snapshot must end after the former leader's log, or openraft truncates that log and answers.
+    for value in ["2", "3", "4"] {
+        cluster.put("a", value).await;
+    }
+    let leader = cluster.node(cluster.leader().await);
+    purge_log(leader).await;
+
+    cluster.heal();
+    let former = cluster.node(former);
+    timeout(TIMEOUT, former.machine.wait_for_revision(leader.machine.revision())).await.expect("the keys arrive");
+    timeout(TIMEOUT, former.try_to_put("a", "5")).await.expect("the proposal is answered");
     cluster.stop_all().await;
 }
