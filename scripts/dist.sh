@@ -66,13 +66,10 @@ fill_in() { # TEMPLATE [SIZE]
     -e "s|@HOLDER@|$(sed -n 's/^Copyright (c) //p' LICENSE-MIT)|" "$1"
 }
 
-# dpkg-shlibdeps misses libssl, which the binary loads when TLS is first used.
 debian_libraries() {
   mkdir "$work/debian"
   touch "$work/debian/control"
-  local linked
-  linked=$(cd "$work" && dpkg-shlibdeps -O common/bin/tamada 2>/dev/null | sed 's/^shlibs:Depends=//')
-  if [[ $linked == *libssl* ]]; then say "$linked"; else say "$linked, ${libssl/.so./}"; fi
+  (cd "$work" && dpkg-shlibdeps -O common/bin/tamada 2>/dev/null | sed 's/^shlibs:Depends=//')
 }
 
 pack_deb() { # PACKAGE
@@ -126,7 +123,7 @@ build_rpms() {
     -D '_build_name_fmt %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm' \
     -D 'use_source_date_epoch_as_buildtime 1' -D 'clamp_mtime_to_source_date_epoch 1' \
     -D "tamada_tree $tree" -D "tamada_version $version" -D "tamada_patroni_version $patroni_version" \
-    -D "tamada_homepage $homepage" -D "tamada_maintainer $maintainer" -D "tamada_libssl $libssl" \
+    -D "tamada_homepage $homepage" -D "tamada_maintainer $maintainer" \
     -D "tamada_date $(date -u -d "@$SOURCE_DATE_EPOCH" '+%a %b %d %Y')"
 }
 
@@ -158,7 +155,6 @@ patroni_version=${patroni_version#patroni }
 
 mkdir "$work/out"
 stage_common "$work/common"
-libssl=$(grep -aoE 'libssl\.so\.[0-9]+(\.[0-9]+)?' "$work/common/bin/tamada" | sort -u)
 libraries=$(debian_libraries)
 build_debs
 build_rpms

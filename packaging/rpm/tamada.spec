@@ -12,8 +12,6 @@ License:        MIT OR Apache-2.0
 Group:          Applications/Databases
 URL:            %{tamada_homepage}
 Packager:       %{tamada_maintainer}
-# The binary loads this library when TLS is first used, so it is not found automatically.
-Requires:       %{tamada_libssl}()(64bit)
 
 %description
 Tamada keeps a PostgreSQL cluster available: when the primary is lost, it

@@ -27,7 +27,6 @@ pub fn check_agent_client(config: &CtlConfig) -> Result<(), UnusableTls> {
 }
 
 /// What will make HTTPS requests fail, now or once a member serves HTTPS. Loads the configured files, and so may block.
-/// Without any, OpenSSL is not loaded.
 pub fn file_warnings(restapi: &RestApiConfig, ctl: &CtlConfig) -> Vec<String> {
     let mut warnings = Vec::new();
     let trusting = |ca: &Path| ClientOptions { roots: Roots::File(ca.to_owned()), ..ClientOptions::default() };

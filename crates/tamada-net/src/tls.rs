@@ -1,7 +1,5 @@
 //! TLS on the system's OpenSSL, so that every certificate that libpq or Patroni accepts works here too.
 //!
-//! OpenSSL is loaded by the first [`TlsClient::load`] or [`TlsServer::load`]; a process without TLS never runs it.
-//!
 //! The exception is [`with_rustls`], which the embedded store uses. Both kinds are reloaded by [`Reloading`].
 
 mod cert_reload;
@@ -10,8 +8,6 @@ mod context;
 mod error;
 mod expiry;
 mod host_name;
-#[cfg(lazy_openssl)]
-mod library;
 mod own_certificate;
 mod server;
 mod stream;

@@ -112,7 +112,7 @@ def _on_dcs(dcs: Dcs) -> list[Row]:
         Row(f"**{name}**: switchover", f"switchover-{dcs}", "gap_s", "s", fifth, "Patroni"),
         Row("host lost", f"host-lost-{dcs}", "gap_s", "s", no_slower, "Patroni"),
         Row(f"host lost at `ttl` {shortest:g}", f"shortest-ttl-{dcs}", "gap_s", "s"),
-        Row("memory of agent and guard", f"switchover-{dcs}", "pss_mib", "MiB", Target(10), "Patroni"),
+        Row("memory of agent and guard", f"switchover-{dcs}", "pss_mib", "MiB", Target(12), "Patroni"),
     ]
 
 

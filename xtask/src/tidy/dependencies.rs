@@ -55,7 +55,7 @@ fn forbidden(name: &str, dependency: &Value, allowed: &[&str]) -> Option<&'stati
     } else if name == "tamada-core" {
         Some("a library could bring I/O, a clock or randomness into the core")
     } else {
-        (name != "tamada-net" && used.contains("openssl")).then_some("only tamada-net loads OpenSSL before calling it")
+        (name != "tamada-net" && used.contains("openssl")).then_some("the rules for certificates are in tamada-net")
     }
 }
 

@@ -80,7 +80,7 @@ pub struct TlsClient {
 impl TlsClient {
     /// Reads the files, and so may block.
     pub fn load(options: &ClientOptions) -> Result<Self, LoadError> {
-        let mut builder = context::builder(SslMethod::tls_client)?;
+        let mut builder = context::builder(SslMethod::tls_client())?;
         if let Some(version) = options.min_version {
             builder.set_min_proto_version(Some(version.into()))?;
         }

@@ -71,10 +71,8 @@ const IGNORE_UNEXPECTED_EOF: SslOptions = SslOptions::from_bits_retain(0x80);
 const OPENSSL_3: i64 = 0x3000_0000;
 
 /// A context that trusts no CA yet. `SslConnector::builder` would parse all of the system's roots, used or not.
-pub(super) fn builder(method: fn() -> SslMethod) -> Result<SslContextBuilder, LoadError> {
-    #[cfg(lazy_openssl)]
-    super::library::load()?;
-    let mut builder = SslContextBuilder::new(method())?;
+pub(super) fn builder(method: SslMethod) -> Result<SslContextBuilder, LoadError> {
+    let mut builder = SslContextBuilder::new(method)?;
     builder.set_min_proto_version(Some(SslVersion::TLS1_2))?;
     builder.set_options(SslOptions::NO_COMPRESSION | SslOptions::NO_RENEGOTIATION);
     // Health checkers close without close_notify. OpenSSL 1.1 reports that as the end of the stream by default.

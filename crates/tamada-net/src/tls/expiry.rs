@@ -12,8 +12,6 @@ use super::error::{LoadError, reason};
 pub fn expiry_times(file: &Path) -> Result<Vec<Wall>, LoadError> {
     let unusable = |reason: String| LoadError::file("certificate file", file, reason);
     let pem = std::fs::read(file).map_err(|error| unusable(error.to_string()))?;
-    #[cfg(lazy_openssl)]
-    super::library::load()?;
     let certificates = X509::stack_from_pem(&pem).map_err(|stack| unusable(reason(&stack)))?;
     if certificates.is_empty() {
         return Err(unusable("it holds no certificate".to_owned()));

@@ -47,7 +47,7 @@ pub struct TlsServer {
 impl TlsServer {
     /// Reads the files, and so may block.
     pub fn load(options: &ServerOptions) -> Result<Self, LoadError> {
-        let mut builder = context::builder(SslMethod::tls_server)?;
+        let mut builder = context::builder(SslMethod::tls_server())?;
         builder.set_options(SslOptions::CIPHER_SERVER_PREFERENCE);
         // Without it OpenSSL fails every attempt to resume a session when client certificates are requested.
         builder.set_session_id_context(b"tamada")?;

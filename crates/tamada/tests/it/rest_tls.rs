@@ -51,9 +51,6 @@ fn a_cluster_moves_to_mutual_tls_by_reload_and_switches_over() {
     cluster.start_all();
     let leader = cluster.wait_for_cluster(1);
     let replica = 1 - leader;
-    let maps = fs::read_to_string(format!("/proc/{}/maps", cluster.members[leader].agent_pid().unwrap())).unwrap();
-    #[cfg(target_arch = "x86_64")]
-    assert!(!maps.contains("libcrypto"), "an agent without TLS does not load OpenSSL");
 
     configure(&cluster, leader, &wrong_password, &identity);
     reload(&cluster, leader);
