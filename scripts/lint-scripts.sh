@@ -8,7 +8,6 @@ cd "$(dirname "$0")/.."
 exempt=(
   .ci/run
   scripts/{chaos,demo,lib,need,soak,test}.sh
-  scripts/measure/{commit-stall,common,store-outage}.py
   crates/tamada-ctl/tests/cases/record.py
 )
 

@@ -49,9 +49,10 @@ def parser() -> argparse.ArgumentParser:
     add("--vip-manager", type=absolute, metavar="FILE", help="vip-manager's binary")
     add("--consul", type=absolute, metavar="FILE", help="Consul's binary")
     add("--kubernetes", type=absolute, metavar="DIR", help="the directory of kube-apiserver and kubectl")
-    add("--publish", type=absolute, metavar="DIR", help="the manual, whose tables and chart a complete run replaces")
+    add("--publish", type=absolute, metavar="DIR", help="the manual, in which the measured figures are replaced")
     add("--dcs", action="append", choices=[dcs.value for dcs in Dcs], help="for the scenario dcs (default: all)")
     add("--load-minutes", type=positive, default=15, help="of false-failovers and saturated (default: %(default)s)")
+    add("--outage-seconds", type=positive, default=600, help="of dcs-outage (default: %(default)s)")
     add("--scenario", action="append", choices=plan.SCENARIOS, help="may be repeated (default: all)")
     add("--system", choices=[system.value for system in System], help="default: both")
     add("--runs", type=positive, default=3, help="repetitions (default: %(default)s)")
@@ -137,6 +138,7 @@ def main() -> int:
         switchovers=options.switchovers,
         seconds=options.seconds,
         load_minutes=options.load_minutes,
+        outage_seconds=options.outage_seconds,
         copy_mib=options.copy_mib,
         connections=possible_connections(options.connections) if "idle" in scenarios else options.connections,
     )

@@ -64,8 +64,12 @@ class Writer:
         with suppress(BenchError):
             self.wait_for_commits(timeout)
 
-    def longest_gap(self) -> float:
-        return max(later - earlier for earlier, later in pairwise(self._commits))
+    def longest_gap(self, since: float = 0) -> float:
+        return max(later - earlier for earlier, later in pairwise(self._commits) if later >= since)
+
+    def commits_around(self, moment: float) -> tuple[float, float]:
+        """The times of the last commit before `moment` and of the next one."""
+        return next((earlier, later) for earlier, later in pairwise(self._commits) if later >= moment)
 
     def lost_commits(self, cluster: Cluster) -> int:
         """The acknowledged rows that the primary does not have."""

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from statistics import median
 
 from .model import Sample, System
-from .report import quantity, values
+from .report import Table, quantity, values
 
 # Title, case, metric and unit.
 ROWS = [
@@ -17,12 +17,9 @@ ROWS = [
 ]
 
 
-def table(samples: Sequence[Sample]) -> str | None:
-    """None unless Tamada was measured for every row."""
-    lines = ["| On etcd | Tamada | Patroni |\n|---|---|---|\n"]
+def table(samples: Sequence[Sample]) -> Table:
+    rows = []
     for title, case, metric, unit in ROWS:
-        ours, peers = (values(samples, case, metric, system) for system in (System.TAMADA, System.PEER))
-        if not ours:
-            return None
-        lines.append(f"| {title} | {quantity(median(ours), unit)} | {quantity(median(peers), unit) if peers else ''} |\n")
-    return "".join(lines)
+        measured = (values(samples, case, metric, system) for system in (System.TAMADA, System.PEER))
+        rows.append([title, *(quantity(median(runs), unit) if runs else "" for runs in measured)])
+    return rows

@@ -36,6 +36,7 @@ class Settings:
     copy_mib: int
     connections: int
     load_minutes: int
+    outage_seconds: int
 
 
 @dataclass(frozen=True)

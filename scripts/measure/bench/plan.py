@@ -12,6 +12,7 @@ from .scenarios import (
     failover,
     false_failovers,
     idle,
+    outages,
     pgbouncer,
     resources,
     saturated,
@@ -28,7 +29,8 @@ from .scenarios.write_gap import Route
 
 ROUTING = ("switchover-vip", "switchover-router", "pgbouncer", "silent-host", "vip-overlap", "throughput", "idle")
 WITH_INIT = ("primary-hangs", "standby-stalls", "minority", "saturated", "idle-agent", "commit-latency")
-SCENARIOS = ("failover", "dcs", "resources", "false-failovers", "scale", *ROUTING, *WITH_INIT)
+FAILURES = ("failover", "commit-stall", "dcs-outage")
+SCENARIOS = (*FAILURES, "dcs", "resources", "false-failovers", "scale", *ROUTING, *WITH_INIT)
 
 LOAD_TIMINGS = (Timing(1.5, 0.5, 0.5), Timing(3, 1, 1), SHORT_TIMING)
 SHORTEST_TIMINGS = dict.fromkeys(Dcs, Timing(2, 0.5, 0.75)) | {Dcs.EMBEDDED: LOAD_TIMINGS[0]}
@@ -45,6 +47,11 @@ def stages(
     planned: list[list[Job]] = []
     if "failover" in scenarios:
         planned += _failover(systems)
+    if "commit-stall" in scenarios:
+        for mode in ("on", "quorum"):
+            planned += [[Job(f"commit-stall-{mode}-{s}", partial(outages.commit_stall, mode, s))] for s in systems]
+    if "dcs-outage" in scenarios and System.TAMADA in systems:
+        planned.append([Job(f"dcs-outage-failsafe-{f}-tamada", partial(outages.dcs_outage, f)) for f in ("on", "off")])
     if "dcs" in scenarios:
         planned += _on_each_dcs(systems, dcses)
     if "resources" in scenarios:

@@ -5,22 +5,34 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from .model import BenchError
+from .report import Table, lines
 
 
-def publish(docs: Path, tables: Mapping[str, str], chart: str | None, headline: str | None) -> None:
+def publish(docs: Path, tables: Mapping[str, Table], chart: str | None, headline: Table) -> None:
     """What was not measured stays as it is."""
     _replace_tables(docs / "performance.md", tables)
     if chart:
         (docs / "benchmark.svg").write_text(chart)
-    if headline:
-        _replace_tables(docs.parent / "README.md", {"headline": headline})
+    _replace_tables(docs.parent / "README.md", {"headline": headline})
 
 
-def _replace_tables(page: Path, tables: Mapping[str, str]) -> None:
+def _replace_tables(page: Path, tables: Mapping[str, Table]) -> None:
     text = page.read_text()
     for section, table in tables.items():
-        found = re.search(f"<!-- make bench: {section} -->\n\n(.*?)\n<!-- end -->", text, re.DOTALL)
+        # The page keeps the header of its table.
+        found = re.search(rf"<!-- make bench: {section} -->\n\n[^\n]+\n[-|]+\n(.*?)\n<!-- end -->", text, re.DOTALL)
         if found is None:
-            raise BenchError(f"{page} has no marker for the table {section}")
-        text = text[: found.start(1)] + table + text[found.end(1) :]
+            raise BenchError(f"{page} has no marker and header for the table {section}")
+        text = text[: found.start(1)] + lines(_merged(table, found[1])) + text[found.end(1) :]
     page.write_text(text)
+
+
+def _merged(table: Table, published: str) -> Table:
+    """Fills the empty cells from the published rows. Titles repeat, so each is looked for after the previous one."""
+    merged, at = [cells[:3] for cells in table], -1
+    for line in published.splitlines():
+        cells = [cell.strip() for cell in line.split("|")[1:-1]]
+        if places := [index for index, row in enumerate(merged) if row[0] == cells[0]]:
+            at = next((index for index in places if index > at), places[0])
+            merged[at] = [new or old for new, old in zip(merged[at], cells, strict=True)]
+    return merged

@@ -5,8 +5,10 @@ from collections.abc import Sequence
 from .model import Sample, Settings, System
 from .rows import SECTIONS, ZERO, Row
 
-HEADER = "| | Tamada | Other |\n|---|---|---|\n"
-HEADER_WITH_TARGETS = "| | Tamada | Other | Target | |\n|---|---|---|---|---|\n"
+# Each row has a title, Tamada's figure, the other figure, and perhaps more. What was not measured is empty.
+Table = list[list[str]]
+
+HEADER = "| | Tamada | Other | Target | |\n|---|---|---|---|---|\n"
 
 
 def values(samples: Sequence[Sample], case: str, metric: str, system: System) -> list[float]:
@@ -50,27 +52,25 @@ def _figure(row: Row, values: list[float], expected: int) -> str:
 
 
 def _expected_samples(row: Row, settings: Settings) -> int:
-    if row.case.startswith(("false-failovers", "saturated")):
+    if row.case.startswith(("false-failovers", "saturated", "dcs-outage")):
         return 1
     return settings.switchovers if row.case.startswith("pgbouncer") else settings.runs
 
 
-def tables(samples: Sequence[Sample], settings: Settings, *, with_targets: bool) -> dict[str, str]:
-    """The table of each section. Rows and sections without a sample are left out."""
-    result = {}
-    for section, rows in SECTIONS.items():
-        lines = []
-        for row in rows:
-            ours = values(samples, row.case, row.metric, System.TAMADA)
-            other_system = System.TAMADA if row.other_case else System.PEER
-            others = values(samples, row.other_case or row.case, row.metric, other_system)
-            expected = _expected_samples(row, settings)
-            other = f"{_figure(row, others, expected)} ({row.other})" if others and row.other else ""
-            if ours or other:
-                cells = [row.title, _figure(row, ours, expected), other]
-                if with_targets:
-                    cells += [_target(row), _verdict(row, ours, others, expected)]
-                lines.append(f"| {' | '.join(cells)} |\n")
-        if lines:
-            result[section] = (HEADER_WITH_TARGETS if with_targets else HEADER) + "".join(lines)
-    return result
+def _cells(row: Row, samples: Sequence[Sample], settings: Settings) -> list[str]:
+    ours = values(samples, row.case, row.metric, System.TAMADA)
+    others = values(samples, row.other_case or row.case, row.metric, System.TAMADA if row.other_case else System.PEER)
+    expected = _expected_samples(row, settings)
+    other = f"{_figure(row, others, expected)} ({row.other})" if others and row.other else ""
+    return [row.title, _figure(row, ours, expected), other, _target(row), _verdict(row, ours, others, expected)]
+
+
+def tables(samples: Sequence[Sample], settings: Settings) -> dict[str, Table]:
+    """The table of each section that has a figure."""
+    every = {section: [_cells(row, samples, settings) for row in rows] for section, rows in SECTIONS.items()}
+    return {section: table for section, table in every.items() if lines(table)}
+
+
+def lines(table: Table) -> str:
+    """The rows that have a figure."""
+    return "".join(f"| {' | '.join(cells)} |\n" for cells in table if any(cells[1:3]))

@@ -34,12 +34,13 @@ class Results:
 
     def markdown(self) -> str:
         failures = "".join(f"\nThe job {job} failed: {reason}\n" for job, reason in self.failures.items())
-        tables = report.tables(self._samples, self._settings, with_targets=True)
-        return "\n".join(f"## {section}\n\n{table}" for section, table in tables.items()) + failures
+        tables = report.tables(self._samples, self._settings)
+        sections = (f"## {section}\n\n{report.HEADER}{report.lines(table)}" for section, table in tables.items())
+        return "\n".join(sections) + failures
 
     def publish(self, docs: Path) -> None:
         samples = self._samples
-        tables = report.tables(samples, self._settings, with_targets=False)
+        tables = report.tables(samples, self._settings)
         publish(docs, tables, chart.svg(samples), headline.table(samples))
 
     def _save(self) -> None:

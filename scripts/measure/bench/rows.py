@@ -191,6 +191,11 @@ SECTIONS = {
     "failover": [
         Row("PostgreSQL killed", "postmaster-killed", "gap_s", "s", None, "Patroni"),
         *(row for mode in ("off", "on", "quorum") for row in _host_lost_in_mode(mode)),
+        Row("Synchronous standby killed, in mode `on`", "commit-stall-on", "gap_s", "s", None, "Patroni"),
+        Row("Synchronous standby killed, in mode `quorum`", "commit-stall-quorum", "gap_s", "s", None, "Patroni"),
+        Row("etcd frozen, in failsafe mode: failed writes", "dcs-outage-failsafe-on", "failed_writes", "", ZERO),
+        Row("etcd frozen, without failsafe mode: writes stop after", "dcs-outage-failsafe-off", "last_write_s", "s"),
+        Row("time from its return to the first write", "dcs-outage-failsafe-off", "resumed_s", "s"),
     ],
     "dcs": [row for dcs in Dcs for row in _on_dcs(dcs)],
     "resources": [

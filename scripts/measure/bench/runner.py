@@ -70,7 +70,8 @@ class Runner:
         ):
             assert worker.stdin and worker.stdout
             self._workers.append(worker)
-            timeout = threading.Timer(JOB_TIMEOUT_SECONDS + 60 * self._settings.load_minutes, worker.kill)
+            longest_wait = max(60 * self._settings.load_minutes, self._settings.outage_seconds)
+            timeout = threading.Timer(JOB_TIMEOUT_SECONDS + longest_wait, worker.kill)
             timeout.daemon = True
             timeout.start()
             pickle.dump((job, self._settings, directory, logs, disks.fileno()), worker.stdin)

@@ -35,7 +35,7 @@ class MinorityFault(StrEnum):
 
 
 @contextmanager
-def _stopped(pids: Sequence[int]) -> Iterator[None]:
+def stopped(pids: Sequence[int]) -> Iterator[None]:
     def send(number: signal.Signals) -> None:
         for pid in pids:
             with suppress(ProcessLookupError):
@@ -60,7 +60,7 @@ def _until_writes_resume(cluster: InitCluster, writer: Writer, fault: AbstractCo
 
 @contextmanager
 def _server_stopped(member: Member) -> Iterator[None]:
-    with _stopped([pid for pid in member.host.pids() if process_name(pid) == "postgres"]):
+    with stopped([pid for pid in member.host.pids() if process_name(pid) == "postgres"]):
         yield
 
 
@@ -84,7 +84,7 @@ def standby_stalls(mode: str, system: System, env: Environment) -> Iterator[Samp
         standbys = filter(cluster.is_synchronous_standby, cluster.replicas(primary))
         receivers = [int(cluster.sql(standby, "select pid from pg_stat_wal_receiver")) for standby in standbys]
         writer = Writer(cluster.app, cluster.addresses(), POSTGRES_PORT)
-        yield Sample(f"standby-stalls-{mode}", system, _until_writes_resume(cluster, writer, _stopped(receivers)))
+        yield Sample(f"standby-stalls-{mode}", system, _until_writes_resume(cluster, writer, stopped(receivers)))
 
 
 def _arrangements(cluster: InitCluster, fault: MinorityFault) -> Iterator[tuple[Member, Member]]:
