@@ -10,7 +10,7 @@ use tamada_model::units;
 use crate::address::hosts_and_port;
 use crate::path::{is_scalar, split_names};
 use crate::redact;
-use crate::rows::{Kind, Range};
+use crate::rows::{ETCD_PORT, Kind, POSTGRES_PORT, Range, ZOOKEEPER_PORT};
 use crate::timing::MAX_SECONDS;
 
 /// The error says what is wrong and what is expected. It does not repeat the value, which may be a password.
@@ -33,15 +33,17 @@ pub fn check_value(kind: Kind, value: &Value) -> Result<(), String> {
         Kind::Names => require(value.is_string() || is_list_of_scalars(value), "is not a list of names"),
         Kind::Options => require(value.is_object() || is_list_of_options(value), "is not a list of options"),
         Kind::Maps => require(value.is_array(), "is not a list"),
-        Kind::Listen { many: true } => address(value, Some(5432), "is not host:port, for example 127.0.0.1:5432"),
+        Kind::Listen { many: true } => {
+            address(value, Some(POSTGRES_PORT), "is not host:port, for example 127.0.0.1:5432")
+        }
         Kind::Listen { many: false } if let Ok(port) = scalar_text(value).parse::<u16>() => {
             Err(format!("is not host:port; add a host, for example 0.0.0.0:{port}"))
         }
         Kind::Listen { many: false } => address(value, None, "is not host:port, for example 127.0.0.1:8008"),
         Kind::ConnectAddress { port } => address(value, port, "is not host:port, for example 10.0.0.1:8008"),
-        Kind::Peer => peers(Some(2379), value),
+        Kind::Peer => peers(Some(ETCD_PORT), value),
         Kind::Peers { port } => peers(port, value),
-        Kind::ZooKeeperHosts => peers(Some(2181), &split_chroot(value).0),
+        Kind::ZooKeeperHosts => peers(Some(ZOOKEEPER_PORT), &split_chroot(value).0),
         Kind::LogFormat => {
             require(value.is_string() || is_list_of_fields(value), "is not a string or a list of fields")
         }

@@ -12,7 +12,7 @@ use crate::address::authority;
 use crate::controlled::{self, CONTROLLED};
 use crate::environment::Environment;
 use crate::path::{remove, section_mut, text};
-use crate::rows::chosen_dcs;
+use crate::rows::{POSTGRES_PORT, chosen_dcs, key, row};
 use crate::sample::{self, PLACEHOLDER};
 
 const FILE_PARAMETERS: [&str; 4] = ["data_directory", "config_file", "hba_file", "ident_file"];
@@ -108,13 +108,13 @@ pub fn generate(server: &RunningServer, environment: &Environment) -> Generated 
 }
 
 fn set_connection(document: &mut Document, server: &RunningServer, host_address: &str) {
-    let port = server.parameter("port").parse().unwrap_or(5432);
+    let port = server.parameter("port").parse().unwrap_or(POSTGRES_PORT);
     let listen: Vec<&str> = server.listen_addresses().collect();
     // The address of the host name is right unless the server listens on other specific addresses.
     let covers_host =
         listen.iter().any(|address| is_wildcard(address) || *address == host_address && !is_loopback(address));
     let specific = listen.iter().copied().find(|address| !covers_host && !is_loopback(address));
-    remove(document, "postgresql.authentication.superuser.password");
+    remove(document, key!("postgresql.authentication.superuser.password"));
     section_mut(document, "postgresql.authentication.replication").insert("username".to_owned(), PLACEHOLDER.into());
     let postgresql = section_mut(document, "postgresql");
     postgresql.insert("listen".to_owned(), format!("{}:{port}", listen.join(",")).into());
@@ -134,7 +134,9 @@ fn set_files(document: &mut Document, server: &RunningServer) {
     if let Some(directory) = config_file.parent().filter(|directory| *directory != data_dir) {
         postgresql.insert("config_dir".to_owned(), directory.to_string_lossy().into());
     }
-    if let Some(name) = config_file.file_stem().filter(|name| *name != "postgresql") {
+    if let Some(name) =
+        config_file.file_stem().filter(|name| **name != *row!("postgresql.config_base_name").default_text())
+    {
         postgresql.insert("config_base_name".to_owned(), name.to_string_lossy().into());
     }
     // A file outside the data directory stays the operator's to edit.

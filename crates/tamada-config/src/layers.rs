@@ -172,14 +172,15 @@ impl Walk<'_> {
                 let (origin, note) = self.origin(row.section(), row.key(), row.layer);
                 self.add(row.path.to_owned(), shown, origin, note);
             }
-            None if row.default.is_empty() => {}
+            None if row.default_text().is_empty() => {}
             None => self.default(row),
         }
     }
 
     /// Some defaults are the value of another key.
     fn default(&mut self, row: &Row) {
-        match rows::all().find(|other| other.path == row.default && other.path.contains('.')) {
+        let default = row.default_text();
+        match rows::all().find(|other| other.path == default && other.path.contains('.')) {
             Some(other) => {
                 if let Some(value) = at(self.running, other.path).map(redact::masked) {
                     self.add(row.path.to_owned(), value, Origin::Derived(other.path), None);

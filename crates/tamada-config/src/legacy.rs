@@ -15,13 +15,11 @@ pub fn rewrite(document: &mut Document) {
         document.insert("name".to_owned(), name);
     }
     for section in ["etcd", "etcd3"] {
-        if let Some(Value::Object(etcd)) = document.get_mut(section) {
-            rename(etcd, "discovery_srv", "srv");
-            rename(etcd, "srv_domain", "srv");
-        }
+        rename(document, section, "discovery_srv", "srv");
+        rename(document, section, "srv_domain", "srv");
     }
-    rename_in(document, "postgresql", "create_replica_method", "create_replica_methods");
-    rename_in(document, "bootstrap", "post_init", "post_bootstrap");
+    rename(document, "postgresql", "create_replica_method", "create_replica_methods");
+    rename(document, "bootstrap", "post_init", "post_bootstrap");
 }
 
 /// `zookeeper.exhibitor` is now the top-level section `exhibitor`.
@@ -50,14 +48,9 @@ fn authentication(postgresql: &mut Document) {
     }
 }
 
-fn rename_in(document: &mut Document, section: &str, old: &str, new: &str) {
-    if let Some(Value::Object(section)) = document.get_mut(section) {
-        rename(section, old, new);
-    }
-}
-
 /// If both keys are present, the new one wins unless it is empty.
-fn rename(section: &mut Document, old: &str, new: &str) {
+fn rename(document: &mut Document, section: &str, old: &str, new: &str) {
+    let Some(Value::Object(section)) = document.get_mut(section) else { return };
     let Some(value) = section.shift_remove(old) else { return };
     if !section.get(new).is_some_and(tamada_model::document::truthy) {
         section.insert(new.to_owned(), value);

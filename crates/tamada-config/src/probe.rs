@@ -5,7 +5,7 @@
 
 use std::fs;
 use std::io::Read;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tamada_model::{PgMajor, PgVersion};
 
-use crate::address::hosts_and_port;
+use crate::address::{hosts_and_port, listen_candidates};
 
 /// Short, because an operator waits for the result.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -36,7 +36,7 @@ pub fn listen(address: &str, many: bool, ports: ListenPorts) -> Result<(), Strin
     }
     let mut taken = false;
     for host in hosts {
-        taken |= addresses(host, port)?.iter().any(|address| accepts_connections(*address));
+        taken |= accepts_connections(host, port)?;
     }
     match ports {
         ListenPorts::MustBeFree if taken => Err(format!("Port {port} is already in use.")),
@@ -47,7 +47,7 @@ pub fn listen(address: &str, many: bool, ports: ListenPorts) -> Result<(), Strin
 /// Checks that `host:port` accepts a connection.
 pub fn reachable(address: &str) -> Result<(), String> {
     let (host, port) = split(address)?;
-    let answered = addresses(&host, port)?.iter().any(|address| accepts_connections(*address));
+    let answered = accepts_connections(&host, port)?;
     if answered { Ok(()) } else { Err(format!("{} is not reachable", crate::redact::address(address))) }
 }
 
@@ -56,16 +56,9 @@ fn split(address: &str) -> Result<(String, u16), String> {
     hosts_and_port(address, Some(1)).filter(|_| !address.is_empty()).ok_or_else(wrong)
 }
 
-/// `*` and an empty host mean all interfaces.
-fn addresses(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
-    if host.is_empty() || host == "*" {
-        return Ok(vec![(Ipv4Addr::UNSPECIFIED, port).into(), (Ipv6Addr::UNSPECIFIED, port).into()]);
-    }
-    (host, port).to_socket_addrs().map(Iterator::collect).map_err(|error| error.to_string())
-}
-
-fn accepts_connections(address: SocketAddr) -> bool {
-    TcpStream::connect_timeout(&address, TIMEOUT).is_ok()
+fn accepts_connections(host: &str, port: u16) -> Result<bool, String> {
+    let addresses = listen_candidates(host, port).map_err(|error| error.to_string())?;
+    Ok(addresses.iter().any(|address| TcpStream::connect_timeout(address, TIMEOUT).is_ok()))
 }
 
 /// Finds programs in one directory, or in the directories of `PATH`.

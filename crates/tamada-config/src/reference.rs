@@ -61,7 +61,8 @@ fn table_of(row: &Row) -> &'static str {
 
 fn write_row(page: &mut String, row: &Row) {
     let variable = row.variable().map(|name| format!("<br>`{name}`")).unwrap_or_default();
-    let default = if row.default.is_empty() { String::new() } else { format!("`{}`", row.default) };
+    let default = row.default_text();
+    let default = if default.is_empty() { default } else { format!("`{default}`") };
     let layer = match row.layer {
         Layer::Local => "local",
         Layer::Dynamic => "dynamic",

@@ -13,7 +13,7 @@ use crate::environment::Environment;
 use crate::path::{at, section_mut, text};
 use crate::private_file::{create_parent, write_private};
 use crate::probe::{self, Programs};
-use crate::rows::{DCS_SECTIONS, dynamic, local};
+use crate::rows::{DCS_SECTIONS, POSTGRES_PORT, key, row};
 use crate::yaml::{DumpOptions, dump_with};
 
 /// Marks a value that the operator must fill in.
@@ -53,16 +53,16 @@ pub(crate) fn template(host: &str, address: &str) -> Document {
         "name": host,
         "restapi": {"connect_address": at(8008), "listen": at(8008)},
         "log": {
-            "type": local::LOG_TYPE.default_value(),
-            "level": local::LOG_LEVEL.default_value(),
-            "traceback_level": local::LOG_TRACEBACK_LEVEL.default_value(),
-            "format": local::LOG_FORMAT.default_value(),
-            "max_queue_size": local::LOG_MAX_QUEUE_SIZE.default_value(),
+            "type": row!("log.type").default_value(),
+            "level": row!("log.level").default_value(),
+            "traceback_level": row!("log.traceback_level").default_value(),
+            "format": row!("log.format").default_value(),
+            "max_queue_size": row!("log.max_queue_size").default_value(),
         },
         "postgresql": {
             "data_dir": PLACEHOLDER,
-            "connect_address": at(5432),
-            "listen": at(5432),
+            "connect_address": at(POSTGRES_PORT),
+            "listen": at(POSTGRES_PORT),
             "bin_dir": "",
             "authentication": {
                 "superuser": {"username": "postgres", "password": PLACEHOLDER},
@@ -77,10 +77,13 @@ pub(crate) fn template(host: &str, address: &str) -> Document {
             "nostream": false,
         },
         "bootstrap": {"dcs": {
-            "ttl": dynamic::TTL.default_value(),
-            "loop_wait": dynamic::LOOP_WAIT.default_value(),
-            "retry_timeout": dynamic::RETRY_TIMEOUT.default_value(),
-            "postgresql": {"use_slots": true, "parameters": controlled::defaults()},
+            "ttl": row!("ttl").default_value(),
+            "loop_wait": row!("loop_wait").default_value(),
+            "retry_timeout": row!("retry_timeout").default_value(),
+            "postgresql": {
+                "use_slots": row!("postgresql.use_slots").default_value(),
+                "parameters": controlled::defaults(),
+            },
         }},
     }) else {
         unreachable!("the literal above is an object")
@@ -89,9 +92,9 @@ pub(crate) fn template(host: &str, address: &str) -> Document {
 }
 
 fn installed_major(document: &Document, environment: &Environment) -> Option<PgMajor> {
-    let bin_dir = text(document, "postgresql.bin_dir");
+    let bin_dir = text(document, key!("postgresql.bin_dir"));
     let programs = Programs::new(bin_dir.as_deref(), environment.get("PATH"));
-    let postgres = text(document, "postgresql.bin_name.postgres").unwrap_or_else(|| "postgres".to_owned());
+    let postgres = text(document, key!("postgresql.bin_name.postgres")).unwrap_or_else(|| "postgres".to_owned());
     probe::postgres_version(&programs.find(&postgres)?).map(PgVersion::major)
 }
 
@@ -103,7 +106,7 @@ fn fit_to_version(document: &mut Document, major: Option<PgMajor>) {
         if from(PgMajor::of(13)) { "wal_keep_size" } else { "wal_keep_segments" },
         if major.is_none_or(|major| major.number() >= 90_600) { "replica" } else { "hot_standby" },
     );
-    let replication = text(document, "postgresql.authentication.replication.username").unwrap_or_default();
+    let replication = text(document, key!("postgresql.authentication.replication.username")).unwrap_or_default();
     let postgresql = section_mut(document, "postgresql");
     postgresql.insert("parameters".to_owned(), json!({"password_encryption": authentication}));
     let lines =
@@ -146,7 +149,7 @@ fn block(name: &str, value: &Value, indent: &str) -> String {
 }
 
 fn bootstrap(document: &Document) -> Vec<String> {
-    let Some(Value::Object(dcs)) = at(document, "bootstrap.dcs") else { return Vec::new() };
+    let Some(Value::Object(dcs)) = at(document, key!("bootstrap.dcs")) else { return Vec::new() };
     let mut lines: Vec<String> = [
         "",
         "# Used only to create a new cluster. This section has no effect once the cluster exists.",

@@ -13,8 +13,7 @@ use tamada_model::Document;
 use tamada_model::document::scalar_text;
 
 use crate::error::{Location, ValidationError};
-use crate::rows::dynamic::{LOOP_WAIT, RETRY_TIMEOUT, TTL};
-use crate::rows::{Row, Timer};
+use crate::rows::{Row, Timer, row};
 
 /// The values in force.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,7 +26,11 @@ pub struct Timing {
 impl Default for Timing {
     fn default() -> Self {
         let default = |row: Row| row.whole_seconds(&Document::new());
-        Self { ttl: default(TTL), loop_wait: default(LOOP_WAIT), retry_timeout: default(RETRY_TIMEOUT) }
+        Self {
+            ttl: default(row!("ttl")),
+            loop_wait: default(row!("loop_wait")),
+            retry_timeout: default(row!("retry_timeout")),
+        }
     }
 }
 
@@ -70,9 +73,9 @@ pub fn timing(dynamic: &Document, dcs: Option<&str>) -> Result<(Timing, Vec<Stri
             Millis(0)
         }
     };
-    let loop_wait = read(LOOP_WAIT, Timer::LoopWait);
-    let retry_timeout = read(RETRY_TIMEOUT, Timer::RetryTimeout);
-    let ttl = read(TTL, Timer::Ttl);
+    let loop_wait = read(row!("loop_wait"), Timer::LoopWait);
+    let retry_timeout = read(row!("retry_timeout"), Timer::RetryTimeout);
+    let ttl = read(row!("ttl"), Timer::Ttl);
     if !errors.is_empty() {
         return Err(errors);
     }
@@ -86,7 +89,7 @@ fn not_a_number(key: &str) -> ValidationError {
 
 fn seconds(dynamic: &Document, row: Row) -> Option<f64> {
     let value = match dynamic.get(row.path) {
-        None | Some(Value::Null) => return row.default.parse().ok(),
+        None | Some(Value::Null) => return row.default_text().parse().ok(),
         Some(Value::Bool(flag)) => return Some(f64::from(u8::from(*flag))),
         Some(value) => scalar_text(value).trim().parse::<f64>().ok()?,
     };

@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 use tamada_model::Document;
-use tamada_model::document::{boolean, scalar_text};
+use tamada_model::document::scalar_text;
 use tamada_model::units;
 
 use crate::accept::{check_value, split_chroot};
@@ -15,7 +15,7 @@ use crate::local::LocalConfig;
 use crate::path::{at, text};
 use crate::probe::{self, ListenPorts, Programs};
 use crate::redact::{self, shown};
-use crate::rows::{self, Case, Kind, Layer, Range, Requirement, Row};
+use crate::rows::{self, Case, Kind, Layer, Range, Requirement, Row, key};
 
 /// One problem line.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,7 +28,7 @@ pub struct Problem {
 /// Returns all problems found.
 pub fn validate(local: &LocalConfig, ports: ListenPorts) -> Vec<Problem> {
     let document = local.document();
-    let bin_dir = text(document, "postgresql.bin_dir");
+    let bin_dir = text(document, key!("postgresql.bin_dir"));
     let programs = Programs::new(bin_dir.as_deref(), local.environment().get("PATH"));
     let mut validator = Validator { document, ports, programs, problems: Vec::new() };
     validator.section(&Walk { root: document, layer: Layer::Local, shown: "" }, "");
@@ -177,7 +177,7 @@ impl Validator<'_> {
             Kind::Binary => self.binary(value),
             Kind::LogFormat => log_format(value),
             Kind::WatchdogMode => watchdog_mode(value),
-            Kind::SynchronousMode => synchronous_mode(value),
+            Kind::SynchronousMode => check_value(kind, value).map_err(|_| failed("invalid value for synchronous_mode")),
             Kind::Scalar
             | Kind::Truthy
             | Kind::FailsafeMode
@@ -356,9 +356,4 @@ fn watchdog_mode(value: &Value) -> Result<(), String> {
             Err(failed("expected type is not a string"))
         }
     }
-}
-
-fn synchronous_mode(value: &Value) -> Result<(), String> {
-    let is_quorum = value.as_str().is_some_and(|mode| mode.eq_ignore_ascii_case("quorum"));
-    if is_quorum || boolean(value).is_some() { Ok(()) } else { Err(failed("invalid value for synchronous_mode")) }
 }

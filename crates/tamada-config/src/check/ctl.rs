@@ -4,8 +4,8 @@ use tamada_model::{CtlConfig, DcsConfig, DcsScope, Document, MemberName, Setting
 
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
-use crate::path::{file, flag, integer, secret, text};
-use crate::rows;
+use crate::path::{file, integer, secret, text};
+use crate::rows::{self, key, row};
 
 use super::dcs_url::dcs_from_url;
 use super::restapi::basic_auth;
@@ -64,11 +64,11 @@ pub fn check_for_ctl(local: &LocalConfig, dcs_url: Option<&str>) -> Result<CtlSe
         return Err(errors);
     }
     Ok(CtlSettings {
-        scope: text(&document, "scope"),
+        scope: text(&document, key!("scope")),
         namespace: dcs::namespace(&document),
         dcs: client_settings(dcs::dcs_config(&document, local.environment())),
         ctl: ctl(&document),
-        group: integer(&document, "citus.group", None),
+        group: integer(&document, key!("citus.group"), None),
         member: member(&document),
     })
 }
@@ -82,7 +82,7 @@ fn client_settings(mut dcs: DcsConfig) -> DcsConfig {
 }
 
 fn member(document: &Document) -> Option<(MemberName, String)> {
-    let (name, restapi) = (text(document, "name")?, super::restapi::restapi(document));
+    let (name, restapi) = (text(document, key!("name"))?, super::restapi::restapi(document));
     let (host, _) = &restapi.connect_address;
     (!host.is_empty()).then(|| (MemberName::new(name), super::member::api_url(&restapi)))
 }
@@ -99,12 +99,12 @@ fn is_used_by_ctl(path: &str) -> bool {
 pub fn ctl(document: &Document) -> CtlConfig {
     CtlConfig {
         authentication: basic_auth(document, "ctl").or_else(|| basic_auth(document, "restapi")),
-        insecure: flag(document, "ctl.insecure"),
+        insecure: row!("ctl.insecure").flag(document),
         tls: TlsFiles {
-            cert: file(document, "ctl.certfile"),
-            key: file(document, "ctl.keyfile"),
-            ca: file(document, "ctl.cacert").or_else(|| file(document, "restapi.cafile")),
+            cert: file(document, key!("ctl.certfile")),
+            key: file(document, key!("ctl.keyfile")),
+            ca: file(document, key!("ctl.cacert")).or_else(|| file(document, key!("restapi.cafile"))),
         },
-        keyfile_password: secret(document, "ctl.keyfile_password"),
+        keyfile_password: secret(document, key!("ctl.keyfile_password")),
     }
 }

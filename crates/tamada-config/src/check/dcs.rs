@@ -4,8 +4,7 @@ use tamada_model::{DcsConfig, DcsScope, Document, MemberName, Settings};
 
 use crate::environment::Environment;
 use crate::path::{section, text};
-use crate::rows::chosen_dcs;
-use crate::rows::local::NAMESPACE;
+use crate::rows::{chosen_dcs, key, row};
 
 use super::{consul, etcd, kubernetes, raft, zookeeper};
 
@@ -20,7 +19,7 @@ pub fn dcs_config(effective: &Document, environment: &Environment) -> DcsConfig 
     match name {
         "consul" => DcsConfig::Consul(consul::consul(&section, effective)),
         "etcd" => DcsConfig::Etcd2(etcd::etcd(&section)),
-        "exhibitor" => DcsConfig::Exhibitor(zookeeper::exhibitor(&section, effective)),
+        "exhibitor" => DcsConfig::Exhibitor(zookeeper::exhibitor(&section)),
         "kubernetes" => DcsConfig::Kubernetes(kubernetes::kubernetes(&section, effective, environment)),
         "raft" => DcsConfig::Raft(raft::raft(effective)),
         "zookeeper" => DcsConfig::ZooKeeper(zookeeper::zookeeper(&section)),
@@ -83,8 +82,8 @@ pub fn fixed_part(dcs: &DcsConfig) -> DcsConfig {
 
 pub fn scope(effective: &Document, settings: &Settings) -> DcsScope {
     DcsScope {
-        base: base(&namespace(effective), &text(effective, "scope").unwrap_or_default()),
-        name: MemberName::new(text(effective, "name").unwrap_or_default()),
+        base: base(&namespace(effective), &text(effective, key!("scope")).unwrap_or_default()),
+        name: MemberName::new(text(effective, key!("name")).unwrap_or_default()),
         timeouts: settings.dcs_timeouts(),
     }
 }
@@ -93,7 +92,7 @@ pub fn scope(effective: &Document, settings: &Settings) -> DcsScope {
 pub fn namespace(document: &Document) -> String {
     match chosen_dcs(document) {
         Some("kubernetes") => String::new(),
-        Some(_) | None => NAMESPACE.text(document),
+        Some(_) | None => row!("namespace").text(document),
     }
 }
 

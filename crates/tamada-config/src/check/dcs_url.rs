@@ -4,10 +4,11 @@ use serde_json::Value;
 use tamada_model::Document;
 
 use super::url::unescape;
+use crate::rows::{ETCD_PORT, ZOOKEEPER_PORT};
 
 /// The URL schemes and their default ports. A URL without a scheme gets the first scheme whose port matches.
 const SCHEMES: [(&str, u16); 5] =
-    [("zookeeper", 2181), ("exhibitor", 8181), ("consul", 8500), ("etcd", 2379), ("etcd3", 2379)];
+    [("zookeeper", ZOOKEEPER_PORT), ("exhibitor", 8181), ("consul", 8500), ("etcd", ETCD_PORT), ("etcd3", ETCD_PORT)];
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DcsUrlError {
@@ -86,7 +87,7 @@ fn kubernetes(rest: &str) -> Option<Document> {
 fn scheme_of(scheme: &str, port: Option<u16>) -> Result<(&'static str, u16), DcsUrlError> {
     let mut schemes = SCHEMES.into_iter();
     match scheme {
-        "" => Ok(schemes.find(|(_, default)| Some(*default) == port).unwrap_or(("etcd", 2379))),
+        "" => Ok(schemes.find(|(_, default)| Some(*default) == port).unwrap_or(("etcd", ETCD_PORT))),
         scheme => {
             schemes.find(|(name, _)| *name == scheme).ok_or_else(|| DcsUrlError::UnknownScheme(scheme.to_owned()))
         }

@@ -10,29 +10,29 @@ use tamada_model::{Document, KubernetesAccess, KubernetesConfig, KubernetesPort}
 
 use crate::address::unbracket;
 use crate::environment::Environment;
-use crate::path::{self, at, file, flag, is_scalar, port, scalars, text};
-use crate::rows::dcs as key;
+use crate::path::{self, at, file, is_scalar, port, scalars, text};
+use crate::rows::{POSTGRES_PORT, key, row};
 
 use super::dcs_common::Problem;
 
 pub fn kubernetes(section: &Document, effective: &Document, environment: &Environment) -> KubernetesConfig {
     let default = KubernetesConfig::default();
-    let ports = at(section, "ports").and_then(Value::as_array);
+    let ports = at(section, key!("kubernetes", "ports")).and_then(Value::as_array);
     KubernetesConfig {
         access: access(section, environment),
-        namespace: namespace(effective).map_or(key::KUBERNETES_NAMESPACE.default.into(), |(_, namespace)| namespace),
-        labels: labels(section, "labels"),
-        scope_label: key::SCOPE_LABEL.text(effective),
-        role_label: key::ROLE_LABEL.text(effective),
-        leader_label_value: key::LEADER_LABEL_VALUE.text(effective),
-        follower_label_value: key::FOLLOWER_LABEL_VALUE.text(effective),
-        standby_leader_label_value: key::STANDBY_LEADER_LABEL_VALUE.text(effective),
-        tmp_role_label: text(section, "tmp_role_label"),
-        bootstrap_labels: labels(section, "bootstrap_labels"),
-        use_endpoints: flag(section, "use_endpoints"),
-        pod_ip: text(section, "pod_ip"),
+        namespace: namespace(effective).map_or(default.namespace, |(_, namespace)| namespace),
+        labels: labels(section, key!("kubernetes", "labels")),
+        scope_label: row!("kubernetes.scope_label").text(effective),
+        role_label: row!("kubernetes.role_label").text(effective),
+        leader_label_value: row!("kubernetes.leader_label_value").text(effective),
+        follower_label_value: row!("kubernetes.follower_label_value").text(effective),
+        standby_leader_label_value: row!("kubernetes.standby_leader_label_value").text(effective),
+        tmp_role_label: text(section, key!("kubernetes", "tmp_role_label")),
+        bootstrap_labels: labels(section, key!("kubernetes", "bootstrap_labels")),
+        use_endpoints: row!("kubernetes", "use_endpoints").flag(section),
+        pod_ip: text(section, key!("kubernetes", "pod_ip")),
         ports: ports.map_or(default.ports, |ports| ports.iter().filter_map(endpoint_port).collect()),
-        bypass_api_service: flag(section, "bypass_api_service"),
+        bypass_api_service: row!("kubernetes", "bypass_api_service").flag(section),
         retriable_http_codes: retriable_http_codes(section).unwrap_or_default(),
     }
 }
@@ -48,9 +48,9 @@ fn access(section: &Document, environment: &Environment) -> KubernetesAccess {
     };
     KubernetesAccess {
         service: host.zip(port),
-        cacert: file(section, "cacert"),
+        cacert: file(section, key!("kubernetes", "cacert")),
         kubeconfig: files.filter_map(expand).collect(),
-        context: text(section, "context"),
+        context: text(section, key!("kubernetes", "context")),
         ..KubernetesAccess::default()
     }
 }
@@ -67,19 +67,19 @@ fn labels(section: &Document, key: &str) -> BTreeMap<String, String> {
 
 fn endpoint_port(entry: &Value) -> Option<KubernetesPort> {
     let entry = entry.as_object()?;
-    let port = if at(entry, "port").is_some() { port(entry, "port").filter(|port| *port > 0)? } else { 5432 };
+    let port = if at(entry, "port").is_some() { port(entry, "port").filter(|port| *port > 0)? } else { POSTGRES_PORT };
     Some(KubernetesPort { name: text(entry, "name"), port, protocol: text(entry, "protocol") })
 }
 
 /// `None` if one of them is not a status code.
 fn retriable_http_codes(section: &Document) -> Option<Vec<u16>> {
-    let codes = scalars(section, "retriable_http_codes").unwrap_or_default();
+    let codes = scalars(section, key!("kubernetes", "retriable_http_codes")).unwrap_or_default();
     codes.iter().map(|code| code.trim().parse().ok().filter(|code| (100..600).contains(code))).collect()
 }
 
 pub fn problems(section: &Document) -> Vec<Problem> {
     let mut problems = Vec::new();
-    if at(section, "labels").is_none() {
+    if at(section, key!("kubernetes", "labels")).is_none() {
         let problem = "is missing: set the labels of the cluster's pods, for example `labels: {application: patroni}`";
         problems.push(("labels", problem.to_owned()));
     }
@@ -88,11 +88,13 @@ pub fn problems(section: &Document) -> Vec<Problem> {
             problems.push((key, "has a label whose value is not a string".to_owned()));
         }
     }
-    let ports = at(section, "ports").and_then(Value::as_array);
+    let ports = at(section, key!("kubernetes", "ports")).and_then(Value::as_array);
     if ports.is_some_and(|ports| ports.iter().any(|entry| endpoint_port(entry).is_none())) {
         problems.push(("ports", "is not a list such as `[{name: postgresql, port: 5432}]`".to_owned()));
     }
-    if flag(section, "use_endpoints") && text(section, "pod_ip").is_some_and(|ip| ip.parse::<IpAddr>().is_err()) {
+    if row!("kubernetes", "use_endpoints").flag(section)
+        && text(section, key!("kubernetes", "pod_ip")).is_some_and(|ip| ip.parse::<IpAddr>().is_err())
+    {
         problems.push(("pod_ip", "is not an IP address".to_owned()));
     }
     problems
@@ -106,7 +108,7 @@ pub fn name_problems(effective: &Document) -> Vec<(&'static str, String)> {
         let hint = if path == "namespace" { "; remove it, and set kubernetes.namespace" } else { "" };
         problems.push((path, format!("is not a Kubernetes namespace (lower-case letters, digits and `-`){hint}")));
     }
-    if text(effective, "scope").is_some_and(|scope| scope.contains('/')) {
+    if text(effective, key!("scope")).is_some_and(|scope| scope.contains('/')) {
         problems.push(("scope", "must not contain `/` on Kubernetes, where it is the value of a label".to_owned()));
     }
     problems

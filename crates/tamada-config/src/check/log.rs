@@ -4,26 +4,26 @@ use serde_json::Value;
 use tamada_model::document::scalar_text;
 use tamada_model::{Document, LogConfig, LogLevel};
 
-use crate::path::{at, file, flag, integer, section, text};
-use crate::rows::local as key;
+use crate::path::{at, file, integer, section, text};
+use crate::rows::{key, row};
 
 pub fn log(effective: &Document, warnings: &mut Vec<String>) -> LogConfig {
-    let json = key::LOG_TYPE.text(effective).eq_ignore_ascii_case("json");
+    let json = row!("log.type").text(effective).eq_ignore_ascii_case("json");
     let (format, json_fields) = format(effective, json, warnings);
     LogConfig {
         json,
-        level: key::LOG_LEVEL.read(effective, level),
+        level: row!("log.level").read(effective, level),
         format,
         json_fields,
-        dateformat: text(effective, "log.dateformat"),
-        static_fields: section(effective, "log.static_fields").cloned().unwrap_or_default(),
-        dir: file(effective, "log.dir"),
-        mode: integer(effective, "log.mode", None).and_then(|mode| u32::try_from(mode).ok()),
-        file_num: key::LOG_FILE_NUM.integer(effective),
-        file_size: key::LOG_FILE_SIZE.integer(effective),
+        dateformat: text(effective, key!("log.dateformat")),
+        static_fields: section(effective, key!("log.static_fields")).cloned().unwrap_or_default(),
+        dir: file(effective, key!("log.dir")),
+        mode: integer(effective, key!("log.mode"), None).and_then(|mode| u32::try_from(mode).ok()),
+        file_num: row!("log.file_num").integer(effective),
+        file_size: row!("log.file_size").integer(effective),
         loggers: loggers(effective, warnings),
-        deduplicate_heartbeat_logs: flag(effective, "log.deduplicate_heartbeat_logs"),
-        max_queue_size: key::LOG_MAX_QUEUE_SIZE.integer(effective),
+        deduplicate_heartbeat_logs: row!("log.deduplicate_heartbeat_logs").flag(effective),
+        max_queue_size: row!("log.max_queue_size").integer(effective),
     }
 }
 
@@ -39,7 +39,7 @@ fn level(name: &str) -> Option<LogLevel> {
 }
 
 fn loggers(effective: &Document, warnings: &mut Vec<String>) -> std::collections::BTreeMap<String, LogLevel> {
-    let configured = section(effective, "log.loggers").into_iter().flatten();
+    let configured = section(effective, key!("log.loggers")).into_iter().flatten();
     configured
         .filter_map(|(name, value)| match level(&scalar_text(value)) {
             Some(level) => Some((name.clone(), level)),
@@ -53,8 +53,8 @@ fn loggers(effective: &Document, warnings: &mut Vec<String>) -> std::collections
 
 /// Returns the format of a plain log line and the fields of a JSON log line.
 fn format(effective: &Document, json: bool, warnings: &mut Vec<String>) -> (String, Vec<(String, String)>) {
-    let default = key::LOG_FORMAT.default;
-    match (json, at(effective, key::LOG_FORMAT.path)) {
+    let default = &row!("log.format").default_text();
+    match (json, at(effective, key!("log.format"))) {
         (false, Some(Value::String(pattern))) => (pattern.clone(), Vec::new()),
         (false, None) => (default.to_owned(), Vec::new()),
         (false, Some(_)) => {

@@ -5,15 +5,17 @@ use tamada_model::{Document, Me, MemberName, PostgresConfig, RestApiConfig, Tags
 
 use crate::address::{authority, hosts_and_port};
 use crate::path::{section, text};
+use crate::rows::{POSTGRES_PORT, key};
 
 pub fn local_member(effective: &Document, restapi: &RestApiConfig, postgres: &PostgresConfig) -> Me {
     let conn_url = |host: &str, port: u16| format!("postgres://{}/{}", authority(host, port), postgres.database);
     let (host, port) = &postgres.connect_address;
-    let proxy = text(effective, "postgresql.proxy_address").and_then(|address| hosts_and_port(&address, Some(5432)));
+    let proxy = text(effective, key!("postgresql.proxy_address"))
+        .and_then(|address| hosts_and_port(&address, Some(POSTGRES_PORT)));
     Me {
-        name: MemberName::new(text(effective, "name").unwrap_or_default()),
+        name: MemberName::new(text(effective, key!("name")).unwrap_or_default()),
         scope: postgres.scope.clone(),
-        tags: Tags(section(effective, "tags").cloned().unwrap_or_default()),
+        tags: Tags(section(effective, key!("tags")).cloned().unwrap_or_default()),
         conn_url: conn_url(host, *port),
         api_url: api_url(restapi),
         proxy_url: proxy.map(|(host, port)| conn_url(&host, port)),

@@ -38,6 +38,7 @@ use crate::error::ValidationError;
 use crate::local::LocalConfig;
 use crate::path::at;
 use crate::restart_only::StartValues;
+use crate::rows::key;
 use crate::{effective, keys, last_valid, rows, timing};
 
 pub use ctl::{CtlSettings, check_for_ctl};
@@ -163,7 +164,7 @@ fn initial_errors(local: &LocalConfig, initial: &Document) -> Vec<ValidationErro
 }
 
 fn bootstrap_dcs(local: &Document) -> Document {
-    match at(local, "bootstrap.dcs") {
+    match at(local, key!("bootstrap.dcs")) {
         Some(Value::Object(dcs)) => dcs.clone(),
         Some(_) | None => Document::new(),
     }

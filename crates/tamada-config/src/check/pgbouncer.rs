@@ -10,8 +10,12 @@ use super::required::error_at;
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
 use crate::path::{at, section, texts};
-use crate::rows::pgbouncer::{CONSOLES, DATABASES, MAX_PAUSE, PAUSE_TIMEOUT};
+use crate::rows::{Row, key, row};
 
+const CONSOLES: Row = row!("pgbouncer.consoles");
+const DATABASES: Row = row!("pgbouncer.databases");
+const PAUSE_TIMEOUT: Row = row!("pgbouncer.pause_timeout");
+const MAX_PAUSE: Row = row!("pgbouncer.max_pause");
 const LONGEST_PAUSE: f64 = 3600.0;
 /// `POST /switchover` waits 20 s for the result, which includes the checkpoint and the promotion.
 const LONGEST_ADVISED_TIMEOUT: f64 = 15.0;
@@ -27,7 +31,7 @@ pub struct PgBouncerConfig {
 }
 
 pub fn errors(local: &LocalConfig, effective: &Document) -> Vec<ValidationError> {
-    if section(effective, "pgbouncer").is_none() {
+    if section(effective, key!("pgbouncer")).is_none() {
         return Vec::new();
     }
     let mut problems = Vec::new();
@@ -50,7 +54,7 @@ pub fn errors(local: &LocalConfig, effective: &Document) -> Vec<ValidationError>
 }
 
 pub fn pgbouncer(effective: &Document, warnings: &mut Vec<String>) -> Option<PgBouncerConfig> {
-    section(effective, "pgbouncer")?;
+    section(effective, key!("pgbouncer"))?;
     let pause_timeout = PAUSE_TIMEOUT.real(effective);
     if pause_timeout > LONGEST_ADVISED_TIMEOUT {
         warnings.push(format!(

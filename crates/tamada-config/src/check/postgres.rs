@@ -12,11 +12,9 @@ use crate::address::hosts_and_port;
 use crate::controlled;
 use crate::directory::{absolute, directory};
 use crate::environment::Environment;
-use crate::path::{at, file, file_lines, flag, integer, section, text, texts};
-use crate::rows::local::PGBACKREST_PROGRAM;
-use crate::rows::postgresql as key;
+use crate::path::{at, file, file_lines, integer, section, text, texts};
+use crate::rows::{POSTGRES_PORT, key, row};
 
-const DEFAULT_PORT: u16 = 5432;
 const ROLES: [&str; 3] = ["primary", "replica", "standby_leader"];
 
 pub fn postgres(
@@ -25,14 +23,13 @@ pub fn postgres(
     environment: &Environment,
     warnings: &mut Vec<String>,
 ) -> PostgresConfig {
-    let of = |key: &str| format!("postgresql.{key}");
-    let listen = text(effective, "postgresql.listen").unwrap_or_default();
-    let (listen_addresses, port) = hosts_and_port(&listen, Some(DEFAULT_PORT)).unwrap_or_default();
-    let connect_address = text(effective, "postgresql.connect_address")
-        .and_then(|address| hosts_and_port(&address, Some(DEFAULT_PORT)))
+    let listen = text(effective, key!("postgresql.listen")).unwrap_or_default();
+    let (listen_addresses, port) = hosts_and_port(&listen, Some(POSTGRES_PORT)).unwrap_or_default();
+    let connect_address = text(effective, key!("postgresql.connect_address"))
+        .and_then(|address| hosts_and_port(&address, Some(POSTGRES_PORT)))
         .unwrap_or_else(|| (local_host(&listen_addresses), port));
-    let data_dir = directory(effective, "postgresql.data_dir").unwrap_or_default();
-    if file(effective, "postgresql.data_dir").is_some_and(|path| path.is_relative()) {
+    let data_dir = directory(effective, key!("postgresql.data_dir")).unwrap_or_default();
+    if file(effective, key!("postgresql.data_dir")).is_some_and(|path| path.is_relative()) {
         warnings.push(format!(
             "postgresql.data_dir is relative to the working directory and resolves to {}; use an absolute path",
             data_dir.display()
@@ -41,50 +38,52 @@ pub fn postgres(
     // In a standby cluster, `standby_cluster.create_replica_methods` applies to every member.
     let of_standby_cluster = settings.standby_cluster.as_ref().and_then(|remote| remote.create_replica_methods.clone());
     let create_replica_methods = of_standby_cluster
-        .or_else(|| texts(effective, "postgresql.create_replica_methods"))
+        .or_else(|| texts(effective, key!("postgresql.create_replica_methods")))
         .filter(|methods| !methods.is_empty())
         .unwrap_or_else(|| vec!["basebackup".to_owned()]);
     PostgresConfig {
-        name: MemberName::new(text(effective, "name").unwrap_or_default()),
-        scope: text(effective, "scope").unwrap_or_default(),
+        name: MemberName::new(text(effective, key!("name")).unwrap_or_default()),
+        scope: text(effective, key!("scope")).unwrap_or_default(),
         listen_addresses,
         port,
         connect_address,
-        config_dir: directory(effective, "postgresql.config_dir").unwrap_or_else(|| data_dir.clone()),
+        config_dir: directory(effective, key!("postgresql.config_dir")).unwrap_or_else(|| data_dir.clone()),
         data_dir,
-        config_base_name: key::CONFIG_BASE_NAME.text(effective),
-        custom_conf: file(effective, "postgresql.custom_conf"),
-        bin_dir: file(effective, "postgresql.bin_dir").unwrap_or_default(),
-        bin_names: commands(effective, "postgresql.bin_name"),
-        pgpass: absolute(&file(effective, "postgresql.pgpass").unwrap_or_else(|| home(environment).join("pgpass"))),
-        database: key::DATABASE.text(effective),
-        krbsrvname: text(effective, "postgresql.krbsrvname"),
+        config_base_name: row!("postgresql.config_base_name").text(effective),
+        custom_conf: file(effective, key!("postgresql.custom_conf")),
+        bin_dir: file(effective, key!("postgresql.bin_dir")).unwrap_or_default(),
+        bin_names: commands(effective, key!("postgresql.bin_name")),
+        pgpass: absolute(
+            &file(effective, key!("postgresql.pgpass")).unwrap_or_else(|| home(environment).join("pgpass")),
+        ),
+        database: row!("postgresql.database").text(effective),
+        krbsrvname: text(effective, key!("postgresql.krbsrvname")),
         superuser: credentials(effective, "superuser").unwrap_or_default(),
         replication: credentials(effective, "replication").unwrap_or_default(),
         rewind: credentials(effective, "rewind"),
-        use_unix_socket: flag(effective, "postgresql.use_unix_socket"),
-        use_unix_socket_repl: flag(effective, "postgresql.use_unix_socket_repl"),
+        use_unix_socket: row!("postgresql.use_unix_socket").flag(effective),
+        use_unix_socket_repl: row!("postgresql.use_unix_socket_repl").flag(effective),
         use_slots: settings.use_slots,
         use_pg_rewind: settings.use_pg_rewind,
-        parameters: section(effective, "postgresql.parameters").cloned().unwrap_or_default(),
+        parameters: section(effective, key!("postgresql.parameters")).cloned().unwrap_or_default(),
         role_parameters: role_parameters(effective, warnings),
-        pg_hba: file_lines(effective, "postgresql.pg_hba"),
-        role_pg_hba: by_role(|role| file_lines(effective, &of(&format!("pg_hba_{role}")))),
-        pg_ident: file_lines(effective, "postgresql.pg_ident"),
-        role_pg_ident: by_role(|role| file_lines(effective, &of(&format!("pg_ident_{role}")))),
-        recovery_conf: section(effective, "postgresql.recovery_conf").cloned().unwrap_or_default(),
+        pg_hba: file_lines(effective, key!("postgresql.pg_hba")),
+        role_pg_hba: by_role(|role| file_lines(effective, &format!("postgresql.pg_hba_{role}"))),
+        pg_ident: file_lines(effective, key!("postgresql.pg_ident")),
+        role_pg_ident: by_role(|role| file_lines(effective, &format!("postgresql.pg_ident_{role}"))),
+        recovery_conf: section(effective, key!("postgresql.recovery_conf")).cloned().unwrap_or_default(),
         is_standby_cluster: settings.standby_cluster.is_some(),
         source_archive: source_archive(settings),
         source_delay: settings.standby_cluster.as_ref().and_then(|source| source.recovery_min_apply_delay.clone()),
         methods: methods(effective, &create_replica_methods),
         create_replica_methods,
-        basebackup: at(effective, "postgresql.basebackup").cloned().unwrap_or_default(),
-        rewind_options: at(effective, "postgresql.rewind").cloned().unwrap_or_default(),
-        callbacks: commands(effective, "postgresql.callbacks"),
-        pre_promote: text(effective, "postgresql.pre_promote"),
-        before_stop: text(effective, "postgresql.before_stop"),
-        pg_ctl_timeout: key::PG_CTL_TIMEOUT.whole_seconds(effective),
-        progress_timeout: key::PROGRESS_TIMEOUT.whole_seconds(effective),
+        basebackup: at(effective, key!("postgresql.basebackup")).cloned().unwrap_or_default(),
+        rewind_options: at(effective, key!("postgresql.rewind")).cloned().unwrap_or_default(),
+        callbacks: commands(effective, key!("postgresql.callbacks")),
+        pre_promote: text(effective, key!("postgresql.pre_promote")),
+        before_stop: text(effective, key!("postgresql.before_stop")),
+        pg_ctl_timeout: row!("postgresql.pg_ctl_timeout").whole_seconds(effective),
+        progress_timeout: row!("postgresql.progress_timeout").whole_seconds(effective),
         retry_timeout: settings.retry_timeout,
         synchronous_mode: settings.synchronous_mode,
         bootstrap: bootstrap(effective),
@@ -94,12 +93,12 @@ pub fn postgres(
 
 /// Paths are made absolute, because PostgreSQL runs the `restore_command` in the data directory.
 fn pgbackrest(effective: &Document) -> Option<PgBackRestConfig> {
-    let program = PathBuf::from(PGBACKREST_PROGRAM.text(effective));
+    let program = PathBuf::from(row!("backup.pgbackrest.program").text(effective));
     Some(PgBackRestConfig {
-        stanza: text(effective, "backup.pgbackrest.stanza")?,
+        stanza: text(effective, key!("backup.pgbackrest.stanza"))?,
         program: if program.components().count() > 1 { absolute(&program) } else { program },
-        config: file(effective, "backup.pgbackrest.config").map(|path| absolute(&path)),
-        repo: integer(effective, "backup.pgbackrest.repo", None).and_then(|repo| repo.try_into().ok()),
+        config: file(effective, key!("backup.pgbackrest.config")).map(|path| absolute(&path)),
+        repo: integer(effective, key!("backup.pgbackrest.repo"), None).and_then(|repo| repo.try_into().ok()),
     })
 }
 
@@ -158,15 +157,15 @@ fn source_archive(settings: &Settings) -> BTreeMap<String, String> {
 }
 
 fn bootstrap(effective: &Document) -> BootstrapConfig {
-    let method = text(effective, "bootstrap.method").filter(|method| method != "initdb").and_then(|method| {
+    let method = text(effective, key!("bootstrap.method")).filter(|method| method != "initdb").and_then(|method| {
         let settings = section(effective, &format!("bootstrap.{method}"))?;
         text(settings, "command").is_some().then(|| (method, settings.clone()))
     });
     BootstrapConfig {
         method,
-        initdb: at(effective, "bootstrap.initdb").cloned().unwrap_or(Value::Null),
-        pg_hba: file_lines(effective, "bootstrap.pg_hba").unwrap_or_default(),
-        post_bootstrap: text(effective, "bootstrap.post_bootstrap"),
-        has_users: at(effective, "bootstrap.users").is_some(),
+        initdb: at(effective, key!("bootstrap.initdb")).cloned().unwrap_or(Value::Null),
+        pg_hba: file_lines(effective, key!("bootstrap.pg_hba")).unwrap_or_default(),
+        post_bootstrap: text(effective, key!("bootstrap.post_bootstrap")),
+        has_users: at(effective, key!("bootstrap.users")).is_some(),
     }
 }

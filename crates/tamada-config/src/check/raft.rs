@@ -4,31 +4,28 @@
 //! changed with `tamadactl store`. Addresses are normalized, so that `DB1:2222` in one file and `db1:2222` in another
 //! name the same voter.
 
-use tamada_model::{Document, RaftConfig, RaftVoter, TlsFiles};
+use tamada_model::{Document, RaftConfig, RaftVoter};
 
+use super::dcs_common::tls_files;
 use crate::address::{authority, hosts_and_port};
 use crate::directory::absolute;
-use crate::path::{file, scalars, secret, text};
-use crate::rows::raft::DATA_DIR;
+use crate::path::{file, scalars, secret, section, text};
+use crate::rows::{key, row};
 
 /// Hosts that are valid for listening but not for connecting.
-const WILDCARD_HOSTS: [&str; 4] = ["", "*", "0.0.0.0", "::"];
+pub const WILDCARD_HOSTS: [&str; 4] = ["", "*", "0.0.0.0", "::"];
 
 pub fn raft(effective: &Document) -> RaftConfig {
     RaftConfig {
-        voter: address(effective, "raft.self_addr").map(|self_addr| RaftVoter {
+        voter: address(effective, key!("raft.self_addr")).map(|self_addr| RaftVoter {
             self_addr,
-            bind_addr: listen_address(effective, "raft.bind_addr"),
-            data_dir: DATA_DIR.text(effective).into(),
+            bind_addr: listen_address(effective, key!("raft.bind_addr")),
+            data_dir: row!("raft.data_dir").text(effective).into(),
         }),
         partners: partners(effective),
-        password: secret(effective, "raft.password"),
-        tls: TlsFiles {
-            cert: file(effective, "raft.cert"),
-            key: file(effective, "raft.key"),
-            ca: file(effective, "raft.cacert"),
-        },
-        etcd_addr: listen_address(effective, "raft.etcd_addr"),
+        password: secret(effective, key!("raft.password")),
+        tls: section(effective, key!("raft")).map(tls_files).unwrap_or_default(),
+        etcd_addr: listen_address(effective, key!("raft.etcd_addr")),
     }
 }
 
@@ -36,7 +33,7 @@ pub fn raft(effective: &Document) -> RaftConfig {
 pub fn problems(effective: &Document) -> Vec<(&'static str, String)> {
     let raft = raft(effective);
     let mut problems = Vec::new();
-    if raft.voters().is_empty() && text(effective, "raft.self_addr").is_none() {
+    if raft.voters().is_empty() && text(effective, key!("raft.self_addr")).is_none() {
         let problem = "has no address: set self_addr to run a voter on this member, partner_addrs for the other \
          voters, or both";
         problems.push(("raft", problem.to_owned()));
@@ -82,13 +79,13 @@ pub fn warnings(raft: &RaftConfig, effective: &Document) -> Vec<String> {
             ),
         ),
         (
-            raft.voter.is_some() && text(effective, "raft.data_dir").is_none(),
+            raft.voter.is_some() && text(effective, key!("raft.data_dir")).is_none(),
             "raft.data_dir is not set: the voter keeps its data in the working directory, and will not find it if it \
              is started in another one"
                 .to_owned(),
         ),
         (
-            raft.voter.is_none() && text(effective, "raft.bind_addr").is_some(),
+            raft.voter.is_none() && text(effective, key!("raft.bind_addr")).is_some(),
             "raft.bind_addr has no effect without raft.self_addr".to_owned(),
         ),
         (
@@ -103,8 +100,8 @@ pub fn warnings(raft: &RaftConfig, effective: &Document) -> Vec<String> {
 
 /// The other voters' addresses, without duplicates and without `self_addr`.
 pub(super) fn partners(effective: &Document) -> Vec<String> {
-    let listed = scalars(effective, "raft.partner_addrs").unwrap_or_default();
-    let self_addr = address(effective, "raft.self_addr");
+    let listed = scalars(effective, key!("raft.partner_addrs")).unwrap_or_default();
+    let self_addr = address(effective, key!("raft.self_addr"));
     let mut partners = Vec::new();
     for partner in listed.iter().filter_map(|text| normalize_address(text)) {
         if Some(&partner) != self_addr.as_ref() && !partners.contains(&partner) {
@@ -138,7 +135,7 @@ fn is_wildcard(address: &str) -> bool {
 }
 
 fn is_inside_postgres(raft: &RaftConfig, effective: &Document) -> bool {
-    match (&raft.voter, file(effective, "postgresql.data_dir")) {
+    match (&raft.voter, file(effective, key!("postgresql.data_dir"))) {
         (Some(voter), Some(postgres)) => absolute(&voter.data_dir).starts_with(absolute(&postgres)),
         (Some(_) | None, _) => false,
     }

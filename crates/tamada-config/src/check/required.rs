@@ -6,7 +6,7 @@ use crate::accept::check_value;
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
 use crate::path::{at, section, text};
-use crate::rows::{self, chosen_dcs};
+use crate::rows::{self, chosen_dcs, key};
 
 use super::dcs;
 
@@ -48,26 +48,29 @@ pub fn missing_or_conflicting(local: &LocalConfig, effective: &Document) -> Vec<
             errors.push(error_at(local, path, format!("is missing: {what}")));
         }
     };
-    missing("name", "set a member name that is unique in the cluster");
-    missing("scope", "set the name of the cluster");
-    missing("restapi.listen", "set the address of the REST API, for example 0.0.0.0:8008");
-    missing("postgresql.listen", "set the listen address of PostgreSQL, for example 0.0.0.0:5432");
-    missing("postgresql.data_dir", "set the data directory of PostgreSQL");
+    missing(key!("name"), "set a member name that is unique in the cluster");
+    missing(key!("scope"), "set the name of the cluster");
+    missing(key!("restapi.listen"), "set the address of the REST API, for example 0.0.0.0:8008");
+    missing(key!("postgresql.listen"), "set the listen address of PostgreSQL, for example 0.0.0.0:5432");
+    missing(key!("postgresql.data_dir"), "set the data directory of PostgreSQL");
     missing(
-        "postgresql.authentication.replication",
+        key!("postgresql.authentication.replication"),
         "set the replication user's `username`, and its `password` if it has one",
     );
-    if at(effective, "backup.pgbackrest").is_some() {
-        missing("backup.pgbackrest.stanza", "set the name of the cluster's pgBackRest stanza");
+    if at(effective, key!("backup.pgbackrest")).is_some() {
+        missing(key!("backup.pgbackrest.stanza"), "set the name of the cluster's pgBackRest stanza");
     }
     if local.environment().get("HOME").is_none() {
-        missing("postgresql.pgpass", "HOME is not set, so set the path of the password file that the agent writes");
+        missing(
+            key!("postgresql.pgpass"),
+            "HOME is not set, so set the path of the password file that the agent writes",
+        );
     }
     errors.extend(incomplete_credentials(local, effective));
     errors.extend(name_is_reserved(local, effective));
     errors.extend(name_is_no_key(local, effective));
     errors.extend(dcs_errors(local, effective));
-    if at(effective, "citus.group").is_some() && at(effective, "citus.database").is_some() {
+    if at(effective, key!("citus.group")).is_some() && at(effective, key!("citus.database")).is_some() {
         errors.push(error_at(local, "citus", "is not supported: remove the section".to_owned()));
     }
     errors
@@ -101,14 +104,15 @@ pub fn incomplete_credentials(local: &LocalConfig, effective: &Document) -> Vec<
 }
 
 fn name_is_reserved(local: &LocalConfig, effective: &Document) -> Option<ValidationError> {
-    let reserved = text(effective, "name").as_deref() == Some(RESERVED_NAME);
+    let reserved = text(effective, key!("name")).as_deref() == Some(RESERVED_NAME);
     reserved.then(|| error_at(local, "name", format!("Node 'name' can't be set to '{RESERVED_NAME}'")))
 }
 
 /// A member whose key cannot be written or read back under its name is invisible to the others.
 fn name_is_no_key(local: &LocalConfig, effective: &Document) -> Option<ValidationError> {
     // Merging turns an empty string, 0 and false into an empty section.
-    let name = text(effective, "name").or_else(|| section(effective, "name")?.is_empty().then(String::new))?;
+    let name =
+        text(effective, key!("name")).or_else(|| section(effective, key!("name"))?.is_empty().then(String::new))?;
     let is_relative = |part: &str| ["", ".", ".."].contains(&part);
     let zookeeper_refuses = |c: char| c == '/' || c.is_control() || matches!(c, '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..);
     let problem = match chosen_dcs(effective)? {

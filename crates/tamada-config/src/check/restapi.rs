@@ -7,31 +7,31 @@ use tamada_model::{BasicAuth, Document, RestApiConfig, Secret, ServerTokens, Tls
 use crate::address::hosts_and_port;
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
-use crate::path::{at, file, flag, scalars, secret, section, text};
-use crate::rows::local::REQUEST_QUEUE_SIZE;
+use crate::path::{at, file, scalars, secret, section, text};
+use crate::rows::{key, row};
 
 use super::required::error_at;
 
 pub fn restapi(effective: &Document) -> RestApiConfig {
     let address = |path: &str| text(effective, path).and_then(|text| hosts_and_port(&text, None));
-    let listen = address("restapi.listen").unwrap_or_default();
+    let listen = address(key!("restapi.listen")).unwrap_or_default();
     RestApiConfig {
-        connect_address: address("restapi.connect_address").unwrap_or_else(|| listen.clone()),
+        connect_address: address(key!("restapi.connect_address")).unwrap_or_else(|| listen.clone()),
         listen,
         authentication: basic_auth(effective, "restapi"),
-        allowlist: scalars(effective, "restapi.allowlist").unwrap_or_default(),
-        allowlist_include_members: flag(effective, "restapi.allowlist_include_members"),
-        http_extra_headers: headers(effective, "restapi.http_extra_headers"),
-        https_extra_headers: headers(effective, "restapi.https_extra_headers"),
-        request_queue_size: REQUEST_QUEUE_SIZE.clamped(effective) as u32,
+        allowlist: scalars(effective, key!("restapi.allowlist")).unwrap_or_default(),
+        allowlist_include_members: row!("restapi.allowlist_include_members").flag(effective),
+        http_extra_headers: headers(effective, key!("restapi.http_extra_headers")),
+        https_extra_headers: headers(effective, key!("restapi.https_extra_headers")),
+        request_queue_size: row!("restapi.request_queue_size").clamped(effective) as u32,
         server_tokens: server_tokens(effective),
         tls: TlsFiles {
-            cert: file(effective, "restapi.certfile"),
-            key: file(effective, "restapi.keyfile"),
-            ca: file(effective, "restapi.cafile"),
+            cert: file(effective, key!("restapi.certfile")),
+            key: file(effective, key!("restapi.keyfile")),
+            ca: file(effective, key!("restapi.cafile")),
         },
-        keyfile_password: secret(effective, "restapi.keyfile_password"),
-        ciphers: text(effective, "restapi.ciphers"),
+        keyfile_password: secret(effective, key!("restapi.keyfile_password")),
+        ciphers: text(effective, key!("restapi.ciphers")),
         verify_client: verify_client(effective),
     }
 }
@@ -79,27 +79,27 @@ pub fn warnings(effective: &Document) -> Vec<String> {
         }
     }
     let needs = [
-        ("restapi.keyfile", "restapi.certfile"),
-        ("restapi.keyfile_password", "restapi.certfile"),
-        ("restapi.ciphers", "restapi.certfile"),
-        ("restapi.https_extra_headers", "restapi.certfile"),
-        ("ctl.keyfile", "ctl.certfile"),
-        ("ctl.keyfile_password", "ctl.certfile"),
+        (key!("restapi.keyfile"), key!("restapi.certfile")),
+        (key!("restapi.keyfile_password"), key!("restapi.certfile")),
+        (key!("restapi.ciphers"), key!("restapi.certfile")),
+        (key!("restapi.https_extra_headers"), key!("restapi.certfile")),
+        (key!("ctl.keyfile"), key!("ctl.certfile")),
+        (key!("ctl.keyfile_password"), key!("ctl.certfile")),
     ];
     let unused = needs.into_iter().filter(|(key, needed)| is_set(key) && !is_set(needed));
     warnings.extend(unused.map(|(key, needed)| format!("{key} has no effect without {needed}")));
     let mut warn_if = |applies: bool, warning: &str| warnings.extend(applies.then(|| warning.to_owned()));
-    let has_tls = is_set("restapi.certfile");
+    let has_tls = is_set(key!("restapi.certfile"));
     warn_if(
         verifies && !has_tls,
         "restapi.verify_client has no effect without restapi.certfile: the REST API accepts clients without a certificate",
     );
     warn_if(
-        verifies && has_tls && !is_set("restapi.cafile"),
+        verifies && has_tls && !is_set(key!("restapi.cafile")),
         "restapi.verify_client is set without restapi.cafile: no client certificate will be accepted",
     );
     warn_if(
-        verifies && has_tls && !is_set("ctl.certfile"),
+        verifies && has_tls && !is_set(key!("ctl.certfile")),
         "restapi.verify_client is set without ctl.certfile: members that require a client certificate will refuse \
          this member's failsafe requests and, with verify_client: required, its queries in the leader race",
     );
@@ -112,17 +112,17 @@ fn headers(effective: &Document, path: &str) -> Vec<(String, String)> {
 }
 
 fn server_tokens(effective: &Document) -> ServerTokens {
-    match text(effective, "restapi.server_tokens").map(|tokens| tokens.to_lowercase()).as_deref() {
-        Some("minimal") => ServerTokens::Minimal,
-        Some("productonly") => ServerTokens::ProductOnly,
-        Some(_) | None => ServerTokens::Original,
+    match row!("restapi.server_tokens").text(effective).to_lowercase().as_str() {
+        "minimal" => ServerTokens::Minimal,
+        "productonly" => ServerTokens::ProductOnly,
+        _ => ServerTokens::Original,
     }
 }
 
 fn verify_client(effective: &Document) -> VerifyClient {
-    match text(effective, "restapi.verify_client").map(|verify| verify.to_lowercase()).as_deref() {
-        Some("required") => VerifyClient::Required,
-        Some("optional") => VerifyClient::Optional,
-        Some(_) | None => VerifyClient::None,
+    match row!("restapi.verify_client").text(effective).to_lowercase().as_str() {
+        "required" => VerifyClient::Required,
+        "optional" => VerifyClient::Optional,
+        _ => VerifyClient::None,
     }
 }

@@ -8,20 +8,21 @@ use tamada_model::{CtlConfig, DcsConfig, DcsScope, Document, LogConfig, WalBytes
 use crate::address::hosts_and_port;
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
-use crate::path::{at, flag, text};
-use crate::rows::{DCS_SECTIONS, Row, router as key};
+use crate::path::{at, text};
+use crate::rows::{DCS_SECTIONS, POSTGRES_PORT, Row, key, row};
 
 use super::ctl::check_for_ctl;
+use super::raft::WILDCARD_HOSTS;
 use super::{dcs, log, required};
 
-const LISTENERS: [&str; 3] = ["router.read_write", "router.read_only", "router.http_listen"];
+const LISTENERS: [&str; 3] = [key!("router.read_write"), key!("router.read_only"), key!("router.http_listen")];
 /// The other addresses that a member listens on, with their default ports.
 const MEMBER_LISTENERS: [(&str, Option<u16>); 5] = [
-    ("postgresql.listen", Some(5432)),
-    ("restapi.listen", None),
-    ("raft.self_addr", None),
-    ("raft.bind_addr", None),
-    ("raft.etcd_addr", None),
+    (key!("postgresql.listen"), Some(POSTGRES_PORT)),
+    (key!("restapi.listen"), None),
+    (key!("raft.self_addr"), None),
+    (key!("raft.bind_addr"), None),
+    (key!("raft.etcd_addr"), None),
 ];
 /// Longer times count as this, so that no deadline overflows.
 const MAX_SECONDS: f64 = 86_400.0;
@@ -73,7 +74,7 @@ pub fn check_for_router(local: &LocalConfig) -> Result<RouterSettings, Vec<Valid
         errors.push(required::error_at(local, path, format!("is missing: {what}")));
     }
     let access = check_for_ctl(local, None).map_err(|more| errors.extend(more)).ok();
-    let scope = text(document, "scope");
+    let scope = text(document, key!("scope"));
     let Some(((access, scope), router)) = access.zip(scope).zip(router(document)).filter(|_| errors.is_empty()) else {
         return Err(errors);
     };
@@ -92,23 +93,23 @@ impl RouterSettings {
 
 /// `None` without the section.
 pub fn router(document: &Document) -> Option<RouterConfig> {
-    at(document, "router")?;
+    at(document, key!("router"))?;
     let seconds = |row: Row| Duration::from_secs_f64(row.real(document).clamp(0.0, MAX_SECONDS));
     let count = |row: Row| row.clamped(document).min(1 << 24) as usize;
     Some(RouterConfig {
-        read_write: text(document, "router.read_write"),
-        read_only: text(document, "router.read_only"),
-        http_listen: text(document, "router.http_listen"),
-        max_lag: WalBytes::new(key::MAX_LAG.clamped(document)),
-        fallback_to_primary: flag(document, "router.fallback_to_primary"),
-        read_only_affinity: flag(document, "router.read_only_affinity"),
-        hold_timeout: seconds(key::HOLD_TIMEOUT),
-        max_held: count(key::MAX_HELD),
-        max_connections: count(key::MAX_CONNECTIONS),
-        connect_timeout: seconds(key::CONNECT_TIMEOUT),
-        check_interval: seconds(key::CHECK_INTERVAL),
-        check_timeout: seconds(key::CHECK_TIMEOUT),
-        threads: count(key::THREADS),
+        read_write: text(document, key!("router.read_write")),
+        read_only: text(document, key!("router.read_only")),
+        http_listen: text(document, key!("router.http_listen")),
+        max_lag: WalBytes::new(row!("router.max_lag").clamped(document)),
+        fallback_to_primary: row!("router.fallback_to_primary").flag(document),
+        read_only_affinity: row!("router.read_only_affinity").flag(document),
+        hold_timeout: seconds(row!("router.hold_timeout")),
+        max_held: count(row!("router.max_held")),
+        max_connections: count(row!("router.max_connections")),
+        connect_timeout: seconds(row!("router.connect_timeout")),
+        check_interval: seconds(row!("router.check_interval")),
+        check_timeout: seconds(row!("router.check_timeout")),
+        threads: count(row!("router.threads")),
     })
 }
 
@@ -116,8 +117,8 @@ pub fn router(document: &Document) -> Option<RouterConfig> {
 pub fn problems(local: &LocalConfig, document: &Document) -> Vec<ValidationError> {
     let error = |path: &str, problem: String| required::error_at(local, path, problem);
     let mut errors = Vec::new();
-    let is_section = at(document, "router").is_some_and(|section| section.is_object());
-    if is_section && at(document, "router.read_write").or(at(document, "router.read_only")).is_none() {
+    let is_section = at(document, key!("router")).is_some_and(|section| section.is_object());
+    if is_section && at(document, key!("router.read_write")).or(at(document, key!("router.read_only"))).is_none() {
         errors.push(error("router", "has no address: set read_write, read_only or both".to_owned()));
     }
     let address =
@@ -136,7 +137,7 @@ pub fn problems(local: &LocalConfig, document: &Document) -> Vec<ValidationError
 }
 
 fn overlap(host: &str, hosts: &str) -> bool {
-    let is_wildcard = |host: &str| ["", "*", "0.0.0.0", "::"].contains(&host);
+    let is_wildcard = |host: &str| WILDCARD_HOSTS.contains(&host);
     let canonical = |host: &str| host.to_lowercase().replace("localhost", "127.0.0.1");
     let is_same = |other: &str| is_wildcard(other) || canonical(other) == canonical(host);
     is_wildcard(host) || hosts.split(',').map(str::trim).any(is_same)

@@ -6,8 +6,8 @@ use serde_json::Value;
 use tamada_model::document::{scalar_text, truthy};
 use tamada_model::{Document, FailsafeMode, RemoteMember, Settings, SynchronousMode, WalBytes};
 
-use crate::path::{at, flag, integer, section, text, texts};
-use crate::rows::{Row, dynamic as key};
+use crate::path::{integer, section, text, texts};
+use crate::rows::{Row, key, row};
 use crate::timing::Timing;
 
 use super::{slots, watchdog};
@@ -15,34 +15,33 @@ use super::{slots, watchdog};
 /// `dynamic` must hold valid values only. Missing keys get their defaults.
 pub fn settings(dynamic: &Document, effective: &Document, timing: Timing, warnings: &mut Vec<String>) -> Settings {
     let standby_cluster = standby_cluster(dynamic);
-    let strict = flag(dynamic, "synchronous_mode_strict");
+    let strict = row!("synchronous_mode_strict").flag(dynamic);
     Settings {
         ttl: timing.ttl,
         loop_wait: timing.loop_wait,
         retry_timeout: timing.retry_timeout,
-        maximum_lag_on_failover: WalBytes::new(key::MAXIMUM_LAG_ON_FAILOVER.clamped(dynamic)),
-        maximum_lag_on_syncnode: key::MAXIMUM_LAG_ON_SYNCNODE.integer(dynamic),
-        primary_start_timeout: seconds_or_old_key(dynamic, key::PRIMARY_START_TIMEOUT, "master_start_timeout"),
-        primary_stop_timeout: seconds_or_old_key(dynamic, key::PRIMARY_STOP_TIMEOUT, "master_stop_timeout"),
+        maximum_lag_on_failover: WalBytes::new(row!("maximum_lag_on_failover").clamped(dynamic)),
+        maximum_lag_on_syncnode: row!("maximum_lag_on_syncnode").integer(dynamic),
+        primary_start_timeout: seconds_or_old_key(dynamic, row!("primary_start_timeout"), key!("master_start_timeout")),
+        primary_stop_timeout: seconds_or_old_key(dynamic, row!("primary_stop_timeout"), key!("master_stop_timeout")),
         primary_stall_timeout: stall_timeout(dynamic, timing.ttl),
-        primary_race_backoff: key::PRIMARY_RACE_BACKOFF.whole_seconds(dynamic),
-        check_timeline: flag(dynamic, "check_timeline"),
-        max_timelines_history: key::MAX_TIMELINES_HISTORY.clamped(dynamic) as usize,
-        pause: flag(dynamic, "pause"),
+        primary_race_backoff: row!("primary_race_backoff").whole_seconds(dynamic),
+        check_timeline: row!("check_timeline").flag(dynamic),
+        max_timelines_history: row!("max_timelines_history").clamped(dynamic) as usize,
+        pause: row!("pause").flag(dynamic),
         synchronous_mode: if standby_cluster.is_some() { SynchronousMode::Off } else { synchronous_mode(dynamic) },
         synchronous_mode_strict: strict,
         synchronous_node_count: node_count(dynamic, strict),
         failsafe_mode: failsafe_mode(dynamic),
-        member_slots_ttl: key::MEMBER_SLOTS_TTL.whole_seconds(dynamic),
+        member_slots_ttl: row!("member_slots_ttl").whole_seconds(dynamic),
         standby_cluster,
-        use_slots: key::USE_SLOTS.flag(dynamic),
-        use_pg_rewind: flag(effective, "postgresql.use_pg_rewind"),
-        remove_data_directory_on_rewind_failure: flag(effective, "postgresql.remove_data_directory_on_rewind_failure"),
-        remove_data_directory_on_diverged_timelines: flag(
-            effective,
-            "postgresql.remove_data_directory_on_diverged_timelines",
-        ),
-        auto_reinitialize: flag(dynamic, "auto_reinitialize"),
+        use_slots: row!("postgresql.use_slots").flag(dynamic),
+        use_pg_rewind: row!("postgresql.use_pg_rewind").flag(effective),
+        remove_data_directory_on_rewind_failure: row!("postgresql.remove_data_directory_on_rewind_failure")
+            .flag(effective),
+        remove_data_directory_on_diverged_timelines: row!("postgresql.remove_data_directory_on_diverged_timelines")
+            .flag(effective),
+        auto_reinitialize: row!("auto_reinitialize").flag(dynamic),
         permanent_slots: slots::permanent(dynamic, warnings),
         ignore_slots: slots::ignored(dynamic),
         guard: watchdog::guard_mode(effective),
@@ -51,7 +50,7 @@ pub fn settings(dynamic: &Document, effective: &Document, timing: Timing, warnin
 
 fn stall_timeout(dynamic: &Document, ttl: Duration) -> Duration {
     let default = Settings::default().primary_stall_timeout.max(ttl);
-    integer(dynamic, "primary_stall_timeout", Some("s"))
+    integer(dynamic, key!("primary_stall_timeout"), Some("s"))
         .map_or(default, |seconds| Duration::from_secs(seconds.max(0) as u64))
 }
 
@@ -62,7 +61,7 @@ fn seconds_or_old_key(dynamic: &Document, row: Row, old: &'static str) -> Durati
 }
 
 fn synchronous_mode(dynamic: &Document) -> SynchronousMode {
-    match (is_quorum(dynamic, "synchronous_mode"), flag(dynamic, "synchronous_mode")) {
+    match (is_quorum(dynamic, key!("synchronous_mode")), row!("synchronous_mode").flag(dynamic)) {
         (true, _) => SynchronousMode::Quorum,
         (false, true) => SynchronousMode::On,
         (false, false) => SynchronousMode::Off,
@@ -70,7 +69,7 @@ fn synchronous_mode(dynamic: &Document) -> SynchronousMode {
 }
 
 fn failsafe_mode(dynamic: &Document) -> FailsafeMode {
-    match (is_quorum(dynamic, "failsafe_mode"), flag(dynamic, "failsafe_mode")) {
+    match (is_quorum(dynamic, key!("failsafe_mode")), row!("failsafe_mode").flag(dynamic)) {
         (true, _) => FailsafeMode::Quorum,
         (false, true) => FailsafeMode::All,
         (false, false) => FailsafeMode::Off,
@@ -83,29 +82,30 @@ fn is_quorum(dynamic: &Document, key: &str) -> bool {
 
 /// At least one in strict mode.
 fn node_count(dynamic: &Document, strict: bool) -> u32 {
-    let count: i64 = key::SYNCHRONOUS_NODE_COUNT.integer(dynamic);
+    let count: i64 = row!("synchronous_node_count").integer(dynamic);
     count.clamp(i64::from(strict), i64::from(u32::MAX)) as u32
 }
 
 /// The cluster is a standby cluster only if the section has `host`, `port` or `restore_command`.
 fn standby_cluster(dynamic: &Document) -> Option<RemoteMember> {
-    let remote = section(dynamic, "standby_cluster")?;
+    let remote = section(dynamic, key!("standby_cluster"))?;
     let port = remote.get("port").filter(|value| truthy(value)).and_then(port);
     // A port without a host means localhost.
-    let host = text(remote, "host").or_else(|| port.map(|_| "localhost".to_owned()));
-    let restore_command = text(remote, "restore_command");
+    let host = text(remote, key!("standby_cluster", "host")).or_else(|| port.map(|_| "localhost".to_owned()));
+    let restore_command = text(remote, key!("standby_cluster", "restore_command"));
     if host.is_none() && restore_command.is_none() {
         return None;
     }
-    let methods = texts(remote, "create_replica_methods").filter(|methods| !methods.is_empty());
+    let methods =
+        texts(remote, key!("standby_cluster", "create_replica_methods")).filter(|methods| !methods.is_empty());
     Some(RemoteMember {
         host,
         port,
-        primary_slot_name: text(remote, "primary_slot_name"),
+        primary_slot_name: text(remote, key!("standby_cluster", "primary_slot_name")),
         create_replica_methods: methods,
         restore_command,
-        archive_cleanup_command: text(remote, "archive_cleanup_command"),
-        recovery_min_apply_delay: text(remote, "recovery_min_apply_delay"),
+        archive_cleanup_command: text(remote, key!("standby_cluster", "archive_cleanup_command")),
+        recovery_min_apply_delay: text(remote, key!("standby_cluster", "recovery_min_apply_delay")),
     })
 }
 

@@ -14,13 +14,14 @@ use crate::error::ValidationError;
 use crate::local::LocalConfig;
 use crate::nearest::nearest;
 use crate::path::{at, integer, text};
-use crate::rows::{Range, Row, vip as key};
+use crate::rows::{Range, Row, key, row};
 
 /// The guard has room for twice as many, so that a reload can replace them all.
 const MAX_ADDRESSES: usize = 16;
 const KEYS: [&str; 4] = ["address", "interface", "role", "max_lag"];
 /// The keys whose host must stay on this member.
-const OWN_ADDRESSES: [&str; 3] = ["postgresql.connect_address", "restapi.connect_address", "raft.self_addr"];
+const OWN_ADDRESSES: [&str; 3] =
+    [key!("postgresql.connect_address"), key!("restapi.connect_address"), key!("raft.self_addr")];
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct VipConfig {
@@ -54,7 +55,7 @@ impl VipRole {
 }
 
 pub fn errors(local: &LocalConfig, effective: &Document) -> Vec<ValidationError> {
-    addresses(effective).1.into_iter().map(|problem| error_at(local, "vip.addresses", problem)).collect()
+    addresses(effective).1.into_iter().map(|problem| error_at(local, key!("vip.addresses"), problem)).collect()
 }
 
 pub fn vip(effective: &Document, postgres: &PostgresConfig, warnings: &mut Vec<String>) -> VipConfig {
@@ -66,8 +67,8 @@ pub fn vip(effective: &Document, postgres: &PostgresConfig, warnings: &mut Vec<S
         }
         limited
     };
-    let count = limited(key::ANNOUNCE_COUNT) as u32;
-    let pause = Duration::from_millis(limited(key::ANNOUNCE_INTERVAL));
+    let count = limited(row!("vip.announce_count")) as u32;
+    let pause = Duration::from_millis(limited(row!("vip.announce_interval")));
     let addresses = addresses(effective).0;
     warnings
         .extend(addresses.iter().filter_map(|address| listen_warning(address.vip.ip(), &postgres.listen_addresses)));
@@ -96,8 +97,8 @@ pub fn listen_warning(ip: IpAddr, listen_addresses: &str) -> Option<String> {
 /// The valid entries, and a problem for each of the others.
 fn addresses(effective: &Document) -> (Vec<VipAddress>, Vec<String>) {
     let (mut valid, mut problems) = (Vec::<VipAddress>::new(), Vec::new());
-    let entries = at(effective, "vip.addresses").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
-    if at(effective, "vip").is_some_and(Value::is_object) && at(effective, "vip.addresses").is_none() {
+    let entries = at(effective, key!("vip.addresses")).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+    if at(effective, key!("vip")).is_some_and(Value::is_object) && at(effective, key!("vip.addresses")).is_none() {
         problems.push("is missing: list entries such as {address: 10.0.0.10/24, interface: eth0}".to_owned());
     }
     if entries.len() > MAX_ADDRESSES {

@@ -2,24 +2,23 @@
 
 use tamada_model::{Document, GuardMode, WatchdogConfig, WatchdogDriver, WatchdogMode};
 
-use crate::path::text;
-use crate::rows::local::{GUARD_MODE, SAFETY_MARGIN, WATCHDOG_DEVICE, WATCHDOG_MODE};
+use crate::rows::row;
 
 pub fn watchdog(effective: &Document) -> WatchdogConfig {
     WatchdogConfig {
-        mode: mode(&WATCHDOG_MODE.text(effective)),
-        device: WATCHDOG_DEVICE.text(effective).into(),
-        safety_margin_seconds: SAFETY_MARGIN.integer::<i64>(effective).try_into().ok(),
-        driver: match text(effective, "watchdog.driver").as_deref() {
-            Some("testing") => WatchdogDriver::Testing,
-            Some(_) | None => WatchdogDriver::Default,
+        mode: mode(&row!("watchdog.mode").text(effective)),
+        device: row!("watchdog.device").text(effective).into(),
+        safety_margin_seconds: row!("watchdog.safety_margin").integer::<i64>(effective).try_into().ok(),
+        driver: match row!("watchdog.driver").text(effective).as_str() {
+            "testing" => WatchdogDriver::Testing,
+            _ => WatchdogDriver::Default,
         },
     }
 }
 
 /// `guard.mode` takes the same values as `watchdog.mode`.
 pub fn guard_mode(effective: &Document) -> GuardMode {
-    match mode(&GUARD_MODE.text(effective)) {
+    match mode(&row!("guard.mode").text(effective)) {
         WatchdogMode::Off => GuardMode::Off,
         WatchdogMode::Automatic => GuardMode::Automatic,
         WatchdogMode::Required => GuardMode::Required,

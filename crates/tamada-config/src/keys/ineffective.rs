@@ -7,7 +7,7 @@ use tamada_model::document::{boolean, scalar_text, truthy};
 use super::{DYNAMIC_ONLY, Finding, Hint, MAX_WARNINGS, Problem, finding};
 use crate::nearest::nearest;
 use crate::path::{at, flag, section, text};
-use crate::rows::{self, Kind, Layer};
+use crate::rows::{self, Kind, Layer, key};
 use crate::sample::PLACEHOLDER;
 use crate::{controlled, redact};
 
@@ -82,7 +82,7 @@ fn overridden(document: &Document) -> Vec<Finding> {
 
 /// PostgreSQL parameters that a member may not set for itself.
 fn shared_parameters(local: &Document) -> impl Iterator<Item = Finding> {
-    let names = section(local, "postgresql.parameters").into_iter().flat_map(Document::keys);
+    let names = section(local, key!("postgresql.parameters")).into_iter().flat_map(Document::keys);
     names.filter_map(|name| {
         let problem = match controlled::find(name)?.name {
             "listen_addresses" | "port" => "is ignored: postgresql.listen sets it",
@@ -94,7 +94,7 @@ fn shared_parameters(local: &Document) -> impl Iterator<Item = Finding> {
 }
 
 fn bootstrap_method(local: &Document) -> Option<Finding> {
-    let method = text(local, "bootstrap.method").filter(|method| method != "initdb")?;
+    let method = text(local, key!("bootstrap.method")).filter(|method| method != "initdb")?;
     let problem = format!("is ignored because bootstrap.{}.command is not set; initdb is used", redact::key(&method));
     text(local, &format!("bootstrap.{method}.command")).is_none().then(|| finding("bootstrap.method", problem))
 }

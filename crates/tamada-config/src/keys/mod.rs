@@ -16,7 +16,7 @@ use crate::last_valid::LAST_VALID;
 use crate::local::LocalConfig;
 use crate::nearest::{misspelt_tag, nearest};
 use crate::path::{at, is_scalar, section, text, texts};
-use crate::rows::{self, Kind, Layer, Row, TakesEffect};
+use crate::rows::{self, Kind, Layer, Row, TakesEffect, key};
 use crate::{controlled, redact};
 
 pub use ineffective::is_superseded;
@@ -74,7 +74,7 @@ fn finding(path: impl Into<String>, problem: impl Into<String>) -> Finding {
 pub fn in_local(local: &LocalConfig, dynamic: &Document) -> Vec<String> {
     let document = local.document();
     let mut findings = find(document, Layer::Local, dynamic);
-    if let Some(Value::Object(dcs)) = at(document, "bootstrap.dcs") {
+    if let Some(Value::Object(dcs)) = at(document, key!("bootstrap.dcs")) {
         let prefixed = |finding: Finding| Finding { path: format!("bootstrap.dcs.{}", finding.path), ..finding };
         findings.extend(find(dcs, Layer::Dynamic, document).into_iter().map(prefixed));
     }
@@ -148,7 +148,7 @@ fn find(document: &Document, layer: Layer, other_layer: &Document) -> Vec<Findin
     let lists = lists.into_iter().chain(["standby_cluster.create_replica_methods"]);
     let names = lists.flat_map(|list| [texts(document, list), texts(other_layer, list)]).flatten().flatten();
     let mut methods: Vec<_> = names.map(|name| format!("postgresql.{name}")).collect();
-    methods.extend(text(document, "bootstrap.method").map(|name| format!("bootstrap.{name}")));
+    methods.extend(text(document, key!("bootstrap.method")).map(|name| format!("bootstrap.{name}")));
     let mut search = Search { root: document, layer, methods, findings: Vec::new() };
     search.section(document, "", "");
     search.findings.extend(ineffective::find(document, layer));
@@ -200,7 +200,7 @@ impl Search<'_> {
             (_, Value::Null) => {}
             _ if !self.belongs_here(row) => self.report(path, wrong_layer(row)),
             // Generated files spell out the defaults, which must not cause warnings.
-            _ if row.takes_effect == TakesEffect::Never && scalar_text(value) == row.default => {}
+            _ if row.takes_effect == TakesEffect::Never && scalar_text(value) == row.default_text() => {}
             _ if row.takes_effect == TakesEffect::Never => self.report(path, "has no effect in Tamada, ignored"),
             _ if row.is_unsupported() => self.report(path, "is not supported, ignored"),
             // `ineffective` names the section as a whole.

@@ -2,31 +2,34 @@
 //! change takes effect, and a help text.
 //!
 //! The environment mapping, the validation at startup, `--validate-config` and `docs/reference/configuration.md` are
-//! all derived from these rows. A key whose default is a number or a text is read through its row, as in
-//! `HOLD_TIMEOUT.real(document)`, so that the agent uses the default that the reference prints.
+//! all derived from these rows. The code names a key with `key!`, or with `row!` if it has a default, as in
+//! `row!("router.hold_timeout").real(document)`. Neither compiles if the key has no row.
 
-pub(crate) mod dcs;
-pub(crate) mod dynamic;
-pub(crate) mod local;
-pub(crate) mod pgbouncer;
-pub(crate) mod postgresql;
-pub(crate) mod raft;
+mod dcs;
+mod dynamic;
+mod local;
+mod pgbouncer;
+mod postgresql;
+mod raft;
 mod read;
-pub(crate) mod router;
-pub(crate) mod vip;
+mod router;
+mod vip;
 
 use std::fmt;
 
 use tamada_model::Document;
 
-/// Declares a constant list of rows. A row written as `NAME = row` also becomes a constant of its own.
+pub(crate) use read::{key, position, row};
+
+pub const POSTGRES_PORT: u16 = 5432;
+pub const ETCD_PORT: u16 = 2379;
+pub const ZOOKEEPER_PORT: u16 = 2181;
+
+/// A list of rows. The doc comment of each is its help text, and is passed to its constructor as the last argument.
 macro_rules! table {
-    ($table:ident $([$done:expr])*, $name:ident = $row:expr, $($rest:tt)*) => {
-        pub const $name: Row = $row;
-        table![$table $([$done])* [$name], $($rest)*];
+    ($($(#[doc = $help:literal])+ $new:ident($($argument:expr),+) $(.$method:ident($($value:expr)?))*,)+) => {
+        &[$($new($($argument,)+ concat!($($help),+).trim_ascii_start())$(.$method($($value)?))*),+]
     };
-    ($table:ident $([$done:expr])*, $row:expr, $($rest:tt)*) => { table![$table $([$done])* [$row], $($rest)*]; };
-    ($table:ident $([$done:expr])*,) => { pub(super) const $table: &[Row] = &[$($done),*]; };
 }
 use table;
 
@@ -39,9 +42,20 @@ pub struct Row {
     pub kind: Kind,
     pub env: Env,
     pub requirement: Requirement,
-    pub default: &'static str,
+    pub default: DefaultValue,
     pub takes_effect: TakesEffect,
     pub help: &'static str,
+}
+
+/// The one place where a parameter's default is written.
+#[derive(Clone, Copy, Debug)]
+pub enum DefaultValue {
+    /// Empty if there is none.
+    Text(&'static str),
+    /// In the `Default` of the typed settings, because crates below this one need it too.
+    Of(fn() -> String),
+    /// In [`tamada_model::controlled`].
+    Controlled,
 }
 
 /// Which configuration may hold the parameter.
@@ -246,21 +260,21 @@ impl fmt::Display for TakesEffect {
 }
 
 /// A row that is optional, has no variable and takes effect on reload. The methods of [`Row`] change that.
-const fn row(layer: Layer, path: &'static str, kind: Kind, help: &'static str) -> Row {
+const fn new(layer: Layer, path: &'static str, kind: Kind, help: &'static str) -> Row {
     Row {
         path,
         layer,
         kind,
         env: Env::None,
         requirement: Requirement::Optional,
-        default: "",
+        default: DefaultValue::Text(""),
         takes_effect: TakesEffect::Reload,
         help,
     }
 }
 
 const fn local(path: &'static str, kind: Kind, help: &'static str) -> Row {
-    row(Layer::Local, path, kind, help)
+    new(Layer::Local, path, kind, help)
 }
 
 /// Most keys of a DCS section are read only at the start, and have a variable that is named after their path.
@@ -269,11 +283,11 @@ const fn dcs_key(path: &'static str, kind: Kind, help: &'static str) -> Row {
 }
 
 const fn both(path: &'static str, kind: Kind, help: &'static str) -> Row {
-    row(Layer::Both, path, kind, help)
+    new(Layer::Both, path, kind, help)
 }
 
 const fn dynamic(path: &'static str, kind: Kind, help: &'static str) -> Row {
-    row(Layer::Dynamic, path, kind, help)
+    new(Layer::Dynamic, path, kind, help)
 }
 
 impl Row {
@@ -302,7 +316,11 @@ impl Row {
     }
 
     const fn default(self, default: &'static str) -> Row {
-        Row { default, ..self }
+        Row { default: DefaultValue::Text(default), ..self }
+    }
+
+    const fn default_of(self, field: fn() -> String) -> Row {
+        Row { default: DefaultValue::Of(field), ..self }
     }
 
     const fn restart(self) -> Row {
@@ -375,16 +393,18 @@ impl Row {
     }
 }
 
+#[rustfmt::skip]
+pub(crate) static TABLES: &[&[Row]] = &[
+    local::ROOT, local::LOG, local::CTL, local::RESTAPI, local::BOOTSTRAP,
+    dcs::CONSUL, dcs::ETCD, dcs::ETCD3, dcs::EXHIBITOR, dcs::EXHIBITOR_SESSION, dcs::KUBERNETES,
+    raft::ROWS, raft::IGNORED, dcs::ZOOKEEPER, dcs::ZOOKEEPER_SESSION, local::CITUS,
+    postgresql::CONNECTIONS, postgresql::REPLICATION, postgresql::SUPERUSER, postgresql::REWIND, postgresql::ROWS,
+    local::BACKUP, vip::ROWS, router::ROWS, pgbouncer::ROWS, local::GUARD, local::WATCHDOG, local::TAGS, dynamic::ROWS,
+];
+
 /// All rows, in the order in which problems are reported.
 pub fn all() -> impl Iterator<Item = &'static Row> {
-    [local::ROOT, local::LOG, local::CTL, local::RESTAPI, local::BOOTSTRAP]
-        .into_iter()
-        .chain(dcs::TABLES)
-        .chain([local::CITUS, postgresql::ADDRESSES])
-        .chain(postgresql::AUTHENTICATION)
-        .chain([postgresql::ROWS, local::BACKUP, vip::ROWS, router::ROWS, pgbouncer::ROWS])
-        .chain([local::GUARD, local::WATCHDOG, local::TAGS, dynamic::ROWS])
-        .flatten()
+    TABLES.iter().copied().flatten()
 }
 
 /// The DCS sections. The first one that is present in the configuration is used.

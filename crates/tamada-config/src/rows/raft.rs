@@ -2,59 +2,35 @@
 
 use super::{Kind, Row, dcs_key, local, table};
 
-table![
-    ROWS,
-    local(
-        "raft",
-        Kind::Section,
-        "Use the embedded store as the DCS: the agents form a Raft cluster, and no etcd is needed.",
-    )
-    .one_of("dcs")
-    .restart(),
-    local(
-        "raft.self_addr",
-        Kind::ConnectAddress { port: None },
-        "Address at which the other voters reach this member's voter. Without it the member runs no voter and uses \
-         those in `partner_addrs`.",
-    )
-    .required()
-    .restart()
-    .env("PATRONI_RAFT_SELF_ADDR"),
-    local("raft.bind_addr", Kind::Listen { many: false }, "Address that the voter listens on.")
+pub(super) const ROWS: &[Row] = table![
+    /// Use the embedded store as the DCS: the agents form a Raft cluster, and no etcd is needed.
+    local("raft", Kind::Section).one_of("dcs").restart(),
+    /// Address at which the other voters reach this member's voter. Without it the member runs no voter and uses those
+    /// in `partner_addrs`.
+    local("raft.self_addr", Kind::ConnectAddress { port: None }).required().restart().env("PATRONI_RAFT_SELF_ADDR"),
+    /// Address that the voter listens on.
+    local("raft.bind_addr", Kind::Listen { many: false })
         .restart()
         .default("raft.self_addr")
         .env("PATRONI_RAFT_BIND_ADDR"),
-    local(
-        "raft.partner_addrs",
-        Kind::Peers { port: None },
-        "Addresses of the other voters, as a list or separated by commas. The total number of voters should be odd.",
-    )
-    .required()
-    .restart()
-    .env("PATRONI_RAFT_PARTNER_ADDRS"),
-    DATA_DIR =
-        local("raft.data_dir", Kind::Text, "Directory of the voter's data. Must be outside `postgresql.data_dir`.")
-            .restart()
-            .default(".")
-            .env("PATRONI_RAFT_DATA_DIR"),
-    local(
-        "raft.password",
-        Kind::Secret,
-        "Shared secret that authenticates and encrypts connections to the voters. Must be equal on all members and \
-         for `tamadactl`.",
-    )
-    .restart()
-    .env("PATRONI_RAFT_PASSWORD"),
-    dcs_key("raft.cacert", Kind::Text, "CA certificates that verify the voters' certificates. Enables TLS."),
-    dcs_key("raft.cert", Kind::Text, "Certificate that this member presents to voters and to clients of `etcd_addr`."),
-    dcs_key("raft.key", Kind::Text, "Private key of the certificate, unless it is in the same file."),
-    local(
-        "raft.etcd_addr",
-        Kind::Listen { many: false },
-        "Address at which the embedded store serves etcd's v3 API, for `etcdctl` or `vip-manager`. Off if unset.",
-    )
-    .restart()
-    .env("PATRONI_RAFT_ETCD_ADDR"),
+    /// Addresses of the other voters, as a list or separated by commas. The total number of voters should be odd.
+    local("raft.partner_addrs", Kind::Peers { port: None }).required().restart().env("PATRONI_RAFT_PARTNER_ADDRS"),
+    /// Directory of the voter's data. Must be outside `postgresql.data_dir`.
+    local("raft.data_dir", Kind::Text).restart().default(".").env("PATRONI_RAFT_DATA_DIR"),
+    /// Shared secret that authenticates and encrypts connections to the voters. Must be equal on all members and for
+    /// `tamadactl`.
+    local("raft.password", Kind::Secret).restart().env("PATRONI_RAFT_PASSWORD"),
+    /// CA certificates that verify the voters' certificates. Enables TLS.
+    dcs_key("raft.cacert", Kind::Text),
+    /// Certificate that this member presents to voters and to clients of `etcd_addr`.
+    dcs_key("raft.cert", Kind::Text),
+    /// Private key of the certificate, unless it is in the same file.
+    dcs_key("raft.key", Kind::Text),
+    /// Address at which the embedded store serves etcd's v3 API, for `etcdctl` or `vip-manager`. Off if unset.
+    local("raft.etcd_addr", Kind::Listen { many: false }).restart().env("PATRONI_RAFT_ETCD_ADDR"),
+];
+
+pub(super) const IGNORED: &[Row] = &[
     ignored("raft.append_entries_period", "PATRONI_RAFT_APPEND_ENTRIES_PERIOD"),
     ignored("raft.min_timeout", "PATRONI_RAFT_MIN_TIMEOUT"),
     ignored("raft.max_timeout", "PATRONI_RAFT_MAX_TIMEOUT"),

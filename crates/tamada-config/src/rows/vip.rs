@@ -1,32 +1,20 @@
 //! The parameters of the `vip` section.
 
+use tamada_vip::Announcements;
+
 use super::{Kind, Range, Row, local, table};
 
-table![
-    ROWS,
-    local(
-        "vip",
-        Kind::Section,
-        "Virtual IP addresses that follow the primary or a healthy replica. The agent needs `CAP_NET_ADMIN` and \
-         `CAP_NET_RAW`.",
-    ),
-    local(
-        "vip.addresses",
-        Kind::Maps,
-        "Up to 16 entries. Each has `address` (such as `10.0.0.10/24` or `fd00::10/64`) and `interface`. Optional are \
-         `role` (`primary`, the default, or `replica`) and, for a replica, `max_lag` (such as `16MB`).",
-    )
-    .required(),
-    ANNOUNCE_COUNT = local(
-        "vip.announce_count",
-        Kind::Integer(Range::from(1).to(100)),
-        "How many times a new owner announces an address. Two more announcements follow after 1 s and 5 s.",
-    )
-    .default("3"),
-    ANNOUNCE_INTERVAL = local(
-        "vip.announce_interval",
-        Kind::Integer(Range::from(10).to(10_000).unit("ms")),
-        "The time between those announcements, in milliseconds.",
-    )
-    .default("250"),
+pub(super) const ROWS: &[Row] = table![
+    /// Virtual IP addresses that follow the primary or a healthy replica. The agent needs `CAP_NET_ADMIN` and
+    /// `CAP_NET_RAW`.
+    local("vip", Kind::Section),
+    /// Up to 16 entries. Each has `address` (such as `10.0.0.10/24` or `fd00::10/64`) and `interface`. Optional are
+    /// `role` (`primary`, the default, or `replica`) and, for a replica, `max_lag` (such as `16MB`).
+    local("vip.addresses", Kind::Maps).required(),
+    /// How many times a new owner announces an address. Two more announcements follow after 1 s and 5 s.
+    local("vip.announce_count", Kind::Integer(Range::from(1).to(100)))
+        .default_of(|| Announcements::default().count.to_string()),
+    /// The time between those announcements, in milliseconds.
+    local("vip.announce_interval", Kind::Integer(Range::from(10).to(10_000).unit("ms")))
+        .default_of(|| Announcements::default().pause.as_millis().to_string()),
 ];

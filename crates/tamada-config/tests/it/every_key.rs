@@ -181,12 +181,13 @@ fn every_key_is_obeyed_where_the_table_says() {
 fn writing_out_a_documented_default_changes_nothing() {
     let is_description = |row: &Row| {
         ["log.dateformat", "log.mode", "postgresql.pgpass"].contains(&row.path)
-            || keys().any(|other| other.path == row.default)
+            || keys().any(|other| other.path == row.default_text())
     };
     let is_kept_as_written = |row: &Row| !row.is_literal() || ["tags", "standby_cluster"].contains(&row.section());
-    for row in keys().filter(|row| !row.default.is_empty() && !is_description(row) && !is_kept_as_written(row)) {
+    for row in keys().filter(|row| !row.default_text().is_empty() && !is_description(row) && !is_kept_as_written(row)) {
         let source = if row.is_local() { Source::File } else { Source::Dynamic };
-        let default = if row.kind.is_collection() { yaml::parse(row.default).unwrap() } else { row.default_value() };
+        let default =
+            if row.kind.is_collection() { yaml::parse(&row.default_text()).unwrap() } else { row.default_value() };
         let (written, messages) = outcome(row, source, default);
         assert!(written.is_some(), "{}: {messages}", row.path);
         assert_eq!(written, outcome(row, source, Value::Null).0, "{}", row.path);

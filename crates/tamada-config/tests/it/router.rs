@@ -16,8 +16,8 @@ fn settings(text: &str) -> Result<RouterSettings, String> {
 fn a_router_needs_no_member_and_has_the_documented_defaults() {
     let short = settings(&format!("{ALONE}router: {{read_write: '*:5000'}}")).unwrap();
     assert_eq!((short.dcs_scope.base.as_str(), short.warnings.len()), ("/service/main", 0));
-    let defaults = rows::all().filter(|row| row.section() == "router" && !row.default.is_empty());
-    let defaults: String = defaults.map(|row| format!(", {}: {}", row.key(), row.default)).collect();
+    let defaults = rows::all().filter(|row| row.section() == "router" && !row.default_text().is_empty());
+    let defaults: String = defaults.map(|row| format!(", {}: {}", row.key(), row.default_text())).collect();
     assert_eq!(settings(&format!("{ALONE}router: {{read_write: '*:5000'{defaults}}}")).unwrap().router, short.router);
 }
 

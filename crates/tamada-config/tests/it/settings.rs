@@ -8,8 +8,11 @@ use crate::fixture::{checked, checked_with, dynamic, with};
 
 #[test]
 fn an_empty_document_gives_the_defaults() {
-    let settings = dynamic("{}").settings;
-    assert_eq!(settings, tamada_model::Settings::default());
+    let checked = dynamic("{}");
+    assert_eq!(checked.settings, tamada_model::Settings::default());
+    assert_eq!(checked.log, tamada_model::LogConfig::default());
+    assert_eq!(checked.watchdog, tamada_model::WatchdogConfig::default());
+    assert_eq!(checked.vip, tamada_config::VipConfig::default());
 }
 
 #[test]
