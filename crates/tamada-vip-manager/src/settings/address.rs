@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use tamada_config::rows::ETCD_PORT;
 use tamada_dcs::etcd::Endpoint;
-use tamada_model::{Secret, TlsFiles};
+use tamada_model::{ConsulConfig, Secret, TlsFiles};
 use tamada_vip::{AddressError, VirtualIp};
 
 use super::keys::*;
@@ -17,9 +18,6 @@ use super::{
 
 /// vip-manager accepts an interval of 0, and then polls without a pause.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
-const DEFAULT_RETRIES: u32 = 3;
-const ETCD_PORT: u16 = 2379;
-const CONSUL_PORT: u16 = 8500;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DcsType {
@@ -41,9 +39,10 @@ struct Checker<'a> {
 /// Adds the defaults that apply to `layer`, so that they are printed too.
 pub fn vip(layer: &mut Layer, place: &str, host: &Host, report: &mut Report) -> Option<Vip> {
     let mut checker = Checker { layer, place, host, report };
-    checker.default(RETRY_NUM, &DEFAULT_RETRIES.to_string());
-    for (key, value) in [(MANAGER_TYPE, "basic"), (DCS_TYPE, "etcd"), (INTERVAL, "1000"), (RETRY_AFTER, "250")] {
-        checker.default(key, value);
+    checker.default(MANAGER_TYPE, "basic");
+    checker.default(DCS_TYPE, "etcd");
+    for key in [INTERVAL, RETRY_NUM, RETRY_AFTER] {
+        checker.default(key, key.default);
     }
     let is_hetzner = match checker.required(MANAGER_TYPE)?.as_str() {
         "basic" => Some(false),
@@ -54,7 +53,8 @@ pub fn vip(layer: &mut Layer, place: &str, host: &Host, report: &mut Report) -> 
     let manager = is_hetzner.and_then(|is_hetzner| if is_hetzner { checker.hetzner() } else { checker.basic(address) });
     let trigger = checker.trigger();
     let retries = checker.parsed::<i32>(RETRY_NUM, "a whole number");
-    let retries = retries.map(|count| u32::try_from(count).ok().filter(|count| *count > 0).unwrap_or(DEFAULT_RETRIES));
+    let retries =
+        retries.and_then(|count| if count > 0 { u32::try_from(count).ok() } else { RETRY_NUM.default.parse().ok() });
     let retry_after = checker.milliseconds(RETRY_AFTER).map(|pause| pause.max(SHORTEST_PAUSE));
     let (on_unreachable, grace) = checker.outage_policy(trigger.as_ref()?)?;
     let (ip, prefix_length) = address?;
@@ -146,7 +146,7 @@ impl Checker<'_> {
     fn hetzner(&mut self) -> Option<ManagerSettings> {
         self.warn(ADDRESS_LIFETIME, "is ignored with manager-type hetzner");
         self.default(HETZNER_URL, "https://robot-ws.your-server.de");
-        self.default(HETZNER_CREDENTIALS_FILE, "/etc/hetzner");
+        self.default(HETZNER_CREDENTIALS_FILE, HETZNER_CREDENTIALS_FILE.default);
         let server_ip = match self.layer.contains_key(&HETZNER_SERVER_IP) {
             true => Some(self.parsed(HETZNER_SERVER_IP, "an IPv4 address")?),
             false => None,
@@ -202,7 +202,7 @@ impl Checker<'_> {
     fn source(&mut self, dcs_type: DcsType, has_tls_files: bool) -> Option<Source> {
         let (default_port, expected) = match dcs_type {
             DcsType::Etcd => (Some(ETCD_PORT), "a list of URLs, such as http://10.0.0.1:2379"),
-            DcsType::Consul => (Some(CONSUL_PORT), "a list of URLs, such as http://127.0.0.1:8500"),
+            DcsType::Consul => (Some(ConsulConfig::default().port), "a list of URLs, such as http://127.0.0.1:8500"),
             // The embedded store has no standard port.
             DcsType::Embedded => (Some(0), "a list of the voters' self_addr, such as 10.0.0.1:2222"),
             DcsType::Rest => (None, "a list of URLs, such as http://127.0.0.1:8008"),
@@ -283,7 +283,7 @@ impl Checker<'_> {
             }
             Some("hold") => OnUnreachable::Hold,
             Some("follow-local") => {
-                self.default(LOCAL_URL, "http://127.0.0.1:8008/leader");
+                self.default(LOCAL_URL, LOCAL_URL.default);
                 let url = self.url(LOCAL_URL)?;
                 // Patroni answers `/` like `/primary`, which a standby leader fails.
                 OnUnreachable::FollowLocal(if url.path.is_empty() { url.join("leader") } else { url })

@@ -32,12 +32,16 @@ pub struct Key {
     /// The names in earlier releases of vip-manager. Any name may also be written with `_` for `-`.
     pub old_names: &'static [&'static str],
     pub help: &'static str,
+    /// The default that ends the help text, or empty.
+    pub default: &'static str,
 }
 
 macro_rules! keys {
-    ($($id:ident: $name:literal, $kind:ident, $scope:ident, $old:expr, $help:literal;)*) => {
-        $(pub const $id: Key =
-            Key { name: $name, kind: Kind::$kind, scope: Scope::$scope, old_names: &$old, help: $help };)*
+    ($($id:ident: $name:literal, $kind:ident, $scope:ident, $old:expr, $help:literal $(, $default:literal)?;)*) => {
+        $(pub const $id: Key = Key {
+            name: $name, kind: Kind::$kind, scope: Scope::$scope, old_names: &$old,
+            help: concat!($help $(, " (", $default, ")")?), default: concat!("" $(, $default)?),
+        };)*
         pub const ALL: &[Key] = &[$($id),*];
     };
 }
@@ -66,16 +70,16 @@ keys! {
     ETCD_KEY_FILE: "etcd-key-file", Text, Address, [], "its private key";
     RAFT_PASSWORD: "raft-password", Secret, Address, [], "the embedded store's raft.password";
     CONSUL_TOKEN: "consul-token", Secret, Address, [], "the ACL token for Consul";
-    INTERVAL: "interval", Text, Address, [], "milliseconds between reads of the trigger (1000)";
-    RETRY_NUM: "retry-num", Text, Address, [], "rounds of ARP or neighbour advertisements (3)";
-    RETRY_AFTER: "retry-after", Text, Address, [], "milliseconds between them (250)";
+    INTERVAL: "interval", Text, Address, [], "milliseconds between reads of the trigger", "1000";
+    RETRY_NUM: "retry-num", Text, Address, [], "rounds of ARP or neighbour advertisements", "3";
+    RETRY_AFTER: "retry-after", Text, Address, [], "milliseconds between them", "250";
     ON_DCS_UNREACHABLE: "on-dcs-unreachable", Text, Address, [], "release (default), follow-local or hold";
     DCS_GRACE: "dcs-grace", Text, Address, [], "milliseconds after a failed read until that applies (interval)";
-    LOCAL_URL: "local-url", Text, Address, [], "the URL that follow-local requests (http://127.0.0.1:8008/leader)";
+    LOCAL_URL: "local-url", Text, Address, [], "the URL that follow-local requests", "http://127.0.0.1:8008/leader";
     ADDRESS_LIFETIME: "address-lifetime", Text, Address, [],
         "milliseconds after the last answer at which the kernel removes the address (never)";
     HETZNER_URL: "hetzner-url", Text, Address, [], "the base URL of Hetzner's Robot API";
-    HETZNER_CREDENTIALS_FILE: "hetzner-credentials-file", Text, Address, [], "its user and password (/etc/hetzner)";
+    HETZNER_CREDENTIALS_FILE: "hetzner-credentials-file", Text, Address, [], "its user and password", "/etc/hetzner";
     HETZNER_SERVER_IP: "hetzner-server-ip", Text, Address, [], "this server's main IPv4 address (from the route)";
     KEEP_ON_EXIT: "keep-on-exit", Switch, Process, [], "leave the address in place after SIGTERM or SIGINT";
     VERBOSE: "verbose", Switch, Process, [], "log at level DEBUG, with call sites";
