@@ -50,8 +50,7 @@ impl Postgres {
     /// Reads the local side first. A timeout is attributed to the side that was being read.
     async fn compare(&self, upstream: &Upstream, deadline: Deadline) -> Result<Comparison, ReadError> {
         let (local, newest, local_history) = read_local(deadline, self.local_timelines(deadline)).await?;
-        let fingerprint = async { self.timeline_fingerprint(newest).await.map_err(|error| error.with_causes()) };
-        let local_fingerprint = read_local(deadline, fingerprint).await?;
+        let local_fingerprint = read_local(deadline, self.timeline_fingerprint(newest)).await?;
         let leader = read_leader(deadline, self.leader_position(upstream, local.timeline)).await?;
         if read_local(deadline, self.has_unreplayed_wal_past_fork(&local, &leader)).await? {
             return Err(ReadError::Local("local WAL past the leader's fork point is not replayed yet".to_owned()));
@@ -131,28 +130,28 @@ impl Postgres {
         &self,
         local: &LocalPosition,
         leader: &LeaderPosition,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, PgError> {
         let forks = leader.history.iter().flatten().filter(|(_, fork)| local.end.is_none_or(|end| end > *fork));
         let passed = self.first_fork_with_wal_past_it((local.timeline, local.lsn), forks.copied().collect()).await;
-        Ok(passed.map_err(|error| error.with_causes())?.is_some())
+        Ok(passed?.is_some())
     }
 
-    async fn is_ahead(&self, local: &LocalPosition, leader: &LeaderPosition) -> Result<bool, String> {
+    async fn is_ahead(&self, local: &LocalPosition, leader: &LeaderPosition) -> Result<bool, PgError> {
         match local.end {
             Some(end) => Ok(end > leader.lsn),
             None if local.lsn > leader.lsn => Ok(true),
-            None => self.has_wal_from(leader.timeline, leader.lsn).await.map_err(|error| error.with_causes()),
+            None => self.has_wal_from(leader.timeline, leader.lsn).await,
         }
     }
 
-    async fn local_timelines(&self, deadline: Deadline) -> Result<(LocalPosition, Timeline, Option<History>), String> {
+    async fn local_timelines(&self, deadline: Deadline) -> Result<(LocalPosition, Timeline, Option<History>), PgError> {
         let local = self.local_position(deadline).await?;
         let (newest, history) = self.recovery_target_timeline(&local).await?;
         Ok((local, newest, history))
     }
 
-    async fn local_position(&self, deadline: Deadline) -> Result<LocalPosition, String> {
-        if self.discover().await.map_err(|error| error.with_causes())?.is_none() {
+    async fn local_position(&self, deadline: Deadline) -> Result<LocalPosition, PgError> {
+        if self.discover().await?.is_none() {
             return self.position_in_control(deadline).await;
         }
         match self.position_of_standby().await {
@@ -161,7 +160,7 @@ impl Postgres {
                 tracing::info!("PostgreSQL is still starting, will use pg_controldata as a fallback");
                 self.position_in_control(deadline).await
             }
-            Err(error) => Err(error.with_causes()),
+            Err(error) => Err(error),
         }
     }
 
@@ -172,7 +171,7 @@ impl Postgres {
         let mut replication = self.connect_replication_locally().await?;
         let live = monitor::query(&mut client).await?;
         let replayed = live.standby().and_then(|standby| standby.replayed);
-        let lsn = replayed.ok_or_else(|| PgError::Misconfigured("PostgreSQL runs as a primary".to_owned()))?;
+        let lsn = replayed.ok_or_else(|| impossible("PostgreSQL runs as a primary"))?;
         let timeline = replication_commands::identify(&mut replication).await?.timeline;
         let has_read_all_wal = live.standby().is_some_and(|standby| standby.local_wal == LocalWal::Replayed);
         Ok(LocalPosition {
@@ -184,9 +183,9 @@ impl Postgres {
         })
     }
 
-    async fn position_in_control(&self, deadline: Deadline) -> Result<LocalPosition, String> {
+    async fn position_in_control(&self, deadline: Deadline) -> Result<LocalPosition, PgError> {
         self.refresh_control(deadline).await;
-        let control = self.shared().control.clone().ok_or("pg_control could not be read")?;
+        let control = self.shared().control.clone().ok_or_else(|| impossible("pg_control could not be read"))?;
         let recovered = control.min_recovery_end_timeline.filter(|_| !control.min_recovery_end.is_zero());
         let standby = matches!(control.state, ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery);
         match (control.state, recovered) {
@@ -194,15 +193,15 @@ impl Postgres {
                 // After a rewind, the minimum recovery point may lie in WAL that has not arrived yet, and the local
                 // file holds other data there. So only the checkpoint counts as written. While `backup_label` exists,
                 // not even that does: pg_rewind copies `pg_control` after the WAL.
-                let rewound = self.files_quick(|config| Ok(config.data_dir.join("backup_label").exists())).await;
-                let rewound = rewound.map_err(|error| error.with_causes())?;
+                let rewound = self.files_quick(|config| Ok(config.data_dir.join("backup_label").exists())).await?;
                 let read = control.checkpoint_timeline == Some(timeline) && !rewound;
                 let written = if read { control.checkpoint } else { Lsn::ZERO };
                 let lsn = control.min_recovery_end;
                 Ok(LocalPosition { timeline, lsn, in_recovery: true, written, end: rewound.then_some(lsn) })
             }
             (ControlState::ShutDown | ControlState::ShutDownInRecovery | ControlState::InArchiveRecovery, _) => {
-                let timeline = control.checkpoint_timeline.ok_or("pg_control has no checkpoint timeline")?;
+                let timeline =
+                    control.checkpoint_timeline.ok_or_else(|| impossible("pg_control has no checkpoint timeline"))?;
                 let lsn = control.checkpoint;
                 Ok(LocalPosition { timeline, lsn, in_recovery: false, written: lsn, end: Some(lsn) })
             }
@@ -213,7 +212,7 @@ impl Postgres {
                 | ControlState::InProduction
                 | ControlState::Unknown,
                 _,
-            ) => Err("PostgreSQL was not shut down cleanly".to_owned()),
+            ) => Err(impossible("PostgreSQL was not shut down cleanly")),
         }
     }
 
@@ -225,10 +224,9 @@ impl Postgres {
 
     /// The timeline that recovery would switch to, with its history: the newest one whose history contains the local
     /// position. PostgreSQL ignores the others.
-    async fn recovery_target_timeline(&self, local: &LocalPosition) -> Result<(Timeline, Option<History>), String> {
+    async fn recovery_target_timeline(&self, local: &LocalPosition) -> Result<(Timeline, Option<History>), PgError> {
         let from = local.timeline;
-        let newest = self.files_quick(move |config| Ok(history::newest(&config.data_dir, from))).await;
-        let newest = newest.map_err(|error| error.with_causes())?;
+        let newest = self.files_quick(move |config| Ok(history::newest(&config.data_dir, from))).await?;
         let own = self.local_history(from).await;
         let newer = if newest == from { None } else { self.local_history(newest).await };
         let is_descendant = |history: &History| {
@@ -318,11 +316,11 @@ impl Postgres {
         &self,
         common: SharedTimeline,
         theirs: EndOfWal,
-    ) -> Result<Option<(SegmentPosition, WalSample)>, String> {
+    ) -> Result<Option<(SegmentPosition, WalSample)>, PgError> {
         let (Some(size), Some(page)) = (theirs.segment, theirs.page) else { return Ok(None) };
         let ours = match common.end {
             Some(end) => Some(end),
-            None => self.first_record_end(common, size, page).await.map_err(|error| error.with_causes())?,
+            None => self.first_record_end(common, size, page).await?,
         };
         // A leader that was just promoted may be behind this member.
         let end = ours.zip(theirs.end).map(|(ours, theirs)| ours.min(theirs)).filter(|end| *end > common.start);
@@ -331,7 +329,7 @@ impl Postgres {
             let from = |timeline| wal_sample::read(&config.data_dir, timeline, place).ok();
             Ok(common.local_files.into_iter().flatten().find_map(from))
         };
-        let sample = self.files_quick(read).await.map_err(|error| error.with_causes())?;
+        let sample = self.files_quick(read).await?;
         Ok(sample.filter(|sample| !sample.bytes.is_empty()).map(|sample| (place, sample)))
     }
 
@@ -360,8 +358,9 @@ impl Postgres {
     ///
     /// That check needs a SQL login, which a member without pg_rewind may not have. The timeline and its history are
     /// read over a replication connection, which every standby has.
-    pub(crate) async fn leader_position(&self, leader: &Upstream, local: Timeline) -> Result<LeaderPosition, String> {
-        let (host, port) = self.resolve_host(leader).await.ok_or("the leader has no connection address")?;
+    pub(crate) async fn leader_position(&self, leader: &Upstream, local: Timeline) -> Result<LeaderPosition, PgError> {
+        let (host, port) =
+            self.resolve_host(leader).await.ok_or_else(|| impossible("the leader has no connection address"))?;
         let not_ready = match self.is_in_recovery(&host, port).await {
             Ok(false) => None,
             Ok(true) => {
@@ -370,16 +369,15 @@ impl Postgres {
             }
             Err(error) => Some(format!("cannot query the leader: {}", error.with_causes())),
         };
-        let describe = |error: PgError| error.with_causes();
-        let mut replication = self.connect_replication_to(&host, port).await.map_err(describe)?;
-        let identity = replication_commands::identify(&mut replication).await.map_err(describe)?;
+        let mut replication = self.connect_replication_to(&host, port).await?;
+        let identity = replication_commands::identify(&mut replication).await?;
         if let Some((ours, theirs)) =
             self.shared().system_id.zip(identity.system_id).filter(|(ours, theirs)| ours != theirs)
         {
-            return Err(format!("system ID mismatch: the leader has {theirs}, this member has {ours}"));
+            return Err(impossible(&format!("system ID mismatch: the leader has {theirs}, this member has {ours}")));
         }
         let timeline = identity.timeline;
-        let history = self.leader_history(&mut replication, timeline, local).await.map_err(describe)?;
+        let history = self.leader_history(&mut replication, timeline, local).await?;
         Ok(LeaderPosition { timeline, lsn: identity.position, history, not_ready })
     }
 
@@ -560,25 +558,31 @@ struct EndOfWal {
     end: Option<Lsn>,
 }
 
-async fn read_local<T>(deadline: Deadline, read: impl Future<Output = Result<T, String>>) -> Result<T, ReadError> {
-    deadline.limit(read).await.unwrap_or_else(|| Err(TIMED_OUT.to_owned())).map_err(ReadError::Local)
+async fn read_local<T>(deadline: Deadline, read: impl Future<Output = Result<T, PgError>>) -> Result<T, ReadError> {
+    described(deadline.limit(read).await).map_err(ReadError::Local)
 }
 
-async fn read_leader<T>(deadline: Deadline, read: impl Future<Output = Result<T, String>>) -> Result<T, ReadError> {
-    deadline.limit(read).await.unwrap_or_else(|| Err(TIMED_OUT.to_owned())).map_err(ReadError::Leader)
+async fn read_leader<T>(deadline: Deadline, read: impl Future<Output = Result<T, PgError>>) -> Result<T, ReadError> {
+    described(deadline.limit(read).await).map_err(ReadError::Leader)
 }
 
-const TIMED_OUT: &str = "timed out";
+fn described<T>(result: Option<Result<T, PgError>>) -> Result<T, String> {
+    result.ok_or("timed out")?.map_err(|error| error.with_causes())
+}
+
+fn impossible(why: &str) -> PgError {
+    PgError::Misconfigured(why.to_owned())
+}
 
 /// `None` if the leader is reachable but denies the login or the query.
-async fn unless_denied<T>(result: impl Future<Output = Result<T, PgError>>) -> Result<Option<T>, String> {
+async fn unless_denied<T>(result: impl Future<Output = Result<T, PgError>>) -> Result<Option<T>, PgError> {
     match result.await {
         Ok(answer) => Ok(Some(answer)),
         Err(error @ (PgError::Refused { .. } | PgError::ConnectionFailed { .. })) => {
             tracing::debug!("cannot compare the end of the local WAL with the leader's: {}", error.with_causes());
             Ok(None)
         }
-        Err(error) => Err(error.with_causes()),
+        Err(error) => Err(error),
     }
 }
 

@@ -185,7 +185,7 @@ impl Postgres {
     }
 
     pub(super) async fn history_of(&self, source: &Upstream) -> Result<(Vec<(Timeline, Lsn)>, Timeline), String> {
-        let leader = self.leader_position(source, Timeline::FIRST).await?;
+        let leader = self.leader_position(source, Timeline::FIRST).await.map_err(|error| error.with_causes())?;
         Ok((leader.history.ok_or("its timeline history could not be read")?, leader.timeline))
     }
 
