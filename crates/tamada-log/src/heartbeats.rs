@@ -6,7 +6,7 @@
 
 use tamada_model::{LogConfig, LogLevel};
 
-use super::record::Record;
+use super::record::{CycleLine, Record};
 
 pub struct HeartbeatFilter {
     rule: Rule,
@@ -48,11 +48,11 @@ impl HeartbeatFilter {
         if self.rule == Rule::WriteAll {
             return [self.flush(), Some(record)];
         }
-        if record.message.starts_with("Lock owner: ") {
+        if record.cycle_line == Some(CycleLine::LockOwner) {
             return [self.held.replace(record), None];
         }
         let held = self.held.take_if(|held| held.thread.number == record.thread.number);
-        if is_heartbeat(&record) {
+        if record.cycle_line == Some(CycleLine::Heartbeat) {
             return [None, self.unless_unchanged(record)];
         }
         self.last.take_if(|(thread, _)| *thread == record.thread.number);
@@ -72,10 +72,6 @@ impl HeartbeatFilter {
     }
 }
 
-fn is_heartbeat(record: &Record) -> bool {
-    ["no action. ", "PAUSE: no action"].iter().any(|begin| record.message.starts_with(begin))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -91,7 +87,12 @@ mod tests {
         let mut written = Vec::new();
         for line in lines {
             let record = line.strip_prefix('@').map_or_else(|| record_with(line), |line| record_on_thread(2, line));
-            written.extend(heartbeats.filter(record).into_iter().flatten());
+            let cycle_line = match *line {
+                OWNER => Some(CycleLine::LockOwner),
+                HEARTBEAT | PAUSED => Some(CycleLine::Heartbeat),
+                _ => None,
+            };
+            written.extend(heartbeats.filter(Record { cycle_line, ..record }).into_iter().flatten());
         }
         written.extend(heartbeats.flush());
         written.into_iter().map(|record| record.message).collect()

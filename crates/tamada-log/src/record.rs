@@ -21,6 +21,14 @@ pub struct Record {
     pub message: String,
     /// The event's fields other than the message.
     pub fields: Vec<(&'static str, Value)>,
+    pub cycle_line: Option<CycleLine>,
+}
+
+/// A line of a healthy HA cycle, marked by the event's field `is_lock_owner` or `is_heartbeat`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum CycleLine {
+    LockOwner,
+    Heartbeat,
 }
 
 /// The source location of the event.
@@ -66,13 +74,14 @@ impl Record {
             thread: ThreadInfo::current(),
             message: collected.message,
             fields: collected.fields,
+            cycle_line: collected.cycle_line,
         })
     }
 
     /// A record of the logger itself.
     pub fn internal(level: LogLevel, message: String, at: Wall) -> Self {
         let location = Location { target: module_path!(), module: Some(module_path!()), file: None, line: None };
-        Self { at, level, location, thread: ThreadInfo::current(), message, fields: Vec::new() }
+        Self { at, level, location, thread: ThreadInfo::current(), message, fields: Vec::new(), cycle_line: None }
     }
 
     /// The message, followed by ` name=value` for each field.
@@ -97,12 +106,15 @@ impl Record {
 struct EventFields {
     message: String,
     fields: Vec<(&'static str, Value)>,
+    cycle_line: Option<CycleLine>,
 }
 
 impl EventFields {
     fn put(&mut self, field: &Field, value: Value) {
         match (field.name(), value) {
             ("message", Value::String(text)) => self.message = text,
+            ("is_lock_owner", Value::Bool(is)) => self.cycle_line = is.then_some(CycleLine::LockOwner),
+            ("is_heartbeat", Value::Bool(is)) => self.cycle_line = is.then_some(CycleLine::Heartbeat),
             // This field only marks the level.
             (levels::CRITICAL, _) => {}
             (name, value) => self.fields.push((name, value)),

@@ -27,6 +27,7 @@ pub fn record_on_thread(thread: i32, message: &str) -> Record {
         thread: ThreadInfo { number: thread, handle: std::thread::current() },
         message: message.to_owned(),
         fields: Vec::new(),
+        cycle_line: None,
     }
 }
 

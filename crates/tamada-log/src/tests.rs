@@ -93,12 +93,12 @@ fn a_healthy_cycle_is_one_line() {
     let dir = TempDir::new("cycle");
     let lines = written(&config_for(&dir), |_| {
         for _ in 0..2 {
-            info!("Lock owner: a; I am b");
-            info!("no action. I am (b), a secondary, and following a leader (a)");
+            info!(is_lock_owner = true, "Lock owner: a; I am b");
+            info!(is_heartbeat = true, "no action. I am (b), a secondary, and following a leader (a)");
         }
-        info!("Lock owner: None; I am b");
-        info!("promoted self to leader by acquiring session lock");
-        info!("Lock owner: b; I am b");
+        info!(is_lock_owner = true, "Lock owner: None; I am b");
+        info!(is_heartbeat = false, "promoted self to leader by acquiring session lock");
+        info!(is_lock_owner = true, "Lock owner: b; I am b");
     });
     assert_eq!(
         lines,

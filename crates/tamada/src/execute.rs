@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use tamada_api::client::Client;
 use tamada_clock as clock;
+use tamada_core::types::status_message::NO_ACTION;
 use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel, RequestId, WriteOutcome};
 use tamada_dcs::{Dcs, Grant, Renewal, WriteResult};
 use tamada_fence::guard::GuardController;
@@ -150,10 +151,10 @@ impl Executor {
         self.last_status = Some((status.to_owned(), now));
         if self.dcs_is_readable {
             let owner = self.cluster.leader_name().map_or("None", MemberName::as_str);
-            tracing::info!("Lock owner: {owner}; I am {}", self.name);
+            tracing::info!(is_lock_owner = true, "Lock owner: {owner}; I am {}", self.name);
         }
         let pause = if self.paused { "PAUSE: " } else { "" };
-        tracing::info!("{pause}{status}");
+        tracing::info!(is_heartbeat = status.starts_with(NO_ACTION), "{pause}{status}");
         process::notify_status(&format!("{pause}{status}"));
     }
 

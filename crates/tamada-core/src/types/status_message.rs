@@ -4,6 +4,9 @@
 use crate::types::decision::{InStandbyCluster, Reason};
 use crate::types::fencing::FencingDevice;
 
+/// How Patroni begins the message of a healthy HA cycle.
+pub const NO_ACTION: &str = "no action.";
+
 /// The status message for `reason`; `None` for intermediate steps that Patroni does not log.
 pub fn status_message(reason: &Reason, me: &str) -> Option<String> {
     with_lock(reason, me)
@@ -17,7 +20,7 @@ pub fn status_message(reason: &Reason, me: &str) -> Option<String> {
 fn with_lock(reason: &Reason, me: &str) -> Option<String> {
     let text = match reason {
         Reason::LeaderWithLock | Reason::PromotionUnderWay => {
-            format!("no action. I am ({me}), the leader with the lock")
+            format!("{NO_ACTION} I am ({me}), the leader with the lock")
         }
         Reason::AcquiredAsPrimary => "acquired session lock as a leader".into(),
         Reason::PromotingAfterRace => "promoted self to leader by acquiring session lock".into(),
@@ -63,13 +66,13 @@ fn with_lock(reason: &Reason, me: &str) -> Option<String> {
 fn with_leader(reason: &Reason, me: &str) -> Option<String> {
     let text = match reason {
         Reason::Following { leader } | Reason::Repointing { leader, .. } | Reason::DivergenceUnknown { leader, .. } => {
-            format!("no action. I am ({me}), a secondary, and following a leader ({leader})")
+            format!("{NO_ACTION} I am ({me}), a secondary, and following a leader ({leader})")
         }
         Reason::RewindFailed { leader } | Reason::CannotCatchUp { leader, .. } => {
             format!("not replicating: this member receives no WAL from the leader ({leader})")
         }
         Reason::InStandbyCluster(because) => in_standby_cluster(because, me),
-        Reason::PausedWithoutUpstream { .. } => format!("no action. I am ({me})"),
+        Reason::PausedWithoutUpstream { .. } => format!("{NO_ACTION} I am ({me})"),
         Reason::PausedPrimaryWithoutLock { .. } => "continue to run as primary without lock".into(),
         Reason::PrimaryWithoutLock { .. } => "demoting self because I do not have the lock and I was a leader".into(),
         Reason::FollowingAfterLostRace { was_primary: false, .. } => {
@@ -235,7 +238,7 @@ fn in_transition(reason: &Reason) -> Option<String> {
 fn in_standby_cluster(because: &InStandbyCluster, me: &str) -> String {
     match because {
         InStandbyCluster::LeaderWithLock { .. } | InStandbyCluster::LeaderMayHaveDiverged { .. } => {
-            format!("no action. I am ({me}), the standby leader with the lock")
+            format!("{NO_ACTION} I am ({me}), the standby leader with the lock")
         }
         InStandbyCluster::NewLeader { won_race: true, .. } => {
             "promoted self to a standby leader by acquiring session lock".into()
@@ -244,7 +247,7 @@ fn in_standby_cluster(because: &InStandbyCluster, me: &str) -> String {
             "promoted self to a standby leader because i had the session lock".into()
         }
         InStandbyCluster::Following { leader } => {
-            format!("no action. I am ({me}), a secondary, and following a standby leader ({leader})")
+            format!("{NO_ACTION} I am ({me}), a secondary, and following a standby leader ({leader})")
         }
         InStandbyCluster::Primary { has_lock: true } => "cannot be a real primary in standby cluster".into(),
         InStandbyCluster::Primary { has_lock: false } => "cannot be a real primary in a standby cluster".into(),
