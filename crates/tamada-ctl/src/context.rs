@@ -243,7 +243,7 @@ impl Context {
             if !warned {
                 // The error names only the last voter that was tried.
                 outage = self.store_statuses().await.ok().and_then(|nodes| nodes.outage());
-                let reason = outage.as_ref().map_or(&reason, |outage| &outage.cause);
+                let reason = outage.as_ref().map_or(&reason.text, |outage| &outage.cause);
                 let seconds = DCS_TIMEOUT.as_secs();
                 self.console.warn(format_args!("The DCS is unreachable ({reason}), trying for {seconds} s"));
                 warned = true;
@@ -251,7 +251,8 @@ impl Context {
             sleep(DCS_RETRY_DELAY).await;
             timeout = deadline.left();
             if timeout < DCS_RETRY_DELAY {
-                let (reason, remedy) = outage.map_or((reason, None), |outage| (outage.cause, Some(outage.remedy)));
+                let (reason, remedy) =
+                    outage.map_or((reason, None), |outage| (outage.cause.into(), Some(outage.remedy)));
                 return Err(self.read_failure(DcsError::Unreachable(reason), remedy));
             }
         }

@@ -1,22 +1,24 @@
 //! Hints for a DCS that runs but cannot be used, where starting it would not help.
 
-use tamada_dcs::{CREDENTIAL_SETTINGS, DcsError};
+use tamada_dcs::DcsError;
+use tamada_net::{Cause, Detail};
 
 use crate::tls_hint;
 
-/// `None` if the DCS may be down.
-pub fn remedy(error: &DcsError) -> Option<&'static str> {
+pub const THIS_COMMAND: &str = "this command";
+
+/// `None` if the DCS may be down. `reader` names the program that got the error.
+pub fn remedy(error: &DcsError, reader: &str) -> Option<String> {
     match error {
-        DcsError::Refused(_) => Some(
-            "fix the cause that the error names, in this command's configuration or in the DCS; a retry will not help",
-        ),
-        DcsError::Unreachable(reason) => tls_hint::for_dcs(reason),
+        DcsError::Refused(_) => Some(format!(
+            "fix the cause that the error names, in {reader}'s configuration or in the DCS; a retry will not help"
+        )),
+        DcsError::Unreachable(reason) => tls_hint::for_dcs(reason.cause).map(str::to_owned),
     }
 }
 
-/// Whether a backend's message asks for a token, a password or an identity.
 pub fn asks_for_credentials(error: &DcsError) -> bool {
-    matches!(error, DcsError::Refused(reason) if CREDENTIAL_SETTINGS.iter().any(|setting| reason.contains(setting)))
+    matches!(error, DcsError::Refused(Detail { cause: Some(Cause::Credentials), .. }))
 }
 
 #[cfg(test)]
@@ -26,24 +28,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_refusal_that_names_a_credential_setting_asks_for_credentials() {
-        let asks = |reason: &str| asks_for_credentials(&DcsError::Refused(reason.into()));
-        assert!(asks("etcd requires authentication (user name is empty); set etcd3.username and etcd3.password"));
-        assert!(asks("the server requires authentication, which is missing or wrong; check auth_data or cert"));
-        assert!(!asks("ZooKeeper at a:1 refused to delete /service/app.username: the node has children"));
+    fn the_cause_of_a_refusal_asks_for_credentials_and_its_text_does_not() {
+        assert!(asks_for_credentials(&DcsError::Refused(Detail::new(Cause::Credentials, "denied"))));
+        assert!(!asks_for_credentials(&DcsError::refused("refused to delete /service/etcd3.username")));
     }
 
     #[test]
     fn handshake_errors_are_told_from_an_outage() {
-        let hint = |reason: String| remedy(&DcsError::Unreachable(format!("https://a:1: {reason}")));
+        let hint = |reason: Detail| {
+            let attempts = Detail::join(&[reason.at("https://a:1"), "timed out".into()]);
+            remedy(&DcsError::Unreachable(attempts), THIS_COMMAND)
+        };
         for error in [
             HandshakeError::Protocol("wrong version number".into()),
             HandshakeError::Certificate { reason: "expired".into(), roots: "ca.crt".into() },
         ] {
-            assert!(hint(error.to_string()).is_some_and(|hint| hint.starts_with("fix the TLS error")), "{error}");
+            assert!(hint(error.into()).is_some_and(|hint| hint.starts_with("fix the TLS error")));
         }
         let mismatch = HandshakeError::HostName { host: "a".into(), names: Vec::new() };
-        assert!(hint(mismatch.to_string()).is_some_and(|hint| hint.contains("a certificate for that name")));
+        assert!(hint(mismatch.into()).is_some_and(|hint| hint.contains("a certificate for that name")));
         assert_eq!(hint("Connection refused (os error 111)".into()), None);
+        assert_eq!(hint(HandshakeError::Io(std::io::ErrorKind::ConnectionReset.into()).into()), None);
     }
 }

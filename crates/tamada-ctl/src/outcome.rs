@@ -5,6 +5,7 @@
 
 use tamada_api::client::{CallError, Response};
 use tamada_model::MemberName;
+use tamada_net::Detail;
 
 use crate::console::Console;
 use crate::failure::Failure;
@@ -20,7 +21,7 @@ pub struct Outcomes {
 /// Why a write request got no response, and whether it may have taken effect.
 pub fn describe_call_error(error: CallError) -> String {
     match error {
-        CallError::Impossible(reason) | CallError::Unreachable(reason) => reason,
+        CallError::Impossible(reason) | CallError::Unreachable(Detail { text: reason, .. }) => reason,
         CallError::Unanswered(reason) => format!("the request may still have taken effect: {reason}"),
     }
 }

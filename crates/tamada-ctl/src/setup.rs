@@ -131,7 +131,7 @@ impl Setup {
             scope.base = format!("{}/{group}", scope.base);
         }
         tamada_dcs::open(&checked.dcs, scope).map_err(|error| match error {
-            DcsError::Unreachable(why) | DcsError::Refused(why) => Failure::Command(why),
+            DcsError::Unreachable(why) | DcsError::Refused(why) => Failure::Command(why.text),
         })
     }
 
@@ -216,6 +216,8 @@ fn invalid_config(errors: &[ValidationError]) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use tamada_net::{Cause, Detail};
+
     use super::*;
 
     #[test]
@@ -240,7 +242,7 @@ mod tests {
 
         let mut key = setup("consul: {host: a, tokn: b}");
         assert!(key.dcs_config().is_ok() && key.dcs_advice().is_empty());
-        key.record_failure(&DcsError::Refused("set consul.token to a token".into()));
+        key.record_failure(&DcsError::Refused(Detail::new(Cause::Credentials, "denied")));
         let advice = key.dcs_advice();
         assert!(matches!(&advice[..], [only] if only.ends_with("did you mean consul.token?")), "{advice:?}");
     }
@@ -252,9 +254,9 @@ mod tests {
         assert!(message.starts_with("Unknown dcs scheme: http\nHint: the schemes are zookeeper, "), "{message}");
 
         let mut consul = setup("consul://a").unwrap();
-        consul.record_failure(&DcsError::Unreachable("timed out".into()));
+        consul.record_failure(&DcsError::unreachable("timed out"));
         assert!(consul.dcs_advice().is_empty());
-        consul.record_failure(&DcsError::Refused("set consul.token to a token".into()));
+        consul.record_failure(&DcsError::Refused(Detail::new(Cause::Credentials, "denied")));
         assert!(consul.dcs_advice()[0].starts_with("Hint: credentials need a file"));
     }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value;
+use tamada_net::Cause;
 use tamada_raft::transport::Security;
 use tamada_raft::{Client, MemberStatus, StoreError, StoreStatus};
 use tokio::task::JoinSet;
@@ -140,9 +141,13 @@ impl NodeStatuses {
         }
     }
 
-    /// What to do about the problem of a node that responds, if it is not a lost majority.
+    /// What to do about the problem of a node, if it is not a lost majority.
     pub fn remedy_for(&self, address: &str) -> Option<&'static str> {
-        let status = self.responses().find(|status| status.address == address)?;
+        let Some(status) = self.responses().find(|status| status.address == address) else {
+            // The store's client passes on the words of rustls.
+            let is_wrong_host = self.problem_of(address)?.contains("not valid for name");
+            return crate::tls_hint::for_dcs(is_wrong_host.then_some(Cause::TlsHostName));
+        };
         match (&status.disk_problem, status.is_cut_off) {
             (Some(_), _) => Some("repair or free the disk of its raft.data_dir, and it resumes by itself"),
             (None, true) => Some("repair the network between it and the Raft leader"),

@@ -51,11 +51,9 @@ pub fn of(overview: &Overview<'_>) -> Verdict {
     }
     let primary = primaries.first().copied();
     if let Some(problem) = &overview.facts.problem {
-        // The texts of `why` speak of the command that could not read the DCS.
-        let for_the_page = |text: &str| Some(text.replace("this command", "the dashboard"));
         return Verdict {
-            cause: for_the_page(&problem.cause),
-            hint: for_the_page(&problem.hint),
+            cause: Some(problem.cause.clone()),
+            hint: Some(problem.hint.clone()),
             command: Some(overview.commands.line("doctor", &[])),
             ..without_keys(problem.code, primary)
         };

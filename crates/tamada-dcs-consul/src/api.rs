@@ -13,6 +13,7 @@ use tamada_dcs_port::{DcsError, WriteResult};
 use tamada_model::Secret;
 use tamada_net::clock::Deadline;
 use tamada_net::tls::ClientOptions;
+use tamada_net::{Cause, Detail};
 
 use crate::locked;
 
@@ -49,12 +50,12 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    pub fn unreachable(reason: impl Into<String>) -> Self {
-        Self::NotApplied(DcsError::Unreachable(reason.into()))
+    pub fn unreachable(reason: impl Into<Detail>) -> Self {
+        Self::NotApplied(DcsError::unreachable(reason))
     }
 
-    pub fn refused(reason: impl Into<String>) -> Self {
-        Self::NotApplied(DcsError::Refused(reason.into()))
+    pub fn refused(reason: impl Into<Detail>) -> Self {
+        Self::NotApplied(DcsError::refused(reason))
     }
 
     /// The error of an operation in which an earlier write may have been applied.
@@ -82,7 +83,7 @@ impl From<DcsError> for RequestError {
 impl From<Error> for RequestError {
     fn from(error: Error) -> Self {
         match error {
-            Error::Unknown(reason) => Self::Unknown(reason),
+            Error::Unknown(reason) => Self::Unknown(reason.text),
             Error::NotApplied(_) | Error::Impossible(_) => Self::NotApplied(error.into()),
         }
     }
@@ -92,7 +93,7 @@ impl From<RequestError> for DcsError {
     fn from(error: RequestError) -> Self {
         match error {
             RequestError::NotApplied(error) => error,
-            RequestError::Unknown(reason) => Self::Unreachable(reason),
+            RequestError::Unknown(reason) => Self::unreachable(reason),
         }
     }
 }
@@ -142,7 +143,7 @@ impl Api {
         let (endpoint, status) = (&response.endpoint, response.status);
         match status {
             403 => self.denied(endpoint, &message(response), permission),
-            _ => DcsError::Refused(format!("{endpoint} returned HTTP {status}: {}", message(response))),
+            _ => DcsError::refused(format!("{endpoint} returned HTTP {status}: {}", message(response))),
         }
     }
 
@@ -153,7 +154,10 @@ impl Api {
             Some(_) => format!("the token in {setting} needs {permission}"),
             None => format!("set {setting} to a token with {permission}"),
         };
-        DcsError::Refused(format!("Consul at {endpoint} denies access ({reason}); {hint}"))
+        DcsError::Refused(Detail::new(
+            Cause::Credentials,
+            format!("Consul at {endpoint} denies access ({reason}); {hint}"),
+        ))
     }
 
     fn request(
@@ -173,8 +177,12 @@ impl Api {
         }
         let request = Request::write(method, target, body.map(Value::to_string).unwrap_or_default(), repeat);
         let Some(token) = token else { return Ok(request) };
-        let mut value = HeaderValue::try_from(token.expose().trim())
-            .map_err(|_| DcsError::Refused(format!("{} contains a control character", self.token_setting)))?;
+        let mut value = HeaderValue::try_from(token.expose().trim()).map_err(|_| {
+            DcsError::Refused(Detail::new(
+                Cause::Credentials,
+                format!("{} contains a control character", self.token_setting),
+            ))
+        })?;
         value.set_sensitive(true);
         Ok(request.header(HeaderName::from_static("x-consul-token"), value))
     }
@@ -216,5 +224,5 @@ pub fn json(response: &Response) -> Result<Value, DcsError> {
 
 pub fn malformed(response: &Response) -> DcsError {
     let Response { endpoint, status, .. } = response;
-    DcsError::Unreachable(format!("{endpoint} does not respond like Consul: HTTP {status}, {}", message(response)))
+    DcsError::unreachable(format!("{endpoint} does not respond like Consul: HTTP {status}, {}", message(response)))
 }

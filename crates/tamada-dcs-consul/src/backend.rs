@@ -18,7 +18,7 @@ use crate::service::Service;
 use crate::session::Sessions;
 
 /// Named by every message about a missing or insufficient token.
-pub const TOKEN_SETTING: &str = "consul.token";
+const TOKEN_SETTING: &str = "consul.token";
 
 /// One member's access to one cluster's keys in Consul.
 pub struct Consul {
@@ -40,7 +40,7 @@ impl Consul {
     pub fn open(config: &ConsulConfig, scope: DcsScope) -> Result<KvDcs<Self>, DcsError> {
         let tls = tls_options(&config.tls, config.verify);
         if config.https {
-            TlsClient::load(&tls).map_err(|reason| DcsError::Refused(format!("consul: {reason}")))?;
+            TlsClient::load(&tls).map_err(|reason| DcsError::refused(format!("consul: {reason}")))?;
         }
         let endpoint = Endpoint { https: config.https, host: config.host.clone(), port: config.port };
         Ok(KvDcs::new(Self {

@@ -15,7 +15,7 @@ mod store;
 mod txn;
 mod watch;
 
-pub use backend::{Consul, TOKEN_SETTING};
+pub use backend::Consul;
 pub use raw_key::ConsulKey;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

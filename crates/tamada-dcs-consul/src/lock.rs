@@ -146,7 +146,7 @@ impl Consul {
                     return Ok(matches!(commit.outcome, Outcome::Applied(_)));
                 }
                 Err(RequestError::NotApplied(DcsError::Refused(reason))) => {
-                    self.local.log_status_not_written(&reason);
+                    self.local.log_status_not_written(&reason.text);
                     pending.shrink();
                 }
                 // The session has been renewed.

@@ -63,7 +63,7 @@ impl Sessions {
         if let Some(session) = self.usable(times) {
             return Ok(session);
         }
-        let waited = || DcsError::Unreachable("timed out waiting for Consul to create a session".to_owned());
+        let waited = || DcsError::unreachable("timed out waiting for Consul to create a session");
         let _one_at_a_time = deadline.limit(self.creating.lock()).await.ok_or_else(waited)?;
         if let Some(session) = self.usable(times) {
             return Ok(session);
@@ -142,7 +142,7 @@ fn creation_error(api: &Api, response: &Response) -> DcsError {
     } else {
         return api.rejection(response, PERMISSION);
     };
-    DcsError::Unreachable(format!("Consul at {} creates no session ({reason}); {hint}", response.endpoint))
+    DcsError::unreachable(format!("Consul at {} creates no session ({reason}); {hint}", response.endpoint))
 }
 
 /// The lower bound in `Invalid Session TTL '500000000', must be between [10s=24h0m0s]`. Asking the agent for its

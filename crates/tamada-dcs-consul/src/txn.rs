@@ -126,9 +126,9 @@ impl Api {
                         pause = (pause * 2).min(LONGEST_LOCK_DELAY_PAUSE);
                         continue;
                     }
-                    Some(Rollback::LockDelay(reason)) => DcsError::Unreachable(format!("Consul {reason}")),
+                    Some(Rollback::LockDelay(reason)) => DcsError::unreachable(format!("Consul {reason}")),
                     Some(Rollback::Denied(reason)) => self.denied(&response.endpoint, &reason, &permission()),
-                    Some(Rollback::Other(reason)) => DcsError::Refused(format!("Consul rejects the write: {reason}")),
+                    Some(Rollback::Other(reason)) => DcsError::refused(format!("Consul rejects the write: {reason}")),
                     None => malformed(response),
                 },
                 _ => self.rejection(response, &permission()),

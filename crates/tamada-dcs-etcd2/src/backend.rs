@@ -44,7 +44,7 @@ impl Etcd2 {
     pub fn open_with_dns(config: &Etcd2Config, scope: DcsScope, dns: Dns) -> Result<KvDcs<Self>, DcsError> {
         let options = http_options(config);
         if config.https {
-            TlsClient::load(&options.tls).map_err(|reason| DcsError::Refused(format!("etcd: {reason}")))?;
+            TlsClient::load(&options.tls).map_err(|reason| DcsError::refused(format!("etcd: {reason}")))?;
         }
         Ok(KvDcs::new(Self {
             client: Arc::new(Client::new(config, options, scope.timeouts, dns)),

@@ -103,7 +103,7 @@ impl Client {
         let is_write = request.repeat != Repeat::Read;
         let reply = self.send(request, deadline, check).await?;
         if self.seen().epoch != before.epoch {
-            let error = DcsError::Unreachable("etcd was restored or replaced during the request".to_owned());
+            let error = DcsError::unreachable("etcd was restored or replaced during the request");
             return Err(CallError { error, maybe_applied: is_write });
         }
         Ok(reply)
@@ -201,12 +201,12 @@ impl Client {
             Failure::Unauthorized(reason) => {
                 let credentials = locked(&self.credentials);
                 let user = credentials.as_ref().map(|(user, _)| user.as_str());
-                DcsError::Refused(LoginSettings::V2.refusal(user, &format!("{endpoint}: {reason}")))
+                DcsError::refused(LoginSettings::V2.refusal(user, &format!("{endpoint}: {reason}")))
             }
             Failure::Rejected(reason) | Failure::NotV2(reason) | Failure::Unrecognized(reason) => {
-                DcsError::Refused(format!("{endpoint}: {reason}"))
+                DcsError::refused(format!("{endpoint}: {reason}"))
             }
-            Failure::Unavailable(reason) => DcsError::Unreachable(format!("{endpoint}: {reason}")),
+            Failure::Unavailable(reason) => DcsError::unreachable(format!("{endpoint}: {reason}")),
         }
     }
 }

@@ -97,7 +97,7 @@ impl Etcd2 {
         for (key, written) in futures_util::future::join_all(writes).await {
             match written {
                 Ok(()) => {}
-                Err(DcsError::Unreachable(reason)) if key == RENEWAL => return WriteResult::Indeterminate(reason),
+                Err(DcsError::Unreachable(reason)) if key == RENEWAL => return WriteResult::Indeterminate(reason.text),
                 Err(error) => {
                     self.local.log_status_not_written(&error.to_string());
                     pending.clear_status();
@@ -169,7 +169,7 @@ impl Etcd2 {
                     return Ok(());
                 }
                 WriteResult::Conflict => {}
-                WriteResult::Indeterminate(reason) => return Err(DcsError::Unreachable(reason)),
+                WriteResult::Indeterminate(reason) => return Err(DcsError::unreachable(reason)),
                 WriteResult::Failed(error) => return Err(error),
             }
         }

@@ -1,11 +1,13 @@
 //! Interprets the responses of `/v2/keys`.
 
+use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use tamada_dcs_http::Response;
 use tamada_dcs_http::etcd::stale_response::ResponseHeader;
 use tamada_dcs_port::kv::Item;
 use tamada_dcs_port::local_state::Keys;
 use tamada_model::KeyVersion;
+use tamada_wire::adapters::or_absent;
 
 const KEY_NOT_FOUND: u64 = 100;
 const COMPARE_FAILED: u64 = 101;
@@ -20,12 +22,41 @@ const USE_V3: &str = "to use the section `etcd3`, pause the cluster and copy its
 /// What etcd's store made of a request.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Outcome {
-    /// With `node`, and `prevNode` if a key was replaced.
-    Event(Value),
+    Event(Box<Event>),
     /// The key is missing, or the comparison has failed.
     NoMatch,
     /// etcd keeps the last 1,000 events only, and a watch has asked for an older one.
     HistoryCleared,
+}
+
+#[derive(Clone, PartialEq, Debug, Deserialize)]
+pub struct Event {
+    pub node: Node,
+    /// The key that was replaced.
+    #[serde(rename = "prevNode", default, deserialize_with = "or_absent")]
+    pub previous: Option<Node>,
+}
+
+/// A key or a directory.
+#[derive(Clone, PartialEq, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Node {
+    #[serde(deserialize_with = "or_absent")]
+    pub key: Option<String>,
+    #[serde(deserialize_with = "or_absent")]
+    pub value: Option<String>,
+    #[serde(deserialize_with = "or_absent")]
+    pub dir: Option<bool>,
+    #[serde(deserialize_with = "or_absent")]
+    modified_index: Option<i64>,
+    #[serde(deserialize_with = "children")]
+    nodes: Vec<Node>,
+}
+
+/// A malformed child must not hide the others, one of which may be the leader key.
+fn children<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Node>, D::Error> {
+    let nodes: Option<Vec<Value>> = or_absent(from)?;
+    Ok(nodes.into_iter().flatten().filter_map(|node| Node::deserialize(node).ok()).collect())
 }
 
 /// Why a response has no [`Outcome`].
@@ -72,7 +103,12 @@ pub fn outcome(response: &Response) -> Result<Outcome, Failure> {
             "the response is not from etcd's v2 API ({}); check the address and etcd.protocol",
             message()
         ))),
-        (200..300, _) if body["node"].is_object() => Ok(Outcome::Event(body)),
+        (200..300, _)
+            if body["node"].is_object()
+                && let Ok(event) = Event::deserialize(&body) =>
+        {
+            Ok(Outcome::Event(Box::new(event)))
+        }
         (200..300, _) => Err(Failure::Unavailable("the response is incomplete".to_owned())),
         (_, Some(KEY_NOT_FOUND | COMPARE_FAILED | KEY_EXISTS)) => Ok(Outcome::NoMatch),
         (_, Some(WATCHER_CLEARED | INDEX_CLEARED)) => Ok(Outcome::HistoryCleared),
@@ -96,7 +132,7 @@ impl Outcome {
     /// The index of the write or the event; 0 if there is none.
     pub fn index(&self) -> i64 {
         match self {
-            Outcome::Event(event) => event["node"]["modifiedIndex"].as_i64().unwrap_or(0),
+            Outcome::Event(event) => event.node.modified_index.unwrap_or(0),
             Outcome::NoMatch | Outcome::HistoryCleared => 0,
         }
     }
@@ -104,24 +140,37 @@ impl Outcome {
     /// The keys that have a value and are below the prefix, at any depth.
     pub fn items(&self, prefix: &Keys) -> Vec<Item> {
         let Outcome::Event(event) = self else { return Vec::new() };
-        let (mut items, mut nodes) = (Vec::new(), vec![&event["node"]]);
+        let (mut items, mut nodes) = (Vec::new(), vec![&event.node]);
         while let Some(node) = nodes.pop() {
-            nodes.extend(node["nodes"].as_array().into_iter().flatten());
+            nodes.extend(&node.nodes);
             items.extend(item(node, prefix));
         }
         items
     }
 }
 
-fn item(node: &Value, prefix: &Keys) -> Option<Item> {
+fn item(node: &Node, prefix: &Keys) -> Option<Item> {
     Some(Item {
-        key: prefix.relative(node["key"].as_str()?.as_bytes())?.to_owned(),
-        value: node["value"].as_str()?.into(),
-        version: version(node["modifiedIndex"].as_i64()?),
+        key: prefix.relative(node.key.as_ref()?.as_bytes())?.to_owned(),
+        value: node.value.as_deref()?.into(),
+        version: version(node.modified_index?),
         session: None,
     })
 }
 
 pub fn version(index: i64) -> KeyVersion {
     KeyVersion::new(index.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_malformed_field_or_child_is_skipped() {
+        let body = r#"{"prevNode": 1, "node": {"dir": "yes", "nodes": [null, {"key": "/leader", "value": 1}]}}"#;
+        let nodes = vec![Node { key: Some("/leader".into()), ..Node::default() }];
+        let expected = Event { node: Node { nodes, ..Node::default() }, previous: None };
+        assert_eq!(serde_json::from_str::<Event>(body).unwrap(), expected);
+    }
 }

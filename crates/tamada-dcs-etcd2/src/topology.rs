@@ -61,7 +61,7 @@ impl Client {
         if self.http.endpoints().count() > 0 {
             return Ok(());
         }
-        self.look_up_srv(deadline).await.map_err(DcsError::Unreachable)
+        self.look_up_srv(deadline).await.map_err(DcsError::unreachable)
     }
 
     /// Runs in the background, so that it takes no time from a call's deadline.

@@ -2,7 +2,6 @@
 //!
 //! A streaming watch would save requests, but `etcd --proxy` holds back a response until it ends.
 
-use serde_json::Value;
 use tamada_dcs_http::etcd::stale_response::ResponseHeader;
 use tamada_dcs_http::{Deadline, Verdict};
 use tamada_dcs_port::DcsError;
@@ -11,7 +10,7 @@ use tamada_dcs_port::notify::{ChangeSender, KeyEvent};
 use tamada_wire::keys::{LEADER, RENEWAL};
 use tracing::debug;
 
-use crate::reply::{self, Outcome};
+use crate::reply::{self, Event, Outcome};
 use crate::{Etcd2, request};
 
 impl WatchOps for Etcd2 {
@@ -56,7 +55,7 @@ impl Etcd2 {
         let (before, ttl) = (self.client.seen(), self.client.times().ttl);
         let poll = self.client.http.long_poll(&request, Deadline::after(ttl * 2), |_| Verdict::Accept);
         let Some(response) = Deadline::after(ttl / 2).limit(poll).await.transpose()? else { return Ok(None) };
-        let failed = |reason| DcsError::Unreachable(format!("{}: {reason}", response.endpoint));
+        let failed = |reason| DcsError::unreachable(format!("{}: {reason}", response.endpoint));
         let outcome = reply::outcome(&response).map_err(|failure| failed(format!("{failure:?}")))?;
         // The read that follows the notification must not be older than the event.
         let header = ResponseHeader { revision: outcome.index(), ..reply::header(&response) };
@@ -66,19 +65,19 @@ impl Etcd2 {
         }
     }
 
-    fn handle_event(&self, event: &Value, sender: &ChangeSender) {
-        let (node, previous) = (&event["node"], &event["prevNode"]);
-        let key = node["key"].as_str().unwrap_or_default().as_bytes();
-        let kind = match (node["value"].is_string(), previous.is_object()) {
+    fn handle_event(&self, Event { node, previous }: &Event, sender: &ChangeSender) {
+        let previous_value = previous.as_ref().and_then(|previous| previous.value.as_ref());
+        let key = node.key.as_deref().unwrap_or_default().as_bytes();
+        let kind = match (node.value.is_some(), previous.is_some()) {
             (false, _) => KeyEvent::Deleted,
             (true, false) => KeyEvent::Created,
             (true, true) => KeyEvent::Changed,
         };
-        let is_renewal = self.local.keys.relative(key) == Some(LEADER) && node["value"] == previous["value"];
-        if let (Some(RENEWAL), Some(value)) = (self.local.keys.relative(key), node["value"].as_str()) {
+        let is_renewal = self.local.keys.relative(key) == Some(LEADER) && node.value.as_ref() == previous_value;
+        if let (Some(RENEWAL), Some(value)) = (self.local.keys.relative(key), &node.value) {
             sender.saw_renewal(value.as_bytes());
         }
-        if node["dir"] == true {
+        if node.dir == Some(true) {
             // A directory is deleted with all its keys in one event.
             self.local.forget_published();
             sender.notify();

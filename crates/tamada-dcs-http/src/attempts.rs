@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use tamada_net::Detail;
 use tamada_net::clock::Deadline;
 
 /// The pause after the first round of failures. It doubles with each round.
@@ -41,7 +42,7 @@ pub struct Attempts {
     next_round: Deadline,
     maybe_done: bool,
     /// The most recent errors, at most as many as there are nodes.
-    errors: Vec<String>,
+    errors: Vec<Detail>,
 }
 
 impl Attempts {
@@ -67,7 +68,7 @@ impl Attempts {
         Some(Deadline::after(self.deadline.left() / u32::try_from(shares).unwrap_or(u32::MAX)))
     }
 
-    pub fn failed(&mut self, reason: String, maybe_done: bool) {
+    pub fn failed(&mut self, reason: Detail, maybe_done: bool) {
         self.done += 1;
         self.maybe_done |= maybe_done;
         if self.errors.len() == self.nodes {
@@ -96,10 +97,10 @@ impl Attempts {
     }
 
     /// Why the call has failed. `server` is the name of the DCS.
-    pub fn reason(&self, server: &str) -> String {
+    pub fn reason(&self, server: &str) -> Detail {
         match self.errors.is_empty() {
-            true => format!("the timeout expired before a request was sent to {server}"),
-            false => self.errors.join("; "),
+            true => format!("the timeout expired before a request was sent to {server}").into(),
+            false => Detail::join(&self.errors),
         }
     }
 }
@@ -122,6 +123,6 @@ mod tests {
         attempts.failed("c".into(), false);
         assert!(attempts.next(3).is_none());
         assert!(attempts.maybe_done());
-        assert_eq!(attempts.reason("etcd"), "a; b; c");
+        assert_eq!(attempts.reason("etcd").text, "a; b; c");
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use tamada_net::Detail;
 use tamada_net::clock::Deadline;
 
 use crate::client::{AttemptError, Outstanding, Route, TIMED_OUT};
@@ -21,8 +22,8 @@ enum Outcome {
     Accepted(Response),
     Impossible(AttemptError),
     /// With the time for which the server has asked to be left alone.
-    NextEndpoint(String, Option<Duration>),
-    RetryAfter(String, Duration),
+    NextEndpoint(Detail, Option<Duration>),
+    RetryAfter(Detail, Duration),
 }
 
 impl Client {
@@ -56,7 +57,7 @@ impl Client {
                     if request.repeat == Repeat::Never {
                         in_flight.clear();
                     }
-                    self.attempt_failed(&mut attempts, &route, format!("{}: {TIMED_OUT}", route.endpoint));
+                    self.attempt_failed(&mut attempts, &route, format!("{}: {TIMED_OUT}", route.endpoint).into());
                     break;
                 };
                 let pause = match outcome(result, &classify, outstanding) {
@@ -85,8 +86,8 @@ impl Client {
         Err(outstanding.error(request, AttemptError::Failed(attempts.reason(self.name()))))
     }
 
-    fn attempt_failed(&self, attempts: &mut Attempts, route: &Route, reason: String) {
-        self.give_up_on(route, &reason);
+    fn attempt_failed(&self, attempts: &mut Attempts, route: &Route, reason: Detail) {
+        self.give_up_on(route, &reason.text);
         attempts.failed(reason, false);
     }
 }
@@ -119,8 +120,10 @@ fn outcome(
     match verdict {
         Verdict::Accept => Outcome::Accepted(response),
         Verdict::NextEndpoint { reason, .. } => {
-            Outcome::NextEndpoint(format!("{}: {reason}", response.endpoint), response.retry_after())
+            Outcome::NextEndpoint(format!("{}: {reason}", response.endpoint).into(), response.retry_after())
         }
-        Verdict::RetryAfter { reason, delay } => Outcome::RetryAfter(format!("{}: {reason}", response.endpoint), delay),
+        Verdict::RetryAfter { reason, delay } => {
+            Outcome::RetryAfter(format!("{}: {reason}", response.endpoint).into(), delay)
+        }
     }
 }

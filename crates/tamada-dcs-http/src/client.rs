@@ -7,12 +7,12 @@ use std::time::Duration;
 use http::header::{HOST, USER_AGENT};
 use http_body_util::Full;
 use hyper::body::Incoming;
-use tamada_net::Stream;
 use tamada_net::address::host_header;
 use tamada_net::clock::{Deadline, boottime};
 use tamada_net::error_chain::chain;
 use tamada_net::resolver::Dial;
 use tamada_net::tls::{ClientOptions, PeerAlert, Reloading, TlsClient};
+use tamada_net::{Detail, Stream};
 use tokio::sync::watch;
 use tracing::{debug, info};
 
@@ -67,7 +67,7 @@ pub(crate) struct Route {
 /// Why an attempt has no response. Whether it was sent is counted in [`Outstanding`].
 pub(crate) enum AttemptError {
     Impossible(String),
-    Failed(String),
+    Failed(Detail),
 }
 
 /// The number of a call's attempts that were sent and are not known to have had no effect. It is kept outside the
@@ -91,7 +91,8 @@ impl Outstanding {
 
     pub fn error(&self, request: &Request, error: AttemptError) -> Error {
         match (error, self.maybe_applied(request)) {
-            (AttemptError::Impossible(reason) | AttemptError::Failed(reason), true) => Error::Unknown(reason),
+            (AttemptError::Impossible(reason), true) => Error::Unknown(reason.into()),
+            (AttemptError::Failed(reason), true) => Error::Unknown(reason),
             (AttemptError::Impossible(reason), false) => Error::Impossible(reason),
             (AttemptError::Failed(reason), false) => Error::NotApplied(reason),
         }
@@ -138,7 +139,7 @@ impl Client {
     }
 
     pub(crate) fn current(&self) -> Result<Route, AttemptError> {
-        let unknown = || AttemptError::Failed(format!("no {} server is known", self.name()));
+        let unknown = || AttemptError::Failed(format!("no {} server is known", self.name()).into());
         let endpoint = self.endpoints().current().cloned().ok_or_else(unknown)?;
         Ok(self.route(endpoint))
     }
@@ -250,7 +251,9 @@ impl Client {
         let socket = connection::prepare(&tcp).map_err(|error| failure(endpoint, error))?;
         let name = self.0.server_name.as_ref().unwrap_or(&endpoint.host);
         let stream: Box<dyn Stream> = match tls {
-            Some(tls) => Box::new(tls.connect(name, tcp).await.map_err(|error| failure(endpoint, error))?),
+            Some(tls) => Box::new(
+                tls.connect(name, tcp).await.map_err(|error| AttemptError::Failed(Detail::from(error).at(endpoint)))?,
+            ),
             None => Box::new(tcp),
         };
         Connection::new(endpoint.clone(), stream, socket).await.map_err(|error| failure(endpoint, error))
@@ -269,7 +272,7 @@ async fn exchange(
     };
     let Some(alert) = PeerAlert::find(&error) else { return Err(failure(&connection.endpoint, chain(&error))) };
     outstanding.settled();
-    Err(failure(&connection.endpoint, alert))
+    Err(AttemptError::Failed(Detail::from(alert).at(&connection.endpoint)))
 }
 
 fn message(endpoint: &Endpoint, request: &Request) -> Result<Message, AttemptError> {
@@ -285,7 +288,7 @@ fn message(endpoint: &Endpoint, request: &Request) -> Result<Message, AttemptErr
 }
 
 pub(crate) fn failure(endpoint: &Endpoint, reason: impl std::fmt::Display) -> AttemptError {
-    AttemptError::Failed(format!("{endpoint}: {reason}"))
+    AttemptError::Failed(format!("{endpoint}: {reason}").into())
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -5,6 +5,7 @@ pub mod stale_response;
 
 use tamada_model::Etcd3Config;
 use tamada_net::tls::{ClientOptions, Identity, Roots};
+use tamada_net::{Cause, Detail};
 
 use crate::{Endpoint, Options};
 
@@ -20,14 +21,15 @@ impl LoginSettings {
     pub const V3: Self = Self { user: "etcd3.username", password: "etcd3.password" };
 
     /// The message for a client that etcd refuses. `user` is the configured one, if any.
-    pub fn refusal(self, user: Option<&str>, reason: &str) -> String {
+    pub fn refusal(self, user: Option<&str>, reason: &str) -> Detail {
         let Self { user: user_setting, password } = self;
-        match user {
+        let text = match user {
             Some(user) => format!(
                 "etcd refuses user \"{user}\" ({reason}); check {user_setting}, {password} and the role of that user"
             ),
             None => format!("etcd requires authentication ({reason}); set {user_setting} and {password}"),
-        }
+        };
+        Detail::new(Cause::Credentials, text)
     }
 }
 

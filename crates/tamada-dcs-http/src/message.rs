@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use tamada_dcs_port::DcsError;
+use tamada_net::Detail;
 
 use crate::Endpoint;
 
@@ -92,10 +93,10 @@ pub struct Answer {
 pub enum Error {
     /// No attempt was applied, and none will be.
     #[error("{0}")]
-    NotApplied(String),
+    NotApplied(Detail),
     /// An attempt was sent. It may have been applied, or may still be.
     #[error("{0}")]
-    Unknown(String),
+    Unknown(Detail),
     /// The request or the TLS files are unusable. Nothing was sent, and a retry will not help.
     #[error("{0}")]
     Impossible(String),
@@ -105,8 +106,8 @@ pub enum Error {
 impl From<Error> for DcsError {
     fn from(error: Error) -> Self {
         match error {
-            Error::NotApplied(reason) | Error::Unknown(reason) => DcsError::Unreachable(reason),
-            Error::Impossible(reason) => DcsError::Refused(reason),
+            Error::NotApplied(reason) | Error::Unknown(reason) => DcsError::unreachable(reason),
+            Error::Impossible(reason) => DcsError::refused(reason),
         }
     }
 }

@@ -89,7 +89,9 @@ impl Lines {
             self.searched = self.buffer.len();
             let Started { connection, head, body } = &mut self.started;
             if self.buffer.len() > BODY_MAX {
-                return Err(Error::NotApplied(format!("{}: a line is longer than {BODY_MAX} bytes", head.endpoint)));
+                return Err(Error::NotApplied(
+                    format!("{}: a line is longer than {BODY_MAX} bytes", head.endpoint).into(),
+                ));
             }
             let read = async { connection.read_some(body).await.map_err(|reason| failure(&head.endpoint, reason)) };
             match self.watch.wait(deadline, read).await? {
@@ -120,7 +122,7 @@ impl Watch {
             result = deadline.limit(read) => result.unwrap_or_else(|| Err(failure(&self.route.endpoint, TIMED_OUT))),
         };
         if let Err(AttemptError::Failed(reason)) = &result {
-            self.client.give_up_on(&self.route, reason);
+            self.client.give_up_on(&self.route, &reason.text);
         }
         result.map_err(read_error)
     }

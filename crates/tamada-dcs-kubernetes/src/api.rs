@@ -92,9 +92,9 @@ impl Api {
     /// Reads the credentials and checks the TLS files.
     pub fn open(config: &KubernetesConfig) -> Result<Self, DcsError> {
         let Access { endpoint, prefix, tls, server_name, authorization, origin } =
-            Access::load(&config.access).map_err(|error| DcsError::Refused(error.to_string()))?;
+            Access::load(&config.access).map_err(|error| DcsError::refused(error.to_string()))?;
         if endpoint.https {
-            TlsClient::load(&tls).map_err(|error| DcsError::Refused(format!("kubernetes: {error}")))?;
+            TlsClient::load(&tls).map_err(|error| DcsError::refused(format!("kubernetes: {error}")))?;
         }
         // An API server's certificate names the service, and need not name the server's own address.
         let server_name = server_name.or_else(|| config.bypass_api_service.then(|| endpoint.host.clone()));
@@ -159,7 +159,7 @@ impl Api {
             Ok(_) | Err(_) => {
                 let reason = format!("{} did not answer with a Kubernetes object", response.endpoint);
                 let maybe_applied = request.repeat != Repeat::Read;
-                Err(ApiError { status: None, error: DcsError::Unreachable(reason), maybe_applied })
+                Err(ApiError { status: None, error: DcsError::unreachable(reason), maybe_applied })
             }
         }
     }
@@ -187,7 +187,7 @@ impl Api {
 
     fn refusal(&self, response: &Response) -> DcsError {
         let (server, message) = (&response.endpoint, message(response));
-        DcsError::Refused(match response.status {
+        DcsError::refused(match response.status {
             401 => format!("the Kubernetes API at {server} rejects the credentials of {}: {message}", self.origin),
             403 => format!("the Kubernetes API refuses the request: {message}; check the Role and its RoleBinding"),
             status => format!("the Kubernetes API at {server} answered HTTP {status}: {message}"),

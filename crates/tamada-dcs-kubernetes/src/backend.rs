@@ -162,7 +162,7 @@ impl KvBackend for Kubernetes {
 }
 
 pub(crate) fn no_revision() -> DcsError {
-    DcsError::Refused("the Kubernetes API sent an object without a numeric resourceVersion".to_owned())
+    DcsError::refused("the Kubernetes API sent an object without a numeric resourceVersion")
 }
 
 pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -135,7 +135,7 @@ impl Kubernetes {
         if !pod.has_labels(&self.names.labels) {
             let labels = selector(&self.names.labels);
             let reason = format!("the other members do not see the pod {name}, because it lacks the labels {labels}");
-            return Err(applied(DcsError::Refused(reason)));
+            return Err(applied(DcsError::refused(reason)));
         }
         self.change_cache(Collection::Pods, None, |cache| cache.apply_write(pod.into()));
         Ok(())
@@ -148,7 +148,7 @@ impl Kubernetes {
         let (name, namespace) = (&self.me, &self.config.namespace);
         let reason =
             format!("there is no pod {name} in the namespace {namespace}; `name` must be the name of this pod");
-        ApiError { error: DcsError::Refused(reason), ..error }
+        ApiError { error: DcsError::refused(reason), ..error }
     }
 }
 

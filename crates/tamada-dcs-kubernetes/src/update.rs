@@ -75,7 +75,7 @@ impl Kubernetes {
                 Plan::Conflict => return Ok(None),
                 Plan::Superseded => {
                     let reason = format!("{}/{name} has changed since a request got no response", self.names.resource);
-                    return Err(failed(DcsError::Unreachable(reason).into(), true));
+                    return Err(failed(DcsError::unreachable(reason).into(), true));
                 }
             };
             if std::mem::take(&mut already_exists) && object.is_none() {
@@ -148,7 +148,7 @@ impl Kubernetes {
         }
         if name != self.names.object(Place::Leader) || object.annotation(HOLDER) != Some(&self.me) {
             let (labels, namespace) = (selector(labels).replace(',', " "), &self.config.namespace);
-            return Err(ApiError::from(DcsError::Refused(format!(
+            return Err(ApiError::from(DcsError::refused(format!(
                 "{resource}/{name} exists without this cluster's labels; if it belongs to this cluster, run: kubectl -n \
                  {namespace} label --overwrite {resource}/{name} {labels}"
             ))));

@@ -119,7 +119,7 @@ impl Kubernetes {
     /// Applies the events. A watch can hang without an error, which shows when it does not deliver a change that a
     /// read or a write has seen.
     async fn follow(&self, mut stream: Stream) -> Result<Infallible, DcsError> {
-        let ended = |reason: &str| Err(DcsError::Unreachable(reason.to_owned()));
+        let ended = |reason: &str| Err(DcsError::unreachable(reason.to_owned()));
         let (mut awaited, mut check_at) = (0, self.request_deadline());
         loop {
             let next = stream.lines.next(Deadline::after(WATCH_DURATION * 2));
@@ -167,7 +167,7 @@ impl Kubernetes {
             Some("BOOKMARK") => {}
             Some(_) | None => {
                 let message = event["object"]["message"].as_str().unwrap_or("the server sent an unknown event");
-                return Err(DcsError::Unreachable(message.to_owned()));
+                return Err(DcsError::unreachable(message.to_owned()));
             }
         }
         stream.resume_at = object::revision(&event["object"]).ok_or_else(no_revision)?;

@@ -61,7 +61,7 @@ impl<T: KvBackend> KvDcs<T> {
             WriteResult::Done(_) | WriteResult::Conflict => self.outage.succeeded(name, T::NAME),
             WriteResult::Indeterminate(reason) => {
                 let reason = format!("the outcome of the write to {} is unknown: {reason}", T::NAME);
-                self.outage.failed(name, &DcsError::Unreachable(reason));
+                self.outage.failed(name, &DcsError::unreachable(reason));
             }
             WriteResult::Failed(error) => self.outage.failed(name, error),
         }

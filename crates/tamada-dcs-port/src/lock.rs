@@ -38,7 +38,7 @@ impl ReadError {
     pub fn into_error(self) -> DcsError {
         match self {
             Self::Failed(error) | Self::Recovering(error) => error,
-            Self::Indeterminate(reason) => DcsError::Unreachable(reason),
+            Self::Indeterminate(reason) => DcsError::unreachable(reason),
         }
     }
 }
@@ -199,7 +199,7 @@ impl SharedLock {
 }
 
 fn waiting(dcs: &str, until: Mono) -> DcsError {
-    DcsError::Unreachable(format!(
+    DcsError::unreachable(format!(
         "{dcs} was restored or replaced; waiting up to {:.0} s for the leader to write its lock again, or for its lease \
          to expire",
         mono().until(until).as_secs_f64().ceil()

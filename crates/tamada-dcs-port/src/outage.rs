@@ -87,8 +87,8 @@ mod tests {
 
     #[test]
     fn an_outage_is_logged_when_it_begins_turns_into_a_refusal_and_lasts() {
-        let (log, timeout) = (OutageLog::default(), DcsError::Unreachable("timed out".into()));
-        let refusal = DcsError::Refused("wrong password".into());
+        let (log, timeout) = (OutageLog::default(), DcsError::unreachable("timed out"));
+        let refusal = DcsError::refused("wrong password");
         assert!(log.record_failure("renew", &timeout, at(1)));
         assert!(!log.record_failure("read", &timeout, at(2)));
         assert!(log.record_failure("read", &refusal, at(3)));
@@ -101,16 +101,16 @@ mod tests {
     #[test]
     fn a_failure_that_is_not_repeated_is_forgotten() {
         let log = OutageLog::default();
-        assert!(log.record_failure("acquire", &DcsError::Unreachable("timed out".into()), at(1)));
+        assert!(log.record_failure("acquire", &DcsError::unreachable("timed out"), at(1)));
         assert_eq!(log.record_success("acquire", at(864_000)), None);
     }
 
     #[test]
     fn successful_reads_neither_end_an_outage_of_writes_nor_hide_the_next_one() {
-        let (log, full) = (OutageLog::default(), DcsError::Refused("no space".into()));
+        let (log, full) = (OutageLog::default(), DcsError::refused("no space"));
         assert!(log.record_failure("touch", &full, at(1)));
         assert_eq!(log.record_success("read", at(1)), None);
         assert!(!log.record_failure("touch", &full, at(2)));
-        assert!(log.record_failure("read", &DcsError::Unreachable("timed out".into()), at(3)));
+        assert!(log.record_failure("read", &DcsError::unreachable("timed out"), at(3)));
     }
 }

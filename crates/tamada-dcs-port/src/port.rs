@@ -40,6 +40,7 @@ use tamada_model::{
     AgentId, Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, LostLock, Member,
     Pitr, ShutdownPosition, Status, SyncState, SystemId, Versioned,
 };
+use tamada_net::Detail;
 
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -93,10 +94,20 @@ pub type LockResult = WriteResult<Grant>;
 pub enum DcsError {
     /// No node responded within the timeout, or all responses were stale. A retry may succeed.
     #[error("{0}")]
-    Unreachable(String),
+    Unreachable(Detail),
     /// The DCS refuses the request (credentials, permissions, unsupported version). An operator must fix the cause.
     #[error("{0}")]
-    Refused(String),
+    Refused(Detail),
+}
+
+impl DcsError {
+    pub fn unreachable(detail: impl Into<Detail>) -> Self {
+        Self::Unreachable(detail.into())
+    }
+
+    pub fn refused(detail: impl Into<Detail>) -> Self {
+        Self::Refused(detail.into())
+    }
 }
 
 /// The consistency of a read.

@@ -58,7 +58,7 @@ impl ZooKeeper {
             local: LocalState::new(scope),
             settings: settings.clone(),
             servers,
-            tls: tls.map_err(|reason| DcsError::Refused(format!("{section}: {reason}")))?,
+            tls: tls.map_err(|reason| DcsError::refused(format!("{section}: {reason}")))?,
             main: Session::default(),
             lease: Session::default(),
             data_loss: Mutex::default(),

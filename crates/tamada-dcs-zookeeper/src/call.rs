@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_dcs_port::{DcsError, WriteResult};
+use tamada_net::Detail;
 use tamada_net::clock::Deadline;
 use tracing::debug;
 
@@ -32,7 +33,7 @@ pub struct Call<'a> {
 
 impl From<Malformed> for DcsError {
     fn from(error: Malformed) -> Self {
-        Self::Unreachable(format!("ZooKeeper: {error}"))
+        Self::unreachable(format!("ZooKeeper: {error}"))
     }
 }
 
@@ -44,7 +45,7 @@ impl<'a> Call<'a> {
 
     /// The current connection, or else a new one to any server.
     pub async fn link(&mut self) -> Result<Arc<Link>, DcsError> {
-        self.zookeeper.servers.discover(self.deadline).await.map_err(DcsError::Unreachable)?;
+        self.zookeeper.servers.discover(self.deadline).await.map_err(DcsError::unreachable)?;
         while !self.deadline.has_passed() {
             if let Some(link) = self.zookeeper.link(self.via) {
                 return Ok(link);
@@ -56,9 +57,9 @@ impl<'a> Call<'a> {
                 Err(ConnectError::Final(error)) => return Err(error),
             }
         }
-        let errors: Vec<_> = self.last_errors.iter().map(|(server, reason)| format!("{server}: {reason}")).collect();
-        let errors = if errors.is_empty() { Broken::Timeout.to_string() } else { errors.join("; ") };
-        Err(DcsError::Unreachable(format!("ZooKeeper is not available ({errors})")))
+        let errors: Vec<_> = self.last_errors.iter().map(|(server, reason)| reason.detail().at(server)).collect();
+        let errors = if errors.is_empty() { Broken::Timeout.detail() } else { Detail::join(&errors) };
+        Err(DcsError::unreachable(errors.map(|errors| format!("ZooKeeper is not available ({errors})"))))
     }
 
     /// Sends requests that are safe to repeat until one server has answered all of them. Returns that connection too.
@@ -90,7 +91,7 @@ impl<'a> Call<'a> {
         let request = Request::multi(operations);
         if request.size() > MAX_REQUEST {
             let size = request.size();
-            return Err(DcsError::Refused(format!("the write has {size} bytes; ZooKeeper accepts {MAX_REQUEST}")));
+            return Err(DcsError::refused(format!("the write has {size} bytes; ZooKeeper accepts {MAX_REQUEST}")));
         }
         if self.deadline.has_passed() || !link.connection.is_open() {
             return Ok(None);
@@ -166,5 +167,6 @@ impl<'a> Call<'a> {
 }
 
 pub fn refused(link: &Link, verb: &str, request: &Request, code: Code) -> DcsError {
-    DcsError::Refused(format!("ZooKeeper at {} refused to {verb} {}: {code}", link.server, request.path))
+    let text = format!("ZooKeeper at {} refused to {verb} {}: {code}", link.server, request.path);
+    DcsError::Refused(Detail { cause: code.cause(), text })
 }

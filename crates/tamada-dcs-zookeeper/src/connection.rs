@@ -7,8 +7,10 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use tamada_net::Detail;
 use tamada_net::Stream;
 use tamada_net::clock::Deadline;
+use tamada_net::tls::PeerAlert;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::AbortHandle;
@@ -26,6 +28,8 @@ const QUEUED_EVENTS: usize = 32;
 pub enum Broken {
     #[error("{0}")]
     Io(String),
+    #[error("{0}")]
+    Handshake(Detail),
     #[error("the server closed the connection")]
     Eof,
     /// The server gives no reason.
@@ -41,9 +45,15 @@ pub enum Broken {
     LoginRefused(Code),
 }
 
+impl Broken {
+    pub fn detail(&self) -> Detail {
+        if let Self::Handshake(detail) = self { detail.clone() } else { self.to_string().into() }
+    }
+}
+
 impl From<std::io::Error> for Broken {
     fn from(error: std::io::Error) -> Self {
-        Self::Io(error.to_string())
+        PeerAlert::find(&error).map_or_else(|| Self::Io(error.to_string()), |alert| Self::Handshake(alert.into()))
     }
 }
 

@@ -21,7 +21,6 @@ mod watch;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use backend::ZooKeeper;
-pub use protocol::AUTH_SETTING;
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

@@ -73,7 +73,7 @@ impl ZooKeeper {
         {
             result = self.write_lock(&mut call, replace, pending, epoch).await;
             if matches!(result, Ok(WriteResult::Done(_))) {
-                self.local.log_status_not_written(&reason);
+                self.local.log_status_not_written(&reason.text);
             }
         }
         call.outcome(result)
@@ -91,7 +91,7 @@ impl ZooKeeper {
             let mut txn = Txn::begin(call, &keys).await?;
             let (link, found) = (txn.link.clone(), txn.node(LEADER).cloned());
             if link.epoch != epoch {
-                return Err(DcsError::Unreachable(interrupted(Self::NAME)));
+                return Err(DcsError::unreachable(interrupted(Self::NAME)));
             }
             let has_own_name = found.as_ref().is_some_and(|node| self.local.is_me(&node.value));
             let held = found.as_ref().filter(|node| has_own_name && txn.owns(node));

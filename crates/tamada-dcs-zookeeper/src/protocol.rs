@@ -7,12 +7,10 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use tamada_model::ZooKeeperAcl;
+use tamada_net::Cause;
 
 /// The default of the server's `jute.maxbuffer`. It closes the connection on a longer packet.
 pub const MAX_REQUEST: usize = 0xF_FFFF;
-
-/// Named by every message about a missing or insufficient identity.
-pub const AUTH_SETTING: &str = "auth_data";
 
 /// The request IDs with a fixed meaning.
 pub const EVENT_XID: i32 = -1;
@@ -68,6 +66,10 @@ impl Code {
     pub const AUTH_REQUIRED: Self = Self(-124);
     pub const QUOTA_EXCEEDED: Self = Self(-125);
     pub const THROTTLED: Self = Self(-127);
+
+    pub fn cause(self) -> Option<Cause> {
+        [Self::NO_AUTH, Self::AUTH_FAILED, Self::AUTH_REQUIRED].contains(&self).then_some(Cause::Credentials)
+    }
 
     /// Whether the request was not applied, and can succeed on a new connection.
     pub fn needs_new_connection(self) -> bool {
@@ -405,7 +407,8 @@ mod tests {
     #[test]
     fn errors_about_the_identity_name_its_setting() {
         for code in [Code::NO_AUTH, Code::AUTH_FAILED, Code::AUTH_REQUIRED] {
-            assert!(code.to_string().contains(AUTH_SETTING), "{code}");
+            assert!(code.to_string().contains("auth_data"), "{code}");
+            assert_eq!(code.cause(), Some(Cause::Credentials));
         }
     }
 

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use tamada_dcs_port::DcsError;
 use tamada_model::Mono;
-use tamada_net::Stream;
 use tamada_net::clock::{Deadline, mono};
 use tamada_net::resolver::Dial;
+use tamada_net::{Detail, Stream};
 use tracing::{debug, warn};
 
 use crate::backend::ZooKeeper;
@@ -94,7 +94,7 @@ impl ZooKeeper {
         if let Some(link) = self.link(via) {
             return Ok(link);
         }
-        let no_server = || ConnectError::Final(DcsError::Refused("zookeeper.hosts is empty".to_owned()));
+        let no_server = || ConnectError::Final(DcsError::refused("zookeeper.hosts is empty"));
         let server = self.servers.current().ok_or_else(no_server)?;
         // A renewal waits for this attempt, whatever deadline its caller has.
         let longest = Deadline::after((self.times().lock_ttl / 6).max(Duration::from_secs(1)));
@@ -172,7 +172,8 @@ impl ZooKeeper {
         tcp.set_nodelay(true)?;
         let stream: Box<dyn Stream> = match &self.tls {
             Some(tls) => {
-                Box::new(tls.get().await.map_err(io_error)?.connect(&server.host, tcp).await.map_err(io_error)?)
+                let tls = tls.get().await.map_err(io_error)?;
+                Box::new(tls.connect(&server.host, tcp).await.map_err(|error| Broken::Handshake(error.into()))?)
             }
             None => Box::new(tcp),
         };
@@ -233,7 +234,8 @@ pub fn share(deadline: Deadline) -> Deadline {
 }
 
 pub fn login_refused(server: &Server, code: Code) -> DcsError {
-    DcsError::Refused(format!("ZooKeeper at {server} refused the login: {code}"))
+    let text = format!("ZooKeeper at {server} refused the login: {code}");
+    DcsError::Refused(Detail { cause: code.cause(), text })
 }
 
 fn io_error(error: impl ToString) -> Broken {

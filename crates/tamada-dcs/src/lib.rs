@@ -8,17 +8,12 @@ mod lock;
 
 use std::sync::Arc;
 
-use tamada_dcs_http::etcd::LoginSettings;
 use tamada_model::{DcsConfig, DcsScope};
 
 pub use tamada_dcs_consul as consul;
 pub use tamada_dcs_port::{
     AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Grant, LockResult, RawKey, Renewal, WriteResult,
 };
-
-/// A refusal that is caused by missing or wrong credentials names one of these settings.
-pub const CREDENTIAL_SETTINGS: [&str; 4] =
-    [LoginSettings::V2.user, LoginSettings::V3.user, consul::TOKEN_SETTING, tamada_dcs_zookeeper::AUTH_SETTING];
 
 /// Opens a client for the configured DCS. It connects on first use, so this fails only for configuration errors such as
 /// an unreadable certificate.

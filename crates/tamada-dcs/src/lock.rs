@@ -81,7 +81,7 @@ pub async fn run(
             Next::End(LockOutcome::Conflict) => return WriteResult::Conflict,
             Next::End(LockOutcome::Contended) => {
                 let reason = "the leader key changed during every attempt to write it";
-                return WriteResult::Failed(DcsError::Unreachable(reason.to_owned()));
+                return WriteResult::Failed(DcsError::unreachable(reason.to_owned()));
             }
         }
     }

@@ -21,10 +21,10 @@ use hyper_util::rt::TokioIo;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
-use crate::Stream;
 use crate::clock::Deadline;
 use crate::error_chain::chain;
 use crate::tls::{PeerAlert, Reloading, TlsClient};
+use crate::{Detail, Stream};
 use url::{Address, BadUrl};
 
 /// Larger responses are refused. A cluster of hundreds of members needs far less.
@@ -59,10 +59,19 @@ pub enum RequestError {
     Impossible(String),
     /// The connection or the TLS handshake failed, so the server has not read the request.
     #[error("{0}")]
-    Unreachable(String),
+    Unreachable(Detail),
     /// The request was sent, and the server may have acted on it.
     #[error("{0}")]
     Unanswered(String),
+}
+
+impl From<RequestError> for Detail {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Unreachable(detail) => detail,
+            RequestError::Impossible(text) | RequestError::Unanswered(text) => text.into(),
+        }
+    }
 }
 
 /// Which of a host's addresses may be used.
@@ -87,7 +96,7 @@ pub async fn send_over(
     let mut is_sent = false;
     timeout(limit, attempt(family, request, tls, Deadline::after(limit), &mut is_sent)).await.unwrap_or_else(|_| {
         let reason = format!("timed out after {:.1} seconds", limit.as_secs_f64());
-        Err(if is_sent { RequestError::Unanswered(reason) } else { RequestError::Unreachable(reason) })
+        Err(if is_sent { RequestError::Unanswered(reason) } else { RequestError::Unreachable(reason.into()) })
     })
 }
 
@@ -111,7 +120,7 @@ async fn attempt(
     let stream = connect(family, &address, tls, deadline).await?;
     *is_sent = true;
     exchange(stream, message).await.map_err(|error| match PeerAlert::find(&*error) {
-        Some(alert) => not_sent(alert),
+        Some(alert) => RequestError::Unreachable(alert.into()),
         None => RequestError::Unanswered(chain(&*error)),
     })
 }
@@ -130,7 +139,9 @@ async fn connect(
     let stream = connect_to_any(&candidates, deadline).await.map_err(not_sent)?;
     stream.set_nodelay(true).map_err(not_sent)?;
     match tls {
-        Some(tls) => Ok(Box::new(tls.connect(&address.host, stream).await.map_err(not_sent)?)),
+        Some(tls) => Ok(Box::new(
+            tls.connect(&address.host, stream).await.map_err(|error| RequestError::Unreachable(error.into()))?,
+        )),
         None => Ok(Box::new(stream)),
     }
 }
@@ -172,5 +183,5 @@ fn impossible(error: impl ToString) -> RequestError {
 }
 
 fn not_sent(error: impl ToString) -> RequestError {
-    RequestError::Unreachable(error.to_string())
+    RequestError::Unreachable(error.to_string().into())
 }

@@ -3,6 +3,7 @@
 pub mod address;
 pub mod clock;
 pub mod connections;
+mod detail;
 pub mod dns;
 pub mod error_chain;
 pub mod http;
@@ -10,6 +11,8 @@ pub mod resolver;
 pub mod tls;
 
 use tokio::io::{AsyncRead, AsyncWrite};
+
+pub use detail::{Cause, Detail};
 
 /// A byte stream, with or without TLS.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -67,11 +67,11 @@ pub(crate) async fn update(
         match result {
             WriteResult::Done(_) => return Ok(after),
             WriteResult::Conflict => {}
-            WriteResult::Indeterminate(why) => return Err(DcsError::Unreachable(why)),
+            WriteResult::Indeterminate(why) => return Err(DcsError::unreachable(why)),
             WriteResult::Failed(error) => return Err(error),
         }
     }
-    Err(DcsError::Unreachable("timed out".to_owned()))
+    Err(DcsError::unreachable("timed out"))
 }
 
 #[cfg(test)]

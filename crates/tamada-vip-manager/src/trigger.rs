@@ -62,8 +62,8 @@ impl Trigger {
         match self {
             Self::Key(key) => match key.read(timeout).await {
                 Ok(value) => Ok(value.map(|bytes| String::from_utf8_lossy(&bytes).into_owned())),
-                Err(DcsError::Unreachable(text)) => Err(DcsError::Unreachable(with_own_key_names(text))),
-                Err(DcsError::Refused(text)) => Err(DcsError::Refused(with_own_key_names(text))),
+                Err(DcsError::Unreachable(detail)) => Err(DcsError::unreachable(detail.map(with_own_key_names))),
+                Err(DcsError::Refused(detail)) => Err(DcsError::refused(detail.map(with_own_key_names))),
             },
             Self::Rest(rest) => rest.status().await.map(|status| Some(status.to_string())),
         }

@@ -3,7 +3,7 @@
 //! Patroni and third-party tools depend on these formats. Each has its parser next to its serializer, and golden
 //! samples in `samples/`. The crate does no network I/O and reads no clock.
 
-mod adapters;
+pub mod adapters;
 pub mod backups;
 pub mod diagnostics;
 #[cfg(any(test, feature = "fixture"))]

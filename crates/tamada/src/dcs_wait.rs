@@ -126,7 +126,7 @@ impl<'a> DcsWait<'a> {
                 }
             }
             Attempt::Outdated => {}
-            Attempt::Unreachable(reason) => self.read_failed(DcsError::Unreachable(reason)).await?,
+            Attempt::Unreachable(reason) => self.read_failed(DcsError::unreachable(reason)).await?,
         }
         Ok(None)
     }
@@ -171,13 +171,13 @@ impl<'a> DcsWait<'a> {
             DcsError::Refused(message)
                 if !self.may_stop_primary() || !orphaned_primary::is_running(self.postgres).await =>
             {
-                return Err(FatalError(message));
+                return Err(FatalError(message.text));
             }
-            DcsError::Refused(message) if self.time_left().is_zero() => return Err(self.fail(message).await),
-            DcsError::Refused(message) | DcsError::Unreachable(message) if self.was_just_logged(&message) => {}
+            DcsError::Refused(message) if self.time_left().is_zero() => return Err(self.fail(message.text).await),
+            DcsError::Refused(message) | DcsError::Unreachable(message) if self.was_just_logged(&message.text) => {}
             DcsError::Refused(message) => {
                 tracing::error!("{message}");
-                self.logged = Some((message, clock::now().mono));
+                self.logged = Some((message.text, clock::now().mono));
             }
             DcsError::Unreachable(message) => {
                 tracing::warn!("Can not get cluster from dcs: {message}");
@@ -187,7 +187,7 @@ impl<'a> DcsWait<'a> {
                 tracing::info!(
                     "Why: PostgreSQL and the REST API are started only after the DCS has been read [{code}]"
                 );
-                self.logged = Some((message, clock::now().mono));
+                self.logged = Some((message.text, clock::now().mono));
             }
         }
         Ok(())

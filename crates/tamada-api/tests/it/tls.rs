@@ -87,7 +87,7 @@ async fn verify_client_decides_which_requests_need_a_certificate() {
             VerifyClient::Optional => assert_eq!(result.unwrap(), "403 client certificate required"),
             VerifyClient::Required => {
                 assert!(
-                    matches!(&result, Err(CallError::Unreachable(why)) if why.contains("certificate required")),
+                    matches!(&result, Err(CallError::Unreachable(why)) if why.text.contains("certificate required")),
                     "{result:?}"
                 );
             }
@@ -113,7 +113,7 @@ async fn a_client_certificate_of_another_ca_is_refused() {
     let mut foreign = with_certificate(&other);
     foreign.tls.ca = Some(pki.path("ca.crt"));
     let error = health(&Client::new(&foreign), server.address).await.unwrap_err();
-    assert!(matches!(&error, CallError::Unreachable(why) if why.contains("unknown ca")), "{error:?}");
+    assert!(matches!(&error, CallError::Unreachable(why) if why.text.contains("unknown ca")), "{error:?}");
 }
 
 #[tokio::test]
@@ -130,7 +130,7 @@ async fn the_tool_verifies_the_server_unless_it_is_insecure_and_members_do_as_pa
         (other_ca, "certificate verify failed", false),
     ] {
         let error = health(&Client::new(&config), server.address).await.unwrap_err();
-        assert!(matches!(&error, CallError::Unreachable(why) if why.contains(secure_error)), "{error:?}");
+        assert!(matches!(&error, CallError::Unreachable(why) if why.text.contains(secure_error)), "{error:?}");
         for client in [Client::for_agent(&config), Client::new(&CtlConfig { insecure: true, ..config.clone() })] {
             assert_eq!(health(&client, server.address).await.is_ok(), insecure_works, "{config:?}");
         }

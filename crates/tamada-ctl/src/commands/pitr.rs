@@ -12,6 +12,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 use tamada_api::client::CallError;
 use tamada_model::{Member, MemberName, Pitr, PitrPhase};
+use tamada_net::Detail;
 use tamada_wire::keys::parse_pitr;
 
 use crate::cli::{
@@ -130,7 +131,7 @@ async fn change(ctx: &Context, named: &NamedCluster, pitr: &Pitr, action: &str) 
     for (name, member) in named.cluster.members.iter().filter(|(_, member)| member.supports_pitr) {
         match ctx.call(member, request(&body)).await {
             Ok(response) => return accepted(name, &response).map(|(pitr, _)| pitr),
-            Err(CallError::Impossible(reason) | CallError::Unreachable(reason)) => {
+            Err(CallError::Impossible(reason) | CallError::Unreachable(Detail { text: reason, .. })) => {
                 errors.push(format!("; {name}: {reason}"));
             }
             Err(error @ CallError::Unanswered(_)) => return Err(no_response(name, error)),

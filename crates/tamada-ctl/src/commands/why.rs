@@ -33,7 +33,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let wanted = args.texts(MEMBERS);
     let survey = Survey::take(ctx, &scope, group, wanted, args.text(URL)).await?;
     let members = infer::members(&survey, wanted)?;
-    let problem = infer::problem(&survey, &ctx.prog);
+    let problem = infer::problem(&survey, &ctx.prog, crate::dcs_hint::THIS_COMMAND);
     match Format::from_args(args) {
         Format::Json => ctx.console.print(json::spaced(&document(&survey, problem.as_ref(), &members))),
         Format::Yaml => ctx.console.print(yaml::dump(&document(&survey, problem.as_ref(), &members))),
@@ -59,7 +59,7 @@ pub async fn explain(
     let absent = slots.filter(|slot| survey.members.keys().all(|name| name.slot_name() != *slot));
     let absent = absent.map(|slot| known.iter().find(|name| name.slot_name() == slot).map_or(slot, MemberName::as_str));
     let names: Vec<String> = survey.members.keys().map(MemberName::as_str).chain(absent).map(str::to_owned).collect();
-    let (members, problem) = (infer::members(&survey, &names)?, infer::problem(&survey, &ctx.prog));
+    let (members, problem) = (infer::members(&survey, &names)?, infer::problem(&survey, &ctx.prog, "the dashboard"));
     Ok(Explanation {
         cluster: survey.dcs.map(|named| named.cluster).map_err(|error| error.to_string()),
         problem,

@@ -37,7 +37,9 @@ async fn a_wrong_token_is_explained_and_a_reload_replaces_it() {
     ] {
         dcs.reconfigure(&DcsConfig::Consul(with(token)));
         let result = dcs.read(Freshness::Linearizable, TIMEOUT).await;
-        assert!(matches!(&result, Err(DcsError::Refused(text)) if text.contains(hint)), "{result:?}");
+        let Err(DcsError::Refused(detail)) = result else { panic!("{result:?}") };
+        assert_contains(&detail.text, hint);
+        assert_eq!(detail.cause, Some(tamada_net::Cause::Credentials));
     }
 
     dcs.reconfigure(&DcsConfig::Consul(with(Some(READER))));

@@ -46,7 +46,7 @@ pub async fn leader(dcs: &Arc<dyn Dcs>, timeout: Duration) -> Result<Option<Stri
 
 pub async fn refusal(dcs: &Arc<dyn Dcs>) -> String {
     match leader(dcs, TIMEOUT).await {
-        Err(DcsError::Refused(reason)) => reason,
+        Err(DcsError::Refused(reason)) => reason.text,
         other => panic!("expected a refusal: {other:?}"),
     }
 }

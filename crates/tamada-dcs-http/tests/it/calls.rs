@@ -96,7 +96,7 @@ async fn the_deadline_tells_sent_from_not_sent() {
         down.send(&request, seconds(3), classify),
         late.send(&request, seconds(0), classify)
     );
-    assert_eq!(sent.unwrap_err(), Error::Unknown(format!("{}: timed out", frozen.endpoint)));
+    assert_eq!(sent.unwrap_err(), Error::Unknown(format!("{}: timed out", frozen.endpoint).into()));
     assert!(matches!(refused, Err(Error::NotApplied(_))), "{refused:?}");
     assert_eq!(expired.unwrap_err(), Error::NotApplied("the timeout expired before a request was sent to test".into()));
     assert_eq!((frozen.requests(), other.requests()), (1, 0));

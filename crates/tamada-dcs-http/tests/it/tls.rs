@@ -28,7 +28,9 @@ async fn embedded_certificates_and_the_server_name_are_used() {
     };
     assert_eq!(send("ca.crt", "client.key", Some("api")).await.unwrap().status, 200);
     let wrong_name = send("ca.crt", "client.key", None).await;
-    assert!(matches!(wrong_name, Err(Error::NotApplied(reason)) if reason.contains("does not match host name")));
+    let Err(Error::NotApplied(reason)) = wrong_name else { panic!("{wrong_name:?}") };
+    assert!(reason.text.contains("does not match host name"));
+    assert_eq!(reason.cause, Some(tamada_net::Cause::TlsHostName));
     let wrong_key = send("ca.crt", "server.key", Some("api")).await;
     assert!(matches!(wrong_key, Err(Error::Impossible(reason)) if reason.contains("embedded private key")));
     let no_ca = send("client.key", "client.key", Some("api")).await;

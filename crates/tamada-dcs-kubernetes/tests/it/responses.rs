@@ -50,7 +50,7 @@ async fn a_throttled_write_has_failed_and_one_with_a_server_error_is_indetermina
         read(&dcs).await;
         // On a busy machine, a call can time out before or after its request instead.
         eventually(head, async || match dcs.acquire_leader(Duration::from_millis(500)).await {
-            WriteResult::Failed(DcsError::Unreachable(reason)) => !is_indeterminate && reason.contains("busy"),
+            WriteResult::Failed(DcsError::Unreachable(reason)) => !is_indeterminate && reason.text.contains("busy"),
             WriteResult::Indeterminate(reason) => is_indeterminate && reason.contains("busy"),
             other => panic!("{other:?}"),
         })

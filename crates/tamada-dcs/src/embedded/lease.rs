@@ -40,9 +40,7 @@ impl Embedded {
             return Ok(lease);
         }
         let Some(_one_at_a_time) = deadline.limit(self.lease.changing.lock()).await else {
-            return Err(RequestError::Failed(DcsError::Unreachable(
-                "timed out waiting for a concurrent lease grant".to_owned(),
-            )));
+            return Err(RequestError::Failed(DcsError::unreachable("timed out waiting for a concurrent lease grant")));
         };
         if let Some(lease) = self.lease.state().usable(ttl) {
             return Ok(lease);

@@ -36,7 +36,7 @@ impl EmbeddedKey {
                 result => break result.map_err(dcs_error)?,
             }
         };
-        let found = reply.ranges.pop().transpose().map_err(|refusal| DcsError::Refused(refusal.to_string()))?;
+        let found = reply.ranges.pop().transpose().map_err(|refusal| DcsError::refused(refusal.to_string()))?;
         Ok(found.unwrap_or_default().kvs)
     }
 }

@@ -41,8 +41,8 @@ impl RequestError {
     pub fn into_error(self) -> DcsError {
         match self {
             RequestError::Failed(error) => error,
-            RequestError::Indeterminate(reason) => DcsError::Unreachable(reason),
-            RequestError::Refused(reason, _) => DcsError::Refused(reason.to_string()),
+            RequestError::Indeterminate(reason) => DcsError::unreachable(reason),
+            RequestError::Refused(reason, _) => DcsError::refused(reason.to_string()),
         }
     }
 }
@@ -55,7 +55,7 @@ pub fn write_result<T>(error: RequestError) -> WriteResult<T> {
     match error {
         RequestError::Indeterminate(reason) => WriteResult::Indeterminate(reason),
         RequestError::Refused(reason, true) => WriteResult::Indeterminate(reason.to_string()),
-        RequestError::Refused(reason, false) => WriteResult::Failed(DcsError::Refused(reason.to_string())),
+        RequestError::Refused(reason, false) => WriteResult::Failed(DcsError::refused(reason.to_string())),
         RequestError::Failed(error) => WriteResult::Failed(error),
     }
 }
@@ -67,8 +67,8 @@ pub fn as_not_sent(error: RequestError) -> RequestError {
 
 pub fn dcs_error(cause: Cause) -> DcsError {
     match cause {
-        Cause::Unreachable(reason) => DcsError::Unreachable(reason),
-        Cause::Refused(reason) => DcsError::Refused(reason),
+        Cause::Unreachable(reason) => DcsError::unreachable(reason),
+        Cause::Refused(reason) => DcsError::refused(reason),
     }
 }
 

@@ -28,7 +28,7 @@ impl Etcd {
     pub fn open(config: &Etcd3Config, scope: DcsScope) -> Result<KvDcs<Self>, DcsError> {
         if config.https {
             TlsClient::load(&tls_options(config, HTTP2))
-                .map_err(|reason| DcsError::Refused(format!("etcd3: {reason}")))?;
+                .map_err(|reason| DcsError::refused(format!("etcd3: {reason}")))?;
         }
         let times = scope.timeouts;
         let local = LocalState::new(scope);

@@ -19,6 +19,7 @@ use tamada_dcs_http::{Attempts, Endpoint, Endpoints};
 use tamada_dcs_port::Reset;
 use tamada_etcd_proto::{Call, HasHeader, RangeRequest, ResponseHeader, StatusRequest};
 use tamada_model::{DcsTimeouts, Etcd3Config, Mono};
+use tamada_net::Detail;
 use tamada_net::clock::{Deadline, mono};
 use tamada_net::dns::Dns;
 use tamada_net::resolver::Dial;
@@ -28,7 +29,7 @@ use tracing::{debug, info, warn};
 
 use super::classify_error::{ErrorClass, classify, describe};
 use super::login::Login;
-use super::rpc::{Connection, HTTP2, ResponseStream, Token};
+use super::rpc::{Connection, HTTP2, ResponseStream, Token, detail};
 use super::topology::DiscoveryState;
 use super::version::VersionCheck;
 use crate::DcsError;
@@ -53,13 +54,13 @@ pub struct Response<A> {
 #[derive(Debug)]
 pub enum RequestError {
     /// The request was not applied: no attempt was sent, or etcd rejected each before proposing it.
-    NotSent(String),
+    NotSent(Detail),
     /// At least one attempt was sent, and its outcome is unknown.
-    Indeterminate(String),
+    Indeterminate(Detail),
     /// etcd returned this error. The flag is true if an earlier attempt may have been applied.
     Status(Box<Status>, bool),
     /// etcd refuses this client until an operator fixes the cause.
-    Refused(String),
+    Refused(Detail),
 }
 
 impl RequestError {
@@ -78,7 +79,7 @@ impl RequestError {
     pub fn into_error(self) -> DcsError {
         match self {
             RequestError::NotSent(reason) | RequestError::Indeterminate(reason) => DcsError::Unreachable(reason),
-            RequestError::Status(status, _) => DcsError::Refused(describe(&status)),
+            RequestError::Status(status, _) => DcsError::refused(describe(&status)),
             RequestError::Refused(reason) => DcsError::Refused(reason),
         }
     }
@@ -129,7 +130,7 @@ struct InFlight<A> {
 enum AttemptError {
     /// Try another node. `maybe_done` is true if the request may have been applied.
     NextEndpoint {
-        reason: String,
+        reason: Detail,
         maybe_done: bool,
     },
     /// Log in again, then retry.
@@ -138,8 +139,8 @@ enum AttemptError {
 }
 
 impl AttemptError {
-    fn unsent(reason: String) -> Self {
-        AttemptError::NextEndpoint { reason, maybe_done: false }
+    fn unsent(reason: impl Into<Detail>) -> Self {
+        AttemptError::NextEndpoint { reason: reason.into(), maybe_done: false }
     }
 }
 
@@ -212,7 +213,7 @@ impl Client {
                     return Ok(Response { reply, maybe_applied_earlier: attempts.maybe_done() });
                 }
                 Ok(Attempt::Pending(in_flight)) => {
-                    attempts.failed(format!("{}: {TIMED_OUT}", in_flight.active.endpoint), true);
+                    attempts.failed(format!("{}: {TIMED_OUT}", in_flight.active.endpoint).into(), true);
                     self.next_endpoint(&in_flight.active.endpoint, &in_flight.active.dial);
                     self.abandon_if_unresponsive(pending.replace(in_flight));
                 }
@@ -271,7 +272,7 @@ impl Client {
         let active = self.connection(slow, timeout).await?;
         let token = self.token(&active, timeout).await?;
         if self.seen().epoch != epoch {
-            return Err(AttemptError::Final(RequestError::NotSent(RESET.to_owned())));
+            return Err(AttemptError::Final(RequestError::NotSent(RESET.into())));
         }
         let (connection, request, with) = (active.connection.clone(), request.clone(), token.clone());
         let reply = Box::pin(async move { connection.call(request, with.as_ref()).await });
@@ -292,7 +293,7 @@ impl Client {
         let reply = reply.map_err(|status| self.classify_failure(active, in_flight.token.as_ref(), status))?;
         match self.check_header(&active.endpoint, reply.header(), in_flight.before, consistency) {
             Ok(()) if self.seen().epoch != in_flight.before.epoch => {
-                Err(AttemptError::Final(RequestError::Indeterminate(RESET.to_owned())))
+                Err(AttemptError::Final(RequestError::Indeterminate(RESET.into())))
             }
             Ok(()) => Ok(Attempt::Answered(reply)),
             Err(reason) => Err(AttemptError::NextEndpoint { reason: self.abandon(active, &reason), maybe_done: true }),
@@ -344,7 +345,8 @@ impl Client {
         A: prost::Message + Default + Send + 'static,
     {
         let describe = |failed| match failed {
-            AttemptError::NextEndpoint { reason, .. } | AttemptError::NeedsLogin(reason) => reason,
+            AttemptError::NextEndpoint { reason, .. } => reason.text,
+            AttemptError::NeedsLogin(reason) => reason,
             AttemptError::Final(error) => error.into_error().to_string(),
         };
         let active = self.connection(None, deadline).await.map_err(describe)?;
@@ -352,7 +354,7 @@ impl Client {
         match deadline.limit(active.connection.subscribe(path, request, token.as_ref())).await {
             Some(Ok(replies)) => Ok((active, replies)),
             Some(Err(status)) => Err(describe(self.classify_failure(&active, token.as_ref(), status))),
-            None => Err(self.abandon(&active, TIMED_OUT)),
+            None => Err(self.abandon(&active, TIMED_OUT).text),
         }
     }
 
@@ -393,7 +395,7 @@ impl Client {
 
     /// Closes the connection after a failure and moves to the next node. Returns a message with the endpoint and the
     /// reason.
-    fn abandon(&self, active: &ActiveConnection, reason: &str) -> String {
+    fn abandon(&self, active: &ActiveConnection, reason: &str) -> Detail {
         let mut in_use = locked(&self.active);
         if in_use.as_ref().is_some_and(|other| other.connection.is(&active.connection)) {
             *in_use = None;
@@ -403,7 +405,7 @@ impl Client {
         }
         active.connection.close();
         debug!("closed the connection to {}: {reason}", active.endpoint);
-        format!("{}: {reason}", active.endpoint)
+        Detail::from(reason).at(&active.endpoint)
     }
 
     /// Rotates to the next endpoint and to this one's next address. Returns the endpoint if it differs from `from`.
@@ -436,21 +438,21 @@ impl Client {
             return Ok(active);
         }
         let Some(_one_at_a_time) = timeout.limit(self.connecting.lock()).await else {
-            return Err(AttemptError::unsent("timed out waiting for a concurrent connection attempt".to_owned()));
+            return Err(AttemptError::unsent("timed out waiting for a concurrent connection attempt"));
         };
         if let Some(active) = self.usable().filter(another) {
             return Ok(active);
         }
         self.find_nodes(timeout).await.map_err(AttemptError::unsent)?;
         let Some(endpoint) = locked(&self.endpoints).current().cloned() else {
-            return Err(AttemptError::unsent("no etcd node is known".to_owned()));
+            return Err(AttemptError::unsent("no etcd node is known"));
         };
         let dial = locked(&self.endpoints).dial(&endpoint);
         match self.connect(&endpoint, &dial, timeout).await {
             Ok(active) => Ok(active),
             Err(reason) => {
                 self.next_endpoint(&endpoint, &dial);
-                Err(AttemptError::unsent(format!("{endpoint}: {reason}")))
+                Err(AttemptError::unsent(reason.at(&endpoint)))
             }
         }
     }
@@ -459,7 +461,7 @@ impl Client {
         locked(&self.active).clone().filter(|active| !active.connection.is_closed())
     }
 
-    async fn connect(&self, endpoint: &Endpoint, dial: &Dial, timeout: Deadline) -> Result<ActiveConnection, String> {
+    async fn connect(&self, endpoint: &Endpoint, dial: &Dial, timeout: Deadline) -> Result<ActiveConnection, Detail> {
         let tls = if endpoint.https { Some(super::topology::load_tls(&self.tls, timeout).await?) } else { None };
         let limit = Deadline::after((timeout.left() / 2).min(CONNECT_TIMEOUT));
         let opened = limit.limit(Connection::open(endpoint, dial, tls.as_ref(), limit)).await;
@@ -479,23 +481,23 @@ impl Client {
         endpoint: &Endpoint,
         connection: &Connection,
         timeout: Deadline,
-    ) -> Result<(), String> {
+    ) -> Result<(), Detail> {
         let before = self.seen();
         match timeout.limit(connection.call(StatusRequest {}, None)).await {
-            Some(Ok(status)) if status.leader == 0 => Err("the node has no raft leader".to_owned()),
+            Some(Ok(status)) if status.leader == 0 => Err("the node has no raft leader".into()),
             Some(Ok(status)) => {
                 self.version_check.warn_once(endpoint, &status.version);
                 match status.header().is_some_and(|header| locked(&self.response_filter).is_suspect(&origin(header))) {
-                    true => self.probe(endpoint, connection, timeout).await,
-                    false => self.check_header(endpoint, status.header(), before, Consistency::Serializable),
+                    true => Ok(self.probe(endpoint, connection, timeout).await?),
+                    false => Ok(self.check_header(endpoint, status.header(), before, Consistency::Serializable)?),
                 }
             }
             Some(Err(status)) if classify(&status) == ErrorClass::NeedsLogin => match before == Seen::default() {
                 true => Ok(()),
-                false => self.probe(endpoint, connection, timeout).await,
+                false => Ok(self.probe(endpoint, connection, timeout).await?),
             },
-            Some(Err(status)) => Err(status.message().to_owned()),
-            None => Err("timed out".to_owned()),
+            Some(Err(status)) => Err(detail(&status)),
+            None => Err("timed out".into()),
         }
     }
 

@@ -110,7 +110,7 @@ impl Etcd {
         let kept = async {
             // A refused lease is no reason to try again without `/status`.
             self.lease.ensure(&self.client, &self.local, KeptAlive::Now, deadline).await.map_err(|error| match error {
-                RequestError::Status(status, false) => RequestError::Refused(describe(&status)),
+                RequestError::Status(status, false) => RequestError::Refused(describe(&status).into()),
                 other @ (RequestError::Status(..)
                 | RequestError::NotSent(_)
                 | RequestError::Indeterminate(_)

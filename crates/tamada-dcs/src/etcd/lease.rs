@@ -120,7 +120,7 @@ impl Lease {
     /// which expires.
     async fn grant(&self, client: &Client, seconds: i64, deadline: Deadline) -> Result<(), RequestError> {
         let Some(_one_at_a_time) = deadline.limit(self.granting.lock()).await else {
-            return Err(RequestError::NotSent("timed out waiting for a concurrent lease grant".to_owned()));
+            return Err(RequestError::NotSent("timed out waiting for a concurrent lease grant".into()));
         };
         if self.held(seconds).is_some() {
             return Ok(());
@@ -128,7 +128,7 @@ impl Lease {
         let confirmed = mono();
         let reply = client.call_local(LeaseGrantRequest { ttl: seconds, id: 0 }, deadline).await?;
         if !reply.error.is_empty() {
-            return Err(RequestError::NotSent(format!("etcd granted no lease: {}", reply.error)));
+            return Err(RequestError::NotSent(format!("etcd granted no lease: {}", reply.error).into()));
         }
         debug!("etcd granted a lease of {} s, asked for {seconds} s", reply.ttl);
         let granted = Duration::from_secs(reply.ttl.try_into().unwrap_or(0));

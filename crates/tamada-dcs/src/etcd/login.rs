@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use tamada_dcs_http::etcd::LoginSettings;
 use tamada_etcd_proto::AuthenticateRequest;
 use tamada_model::Secret;
+use tamada_net::Detail;
 
 use super::classify_error::is_auth_off;
 use super::client::{RequestError, locked};
@@ -77,7 +78,7 @@ impl Login {
     }
 
     /// The error message for a final refusal.
-    pub fn refusal(&self, reason: &str) -> String {
+    pub fn refusal(&self, reason: &str) -> Detail {
         self.settings.refusal(self.user.as_deref(), reason.trim_start_matches("etcdserver: "))
     }
 

@@ -4,12 +4,13 @@
 //! request may have reached etcd, and must choose the next node. So a connection is used until it fails and is then
 //! dropped, and all its pending requests fail.
 
-use std::fmt;
+use std::error::Error;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use std::{fmt, io};
 
 use futures_util::stream::{self, StreamExt};
 use http::uri::PathAndQuery;
@@ -21,12 +22,12 @@ use prost::Message;
 use tamada_dcs_http::Endpoint;
 use tamada_etcd_proto::{Call, LeaseKeepAliveRequest};
 use tamada_model::Mono;
-use tamada_net::Stream;
 use tamada_net::address::host_header;
 use tamada_net::clock::{Deadline, mono};
 use tamada_net::error_chain::chain;
 use tamada_net::resolver::Dial;
 use tamada_net::tls::TlsClient;
+use tamada_net::{Cause, Detail, Stream};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tonic::body::Body;
@@ -78,7 +79,7 @@ impl Connection {
         dial: &Dial,
         tls: Option<&TlsClient>,
         limit: Deadline,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, Detail> {
         let pipe = connect_stream(endpoint, dial, tls, limit).await?;
         let scheme = if endpoint.https { "https" } else { "http" };
         let origin = format!("{scheme}://{}", host_header(&endpoint.host, endpoint.port, endpoint.https));
@@ -87,7 +88,7 @@ impl Connection {
         let (sender, driver) = settings(Spawner(Arc::downgrade(&tasks)))
             .handshake(TokioIo::new(pipe))
             .await
-            .map_err(|e| format!("HTTP/2 handshake failed: {}", chain(&e)))?;
+            .map_err(|e| broken(&e).map(|e| format!("HTTP/2 handshake failed: {e}")))?;
         tasks.spawn(async move { drop(driver.await) });
         Ok(Self { closing: Arc::default(), sender, origin, tasks, answered: Arc::new(Mutex::new(mono())) })
     }
@@ -184,14 +185,24 @@ impl<A> ResponseStream<A> {
 
 /// True if the request certainly never left this process.
 pub fn is_unsent(status: &Status) -> bool {
-    let mut source = std::error::Error::source(status);
-    while let Some(error) = source {
-        if error.is::<Unsent>() {
-            return true;
-        }
-        source = error.source();
-    }
-    false
+    sources(status).any(|error| error.is::<Unsent>())
+}
+
+/// The message of a failed call, with the cause for which its connection broke.
+pub fn detail(status: &Status) -> Detail {
+    let cause = sources(status).find_map(|error| error.downcast_ref::<Detail>()?.cause);
+    Detail { cause, text: status.message().to_owned() }
+}
+
+/// h2 keeps only the kind and the text of a `PeerAlert`. The system's errors of that kind have no text.
+fn broken(error: &(dyn Error + 'static)) -> Detail {
+    let is_alert = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied && error.get_ref().is_some();
+    let is_tls = sources(error).any(|error| error.downcast_ref().is_some_and(is_alert));
+    Detail { cause: is_tls.then_some(Cause::Tls), text: chain(error) }
+}
+
+fn sources<'e>(error: &'e (dyn Error + 'static)) -> impl Iterator<Item = &'e (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source())
 }
 
 /// Opens a TCP connection to the endpoint, with TLS if `tls` is given.
@@ -200,13 +211,13 @@ async fn connect_stream(
     dial: &Dial,
     tls: Option<&TlsClient>,
     limit: Deadline,
-) -> Result<Box<dyn Stream>, String> {
+) -> Result<Box<dyn Stream>, Detail> {
     let tcp = dial.connect(limit).await.map_err(|e| e.to_string())?;
     tcp.set_nodelay(true).map_err(|e| e.to_string())?;
     match tls {
         Some(tls) => match limit.limit(tls.connect(&endpoint.host, tcp)).await {
-            Some(wrapped) => Ok(Box::new(wrapped.map_err(|e| e.to_string())?)),
-            None => Err("TLS: timed out".to_owned()),
+            Some(wrapped) => Ok(Box::new(wrapped?)),
+            None => Err("TLS: timed out".into()),
         },
         None => Ok(Box::new(tcp)),
     }
@@ -274,31 +285,51 @@ struct Sender(http2::SendRequest<Body>);
 
 impl tower_service::Service<Request<Body>> for Sender {
     type Response = Response<Incoming>;
-    type Error = Box<dyn std::error::Error + Send + Sync>;
+    type Error = Box<dyn Error + Send + Sync>;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.0.poll_ready(context).map_err(|error| Unsent(chain(&error)).into())
+        self.0.poll_ready(context).map_err(|error| Unsent(broken(&error)).into())
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let reply = self.0.try_send_request(request);
         Box::pin(async move {
             reply.await.map_err(|mut error| match error.take_message() {
-                Some(_) => Unsent(chain(error.error())).into(),
-                None => Status::new(Code::Unavailable, chain(error.error())).into(),
+                Some(_) => Unsent(broken(error.error())).into(),
+                None => {
+                    let mut status = Status::new(Code::Unavailable, chain(error.error()));
+                    status.set_source(Arc::new(broken(error.error())));
+                    status.into()
+                }
             })
         })
     }
 }
 
 #[derive(Debug)]
-struct Unsent(String);
+struct Unsent(Detail);
 
 impl fmt::Display for Unsent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.0.text)
     }
 }
 
-impl std::error::Error for Unsent {}
+impl Error for Unsent {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        Some(&self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tls_alert_is_found_in_a_status() {
+        let cause = |error: io::Error| detail(&Status::from_error(Unsent(broken(&error)).into())).cause;
+        assert_eq!(cause(io::Error::new(io::ErrorKind::PermissionDenied, "unknown ca")), Some(Cause::Tls));
+        assert_eq!(cause(io::ErrorKind::PermissionDenied.into()), None);
+    }
+}

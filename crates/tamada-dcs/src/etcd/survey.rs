@@ -7,10 +7,11 @@ use tamada_dcs_http::Endpoint;
 use tamada_dcs_http::etcd::{LoginSettings, configured};
 use tamada_etcd_proto::{MemberListRequest, StatusRequest, StatusResponse};
 use tamada_model::{Etcd3Config, Settings};
+use tamada_net::Detail;
 use tamada_net::clock::Deadline;
 
-use super::client::{Client, locked};
-use super::rpc::Connection;
+use super::client::{Client, RequestError, locked};
+use super::rpc::{Connection, detail};
 use super::topology::load_tls;
 use super::version::fixed_in;
 
@@ -19,7 +20,7 @@ pub struct Survey {
     /// endpoints.
     pub lists_voters: bool,
     /// Each node's address, and its status or why it has none.
-    pub nodes: Vec<(String, Result<NodeStatus, String>)>,
+    pub nodes: Vec<(String, Result<NodeStatus, Detail>)>,
 }
 
 pub struct NodeStatus {
@@ -39,7 +40,7 @@ pub async fn survey(config: &Etcd3Config, timeout: Duration) -> Survey {
     let (client, deadline) = (&client, Deadline::after(timeout / 2));
     let query = |(address, endpoints): (String, Vec<Endpoint>)| async move {
         let results = join_all(endpoints.iter().map(|endpoint| node_status(client, endpoint, deadline))).await;
-        (address, results.into_iter().reduce(Result::or).unwrap_or_else(|| Err("it has never started".to_owned())))
+        (address, results.into_iter().reduce(Result::or).unwrap_or_else(|| Err("it has never started".into())))
     };
     Survey { lists_voters, nodes: join_all(nodes.into_iter().map(query)).await }
 }
@@ -54,18 +55,21 @@ async fn voters(client: &Client, deadline: Deadline) -> Option<Vec<(String, Vec<
     Some(voters.collect())
 }
 
-async fn node_status(client: &Client, endpoint: &Endpoint, deadline: Deadline) -> Result<NodeStatus, String> {
+async fn node_status(client: &Client, endpoint: &Endpoint, deadline: Deadline) -> Result<NodeStatus, Detail> {
     let status = deadline.limit(request_status(client, endpoint, deadline)).await.ok_or("timed out")??;
     if status.leader == 0 {
-        return Err("it has no Raft leader".to_owned());
+        return Err("it has no Raft leader".into());
     }
     Ok(NodeStatus { fixed_in: fixed_in(&status.version), version: status.version, alarms: status.errors })
 }
 
-async fn request_status(client: &Client, endpoint: &Endpoint, deadline: Deadline) -> Result<StatusResponse, String> {
+async fn request_status(client: &Client, endpoint: &Endpoint, deadline: Deadline) -> Result<StatusResponse, Detail> {
     let tls = if endpoint.https { Some(load_tls(&client.tls, deadline).await?) } else { None };
     let dial = locked(&client.endpoints).dial(endpoint);
     let connection = Connection::open(endpoint, &dial, tls.as_ref(), deadline).await?;
-    let token = client.login.token(&connection).await.map_err(|error| error.into_error().to_string())?;
-    connection.call(StatusRequest {}, token.as_ref()).await.map_err(|status| status.message().to_owned())
+    let token = client.login.token(&connection).await.map_err(|error| Detail {
+        cause: if let RequestError::Status(status, _) = &error { detail(status).cause } else { None },
+        text: error.into_error().to_string(),
+    })?;
+    connection.call(StatusRequest {}, token.as_ref()).await.map_err(|status| detail(&status))
 }

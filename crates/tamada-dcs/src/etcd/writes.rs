@@ -139,7 +139,7 @@ impl Etcd {
         self.lease.lost(lease);
         if deadline.has_passed() {
             error!("Our lease disappeared from Etcd. Deadline exceeded, giving up");
-            return Err(RequestError::NotSent("this member's lease in etcd has expired".to_owned()));
+            return Err(RequestError::NotSent("this member's lease in etcd has expired".into()));
         }
         self.local.log_expired_lease(EXPIRED);
         let lease = self.lease.ensure(&self.client, &self.local, kept_alive, deadline).await.map_err(as_not_sent)?;
@@ -189,7 +189,7 @@ impl Etcd {
 /// The result of a write that ended in an error.
 pub fn write_result<T>(error: RequestError) -> WriteResult<T> {
     match error {
-        RequestError::Indeterminate(reason) => WriteResult::Indeterminate(reason),
+        RequestError::Indeterminate(reason) => WriteResult::Indeterminate(reason.text),
         RequestError::Status(status, true) => WriteResult::Indeterminate(describe(&status)),
         other @ (RequestError::NotSent(_) | RequestError::Refused(_) | RequestError::Status(_, false)) => {
             WriteResult::Failed(other.into_error())

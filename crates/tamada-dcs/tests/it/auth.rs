@@ -32,7 +32,7 @@ fn as_user(server: &Server, user: &str, password: &str) -> Etcd3Config {
 
 async fn refusal(config: &Etcd3Config) -> String {
     match open_a(config, "auth").read(Freshness::Linearizable, TIMEOUT).await {
-        Err(DcsError::Refused(reason)) => reason,
+        Err(DcsError::Refused(reason)) => reason.text,
         other => panic!("{other:?}"),
     }
 }

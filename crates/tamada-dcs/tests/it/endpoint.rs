@@ -132,13 +132,14 @@ async fn a_wrong_password_gives_a_clear_error() {
     let wrong = Etcd3Config { password: Some(Secret::new("guess")), ..three.config() };
     match open_a(&wrong, "wrong").read(Freshness::Linearizable, LONG_TIMEOUT).await {
         Err(DcsError::Refused(reason)) => {
-            assert!(reason.contains("etcd3.password") && !reason.contains("guess"), "{reason}")
+            assert!(reason.text.contains("etcd3.password") && !reason.text.contains("guess"), "{reason}");
+            assert_eq!(reason.cause, Some(tamada_net::Cause::Credentials));
         }
         other => panic!("{other:?}"),
     }
     let anonymous = Etcd3Config { username: None, ..three.config() };
     match open_a(&anonymous, "wrong").read(Freshness::Linearizable, LONG_TIMEOUT).await {
-        Err(DcsError::Refused(reason)) => assert!(reason.contains("etcd3.username"), "{reason}"),
+        Err(DcsError::Refused(reason)) => assert!(reason.text.contains("etcd3.username"), "{reason}"),
         other => panic!("{other:?}"),
     }
 }

@@ -13,7 +13,7 @@ pub async fn expect_no_v2(config: Etcd2Config, cause: &str) {
     let (Err(DcsError::Refused(read)), WriteResult::Failed(DcsError::Refused(write))) = &results else {
         panic!("{results:?}");
     };
-    for reason in [read, write] {
+    for reason in [&read.text, &write.text] {
         assert!(reason.contains(cause) && reason.contains("`etcd3`"), "{reason}");
     }
 }

@@ -27,7 +27,7 @@ async fn the_leader_keeps_the_lock_when_etcd_is_full() {
     let (timeline, end) = (Timeline::FIRST, Lsn::new(2));
     let last = Some(ShutdownPosition { timeline, checkpoint: end, publish: end });
     let assert_no_space = |result| match result {
-        WriteResult::Failed(DcsError::Refused(reason)) => assert!(reason.contains("NOSPACE"), "{reason}"),
+        WriteResult::Failed(DcsError::Refused(reason)) => assert!(reason.text.contains("NOSPACE"), "{reason}"),
         other => panic!("{other:?}"),
     };
     // A refused release leaves a lock that can still be renewed without a write.

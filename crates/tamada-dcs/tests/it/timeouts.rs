@@ -39,7 +39,7 @@ async fn a_refused_connection_names_the_endpoint() {
     let dcs = open_a(&fixed(&[port]), "nobody");
     let started = mono();
     match dcs.acquire_leader(BRIEF).await {
-        WriteResult::Failed(DcsError::Unreachable(reason)) => {
+        WriteResult::Failed(DcsError::Unreachable(tamada_net::Detail { text: reason, cause: None })) => {
             assert!(reason.contains(&format!("http://127.0.0.1:{port}")) && reason.contains("refused"), "{reason}");
         }
         other => panic!("{other:?}"),

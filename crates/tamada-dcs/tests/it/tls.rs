@@ -160,7 +160,7 @@ fn an_unreadable_certificate_file_fails_at_once() {
     let config = Etcd3Config { https: true, tls: files, ..crate::support::config(&[1]) };
     let scope = crate::support::scope("x", "a", TIMEOUT);
     match tamada_dcs::open(&tamada_model::DcsConfig::Etcd3(config), scope) {
-        Err(DcsError::Refused(reason)) => assert!(reason.contains("/nonexistent/ca.crt"), "{reason}"),
+        Err(DcsError::Refused(reason)) => assert!(reason.text.contains("/nonexistent/ca.crt"), "{reason}"),
         Err(other) => panic!("{other}"),
         Ok(_) => panic!("opened"),
     }

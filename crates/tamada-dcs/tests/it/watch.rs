@@ -77,7 +77,7 @@ async fn another_cluster_is_accepted_only_after_a_ttl() {
     let mut reasons = String::new();
     for _ in 0..4 {
         match dcs.read(Freshness::Linearizable, Duration::from_secs(1)).await {
-            Err(DcsError::Unreachable(reason)) => reasons += &reason,
+            Err(DcsError::Unreachable(reason)) => reasons += &reason.text,
             reply => panic!("{reply:?}"),
         }
     }

@@ -5,32 +5,6 @@ use std::path::{Path, PathBuf};
 
 use openssl::error::ErrorStack;
 
-// The parts of the messages that `TlsProblem::of` looks for.
-const HANDSHAKE_FAILED: &str = "TLS handshake failed";
-const VERIFY_FAILED: &str = "certificate verify failed";
-const WRONG_HOST: &str = "does not match host name";
-const REJECTED: &str = "the server rejected the TLS handshake";
-const RUSTLS_WRONG_HOST: &str = "not valid for name";
-
-/// Why a server that accepts connections fails the handshake.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TlsProblem {
-    /// The server's certificate was not issued for the name or address in the URL.
-    HostName,
-    Other,
-}
-
-impl TlsProblem {
-    /// Finds this module's errors in `reason`. The clients join the errors of all their attempts into one text.
-    pub fn of(reason: &str) -> Option<Self> {
-        let has_any = |texts: &[&str]| texts.iter().any(|text| reason.contains(text));
-        if has_any(&[WRONG_HOST, RUSTLS_WRONG_HOST]) {
-            return Some(Self::HostName);
-        }
-        has_any(&[HANDSHAKE_FAILED, REJECTED, VERIFY_FAILED]).then_some(Self::Other)
-    }
-}
-
 /// The TLS configuration cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LoadError {
@@ -60,15 +34,15 @@ impl From<ErrorStack> for LoadError {
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
     /// The connection was closed or broke; another attempt may succeed.
-    #[error("{HANDSHAKE_FAILED}: {0}")]
+    #[error("TLS handshake failed: {0}")]
     Io(io::Error),
     /// The peer's certificate chain was rejected.
-    #[error("{VERIFY_FAILED}: {reason} (checked against {roots})")]
+    #[error("certificate verify failed: {reason} (checked against {roots})")]
     Certificate { reason: String, roots: String },
-    #[error("server certificate for {} {WRONG_HOST} \"{host}\"", quoted(names))]
+    #[error("server certificate for {} does not match host name \"{host}\"", quoted(names))]
     HostName { host: String, names: Vec<String> },
     /// The peer refused the handshake, does not use TLS, or has no protocol version or cipher in common with us.
-    #[error("{HANDSHAKE_FAILED}: {0}")]
+    #[error("TLS handshake failed: {0}")]
     Protocol(String),
 }
 
@@ -90,7 +64,7 @@ fn quoted(names: &[String]) -> String {
 /// In TLS 1.3 the client finishes its handshake before the server checks the client certificate. The rejection then
 /// arrives as the [`io::Error`] of the first read, with this error inside.
 #[derive(Debug, thiserror::Error)]
-#[error("{REJECTED}: {0} (check the client certificate)")]
+#[error("the server rejected the TLS handshake: {0} (check the client certificate)")]
 pub struct PeerAlert(String);
 
 impl PeerAlert {

@@ -41,7 +41,7 @@ impl Rest {
                 Err(reason) => failures.push(format!("{url}: {reason}")),
             }
         }
-        Err(DcsError::Unreachable(failures.join("; ")))
+        Err(DcsError::unreachable(failures.join("; ")))
     }
 
     fn accept(&self, is_first: bool, response: &Response) -> Result<u16, String> {

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     fn timed_out() -> DcsError {
-        DcsError::Unreachable("timed out".to_owned())
+        DcsError::unreachable("timed out")
     }
 
     /// A read that is sent during the outage gets no response.
@@ -82,7 +82,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_rejected_login_is_repeated_once_a_second() {
-        let (refused, count) = (|| DcsError::Refused("wrong password".to_owned()), Cell::new(0));
+        let (refused, count) = (|| DcsError::refused("wrong password"), Cell::new(0));
         let read = |_| std::future::ready(Err::<(), _>(refused()));
         let retries = until_answered(refused(), read, |_, _| count.set(count.get() + 1));
         assert!(tokio::time::timeout(Duration::from_millis(5500), retries).await.is_err());

@@ -115,9 +115,8 @@ impl Claimant {
             // A full DCS must not keep a standby down. The agent gets no lock until it has the key.
             WriteResult::Failed(DcsError::Refused(_)) => previous,
             WriteResult::Conflict => return Ok(Attempt::Outdated),
-            WriteResult::Indeterminate(reason) | WriteResult::Failed(DcsError::Unreachable(reason)) => {
-                return Ok(Attempt::Unreachable(reason));
-            }
+            WriteResult::Indeterminate(reason) => return Ok(Attempt::Unreachable(reason)),
+            WriteResult::Failed(DcsError::Unreachable(reason)) => return Ok(Attempt::Unreachable(reason.text)),
         };
         duplicates::withdraw(dcs, cluster, name, self.agent).await;
         let was_vacant = found.is_none() && cluster.leader_name() != Some(name);

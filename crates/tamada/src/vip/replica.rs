@@ -154,7 +154,7 @@ impl Lock {
         if let Some(lost) = &keys.lost_lock {
             tokio::time::sleep(clock::mono().until(lost.until).min(timeout)).await;
             if clock::mono() < lost.until {
-                return WriteResult::Failed(DcsError::Unreachable("the lock has vanished before its lease".to_owned()));
+                return WriteResult::Failed(DcsError::unreachable("the lock has vanished before its lease"));
             }
         }
         self.may_hold = true;

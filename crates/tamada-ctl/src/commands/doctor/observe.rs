@@ -11,6 +11,7 @@ use tamada_dcs::DcsError;
 use tamada_dcs::embedded::security;
 use tamada_dcs::etcd::survey::survey;
 use tamada_model::{Cluster, DcsConfig, Etcd3Config, Member, MemberName, PeerResponse, Settings, SystemId, Wall};
+use tamada_net::{Cause, Detail};
 use tamada_wire::backups::parse_catalog;
 use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics};
 use tamada_wire::rest::{MemberWhy, WhyDocument, parse_peer_status};
@@ -22,7 +23,7 @@ use crate::context::{Context, Request};
 use crate::dcs_kind::DcsKind;
 use crate::failure::Failure;
 use crate::store::{NodeStatuses, Outage};
-use crate::vip;
+use crate::{tls_hint, vip};
 
 const DCS_TIMEOUT: Duration = Duration::from_secs(4);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -62,7 +63,7 @@ pub struct DcsNode {
     pub address: String,
     /// Why the node does not count towards the majority.
     pub problem: Option<String>,
-    /// What to do about it, if the node itself knows the cause.
+    /// What to do about it, if the cause is known.
     pub remedy: Option<&'static str>,
     /// Whether it returned its status.
     pub responds: bool,
@@ -85,6 +86,7 @@ pub struct MemberFacts {
     pub key: Member,
     /// The response to `GET /patroni`.
     pub status: PeerResponse,
+    pub unreachable_cause: Option<Cause>,
     /// The primary's virtual IPs in that response.
     pub addresses: Option<Vec<vip::Address>>,
     /// `None` from Patroni, and from a member that does not respond.
@@ -116,7 +118,7 @@ pub async fn observe(ctx: &mut Context, scope: &str, group: Option<i64>) -> Resu
     let config = ctx.dcs_config()?;
     let (dcs, cluster) = tokio::join!(dcs_nodes(&config), cluster(ctx, scope, group, config.name()));
     let cluster = cluster?
-        .map_err(|error| dcs.outage.as_ref().map_or(error, |outage| DcsError::Unreachable(outage.cause.clone())));
+        .map_err(|error| dcs.outage.as_ref().map_or(error, |outage| DcsError::unreachable(outage.cause.clone())));
     let without_dcs = if cluster.is_err() { members_without_dcs(ctx, scope).await } else { None };
     Ok(Observed { scope: scope.to_owned(), dcs, cluster, without_dcs })
 }
@@ -173,7 +175,12 @@ async fn etcd_nodes(config: &Etcd3Config) -> DcsNodes {
                     fixed_in: status.fixed_in,
                 }
             }
-            Err(problem) => DcsNode { address, problem: Some(problem), ..DcsNode::default() },
+            Err(problem) => DcsNode {
+                address,
+                remedy: tls_hint::for_dcs(problem.cause),
+                problem: Some(problem.text),
+                ..DcsNode::default()
+            },
         });
     }
     dcs
@@ -214,15 +221,29 @@ async fn cluster(
 }
 
 async fn member(ctx: &Context, name: &MemberName, key: &Member) -> MemberFacts {
-    let (status, addresses, diagnostics) = match send(ctx, key, Method::GET, "/patroni", STATUS_TIMEOUT).await {
+    let request = Request { method: Method::GET, path: "/patroni", body: None, timeout: STATUS_TIMEOUT };
+    let response = ctx.call(key, request).await.map_err(Detail::from);
+    let unreachable_cause = response.as_ref().err().and_then(|error| error.cause);
+    let (status, addresses, diagnostics) = match response {
         Ok(response) => (parse_peer_status(&response.body), vip::parse(&response.body), diagnose(ctx, name, key).await),
-        Err(error) => (PeerResponse::Unreachable { error }, None, Err("its REST API does not respond".to_owned())),
+        Err(error) => {
+            (PeerResponse::Unreachable { error: error.text }, None, Err("its REST API does not respond".to_owned()))
+        }
     };
     let (repository, why) = match &diagnostics {
         Ok(diagnosed) => tokio::join!(repository(ctx, key, diagnosed.facts.sent_at), why(ctx, key)),
         Err(reason) => (Err(reason.clone()), None),
     };
-    MemberFacts { name: name.clone(), key: key.clone(), status, addresses, why, diagnostics, repository }
+    MemberFacts {
+        name: name.clone(),
+        key: key.clone(),
+        status,
+        unreachable_cause,
+        addresses,
+        why,
+        diagnostics,
+        repository,
+    }
 }
 
 async fn why(ctx: &Context, key: &Member) -> Option<MemberWhy> {

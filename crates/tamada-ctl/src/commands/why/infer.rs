@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use tamada_model::{Cluster, Code, Diagnosis, Duplicate, Lsn, Member, MemberName, Severity};
+use tamada_net::Detail;
 use tamada_wire::rest::MemberWhy;
 
 use crate::failure::Failure;
@@ -35,9 +36,11 @@ pub fn members(survey: &Survey, wanted: &[String]) -> Result<Vec<MemberWhy>, Fai
     Ok(members)
 }
 
-pub fn problem(survey: &Survey, prog: &str) -> Option<Problem> {
+/// `reader` names the program that made the survey.
+pub fn problem(survey: &Survey, prog: &str, reader: &str) -> Option<Problem> {
     let scope = &survey.scope;
-    let remedy = survey.dcs.as_ref().err().filter(|_| survey.outage.is_none()).and_then(dcs_hint::remedy);
+    let remedy =
+        survey.dcs.as_ref().err().filter(|_| survey.outage.is_none()).and_then(|error| dcs_hint::remedy(error, reader));
     let cluster = match &survey.dcs {
         Ok(named) => &named.cluster,
         Err(error)
@@ -50,7 +53,7 @@ pub fn problem(survey: &Survey, prog: &str) -> Option<Problem> {
                 cause: format!("the DCS cannot be read ({error}), and no member listed the others{first}"),
                 hint: match (&survey.outage, remedy) {
                     (Some(outage), _) => format!("{}. To see the members meanwhile, {with_url}", outage.remedy),
-                    (None, Some(remedy)) => remedy.to_owned(),
+                    (None, Some(remedy)) => remedy,
                     (None, None) => format!("start the DCS, or {with_url}"),
                 },
             });
@@ -68,17 +71,17 @@ pub fn problem(survey: &Survey, prog: &str) -> Option<Problem> {
         Err(error) if let Some(member) = survey.members.iter().find_map(healthy_member) => {
             return Some(Problem {
                 code: Code::DcsUnreachable,
-                cause: format!("this command cannot read the DCS ({error}), but {member} could in its last cycle"),
-                hint: remedy
-                    .unwrap_or(
-                        "try again; if only this command fails, check the DCS addresses and credentials in its \
-                         configuration",
+                cause: format!("{reader} cannot read the DCS ({error}), but {member} could in its last cycle"),
+                hint: remedy.unwrap_or_else(|| {
+                    format!(
+                        "try again; if only {reader} fails, check the DCS addresses and credentials in its \
+                         configuration"
                     )
-                    .into(),
+                }),
             });
         }
         Err(error) => {
-            let remedy = remedy.unwrap_or("start the DCS nodes, or repair the network to them");
+            let remedy = remedy.as_deref().unwrap_or("start the DCS nodes, or repair the network to them");
             return Some(Problem {
                 code: Code::DcsUnreachable,
                 cause: format!("the DCS cannot be read ({error})"),
@@ -191,7 +194,7 @@ fn of_status(name: &MemberName, status: &Value, survey: &Survey) -> MemberWhy {
     MemberWhy { cause: Some(cause), hint: Some(format!("read the agent's log on {name}")), ..why }
 }
 
-fn unreachable(name: &MemberName, error: &str, survey: &Survey) -> MemberWhy {
+fn unreachable(name: &MemberName, error: &Detail, survey: &Survey) -> MemberWhy {
     let lifetime = if survey.dcs_kind == DcsKind::Kubernetes { "as long as its pod" } else { "for up to one ttl" };
     let last_key = |member: &Member| {
         let role = member.role.map_or("unknown", |role| role.text());
@@ -208,12 +211,12 @@ fn unreachable(name: &MemberName, error: &str, survey: &Survey) -> MemberWhy {
     }
 }
 
-fn unreachable_hint(name: &MemberName, error: &str, survey: &Survey) -> String {
+fn unreachable_hint(name: &MemberName, error: &Detail, survey: &Survey) -> String {
     let api_url = |name| survey.cluster()?.member(name)?.api_url.as_ref();
     let mut answered = survey.members.iter().filter(|(_, it)| matches!(it, Response::Why(_) | Response::Status(_)));
     match (
         answered.find(|(other, _)| api_url(name).is_some() && api_url(other) == api_url(name)),
-        tls_hint::for_member(error),
+        tls_hint::for_member(error.cause),
     ) {
         (Some((other, _)), _) => {
             format!("{other} has that address now; if {name} is its former name, wait until this key has expired")
@@ -257,7 +260,7 @@ mod tests {
     fn without_dcs(response: Response) -> Survey {
         Survey {
             scope: "test".into(),
-            dcs: Err(DcsError::Unreachable("timeout".into())),
+            dcs: Err(DcsError::unreachable("timeout")),
             members: [(MemberName::new("a"), response)].into(),
             first_member_error: None,
             other_clusters: Vec::new(),
@@ -271,7 +274,7 @@ mod tests {
     fn the_dcs_is_blamed_only_if_no_member_is_healthy() {
         let hint = |code| {
             let document = WhyDocument { member: diagnosis("a", code), scope: "test".into(), members: [].into() };
-            problem(&without_dcs(Response::Why(Box::new(document))), "tamadactl").unwrap().hint
+            problem(&without_dcs(Response::Why(Box::new(document))), "tamadactl", "it").unwrap().hint
         };
         assert!(hint(Code::Leading).starts_with("try again"));
         assert!(hint(Code::DcsUnreachable).starts_with("start the DCS nodes"));
@@ -287,7 +290,7 @@ mod tests {
     #[test]
     fn a_certificate_for_another_host_is_not_blamed_on_the_network() {
         let error = tamada_net::tls::HandshakeError::HostName { host: "new".into(), names: vec!["old".into()] };
-        let survey = without_dcs(Response::Unreachable(error.to_string()));
+        let survey = without_dcs(Response::Unreachable(error.into()));
         let Ok(found) = members(&survey, &[]) else { panic!("no members") };
         assert!(found[0].hint.as_ref().is_some_and(|hint| hint.contains("restapi.certfile")), "{found:?}");
     }
@@ -295,10 +298,10 @@ mod tests {
     #[test]
     fn a_dcs_that_refuses_is_not_to_be_started() {
         let mut survey = without_dcs(Response::NotQueried);
-        survey.dcs = Err(DcsError::Refused("ACL not found".into()));
-        assert!(problem(&survey, "tamadactl").unwrap().hint.starts_with("fix the cause"));
+        survey.dcs = Err(DcsError::refused("ACL not found"));
+        assert!(problem(&survey, "tamadactl", "it").unwrap().hint.starts_with("fix the cause"));
         survey.members.clear();
-        assert!(problem(&survey, "tamadactl").unwrap().hint.starts_with("fix the cause"));
+        assert!(problem(&survey, "tamadactl", "it").unwrap().hint.starts_with("fix the cause"));
     }
 
     #[test]

@@ -11,6 +11,7 @@ use tamada_api::client::Client;
 use tamada_dcs::DcsError;
 use tamada_dcs::embedded::security;
 use tamada_model::{Cluster, Code, MemberName};
+use tamada_net::Detail;
 use tamada_net::clock::Deadline;
 use tamada_wire::rest::{WhyDocument, api_urls};
 use tokio::task::JoinSet;
@@ -48,7 +49,7 @@ pub enum Response {
     Why(Box<WhyDocument>),
     /// The status document of Patroni, or of a Tamada that does not know the path.
     Status(Value),
-    Unreachable(String),
+    Unreachable(Detail),
     /// The command line names other members.
     NotQueried,
 }
@@ -115,7 +116,7 @@ impl Survey {
             NodeStatuses::gather_within(raft.voters(), security(raft), STORE_ROUND).await.outage()
         };
         if let (Some(outage), ()) = tokio::join!(outage, survey.ask_all(&client, urls, wanted)) {
-            survey.dcs = Err(DcsError::Unreachable(outage.cause.clone()));
+            survey.dcs = Err(DcsError::unreachable(outage.cause.clone()));
             survey.outage = Some(outage);
         }
         survey.missing_addresses = survey.find_missing_addresses(ctx).await.unwrap_or_default();
@@ -165,7 +166,7 @@ impl Survey {
 fn expecting(name: &MemberName, url: &str, response: Response) -> Response {
     match response.identity() {
         Some((scope, other)) if other != name.as_str() => {
-            Response::Unreachable(format!("{url} is answered by member {other} of cluster {scope}"))
+            Response::Unreachable(format!("{url} is answered by member {other} of cluster {scope}").into())
         }
         Some(_) | None => response,
     }
@@ -185,7 +186,7 @@ pub async fn ask_for_members(
             let listed = deadline.limit(get(&client, &url, "/failsafe")).await;
             listed.and_then(Result::ok).as_ref().map(api_urls).unwrap_or_default()
         }
-        Response::Unreachable(error) => return Err(error.clone()),
+        Response::Unreachable(error) => return Err(error.text.clone()),
         Response::NotQueried => BTreeMap::new(),
     };
     match response.identity() {
@@ -201,16 +202,19 @@ async fn ask(client: &Client, api_url: &str) -> Response {
         Ok(body) => match WhyDocument::parse(&body) {
             Some(document) => Response::Why(Box::new(document)),
             None if body.get("state").is_some() => Response::Status(body),
-            None => Response::Unreachable(format!("the response of {api_url} is not a member's status")),
+            None => Response::Unreachable(format!("the response of {api_url} is not a member's status").into()),
         },
         Err(error) => Response::Unreachable(error),
     }
 }
 
 /// The status code is ignored, because Patroni answers an unknown path with 503 and its status document.
-async fn get(client: &Client, api_url: &str, path: &str) -> Result<Value, String> {
+async fn get(client: &Client, api_url: &str, path: &str) -> Result<Value, Detail> {
     let url = endpoint(api_url, path).ok_or_else(|| format!("its api_url {api_url} is not a URL"))?;
-    let response = client.get(&url, ROUND).await.map_err(|error| format!("GET {url} failed: {error}"))?;
+    let response = client
+        .get(&url, ROUND)
+        .await
+        .map_err(|error| Detail::from(error).map(|error| format!("GET {url} failed: {error}")))?;
     serde_json::from_slice(&response.body)
-        .map_err(|_| format!("the response to GET {url} (status {}) is not JSON", response.status))
+        .map_err(|_| format!("the response to GET {url} (status {}) is not JSON", response.status).into())
 }

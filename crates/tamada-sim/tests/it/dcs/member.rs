@@ -123,7 +123,7 @@ fn written(outcome: WriteOutcome, at: u64) -> WriteResult {
         WriteOutcome::Done => WriteResult::Done(KeyVersion::new(at.to_string())),
         WriteOutcome::Conflict => WriteResult::Conflict,
         WriteOutcome::Indeterminate(why) => WriteResult::Indeterminate(why),
-        WriteOutcome::Failed(why) => WriteResult::Failed(DcsError::Unreachable(why)),
+        WriteOutcome::Failed(why) => WriteResult::Failed(DcsError::unreachable(why)),
     }
 }
 

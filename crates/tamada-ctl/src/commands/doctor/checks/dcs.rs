@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use crate::commands::doctor::finding::{Code, Findings, Status};
 use crate::commands::doctor::observe::{DcsNodes, Observed};
+use crate::dcs_hint;
 use crate::dcs_kind::DcsKind;
-use crate::{dcs_hint, tls_hint};
 
 pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
     let dcs = &observed.dcs;
     let inspect = dcs.kind.status_command();
     if let Err(error) = &observed.cluster {
-        let hint = match (&dcs.outage, dcs_hint::remedy(error)) {
+        let hint = match (&dcs.outage, dcs_hint::remedy(error, dcs_hint::THIS_COMMAND)) {
             (Some(outage), _) => outage.remedy.clone(),
-            (None, Some(remedy)) => remedy.to_owned(),
+            (None, Some(remedy)) => remedy,
             (None, None) => format!(
                 "without a majority of the DCS there is no failover, and no primary unless failsafe_mode is on; see \
                  {inspect}"
@@ -37,7 +37,7 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
         let Some(problem) = &node.problem else { continue };
         let remedy = match node.responds {
             true => node.remedy.unwrap_or("this node runs; start the other voters, or repair its network to them"),
-            false => tls_hint::for_dcs(problem).unwrap_or("start that node or repair the network to it"),
+            false => node.remedy.unwrap_or("start that node or repair the network to it"),
         };
         findings
             .add(Status::Warning, Code::DcsNodeDown, format!("DCS node {}: {problem}; {count}", node.address))

@@ -77,7 +77,7 @@ fn state(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
             .add(status, Code::AgentUnreachable, format!("the REST API of {name} does not respond: {error}"))
             .on(name)
             .hint(
-                tls_hint::for_member(error)
+                tls_hint::for_member(member.unreachable_cause)
                     .unwrap_or("check that its agent runs, and that this host can reach its restapi.connect_address"),
             ),
         _ if let Some(cause) = &member.key.stalled => {

@@ -66,6 +66,7 @@ fn member(name: &str) -> MemberFacts {
         name: name.into(),
         key: Member { api_url: Some(format!("http://{name}:8008/patroni")), ..Member::default() },
         status: PeerResponse::Answered(Box::new(status)),
+        unreachable_cause: None,
         addresses: Some(Vec::new()),
         why: None,
         diagnostics: Ok(Diagnosed { facts, requested_at: at(0), answered_at: at(0) }),
@@ -176,7 +177,7 @@ fn a_check_that_lacks_facts_does_not_pass() {
     case.cluster().members[2].diagnostics = Err("it runs Patroni".to_owned());
     case.cluster().members[2].repository = Err("it runs Patroni".to_owned());
     assert_eq!(passed(&case), ["dcs", "members", "pause", "failover", "timing", "restarts"]);
-    case.0.cluster = Err(DcsError::Unreachable("timed out".to_owned()));
+    case.0.cluster = Err(DcsError::unreachable("timed out"));
     assert_eq!(passed(&case), NONE);
 }
 
@@ -237,7 +238,7 @@ fn the_dcs_must_survive_the_leaders_host() {
 #[test]
 fn a_refusal_is_not_blamed_on_the_majority() {
     let mut case = Case::healthy();
-    case.0.cluster = Err(DcsError::Refused("ACL not found".to_owned()));
+    case.0.cluster = Err(DcsError::refused("ACL not found"));
     let text = case.text();
     assert!(text.contains("fix the cause") && !text.contains("without a majority"), "{text}");
 }
@@ -430,7 +431,7 @@ fn a_lost_majority_is_explained_once() {
         }),
         ..DcsNodes::default()
     };
-    case.0.cluster = Err(DcsError::Unreachable(cause));
+    case.0.cluster = Err(DcsError::unreachable(cause));
     let text = case.text();
     let counts = ["Hint: start b\n", "this node runs", "start that node", "0 of 3 voters", "\nunknown "];
     assert_eq!(counts.map(|part| text.matches(part).count()), [1, 1, 2, 3, 1], "{text}");
