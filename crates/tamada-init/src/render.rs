@@ -131,7 +131,8 @@ fn bootstrap(cluster: &Cluster) -> String {
     // Not strict: with two databases, the loss of the standby would otherwise stop all commits.
     let synchronous = match cluster.options.is_synchronous {
         true => "    # A commit waits for any one standby, if there is one.\n    synchronous_mode: quorum\n",
-        false => "",
+        // Such a member would reuse a timeline ID, which pg_rewind and a WAL archive cannot tell from the first.
+        false => "    # Do not promote a member that has missed the last failover.\n    check_timeline: true\n",
     };
     format!(
         "# Used once, when the cluster is created. Later, change `dcs` with `tamadactl edit-config`.
