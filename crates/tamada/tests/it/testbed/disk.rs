@@ -14,6 +14,8 @@ use crate::cluster::in_own_session;
 
 /// `$1` is the mount point and `$2` its owner. Each line of input is a call of one of the functions.
 ///
+/// The sparse image has room for the default `max_wal_size`, which many failovers in a row can reach.
+///
 /// `remount` uses a copy of the image, because another test's mount namespace can keep the failed file system alive.
 const KEEPER: &str = r#"
     PATH=$PATH:/usr/sbin:/sbin at=$1
@@ -25,7 +27,7 @@ const KEEPER: &str = r#"
         echo "$(mountpoint -d "$at") $1" >"$cgroup/blkio.throttle.read_bps_device"
     }
     remount() { cp /dev/fd/3 "$at.img" && umount "$at" && attach; }
-    truncate -s 512M "$at.img" && mkfs.ext4 -q "$at.img" && attach
+    truncate -s 2G "$at.img" && mkfs.ext4 -q -J size=16 "$at.img" && attach
     mounted=$? limited=
     rm -f "$at.img"
     [ $mounted = 0 ] || exit
