@@ -12,7 +12,7 @@ use crate::dsn::{self, Dsn};
 use crate::inspect::data_dir;
 use crate::markers::Marker;
 use crate::pgpass;
-use crate::storage::Replaces;
+use crate::storage::{Replaces, fstab};
 use crate::{PgError, Postgres};
 
 /// The server to copy from, in the form that replica methods need.
@@ -34,6 +34,7 @@ impl Postgres {
         handle: &JobHandle,
     ) -> Outcome {
         self.check_empty(handle).await?;
+        self.files(|config| fstab::check_mounted(&config.data_dir)).await?;
         let markers = self.0.markers.clone();
         let methods = match self.files(move |_| Ok(markers.find(Marker::UnfinishedRestore))).await? {
             Some(marker) => self.methods_after_restore(source, &marker)?,

@@ -7,6 +7,7 @@
 mod appeared;
 mod failed;
 mod fingerprint;
+pub(crate) mod fstab;
 mod layout;
 pub(crate) mod leftovers;
 pub(crate) mod locations;
