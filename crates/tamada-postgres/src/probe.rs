@@ -86,7 +86,7 @@ impl Postgres {
             state: shared.state,
             role: shared.role,
             pending_restart: shared.pending_restart.clone(),
-            pending_configuration: shared.pending.all(),
+            pending_configuration: shared.pending.all().into_iter().chain(shared.slot_copies.refused.clone()).collect(),
             waits,
             callback_called: shared.callback_called,
             can_rewind,

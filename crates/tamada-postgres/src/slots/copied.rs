@@ -1,12 +1,15 @@
-//! The state of the logical slots that a standby has copied from the leader.
+//! The state of the logical slots that a standby has copied from the leader, or that a primary cannot create.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tamada_model::CopyProofs;
+use tamada_model::{CopyProofs, PendingConfiguration};
+
 /// Reset when the postmaster changes.
 #[derive(Default)]
 pub(crate) struct SlotCopies {
     pub proofs: CopyProofs,
+    /// Why PostgreSQL refused to create a slot in the last round, by `slots.NAME`.
+    pub refused: PendingConfiguration,
     /// Copies that the server cannot advance any more.
     unusable: BTreeSet<String>,
     /// The last warning about each slot.

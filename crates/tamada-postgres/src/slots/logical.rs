@@ -6,7 +6,10 @@
 
 use postgres_protocol::escape::escape_literal;
 use rustix::process::{Pid, Signal, kill_process};
-use tamada_model::{CopiedSlots, LogicalSlot, Lsn, Slot, SlotPlan, SlotServerRole, Timeline, UpstreamMember, WalBytes};
+use tamada_model::{
+    CopiedSlots, LogicalSlot, Lsn, PendingConfiguration, Slot, SlotPlan, SlotServerRole, Timeline, UpstreamMember,
+    WalBytes,
+};
 
 use super::slot_files::{self, has_wal};
 use crate::client::Client;
@@ -28,6 +31,7 @@ impl Postgres {
     /// publish, or a slot to copy.
     pub async fn sync_logical_slots(&self, plan: &SlotPlan) -> Result<bool, PgError> {
         if plan.logical.is_empty() {
+            self.shared().slot_copies.refused.clear();
             self.shared().slot_copies.proofs.discard_proofs();
             return Ok(false);
         }
@@ -61,18 +65,23 @@ impl Postgres {
     /// Returns whether any was created.
     async fn create_logical_slots(&self, plan: &SlotPlan, existing: &[Slot]) -> Result<bool, PgError> {
         self.shared().slot_copies.proofs.discard_proofs();
-        let mut created = false;
+        let (mut created, mut refused) = (false, PendingConfiguration::new());
         for wanted in &plan.logical {
             match existing.iter().find(|slot| slot.name == wanted.name) {
-                None => created |= self.create_logical_slot(wanted).await?,
+                None => created |= self.create_logical_slot(wanted, &mut refused).await?,
                 Some(slot) if slot.is_lost() => self.warn_about_slot(&wanted.name, &lost_warning(&wanted.name)),
                 Some(_) => {}
             }
         }
+        self.shared().slot_copies.refused = refused;
         Ok(created)
     }
 
-    async fn create_logical_slot(&self, wanted: &LogicalSlot) -> Result<bool, PgError> {
+    async fn create_logical_slot(
+        &self,
+        wanted: &LogicalSlot,
+        refused: &mut PendingConfiguration,
+    ) -> Result<bool, PgError> {
         let LogicalSlot { name, database, plugin, lsn } = wanted;
         let sql = format!(
             "SELECT lsn, ('x' || substr(pg_walfile_name(lsn), 1, 8))::bit(32)::int \
@@ -97,10 +106,9 @@ impl Postgres {
                 row.lsn(0).is_some()
             }
             Err(PgError::Refused { message, .. }) => {
-                self.warn_about_slot(
-                    name,
-                    &format!("Failed to create logical replication slot '{name}' plugin='{plugin}': {message}"),
-                );
+                let reason = format!("Failed to create logical replication slot '{name}' plugin='{plugin}': {message}");
+                self.warn_about_slot(name, &reason);
+                refused.insert(format!("slots.{name}"), reason);
                 false
             }
             Err(error) => return Err(error),

@@ -37,6 +37,21 @@ async fn slots_follow_the_plan() {
 }
 
 #[tokio::test]
+async fn refused_logical_slot_is_pending_until_it_leaves_the_plan() {
+    let node = Node::primary("a").await;
+    for (name, database, cause) in [("one", "postgres", "wal_level"), ("two", "nodb", "nodb")] {
+        let slot = LogicalSlot { name: name.into(), database: database.into(), plugin: "pgoutput".into(), lsn: None };
+        let plan = SlotPlan { logical: vec![slot], ..SlotPlan::default() };
+        node.probe().await;
+        assert!(!node.postgres.sync_logical_slots(&plan).await.unwrap());
+        let pending = node.probe().await.pending_configuration;
+        assert!(pending.len() == 1 && pending[&format!("slots.{name}")].contains(cause), "{pending:?}");
+    }
+    node.postgres.sync_logical_slots(&SlotPlan::default()).await.unwrap();
+    assert!(node.probe().await.pending_configuration.is_empty());
+}
+
+#[tokio::test]
 async fn member_on_another_history_gets_no_slot() {
     let node = Node::primary("a").await;
     let other = TimelineFingerprint { timeline: Timeline::FIRST.next(), checksum: 1 };
