@@ -33,10 +33,15 @@ pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
     let (total, healthy) = (dcs.nodes.len(), dcs.nodes.iter().filter(|node| node.problem.is_none()).count());
     let nodes = if dcs.lists_voters || dcs.is_embedded() { "voters" } else { "endpoints" };
     let count = format!("{healthy} of {total} {nodes} are healthy");
+    let if_running = match (dcs.nodes.iter().all(|node| node.responds), &dcs.outage) {
+        (true, Some(_)) => "every voter runs; follow the hint for dcs-unreachable",
+        (true, None) => "this node runs; check its log, and its network to the other voters",
+        (false, _) => "this node runs; start the other voters, or repair its network to them",
+    };
     for node in &dcs.nodes {
         let Some(problem) = &node.problem else { continue };
         let remedy = match node.responds {
-            true => node.remedy.unwrap_or("this node runs; start the other voters, or repair its network to them"),
+            true => node.remedy.unwrap_or(if_running),
             false => node.remedy.unwrap_or("start that node or repair the network to it"),
         };
         findings

@@ -125,7 +125,19 @@ fn commits_wait(input: &Input<'_>, primary: &PeerStatus) -> bool {
     let required = sync.map_or(0, |sync| sync.standbys.len().saturating_sub(sync.quorum as usize));
     let senders = primary.body["replication"].as_array().into_iter().flatten();
     let streaming = senders.filter(|sender| sender["state"] == "streaming" && sender["sync_state"] != "async");
-    streaming.count() < required.max(usize::from(settings.synchronous_mode_strict))
+    let confirming =
+        streaming.filter(|sender| !sender["application_name"].as_str().is_some_and(|name| lacks_wal(input, name)));
+    confirming.count() < required.max(usize::from(settings.synchronous_mode_strict))
+}
+
+/// A stalled standby stays `streaming`. One that confirms commits can show the position that the leader had published
+/// before the members were queried.
+fn lacks_wal(input: &Input<'_>, application_name: &str) -> bool {
+    let member = input.cluster.members.iter().find(|member| member.name.is_application(application_name));
+    member.is_some_and(|member| match &member.status {
+        PeerResponse::Answered(peer) => peer.position < input.cluster.keys.status.optime,
+        PeerResponse::Unreachable { .. } | PeerResponse::Starting | PeerResponse::WithoutWal { .. } => true,
+    })
 }
 
 fn standby(input: &Input<'_>, member: &MemberFacts, peer: &PeerStatus, findings: &mut Findings) {
@@ -150,7 +162,8 @@ fn standby(input: &Input<'_>, member: &MemberFacts, peer: &PeerStatus, findings:
     }
     // A point-in-time recovery pauses at its target, and must not be resumed by hand.
     if peer.body["xlog"]["paused"] == true && input.cluster.keys.active_pitr().is_none() {
-        let hint = format!("PostgreSQL's log on {name} says whether a parameter or pg_wal_replay_pause() paused it");
+        let hint =
+            format!("unless PostgreSQL's log on {name} blames a parameter, run there: SELECT pg_wal_replay_resume()");
         findings
             .add(Status::Warning, Code::ReplayPaused, format!("WAL replay is paused on {name}"))
             .on(name)

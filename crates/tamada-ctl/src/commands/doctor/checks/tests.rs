@@ -310,6 +310,12 @@ fn a_warning_of_the_leader_is_critical_if_clients_cannot_write() {
     assert!(case.message("members").starts_with("commits wait on a"));
     case.status(0).body["replication"] = json!([{"state": "streaming", "sync_state": "quorum"}]);
     assert_eq!(case.findings()[0], "warning needs-attention");
+    case.status(0).body["replication"][0]["application_name"] = json!("b");
+    case.status(2).position = Lsn::new(POSITION - 8);
+    assert_eq!(case.findings()[0], "warning needs-attention", "commits do not wait for c");
+    case.status(1).position = Lsn::new(POSITION - 8);
+    assert_eq!(case.findings()[0], "critical needs-attention", "b streams, but confirms nothing");
+    case.status(1).position = Lsn::new(POSITION);
     for (quorum, finding) in [(1, "warning needs-attention"), (0, "critical needs-attention")] {
         let (leader, standbys) = (Some("a".into()), vec!["b".into(), "c".into()]);
         case.cluster().keys.sync = versioned(SyncState { leader, quorum, standbys, ..SyncState::default() });
@@ -437,6 +443,8 @@ fn a_lost_majority_is_explained_once() {
     assert_eq!(counts.map(|part| text.matches(part).count()), [1, 1, 2, 3, 1], "{text}");
     assert!(text.find("waiting for b").unwrap() < text.find("DCS node").unwrap(), "{text}");
     assert!(text.contains("unknown   members, pause, failover, "), "{text}");
+    case.0.dcs.nodes = [true; 3].map(node).into();
+    assert!(!case.text().contains("start the other voters"));
 }
 
 #[test]
