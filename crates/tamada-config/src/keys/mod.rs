@@ -237,7 +237,12 @@ impl Search<'_> {
                 (Layer::Local, _) | (Layer::Both, Layer::Local) => format!("set {setting} in the local configuration"),
                 (Layer::Dynamic | Layer::Both, _) => format!("use edit-config --set {setting}=VALUE"),
             };
-            let problem = format!("{NOT_A_PARAMETER}; remove it here, and {advice}");
+            let how = match written {
+                _ if self.layer == Layer::Local || !written.starts_with("postgresql.") => "from the file".to_owned(),
+                "postgresql.parameters" => format!("with edit-config --pg {name}=null"),
+                _ => format!("with edit-config --set {written}.{name}=null"),
+            };
+            let problem = format!("{NOT_A_PARAMETER}; remove it {how}, and {advice}");
             self.report(join(written, &name), problem);
         }
     }

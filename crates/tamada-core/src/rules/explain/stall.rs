@@ -76,7 +76,10 @@ fn remedy(awaited: &Awaited) -> String {
         Awaited::Flush(directory) | Awaited::Read(directory) | Awaited::Recovery { directory, .. } => {
             format!("check the kernel log, and the volume that `findmnt -T {}` names", directory.display())
         }
-        Awaited::Connection => "see the postmaster's state with `ps -o pid,stat,wchan,cmd -C postgres`".into(),
+        Awaited::Connection => {
+            "see the postmaster's state with `ps -o pid,stat,wchan,cmd -C postgres`; state T needs `kill -CONT PID`"
+                .into()
+        }
         Awaited::Resumption { pid, .. } => format!("detach the debugger, or run `kill -CONT {pid}`"),
         Awaited::Exit { .. } => "check the kernel log for a disk that hangs; reboot if it does not return".into(),
     }

@@ -17,8 +17,11 @@ pub(super) fn missing(view: &View<'_>) -> Option<(Code, Text)> {
         false => format!("too few synchronous standbys stream; commits wait for {names}"),
     };
     let otherwise = match view.settings.synchronous_mode_strict {
-        true => "; or turn synchronous_mode_strict off, and accept commits that only this member has",
-        false => "",
+        true => format!(
+            "; or accept commits that only this member has: tamadactl edit-config {} -s synchronous_mode_strict=false",
+            view.me.scope
+        ),
+        false => String::new(),
     };
     let hint = format!("start or repair a standby (tamadactl why {}){otherwise}", view.me.scope);
     Some((Code::StandbyStalled, why(cause).hint(hint).lasted(lasted)))
