@@ -115,9 +115,9 @@ impl Disk {
         self.inner.monitor.busy_for()
     }
 
-    /// How long the last write took, or the current one if that is longer.
-    pub fn latency(&self) -> Duration {
-        self.inner.monitor.latency()
+    /// Whether the current write is slow, or recent ones were.
+    pub fn is_slow(&self) -> bool {
+        self.inner.monitor.is_slow()
     }
 
     pub fn health(&self) -> watch::Receiver<Health> {

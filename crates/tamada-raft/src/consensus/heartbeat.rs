@@ -60,8 +60,6 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 /// With a `ttl` of 3 s, a renewal has 1.75 s to succeed. That covers this time, an election and a retry.
 const RESIGN_AFTER: Duration = Duration::from_millis(800);
-/// A follower accepts a resignation if its own writes take less than this.
-const QUICK_WRITE: Duration = Duration::from_millis(400);
 /// Replaces the rest of the election timeout after a resignation.
 const RESIGNATION_JITTER: Duration = Duration::from_millis(100);
 /// Three heartbeats. After this long without a message from the leader, requests look for another route.
@@ -212,7 +210,7 @@ impl Ticker {
     }
 
     pub(crate) fn on_heartbeat(&self, Heartbeat { vote, resigns }: &Heartbeat) {
-        if !resigns || self.disk.latency() >= QUICK_WRITE {
+        if !resigns || self.disk.is_slow() {
             return self.on_leader_message(vote, Quorum::Held);
         }
         if self.is_current(vote) && locked(&self.leader_heard_at).take().is_some() {

@@ -25,6 +25,8 @@ use crate::clock;
 
 /// Space is freed by an operator or by log rotation, so half a second is frequent enough.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// An election takes several writes in a row. With writes this slow, it takes longer than a stall of the leader may.
+const SLOW_WRITE: Duration = Duration::from_millis(400);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Health {
@@ -51,8 +53,8 @@ pub(super) struct DiskMonitor {
     health: watch::Sender<Health>,
     /// When the current write began, as an instant of [`clock::boottime`].
     busy: Mutex<Option<Duration>>,
-    /// How long the last write took.
-    took: Mutex<Duration>,
+    /// Which of the last 32 writes were slow. The lowest bit is the last one.
+    slow_writes: Mutex<u32>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -70,7 +72,7 @@ impl Default for DiskMonitor {
             ended: Condvar::new(),
             health: watch::Sender::new(Health::Ok),
             busy: Mutex::default(),
-            took: Mutex::default(),
+            slow_writes: Mutex::default(),
         }
     }
 }
@@ -88,13 +90,16 @@ impl DiskMonitor {
 
     pub(super) fn set_busy(&self, since: Option<Duration>) {
         if since.is_none() {
-            *locked(&self.took) = self.busy_for();
+            let mut slow = locked(&self.slow_writes);
+            *slow = (*slow << 1) | u32::from(self.busy_for() >= SLOW_WRITE);
         }
         *locked(&self.busy) = since;
     }
 
-    pub(super) fn latency(&self) -> Duration {
-        self.busy_for().max(*locked(&self.took))
+    /// A saturated disk is quick between bursts, so earlier writes count too. A single one may be a hang that is over.
+    pub(super) fn is_slow(&self) -> bool {
+        let slow = *locked(&self.slow_writes);
+        self.busy_for() >= SLOW_WRITE || slow & 1 == 1 || slow.count_ones() > 1
     }
 
     pub(super) fn busy_for(&self) -> Duration {

@@ -137,6 +137,22 @@ async fn followers_with_slow_disks_ignore_a_resignation() {
 }
 
 #[tokio::test]
+async fn followers_whose_disks_are_slow_in_bursts_ignore_a_resignation() {
+    let mut cluster = Cluster::of(3).await;
+    cluster.put("a", "0").await;
+    let leader = cluster.leader().await;
+    let term = cluster.term(leader);
+    for milliseconds in [500, 500, 0, 0] {
+        (0..3).for_each(|index| cluster.node(index).faults.slow_down(Duration::from_millis(milliseconds)));
+        cluster.node(leader).put("a", "1").await;
+    }
+    cluster.node(leader).faults.slow_down(Duration::from_millis(1400));
+    cluster.node(leader).put("a", "2").await;
+    assert_eq!((cluster.leader().await, cluster.term(leader)), (leader, term));
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
 async fn a_leader_whose_disk_is_full_is_replaced_and_comes_back() {
     let mut cluster = Cluster::of(3).await;
     let full = cluster.leader().await;
