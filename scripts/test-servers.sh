@@ -19,11 +19,11 @@ conda_install() { # NAME PACKAGE…
 }
 
 # Sets TAMADA_TEST_CONSUL_BIN and TAMADA_TEST_KUBERNETES_BIN, unless they are set, and starts to install what they name.
-# The caller waits for $dcs_installation. Without micromamba, `without` gets the options of cargo and `skipped` those of
-# the test harness that leave out a server that is not on PATH.
+# The caller waits for $dcs_installation. Without micromamba, `skipped` gets the options of the test harness that leave
+# out a server that is not on PATH.
 start_installing_dcs_servers() {
   local consul=false kubernetes=false
-  without=() skipped=()
+  skipped=()
   if conda_program >/dev/null; then
     if [ -z "${TAMADA_TEST_CONSUL_BIN:-}" ]; then
       consul=true
@@ -47,7 +47,6 @@ start_installing_dcs_servers() {
 
 leave_out() { # BACKEND
   not_tested "micromamba is not installed" "the $1 backend"
-  without+=(--exclude "tamada-dcs-$1")
   skipped+=(--skip "$1")
 }
 

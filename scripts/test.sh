@@ -46,7 +46,7 @@ step() { printf '\n== %s\n' "$*"; "$@"; }
 run_tests() {
   if cargo nextest --version >/dev/null 2>&1; then
     # Whole clusters mostly wait; who computes takes two places (.config/nextest.toml).
-    step cargo nextest run --locked --workspace "${without[@]}" --no-fail-fast --test-threads $((3 * $(nproc))) \
+    step cargo nextest run --locked --workspace --no-fail-fast --test-threads $((3 * $(nproc))) \
       -- "${skipped[@]}" "${ignored[@]}"
   else
     step cargo_test
@@ -57,7 +57,7 @@ run_tests() {
 cargo_test() {
   local log result=0
   log=$(mktemp)
-  cargo test --locked --workspace "${without[@]}" --lib --bins --tests --no-fail-fast \
+  cargo test --locked --workspace --lib --bins --tests --no-fail-fast \
     -- "${skipped[@]}" "${ignored[@]}" 2>&1 | tee "$log" || result=$?
   printf '\n'
   awk '/^test result:/ { binaries++; passed += $4; failed += $6; ignored += $8 }

@@ -9,8 +9,8 @@ use tamada_config::{
     CtlSettings, LocalConfig, ValidationError, check_for_ctl, dcs_from_url, format_errors, load, misspelt_dcs_keys,
     rows,
 };
-use tamada_dcs::embedded::security;
-use tamada_dcs::{Dcs, DcsError};
+use tamada_dcs_backends::embedded::security;
+use tamada_dcs_port::{Dcs, DcsError};
 use tamada_model::{CtlConfig, DcsConfig, MemberName, RaftConfig};
 use tamada_raft::transport::Security;
 
@@ -130,7 +130,7 @@ impl Setup {
         if let Some(group) = group {
             scope.base = format!("{}/{group}", scope.base);
         }
-        tamada_dcs::open(&checked.dcs, scope).map_err(|error| match error {
+        tamada_dcs_backends::open(&checked.dcs, scope).map_err(|error| match error {
             DcsError::Unreachable(why) | DcsError::Refused(why) => Failure::Command(why.text),
         })
     }

@@ -7,8 +7,6 @@
 //! content. openraft logs nothing unless it is named: it reports a briefly unreachable peer as an error several times a
 //! second, and the embedded store logs what an operator needs to know about that.
 
-use std::borrow::Cow;
-
 use tamada_model::{LogConfig, LogLevel};
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, Metadata};
@@ -77,14 +75,10 @@ impl Levels {
 
 /// Converts a target to a logger name: `tamada_postgres::job` becomes `tamada_postgres.job`.
 ///
-/// Existing configurations know the fencing and logging crates as `tamada.guard`, `tamada.watchdog` and `tamada.log`.
-pub fn logger_name(target: &str) -> Cow<'_, str> {
-    match target.split_once("::") {
-        Some(("tamada_fence", path)) => format!("tamada.{}", path.replace("::", ".")).into(),
-        Some(("tamada_log", path)) => format!("tamada.log.{}", path.replace("::", ".")).into(),
-        Some(_) => target.replace("::", ".").into(),
-        None => target.into(),
-    }
+/// A module that has moved keeps its logger name.
+pub fn logger_name(target: &str) -> String {
+    let path = target.replace("::", ".");
+    loggers::MOVED.iter().find_map(|(module, logger)| loggers::replace_parent(&path, module, logger)).unwrap_or(path)
 }
 
 /// The level of an event. `None` for spans and for TRACE.
@@ -147,8 +141,8 @@ mod tests {
             ("tamada_postgres::job::rewind", Error),
             ("tamada_postgres::jobless", Debug),
             ("patroni.postgresql.callback_executor", Debug),
-            ("tamada_dcs::etcd::store", Critical),
-            ("tamada_dcs::dns", Warning),
+            ("tamada_dcs_backends::etcd3::store", Critical),
+            ("tamada_dcs_backends::dns", Warning),
             ("h2::codec", Info),
             ("tamada_fence::guard::supervisor", Debug),
             ("hyper::proto", Warning),
@@ -162,20 +156,38 @@ mod tests {
     fn the_dcs_loggers_reach_the_shared_code_and_each_backend() {
         for (logger, target, is_reached) in [
             ("patroni.dcs", "tamada_dcs_port::outage", true),
-            ("patroni.dcs", "tamada_dcs_kubernetes::lock", true),
-            ("tamada_dcs", "tamada_dcs_http::client", true),
+            ("patroni.dcs", "tamada_dcs_backends::kubernetes::lock", true),
+            ("tamada_dcs", "tamada_dcs_backends::http::client", true),
             ("tamada_dcs.tree", "tamada_dcs_port::outage", true),
-            ("patroni.dcs.etcd", "tamada_dcs_etcd2::client", true),
-            ("patroni.dcs.etcd", "tamada_dcs::etcd::client", true),
-            ("patroni.dcs.consul", "tamada_dcs_consul::service", true),
-            ("patroni.dcs.consul", "tamada_dcs_zookeeper::session", false),
-            ("patroni.dcs.zookeeper", "tamada_dcs_zookeeper::session", true),
-            ("patroni.dcs.exhibitor", "tamada_dcs_zookeeper::exhibitor", true),
-            ("patroni.dcs.exhibitor", "tamada_dcs_zookeeper::session", false),
-            ("patroni.dcs.kubernetes", "tamada_dcs_kubernetes::api", true),
+            ("patroni.dcs.etcd", "tamada_dcs_backends::etcd2::client", true),
+            ("patroni.dcs.etcd", "tamada_dcs_backends::etcd3::client", true),
+            ("patroni.dcs.consul", "tamada_dcs_backends::consul::service", true),
+            ("patroni.dcs.consul", "tamada_dcs_backends::zookeeper::session", false),
+            ("patroni.dcs.zookeeper", "tamada_dcs_backends::zookeeper::session", true),
+            ("patroni.dcs.exhibitor", "tamada_dcs_backends::zookeeper::exhibitor", true),
+            ("patroni.dcs.exhibitor", "tamada_dcs_backends::zookeeper::session", false),
+            ("patroni.dcs.kubernetes", "tamada_dcs_backends::kubernetes::api", true),
         ] {
             let level = levels(LogLevel::Info, &[(logger, LogLevel::Debug)]).level_for(target);
             assert_eq!(level == LogLevel::Debug, is_reached, "{logger}, {target}");
+        }
+    }
+
+    #[test]
+    fn a_moved_module_keeps_its_logger_name() {
+        for (target, name) in [
+            ("tamada_dcs_backends::consul", "tamada_dcs_consul"),
+            ("tamada_dcs_backends::embedded::watch", "tamada_dcs.embedded.watch"),
+            ("tamada_dcs_backends::etcd3::client", "tamada_dcs.etcd.client"),
+            ("tamada_dcs_backends::etcd_shared::discovery", "tamada_dcs_http.etcd.discovery"),
+            ("tamada_dcs_backends::lock", "tamada_dcs.lock"),
+            ("tamada_dcs_port::lock", "tamada_dcs_port.lock"),
+            ("tamada_dcs_lock::known", "tamada_dcs_lock.known"),
+            ("tamada_etcd::auth", "tamada_etcd.auth"),
+            ("tamada_fence::watchdog", "tamada.watchdog"),
+            ("tamada_log::writer", "tamada.log.writer"),
+        ] {
+            assert_eq!(logger_name(target), name);
         }
     }
 

@@ -5,7 +5,7 @@ use tamada_model::LogConfig;
 /// The prefix of all of Tamada's crate names.
 pub const PROGRAM: &str = "tamada";
 
-/// The prefix of the crates of the DCS interface and its backends.
+/// The prefix of the loggers of the DCS interface and its backends.
 pub const DCS: &str = "tamada_dcs";
 
 const PATRONI: &str = "patroni";
@@ -79,6 +79,27 @@ const RENAMED: &[(&str, &str)] = &[
     ("tamada_raft.node.news", "tamada_raft.node.event_log"),
 ];
 
+/// Modules that have moved, and the logger names under which configurations and log collectors know them. The first
+/// match applies.
+pub const MOVED: &[(&str, &str)] = &[
+    ("tamada_dcs_backends.etcd3", "tamada_dcs.etcd"),
+    ("tamada_dcs_backends.etcd_shared", "tamada_dcs_http.etcd"),
+    ("tamada_dcs_backends.consul", "tamada_dcs_consul"),
+    ("tamada_dcs_backends.etcd2", "tamada_dcs_etcd2"),
+    ("tamada_dcs_backends.http", "tamada_dcs_http"),
+    ("tamada_dcs_backends.kubernetes", "tamada_dcs_kubernetes"),
+    ("tamada_dcs_backends.zookeeper", "tamada_dcs_zookeeper"),
+    ("tamada_dcs_backends", "tamada_dcs"),
+    ("tamada_fence", "tamada"),
+    ("tamada_log", "tamada.log"),
+];
+
+/// `None` unless `path` is `old` or a module inside it.
+pub fn replace_parent(path: &str, old: &str, new: &str) -> Option<String> {
+    let rest = path.strip_prefix(old).filter(|rest| rest.is_empty() || rest.starts_with('.'))?;
+    Some(format!("{new}{rest}"))
+}
+
 /// The current name of a module that may have been renamed.
 pub fn current_name(module: &str) -> &str {
     RENAMED.iter().find(|(old, _)| *old == module).map_or(module, |(_, current)| current)
@@ -105,8 +126,13 @@ mod tests {
 
     /// `tamada_postgres.job.rewind` is `crates/tamada-postgres/src/job/rewind.rs` or `…/rewind/mod.rs`.
     fn file_of(part: &str) -> Vec<PathBuf> {
-        let part = part.replace("tamada.log", "tamada_log").replace("tamada.guard", "tamada_fence.guard");
-        let (name, path) = part.split_once('.').unwrap_or((&part, ""));
+        let moved = MOVED.iter().filter_map(|(module, logger)| replace_parent(part, logger, module));
+        let modules = moved.chain([part.to_owned()]).filter(|module| crate::levels::logger_name(module) == part);
+        modules.flat_map(|module| file_of_module(&module)).collect()
+    }
+
+    fn file_of_module(part: &str) -> Vec<PathBuf> {
+        let (name, path) = part.split_once('.').unwrap_or((part, ""));
         let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("a folder of the workspace");
         let source = crates.join(name.replace('_', "-")).join("src");
         if path.is_empty() {

@@ -257,7 +257,7 @@ impl Record {
     ) -> AttributeValue<'_> {
         let file = self.location.file.unwrap_or_default();
         match attribute {
-            Attribute::Name => AttributeValue::Text(levels::logger_name(self.location.target)),
+            Attribute::Name => AttributeValue::Text(levels::logger_name(self.location.target).into()),
             Attribute::LevelNumber => AttributeValue::Integer(level_number(self.level)),
             Attribute::LevelName => AttributeValue::Text(level_name(self.level).into()),
             Attribute::PathName => AttributeValue::Text(file.into()),

@@ -82,8 +82,8 @@ fn logger_levels_are_applied() {
     let lines = written(&LogConfig { loggers, ..config_for(&dir) }, |_| {
         debug!(target: "patroni.postgresql.callback_executor", "CallbackExecutor.call(['x'])");
         debug!(target: "tamada_postgres::slots", "no");
-        error!(target: "tamada_dcs::etcd", "no");
-        error!(target: "tamada_dcs::etcd", critical = true, "yes");
+        error!(target: "tamada_dcs_backends::etcd3", "no");
+        error!(target: "tamada_dcs_backends::etcd3", critical = true, "yes");
     });
     assert_eq!(lines, ["DEBUG: CallbackExecutor.call(['x'])", "CRITICAL: yes"]);
 }

@@ -86,7 +86,7 @@ async fn run(
     routes: watch::Sender<Routes>,
 ) {
     let dcs = loop {
-        match tamada_dcs::open(&cluster.dcs, cluster.dcs_scope.clone()) {
+        match tamada_dcs_backends::open(&cluster.dcs, cluster.dcs_scope.clone()) {
             Ok(dcs) => break dcs,
             Err(_) if settings.has_changed().is_err() => return,
             Err(failure) => ports.publish(Err(format!("the router cannot use the DCS: {failure}"))),

@@ -15,7 +15,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tamada_dcs::etcd::Endpoint;
+use tamada_dcs_backends::etcd3::Endpoint;
 use tamada_model::{Secret, TlsFiles};
 use tamada_vip::VirtualIp;
 

@@ -13,8 +13,8 @@
 use std::sync::Arc;
 
 use tamada_api::metrics::{self, Kind, Page};
-use tamada_dcs::embedded::{Embedded, security, voter_config};
-use tamada_dcs::{Dcs, DcsError};
+use tamada_dcs_backends::embedded::{Embedded, security, voter_config};
+use tamada_dcs_port::{Dcs, DcsError};
 use tamada_etcd::{EtcdEndpoint, EtcdEndpointConfig};
 use tamada_model::{DcsConfig, DcsScope, RaftConfig};
 use tamada_raft::{Client, Voter};
@@ -40,7 +40,7 @@ impl Opener {
 
     pub fn open(&self, scope: DcsScope) -> Result<Arc<dyn Dcs>, DcsError> {
         match self {
-            Self::Remote(config) => tamada_dcs::open(config, scope),
+            Self::Remote(config) => tamada_dcs_backends::open(config, scope),
             Self::Embedded(client) => Ok(Arc::new(Embedded::open(client.clone(), scope))),
         }
     }
@@ -68,7 +68,7 @@ pub async fn open(config: &DcsConfig, scope: DcsScope) -> Result<OpenDcs, String
         | DcsConfig::Exhibitor(_)
         | DcsConfig::Kubernetes(_)
         | DcsConfig::ZooKeeper(_) => {
-            let store = tamada_dcs::open(config, scope).map_err(|error: DcsError| error.to_string())?;
+            let store = tamada_dcs_backends::open(config, scope).map_err(|error: DcsError| error.to_string())?;
             Ok(OpenDcs { store, embedded: None })
         }
         DcsConfig::Raft(raft) => {

@@ -83,7 +83,7 @@ fn host_errors(checked: &CheckedConfig, ports: ListenPorts, warnings: &mut Vec<S
 fn dcs_error(checked: &CheckedConfig) -> Option<String> {
     // Opening the embedded store would write to its directory.
     let Some(raft) = checked.dcs.raft() else {
-        return tamada_dcs::open(&checked.dcs, checked.dcs_scope.clone()).err().map(|error| error.to_string());
+        return tamada_dcs_backends::open(&checked.dcs, checked.dcs_scope.clone()).err().map(|error| error.to_string());
     };
     let files = [("raft.cacert", &raft.tls.ca), ("raft.cert", &raft.tls.cert), ("raft.key", &raft.tls.key)];
     files.into_iter().find_map(|(key, file)| {

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use tamada_config::rows::ETCD_PORT;
-use tamada_dcs::etcd::Endpoint;
+use tamada_dcs_backends::etcd3::Endpoint;
 use tamada_model::{ConsulConfig, Secret, TlsFiles};
 use tamada_vip::{AddressError, VirtualIp};
 

@@ -7,9 +7,9 @@ use futures_util::future::join_all;
 use hyper::Method;
 use serde_json::Value;
 use tamada_api::client::Response;
-use tamada_dcs::DcsError;
-use tamada_dcs::embedded::security;
-use tamada_dcs::etcd::survey::survey;
+use tamada_dcs_backends::embedded::security;
+use tamada_dcs_backends::etcd3::survey::survey;
+use tamada_dcs_port::DcsError;
 use tamada_model::{Cluster, DcsConfig, Etcd3Config, Member, MemberName, PeerResponse, Settings, SystemId, Wall};
 use tamada_net::{Cause, Detail};
 use tamada_wire::backups::parse_catalog;
@@ -17,13 +17,12 @@ use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics};
 use tamada_wire::rest::{MemberWhy, WhyDocument, parse_peer_status};
 use tokio::net::TcpStream;
 
-use crate::clock;
 use crate::commands::why::ask_for_members;
 use crate::context::{Context, Request};
 use crate::dcs_kind::DcsKind;
 use crate::failure::Failure;
 use crate::store::{NodeStatuses, Outage};
-use crate::{tls_hint, vip};
+use crate::{clock, tls_hint, vip};
 
 const DCS_TIMEOUT: Duration = Duration::from_secs(4);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);

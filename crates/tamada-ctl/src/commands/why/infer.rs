@@ -5,12 +5,11 @@ use tamada_model::{Cluster, Code, Diagnosis, Duplicate, Lsn, Member, MemberName,
 use tamada_net::Detail;
 use tamada_wire::rest::MemberWhy;
 
-use crate::failure::Failure;
-use crate::{clock, dcs_hint, tls_hint};
-
 use super::Problem;
 use super::survey::{Response, Survey};
 use crate::dcs_kind::DcsKind;
+use crate::failure::Failure;
+use crate::{clock, dcs_hint, tls_hint};
 
 /// The diagnoses of the wanted members, or of all, by name.
 pub fn members(survey: &Survey, wanted: &[String]) -> Result<Vec<MemberWhy>, Failure> {
@@ -252,7 +251,7 @@ fn absent_member(name: &str, survey: &Survey) -> MemberWhy {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use tamada_dcs::DcsError;
+    use tamada_dcs_port::DcsError;
     use tamada_wire::rest::WhyDocument;
 
     use super::*;

@@ -1,0 +1,106 @@
+//! The state of the Consul backend, and its settings.
+
+use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use tamada_dcs_port::DcsError;
+use tamada_dcs_port::kv::{KvBackend, KvDcs};
+use tamada_dcs_port::local_state::LocalState;
+use tamada_model::{ConsulConfig, ConsulConsistency, DcsConfig, DcsScope, DcsTimeouts, TlsFiles};
+use tamada_net::tls::{ClientOptions, Identity, Roots, TlsClient, Verify};
+
+use crate::consul::api::{self, Access, Api};
+use crate::consul::locked;
+use crate::consul::restore::Memory;
+use crate::consul::service::Service;
+use crate::consul::session::Sessions;
+use crate::http::Endpoint;
+
+/// Named by every message about a missing or insufficient token.
+const TOKEN_SETTING: &str = "consul.token";
+
+/// One member's access to one cluster's keys in Consul.
+pub struct Consul {
+    pub(super) api: Api,
+    pub(super) local: LocalState,
+    /// `service/batman/`: keys in Consul have no leading slash.
+    pub(super) prefix: String,
+    pub(super) sessions: Sessions,
+    pub(super) service: Service,
+    pub(super) memory: Mutex<Memory>,
+    /// The index of the leader key for which a release was last sent.
+    pub(super) released: AtomicU64,
+    pub(super) consistency: Mutex<ConsulConsistency>,
+    times: Mutex<DcsTimeouts>,
+}
+
+impl Consul {
+    /// Sends no request yet. Fails only if the TLS files cannot be loaded.
+    pub fn open(config: &ConsulConfig, scope: DcsScope) -> Result<KvDcs<Self>, DcsError> {
+        let tls = tls_options(&config.tls, config.verify);
+        if config.https {
+            TlsClient::load(&tls).map_err(|reason| DcsError::refused(format!("consul: {reason}")))?;
+        }
+        let endpoint = Endpoint { https: config.https, host: config.host.clone(), port: config.port };
+        Ok(KvDcs::new(Self {
+            api: Api::new(vec![endpoint], tls, access(config), TOKEN_SETTING),
+            prefix: format!("{}/", scope.base.trim_matches('/')),
+            sessions: Sessions::new(format!("{}-{}", config.scope, scope.name), config.checks.clone()),
+            service: Service::new(&config.scope, &scope.name, config.service.clone()),
+            memory: Mutex::default(),
+            released: AtomicU64::new(0),
+            consistency: Mutex::new(config.consistency),
+            times: Mutex::new(scope.timeouts),
+            local: LocalState::new(scope),
+        }))
+    }
+
+    pub(super) fn key(&self, relative: &str) -> String {
+        format!("{}{relative}", self.prefix)
+    }
+
+    pub(super) fn times(&self) -> DcsTimeouts {
+        *locked(&self.times)
+    }
+}
+
+impl KvBackend for Consul {
+    const NAME: &'static str = api::NAME;
+
+    fn local(&self) -> &LocalState {
+        &self.local
+    }
+
+    fn timeouts(&self) -> DcsTimeouts {
+        self.times()
+    }
+
+    fn set_times(&self, times: DcsTimeouts) {
+        *locked(&self.times) = times;
+    }
+
+    fn granted_ttl(&self) -> Option<Duration> {
+        self.sessions.usable(self.times()).map(|session| session.lifetime)
+    }
+
+    fn reconfigure(&self, config: &DcsConfig) {
+        let DcsConfig::Consul(config) = config else { return };
+        self.api.set_access(access(config));
+        *locked(&self.consistency) = config.consistency;
+        self.service.configure(config.service.clone());
+    }
+}
+
+fn access(config: &ConsulConfig) -> Access {
+    Access { token: config.token.clone(), datacenter: config.datacenter.clone() }
+}
+
+pub(super) fn tls_options(files: &TlsFiles, verify: bool) -> ClientOptions {
+    ClientOptions {
+        verify: if verify { Verify::ChainAndHost } else { Verify::None },
+        roots: files.ca.clone().map_or(Roots::System, Roots::File),
+        identity: files.cert.clone().map(|cert| Identity { cert, key: files.key.clone(), password: None }),
+        ..ClientOptions::default()
+    }
+}

@@ -1,0 +1,91 @@
+//! Carries the transactions of the lock protocol to the embedded store.
+
+use std::sync::Mutex;
+
+use tamada_dcs_lock::txn::{Op, Reply};
+use tamada_dcs_lock::{Access, Holder, Operation, Response, Updates};
+use tamada_dcs_port::kv::LockOps;
+use tamada_dcs_port::local_state::PendingWrites;
+use tamada_dcs_port::{Freshness, Grant, LockResult, Reset, WriteResult};
+use tamada_model::ShutdownPosition;
+use tamada_net::clock::Deadline;
+use tamada_raft::Refusal;
+
+use super::backend::Embedded;
+use super::ops::range;
+use super::request::{RequestError, as_not_sent, write_result};
+use super::translate::found;
+use crate::lock::{self, LockTransport, SendError};
+
+impl LockOps for Embedded {
+    async fn acquire(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.lock(Operation::acquire, pending, deadline).await
+    }
+
+    async fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.lock(Operation::renew, pending, deadline).await
+    }
+
+    async fn take(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.lock(Operation::take, pending, deadline).await
+    }
+
+    async fn release(&self, last: Option<ShutdownPosition>, renewal: &str, deadline: Deadline) -> WriteResult {
+        if let Err(error) = self.cancel_pending_lock_writes(deadline).await {
+            return write_result(as_not_sent(error));
+        }
+        lock::run(self, Operation::release(last, renewal.into()), None, deadline).await.map(|(version, _)| version)
+    }
+
+    fn last_reset(&self) -> Reset {
+        *self.reset()
+    }
+}
+
+impl LockTransport for Embedded {
+    fn holder_cell(&self) -> &Mutex<Holder> {
+        &self.holder
+    }
+
+    async fn send(&self, operation: &Operation, deadline: Deadline) -> Result<Response, SendError> {
+        let txn = |lease| operation.txn(&self.holder(), lease);
+        let response = match operation.access() {
+            Access::ConfirmLock => self.under_lease(txn, deadline).await,
+            Access::WriteLock => self.lock_under_lease(txn, deadline).await,
+            Access::Read => self.read_keys(&txn(0).then, deadline).await.map_err(as_not_sent),
+            Access::Write => self.submit_under(0, txn(0), deadline).await,
+        };
+        response.map_err(|error| {
+            let no_space = match &error {
+                RequestError::Refused(reason @ (Refusal::Full(_) | Refusal::TooLarge(_)), _) => {
+                    Some(reason.to_string())
+                }
+                RequestError::Refused(..) | RequestError::Failed(_) | RequestError::Indeterminate(_) => None,
+            };
+            SendError { result: write_result(error), no_space }
+        })
+    }
+}
+
+impl Embedded {
+    /// The store grants every ttl that it is asked for. That may change during the operation.
+    async fn lock(
+        &self,
+        begin: fn(Updates) -> Operation,
+        pending: &mut PendingWrites,
+        deadline: Deadline,
+    ) -> LockResult {
+        let requested = self.times().lock_ttl;
+        let result = lock::run(self, begin(lock::updates(pending)), Some(pending), deadline).await;
+        result.map(|(version, _)| Grant { version, ttl: requested.min(self.times().lock_ttl) })
+    }
+
+    /// A read needs no entry in the Raft log, as a transaction would.
+    async fn read_keys(&self, gets: &[Op], deadline: Deadline) -> Result<Response, RequestError> {
+        let keys = gets.iter().filter_map(|op| if let Op::Get(key) = op { Some(key) } else { None });
+        let ranges = keys.map(|key| range(self.local.keys.key(key))).collect();
+        let ranges = self.read_ranges(ranges, Freshness::Linearizable, deadline).await?;
+        let reply = Reply { gets: ranges.iter().map(found).collect(), ..Reply::default() };
+        Ok(Response { reply, revision: self.newest_revision(), lease: 0, maybe_applied_earlier: false })
+    }
+}

@@ -1,0 +1,85 @@
+//! The state of the backend: its client, and what it last wrote.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tamada_dcs_port::DcsError;
+use tamada_dcs_port::kv::{KvBackend, KvDcs};
+use tamada_dcs_port::local_state::LocalState;
+use tamada_model::{DcsConfig, DcsScope, DcsTimeouts, Etcd2Config, KeyVersion, Mono};
+use tamada_net::dns::Dns;
+use tamada_net::tls::TlsClient;
+
+use crate::etcd_shared::http_options;
+use crate::etcd2::client::Client;
+use crate::etcd2::locked;
+
+/// One member's access to one cluster's keys in etcd's v2 store.
+pub struct Etcd2 {
+    pub(super) client: Arc<Client>,
+    pub(super) local: LocalState,
+    /// The versions that this client last gave to `/leader` and the keys that it writes with it. They save a read
+    /// before the next compare-and-swap; a wrong one costs a round trip.
+    pub(super) versions: Mutex<BTreeMap<&'static str, KeyVersion>>,
+    /// A lock with this member's name may have been written by this process, and not by another with the same name.
+    pub(super) may_hold_lock: AtomicBool,
+    pub(super) member: Mutex<MemberKey>,
+}
+
+#[derive(Default)]
+pub(super) struct MemberKey {
+    /// When the last successful write was sent, and its ttl.
+    pub written: Option<(Mono, Duration)>,
+}
+
+impl Etcd2 {
+    /// Sends no request yet. Fails only if the TLS files cannot be loaded.
+    pub fn open(config: &Etcd2Config, scope: DcsScope) -> Result<KvDcs<Self>, DcsError> {
+        Self::open_with_dns(config, scope, Dns::System)
+    }
+
+    /// `dns` answers the queries for SRV records.
+    pub fn open_with_dns(config: &Etcd2Config, scope: DcsScope, dns: Dns) -> Result<KvDcs<Self>, DcsError> {
+        let options = http_options(config);
+        if config.https {
+            TlsClient::load(&options.tls).map_err(|reason| DcsError::refused(format!("etcd: {reason}")))?;
+        }
+        Ok(KvDcs::new(Self {
+            client: Arc::new(Client::new(config, options, scope.timeouts, dns)),
+            local: LocalState::new(scope),
+            versions: Mutex::default(),
+            may_hold_lock: AtomicBool::new(false),
+            member: Mutex::default(),
+        }))
+    }
+
+    /// The ttl of the lock and the member key. etcd takes whole seconds.
+    pub(super) fn ttl(&self) -> Duration {
+        Duration::from_secs((self.client.times().lock_ttl.as_secs_f64().ceil() as u64).max(1))
+    }
+}
+
+impl KvBackend for Etcd2 {
+    const NAME: &'static str = "etcd";
+
+    fn local(&self) -> &LocalState {
+        &self.local
+    }
+
+    fn timeouts(&self) -> DcsTimeouts {
+        self.client.times()
+    }
+
+    fn set_times(&self, times: DcsTimeouts) {
+        *locked(&self.client.times) = times;
+    }
+
+    /// As in Patroni, the user name and the password follow a reload.
+    fn reconfigure(&self, config: &DcsConfig) {
+        if let DcsConfig::Etcd2(config) = config {
+            self.client.set_credentials(config);
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Reads, and writes of all keys except the leader lock.
+
+use tamada_dcs_port::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
+use tamada_dcs_port::local_state::Published;
+use tamada_dcs_port::{DcsError, Freshness, WriteResult};
+use tamada_model::{KeyVersion, Member};
+use tamada_net::clock::mono;
+
+use crate::etcd2::backend::MemberKey;
+use crate::etcd2::reply::{Outcome, version};
+use crate::etcd2::{Etcd2, locked, request};
+use crate::http::{Deadline, Request};
+
+impl KeyOps for Etcd2 {
+    async fn list(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
+        self.read_tree(freshness, deadline).await
+    }
+
+    async fn get(&self, key: &str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
+        let reply = self.client.call(request::get(&self.local.keys.key(key)), deadline).await?;
+        Ok(reply.outcome.items(&self.local.keys).into_iter().find(|item| item.key == key))
+    }
+
+    async fn put(
+        &self,
+        key: &'static str,
+        value: String,
+        precondition: Precondition,
+        deadline: Deadline,
+    ) -> WriteResult {
+        let request = request::put(&self.local.keys.key(key), value.as_bytes(), None, (&precondition).into());
+        self.write(request, (key, Some(&value)), &precondition, deadline).await
+    }
+
+    async fn delete(&self, key: &'static str, expected_version: KeyVersion, deadline: Deadline) -> WriteResult {
+        let precondition = Precondition::Version(expected_version);
+        let request = request::delete(&self.local.keys.key(key), (&precondition).into());
+        self.write(request, (key, None), &precondition, deadline).await
+    }
+
+    async fn delete_all(&self, deadline: Deadline) -> WriteResult {
+        self.local.forget_published();
+        self.write_unconditionally(request::delete_directory(&self.local.keys.key("")), deadline).await
+    }
+
+    async fn other_clusters(&self, deadline: Deadline) -> Result<Vec<String>, DcsError> {
+        let namespace = self.local.keys.namespace();
+        let reply = self.client.call(request::list(&namespace.key(""), Freshness::Linearizable), deadline).await?;
+        let mut keys: Vec<_> = reply.outcome.items(&namespace).iter().map(|item| namespace.key(&item.key)).collect();
+        keys.sort();
+        Ok(self.local.keys.other_clusters(keys.iter().map(Vec::as_slice)))
+    }
+}
+
+impl MemberOps for Etcd2 {
+    async fn touch(
+        &self,
+        _: &Member,
+        value: &str,
+        unchanged: Option<Published>,
+        expected: Option<&Item>,
+        deadline: Deadline,
+    ) -> WriteResult<Published> {
+        let (now, ttl, interval) = (mono(), self.ttl(), self.client.times().member_renewal_interval());
+        let is_recent = {
+            let member = locked(&self.member);
+            member.written.is_some_and(|(at, written_ttl)| written_ttl == ttl && now.since(at) < interval)
+        };
+        if let Some(published) = unchanged.filter(|_| is_recent) {
+            return WriteResult::Done(published);
+        }
+        let precondition = Precondition::unchanged(expected);
+        let request = request::put(&self.local.member_key(), value.as_bytes(), Some(ttl), (&precondition).into());
+        match self.client.call(request, deadline).await.map(|reply| reply.outcome) {
+            Ok(outcome @ Outcome::Event(_)) => {
+                locked(&self.member).written = Some((now, ttl));
+                WriteResult::Done(Published { session: None, version: version(outcome.index()) })
+            }
+            Ok(Outcome::NoMatch | Outcome::HistoryCleared) => WriteResult::Conflict,
+            Err(error) => error.into_result(false),
+        }
+    }
+
+    async fn delete_member(&self, deadline: Deadline) -> WriteResult {
+        *locked(&self.member) = MemberKey::default();
+        let request = request::delete(&self.local.member_key(), (&Precondition::None).into());
+        self.write_unconditionally(request, deadline).await
+    }
+}
+
+impl Etcd2 {
+    pub(super) async fn read_tree(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
+        let prefix = self.local.keys.key("");
+        let local = match freshness {
+            Freshness::Monotonic => self.client.call_local(request::list(&prefix, freshness), deadline).await?,
+            Freshness::Linearizable => None,
+        };
+        let reply = match local {
+            Some(reply) => reply,
+            None => self.client.call(request::list(&prefix, Freshness::Linearizable), deadline).await?,
+        };
+        Ok(reply.outcome.items(&self.local.keys))
+    }
+
+    /// `wanted` is the key and its new value, or `None` for a deletion.
+    async fn write(
+        &self,
+        request: Request,
+        (key, wanted): (&'static str, Option<&str>),
+        precondition: &Precondition,
+        deadline: Deadline,
+    ) -> WriteResult {
+        let reply = match self.client.call(request, deadline).await {
+            Ok(reply) => reply,
+            Err(error) => return error.into_result(false),
+        };
+        match reply.outcome {
+            Outcome::Event(_) => WriteResult::Done(version(reply.outcome.index())),
+            Outcome::NoMatch | Outcome::HistoryCleared if !reply.maybe_applied_earlier => WriteResult::Conflict,
+            Outcome::NoMatch | Outcome::HistoryCleared => match self.get(key, deadline).await {
+                Ok(found) => after_lost_reply(key, precondition, wanted, found.as_ref()),
+                Err(error) => WriteResult::Indeterminate(error.to_string()),
+            },
+        }
+    }
+
+    /// Deleting a key that does not exist is a success.
+    async fn write_unconditionally(&self, request: Request, deadline: Deadline) -> WriteResult {
+        match self.client.call(request, deadline).await {
+            Ok(reply) => WriteResult::Done(version(reply.outcome.index())),
+            Err(error) => error.into_result(false),
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Watches etcd and sends change notifications.
+//!
+//! A broken watch is not resumed, whatever the cause (lost connection, compaction, expired token, no Raft leader). The
+//! next one starts at the current revision and sends one notification, so that the agent reads what it missed.
+
+use tamada_dcs_port::kv::WatchOps;
+use tamada_dcs_port::notify::{ChangeSender, KeyEvent};
+use tamada_etcd_proto::{
+    WATCH_PATH, WatchCreateRequest, WatchEvent, WatchEventKind, WatchRequest, WatchRequestKind, WatchResponse,
+};
+use tamada_net::clock::Deadline;
+use tamada_wire::keys::RENEWAL;
+use tracing::debug;
+
+use super::backend::Etcd;
+use super::client::ActiveConnection;
+use super::rpc::ResponseStream;
+use crate::etcd_shared::stale_response::Consistency;
+
+impl WatchOps for Etcd {
+    async fn watch(&self, sender: &ChangeSender) {
+        watch_once(self, sender).await;
+    }
+}
+
+async fn watch_once(etcd: &Etcd, sender: &ChangeSender) {
+    let deadline = Deadline::after(etcd.client.times().retry_timeout);
+    let before = etcd.client.seen();
+    let (key, range_end) = etcd.local.keys.whole_range();
+    let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
+    let request = WatchRequest { request: Some(WatchRequestKind::Create(create)) };
+    let opened = etcd.client.subscribe::<_, WatchResponse>(WATCH_PATH, request, deadline).await;
+    let (active, mut replies) = match opened {
+        Ok(opened) => opened,
+        Err(reason) => {
+            debug!("could not start the watch: {reason}");
+            return;
+        }
+    };
+    let Some(Some(first)) = deadline.limit(next(etcd, &active, &mut replies)).await else { return };
+    if first.canceled
+        || etcd.client.check_header(&active.endpoint, first.header.as_ref(), before, Consistency::Serializable).is_err()
+    {
+        handle_cancel(etcd, &active, &first);
+        return;
+    }
+    sender.notify();
+    while let Some(reply) = next(etcd, &active, &mut replies).await {
+        if reply.canceled {
+            handle_cancel(etcd, &active, &reply);
+            break;
+        }
+        handle_events(etcd, &active, sender, &reply);
+    }
+}
+
+async fn next(
+    etcd: &Etcd,
+    active: &ActiveConnection,
+    replies: &mut ResponseStream<WatchResponse>,
+) -> Option<WatchResponse> {
+    match replies.next().await {
+        Ok(reply) => reply,
+        Err(status) => {
+            debug!("watch ended: {}", status.message());
+            etcd.client.stream_failed(active, status);
+            None
+        }
+    }
+}
+
+/// etcd cancelled the watch because of compaction, a rejected token, or the lack of a Raft leader.
+fn handle_cancel(etcd: &Etcd, active: &ActiveConnection, reply: &WatchResponse) {
+    debug!("watch cancelled: {} (compacted at {})", reply.cancel_reason, reply.compact_revision);
+    if !reply.cancel_reason.is_empty() {
+        etcd.client.stream_failed(active, tonic::Status::cancelled(reply.cancel_reason.clone()));
+    }
+}
+
+fn handle_events(etcd: &Etcd, active: &ActiveConnection, sender: &ChangeSender, reply: &WatchResponse) {
+    let before = etcd.client.seen();
+    drop(etcd.client.check_header(&active.endpoint, reply.header.as_ref(), before, Consistency::Serializable));
+    let mut written = reply.events.iter().filter_map(|event| event.kv.as_ref());
+    if let Some(renewal) = written.rfind(|kv| etcd.local.keys.relative(&kv.key) == Some(RENEWAL)) {
+        sender.saw_renewal(&renewal.value);
+    }
+    sender.handle_events(&etcd.local, reply.events.iter().filter_map(key_event));
+}
+
+fn key_event(event: &WatchEvent) -> Option<(&[u8], KeyEvent)> {
+    let kv = event.kv.as_ref()?;
+    let kind = match kv.version {
+        _ if is_deletion(event) => KeyEvent::Deleted,
+        1 => KeyEvent::Created,
+        _ => KeyEvent::Changed,
+    };
+    Some((&kv.key, kind))
+}
+
+fn is_deletion(event: &WatchEvent) -> bool {
+    event.kind == i32::from(WatchEventKind::Delete)
+}

@@ -1,0 +1,214 @@
+//! Reads from etcd, and writes of all keys except the leader lock.
+
+use tamada_dcs_port::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
+use tamada_dcs_port::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
+use tamada_dcs_port::{DcsError, Freshness, WriteResult};
+use tamada_etcd_proto::{Call, DeleteRangeRequest, KeyValue, RangeRequest, RangeResponse, ResponseHeader};
+use tamada_model::{KeyVersion, Member};
+use tamada_net::clock::Deadline;
+use tracing::error;
+
+use super::backend::Etcd;
+use super::classify_error::{describe, is_lease_lost};
+use super::client::{RequestError, Response};
+use super::lease::{EXPIRED, KeptAlive, LeaseId};
+use super::ops::{
+    LastOp, delete, get, has_value, is_absent, is_at, last_op, put, put_under, range, revision, to_version, txn,
+};
+
+impl KeyOps for Etcd {
+    /// Reads all keys of the cluster in one range.
+    async fn list(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
+        let response = match freshness {
+            Freshness::Linearizable => self.read_linearizable(deadline).await,
+            Freshness::Monotonic => self.read_monotonic(deadline).await,
+        };
+        let kvs = response.map_err(RequestError::into_error)?.kvs;
+        Ok(kvs.into_iter().filter_map(|kv| self.item(kv)).collect())
+    }
+
+    async fn other_clusters(&self, deadline: Deadline) -> Result<Vec<String>, DcsError> {
+        let ((key, range_end), limit) = (self.local.keys.namespace().whole_range(), NAMESPACE_SEARCH_LIMIT.into());
+        let request = RangeRequest { key, range_end, limit, keys_only: true, ..RangeRequest::default() };
+        let kvs = self.client.call(request, deadline).await.map_err(RequestError::into_error)?.reply.kvs;
+        Ok(self.local.keys.other_clusters(kvs.iter().map(|kv| &kv.key[..])))
+    }
+
+    async fn get(&self, key: &str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
+        let response = self.client.call(range(self.local.keys.key(key)), deadline).await;
+        Ok(response.map_err(RequestError::into_error)?.reply.kvs.pop().and_then(|kv| self.item(kv)))
+    }
+
+    async fn put(
+        &self,
+        key: &'static str,
+        value: String,
+        precondition: Precondition,
+        deadline: Deadline,
+    ) -> WriteResult {
+        self.write(key, Some(&value), &precondition, deadline).await
+    }
+
+    async fn delete(&self, key: &'static str, expected_version: KeyVersion, deadline: Deadline) -> WriteResult {
+        self.write(key, None, &Precondition::Version(expected_version), deadline).await
+    }
+
+    async fn delete_all(&self, deadline: Deadline) -> WriteResult {
+        let (key, range_end) = self.local.keys.whole_range();
+        self.delete_range(DeleteRangeRequest { key, range_end, ..DeleteRangeRequest::default() }, deadline).await
+    }
+}
+
+impl MemberOps for Etcd {
+    async fn touch(
+        &self,
+        _: &Member,
+        value: &str,
+        unchanged: Option<Published>,
+        expected: Option<&Item>,
+        deadline: Deadline,
+    ) -> WriteResult<Published> {
+        let kept_alive = KeptAlive::Within(self.client.times().member_renewal_interval());
+        let lease = match self.lease.ensure(&self.client, &self.local, kept_alive, deadline).await {
+            Ok(lease) => lease,
+            Err(error) => return WriteResult::Failed(error.into_error()),
+        };
+        if let Some(published) = unchanged.filter(|published| published.session == Some(lease.0.to_string())) {
+            return WriteResult::Done(published);
+        }
+        let key = self.local.member_key();
+        let is_expected = expected.map_or_else(|| is_absent(key.clone()), |item| has_value(key.clone(), &*item.value));
+        let request = |lease| txn([is_expected.clone()], [put_under(lease, key.clone(), value)], []);
+        match self.under_lease(kept_alive, deadline, request).await {
+            Ok((_, response)) if !response.reply.succeeded => WriteResult::Conflict,
+            Ok((lease, response)) => done(response.reply.header.as_ref())
+                .map(|version| Published { session: Some(lease.0.to_string()), version }),
+            Err(error) => write_result(error),
+        }
+    }
+
+    async fn delete_member(&self, deadline: Deadline) -> WriteResult {
+        self.delete_range(
+            DeleteRangeRequest { key: self.local.member_key(), ..DeleteRangeRequest::default() },
+            deadline,
+        )
+        .await
+    }
+}
+
+impl Etcd {
+    async fn read_linearizable(&self, deadline: Deadline) -> Result<RangeResponse, RequestError> {
+        Ok(self.client.call(self.whole_tree(), deadline).await?.reply)
+    }
+
+    /// A serializable read, repeated as a linearizable one if the node lags behind the newest revision seen.
+    async fn read_monotonic(&self, deadline: Deadline) -> Result<RangeResponse, RequestError> {
+        let before = self.client.seen();
+        let request = RangeRequest { serializable: true, ..self.whole_tree() };
+        let reply = self.client.call_local(request, deadline).await?;
+        if revision_of(reply.header.as_ref()) >= before.revision {
+            Ok(reply)
+        } else {
+            self.read_linearizable(deadline).await
+        }
+    }
+
+    fn whole_tree(&self) -> RangeRequest {
+        let (key, range_end) = self.local.keys.whole_range();
+        RangeRequest { key, range_end, ..RangeRequest::default() }
+    }
+
+    fn item(&self, kv: KeyValue) -> Option<Item> {
+        let (key, session) =
+            (self.local.keys.relative(&kv.key)?.to_owned(), (kv.lease != 0).then(|| kv.lease.to_string()));
+        Some(Item { key, value: kv.value, version: to_version(kv.mod_revision), session })
+    }
+
+    /// Runs a write under the lease. If the lease has expired, retries once under a new one.
+    pub async fn under_lease<C: Call>(
+        &self,
+        kept_alive: KeptAlive,
+        deadline: Deadline,
+        request: impl Fn(LeaseId) -> C,
+    ) -> Result<(LeaseId, Response<C::Answer>), RequestError> {
+        let lease = self.lease.ensure(&self.client, &self.local, kept_alive, deadline).await.map_err(as_not_sent)?;
+        let before = match self.client.call(request(lease), deadline).await {
+            Err(RequestError::Status(status, before)) if is_lease_lost(&status) => before,
+            other => return other.map(|response| (lease, response)),
+        };
+        self.lease.lost(lease);
+        if deadline.has_passed() {
+            error!("Our lease disappeared from Etcd. Deadline exceeded, giving up");
+            return Err(RequestError::NotSent("this member's lease in etcd has expired".into()));
+        }
+        self.local.log_expired_lease(EXPIRED);
+        let lease = self.lease.ensure(&self.client, &self.local, kept_alive, deadline).await.map_err(as_not_sent)?;
+        let mut response = self.client.call(request(lease), deadline).await?;
+        response.maybe_applied_earlier |= before;
+        Ok((lease, response))
+    }
+
+    /// Writes `wanted`, where `None` means deletion.
+    async fn write(
+        &self,
+        relative: &str,
+        wanted: Option<&str>,
+        precondition: &Precondition,
+        deadline: Deadline,
+    ) -> WriteResult {
+        let key = self.local.keys.key(relative);
+        let compare = match precondition {
+            Precondition::None => Vec::new(),
+            Precondition::Absent => vec![is_absent(key.clone())],
+            Precondition::Version(version) => vec![is_at(key.clone(), revision(version))],
+        };
+        let write = wanted.map_or_else(|| delete(key.clone()), |value| put(key.clone(), value));
+        let response = match self.client.call(txn(compare, [write], [get(key)]), deadline).await {
+            Ok(response) => response,
+            Err(error) => return write_result(error),
+        };
+        let found = match last_op(&response.reply) {
+            LastOp::Put | LastOp::Deleted => return done(response.reply.header.as_ref()),
+            LastOp::Found(kv) => self.item(kv),
+            LastOp::FoundNothing => None,
+        };
+        match response.maybe_applied_earlier {
+            true => after_lost_reply(relative, precondition, wanted, found.as_ref()),
+            false => WriteResult::Conflict,
+        }
+    }
+
+    async fn delete_range(&self, request: DeleteRangeRequest, deadline: Deadline) -> WriteResult {
+        match self.client.call(request, deadline).await {
+            Ok(response) => done(response.reply.header.as_ref()),
+            Err(error) => write_result(error),
+        }
+    }
+}
+
+/// The result of a write that ended in an error.
+pub fn write_result<T>(error: RequestError) -> WriteResult<T> {
+    match error {
+        RequestError::Indeterminate(reason) => WriteResult::Indeterminate(reason.text),
+        RequestError::Status(status, true) => WriteResult::Indeterminate(describe(&status)),
+        other @ (RequestError::NotSent(_) | RequestError::Refused(_) | RequestError::Status(_, false)) => {
+            WriteResult::Failed(other.into_error())
+        }
+    }
+}
+
+pub fn done(header: Option<&ResponseHeader>) -> WriteResult {
+    WriteResult::Done(to_version(revision_of(header)))
+}
+
+pub fn revision_of(header: Option<&ResponseHeader>) -> i64 {
+    header.map_or(0, |header| header.revision)
+}
+
+/// For an error in a step that precedes a write: whatever happened in that step, the write was not sent.
+pub fn as_not_sent(error: RequestError) -> RequestError {
+    match error {
+        RequestError::Indeterminate(reason) => RequestError::NotSent(reason),
+        other @ (RequestError::NotSent(_) | RequestError::Refused(_) | RequestError::Status(..)) => other,
+    }
+}

@@ -1,0 +1,269 @@
+//! Requests to the API server: credentials, retries, and what its errors mean.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+use tamada_dcs_port::{DcsError, WriteResult};
+use tamada_model::{KubernetesAccess, KubernetesConfig, Mono, Wall};
+use tamada_net::clock::mono;
+use tamada_net::tls::TlsClient;
+use tracing::warn;
+
+use crate::http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
+use crate::http::{
+    Client, Deadline, Endpoint, Error, HeaderValue, Lines, Method, Opened, Options, Repeat, Request, Response, Verdict,
+};
+use crate::kubernetes::access::Access;
+use crate::kubernetes::backend::locked;
+
+/// The kubelet replaces a service account's token at least two minutes before it expires.
+const CREDENTIALS_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a request waits for the files before it uses the known credentials. Their volume may hang.
+const CREDENTIALS_TIMEOUT: Duration = Duration::from_millis(500);
+const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
+
+pub struct Api {
+    pub client: Client,
+    /// The configured server.
+    pub endpoint: Endpoint,
+    prefix: String,
+    origin: String,
+    settings: KubernetesAccess,
+    credentials: Mutex<Credentials>,
+    /// Held while the files are read, so that a hanging volume blocks one thread only.
+    reading: Arc<tokio::sync::Mutex<()>>,
+    retriable_codes: Mutex<Vec<u16>>,
+}
+
+struct Credentials {
+    authorization: Option<HeaderValue>,
+    read_at: Mono,
+    /// Why the last read failed. Each error is logged once.
+    error: Option<String>,
+}
+
+/// A response with a status of 2xx.
+pub struct Reply {
+    pub body: Value,
+    /// The server's clock, in whole seconds.
+    pub date: Option<Wall>,
+}
+
+#[derive(Debug)]
+pub struct ApiError {
+    /// The status of the response that refused the request, if there is one.
+    pub status: Option<u16>,
+    pub error: DcsError,
+    /// An attempt may have been applied, or may still be.
+    pub maybe_applied: bool,
+}
+
+impl ApiError {
+    pub fn into_result<T>(self) -> WriteResult<T> {
+        if self.maybe_applied {
+            WriteResult::Indeterminate(self.error.to_string())
+        } else {
+            WriteResult::Failed(self.error)
+        }
+    }
+}
+
+impl From<DcsError> for ApiError {
+    fn from(error: DcsError) -> Self {
+        Self { status: None, error, maybe_applied: false }
+    }
+}
+
+impl From<Error> for ApiError {
+    fn from(error: Error) -> Self {
+        Self { status: None, maybe_applied: matches!(error, Error::Unknown(_)), error: error.into() }
+    }
+}
+
+impl From<ApiError> for DcsError {
+    fn from(error: ApiError) -> Self {
+        error.error
+    }
+}
+
+impl Api {
+    /// Reads the credentials and checks the TLS files.
+    pub fn open(config: &KubernetesConfig) -> Result<Self, DcsError> {
+        let Access { endpoint, prefix, tls, server_name, authorization, origin } =
+            Access::load(&config.access).map_err(|error| DcsError::refused(error.to_string()))?;
+        if endpoint.https {
+            TlsClient::load(&tls).map_err(|error| DcsError::refused(format!("kubernetes: {error}")))?;
+        }
+        // An API server's certificate names the service, and need not name the server's own address.
+        let server_name = server_name.or_else(|| config.bypass_api_service.then(|| endpoint.host.clone()));
+        let options = Options { name: "Kubernetes API", endpoints: vec![endpoint.clone()], tls, server_name };
+        Ok(Self {
+            client: Client::new(options),
+            endpoint,
+            prefix,
+            origin,
+            settings: config.access.clone(),
+            credentials: Mutex::new(Credentials { authorization, read_at: mono(), error: None }),
+            reading: Arc::default(),
+            retriable_codes: Mutex::new(config.retriable_http_codes.clone()),
+        })
+    }
+
+    pub fn set_retriable_codes(&self, codes: &[u16]) {
+        *locked(&self.retriable_codes) = codes.to_vec();
+    }
+
+    /// If the server rejects the credentials and the files have newer ones, the request is repeated with those.
+    pub async fn send(&self, request: Request, deadline: Deadline) -> Result<Reply, ApiError> {
+        let used = self.authorization(CREDENTIALS_INTERVAL, deadline).await;
+        let rejection = match self.send_with(&request, used.clone(), deadline).await {
+            Err(error) if error.status == Some(401) => error,
+            result => return result,
+        };
+        let current = self.authorization(Duration::ZERO, deadline).await;
+        if current == used {
+            return Err(rejection);
+        }
+        let result = self.send_with(&request, current, deadline).await;
+        result.map_err(|error| ApiError { maybe_applied: error.maybe_applied || rejection.maybe_applied, ..error })
+    }
+
+    /// Starts a watch. The deadline is for the head of the response.
+    pub async fn stream(&self, request: Request, deadline: Deadline) -> Result<Lines, DcsError> {
+        let request = self.complete(&request, self.authorization(CREDENTIALS_INTERVAL, deadline).await);
+        match self.client.stream(&request, deadline, |response| self.classify(response)).await? {
+            Opened::Lines(lines) => Ok(lines),
+            Opened::Response(response) => Err(self.refusal(&response)),
+        }
+    }
+
+    async fn send_with(
+        &self,
+        request: &Request,
+        authorization: Option<HeaderValue>,
+        deadline: Deadline,
+    ) -> Result<Reply, ApiError> {
+        let request = self.complete(request, authorization);
+        let answer = self.client.send(&request, deadline, |response| self.classify(response)).await?;
+        let response = answer.response;
+        if !(200..300).contains(&response.status) {
+            let (status, maybe_applied) = (Some(response.status), answer.maybe_applied_earlier);
+            return Err(ApiError { status, error: self.refusal(&response), maybe_applied });
+        }
+        match serde_json::from_slice::<Value>(&response.body) {
+            Ok(body) if body["metadata"].is_object() => {
+                Ok(Reply { body, date: response.header("date").and_then(tamada_wire::time::instant) })
+            }
+            Ok(_) | Err(_) => {
+                let reason = format!("{} did not answer with a Kubernetes object", response.endpoint);
+                let maybe_applied = request.repeat != Repeat::Read;
+                Err(ApiError { status: None, error: DcsError::unreachable(reason), maybe_applied })
+            }
+        }
+    }
+
+    fn complete(&self, request: &Request, authorization: Option<HeaderValue>) -> Request {
+        let mut request = Request { path: format!("{}{}", self.prefix, request.path), ..request.clone() };
+        request.headers.extend(authorization.map(|value| (AUTHORIZATION, value)));
+        request
+    }
+
+    fn classify(&self, response: &Response) -> Verdict {
+        let reason = || format!("HTTP {}: {}", response.status, message(response));
+        match (response.status, response.retry_after()) {
+            (..400, _) => Verdict::Accept,
+            // The server may have passed a write to its etcd before it failed or timed out.
+            (500.., _) => Verdict::NextEndpoint { reason: reason(), maybe_applied: true },
+            (_, Some(delay)) => Verdict::RetryAfter { reason: reason(), delay },
+            (429, None) => Verdict::RetryAfter { reason: reason(), delay: DEFAULT_RETRY_AFTER },
+            (status, None) if locked(&self.retriable_codes).contains(&status) => {
+                Verdict::NextEndpoint { reason: reason(), maybe_applied: false }
+            }
+            (_, None) => Verdict::Accept,
+        }
+    }
+
+    fn refusal(&self, response: &Response) -> DcsError {
+        let (server, message) = (&response.endpoint, message(response));
+        DcsError::refused(match response.status {
+            401 => format!("the Kubernetes API at {server} rejects the credentials of {}: {message}", self.origin),
+            403 => format!("the Kubernetes API refuses the request: {message}; check the Role and its RoleBinding"),
+            status => format!("the Kubernetes API at {server} answered HTTP {status}: {message}"),
+        })
+    }
+
+    /// The credentials, read again if they are older than `max_age`. Unreadable files leave the known ones in use.
+    async fn authorization(&self, max_age: Duration, deadline: Deadline) -> Option<HeaderValue> {
+        if mono().since(locked(&self.credentials).read_at) >= max_age {
+            let read = deadline.min(Deadline::after(CREDENTIALS_TIMEOUT)).limit(self.read_credentials()).await;
+            let mut known = locked(&self.credentials);
+            known.read_at = mono();
+            match read.unwrap_or_else(|| Err("reading them timed out".to_owned())) {
+                Ok(authorization) => (known.authorization, known.error) = (authorization, None),
+                Err(error) if known.error.as_ref() == Some(&error) => {}
+                Err(error) => {
+                    warn!("could not refresh the Kubernetes credentials: {error}; the previous ones stay in use");
+                    known.error = Some(error);
+                }
+            }
+        }
+        locked(&self.credentials).authorization.clone()
+    }
+
+    async fn read_credentials(&self) -> Result<Option<HeaderValue>, String> {
+        let (settings, guard) = (self.settings.clone(), self.reading.clone().lock_owned().await);
+        let task = tokio::task::spawn_blocking(move || {
+            let _guard = guard;
+            Access::load(&settings)
+        });
+        let access = task.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        // Another cluster's credentials must not be sent to this one.
+        if access.endpoint != self.endpoint || access.prefix != self.prefix {
+            return Err(format!("{} is now for {}, which needs a restart", access.origin, access.endpoint));
+        }
+        Ok(access.authorization)
+    }
+}
+
+/// The message of a `Status` object, or the first line of any other body.
+fn message(response: &Response) -> String {
+    let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    match status["message"].as_str() {
+        Some(message) => message.to_owned(),
+        None => response.text().lines().next().unwrap_or("no message").chars().take(200).collect(),
+    }
+}
+
+/// Encodes a path segment or the value of a query parameter.
+pub fn encoded(text: &str) -> String {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+    utf8_percent_encode(text, RESERVED).to_string()
+}
+
+/// A list whose items have only their metadata. Most of a pod is its specification and its status.
+pub fn list_metadata(path: String) -> Request {
+    const TYPES: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
+    Request::get(path).header(ACCEPT, HeaderValue::from_static(TYPES))
+}
+
+pub fn watch_metadata(path: String) -> Request {
+    const TYPES: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
+    Request::get(path).header(ACCEPT, HeaderValue::from_static(TYPES))
+}
+
+pub fn create(path: String, object: &Value) -> Request {
+    write(Method::POST, path, "application/json", object)
+}
+
+/// A JSON merge patch: `null` removes an entry, and a list is replaced as a whole.
+pub fn patch(path: String, patch: &Value) -> Request {
+    write(Method::PATCH, path, "application/merge-patch+json", patch)
+}
+
+/// A write may be repeated, because it is conditional or sets only what the member owns.
+fn write(method: Method, path: String, content_type: &'static str, body: &Value) -> Request {
+    let content_type = HeaderValue::from_static(content_type);
+    Request::write(method, path, body.to_string(), Repeat::Allowed).header(CONTENT_TYPE, content_type)
+}
