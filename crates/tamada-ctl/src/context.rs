@@ -11,7 +11,7 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::Value;
 use tamada_api::client::{Call, CallError, Client, Response};
-use tamada_dcs_port::{Dcs, DcsError, Freshness, WriteResult};
+use tamada_dcs::{Dcs, DcsError, Freshness, WriteResult};
 use tamada_model::{Cluster, DcsConfig, Member, MemberName, RaftConfig};
 use tamada_net::clock::Deadline;
 use tamada_raft::transport::Security;
@@ -272,7 +272,7 @@ impl Context {
     /// Performs one DCS write for this cluster.
     pub async fn write<F>(&mut self, named: &NamedCluster, write: F) -> Result<WriteResult, Failure>
     where
-        F: for<'s> FnOnce(&'s dyn Dcs, Duration) -> tamada_dcs_port::BoxFuture<'s, WriteResult>,
+        F: for<'s> FnOnce(&'s dyn Dcs, Duration) -> tamada_dcs::BoxFuture<'s, WriteResult>,
     {
         let dcs = self.dcs(&named.scope, named.group)?;
         let result = write(&*dcs, DCS_WRITE_TIMEOUT).await;

@@ -1,6 +1,6 @@
 //! Hints for a DCS that runs but cannot be used, where starting it would not help.
 
-use tamada_dcs_port::DcsError;
+use tamada_dcs::DcsError;
 use tamada_net::{Cause, Detail};
 
 use crate::tls_hint;

@@ -9,8 +9,8 @@ use tamada_config::{
     CtlSettings, LocalConfig, ValidationError, check_for_ctl, dcs_from_url, format_errors, load, misspelt_dcs_keys,
     rows,
 };
+use tamada_dcs::{Dcs, DcsError};
 use tamada_dcs_backends::embedded::security;
-use tamada_dcs_port::{Dcs, DcsError};
 use tamada_model::{CtlConfig, DcsConfig, MemberName, RaftConfig};
 use tamada_raft::transport::Security;
 

@@ -14,7 +14,7 @@ pub mod zookeeper;
 
 use std::sync::Arc;
 
-use tamada_dcs_port::{Dcs, DcsError};
+use tamada_dcs::{Dcs, DcsError};
 use tamada_model::{DcsConfig, DcsScope};
 
 /// Opens a client for the configured DCS. It connects on first use, so this fails only for configuration errors such as

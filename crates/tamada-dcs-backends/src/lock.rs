@@ -2,11 +2,11 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use tamada_dcs::kv::KvBackend;
+use tamada_dcs::local_state::PendingWrites;
+use tamada_dcs::{DcsError, WriteResult};
 use tamada_dcs_lock::txn::{LeaseId, version};
 use tamada_dcs_lock::{Access, Holder, LockOutcome, Next, Operation, Response, Updates};
-use tamada_dcs_port::kv::KvBackend;
-use tamada_dcs_port::local_state::PendingWrites;
-use tamada_dcs_port::{DcsError, WriteResult};
 use tamada_model::KeyVersion;
 use tamada_net::clock::Deadline;
 use tracing::warn;

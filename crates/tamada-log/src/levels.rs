@@ -155,10 +155,10 @@ mod tests {
     #[test]
     fn the_dcs_loggers_reach_the_shared_code_and_each_backend() {
         for (logger, target, is_reached) in [
-            ("patroni.dcs", "tamada_dcs_port::outage", true),
+            ("patroni.dcs", "tamada_dcs::outage", true),
             ("patroni.dcs", "tamada_dcs_backends::kubernetes::lock", true),
             ("tamada_dcs", "tamada_dcs_backends::http::client", true),
-            ("tamada_dcs.tree", "tamada_dcs_port::outage", true),
+            ("tamada_dcs.tree", "tamada_dcs::outage", true),
             ("patroni.dcs.etcd", "tamada_dcs_backends::etcd2::client", true),
             ("patroni.dcs.etcd", "tamada_dcs_backends::etcd3::client", true),
             ("patroni.dcs.consul", "tamada_dcs_backends::consul::service", true),
@@ -181,7 +181,7 @@ mod tests {
             ("tamada_dcs_backends::etcd3::client", "tamada_dcs.etcd.client"),
             ("tamada_dcs_backends::etcd_shared::discovery", "tamada_dcs_http.etcd.discovery"),
             ("tamada_dcs_backends::lock", "tamada_dcs.lock"),
-            ("tamada_dcs_port::lock", "tamada_dcs_port.lock"),
+            ("tamada_dcs::lock", "tamada_dcs_port.lock"),
             ("tamada_dcs_lock::known", "tamada_dcs_lock.known"),
             ("tamada_etcd::auth", "tamada_etcd.auth"),
             ("tamada_fence::watchdog", "tamada.watchdog"),

@@ -90,6 +90,7 @@ pub const MOVED: &[(&str, &str)] = &[
     ("tamada_dcs_backends.kubernetes", "tamada_dcs_kubernetes"),
     ("tamada_dcs_backends.zookeeper", "tamada_dcs_zookeeper"),
     ("tamada_dcs_backends", "tamada_dcs"),
+    ("tamada_dcs", "tamada_dcs_port"),
     ("tamada_fence", "tamada"),
     ("tamada_log", "tamada.log"),
 ];

@@ -22,7 +22,7 @@ mod target;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tamada_config::{Layers, PgBouncerConfig};
-use tamada_dcs_port::Dcs;
+use tamada_dcs::Dcs;
 use tamada_model::{MemberName, Report};
 use tokio::sync::watch;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tamada_dcs_port::{AuxiliaryKey, Dcs, DcsError, WriteResult};
+use tamada_dcs::{AuxiliaryKey, Dcs, DcsError, WriteResult};
 use tamada_model::MemberName;
 use tamada_net::clock::Deadline;
 

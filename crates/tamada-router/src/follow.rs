@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use tamada_api::client::Client;
 use tamada_clock::mono;
-use tamada_dcs_port::{Dcs, DcsError, Freshness};
+use tamada_dcs::{Dcs, DcsError, Freshness};
 use tamada_model::{Cluster, Member, MemberName, Mono};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;

@@ -9,10 +9,10 @@ mod retry;
 
 use std::time::Duration;
 
+use tamada_dcs::{DcsError, RawKey};
 use tamada_dcs_backends::consul::ConsulKey;
 use tamada_dcs_backends::embedded::EmbeddedKey;
 use tamada_dcs_backends::etcd3::{EtcdKey, LoginSettings};
-use tamada_dcs_port::{DcsError, RawKey};
 use tamada_model::RaftConfig;
 use tamada_net::tls::{LoadError, TlsClient};
 

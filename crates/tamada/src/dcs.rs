@@ -13,8 +13,8 @@
 use std::sync::Arc;
 
 use tamada_api::metrics::{self, Kind, Page};
+use tamada_dcs::{Dcs, DcsError};
 use tamada_dcs_backends::embedded::{Embedded, security, voter_config};
-use tamada_dcs_port::{Dcs, DcsError};
 use tamada_etcd::{EtcdEndpoint, EtcdEndpointConfig};
 use tamada_model::{DcsConfig, DcsScope, RaftConfig};
 use tamada_raft::{Client, Voter};

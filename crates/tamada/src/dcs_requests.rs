@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tamada_config::dynamic::{Resolved, review_change};
-use tamada_dcs_port::{Dcs, Freshness, WriteResult};
+use tamada_dcs::{Dcs, Freshness, WriteResult};
 use tamada_model::{Document, FailoverRequest, Reply, Request, Versioned, document};
 
 /// `None` for a request that the core has to handle. `dcs` is the name of the DCS in use.

@@ -9,7 +9,7 @@ use tamada_api::server::Listener;
 use tamada_clock as clock;
 use tamada_config::CheckedConfig;
 use tamada_core::{HeldLease, REPEAT_EXPLANATION};
-use tamada_dcs_port::{DcsError, Freshness};
+use tamada_dcs::{DcsError, Freshness};
 use tamada_log as log;
 use tamada_model::{Cluster, Code, Mono};
 use tamada_postgres::Postgres;

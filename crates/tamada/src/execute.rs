@@ -10,7 +10,7 @@ use tamada_api::client::Client;
 use tamada_clock as clock;
 use tamada_core::types::status_message::NO_ACTION;
 use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel, RequestId, WriteOutcome};
-use tamada_dcs_port::{Dcs, Grant, Renewal, WriteResult};
+use tamada_dcs::{Dcs, Grant, Renewal, WriteResult};
 use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
 use tamada_model::{

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tamada_api::client::Client;
 use tamada_clock as clock;
 use tamada_core::{CompareWith, Event, Fact, FailsafeAcks, Gathered, PeerQuery};
-use tamada_dcs_port::{Dcs, Freshness};
+use tamada_dcs::{Dcs, Freshness};
 use tamada_model::{Cluster, MemberName, PeerResponse, RecoveryMatch, Report, Timeline};
 use tamada_net::clock::Deadline;
 use tamada_postgres::{Postgres, ProbeOptions};

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tamada_api::metrics::{Histogram, Kind, Page};
 use tamada_clock as clock;
 use tamada_core::DcsWrite;
-use tamada_dcs_port::WriteResult;
+use tamada_dcs::WriteResult;
 use tamada_model::{Cluster, GuardStatus, MemberName, Mono, Now, PotentialLoss, Report};
 use tokio::sync::watch;
 

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tamada_clock as clock;
-use tamada_dcs_port::{Dcs, LockResult, WriteResult};
+use tamada_dcs::{Dcs, LockResult, WriteResult};
 use tamada_model::{AgentId, Cluster, Member, MemberName, Report};
 use tamada_net::clock::Deadline;
 

@@ -1,7 +1,7 @@
 //! REST requests that change the `pitr` key. The core decides on the new value, and the agents act on it in their next
 //! HA cycle.
 
-use tamada_dcs_port::{Dcs, Freshness, WriteResult};
+use tamada_dcs::{Dcs, Freshness, WriteResult};
 use tamada_model::{PitrRequest, Reply, Settings};
 use tamada_wire::keys::pitr_object;
 

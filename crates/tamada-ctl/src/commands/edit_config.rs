@@ -14,7 +14,7 @@ use std::path::Path;
 use serde_json::Value;
 use tamada_config::dynamic::{LAST_VALID, Resolved, review_change};
 use tamada_config::yaml;
-use tamada_dcs_port::WriteResult;
+use tamada_dcs::WriteResult;
 use tamada_model::{Document, document};
 
 use crate::cli::{APPLY, Args, CLUSTER, FORCE, PG, QUIET, REPLACE, SET};

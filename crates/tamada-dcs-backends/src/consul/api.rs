@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
-use tamada_dcs_port::{DcsError, WriteResult};
+use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::Secret;
 use tamada_net::clock::Deadline;
 use tamada_net::tls::ClientOptions;

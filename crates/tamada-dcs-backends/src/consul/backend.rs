@@ -4,9 +4,9 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use tamada_dcs_port::DcsError;
-use tamada_dcs_port::kv::{KvBackend, KvDcs};
-use tamada_dcs_port::local_state::LocalState;
+use tamada_dcs::DcsError;
+use tamada_dcs::kv::{KvBackend, KvDcs};
+use tamada_dcs::local_state::LocalState;
 use tamada_model::{ConsulConfig, ConsulConsistency, DcsConfig, DcsScope, DcsTimeouts, TlsFiles};
 use tamada_net::tls::{ClientOptions, Identity, Roots, TlsClient, Verify};
 

@@ -6,9 +6,9 @@
 
 use std::sync::atomic::Ordering;
 
-use tamada_dcs_port::kv::LockOps;
-use tamada_dcs_port::local_state::PendingWrites;
-use tamada_dcs_port::{DcsError, Grant, LockResult, Reset, WriteResult, interrupted};
+use tamada_dcs::kv::LockOps;
+use tamada_dcs::local_state::PendingWrites;
+use tamada_dcs::{DcsError, Grant, LockResult, Reset, WriteResult, interrupted};
 use tamada_model::ShutdownPosition;
 use tamada_net::clock::Deadline;
 use tamada_wire::keys::{LEADER, RENEWAL, STATUS, parse_status, status_json};

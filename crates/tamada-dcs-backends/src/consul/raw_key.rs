@@ -3,8 +3,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use tamada_dcs_port::raw_key::{LIST_LIMIT, RawKey};
-use tamada_dcs_port::{BoxFuture, DcsError};
+use tamada_dcs::raw_key::{LIST_LIMIT, RawKey};
+use tamada_dcs::{BoxFuture, DcsError};
 use tamada_model::{ConsulConsistency, Secret, TlsFiles};
 use tamada_net::clock::Deadline;
 use tokio::sync::Notify;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs_port::{DcsError, Reset};
+use tamada_dcs::{DcsError, Reset};
 use tamada_model::Mono;
 use tamada_net::clock::{Deadline, mono};
 use tamada_wire::keys::LEADER;

@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tamada_dcs_port::DcsError;
+use tamada_dcs::DcsError;
 use tamada_model::{ConsulService, DcsTimeouts, Member, MemberName, Role, Secret, State};
 use tamada_net::clock::Deadline;
 use tracing::{info, warn};

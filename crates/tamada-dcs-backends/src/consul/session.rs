@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use serde_json::json;
-use tamada_dcs_port::DcsError;
+use tamada_dcs::DcsError;
 use tamada_model::{DcsTimeouts, Mono};
 use tamada_net::clock::{Deadline, mono};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
-use tamada_dcs_port::DcsError;
+use tamada_dcs::DcsError;
 use tamada_model::{ConsulConsistency, KeyVersion};
 use tamada_net::clock::Deadline;
 

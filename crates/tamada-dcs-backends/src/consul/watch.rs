@@ -3,9 +3,9 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use tamada_dcs_port::DcsError;
-use tamada_dcs_port::kv::WatchOps;
-use tamada_dcs_port::notify::{ChangeSender, KeyEvent};
+use tamada_dcs::DcsError;
+use tamada_dcs::kv::WatchOps;
+use tamada_dcs::notify::{ChangeSender, KeyEvent};
 use tamada_net::clock::Deadline;
 use tamada_wire::keys::RENEWAL;
 use tracing::debug;

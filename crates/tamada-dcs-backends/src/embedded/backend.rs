@@ -3,15 +3,15 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use tamada_dcs::Reset;
+use tamada_dcs::kv::{KvBackend, KvDcs};
+use tamada_dcs::local_state::LocalState;
+use tamada_dcs_lock::Holder;
 use tamada_model::{DcsScope, DcsTimeouts};
 use tamada_net::clock::mono;
 use tamada_raft::{Client, Revision};
 
 use super::lease::Lease;
-use tamada_dcs_lock::Holder;
-use tamada_dcs_port::Reset;
-use tamada_dcs_port::kv::{KvBackend, KvDcs};
-use tamada_dcs_port::local_state::LocalState;
 
 /// One member's access to one cluster's keys in the embedded store.
 pub struct Embedded {

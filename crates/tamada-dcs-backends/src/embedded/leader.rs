@@ -2,11 +2,11 @@
 
 use std::sync::Mutex;
 
+use tamada_dcs::kv::LockOps;
+use tamada_dcs::local_state::PendingWrites;
+use tamada_dcs::{Freshness, Grant, LockResult, Reset, WriteResult};
 use tamada_dcs_lock::txn::{Op, Reply};
 use tamada_dcs_lock::{Access, Holder, Operation, Response, Updates};
-use tamada_dcs_port::kv::LockOps;
-use tamada_dcs_port::local_state::PendingWrites;
-use tamada_dcs_port::{Freshness, Grant, LockResult, Reset, WriteResult};
 use tamada_model::ShutdownPosition;
 use tamada_net::clock::Deadline;
 use tamada_raft::Refusal;

@@ -6,10 +6,10 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tamada_dcs::DcsError;
 use tamada_dcs_lock::Response;
 use tamada_dcs_lock::lease::{MemberLease, grant_txn};
 use tamada_dcs_lock::txn::{LeaseId, Txn};
-use tamada_dcs_port::DcsError;
 use tamada_net::clock::{Deadline, mono};
 use tamada_raft::Refusal;
 use tracing::debug;

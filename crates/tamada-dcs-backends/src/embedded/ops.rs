@@ -1,7 +1,7 @@
 //! Builders for the comparisons and operations of the embedded store's transactions.
 
 use bytes::Bytes;
-use tamada_dcs_port::local_state;
+use tamada_dcs::local_state;
 use tamada_raft::{
     Compare, Delete, Is, KeyValue, Keys, LeaseId, Op, OpReply, Operand, Previous, Put, Range, Revision, Txn, TxnReply,
     Update,

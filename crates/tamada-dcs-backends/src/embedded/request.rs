@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
+use tamada_dcs::{DcsError, Freshness, WriteResult};
 use tamada_dcs_lock::txn::version;
-use tamada_dcs_port::{DcsError, Freshness, WriteResult};
 use tamada_net::clock::Deadline;
 use tamada_raft::{Consistency, Outcome, RangeReply, Refusal, Revision, StoreError as Cause, Submitted, Txn, TxnReply};
 use tracing::{debug, warn};

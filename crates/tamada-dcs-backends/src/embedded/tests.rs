@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use tamada_dcs::WriteResult;
+use tamada_dcs::conformance::times;
+use tamada_dcs::kv::{KeyOps, KvBackend, LockOps, publish_member};
+use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs_lock::{Next, Operation};
-use tamada_dcs_port::WriteResult;
-use tamada_dcs_port::conformance::times;
-use tamada_dcs_port::kv::{KeyOps, KvBackend, LockOps, publish_member};
-use tamada_dcs_port::local_state::PendingWrites;
 use tamada_model::{DcsScope, Lsn, MemberName, ShutdownPosition, Timeline};
 use tamada_net::clock::Deadline;
 use tamada_raft::transport::Security;
@@ -232,13 +232,13 @@ async fn a_lease_that_ended_is_replaced() {
 #[tokio::test]
 async fn the_watch_starts_over_when_the_revision_goes_back() {
     let fixture = Fixture::new();
-    let dcs = tamada_dcs_port::kv::KvDcs::new(fixture.member("a"));
+    let dcs = tamada_dcs::kv::KvDcs::new(fixture.member("a"));
     let member = dcs.backend();
     // As after a restore: the member has seen a revision that the store has not reached.
     member.observe_revision(1_000_000);
-    let mut changed = tamada_dcs_port::Dcs::changed(&dcs);
+    let mut changed = tamada_dcs::Dcs::changed(&dcs);
     deadline().limit(changed.changed()).await.expect("the watch begins").expect("it runs");
-    member.list(tamada_dcs_port::Freshness::Linearizable, deadline()).await.expect("the store answers");
+    member.list(tamada_dcs::Freshness::Linearizable, deadline()).await.expect("the store answers");
     deadline().limit(changed.changed()).await.expect("the watch begins again").expect("it runs");
     assert!(matches!(
         fixture.member("b").acquire(&mut PendingWrites::default(), deadline()).await,

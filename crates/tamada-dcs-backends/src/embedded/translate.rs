@@ -1,7 +1,7 @@
 //! Translates the transactions of the lock protocol to the embedded store's, and its replies back.
 
+use tamada_dcs::local_state::Keys;
 use tamada_dcs_lock::txn::{Compare, Found, Op, Reply, Txn};
-use tamada_dcs_port::local_state::Keys;
 use tamada_raft::{self as raft, OpReply, RangeReply, TxnReply};
 
 use super::ops;

@@ -5,13 +5,13 @@
 
 use std::sync::atomic::Ordering;
 
+use tamada_dcs::kv::WatchOps;
+use tamada_dcs::notify::{ChangeSender, KeyEvent};
 use tamada_raft::{Change, ChangeKind, StoreError, Watch, WatchEnd};
 use tamada_wire::keys::RENEWAL;
 use tracing::debug;
 
 use super::backend::Embedded;
-use tamada_dcs_port::kv::WatchOps;
-use tamada_dcs_port::notify::{ChangeSender, KeyEvent};
 
 impl WatchOps for Embedded {
     async fn watch(&self, sender: &ChangeSender) {

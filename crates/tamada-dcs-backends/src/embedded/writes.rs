@@ -1,10 +1,10 @@
 //! Reads from the embedded store, and writes of all keys except the leader lock.
 
+use tamada_dcs::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
+use tamada_dcs::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
+use tamada_dcs::{DcsError, Freshness, WriteResult};
 use tamada_dcs_lock::lease::touch_txn;
 use tamada_dcs_lock::txn::{revision, version};
-use tamada_dcs_port::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
-use tamada_dcs_port::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
-use tamada_dcs_port::{DcsError, Freshness, WriteResult};
 use tamada_model::{KeyVersion, Member};
 use tamada_net::clock::{Deadline, mono};
 use tamada_raft::{KeyValue, Keys, Part, Range};

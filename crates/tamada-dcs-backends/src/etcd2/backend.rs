@@ -5,9 +5,9 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tamada_dcs_port::DcsError;
-use tamada_dcs_port::kv::{KvBackend, KvDcs};
-use tamada_dcs_port::local_state::LocalState;
+use tamada_dcs::DcsError;
+use tamada_dcs::kv::{KvBackend, KvDcs};
+use tamada_dcs::local_state::LocalState;
 use tamada_model::{DcsConfig, DcsScope, DcsTimeouts, Etcd2Config, KeyVersion, Mono};
 use tamada_net::dns::Dns;
 use tamada_net::tls::TlsClient;

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use tamada_dcs_port::{DcsError, Reset, WriteResult};
+use tamada_dcs::{DcsError, Reset, WriteResult};
 use tamada_model::{DcsTimeouts, Etcd2Config, Secret};
 use tamada_net::clock::mono;
 use tamada_net::dns::Dns;

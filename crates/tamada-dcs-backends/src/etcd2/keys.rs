@@ -1,8 +1,8 @@
 //! Reads, and writes of all keys except the leader lock.
 
-use tamada_dcs_port::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
-use tamada_dcs_port::local_state::Published;
-use tamada_dcs_port::{DcsError, Freshness, WriteResult};
+use tamada_dcs::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
+use tamada_dcs::local_state::Published;
+use tamada_dcs::{DcsError, Freshness, WriteResult};
 use tamada_model::{KeyVersion, Member};
 use tamada_net::clock::mono;
 

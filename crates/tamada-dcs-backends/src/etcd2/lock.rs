@@ -6,9 +6,9 @@
 
 use std::sync::atomic::Ordering;
 
-use tamada_dcs_port::kv::{Item, KeyOps, LockOps, Precondition};
-use tamada_dcs_port::local_state::PendingWrites;
-use tamada_dcs_port::{DcsError, Freshness, Grant, LockResult, Reset, WriteResult};
+use tamada_dcs::kv::{Item, KeyOps, LockOps, Precondition};
+use tamada_dcs::local_state::PendingWrites;
+use tamada_dcs::{DcsError, Freshness, Grant, LockResult, Reset, WriteResult};
 use tamada_model::ShutdownPosition;
 use tamada_wire::keys::{LEADER, RENEWAL, STATUS, parse_status, status_json};
 

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
-use tamada_dcs_port::kv::Item;
-use tamada_dcs_port::local_state::Keys;
+use tamada_dcs::kv::Item;
+use tamada_dcs::local_state::Keys;
 use tamada_model::KeyVersion;
 use tamada_wire::adapters::or_absent;
 

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use tamada_dcs_port::Freshness;
-use tamada_dcs_port::kv::Precondition;
+use tamada_dcs::Freshness;
+use tamada_dcs::kv::Precondition;
 use tamada_model::KeyVersion;
 
 use crate::http::header::CONTENT_TYPE;

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::Value;
-use tamada_dcs_port::DcsError;
+use tamada_dcs::DcsError;
 use tamada_model::{Etcd2Config, Mono};
 use tamada_net::clock::mono;
 use tamada_net::dns::Dns;

@@ -2,9 +2,9 @@
 //!
 //! A streaming watch would save requests, but `etcd --proxy` holds back a response until it ends.
 
-use tamada_dcs_port::DcsError;
-use tamada_dcs_port::kv::WatchOps;
-use tamada_dcs_port::notify::{ChangeSender, KeyEvent};
+use tamada_dcs::DcsError;
+use tamada_dcs::kv::WatchOps;
+use tamada_dcs::notify::{ChangeSender, KeyEvent};
 use tamada_wire::keys::{LEADER, RENEWAL};
 use tracing::debug;
 

@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, Mutex};
 
+use tamada_dcs::DcsError;
+use tamada_dcs::kv::{KvBackend, KvDcs};
+use tamada_dcs::local_state::LocalState;
 use tamada_dcs_lock::Holder;
-use tamada_dcs_port::DcsError;
-use tamada_dcs_port::kv::{KvBackend, KvDcs};
-use tamada_dcs_port::local_state::LocalState;
 use tamada_model::{DcsScope, DcsTimeouts, Etcd3Config};
 use tamada_net::tls::TlsClient;
 use tamada_wire::keys::LEADER;

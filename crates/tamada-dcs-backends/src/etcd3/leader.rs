@@ -7,11 +7,11 @@
 use std::sync::Mutex;
 
 use futures_util::future::try_join_all;
+use tamada_dcs::kv::LockOps;
+use tamada_dcs::local_state::PendingWrites;
+use tamada_dcs::{Grant, LockResult, Reset, WriteResult};
 use tamada_dcs_lock::txn::{Op, Reply, Txn};
 use tamada_dcs_lock::{Access, Holder, Operation, Response, Updates};
-use tamada_dcs_port::kv::LockOps;
-use tamada_dcs_port::local_state::PendingWrites;
-use tamada_dcs_port::{Grant, LockResult, Reset, WriteResult};
 use tamada_etcd_proto::TxnResponse;
 use tamada_model::ShutdownPosition;
 use tamada_net::clock::Deadline;

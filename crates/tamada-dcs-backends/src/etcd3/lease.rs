@@ -8,6 +8,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use tamada_dcs::local_state::LocalState;
 use tamada_etcd_proto::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use tamada_model::Mono;
 use tamada_net::clock::{Deadline, mono};
@@ -15,7 +16,6 @@ use tracing::debug;
 
 use super::classify_error::is_lease_lost;
 use super::client::{Client, RequestError, locked};
-use tamada_dcs_port::local_state::LocalState;
 
 /// Patroni's line.
 pub const EXPIRED: &str = "Our lease disappeared from Etcd. Will try to get a new one and retry attempt";

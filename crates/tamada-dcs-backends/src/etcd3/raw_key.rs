@@ -4,8 +4,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs_port::raw_key::{LIST_LIMIT, RawKey};
-use tamada_dcs_port::{BoxFuture, DcsError};
+use tamada_dcs::raw_key::{LIST_LIMIT, RawKey};
+use tamada_dcs::{BoxFuture, DcsError};
 use tamada_etcd_proto::{
     KeyValue, RangeRequest, WATCH_PATH, WatchCreateRequest, WatchRequest, WatchRequestKind, WatchResponse,
 };

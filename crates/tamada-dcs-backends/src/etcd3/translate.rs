@@ -1,7 +1,7 @@
 //! Translates the transactions of the lock protocol to etcd's, and etcd's replies back.
 
+use tamada_dcs::local_state::Keys;
 use tamada_dcs_lock::txn::{Compare, Found, Op, Reply, Txn};
-use tamada_dcs_port::local_state::Keys;
 use tamada_etcd_proto::{Operation, Outcome, RangeResponse, TxnRequest, TxnResponse};
 
 use super::lease::LeaseId;

@@ -3,8 +3,8 @@
 //! A broken watch is not resumed, whatever the cause (lost connection, compaction, expired token, no Raft leader). The
 //! next one starts at the current revision and sends one notification, so that the agent reads what it missed.
 
-use tamada_dcs_port::kv::WatchOps;
-use tamada_dcs_port::notify::{ChangeSender, KeyEvent};
+use tamada_dcs::kv::WatchOps;
+use tamada_dcs::notify::{ChangeSender, KeyEvent};
 use tamada_etcd_proto::{
     WATCH_PATH, WatchCreateRequest, WatchEvent, WatchEventKind, WatchRequest, WatchRequestKind, WatchResponse,
 };

@@ -1,8 +1,8 @@
 //! Reads from etcd, and writes of all keys except the leader lock.
 
-use tamada_dcs_port::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
-use tamada_dcs_port::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
-use tamada_dcs_port::{DcsError, Freshness, WriteResult};
+use tamada_dcs::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
+use tamada_dcs::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
+use tamada_dcs::{DcsError, Freshness, WriteResult};
 use tamada_etcd_proto::{Call, DeleteRangeRequest, KeyValue, RangeRequest, RangeResponse, ResponseHeader};
 use tamada_model::{KeyVersion, Member};
 use tamada_net::clock::Deadline;

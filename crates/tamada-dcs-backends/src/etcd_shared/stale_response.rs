@@ -17,7 +17,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tamada_dcs_port::Reset;
+use tamada_dcs::Reset;
 use tamada_model::Mono;
 
 /// Conflicting responses in a row before a reset. Each comes over a new connection, so that a load balancer in front of

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use tamada_dcs_port::DcsError;
+use tamada_dcs::DcsError;
 use tamada_net::Detail;
 
 use crate::http::Endpoint;

@@ -7,8 +7,8 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use serde_json::Value;
-use tamada_dcs_port::AuxiliaryKey;
-use tamada_dcs_port::kv::Item;
+use tamada_dcs::AuxiliaryKey;
+use tamada_dcs::kv::Item;
 use tamada_model::document::scalar_text;
 use tamada_model::{Document, KeyVersion};
 use tamada_wire::json;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
-use tamada_dcs_port::{DcsError, WriteResult};
+use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::{KubernetesAccess, KubernetesConfig, Mono, Wall};
 use tamada_net::clock::mono;
 use tamada_net::tls::TlsClient;

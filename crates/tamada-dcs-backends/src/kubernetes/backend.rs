@@ -4,9 +4,9 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tamada_dcs_port::DcsError;
-use tamada_dcs_port::kv::{Item, KvBackend, KvDcs};
-use tamada_dcs_port::local_state::LocalState;
+use tamada_dcs::DcsError;
+use tamada_dcs::kv::{Item, KvBackend, KvDcs};
+use tamada_dcs::local_state::LocalState;
 use tamada_model::{DcsConfig, DcsScope, DcsTimeouts, KubernetesConfig, Mono, Wall};
 use tamada_net::clock::mono;
 use tamada_wire::keys::LEADER;

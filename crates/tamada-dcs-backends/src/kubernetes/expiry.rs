@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tamada_dcs_port::Reset;
+use tamada_dcs::Reset;
 use tamada_model::{KeyVersion, Mono};
 
 use crate::kubernetes::annotations::version_of;

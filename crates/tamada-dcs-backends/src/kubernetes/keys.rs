@@ -1,9 +1,9 @@
 //! Reads of the cluster, and writes of all keys except the lock and the member keys.
 
 use futures_util::future::join_all;
-use tamada_dcs_port::kv::{Item, KeyOps, Precondition};
-use tamada_dcs_port::local_state::NAMESPACE_SEARCH_LIMIT;
-use tamada_dcs_port::{DcsError, Freshness, WriteResult};
+use tamada_dcs::kv::{Item, KeyOps, Precondition};
+use tamada_dcs::local_state::NAMESPACE_SEARCH_LIMIT;
+use tamada_dcs::{DcsError, Freshness, WriteResult};
 use tamada_model::KeyVersion;
 use tamada_net::clock::mono;
 use tamada_wire::keys::{INITIALIZE, MEMBERS};

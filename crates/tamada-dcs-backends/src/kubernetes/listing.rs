@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::{try_join, try_join_all};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use tamada_dcs_port::DcsError;
+use tamada_dcs::DcsError;
 use tamada_model::{KeyVersion, Mono, Wall};
 use tamada_net::clock::mono;
 use tamada_wire::keys::{FAILOVER, PITR, parse_failover, parse_pitr};

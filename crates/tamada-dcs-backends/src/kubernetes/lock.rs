@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use tamada_dcs_port::kv::LockOps;
-use tamada_dcs_port::local_state::PendingWrites;
-use tamada_dcs_port::{Grant, LockResult, Reset, WriteResult};
+use tamada_dcs::kv::LockOps;
+use tamada_dcs::local_state::PendingWrites;
+use tamada_dcs::{Grant, LockResult, Reset, WriteResult};
 use tamada_model::{ShutdownPosition, Wall};
 use tamada_net::clock::mono;
 use tamada_wire::keys::{RENEWAL, STATUS, parse_status, status_json};

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use serde_json::json;
-use tamada_dcs_port::kv::{Item, MemberOps};
-use tamada_dcs_port::local_state::Published;
-use tamada_dcs_port::{DcsError, WriteResult};
+use tamada_dcs::kv::{Item, MemberOps};
+use tamada_dcs::local_state::Published;
+use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::{KubernetesConfig, Member, Role, State};
 use tamada_net::clock::mono;
 use tamada_wire::keys::MEMBERS;

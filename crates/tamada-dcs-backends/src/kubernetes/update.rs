@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use tamada_dcs_port::{DcsError, WriteResult};
+use tamada_dcs::{DcsError, WriteResult};
 
 use crate::http::{Deadline, Request};
 use crate::kubernetes::annotations::Patch;

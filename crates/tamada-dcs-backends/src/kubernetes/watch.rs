@@ -8,9 +8,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use serde_json::Value;
-use tamada_dcs_port::DcsError;
-use tamada_dcs_port::kv::WatchOps;
-use tamada_dcs_port::notify::{ChangeSender, KeyEvent};
+use tamada_dcs::DcsError;
+use tamada_dcs::kv::WatchOps;
+use tamada_dcs::notify::{ChangeSender, KeyEvent};
 use tamada_model::{KeyVersion, Mono};
 use tamada_net::clock::mono;
 use tamada_wire::keys::RENEWAL;

@@ -3,10 +3,10 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use tamada_dcs_port::DcsError;
-use tamada_dcs_port::backend::KvBackend;
-use tamada_dcs_port::kv::KvDcs;
-use tamada_dcs_port::local_state::LocalState;
+use tamada_dcs::DcsError;
+use tamada_dcs::backend::KvBackend;
+use tamada_dcs::kv::KvDcs;
+use tamada_dcs::local_state::LocalState;
 use tamada_model::{DcsScope, DcsTimeouts, ExhibitorConfig, ZooKeeperConfig, ZooKeeperSession};
 use tamada_net::tls::{ClientOptions, Identity, Reloading, Roots, TlsClient, Verify};
 

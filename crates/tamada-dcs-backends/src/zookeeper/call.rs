@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs_port::{DcsError, WriteResult};
+use tamada_dcs::{DcsError, WriteResult};
 use tamada_net::Detail;
 use tamada_net::clock::Deadline;
 use tracing::debug;

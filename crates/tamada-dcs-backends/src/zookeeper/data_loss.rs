@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tamada_dcs_port::Reset;
+use tamada_dcs::Reset;
 use tamada_model::Mono;
 
 use crate::zookeeper::protocol::Stat;

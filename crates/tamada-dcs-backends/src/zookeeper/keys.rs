@@ -1,8 +1,8 @@
 //! Reads of the cluster, and writes of the persistent nodes.
 
-use tamada_dcs_port::backend::{Item, KeyOps, Precondition, after_lost_reply};
-use tamada_dcs_port::local_state::NAMESPACE_SEARCH_LIMIT;
-use tamada_dcs_port::{DcsError, Freshness, WriteResult};
+use tamada_dcs::backend::{Item, KeyOps, Precondition, after_lost_reply};
+use tamada_dcs::local_state::NAMESPACE_SEARCH_LIMIT;
+use tamada_dcs::{DcsError, Freshness, WriteResult};
 use tamada_model::KeyVersion;
 use tamada_net::clock::Deadline;
 use tamada_wire::keys::{

@@ -7,9 +7,9 @@
 //! 2. It commits a transaction over that connection, so that leader still had a quorum. Any later leader restarts the
 //!    timeout once more.
 
-use tamada_dcs_port::backend::{KvBackend, LockOps};
-use tamada_dcs_port::local_state::PendingWrites;
-use tamada_dcs_port::{DcsError, Grant, LockResult, Reset, WriteResult, interrupted};
+use tamada_dcs::backend::{KvBackend, LockOps};
+use tamada_dcs::local_state::PendingWrites;
+use tamada_dcs::{DcsError, Grant, LockResult, Reset, WriteResult, interrupted};
 use tamada_model::ShutdownPosition;
 use tamada_net::clock::{Deadline, mono};
 use tamada_wire::keys::{LEADER, RENEWAL, STATUS, member_key, parse_status, status_json};

@@ -1,8 +1,8 @@
 //! This member's key: an ephemeral node of the lease session.
 
-use tamada_dcs_port::kv::{Item, MemberOps};
-use tamada_dcs_port::local_state::Published;
-use tamada_dcs_port::{DcsError, WriteResult};
+use tamada_dcs::kv::{Item, MemberOps};
+use tamada_dcs::local_state::Published;
+use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::Member;
 use tamada_net::clock::{Deadline, mono};
 use tamada_wire::keys::{LEADER, member_key};

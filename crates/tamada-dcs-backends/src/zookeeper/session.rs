@@ -12,7 +12,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tamada_dcs_port::DcsError;
+use tamada_dcs::DcsError;
 use tamada_model::Mono;
 use tamada_net::clock::{Deadline, mono};
 use tamada_net::resolver::Dial;

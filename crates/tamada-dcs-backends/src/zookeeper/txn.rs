@@ -9,8 +9,8 @@
 
 use std::sync::Arc;
 
-use tamada_dcs_port::DcsError;
-use tamada_dcs_port::backend::Item;
+use tamada_dcs::DcsError;
+use tamada_dcs::backend::Item;
 use tamada_model::KeyVersion;
 
 use crate::zookeeper::call::{Call, refused};

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use tamada_dcs_port::backend::WatchOps;
-use tamada_dcs_port::notify::{ChangeSender, KeyEvent};
-use tamada_dcs_port::{AuxiliaryKey, DcsError};
+use tamada_dcs::backend::WatchOps;
+use tamada_dcs::notify::{ChangeSender, KeyEvent};
+use tamada_dcs::{AuxiliaryKey, DcsError};
 use tamada_net::clock::Deadline;
 use tamada_wire::keys::{CONFIG, FAILOVER, INITIALIZE, LEADER, MEMBERS, PITR, RENEWAL, STATUS, SYNC};
 use tracing::debug;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tamada_dcs_port::{DcsError, Freshness, Renewal};
+use tamada_dcs::{DcsError, Freshness, Renewal};
 use tamada_model::{Etcd3Config, Secret};
 
 use crate::admin::{self, AddRole, AddUser, EnableAuth, GrantPermission, GrantRole, Permission};

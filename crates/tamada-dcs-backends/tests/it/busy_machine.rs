@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tamada_dcs_port::conformance::{Backend, CHECKS, Check, Guarantees};
-use tamada_dcs_port::{BoxFuture, Dcs};
+use tamada_dcs::conformance::{Backend, CHECKS, Check, Guarantees};
+use tamada_dcs::{BoxFuture, Dcs};
 use tamada_net::clock::mono;
 use tamada_raft::{Client, Txn};
 use tokio::task::JoinHandle;

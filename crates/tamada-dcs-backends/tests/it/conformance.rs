@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs_port::conformance::{self, Backend, Guarantees};
-use tamada_dcs_port::{BoxFuture, Dcs};
+use tamada_dcs::conformance::{self, Backend, Guarantees};
+use tamada_dcs::{BoxFuture, Dcs};
 use tamada_etcd_proto::DeleteRangeRequest;
 
 use crate::admin::{self, Revoke};

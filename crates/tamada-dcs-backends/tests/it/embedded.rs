@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_dcs::conformance::{Backend, Guarantees};
+use tamada_dcs::{BoxFuture, Dcs};
 use tamada_dcs_backends::embedded::Embedded;
-use tamada_dcs_port::conformance::{Backend, Guarantees};
-use tamada_dcs_port::{BoxFuture, Dcs};
 use tamada_raft::{Client, Op, Txn};
 
 use crate::busy_machine::conforms;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tamada_dcs_port::conformance::{Backend, Guarantees};
-use tamada_dcs_port::{BoxFuture, Dcs, DcsError, Freshness, Renewal};
+use tamada_dcs::conformance::{Backend, Guarantees};
+use tamada_dcs::{BoxFuture, Dcs, DcsError, Freshness, Renewal};
 use tamada_etcd::{EtcdEndpoint, EtcdEndpointConfig};
 use tamada_model::{Etcd3Config, Secret};
 use tamada_raft::{Op, Txn};

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use tamada_dcs_port::{Freshness, Renewal, WriteResult};
+use tamada_dcs::{Freshness, Renewal, WriteResult};
 use tamada_model::{Lsn, Status};
 use tamada_testing::free_port;
 

@@ -1,6 +1,6 @@
 //! The section `etcd` on servers that have only the v3 API. The backend's other tests are in `etcd2`.
 
-use tamada_dcs_port::{DcsError, Freshness, WriteResult};
+use tamada_dcs::{DcsError, Freshness, WriteResult};
 use tamada_model::{DcsConfig, Etcd2Config};
 
 use crate::server::{Server, newest};

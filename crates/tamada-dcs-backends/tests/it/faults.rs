@@ -4,8 +4,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs_port::conformance::{self, Backend, Fault, Guarantees};
-use tamada_dcs_port::{BoxFuture, Dcs};
+use tamada_dcs::conformance::{self, Backend, Fault, Guarantees};
+use tamada_dcs::{BoxFuture, Dcs};
 use tokio::sync::Mutex;
 
 use crate::admin::{self, AddRole, AddUser, DisableAuth, EnableAuth, GrantRole};

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs_port::{Dcs, Freshness, WriteResult};
+use tamada_dcs::{Dcs, Freshness, WriteResult};
 use tamada_model::Document;
 
 use crate::proxy::{Mode, Proxy};

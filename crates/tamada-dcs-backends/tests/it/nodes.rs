@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs_port::{Dcs, Freshness, Renewal, WriteResult};
+use tamada_dcs::{Dcs, Freshness, Renewal, WriteResult};
 use tamada_etcd_proto::{MemberListRequest, StatusRequest};
 use tamada_model::Document;
 use tamada_net::clock::mono;

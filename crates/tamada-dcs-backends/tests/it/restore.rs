@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs_port::conformance::times;
-use tamada_dcs_port::{Dcs, DcsError, Freshness, Renewal, WriteResult};
+use tamada_dcs::conformance::times;
+use tamada_dcs::{Dcs, DcsError, Freshness, Renewal, WriteResult};
 use tamada_model::Document;
 use tamada_net::clock::{Deadline, mono};
 

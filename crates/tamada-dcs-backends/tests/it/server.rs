@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
-use tamada_dcs_port::Freshness;
+use tamada_dcs::Freshness;
 use tamada_model::Etcd3Config;
 use tamada_testing::free_port;
 

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 
 use simple_dns::rdata::{RData, SRV};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, ResourceRecord};
+use tamada_dcs::{Dcs, WriteResult};
 use tamada_dcs_backends::etcd_shared::discovery::Search;
 use tamada_dcs_backends::etcd2::Etcd2;
 use tamada_dcs_backends::http::{Client, Options};
-use tamada_dcs_port::{Dcs, WriteResult};
 use tamada_model::{Etcd2Config, EtcdEndpoints};
 use tamada_net::clock::Deadline;
 use tamada_net::dns::Dns;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs_port::conformance::times;
-use tamada_dcs_port::{Dcs, WriteResult};
+use tamada_dcs::conformance::times;
+use tamada_dcs::{Dcs, WriteResult};
 use tamada_model::{DcsConfig, DcsScope, Etcd3Config, EtcdEndpoints, Member, MemberName, State};
 use tokio::sync::watch::Receiver;
 

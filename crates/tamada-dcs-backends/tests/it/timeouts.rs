@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_dcs_port::{DcsError, Freshness, Renewal, WriteResult};
+use tamada_dcs::{DcsError, Freshness, Renewal, WriteResult};
 use tamada_net::clock::mono;
 use tamada_testing::free_port;
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
-use tamada_dcs_port::{DcsError, Freshness};
+use tamada_dcs::{DcsError, Freshness};
 use tamada_model::{Etcd3Config, TlsFiles};
 use tamada_net::clock::mono;
 

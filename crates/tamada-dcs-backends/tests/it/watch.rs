@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_dcs_port::{DcsError, Freshness, Renewal};
+use tamada_dcs::{DcsError, Freshness, Renewal};
 use tamada_model::Document;
 
 use crate::admin::{self, Compact};

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use tamada_dcs_port::conformance::{self, Backend, Guarantees};
-use tamada_dcs_port::{BoxFuture, Dcs};
+use tamada_dcs::conformance::{self, Backend, Guarantees};
+use tamada_dcs::{BoxFuture, Dcs};
 use tamada_model::Mono;
 use tamada_sim::dcs::Changes;
 use tamada_sim::{Moment, Rng};

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tamada_dcs_port::RawKey;
+use tamada_dcs::RawKey;
 use tamada_wire::keys::{LEADER, MEMBERS};
 
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use tamada_clock::mono;
-use tamada_dcs_port::{DcsError, RawKey};
+use tamada_dcs::{DcsError, RawKey};
 use tamada_model::Mono;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use hyper::header::LOCATION;
 use serde_json::Value;
-use tamada_dcs_port::DcsError;
+use tamada_dcs::DcsError;
 use tamada_model::TlsFiles;
 use tamada_net::clock::Deadline;
 use tamada_net::http::{Response, send};

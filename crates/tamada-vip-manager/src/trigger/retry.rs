@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use tamada_dcs_port::DcsError;
+use tamada_dcs::DcsError;
 use tokio::time::sleep;
 
 /// For one attempt on all endpoints. With [`STAGGER`], it bounds the number of attempts in flight.

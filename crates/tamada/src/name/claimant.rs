@@ -8,7 +8,7 @@ use tamada_api::client::Client;
 use tamada_api::server::Listener;
 use tamada_clock as clock;
 use tamada_config::CheckedConfig;
-use tamada_dcs_port::{Dcs, DcsError, WriteResult};
+use tamada_dcs::{Dcs, DcsError, WriteResult};
 use tamada_model::{AgentId, Cluster, Code, DcsConfig, Duplicate, Member, MemberName, Mono};
 use tamada_postgres::RunningServer;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tamada_clock as clock;
-use tamada_dcs_port::{AuxiliaryKey, Dcs};
+use tamada_dcs::{AuxiliaryKey, Dcs};
 use tamada_model::{AgentId, Cluster, Code, Duplicate, MemberName};
 use tamada_wire::keys::{duplicates_json, parse_duplicates};
 

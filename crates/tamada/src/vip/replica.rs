@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tamada_clock as clock;
 use tamada_core::HeldLease;
-use tamada_dcs_port::{Dcs, DcsError, Freshness, LockResult, Renewal, WriteResult};
+use tamada_dcs::{Dcs, DcsError, Freshness, LockResult, Renewal, WriteResult};
 use tamada_model::{DcsConfig, DcsScope, DcsTimeouts, MemberName, Mono};
 use tamada_vip::{Capability, Desired, VirtualIp};
 use tokio::sync::watch;

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use serde_json::Value;
-use tamada_dcs_port::{Freshness, WriteResult};
+use tamada_dcs::{Freshness, WriteResult};
 
 use crate::cluster::{LIMIT, TestCluster, signal, wait};
 use crate::dcs::DcsKind;

@@ -251,7 +251,7 @@ fn absent_member(name: &str, survey: &Survey) -> MemberWhy {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use tamada_dcs_port::DcsError;
+    use tamada_dcs::DcsError;
     use tamada_wire::rest::WhyDocument;
 
     use super::*;

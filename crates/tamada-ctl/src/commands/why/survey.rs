@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tamada_api::client::Client;
+use tamada_dcs::DcsError;
 use tamada_dcs_backends::embedded::security;
-use tamada_dcs_port::DcsError;
 use tamada_model::{Cluster, Code, MemberName};
 use tamada_net::Detail;
 use tamada_net::clock::Deadline;

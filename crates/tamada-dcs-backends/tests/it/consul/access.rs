@@ -4,8 +4,8 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tamada_dcs::{DcsError, Freshness, Renewal};
 use tamada_dcs_backends::consul::Consul;
-use tamada_dcs_port::{DcsError, Freshness, Renewal};
 use tamada_model::{ConsulConfig, ConsulConsistency, DcsConfig, Document, Secret, TlsFiles};
 use tamada_test_servers::{ConsulOptions, ConsulServer};
 use tamada_testing::Pki;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tamada_dcs_port::{Renewal, WriteResult};
+use tamada_dcs::{Renewal, WriteResult};
 use tamada_model::ConsulConfig;
 use tamada_test_servers::{ConsulOptions, ConsulServer, DcsServer as _};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
-use tamada_dcs_port::{Dcs, Freshness, Renewal, WriteResult};
+use tamada_dcs::{Dcs, Freshness, Renewal, WriteResult};
 use tamada_model::{DcsTimeouts, MemberName, Role, State};
 use tamada_test_servers::ConsulServer;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

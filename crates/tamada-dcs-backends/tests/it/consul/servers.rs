@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use tamada_dcs::{RawKey, Renewal, WriteResult};
 use tamada_dcs_backends::consul::ConsulKey;
 use tamada_dcs_backends::http::Endpoint;
-use tamada_dcs_port::{RawKey, Renewal, WriteResult};
 use tamada_model::{Secret, TlsFiles};
 use tamada_test_servers::{ConsulOptions, ConsulServer};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_dcs_port::{DcsError, WriteResult};
+use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::{DcsConfig, Etcd2Config, Secret, TlsFiles};
 use tamada_test_servers::{DcsServer, Etcd2Server};
 use tamada_testing::Pki;

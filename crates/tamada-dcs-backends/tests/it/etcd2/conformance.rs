@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tamada_dcs_port::conformance::{self, Backend, Fault, Guarantees, Server};
-use tamada_dcs_port::{BoxFuture, Dcs};
+use tamada_dcs::conformance::{self, Backend, Fault, Guarantees, Server};
+use tamada_dcs::{BoxFuture, Dcs};
 use tamada_test_servers::{DcsServer, Etcd2Server};
 
 use crate::etcd2::support::{config, fixed, open_scope};

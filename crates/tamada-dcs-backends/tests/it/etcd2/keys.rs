@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tamada_dcs::{AuxiliaryKey, Freshness, Renewal, WriteResult};
 use tamada_dcs_backends::http::Deadline;
-use tamada_dcs_port::{AuxiliaryKey, Freshness, Renewal, WriteResult};
 use tamada_model::{Etcd2Config, Member, MemberName};
 use tamada_test_servers::{DcsServer, Etcd2Server};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

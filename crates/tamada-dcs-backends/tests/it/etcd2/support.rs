@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_dcs::conformance::times;
+use tamada_dcs::{Dcs, DcsError, Freshness, WriteResult};
 use tamada_dcs_backends::etcd2::Etcd2;
 use tamada_dcs_backends::http::Deadline;
-use tamada_dcs_port::conformance::times;
-use tamada_dcs_port::{Dcs, DcsError, Freshness, WriteResult};
 use tamada_model::{DcsScope, Etcd2Config, EtcdEndpoints};
 use tokio::sync::watch::Receiver;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tamada_dcs_port::Renewal;
+use tamada_dcs::Renewal;
 use tamada_model::Member;
 use tamada_test_servers::Etcd2Server;
 

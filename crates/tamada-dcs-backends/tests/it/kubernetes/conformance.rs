@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs_port::conformance::{Backend, CHECKS, Expiry, Fault, Guarantees, Server};
-use tamada_dcs_port::{BoxFuture, Dcs};
+use tamada_dcs::conformance::{Backend, CHECKS, Expiry, Fault, Guarantees, Server};
+use tamada_dcs::{BoxFuture, Dcs};
 use tamada_test_servers::{DcsServer, KubernetesKind, KubernetesServer};
 
 use crate::kubernetes::support::{Shared, open_at};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
-use tamada_dcs_port::Renewal;
+use tamada_dcs::Renewal;
 use tamada_model::{KubernetesAccess, KubernetesConfig};
 use tamada_test_servers::{KubernetesKind, TempDir};
 use tokio::net::{TcpListener, TcpStream};

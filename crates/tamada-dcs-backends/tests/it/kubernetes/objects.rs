@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tamada_dcs_port::{AuxiliaryKey, Renewal, WriteResult};
+use tamada_dcs::{AuxiliaryKey, Renewal, WriteResult};
 use tamada_model::{
     Cluster, KubernetesConfig, KubernetesPort, LeaderTimeline, Lsn, Role, State, Status, SyncState, SystemId, Timeline,
 };

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 use tamada_config::yaml;
-use tamada_dcs_port::conformance::{self, Fault};
+use tamada_dcs::conformance::{self, Fault};
 use tamada_test_servers::KubernetesKind;
 
 use crate::kubernetes::conformance::Suite;

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use tamada_dcs_port::conformance::with_warnings;
-use tamada_dcs_port::{DcsError, WriteResult};
+use tamada_dcs::conformance::with_warnings;
+use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::{DcsConfig, KubernetesConfig};
 
 use crate::kubernetes::scripted::{Scripted, list, object, reply, watch};

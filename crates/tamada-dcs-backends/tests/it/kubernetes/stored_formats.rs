@@ -1,7 +1,7 @@
 //! This build reads the objects that a release has left. They are described in `fixtures/README.md`.
 
 use serde_json::{Value, json};
-use tamada_dcs_port::AuxiliaryKey;
+use tamada_dcs::AuxiliaryKey;
 use tamada_model::SystemId;
 use tamada_test_servers::KubernetesKind;
 use tamada_wire::keys::{failover_json, history_json, member_json, pitr_json, status_json, sync_json};

@@ -6,9 +6,9 @@ use std::sync::{Arc, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tamada_dcs::conformance::times;
+use tamada_dcs::{Dcs, Freshness, WriteResult};
 use tamada_dcs_backends::kubernetes::Kubernetes;
-use tamada_dcs_port::conformance::times;
-use tamada_dcs_port::{Dcs, Freshness, WriteResult};
 use tamada_model::{Cluster, DcsScope, KubernetesAccess, KubernetesConfig, Member, Role, State};
 use tamada_net::clock::Deadline;
 use tamada_test_servers::{KubernetesKind, KubernetesServer, TempDir};

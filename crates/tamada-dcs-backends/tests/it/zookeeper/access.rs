@@ -1,7 +1,7 @@
 //! ACLs, credentials and TLS.
 
+use tamada_dcs::{Freshness, Renewal};
 use tamada_dcs_backends::zookeeper::ZooKeeper;
-use tamada_dcs_port::{Freshness, Renewal};
 use tamada_model::{Document, Secret, TlsFiles, ZooKeeperConfig, ZooKeeperSession};
 use tamada_test_servers::ZooKeeperServer;
 use tamada_testing::{Pki, free_port};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tamada_dcs_port::{Freshness, Renewal, WriteResult};
+use tamada_dcs::{Freshness, Renewal, WriteResult};
 use tamada_model::Document;
 use tamada_test_servers::ZooKeeperServer;
 

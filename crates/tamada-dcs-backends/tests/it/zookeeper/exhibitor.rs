@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_dcs::{Dcs, Freshness, Renewal};
 use tamada_dcs_backends::zookeeper::ZooKeeper;
-use tamada_dcs_port::{Dcs, Freshness, Renewal};
 use tamada_model::{ExhibitorConfig, ZooKeeperSession};
 use tamada_test_servers::{Exhibitor, ZooKeeperServer};
 

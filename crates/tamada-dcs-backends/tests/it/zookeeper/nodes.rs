@@ -1,6 +1,6 @@
 //! What is stored, and the races that come from versions that start again at 0.
 
-use tamada_dcs_port::{Freshness, Renewal, WriteResult};
+use tamada_dcs::{Freshness, Renewal, WriteResult};
 use tamada_model::{Lsn, Member, MemberName, ShutdownPosition, Status, SyncState, Timeline, ZooKeeperConfig};
 use tamada_test_servers::ZooKeeperServer;
 

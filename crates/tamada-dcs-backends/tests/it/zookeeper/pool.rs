@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use tamada_dcs::conformance::with_warnings;
+use tamada_dcs::{Dcs, Freshness, Renewal};
 use tamada_dcs_backends::zookeeper::ZooKeeper;
-use tamada_dcs_port::conformance::with_warnings;
-use tamada_dcs_port::{Dcs, Freshness, Renewal};
 use tamada_model::{ExhibitorConfig, ZooKeeperConfig, ZooKeeperSession};
 use tamada_test_servers::{DcsServer as _, Exhibitor, ZooKeeperServer};
 use tamada_testing::Pool;

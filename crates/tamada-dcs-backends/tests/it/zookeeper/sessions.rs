@@ -3,8 +3,8 @@
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use tamada_dcs_port::conformance::times;
-use tamada_dcs_port::{Freshness, Renewal, WriteResult};
+use tamada_dcs::conformance::times;
+use tamada_dcs::{Freshness, Renewal, WriteResult};
 use tamada_model::{Document, Member};
 use tamada_test_servers::{DcsServer as _, ZooKeeperServer, wait_until};
 use tamada_testing::free_port;

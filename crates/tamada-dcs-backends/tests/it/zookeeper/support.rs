@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_dcs::conformance::times;
+use tamada_dcs::{Dcs, Freshness, WriteResult};
 use tamada_dcs_backends::zookeeper::ZooKeeper;
-use tamada_dcs_port::conformance::times;
-use tamada_dcs_port::{Dcs, Freshness, WriteResult};
 use tamada_model::{DcsScope, MemberName, Secret, ZooKeeperAcl, ZooKeeperConfig, ZooKeeperSession};
 use tamada_net::clock::Deadline;
 use tamada_test_servers::ZooKeeperServer;

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tamada_dcs::conformance::{self, Backend, Fault, Guarantees, Server, times};
+use tamada_dcs::{BoxFuture, Dcs};
 use tamada_dcs_backends::embedded::Embedded;
-use tamada_dcs_port::conformance::{self, Backend, Fault, Guarantees, Server, times};
-use tamada_dcs_port::{BoxFuture, Dcs};
 use tamada_model::DcsScope;
 use tamada_raft::Client;
 

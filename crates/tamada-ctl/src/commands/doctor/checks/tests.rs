@@ -1,7 +1,7 @@
 //! Each test changes a healthy cluster in one way, and names all findings that must result.
 
 use serde_json::json;
-use tamada_dcs_port::DcsError;
+use tamada_dcs::DcsError;
 use tamada_model::{
     Cluster, FailsafeMode, Initialize, KeyVersion, Lsn, Member, PeerResponse, PeerStatus, Settings, SyncState,
     SynchronousMode, SystemId, Tags, Versioned, Wall,
