@@ -183,7 +183,7 @@ mod tests {
             ("tamada_dcs_backends::lock", "tamada_dcs.lock"),
             ("tamada_dcs::lock", "tamada_dcs_port.lock"),
             ("tamada_dcs_lock::known", "tamada_dcs_lock.known"),
-            ("tamada_etcd::auth", "tamada_etcd.auth"),
+            ("tamada_etcd_server::auth", "tamada_etcd.auth"),
             ("tamada_fence::watchdog", "tamada.watchdog"),
             ("tamada_log::writer", "tamada.log.writer"),
         ] {

@@ -91,6 +91,7 @@ pub const MOVED: &[(&str, &str)] = &[
     ("tamada_dcs_backends.zookeeper", "tamada_dcs_zookeeper"),
     ("tamada_dcs_backends", "tamada_dcs"),
     ("tamada_dcs", "tamada_dcs_port"),
+    ("tamada_etcd_server", "tamada_etcd"),
     ("tamada_fence", "tamada"),
     ("tamada_log", "tamada.log"),
 ];

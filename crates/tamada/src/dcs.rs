@@ -15,7 +15,7 @@ use std::sync::Arc;
 use tamada_api::metrics::{self, Kind, Page};
 use tamada_dcs::{Dcs, DcsError};
 use tamada_dcs_backends::embedded::{Embedded, security, voter_config};
-use tamada_etcd::{EtcdEndpoint, EtcdEndpointConfig};
+use tamada_etcd_server::{EtcdEndpoint, EtcdEndpointConfig};
 use tamada_model::{DcsConfig, DcsScope, RaftConfig};
 use tamada_raft::{Client, Voter};
 use tokio::sync::{oneshot, watch};

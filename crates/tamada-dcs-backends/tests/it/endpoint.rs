@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tamada_dcs::conformance::{Backend, Guarantees};
 use tamada_dcs::{BoxFuture, Dcs, DcsError, Freshness, Renewal};
-use tamada_etcd::{EtcdEndpoint, EtcdEndpointConfig};
+use tamada_etcd_server::{EtcdEndpoint, EtcdEndpointConfig};
 use tamada_model::{Etcd3Config, Secret};
 use tamada_raft::{Op, Txn};
 use tamada_testing::free_port;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use tamada_etcd::{EtcdEndpoint, EtcdEndpointConfig};
+use tamada_etcd_server::{EtcdEndpoint, EtcdEndpointConfig};
 use tamada_raft::transport::{Security, TlsFiles};
 use tamada_raft::{Client, Consistency, Voter, VoterConfig};
 use tamada_testing::free_port;
