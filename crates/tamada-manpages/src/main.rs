@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use clap::{Arg, ArgAction, Command};
 use clap_complete::Shell;
 use clap_mangen::Man;
-use tamada_cli::{Program, grammar};
+use tamada_args::{Program, grammar};
 use tamada_vip_manager::keys;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");

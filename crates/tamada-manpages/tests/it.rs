@@ -8,7 +8,7 @@ fn every_command_of_the_usage_has_a_page_and_a_completion() {
     let directory = std::env::temp_dir().join(format!("tamada-manpages-{}", std::process::id()));
     assert!(Command::new(env!("CARGO_BIN_EXE_tamada-manpages")).arg(&directory).status().unwrap().success());
     let read = |file: &str| fs::read_to_string(directory.join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
-    let words = tamada_cli::USAGE.lines().filter_map(|line| line.split_once("tamada ")?.1.split(' ').next());
+    let words = tamada_args::USAGE.lines().filter_map(|line| line.split_once("tamada ")?.1.split(' ').next());
     let commands: Vec<_> = words.filter(|word| word.chars().all(|c| c.is_ascii_lowercase())).collect();
     assert!(commands.contains(&"init"));
     for command in commands {

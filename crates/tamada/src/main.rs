@@ -35,7 +35,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use tamada_cli::{Action, Program, USAGE};
+use tamada_args::{Action, Program, USAGE};
 use tamada_config::Environment;
 use tamada_model::AgentVersion;
 
@@ -69,7 +69,7 @@ fn main() -> ExitCode {
 }
 
 fn start(program: Program, arguments: Vec<OsString>, name: &str) -> ExitCode {
-    match tamada_cli::parse(program, arguments) {
+    match tamada_args::parse(program, arguments) {
         Ok(Action::Run { config }) => {
             signals::defer();
             tamada_postgres::remember_file_limit();
