@@ -1,11 +1,12 @@
 //! Test helpers that several crates share: certificates, race-free ports and scripts, a name with several addresses,
-//! member names, and skipping.
+//! member names, skipping, and real DCS servers.
 
 mod names;
 mod pki;
 mod pool;
 mod ports;
 mod scripts;
+pub mod servers;
 mod skip;
 
 pub use names::odd_names;

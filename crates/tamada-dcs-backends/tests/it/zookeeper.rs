@@ -10,7 +10,7 @@ mod relay;
 mod sessions;
 mod support;
 
-use tamada_test_servers::ZooKeeperServer;
+use tamada_testing::servers::ZooKeeperServer;
 
 /// A JVM is slow to start, so these checks share one. Each has its own scope.
 #[tokio::test]

@@ -19,7 +19,7 @@ const TIMING: Timing = Timing { ttl: 12, loop_wait: 1, retry_timeout: 4 };
 macro_rules! on_server {
     ($(#[$failover:meta])? $name:ident: $start:ident::$function:ident) => {
         mod $name {
-            const START: crate::dcs::StartServer = || Box::new(tamada_test_servers::$start::$function());
+            const START: crate::dcs::StartServer = || Box::new(tamada_testing::servers::$start::$function());
 
             #[test]
             $(#[$failover])?

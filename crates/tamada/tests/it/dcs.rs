@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
 use rustix::process::Signal;
-use tamada_test_servers::{ClientSetup, DcsServer};
 use tamada_testing::free_port;
+use tamada_testing::servers::{ClientSetup, DcsServer};
 
 use crate::cluster::{TestCluster, in_own_session, member_name, signal, wait};
 use crate::testbed::Testbed;

@@ -8,7 +8,7 @@ use std::fs;
 use std::process::{Command, Output};
 
 use serde_json::{Value, json};
-use tamada_test_servers::{KubernetesServer, program};
+use tamada_testing::servers::{KubernetesServer, program};
 
 use crate::cluster::{TestCluster, pg_bin, wait};
 use crate::dcs::DcsKind;

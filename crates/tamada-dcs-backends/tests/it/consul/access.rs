@@ -7,8 +7,8 @@ use std::time::Duration;
 use tamada_dcs::{DcsError, Freshness, Renewal};
 use tamada_dcs_backends::consul::Consul;
 use tamada_model::{ConsulConfig, ConsulConsistency, DcsConfig, Document, Secret, TlsFiles};
-use tamada_test_servers::{ConsulOptions, ConsulServer};
 use tamada_testing::Pki;
+use tamada_testing::servers::{ConsulOptions, ConsulServer};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tamada_dcs::conformance::{self, Backend, Fault, Guarantees, Server};
 use tamada_dcs::{BoxFuture, Dcs};
 use tamada_model::ConsulConfig;
-use tamada_test_servers::{ConsulServer, DcsServer};
+use tamada_testing::servers::{ConsulServer, DcsServer};
 
 use crate::consul::support::{config, open};
 

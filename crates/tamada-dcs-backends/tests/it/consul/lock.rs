@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tamada_dcs::{Renewal, WriteResult};
 use tamada_model::ConsulConfig;
-use tamada_test_servers::{ConsulOptions, ConsulServer, DcsServer as _};
+use tamada_testing::servers::{ConsulOptions, ConsulServer, DcsServer as _};
 
 use crate::consul::support::{LONG_TTL, TIMEOUT, assert_contains, config, done, failed, leader, open};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tamada_dcs::{Dcs, Freshness, Renewal, WriteResult};
 use tamada_model::{DcsTimeouts, MemberName, Role, State};
-use tamada_test_servers::ConsulServer;
+use tamada_testing::servers::ConsulServer;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 

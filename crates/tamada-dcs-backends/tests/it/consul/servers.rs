@@ -6,7 +6,7 @@ use tamada_dcs::{RawKey, Renewal, WriteResult};
 use tamada_dcs_backends::consul::ConsulKey;
 use tamada_dcs_backends::http::Endpoint;
 use tamada_model::{Secret, TlsFiles};
-use tamada_test_servers::{ConsulOptions, ConsulServer};
+use tamada_testing::servers::{ConsulOptions, ConsulServer};
 
 use crate::consul::support::{LONG_TTL, TIMEOUT, config, done, eventually, open};
 

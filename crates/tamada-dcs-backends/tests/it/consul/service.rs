@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tamada_model::{ConsulConfig, ConsulService, DcsConfig, Role, State};
-use tamada_test_servers::ConsulServer;
+use tamada_testing::servers::ConsulServer;
 
 use crate::consul::support::{LONG_TTL, TIMEOUT, config, done, open, record};
 

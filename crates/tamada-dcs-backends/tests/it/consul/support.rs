@@ -10,7 +10,7 @@ use tamada_dcs::{Dcs, Freshness, WriteResult};
 use tamada_dcs_backends::consul::Consul;
 use tamada_model::{ConsulConfig, DcsScope, Member, MemberName, Role, Secret, State};
 use tamada_net::clock::Deadline;
-use tamada_test_servers::ConsulServer;
+use tamada_testing::servers::ConsulServer;
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 pub const LONG_TTL: Duration = Duration::from_secs(120);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::{DcsConfig, Etcd2Config, Secret, TlsFiles};
-use tamada_test_servers::{DcsServer, Etcd2Server};
 use tamada_testing::Pki;
+use tamada_testing::servers::{DcsServer, Etcd2Server};
 
 use crate::etcd2::support::{TIMEOUT, config, done, leader, notified, open, refusal, subscribe};
 

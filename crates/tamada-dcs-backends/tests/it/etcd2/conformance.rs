@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tamada_dcs::conformance::{self, Backend, Fault, Guarantees, Server};
 use tamada_dcs::{BoxFuture, Dcs};
-use tamada_test_servers::{DcsServer, Etcd2Server};
+use tamada_testing::servers::{DcsServer, Etcd2Server};
 
 use crate::etcd2::support::{config, fixed, open_scope};
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tamada_dcs::{AuxiliaryKey, Freshness, Renewal, WriteResult};
 use tamada_dcs_backends::http::Deadline;
 use tamada_model::{Etcd2Config, Member, MemberName};
-use tamada_test_servers::{DcsServer, Etcd2Server};
+use tamada_testing::servers::{DcsServer, Etcd2Server};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tamada_dcs::{DcsError, Freshness, Renewal, WriteResult};
 use tamada_dcs_backends::http::Deadline;
-use tamada_test_servers::{DcsServer, Etcd2Server};
+use tamada_testing::servers::{DcsServer, Etcd2Server};
 
 use crate::etcd2::support::{TIMEOUT, config, done, fixed, leader, notified, open, open_scope, subscribe};
 

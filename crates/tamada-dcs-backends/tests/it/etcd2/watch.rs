@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tamada_dcs::Renewal;
 use tamada_model::Member;
-use tamada_test_servers::Etcd2Server;
+use tamada_testing::servers::Etcd2Server;
 
 use crate::etcd2::support::{LONG_TTL, TIMEOUT, config, done, fixed, notified, open, open_scope, subscribe};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tamada_dcs::conformance::{Backend, CHECKS, Expiry, Fault, Guarantees, Server};
 use tamada_dcs::{BoxFuture, Dcs};
-use tamada_test_servers::{DcsServer, KubernetesKind, KubernetesServer};
+use tamada_testing::servers::{DcsServer, KubernetesKind, KubernetesServer};
 
 use crate::kubernetes::support::{Shared, open_at};
 

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tamada_dcs::Renewal;
 use tamada_model::{KubernetesAccess, KubernetesConfig};
-use tamada_test_servers::{KubernetesKind, TempDir};
+use tamada_testing::servers::{KubernetesKind, TempDir};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::json;
 use tamada_dcs_backends::kubernetes::Kubernetes;
 use tamada_model::{KubernetesAccess, KubernetesConfig};
-use tamada_test_servers::TempDir;
+use tamada_testing::servers::TempDir;
 
 use crate::kubernetes::scripted::{Scripted, list};
 use crate::kubernetes::support::{LONG_TTL, assert_contains, kubeconfig, open, read, scope};

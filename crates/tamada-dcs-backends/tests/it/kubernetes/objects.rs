@@ -7,7 +7,7 @@ use tamada_dcs::{AuxiliaryKey, Renewal, WriteResult};
 use tamada_model::{
     Cluster, KubernetesConfig, KubernetesPort, LeaderTimeline, Lsn, Role, State, Status, SyncState, SystemId, Timeline,
 };
-use tamada_test_servers::KubernetesKind::{ConfigMaps, Endpoints};
+use tamada_testing::servers::KubernetesKind::{ConfigMaps, Endpoints};
 
 use crate::kubernetes::support::{
     LONG_TTL, Shared, TIMEOUT, assert_contains, done, eventually, leader, member, open, open_at, read,

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::Value;
 use tamada_config::yaml;
 use tamada_dcs::conformance::{self, Fault};
-use tamada_test_servers::KubernetesKind;
+use tamada_testing::servers::KubernetesKind;
 
 use crate::kubernetes::conformance::Suite;
 use crate::kubernetes::support::Shared;

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tamada_dcs::AuxiliaryKey;
 use tamada_model::SystemId;
-use tamada_test_servers::KubernetesKind;
+use tamada_testing::servers::KubernetesKind;
 use tamada_wire::keys::{failover_json, history_json, member_json, pitr_json, status_json, sync_json};
 
 use crate::kubernetes::support::{LONG_TTL, Shared, TIMEOUT, assert_contains, done, leader, open_at, read};

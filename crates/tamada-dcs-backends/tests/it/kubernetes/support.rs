@@ -11,7 +11,7 @@ use tamada_dcs::{Dcs, Freshness, WriteResult};
 use tamada_dcs_backends::kubernetes::Kubernetes;
 use tamada_model::{Cluster, DcsScope, KubernetesAccess, KubernetesConfig, Member, Role, State};
 use tamada_net::clock::Deadline;
-use tamada_test_servers::{KubernetesKind, KubernetesServer, TempDir};
+use tamada_testing::servers::{KubernetesKind, KubernetesServer, TempDir};
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 pub const LONG_TTL: Duration = Duration::from_secs(120);

@@ -3,7 +3,7 @@
 use tamada_dcs::{Freshness, Renewal};
 use tamada_dcs_backends::zookeeper::ZooKeeper;
 use tamada_model::{Document, Secret, TlsFiles, ZooKeeperConfig, ZooKeeperSession};
-use tamada_test_servers::ZooKeeperServer;
+use tamada_testing::servers::ZooKeeperServer;
 use tamada_testing::{Pki, free_port};
 
 use crate::zookeeper::support::{

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tamada_dcs::conformance::{self, Backend, Fault, Guarantees, Server};
 use tamada_dcs::{BoxFuture, Dcs};
 use tamada_model::ZooKeeperConfig;
-use tamada_test_servers::{DcsServer as _, ZooKeeperServer};
+use tamada_testing::servers::{DcsServer as _, ZooKeeperServer};
 
 use crate::zookeeper::relay::Relay;
 use crate::zookeeper::support::{config, digest, open_with_ttl};

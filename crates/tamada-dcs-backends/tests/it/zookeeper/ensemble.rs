@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tamada_dcs::{Freshness, Renewal, WriteResult};
 use tamada_model::Document;
-use tamada_test_servers::ZooKeeperServer;
+use tamada_testing::servers::ZooKeeperServer;
 
 use crate::zookeeper::support::{
     BRIEF, TIMEOUT, assert_mentions, config, done, eventually, leader, open, open_with_ttl,

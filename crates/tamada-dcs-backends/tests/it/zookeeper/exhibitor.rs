@@ -6,7 +6,7 @@ use std::time::Duration;
 use tamada_dcs::{Dcs, Freshness, Renewal};
 use tamada_dcs_backends::zookeeper::ZooKeeper;
 use tamada_model::{ExhibitorConfig, ZooKeeperSession};
-use tamada_test_servers::{Exhibitor, ZooKeeperServer};
+use tamada_testing::servers::{Exhibitor, ZooKeeperServer};
 
 use crate::zookeeper::relay::Relay;
 use crate::zookeeper::support::{LONG_TTL, TIMEOUT, assert_mentions, done, eventually, leader, scope};

@@ -2,7 +2,7 @@
 
 use tamada_dcs::{Freshness, Renewal, WriteResult};
 use tamada_model::{Lsn, Member, MemberName, ShutdownPosition, Status, SyncState, Timeline, ZooKeeperConfig};
-use tamada_test_servers::ZooKeeperServer;
+use tamada_testing::servers::ZooKeeperServer;
 
 use crate::zookeeper::relay::Relay;
 use crate::zookeeper::support::{TIMEOUT, config, done, leader, open};

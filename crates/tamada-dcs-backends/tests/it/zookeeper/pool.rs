@@ -7,8 +7,8 @@ use tamada_dcs::conformance::with_warnings;
 use tamada_dcs::{Dcs, Freshness, Renewal};
 use tamada_dcs_backends::zookeeper::ZooKeeper;
 use tamada_model::{ExhibitorConfig, ZooKeeperConfig, ZooKeeperSession};
-use tamada_test_servers::{DcsServer as _, Exhibitor, ZooKeeperServer};
 use tamada_testing::Pool;
+use tamada_testing::servers::{DcsServer as _, Exhibitor, ZooKeeperServer};
 
 use crate::zookeeper::support::{BRIEF, LONG_TTL, TIMEOUT, done, eventually, leader, open, scope};
 

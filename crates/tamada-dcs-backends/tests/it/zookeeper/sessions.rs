@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use tamada_dcs::conformance::times;
 use tamada_dcs::{Freshness, Renewal, WriteResult};
 use tamada_model::{Document, Member};
-use tamada_test_servers::{DcsServer as _, ZooKeeperServer, wait_until};
 use tamada_testing::free_port;
+use tamada_testing::servers::{DcsServer as _, ZooKeeperServer, wait_until};
 
 use crate::zookeeper::relay::Relay;
 use crate::zookeeper::support::{TIMEOUT, assert_mentions, config, done, eventually, leader, open, open_with_ttl};

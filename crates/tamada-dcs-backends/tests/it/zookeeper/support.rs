@@ -10,7 +10,7 @@ use tamada_dcs::{Dcs, Freshness, WriteResult};
 use tamada_dcs_backends::zookeeper::ZooKeeper;
 use tamada_model::{DcsScope, MemberName, Secret, ZooKeeperAcl, ZooKeeperConfig, ZooKeeperSession};
 use tamada_net::clock::Deadline;
-use tamada_test_servers::ZooKeeperServer;
+use tamada_testing::servers::ZooKeeperServer;
 
 /// Long enough for any operation on a healthy server, even on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(30);

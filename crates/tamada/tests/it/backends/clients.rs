@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use tamada_test_servers::ConsulServer;
 use tamada_testing::free_port;
+use tamada_testing::servers::ConsulServer;
 
 use super::{TIMING, configured, tamadactl, wait_until_tamadactl_lists};
 use crate::cluster::{TestCluster, member_name, wait};

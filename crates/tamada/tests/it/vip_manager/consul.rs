@@ -1,6 +1,6 @@
 //! A real Consul as the trigger.
 
-use tamada_test_servers::{ConsulServer, DcsServer as _};
+use tamada_testing::servers::{ConsulServer, DcsServer as _};
 
 use super::process::{VipManager, assert_check, wait_until_down, wait_until_up};
 use super::{KEY, cluster};

@@ -6,9 +6,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tamada_testing::{Pki, free_port};
 
-use crate::{ClientSetup, DcsServer, Process, TempDir, wait_until};
+use crate::servers::{ClientSetup, DcsServer, Process, TempDir, wait_until};
+use crate::{Pki, free_port};
 
 /// `root:root` in Base64.
 const ROOT: &str = "cm9vdDpyb290";

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::{Value, json};
-use tamada_testing::{Pki, free_port};
 
-use crate::{ClientSetup, DcsServer, Process, TempDir, program, wait_until};
+use crate::servers::{ClientSetup, DcsServer, Process, TempDir, program, wait_until};
+use crate::{Pki, free_port};
 
 const ADMIN: &str = "admin";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";

@@ -11,9 +11,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tamada_testing::{Pki, free_port};
 
-use crate::{ClientSetup, DcsServer, Process, TempDir};
+use crate::servers::{ClientSetup, DcsServer, Process, TempDir};
+use crate::{Pki, free_port};
 pub use exhibitor::{Exhibitor, ExhibitorServer};
 pub use operator::ZooKeeperOperator;
 
@@ -126,7 +126,7 @@ impl ZooKeeperServer {
     /// The ensemble's leader. No server may be frozen.
     pub fn leader(&self) -> usize {
         let is_leader = |index: &usize| self.command(*index, "srvr").contains("Mode: leader");
-        crate::wait_until("ZooKeeper has a leader", || (0..self.addresses.len()).find(is_leader))
+        crate::servers::wait_until("ZooKeeper has a leader", || (0..self.addresses.len()).find(is_leader))
     }
 
     pub fn wait_until_serving(&mut self) {

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::json;
-use tamada_testing::free_port;
 
 use super::ZooKeeperServer;
-use crate::{ClientSetup, DcsServer};
+use crate::free_port;
+use crate::servers::{ClientSetup, DcsServer};
 
 /// Listens on 127.0.0.1 until it is dropped.
 pub struct Exhibitor {

@@ -7,9 +7,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tamada_testing::{Pki, free_port};
 
-use crate::{ClientSetup, DcsServer, Process, TempDir, program, wait_until};
+use crate::servers::{ClientSetup, DcsServer, Process, TempDir, program, wait_until};
+use crate::{Pki, free_port};
 
 const ADMIN_TOKEN: &str = "00000000-0000-4000-8000-0000000000ad";
 const MEMBER_RULES: &str = r#"key_prefix "" { policy = "write" }
