@@ -8,14 +8,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::Method;
-use serde_json::Value;
-use tamada_api::client::{Call, CallError, Client, Response};
+use tamada_api::client::{CallError, Client, Response};
 use tamada_dcs::{Dcs, DcsError, Freshness, WriteResult};
-use tamada_model::{Cluster, DcsConfig, Member, MemberName, RaftConfig};
+use tamada_diagnose::Target;
+use tamada_diagnose::store::NodeStatuses;
+use tamada_model::{Cluster, DcsConfig, Member, RaftConfig};
 use tamada_net::clock::Deadline;
 use tamada_raft::transport::Security;
-use tamada_wire::json;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::sleep;
@@ -26,7 +25,9 @@ use crate::env::Env;
 use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::setup::Setup;
-use crate::store::NodeStatuses;
+use crate::store;
+
+pub use tamada_api::client::member::Request;
 
 const DCS_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this time the operator is warned that the DCS is unreachable.
@@ -132,7 +133,7 @@ impl Context {
             }
             let may_recover = nodes.responses().next().is_some() && deadline.left() > DCS_RETRY_DELAY;
             if !may_recover {
-                return Err(nodes.failure());
+                return Err(store::failure(&nodes));
             }
             sleep(DCS_RETRY_DELAY).await;
         }
@@ -189,18 +190,21 @@ impl Context {
         Ok(())
     }
 
-    /// Reads the cluster's keys without retrying. The inner error says why the DCS could not be read.
-    pub async fn read_once(
-        &mut self,
-        scope: &str,
-        group: Option<i64>,
-        timeout: Duration,
-    ) -> Result<Result<NamedCluster, DcsError>, Failure> {
-        self.prepare_client()?;
-        let read = self.dcs(scope, group)?.read(Freshness::Linearizable, timeout).await;
-        Ok(read
-            .map(|cluster| NamedCluster { scope: scope.to_owned(), group, cluster })
-            .inspect_err(|error| self.setup.record_failure(error)))
+    /// The cluster as `why` and `doctor` reach it.
+    pub fn target(&mut self, scope: &str, group: Option<i64>) -> Result<Target, Failure> {
+        Ok(Target {
+            scope: scope.to_owned(),
+            group,
+            client: Client::new(&self.setup.ctl()?),
+            dcs: self.dcs(scope, group)?,
+            dcs_config: self.dcs_config()?,
+            local_member: self.setup.local_member().filter(|_| self.setup.scope().as_deref() == Some(scope)),
+        })
+    }
+
+    /// For `print_dcs_advice`.
+    pub fn record_failure(&mut self, error: &DcsError) {
+        self.setup.record_failure(error);
     }
 
     /// Called last, so that the command's own error stays the first line.
@@ -210,19 +214,9 @@ impl Context {
         }
     }
 
-    /// The other clusters in the namespace; none if they cannot be listed, as with credentials for one cluster only.
-    pub async fn other_clusters(&mut self, scope: &str, group: Option<i64>, timeout: Duration) -> Vec<String> {
-        let Ok(dcs) = self.dcs(scope, group) else { return Vec::new() };
-        dcs.other_clusters(timeout).await.unwrap_or_default()
-    }
-
-    /// The name and `api_url` of the member that the configuration file describes, if it is one of this cluster.
-    pub fn local_member(&mut self, scope: &str) -> Option<(MemberName, String)> {
-        self.setup.local_member().filter(|_| self.setup.scope().as_deref() == Some(scope))
-    }
-
-    pub fn rest_client(&mut self) -> Result<Client, Failure> {
-        Ok(Client::new(&self.setup.ctl()?))
+    /// `None` until a cluster has been read.
+    pub fn client(&self) -> Option<&Client> {
+        self.client.as_ref()
     }
 
     pub async fn read_again(&mut self, named: &NamedCluster) -> Result<NamedCluster, Failure> {
@@ -284,11 +278,8 @@ impl Context {
 
     /// Sends a request to the member's REST API.
     pub async fn call(&self, member: &Member, request: Request<'_>) -> Result<Response, CallError> {
-        let url = member.api_url.as_deref().and_then(|url| endpoint(url, request.path));
-        let url = url.ok_or_else(|| CallError::Impossible("the member has no usable api_url".to_owned()))?;
-        let body = request.body.map(json::spaced);
-        let client = self.client.as_ref().ok_or_else(|| CallError::Impossible("no cluster was read yet".to_owned()))?;
-        client.send(Call { method: request.method, url, body }, request.timeout).await
+        let client = self.client().ok_or_else(|| CallError::Impossible("no cluster was read yet".to_owned()))?;
+        client.call_member(member, request).await
     }
 }
 
@@ -309,22 +300,6 @@ async fn run_with_input(command: &mut Command, input: Option<&str>) -> io::Resul
         let _ = pipe.write_all(input.as_bytes()).await;
     }
     child.wait().await
-}
-
-/// A request to a member's REST API.
-pub struct Request<'a> {
-    pub method: Method,
-    /// `/restart`
-    pub path: &'a str,
-    pub body: Option<&'a Value>,
-    pub timeout: Duration,
-}
-
-/// Replaces the path of `api_url`.
-pub fn endpoint(api_url: &str, path: &str) -> Option<String> {
-    let (scheme, rest) = api_url.split_once("://")?;
-    let host = rest.split(['/', '?', '#']).next().filter(|host| !host.is_empty())?;
-    Some(format!("{scheme}://{host}{path}"))
 }
 
 /// Turns every result other than success into the command's failure.
@@ -349,15 +324,6 @@ fn dcs_failure(error: DcsError) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn endpoints_keep_scheme_and_host() {
-        let url = |api_url| endpoint(api_url, "/restart");
-        assert_eq!(url("https://[::1]:8008/patroni").as_deref(), Some("https://[::1]:8008/restart"));
-        assert_eq!(url("http://h:8008").as_deref(), Some("http://h:8008/restart"));
-        assert_eq!(url("http:///patroni"), None);
-        assert_eq!(url("nonsense"), None);
-    }
 
     #[test]
     fn hints_have_one_name_for_tamadactl() {

@@ -8,12 +8,9 @@ mod clock;
 mod commands;
 mod console;
 mod context;
-mod dcs_hint;
-mod dcs_kind;
 mod env;
 mod failure;
 mod format;
-mod inspect;
 mod log;
 mod members;
 mod outcome;
@@ -23,19 +20,14 @@ mod selection;
 mod setup;
 mod store;
 mod table;
-mod tls_hint;
 mod topology;
-mod vip;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 pub use cli::definition;
-pub use commands::why::Problem;
 pub use console::Console;
-pub use context::endpoint;
 pub use env::Env;
-pub use inspect::{DcsNodeHealth, Explanation, Inspector};
 pub use password::HiddenInput;
 
 use cli::Invocation;

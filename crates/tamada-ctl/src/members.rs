@@ -4,44 +4,26 @@
 
 use serde_json::{Map, Value};
 use tamada_config::yaml;
+use tamada_model::Initialize;
 use tamada_model::document::scalar_text;
-use tamada_model::{Cluster, Initialize};
-use tamada_wire::rest::{ClusterMode, cluster_document};
+use tamada_wire::rest::cluster_document;
 
 use crate::console::Console;
 use crate::format::{EmptyCells, Format, Sheet};
 use crate::topology;
 
-/// A cluster's DCS keys, with its name.
-#[derive(Clone, PartialEq, Debug)]
-pub struct NamedCluster {
-    pub scope: String,
-    /// The selected Citus group.
-    pub group: Option<i64>,
-    pub cluster: Cluster,
-}
+pub use tamada_diagnose::NamedCluster;
 
-impl NamedCluster {
-    pub fn mode(&self) -> ClusterMode {
-        ClusterMode::of_config(&self.config_in_force())
-    }
-
-    /// The dynamic configuration as members use it: invalid values are replaced by the last valid ones.
-    pub fn config_in_force(&self) -> tamada_model::Document {
-        self.cluster.config.as_ref().map(|config| tamada_config::dynamic::in_force(&config.value)).unwrap_or_default()
-    }
-
-    fn title(&self) -> String {
-        let initialize = match self.cluster.initialize.as_ref().map(|key| &key.value) {
-            None => "uninitialized".to_owned(),
-            Some(Initialize::InProgress) => "initializing".to_owned(),
-            Some(Initialize::Done(id)) => id.to_string(),
-            Some(Initialize::Invalid(text)) => text.clone(),
-        };
-        match self.group {
-            Some(group) => format!(" Citus cluster: {} (group: {group}, {initialize}) ", self.scope),
-            None => format!(" Cluster: {} ({initialize}) ", self.scope),
-        }
+fn title(named: &NamedCluster) -> String {
+    let initialize = match named.cluster.initialize.as_ref().map(|key| &key.value) {
+        None => "uninitialized".to_owned(),
+        Some(Initialize::InProgress) => "initializing".to_owned(),
+        Some(Initialize::Done(id)) => id.to_string(),
+        Some(Initialize::Invalid(text)) => text.clone(),
+    };
+    match named.group {
+        Some(group) => format!(" Citus cluster: {} (group: {group}, {initialize}) ", named.scope),
+        None => format!(" Cluster: {} ({initialize}) ", named.scope),
     }
 }
 
@@ -80,7 +62,7 @@ fn sheet(named: &NamedCluster, document: &Value, format: Format, columns: Column
         names.iter().map(|name| member.cell(name, indent, named, ports, format)).collect()
     };
     let rows = members.iter().zip(&indents).map(row).collect();
-    Sheet { title: Some(named.title()), columns: names, rows, empty: EmptyCells::Omitted }
+    Sheet { title: Some(title(named)), columns: names, rows, empty: EmptyCells::Omitted }
 }
 
 const BASIC: [&str; 9] =

@@ -11,12 +11,12 @@ use tamada_config::{
 };
 use tamada_dcs::{Dcs, DcsError};
 use tamada_dcs_backends::embedded::security;
+use tamada_diagnose::dcs_hint;
+use tamada_diagnose::dcs_kind::DcsKind;
 use tamada_model::{CtlConfig, DcsConfig, MemberName, RaftConfig};
 use tamada_raft::transport::Security;
 
 use crate::cli::{Args, CONFIG_FILE, DCS_URL, INSECURE};
-use crate::dcs_hint;
-use crate::dcs_kind::DcsKind;
 use crate::env::Env;
 use crate::failure::Failure;
 
@@ -52,7 +52,15 @@ impl Setup {
                 Failure::Command(format!("{error}{hint}"))
             })?;
         }
-        let mut setup = Self { dcs_url, insecure: global.flag(INSECURE), ..Self::of_member(local) };
+        let mut setup = Self {
+            local,
+            fallback: None,
+            dcs_url,
+            insecure: global.flag(INSECURE),
+            checked: None,
+            has_failed: false,
+            lacks_credentials: false,
+        };
         // The installed file is the last resort, so that it changes nothing for a caller with another source.
         let has_source = named.is_some() || user_file.is_some() || setup.dcs_url.is_some();
         let Some(file) = env.installed_config_file().filter(|_| !has_source) else { return Ok(setup) };
@@ -94,21 +102,8 @@ impl Setup {
         Some(tamada_model::document::scalar_text(scope)).filter(|scope| !scope.is_empty())
     }
 
-    /// The configuration of a running agent. Its requests carry the password, so certificates are verified as by `tamadactl`.
-    pub fn of_member(local: LocalConfig) -> Self {
-        Self {
-            local,
-            fallback: None,
-            dcs_url: None,
-            insecure: false,
-            checked: None,
-            has_failed: false,
-            lacks_credentials: false,
-        }
-    }
-
     pub fn citus_group(&self) -> Option<i64> {
-        self.local.document().get("citus")?.get("group")?.as_i64()
+        tamada_diagnose::citus_group(&self.local)
     }
 
     /// The credentials and TLS settings for REST requests.
@@ -125,14 +120,7 @@ impl Setup {
 
     /// A DCS client for one cluster, or for one of its Citus groups.
     pub fn open(&mut self, cluster: &str, group: Option<i64>) -> Result<Arc<dyn Dcs>, Failure> {
-        let checked = self.checked()?;
-        let mut scope = checked.dcs_scope(cluster);
-        if let Some(group) = group {
-            scope.base = format!("{}/{group}", scope.base);
-        }
-        tamada_dcs_backends::open(&checked.dcs, scope).map_err(|error| match error {
-            DcsError::Unreachable(why) | DcsError::Refused(why) => Failure::Command(why.text),
-        })
+        tamada_diagnose::open_dcs(self.checked()?, cluster, group).map_err(Failure::Command)
     }
 
     pub fn record_failure(&mut self, error: &DcsError) {
@@ -219,15 +207,6 @@ mod tests {
     use tamada_net::{Cause, Detail};
 
     use super::*;
-
-    #[test]
-    fn the_dashboard_verifies_certificates_unless_ctl_insecure_is_set() {
-        for (ctl, insecure) in [("cacert: ca.crt", false), ("insecure: true", true)] {
-            let text = format!("{{scope: main, etcd3: {{host: '127.0.0.1:1'}}, ctl: {{{ctl}}}}}");
-            let local = load(None, Env::new([("PATRONI_CONFIGURATION".to_owned(), text)]).configuration());
-            assert_eq!(Setup::of_member(local.ok().unwrap()).ctl().ok().unwrap().insecure, insecure, "{ctl}");
-        }
-    }
 
     #[test]
     fn misspelt_dcs_keys_are_named_only_after_a_failure() {

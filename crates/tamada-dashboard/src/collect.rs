@@ -10,9 +10,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tamada_api::client::Client;
+use tamada_api::client::member::endpoint;
 use tamada_clock as clock;
 use tamada_config::Layers;
-use tamada_ctl::{DcsNodeHealth, Explanation, Inspector, endpoint};
+use tamada_diagnose::{DcsNodeHealth, Explanation, Inspector};
 use tamada_model::{Cluster, MemberName};
 use tokio::time::{sleep, timeout};
 

@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 use serde_json::{Map, Value, json};
+use tamada_api::client::member::endpoint;
 use tamada_config::masked_entry;
-use tamada_ctl::endpoint;
 use tamada_model::{Cluster, Code, Lsn, MemberName, Timeline};
 use tamada_wire::rest::{ClusterMode, MemberWhy};
 

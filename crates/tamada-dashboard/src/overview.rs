@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use tamada_ctl::{DcsNodeHealth, Problem};
+use tamada_diagnose::{DcsNodeHealth, Problem};
 use tamada_model::{Cluster, Report, Wall};
 use tamada_wire::rest::{ClusterMode, MemberWhy, cluster_document};
 

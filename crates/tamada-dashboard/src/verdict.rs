@@ -187,7 +187,7 @@ fn names(members: &[&MemberView]) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use tamada_ctl::Problem;
+    use tamada_diagnose::Problem;
     use tamada_model::{Cluster, KeyVersion, Versioned, Wall};
     use tamada_wire::rest::{ClusterMode, MemberWhy};
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::{Map, Value};
 use tamada_api::client::{CallError, Response};
+use tamada_diagnose::vip::PrimaryAddresses;
 use tamada_model::{CandidateRule, Cluster, FailoverRequest, MemberName, Obstacle};
 
 use crate::cli::{Args, CANDIDATE, CLUSTER, FORCE, GROUP, LEADER, SCHEDULED};
@@ -20,7 +21,6 @@ use crate::failure::Failure;
 use crate::format::Format;
 use crate::members::{self, Columns, NamedCluster};
 use crate::selection;
-use crate::vip::PrimaryAddresses;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Action {
@@ -164,7 +164,8 @@ async fn warn_about_addresses(ctx: &mut Context, cluster: &Cluster, action: Acti
     // A failover must not wait for a leader that may be unreachable.
     let skipped = cluster.leader_name().filter(|_| action == Action::Failover);
     let members = cluster.members.iter().filter(|(name, _)| Some(*name) != skipped);
-    let addresses = PrimaryAddresses::request(ctx, members.map(|(name, key)| (name, &**key))).await;
+    let Some(client) = ctx.client() else { return };
+    let addresses = PrimaryAddresses::request(client, members.map(|(name, key)| (name, &**key))).await;
     for name in candidates {
         for ip in addresses.all() {
             let Some(cause) = addresses.obstacle(name, ip) else { continue };

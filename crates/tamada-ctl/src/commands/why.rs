@@ -1,13 +1,13 @@
 //! `why`: prints what each member is doing, since when, the cause, and what would help.
 
-mod infer;
-mod survey;
-
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tamada_api::client::member::endpoint;
 use tamada_config::yaml;
-use tamada_model::{Cluster, Code, MemberName, Wall, rough_duration};
+use tamada_diagnose::dcs_hint;
+use tamada_diagnose::why::{Problem, Survey, infer};
+use tamada_model::{Wall, rough_duration};
 use tamada_wire::json;
 use tamada_wire::rest::MemberWhy;
 use tamada_wire::time::ZonedTime;
@@ -16,24 +16,19 @@ use crate::cli::{Args, CLUSTER, MEMBERS, URL};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::Format;
-use crate::inspect::Explanation;
-
-use survey::Survey;
-pub(super) use survey::ask_for_members;
-
-/// What is wrong with the cluster as a whole.
-pub struct Problem {
-    pub code: Code,
-    pub cause: String,
-    pub hint: String,
-}
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let (scope, group) = (ctx.scope(args.text(CLUSTER))?, ctx.group(args)?);
     let wanted = args.texts(MEMBERS);
-    let survey = Survey::take(ctx, &scope, group, wanted, args.text(URL)).await?;
-    let members = infer::members(&survey, wanted)?;
-    let problem = infer::problem(&survey, &ctx.prog, crate::dcs_hint::THIS_COMMAND);
+    if let Some(url) = args.text(URL).filter(|url| endpoint(url, "").is_none()) {
+        return Err(Failure::Command(format!("--url {url} is not a URL such as http://db1:8008")));
+    }
+    let survey = Survey::take(&ctx.target(&scope, group)?, wanted, args.text(URL)).await;
+    if let Err(error) = &survey.dcs {
+        ctx.record_failure(error);
+    }
+    let members = infer::members(&survey, wanted).map_err(Failure::Command)?;
+    let problem = infer::problem(&survey, &ctx.prog, dcs_hint::THIS_COMMAND);
     match Format::from_args(args) {
         Format::Json => ctx.console.print(json::spaced(&document(&survey, problem.as_ref(), &members))),
         Format::Yaml => ctx.console.print(yaml::dump(&document(&survey, problem.as_ref(), &members))),
@@ -44,27 +39,6 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         }
     }
     if members.is_empty() { Err(Failure::Reported) } else { Ok(()) }
-}
-
-/// The diagnoses of all members, as values. The DCS has only the slot name of an absent member, so `known` supplies the
-/// member's own.
-pub async fn explain(
-    ctx: &mut Context,
-    scope: &str,
-    group: Option<i64>,
-    known: &[MemberName],
-) -> Result<Explanation, Failure> {
-    let survey = Survey::take(ctx, scope, group, &[], None).await?;
-    let slots = survey.cluster().into_iter().flat_map(Cluster::absent_members);
-    let absent = slots.filter(|slot| survey.members.keys().all(|name| name.slot_name() != *slot));
-    let absent = absent.map(|slot| known.iter().find(|name| name.slot_name() == slot).map_or(slot, MemberName::as_str));
-    let names: Vec<String> = survey.members.keys().map(MemberName::as_str).chain(absent).map(str::to_owned).collect();
-    let (members, problem) = (infer::members(&survey, &names)?, infer::problem(&survey, &ctx.prog, "the dashboard"));
-    Ok(Explanation {
-        cluster: survey.dcs.map(|named| named.cluster).map_err(|error| error.to_string()),
-        problem,
-        members,
-    })
 }
 
 fn document(survey: &Survey, problem: Option<&Problem>, members: &[MemberWhy]) -> Value {

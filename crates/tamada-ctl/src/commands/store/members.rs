@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use tamada_diagnose::store::NodeStatuses;
 use tamada_raft::MemberChange;
 
+use super::status::show;
 use crate::cli::{ADDRESS, Args, FORCE};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::Format;
-use crate::store::NodeStatuses;
-
-use super::status::show;
+use crate::store;
 
 /// A membership change needs two commits, and may have to wait for another change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,7 +40,7 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 }
 
 async fn change(ctx: &mut Context, nodes: &NodeStatuses, change: MemberChange) -> Result<(), Failure> {
-    let client = nodes.client().ok_or_else(|| nodes.failure())?;
+    let client = nodes.client().ok_or_else(|| store::failure(nodes))?;
     let done = client.change(change, CHANGE_TIMEOUT).await.map_err(|error| Failure::Command(error.to_string()))?;
     ctx.console.print(done);
     Ok(())

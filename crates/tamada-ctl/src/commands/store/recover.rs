@@ -4,6 +4,7 @@
 //! two Raft clusters, and so there can be two primaries. The command therefore queries the other nodes first, and then
 //! asks the operator twice.
 
+use tamada_diagnose::store::NodeStatuses;
 use tamada_model::{RaftConfig, RaftVoter};
 use tamada_raft::StoreStatus;
 use tamada_raft::transport::Security;
@@ -11,7 +12,6 @@ use tamada_raft::transport::Security;
 use crate::cli::Args;
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::store::NodeStatuses;
 
 const AWARE: &str = "Yes I am aware";
 

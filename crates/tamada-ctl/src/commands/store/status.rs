@@ -1,11 +1,13 @@
 //! `store status`: prints the Raft nodes, their leader and warnings, once or repeatedly.
 
+use tamada_diagnose::store::NodeStatuses;
+
 use crate::cli::Args;
 use crate::commands::list::interval;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::Format;
-use crate::store::NodeStatuses;
+use crate::store;
 
 pub async fn status(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     loop {
@@ -24,9 +26,9 @@ pub fn show(ctx: &mut Context, nodes: &NodeStatuses, format: Format) {
     if nodes.responses().next().is_none() {
         return;
     }
-    nodes.sheet(format).print(&mut ctx.console, format);
+    store::sheet(nodes, format).print(&mut ctx.console, format);
     if format.is_table() {
-        nodes.footer().iter().for_each(|line| ctx.console.print(line));
+        store::footer(nodes).iter().for_each(|line| ctx.console.print(line));
     } else {
         nodes.warnings().iter().for_each(|warning| ctx.console.warn(warning));
     }
@@ -35,6 +37,6 @@ pub fn show(ctx: &mut Context, nodes: &NodeStatuses, format: Format) {
 fn require_majority(nodes: &NodeStatuses) -> Result<(), Failure> {
     match nodes.of_majority() {
         Some(_) => Ok(()),
-        None => Err(nodes.failure()),
+        None => Err(store::failure(nodes)),
     }
 }

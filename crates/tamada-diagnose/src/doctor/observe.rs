@@ -6,7 +6,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hyper::Method;
 use serde_json::Value;
-use tamada_api::client::Response;
+use tamada_api::client::member::Request;
+use tamada_api::client::{Client, Response};
 use tamada_dcs::DcsError;
 use tamada_dcs_backends::embedded::security;
 use tamada_dcs_backends::etcd3::survey::survey;
@@ -17,12 +18,10 @@ use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics};
 use tamada_wire::rest::{MemberWhy, WhyDocument, parse_peer_status};
 use tokio::net::TcpStream;
 
-use crate::commands::why::ask_for_members;
-use crate::context::{Context, Request};
 use crate::dcs_kind::DcsKind;
-use crate::failure::Failure;
 use crate::store::{NodeStatuses, Outage};
-use crate::{clock, tls_hint, vip};
+use crate::why::ask_for_members;
+use crate::{Target, tls_hint, vip};
 
 const DCS_TIMEOUT: Duration = Duration::from_secs(4);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -113,22 +112,21 @@ pub struct Diagnosed {
     pub answered_at: Wall,
 }
 
-pub async fn observe(ctx: &mut Context, scope: &str, group: Option<i64>) -> Result<Observed, Failure> {
-    let config = ctx.dcs_config()?;
-    let (dcs, cluster) = tokio::join!(dcs_nodes(&config), cluster(ctx, scope, group, config.name()));
-    let cluster = cluster?
+pub async fn observe(target: &Target) -> Observed {
+    let (dcs, cluster) = tokio::join!(dcs_nodes(&target.dcs_config), cluster(target));
+    let cluster = cluster
         .map_err(|error| dcs.outage.as_ref().map_or(error, |outage| DcsError::unreachable(outage.cause.clone())));
-    let without_dcs = if cluster.is_err() { members_without_dcs(ctx, scope).await } else { None };
-    Ok(Observed { scope: scope.to_owned(), dcs, cluster, without_dcs })
+    let without_dcs = if cluster.is_err() { members_without_dcs(target).await } else { None };
+    Observed { scope: target.scope.clone(), dcs, cluster, without_dcs }
 }
 
 /// `None` if the configuration file describes no member, or its agent does not respond.
-async fn members_without_dcs(ctx: &mut Context, scope: &str) -> Option<ClusterFacts> {
-    let (_, url) = ctx.local_member(scope)?;
-    let urls = ask_for_members(ctx.rest_client().ok()?, url, scope.to_owned()).await.ok()?;
+async fn members_without_dcs(target: &Target) -> Option<ClusterFacts> {
+    let (_, url) = target.local_member.clone()?;
+    let urls = ask_for_members(target.client.clone(), url, target.scope.clone()).await.ok()?;
     let keys: Vec<_> =
         urls.into_iter().map(|(name, url)| (name, Member { api_url: Some(url), ..Member::default() })).collect();
-    let members = join_all(keys.iter().map(|(name, key)| member(ctx, name, key))).await;
+    let members = join_all(keys.iter().map(|(name, key)| member(&target.client, name, key))).await;
     Some(ClusterFacts { keys: Cluster::default(), settings: Settings::default(), adjustments: Vec::new(), members })
 }
 
@@ -203,34 +201,27 @@ fn raft_nodes(statuses: &NodeStatuses, configured: Vec<String>) -> DcsNodes {
     DcsNodes { kind: DcsKind::Embedded, lists_voters, nodes, alarms, outage: statuses.outage() }
 }
 
-async fn cluster(
-    ctx: &mut Context,
-    scope: &str,
-    group: Option<i64>,
-    dcs: &str,
-) -> Result<Result<ClusterFacts, DcsError>, Failure> {
-    let named = match ctx.read_once(scope, group, DCS_TIMEOUT).await? {
-        Ok(named) => named,
-        Err(error) => return Ok(Err(error)),
-    };
-    ctx.check_cluster_name(scope, &named.cluster);
+async fn cluster(target: &Target) -> Result<ClusterFacts, DcsError> {
+    let (named, dcs) = (target.read(DCS_TIMEOUT).await?, target.dcs_config.name());
     let (settings, adjustments) = tamada_config::dynamic::shared_settings(&named.config_in_force(), dcs);
-    let members = join_all(named.cluster.members.iter().map(|(name, key)| member(ctx, name, key))).await;
-    Ok(Ok(ClusterFacts { keys: named.cluster, settings, adjustments, members }))
+    let members = join_all(named.cluster.members.iter().map(|(name, key)| member(&target.client, name, key))).await;
+    Ok(ClusterFacts { keys: named.cluster, settings, adjustments, members })
 }
 
-async fn member(ctx: &Context, name: &MemberName, key: &Member) -> MemberFacts {
+async fn member(client: &Client, name: &MemberName, key: &Member) -> MemberFacts {
     let request = Request { method: Method::GET, path: "/patroni", body: None, timeout: STATUS_TIMEOUT };
-    let response = ctx.call(key, request).await.map_err(Detail::from);
+    let response = client.call_member(key, request).await.map_err(Detail::from);
     let unreachable_cause = response.as_ref().err().and_then(|error| error.cause);
     let (status, addresses, diagnostics) = match response {
-        Ok(response) => (parse_peer_status(&response.body), vip::parse(&response.body), diagnose(ctx, name, key).await),
+        Ok(response) => {
+            (parse_peer_status(&response.body), vip::parse(&response.body), diagnose(client, name, key).await)
+        }
         Err(error) => {
             (PeerResponse::Unreachable { error: error.text }, None, Err("its REST API does not respond".to_owned()))
         }
     };
     let (repository, why) = match &diagnostics {
-        Ok(diagnosed) => tokio::join!(repository(ctx, key, diagnosed.facts.sent_at), why(ctx, key)),
+        Ok(diagnosed) => tokio::join!(repository(client, key, diagnosed.facts.sent_at), why(client, key)),
         Err(reason) => (Err(reason.clone()), None),
     };
     MemberFacts {
@@ -245,14 +236,14 @@ async fn member(ctx: &Context, name: &MemberName, key: &Member) -> MemberFacts {
     }
 }
 
-async fn why(ctx: &Context, key: &Member) -> Option<MemberWhy> {
-    let response = send(ctx, key, Method::GET, "/tamada/why", STATUS_TIMEOUT).await.ok()?;
+async fn why(client: &Client, key: &Member) -> Option<MemberWhy> {
+    let response = send(client, key, Method::GET, "/tamada/why", STATUS_TIMEOUT).await.ok()?;
     Some(WhyDocument::parse(&serde_json::from_slice(&response.body).ok()?)?.member)
 }
 
 /// `now` is the member's own time.
-async fn repository(ctx: &Context, key: &Member, now: Wall) -> Result<Repository, String> {
-    let response = send(ctx, key, Method::GET, "/tamada/backups?archive=false", BACKUPS_TIMEOUT).await?;
+async fn repository(client: &Client, key: &Member, now: Wall) -> Result<Repository, String> {
+    let response = send(client, key, Method::GET, "/tamada/backups?archive=false", BACKUPS_TIMEOUT).await?;
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     match (response.status, parse_catalog(&body), body["error"].as_str()) {
         (200, Some(catalog), _) => Ok(Repository::Read {
@@ -272,14 +263,14 @@ pub fn elapsed(earlier: Wall, later: Wall) -> Duration {
 }
 
 /// `POST` also returns the restricted facts. A caller that may not write gets the rest with `GET`.
-async fn diagnose(ctx: &Context, name: &MemberName, key: &Member) -> Result<Diagnosed, String> {
-    let mut requested_at = clock::now();
-    let mut response = send(ctx, key, Method::POST, DIAGNOSTICS_PATH, DIAGNOSTICS_TIMEOUT).await?;
+async fn diagnose(client: &Client, name: &MemberName, key: &Member) -> Result<Diagnosed, String> {
+    let mut requested_at = tamada_clock::now().wall;
+    let mut response = send(client, key, Method::POST, DIAGNOSTICS_PATH, DIAGNOSTICS_TIMEOUT).await?;
     if matches!(response.status, 401 | 403) {
-        requested_at = clock::now();
-        response = send(ctx, key, Method::GET, DIAGNOSTICS_PATH, DIAGNOSTICS_TIMEOUT).await?;
+        requested_at = tamada_clock::now().wall;
+        response = send(client, key, Method::GET, DIAGNOSTICS_PATH, DIAGNOSTICS_TIMEOUT).await?;
     }
-    let answered_at = clock::now();
+    let answered_at = tamada_clock::now().wall;
     let facts = serde_json::from_slice(&response.body).and_then(serde_json::from_value::<Diagnostics>).ok();
     match facts {
         Some(facts) if facts.member == name.as_str() => Ok(Diagnosed { facts, requested_at, answered_at }),
@@ -289,6 +280,12 @@ async fn diagnose(ctx: &Context, name: &MemberName, key: &Member) -> Result<Diag
     }
 }
 
-async fn send(ctx: &Context, key: &Member, method: Method, path: &str, timeout: Duration) -> Result<Response, String> {
-    ctx.call(key, Request { method, path, body: None, timeout }).await.map_err(|error| error.to_string())
+async fn send(
+    client: &Client,
+    key: &Member,
+    method: Method,
+    path: &str,
+    timeout: Duration,
+) -> Result<Response, String> {
+    client.call_member(key, Request { method, path, body: None, timeout }).await.map_err(|error| error.to_string())
 }

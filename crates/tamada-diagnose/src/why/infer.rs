@@ -5,14 +5,19 @@ use tamada_model::{Cluster, Code, Diagnosis, Duplicate, Lsn, Member, MemberName,
 use tamada_net::Detail;
 use tamada_wire::rest::MemberWhy;
 
-use super::Problem;
 use super::survey::{Response, Survey};
 use crate::dcs_kind::DcsKind;
-use crate::failure::Failure;
-use crate::{clock, dcs_hint, tls_hint};
+use crate::{dcs_hint, tls_hint};
+
+/// What is wrong with the cluster as a whole.
+pub struct Problem {
+    pub code: Code,
+    pub cause: String,
+    pub hint: String,
+}
 
 /// The diagnoses of the wanted members, or of all, by name.
-pub fn members(survey: &Survey, wanted: &[String]) -> Result<Vec<MemberWhy>, Failure> {
+pub fn members(survey: &Survey, wanted: &[String]) -> Result<Vec<MemberWhy>, String> {
     let is_listed = |slot: &str| survey.members.keys().any(|name| name.slot_name() == slot);
     let absent: Vec<&str> =
         survey.cluster().into_iter().flat_map(Cluster::absent_members).filter(|slot| !is_listed(slot)).collect();
@@ -28,7 +33,7 @@ pub fn members(survey: &Survey, wanted: &[String]) -> Result<Vec<MemberWhy>, Fai
             let mut known: Vec<&str> = survey.members.keys().map(MemberName::as_str).chain(absent).collect();
             known.sort_unstable();
             let (scope, known) = (&survey.scope, known.join(", "));
-            return Err(Failure::Command(format!("Cluster {scope} has no member {name}; its members are: {known}")));
+            return Err(format!("Cluster {scope} has no member {name}; its members are: {known}"));
         }
     }
     members.sort_by(|a, b| a.name.cmp(&b.name));
@@ -89,7 +94,7 @@ pub fn problem(survey: &Survey, prog: &str, reader: &str) -> Option<Problem> {
         }
     };
     if !cluster.members.is_empty() {
-        let now = clock::now();
+        let now = tamada_clock::now().wall;
         let causes: Vec<_> = cluster.duplicate_names(now).map(|refused| refused.describe(now)).collect();
         let (cause, hint) = (causes.join("; "), Duplicate::HINT.to_owned());
         return (!causes.is_empty()).then_some(Problem { code: Code::DuplicateName, cause, hint });

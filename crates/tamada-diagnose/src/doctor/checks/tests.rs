@@ -9,8 +9,8 @@ use tamada_model::{
 use tamada_wire::diagnostics::{ArchiveBacklog, Certificate, Peer, Routing, Slot, Space, Volume};
 
 use super::*;
-use crate::commands::doctor::finding::{Code, Status};
-use crate::commands::doctor::observe::{DcsNode, Repository};
+use crate::doctor::finding::{Code, Status};
+use crate::doctor::observe::{DcsNode, Repository};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const POSITION: u64 = 0x900_0000;
@@ -120,7 +120,7 @@ impl Case {
     }
 
     fn text(&self) -> String {
-        crate::commands::doctor::text("main", Status::Warning, &self.outcomes())
+        crate::doctor::text("main", Status::Warning, &self.outcomes())
     }
 
     fn outcomes(&self) -> Vec<Outcome> {

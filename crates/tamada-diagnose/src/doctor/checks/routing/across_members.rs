@@ -3,9 +3,9 @@
 
 use tamada_model::PeerResponse;
 
-use crate::commands::doctor::checks::Input;
-use crate::commands::doctor::finding::{Code, Findings, Status};
-use crate::commands::doctor::observe::MemberFacts;
+use crate::doctor::checks::Input;
+use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::observe::MemberFacts;
 use crate::vip::PrimaryAddresses;
 
 pub fn compare(input: &Input<'_>, findings: &mut Findings) {

@@ -4,9 +4,9 @@ use tamada_model::{Code as WhyCode, Duplicate, PeerResponse, PeerStatus, Severit
 use tamada_wire::rest::MemberWhy;
 
 use super::{Input, facts};
-use crate::commands::doctor::finding::{Code, Findings, Status};
-use crate::commands::doctor::observe::MemberFacts;
-use crate::{clock, tls_hint};
+use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::observe::MemberFacts;
+use crate::tls_hint;
 
 pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
     let (scope, keys) = (input.scope, &input.cluster.keys);
@@ -29,7 +29,7 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
             .add(Status::Warning, Code::MemberAbsent, format!("the member that used the slot {slot} has disappeared"))
             .hint("start its agent; if it was renamed or removed, this ends after member_slots_ttl");
     }
-    let now = clock::now();
+    let now = tamada_clock::now().wall;
     for refused in keys.duplicate_names(now) {
         findings
             .add(Status::Warning, Code::DuplicateName, refused.describe(now))

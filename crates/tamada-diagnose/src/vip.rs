@@ -8,9 +8,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hyper::Method;
 use serde_json::Value;
+use tamada_api::client::Client;
+use tamada_api::client::member::Request;
 use tamada_model::{Member, MemberName};
-
-use crate::context::{Context, Request};
 
 /// The addresses are advice, so a silent member must not hold up a failover.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -40,10 +40,10 @@ pub fn parse(body: &[u8]) -> Option<Vec<Address>> {
 pub struct PrimaryAddresses(pub BTreeMap<MemberName, Vec<Address>>);
 
 impl PrimaryAddresses {
-    pub async fn request<'a>(ctx: &Context, members: impl Iterator<Item = (&'a MemberName, &'a Member)>) -> Self {
+    pub async fn request<'a>(client: &Client, members: impl Iterator<Item = (&'a MemberName, &'a Member)>) -> Self {
         let requests = members.map(|(name, member)| async move {
             let request = Request { method: Method::GET, path: "/patroni", body: None, timeout: TIMEOUT };
-            Some((name.clone(), parse(&ctx.call(member, request).await.ok()?.body)?))
+            Some((name.clone(), parse(&client.call_member(member, request).await.ok()?.body)?))
         });
         Self(join_all(requests).await.into_iter().flatten().collect())
     }

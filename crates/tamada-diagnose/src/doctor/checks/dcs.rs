@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::commands::doctor::finding::{Code, Findings, Status};
-use crate::commands::doctor::observe::{DcsNodes, Observed};
 use crate::dcs_hint;
 use crate::dcs_kind::DcsKind;
+use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::observe::{DcsNodes, Observed};
 
 pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
     let dcs = &observed.dcs;

@@ -7,8 +7,8 @@ use tamada_wire::diagnostics::{Certificate, Space};
 use tamada_wire::time::ZonedTime;
 
 use super::{Input, elapsed, host};
-use crate::commands::doctor::finding::{Code, Findings, Status};
-use crate::commands::doctor::observe::Diagnosed;
+use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::observe::Diagnosed;
 
 const MAX_SKEW_SECONDS: f64 = 1.0;
 const DISK_WARNING_PERCENT: u64 = 90;

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use tamada_wire::diagnostics::HbaRule;
 
 use super::{Input, facts};
-use crate::commands::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Status};
 
 pub fn routing(input: &Input<'_>, findings: &mut Findings) -> String {
     let members = input.each(findings, facts);

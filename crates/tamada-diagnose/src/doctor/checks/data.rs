@@ -5,8 +5,8 @@ use std::time::Duration;
 use tamada_model::{PeerResponse, WalBytes, rough_duration};
 
 use super::{Input, elapsed, host, server};
-use crate::commands::doctor::finding::{Code, Findings, Status};
-use crate::commands::doctor::observe::Repository;
+use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::observe::Repository;
 
 /// A WAL file that has waited this long is not being archived, whatever `pg_stat_archiver` says.
 const MAX_ARCHIVE_DELAY: Duration = Duration::from_secs(300);

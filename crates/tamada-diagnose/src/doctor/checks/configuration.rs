@@ -6,7 +6,7 @@ use tamada_config::is_misplaced_setting;
 use tamada_model::Unverified;
 
 use super::{Input, facts, restricted};
-use crate::commands::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Status};
 
 pub fn timing(input: &Input<'_>, findings: &mut Findings) -> String {
     let settings = &input.cluster.settings;

@@ -7,8 +7,8 @@ use tamada_model::{
 };
 
 use super::Input;
-use crate::commands::doctor::finding::{Code, Findings, Status};
-use crate::commands::doctor::observe::MemberFacts;
+use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::observe::MemberFacts;
 
 /// Why there would be no failover, and what to do.
 struct Impossible {

@@ -4,7 +4,7 @@ use serde_json::Value;
 use tamada_model::{MemberName, PeerResponse};
 
 use super::Input;
-use crate::commands::doctor::finding::{Code, Findings, Status};
+use crate::doctor::finding::{Code, Findings, Status};
 
 pub fn conflicts(input: &Input<'_>, findings: &mut Findings) {
     let cluster = input.cluster;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tamada_api::client::Client;
+use tamada_api::client::member::endpoint;
 use tamada_dcs::DcsError;
 use tamada_dcs_backends::embedded::security;
 use tamada_model::{Cluster, Code, MemberName};
@@ -16,12 +17,10 @@ use tamada_net::clock::Deadline;
 use tamada_wire::rest::{WhyDocument, api_urls};
 use tokio::task::JoinSet;
 
-use crate::context::{Context, endpoint};
 use crate::dcs_kind::DcsKind;
-use crate::failure::Failure;
-use crate::members::NamedCluster;
 use crate::store::{NodeStatuses, Outage};
 use crate::vip::PrimaryAddresses;
+use crate::{NamedCluster, Target};
 
 /// The time for each of two rounds: the DCS together with the first member, and then all members at once.
 const ROUND: Duration = Duration::from_millis(1300);
@@ -66,22 +65,12 @@ impl Response {
 }
 
 impl Survey {
-    pub async fn take(
-        ctx: &mut Context,
-        scope: &str,
-        group: Option<i64>,
-        wanted: &[String],
-        url: Option<&str>,
-    ) -> Result<Self, Failure> {
-        if let Some(url) = url.filter(|url| endpoint(url, "").is_none()) {
-            return Err(Failure::Command(format!("--url {url} is not a URL such as http://db1:8008")));
-        }
-        let client = ctx.rest_client()?;
-        let local = ctx.local_member(scope);
+    pub async fn take(target: &Target, wanted: &[String], url: Option<&str>) -> Self {
+        let Target { scope, client, dcs_config: config, .. } = target;
+        let local = target.local_member.clone();
         let first_url = url.map(str::to_owned).or_else(|| local.as_ref().map(|(_, url)| url.clone()));
         let first = first_url.map(|url| tokio::spawn(ask_for_members(client.clone(), url, scope.to_owned())));
-        let dcs = ctx.read_once(scope, group, ROUND).await?;
-        let config = ctx.dcs_config()?;
+        let dcs = target.read(ROUND).await;
         let raft = config.raft();
         let mut survey = Self {
             scope: scope.to_owned(),
@@ -89,7 +78,7 @@ impl Survey {
             members: BTreeMap::new(),
             first_member_error: None,
             other_clusters: Vec::new(),
-            dcs_kind: DcsKind::of(&config),
+            dcs_kind: DcsKind::of(config),
             outage: None,
             missing_addresses: Vec::new(),
         };
@@ -104,7 +93,8 @@ impl Survey {
             }
         }
         if urls.is_empty() && survey.dcs.is_ok() {
-            survey.other_clusters = ctx.other_clusters(scope, group, ROUND).await;
+            // Credentials for one cluster do not allow the list.
+            survey.other_clusters = target.dcs.other_clusters(ROUND).await.unwrap_or_default();
         }
         // The local agent may be running although its key has expired, because it cannot reach the DCS.
         if let Some((name, url)) = local.filter(|_| !urls.is_empty()) {
@@ -115,16 +105,16 @@ impl Survey {
             let raft = raft?;
             NodeStatuses::gather_within(raft.voters(), security(raft), STORE_ROUND).await.outage()
         };
-        if let (Some(outage), ()) = tokio::join!(outage, survey.ask_all(&client, urls, wanted)) {
+        if let (Some(outage), ()) = tokio::join!(outage, survey.ask_all(client, urls, wanted)) {
             survey.dcs = Err(DcsError::unreachable(outage.cause.clone()));
             survey.outage = Some(outage);
         }
-        survey.missing_addresses = survey.find_missing_addresses(ctx).await.unwrap_or_default();
-        Ok(survey)
+        survey.missing_addresses = survey.find_missing_addresses(client).await.unwrap_or_default();
+        survey
     }
 
     /// `None` unless the leader reports that it is healthy, since only then must it have the addresses.
-    async fn find_missing_addresses(&self, ctx: &Context) -> Option<Vec<(String, String)>> {
+    async fn find_missing_addresses(&self, client: &Client) -> Option<Vec<(String, String)>> {
         let cluster = self.cluster()?;
         let leader = cluster.leader_name()?;
         let healthy = [Code::Leading, Code::StandbyStalled].map(Code::text);
@@ -133,7 +123,7 @@ impl Survey {
         }
         let members = cluster.members.iter().map(|(name, key)| (name, &**key));
         let members = members.filter(|(name, _)| !matches!(self.members.get(*name), Some(Response::Unreachable(_))));
-        let addresses = PrimaryAddresses::request(ctx, members).await;
+        let addresses = PrimaryAddresses::request(client, members).await;
         let missing = |ip: &str| Some((ip.to_owned(), addresses.missing_on(leader, ip)?));
         Some(addresses.all().into_iter().filter_map(missing).collect())
     }

@@ -1,0 +1,17 @@
+//! The rules of `why` and `doctor`, and the requests that gather their facts, for `tamadactl` and the dashboard.
+//!
+//! This crate prints nothing, and changes nothing in the cluster.
+
+pub mod dcs_hint;
+pub mod dcs_kind;
+pub mod doctor;
+mod inspect;
+pub mod store;
+mod target;
+mod tls_hint;
+pub mod vip;
+pub mod why;
+
+pub use inspect::{DcsNodeHealth, Inspector};
+pub use target::{NamedCluster, Target, citus_group, open_dcs};
+pub use why::{Explanation, Problem};

@@ -1,0 +1,63 @@
+//! The cluster to diagnose, and the clients that reach it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_api::client::Client;
+use tamada_config::{CtlSettings, LocalConfig};
+use tamada_dcs::{Dcs, DcsError, Freshness};
+use tamada_model::{Cluster, DcsConfig, MemberName};
+use tamada_wire::rest::ClusterMode;
+
+pub struct Target {
+    pub scope: String,
+    pub group: Option<i64>,
+    pub client: Client,
+    pub dcs: Arc<dyn Dcs>,
+    pub dcs_config: DcsConfig,
+    /// The name and `api_url` of the member that the configuration file describes, if it is one of this cluster.
+    pub local_member: Option<(MemberName, String)>,
+}
+
+impl Target {
+    /// Reads the cluster's keys without retrying.
+    pub(crate) async fn read(&self, timeout: Duration) -> Result<NamedCluster, DcsError> {
+        let cluster = self.dcs.read(Freshness::Linearizable, timeout).await?;
+        Ok(NamedCluster { scope: self.scope.clone(), group: self.group, cluster })
+    }
+}
+
+/// A cluster's DCS keys, with its name.
+#[derive(Clone, PartialEq, Debug)]
+pub struct NamedCluster {
+    pub scope: String,
+    /// The selected Citus group.
+    pub group: Option<i64>,
+    pub cluster: Cluster,
+}
+
+impl NamedCluster {
+    pub fn mode(&self) -> ClusterMode {
+        ClusterMode::of_config(&self.config_in_force())
+    }
+
+    /// The dynamic configuration as members use it: invalid values are replaced by the last valid ones.
+    pub fn config_in_force(&self) -> tamada_model::Document {
+        self.cluster.config.as_ref().map(|config| tamada_config::dynamic::in_force(&config.value)).unwrap_or_default()
+    }
+}
+
+pub fn citus_group(local: &LocalConfig) -> Option<i64> {
+    local.document().get("citus")?.get("group")?.as_i64()
+}
+
+/// A DCS client for one cluster, or for one of its Citus groups.
+pub fn open_dcs(checked: &CtlSettings, cluster: &str, group: Option<i64>) -> Result<Arc<dyn Dcs>, String> {
+    let mut scope = checked.dcs_scope(cluster);
+    if let Some(group) = group {
+        scope.base = format!("{}/{group}", scope.base);
+    }
+    tamada_dcs_backends::open(&checked.dcs, scope).map_err(|error| match error {
+        DcsError::Unreachable(why) | DcsError::Refused(why) => why.text,
+    })
+}
