@@ -1,11 +1,11 @@
 //! The DCS backend for etcd v3, over gRPC.
 //!
-//! [`rpc`] is one connection, [`client`] chooses the node and retries, `lease` manages this process's lease, `leader`
+//! [`rpc`] is one connection, `client` chooses the node and retries, `lease` manages this process's lease, `leader`
 //! and `writes` express the operations as transactions, and `watch` produces change notifications.
 
 mod backend;
 mod classify_error;
-pub mod client;
+mod client;
 mod leader;
 mod lease;
 mod login;
