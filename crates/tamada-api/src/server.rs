@@ -11,6 +11,7 @@ mod connection;
 mod dashboard;
 mod health;
 mod listen;
+mod net;
 mod pitr;
 mod policy;
 mod probe;

@@ -1,7 +1,5 @@
 //! How a command fails: the message and the exit code.
 
-use crate::console::Console;
-
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Failure {
     /// The command line is invalid. The text is printed unchanged.
@@ -33,15 +31,6 @@ impl Failure {
         match self {
             Failure::Usage(_) | Failure::Critical => 2,
             Failure::Command(_) | Failure::Reported | Failure::Aborted => 1,
-        }
-    }
-
-    pub fn show(&self, console: &mut Console) {
-        match self {
-            Failure::Usage(text) => console.print_error(text),
-            Failure::Command(message) => console.print_error(&format!("Error: {message}")),
-            Failure::Reported | Failure::Critical => {}
-            Failure::Aborted => console.print_error("Aborted!"),
         }
     }
 }

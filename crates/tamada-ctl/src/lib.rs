@@ -106,8 +106,17 @@ fn finish(console: &mut Console, outcome: Result<(), Failure>) -> u8 {
     match outcome {
         Ok(()) => u8::from(console.is_broken()),
         Err(failure) => {
-            failure.show(console);
+            show(&failure, console);
             failure.exit_code()
         }
+    }
+}
+
+fn show(failure: &Failure, console: &mut Console) {
+    match failure {
+        Failure::Usage(text) => console.print_error(text),
+        Failure::Command(message) => console.print_error(&format!("Error: {message}")),
+        Failure::Reported | Failure::Critical => {}
+        Failure::Aborted => console.print_error("Aborted!"),
     }
 }

@@ -1,10 +1,8 @@
 //! The promotions in the `history` key, each with what it lost.
 
 use serde_json::{Value, json};
-use tamada_model::{Cluster, HistoryEntry, Loss};
+use tamada_model::{Cluster, HistoryEntry, Loss, Wall};
 use tamada_wire::time;
-
-use crate::overview::millis;
 
 /// The key is unbounded by default, and the overview is sent every second.
 const MAX_ENTRIES: usize = 50;
@@ -34,6 +32,10 @@ pub fn promotions(keys: &Cluster, leader_timeline: Option<u64>) -> Value {
         })
     };
     entries.map(promotion).collect()
+}
+
+pub fn millis(at: Wall) -> i64 {
+    at.micros() / 1000
 }
 
 #[cfg(test)]

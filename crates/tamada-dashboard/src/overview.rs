@@ -8,6 +8,7 @@ use tamada_model::{Cluster, Report, Wall};
 use tamada_wire::rest::{ClusterMode, MemberWhy, cluster_document};
 
 use crate::actions::Commands;
+use crate::history::millis;
 use crate::member::{self, MemberView};
 use crate::{history, verdict};
 
@@ -82,8 +83,4 @@ pub fn document(report: &Report, facts: Facts<'_>) -> Value {
         "actions": commands.for_cluster(&overview, !scheduled_switchover.is_null()),
         "scheduled_switchover": scheduled_switchover,
     })
-}
-
-pub fn millis(at: Wall) -> i64 {
-    at.micros() / 1000
 }

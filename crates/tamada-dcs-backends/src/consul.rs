@@ -17,9 +17,3 @@ mod watch;
 
 pub use backend::Consul;
 pub use raw_key::ConsulKey;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -13,10 +13,4 @@ mod request;
 mod topology;
 mod watch;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use backend::Etcd2;
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

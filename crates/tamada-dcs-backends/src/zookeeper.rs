@@ -18,10 +18,4 @@ mod session;
 mod txn;
 mod watch;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use backend::ZooKeeper;
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::AuxiliaryKey;
-use crate::kv::KvBackend;
+use crate::backend::KvBackend;
 use crate::local_state::LocalState;
 use crate::lock::SharedLock;
 

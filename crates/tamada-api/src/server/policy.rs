@@ -10,7 +10,7 @@ use hyper::header::{HeaderName, HeaderValue};
 use tamada_model::{AgentVersion, RestApiConfig, ServerTokens, VerifyClient};
 use tracing::warn;
 
-use super::access::Net;
+use super::net::Net;
 
 /// Limits each lookup, so that an unresponsive DNS server cannot hold up the remaining names forever.
 const DNS_TIMEOUT: Duration = Duration::from_secs(10);

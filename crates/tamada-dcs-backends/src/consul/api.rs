@@ -12,10 +12,10 @@ use tamada_net::clock::Deadline;
 use tamada_net::tls::ClientOptions;
 use tamada_net::{Cause, Detail};
 
-use crate::consul::locked;
 use crate::http::{
     Answer, Client, Endpoint, Error, HeaderName, HeaderValue, Method, Options, Repeat, Request, Response, Verdict,
 };
+use crate::locked;
 
 pub const NAME: &str = "Consul";
 

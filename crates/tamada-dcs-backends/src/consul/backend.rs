@@ -11,11 +11,11 @@ use tamada_model::{ConsulConfig, ConsulConsistency, DcsConfig, DcsScope, DcsTime
 use tamada_net::tls::{ClientOptions, Identity, Roots, TlsClient, Verify};
 
 use crate::consul::api::{self, Access, Api};
-use crate::consul::locked;
 use crate::consul::restore::Memory;
 use crate::consul::service::Service;
 use crate::consul::session::Sessions;
 use crate::http::Endpoint;
+use crate::locked;
 
 /// Named by every message about a missing or insufficient token.
 const TOKEN_SETTING: &str = "consul.token";

@@ -7,9 +7,9 @@ use tamada_model::KeyVersion;
 use tamada_net::clock::Deadline;
 
 use crate::consul::backend::Consul;
-use crate::consul::locked;
 use crate::consul::store::{Entry, index, version};
 use crate::consul::txn::{Outcome, Txn};
+use crate::locked;
 
 impl KeyOps for Consul {
     /// Every read is consistent. A cheaper one could not be checked against this client's own deletions, for which

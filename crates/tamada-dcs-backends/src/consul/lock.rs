@@ -16,10 +16,10 @@ use tracing::warn;
 
 use crate::consul::api::{NAME, RequestError};
 use crate::consul::backend::Consul;
-use crate::consul::locked;
 use crate::consul::session::Session;
 use crate::consul::store::{Entry, Listing, version};
 use crate::consul::txn::{Commit, Outcome, Txn};
+use crate::locked;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Intent {

@@ -11,8 +11,8 @@ use tamada_wire::keys::LEADER;
 use tracing::warn;
 
 use crate::consul::backend::Consul;
-use crate::consul::locked;
 use crate::consul::store::{Listing, Range};
+use crate::locked;
 
 /// Consul forgets a deletion after 15 minutes (`tombstone_ttl`), which also lowers the index of a listing. An older
 /// read is therefore not compared.

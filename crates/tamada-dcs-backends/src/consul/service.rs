@@ -10,7 +10,7 @@ use tamada_net::clock::Deadline;
 use tracing::{info, warn};
 
 use crate::consul::api::Api;
-use crate::consul::locked;
+use crate::locked;
 
 /// `replica.NAME.service.consul` must fit into the 253 characters of a DNS name.
 const LONGEST_NAME: usize = 230;

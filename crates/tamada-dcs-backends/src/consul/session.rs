@@ -14,8 +14,8 @@ use tamada_model::{DcsTimeouts, Mono};
 use tamada_net::clock::{Deadline, mono};
 
 use crate::consul::api::{Api, RequestError, json, malformed, mentions, message};
-use crate::consul::locked;
 use crate::http::Response;
+use crate::locked;
 
 const TTL_MULTIPLIER: u32 = 2;
 const LONGEST_TTL: Duration = Duration::from_secs(24 * 60 * 60);

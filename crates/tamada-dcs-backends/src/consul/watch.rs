@@ -11,8 +11,8 @@ use tamada_wire::keys::RENEWAL;
 use tracing::debug;
 
 use crate::consul::backend::Consul;
-use crate::consul::locked;
 use crate::consul::store::{Listing, Range};
+use crate::locked;
 
 const SHORTEST_WAIT: Duration = Duration::from_secs(5);
 const LONGEST_WAIT: Duration = Duration::from_secs(60);

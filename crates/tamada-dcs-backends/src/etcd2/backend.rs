@@ -14,7 +14,7 @@ use tamada_net::tls::TlsClient;
 
 use crate::etcd_shared::http_options;
 use crate::etcd2::client::Client;
-use crate::etcd2::locked;
+use crate::locked;
 
 /// One member's access to one cluster's keys in etcd's v2 store.
 pub struct Etcd2 {

@@ -14,11 +14,11 @@ use crate::etcd_shared::LoginSettings;
 use crate::etcd_shared::stale_response::{
     self, Consistency, EndpointSource, ResponseContext, ResponseFilter, ResponseHeader, Seen,
 };
-use crate::etcd2::locked;
 use crate::etcd2::reply::{self, Failure, Outcome};
 use crate::etcd2::topology::Topology;
 use crate::http::header::AUTHORIZATION;
 use crate::http::{Deadline, Endpoint, Error, HeaderValue, Options, Repeat, Request, Response, Verdict};
+use crate::locked;
 
 pub struct Client {
     pub http: crate::http::Client,

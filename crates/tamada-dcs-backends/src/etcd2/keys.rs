@@ -8,8 +8,9 @@ use tamada_net::clock::mono;
 
 use crate::etcd2::backend::MemberKey;
 use crate::etcd2::reply::{Outcome, version};
-use crate::etcd2::{Etcd2, locked, request};
+use crate::etcd2::{Etcd2, request};
 use crate::http::{Deadline, Request};
+use crate::locked;
 
 impl KeyOps for Etcd2 {
     async fn list(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {

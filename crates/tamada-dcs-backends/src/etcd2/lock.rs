@@ -12,11 +12,12 @@ use tamada_dcs::{DcsError, Freshness, Grant, LockResult, Reset, WriteResult};
 use tamada_model::ShutdownPosition;
 use tamada_wire::keys::{LEADER, RENEWAL, STATUS, parse_status, status_json};
 
+use crate::etcd2::Etcd2;
 use crate::etcd2::client::CallError;
 use crate::etcd2::reply::{Outcome, version};
 use crate::etcd2::request::{self, Compare};
-use crate::etcd2::{Etcd2, locked};
 use crate::http::Deadline;
+use crate::locked;
 
 /// Which existing lock a write may replace.
 #[derive(Clone, Copy)]

@@ -13,8 +13,9 @@ use tracing::debug;
 use crate::etcd_shared::configured;
 use crate::etcd_shared::discovery::{Search, client_urls};
 use crate::etcd2::client::Client;
-use crate::etcd2::{locked, reply};
+use crate::etcd2::reply;
 use crate::http::{Deadline, Endpoint, Request};
+use crate::locked;
 
 /// The endpoints are refreshed after this many ttl periods, as in Patroni.
 const REFRESH_EVERY_TTLS: u32 = 10;

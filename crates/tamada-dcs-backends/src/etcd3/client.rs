@@ -8,7 +8,7 @@
 //! its operation.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tamada_dcs::{DcsError, Reset};
@@ -32,6 +32,7 @@ use crate::etcd_shared::stale_response::{
 };
 use crate::etcd_shared::{LoginSettings, configured, tls_options};
 use crate::http::{Attempts, Endpoint, Endpoints};
+use crate::locked;
 
 /// A healthy node accepts a connection well within this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -521,8 +522,4 @@ impl Client {
 fn origin(header: &ResponseHeader) -> stale_response::ResponseHeader {
     let &ResponseHeader { cluster_id, member_id, raft_term, revision } = header;
     stale_response::ResponseHeader { cluster_id, member_id, raft_term, revision }
-}
-
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

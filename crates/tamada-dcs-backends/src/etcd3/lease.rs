@@ -15,7 +15,8 @@ use tamada_net::clock::{Deadline, mono};
 use tracing::debug;
 
 use super::classify_error::is_lease_lost;
-use super::client::{Client, RequestError, locked};
+use super::client::{Client, RequestError};
+use crate::locked;
 
 /// Patroni's line.
 pub const EXPIRED: &str = "Our lease disappeared from Etcd. Will try to get a new one and retry attempt";

@@ -7,9 +7,10 @@ use tamada_model::Secret;
 use tamada_net::Detail;
 
 use super::classify_error::is_auth_off;
-use super::client::{RequestError, locked};
+use super::client::RequestError;
 use super::rpc::{Connection, Token};
 use crate::etcd_shared::LoginSettings;
+use crate::locked;
 
 pub struct Login {
     user: Option<String>,

@@ -14,10 +14,11 @@ use tamada_net::clock::Deadline;
 use tamada_raft::Keys;
 use tokio::sync::Notify;
 
-use super::client::{ActiveConnection, Client, RequestError, locked};
+use super::client::{ActiveConnection, Client, RequestError};
 use super::rpc::ResponseStream;
 use crate::etcd_shared::LoginSettings;
 use crate::http::{Endpoint, Endpoints};
+use crate::locked;
 
 /// Patroni's defaults. A reader holds no lease; the ttl only decides when a restored minority of etcd is accepted.
 const TIMES: DcsTimeouts = DcsTimeouts {

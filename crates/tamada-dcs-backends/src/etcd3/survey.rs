@@ -8,12 +8,13 @@ use tamada_model::{Etcd3Config, Settings};
 use tamada_net::Detail;
 use tamada_net::clock::Deadline;
 
-use super::client::{Client, RequestError, locked};
+use super::client::{Client, RequestError};
 use super::rpc::{Connection, detail};
 use super::topology::load_tls;
 use super::version::fixed_in;
 use crate::etcd_shared::{LoginSettings, configured};
 use crate::http::Endpoint;
+use crate::locked;
 
 pub struct Survey {
     /// Whether `nodes` are exactly the voters. Behind a proxy, or without the member list, they are the configured

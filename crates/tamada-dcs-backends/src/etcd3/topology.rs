@@ -8,10 +8,11 @@ use tamada_net::clock::{Deadline, mono};
 use tamada_net::tls::{Reloading, TlsClient};
 use tracing::debug;
 
-use super::client::{Client, locked};
+use super::client::Client;
 use crate::etcd_shared::discovery::Search;
 use crate::etcd_shared::{configured, http_options};
 use crate::http::Endpoint;
+use crate::locked;
 
 /// The member list is refreshed after this many ttl periods.
 const MEMBERS_EVERY_TTLS: u32 = 10;

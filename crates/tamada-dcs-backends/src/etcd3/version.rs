@@ -5,8 +5,8 @@ use std::sync::Mutex;
 
 use tracing::warn;
 
-use super::client::locked;
 use crate::http::Endpoint;
+use crate::locked;
 
 #[derive(Default)]
 pub struct VersionCheck {

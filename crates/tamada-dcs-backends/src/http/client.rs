@@ -1,7 +1,7 @@
 //! The client's state, and a single attempt on one endpoint over a new or a kept-alive connection.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use http::header::{HOST, USER_AGENT};
@@ -18,6 +18,7 @@ use tracing::{debug, info};
 
 use crate::http::connection::{self, Connection, Message};
 use crate::http::{Endpoint, Endpoints, Error, Repeat, Request, Response};
+use crate::locked;
 
 pub(super) const TIMED_OUT: &str = "timed out";
 /// A healthy host accepts a TCP connection well within this time.
@@ -289,8 +290,4 @@ fn message(endpoint: &Endpoint, request: &Request) -> Result<Message, AttemptErr
 
 pub(super) fn failure(endpoint: &Endpoint, reason: impl std::fmt::Display) -> AttemptError {
     AttemptError::Failed(format!("{endpoint}: {reason}").into())
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -16,7 +16,7 @@ use crate::http::{
     Client, Deadline, Endpoint, Error, HeaderValue, Lines, Method, Opened, Options, Repeat, Request, Response, Verdict,
 };
 use crate::kubernetes::access::Access;
-use crate::kubernetes::backend::locked;
+use crate::locked;
 
 /// The kubelet replaces a service account's token at least two minutes before it expires.
 const CREDENTIALS_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,7 +1,7 @@
 //! The state of the Kubernetes backend: what it knows of the cluster's objects.
 
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use tamada_dcs::DcsError;
@@ -23,6 +23,7 @@ use crate::kubernetes::names::{Names, Place};
 use crate::kubernetes::object::Object;
 use crate::kubernetes::subsets::PodAddress;
 use crate::kubernetes::{annotations, member};
+use crate::locked;
 
 /// Covers the rounding of the server's times to seconds, and small differences between the API servers' clocks.
 const AGE_MARGIN: Duration = Duration::from_secs(2);
@@ -163,8 +164,4 @@ impl KvBackend for Kubernetes {
 
 pub(super) fn no_revision() -> DcsError {
     DcsError::refused("the Kubernetes API sent an object without a numeric resourceVersion")
-}
-
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

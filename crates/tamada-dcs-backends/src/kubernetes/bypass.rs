@@ -10,7 +10,7 @@ use tracing::{debug, warn};
 
 use crate::http::{Deadline, Endpoint, Request};
 use crate::kubernetes::api::Api;
-use crate::kubernetes::backend::locked;
+use crate::locked;
 
 const PATH: &str = "/api/v1/namespaces/default/endpoints/kubernetes";
 /// The service remains as the last endpoint, so an outdated list costs only some failed attempts.

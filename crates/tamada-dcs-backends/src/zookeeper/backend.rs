@@ -10,8 +10,8 @@ use tamada_dcs::local_state::LocalState;
 use tamada_model::{DcsScope, DcsTimeouts, ExhibitorConfig, ZooKeeperConfig, ZooKeeperSession};
 use tamada_net::tls::{ClientOptions, Identity, Reloading, Roots, TlsClient, Verify};
 
+use crate::locked;
 use crate::zookeeper::data_loss::DataLossDetector;
-use crate::zookeeper::locked;
 use crate::zookeeper::servers::Servers;
 use crate::zookeeper::session::Session;
 

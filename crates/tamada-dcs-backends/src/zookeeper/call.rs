@@ -9,9 +9,9 @@ use tamada_net::Detail;
 use tamada_net::clock::Deadline;
 use tracing::debug;
 
+use crate::locked;
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::connection::Broken;
-use crate::zookeeper::locked;
 use crate::zookeeper::protocol::{Code, MAX_REQUEST, Malformed, Reply, Request};
 use crate::zookeeper::servers::Server;
 use crate::zookeeper::session::{ConnectError, Link, Via, login_refused, share};

@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _, ReadHalf
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::AbortHandle;
 
-use crate::zookeeper::locked;
+use crate::locked;
 use crate::zookeeper::protocol::{self, Code, EVENT_XID, Malformed, PING_XID, Reply, Request, Ticket};
 
 /// A node holds 1 MiB by default. A larger length more likely comes from another protocol.

@@ -17,7 +17,7 @@ use tamada_net::tls::{ClientOptions, Reloading};
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
-use crate::zookeeper::locked;
+use crate::locked;
 use crate::zookeeper::servers::Server;
 
 const LIST_PATH: &str = "/exhibitor/v1/cluster/list";

@@ -10,9 +10,9 @@ use tamada_wire::keys::{
     SYNC,
 };
 
+use crate::locked;
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::call::Call;
-use crate::zookeeper::locked;
 use crate::zookeeper::protocol::{ANY_VERSION, Lifetime, Node, Request, Watch};
 use crate::zookeeper::session::Via;
 use crate::zookeeper::txn::{Txn, item, key_version};

@@ -14,9 +14,9 @@ use tamada_model::ShutdownPosition;
 use tamada_net::clock::{Deadline, mono};
 use tamada_wire::keys::{LEADER, RENEWAL, STATUS, member_key, parse_status, status_json};
 
+use crate::locked;
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::call::Call;
-use crate::zookeeper::locked;
 use crate::zookeeper::protocol::{Lifetime, Request, Watch};
 use crate::zookeeper::session::Via;
 use crate::zookeeper::txn::{Txn, key_version};

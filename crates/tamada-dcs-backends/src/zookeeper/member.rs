@@ -7,10 +7,10 @@ use tamada_model::Member;
 use tamada_net::clock::{Deadline, mono};
 use tamada_wire::keys::{LEADER, member_key};
 
+use crate::locked;
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::call::Call;
 use crate::zookeeper::connection::Pings;
-use crate::zookeeper::locked;
 use crate::zookeeper::protocol::{Lifetime, Request, Watch};
 use crate::zookeeper::session::Via;
 use crate::zookeeper::txn::{Txn, key_version};

@@ -12,8 +12,8 @@ use tamada_net::address::authority;
 use tamada_net::clock::Deadline;
 use tamada_net::resolver::{Dial, Resolver, count_servers};
 
+use crate::locked;
 use crate::zookeeper::exhibitor::Discovery;
-use crate::zookeeper::locked;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Server {

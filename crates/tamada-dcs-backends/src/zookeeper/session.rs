@@ -19,12 +19,13 @@ use tamada_net::resolver::Dial;
 use tamada_net::{Detail, Stream};
 use tracing::{debug, warn};
 
+use crate::locked;
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::connection::{Broken, Connection, Pings};
 use crate::zookeeper::data_loss::{Evidence, Seen};
 use crate::zookeeper::protocol::{Code, Request, Ticket, Watch};
+use crate::zookeeper::sasl;
 use crate::zookeeper::servers::{Peer, Server};
-use crate::zookeeper::{locked, sasl};
 
 /// The session and connection that a call needs.
 #[derive(Clone, Copy, PartialEq, Eq)]

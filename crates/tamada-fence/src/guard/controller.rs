@@ -21,7 +21,7 @@ use super::process_handle::ProcessHandle;
 use super::run;
 use super::shm::{Action, Command, Format, SharedMemory};
 use super::shm_file::{self, Medium};
-use super::supervisor::{Channel, Supervisor};
+use super::supervisor::{Channel, Supervisor, no_guard_message};
 use super::track::track_postmaster;
 use crate::real_path;
 
@@ -146,10 +146,6 @@ impl GuardController {
             tracing::info!("guard stopped, because guard.mode is off");
         }
     }
-}
-
-pub fn no_guard_message(reason: &str) -> String {
-    format!("no guard is active, so the primary would stay writable if this agent hung or died: {reason}")
 }
 
 fn action_for(arm: Arm) -> Action {

@@ -15,7 +15,6 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::sync::{mpsc, watch};
 
-use super::controller::no_guard_message;
 use super::own_unit::SOCKET_VARIABLE;
 use super::previous::PreviousGuard;
 use super::process::Process;
@@ -255,4 +254,8 @@ impl Supervisor {
 fn parse_identity(identity: &str) -> Option<Process> {
     let (pid, started) = identity.split_once(' ')?;
     Some(Process { pid: pid.parse().ok()?, started: started.parse().ok()? })
+}
+
+pub fn no_guard_message(reason: &str) -> String {
+    format!("no guard is active, so the primary would stay writable if this agent hung or died: {reason}")
 }

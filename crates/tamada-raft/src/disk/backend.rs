@@ -9,7 +9,7 @@
 //! start.
 
 use std::fmt;
-use std::io::{self, ErrorKind};
+use std::io::{self};
 use std::ops::Bound;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use redb::{BackendError, StorageBackend};
 use tokio::sync::watch;
 use tracing::{error, info};
 
-use super::error::DiskError;
+use super::error::{DiskError, is_disk_full};
 use super::locked;
 use crate::clock;
 
@@ -173,10 +173,6 @@ impl DiskMonitor {
             info!("the disk of the embedded store has free space again: this node resumes");
         }
     }
-}
-
-pub(super) fn is_disk_full(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 pub(super) struct Backend {

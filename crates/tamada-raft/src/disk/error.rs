@@ -8,7 +8,6 @@ use std::path::Path;
 
 use redb::{CommitError, DatabaseError, StorageError, TableError, TransactionError};
 
-use super::backend::is_disk_full;
 use super::directory::LockError;
 
 /// Classified by what the operator should do.
@@ -149,4 +148,8 @@ impl From<CommitError> for DiskError {
             other => damaged(other),
         }
     }
+}
+
+pub(super) fn is_disk_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }

@@ -9,11 +9,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::AbortHandle;
 
 use super::crypto::{Decryptor, Encryptor};
-use super::dial::Io;
 use super::frame::{FrameReader, FrameType, Message, NO_REPLY, Received};
 use super::handshake::Session;
 use super::outbox::{Closed, Outbox};
@@ -462,6 +462,10 @@ impl Shared {
         self.requests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
+
+/// A TCP or TLS stream. It is boxed, so that the code on top of it is compiled once.
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 #[cfg(test)]
 mod tests {

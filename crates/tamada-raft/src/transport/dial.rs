@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use tamada_net::tls::Reloading;
 use tamada_net::tls::with_rustls::Connector;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
-use super::connection::Connection;
+use super::connection::{Connection, Io};
 use super::{CallError, Identity, Password, Security, configure_socket, handshake};
 use crate::clock::Deadline;
 
@@ -21,10 +20,6 @@ use crate::clock::Deadline;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Covers everything from the DNS lookup to the handshake.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// A TCP or TLS stream. It is boxed, so that the code on top of it is compiled once.
-pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 pub struct Dialer {
     /// `host:port` or `[ipv6]:port`.

@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use super::dial::Io;
+use super::connection::Io;
 use super::handshake::{HandshakeError, Session};
 use super::refusals::Refusals;
 use super::{Identity, Password, Security, configure_socket, handshake, service};

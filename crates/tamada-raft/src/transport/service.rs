@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 
-use super::dial::Io;
+use super::connection::Io;
 use super::frame::{FrameReader, FrameType, Message, NO_REPLY, Received};
 use super::handshake::Session;
 use super::outbox::{Closed, Outbox};
