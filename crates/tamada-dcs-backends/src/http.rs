@@ -11,7 +11,7 @@ mod endpoints;
 mod message;
 mod watch;
 
-pub(crate) use attempts::{Attempts, Backoff};
+pub(crate) use attempts::Attempts;
 pub use bytes::Bytes;
 pub use client::{Client, Options};
 pub use endpoints::{Endpoint, Endpoints};

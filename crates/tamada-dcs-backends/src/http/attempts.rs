@@ -15,7 +15,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// Growing pauses between failures, with jitter.
 #[derive(Default)]
-pub struct Backoff {
+struct Backoff {
     last: Duration,
 }
 
@@ -23,14 +23,6 @@ impl Backoff {
     fn next_pause(&mut self) -> Duration {
         self.last = (self.last * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE);
         self.last + Duration::from_millis(fastrand::u64(0..100))
-    }
-
-    pub async fn wait(&mut self) {
-        tokio::time::sleep(self.next_pause()).await;
-    }
-
-    pub fn reset(&mut self) {
-        *self = Self::default();
     }
 }
 
