@@ -6,8 +6,8 @@
 use std::fmt;
 
 use crate::{
-    Cluster, Lsn, Member, MemberName, MissingSlots, PeerResponse, PeerStatus, ShutdownPosition, SyncState, Timeline,
-    WalBytes,
+    Cluster, Lineage, Live, Lsn, Member, MemberName, MissingSlots, PeerResponse, PeerStatus, Settings,
+    ShutdownPosition, SyncState, SynchronousMode, Timeline, WalBytes,
 };
 
 /// An upper bound on the WAL from the start of the shutdown checkpoint: one record of about 120 bytes, and possibly a
@@ -35,6 +35,26 @@ pub struct CandidateRule<'a> {
     pub wal: RequiredWal,
     /// The logical slots of which the candidate must have a usable copy.
     pub slots: &'a [String],
+}
+
+/// The settings that a [`CandidateRule`] depends on.
+#[derive(Clone, Copy, Debug)]
+pub struct CandidateLimits {
+    pub maximum_lag: WalBytes,
+    pub check_timeline: bool,
+    pub failsafe_mode: bool,
+    pub is_standby_cluster: bool,
+}
+
+impl From<&Settings> for CandidateLimits {
+    fn from(settings: &Settings) -> Self {
+        Self {
+            maximum_lag: settings.maximum_lag_on_failover,
+            check_timeline: settings.check_timeline,
+            failsafe_mode: settings.failsafe_mode.is_on(),
+            is_standby_cluster: settings.standby_cluster.is_some(),
+        }
+    }
 }
 
 /// How much WAL a candidate must have.
@@ -103,6 +123,44 @@ impl<'a> CandidateRule<'a> {
         }
     }
 
+    /// Like [`Self::new`], limited to the synchronous standbys in `sync`, if given.
+    pub fn among(cluster: &'a Cluster, sync: Option<&'a SyncState>) -> Self {
+        Self { listed_in: sync, ..Self::new(cluster) }
+    }
+
+    /// What a leader requires before it hands over. `sync` is the key, if it limits the request.
+    ///
+    /// The published position is older than a primary's own, and would hide a candidate that has stopped receiving.
+    pub fn for_handover(
+        cluster: &'a Cluster,
+        limits: CandidateLimits,
+        sync: Option<&'a SyncState>,
+        live: Option<&Live>,
+    ) -> Self {
+        let own = live.filter(|live| live.is_primary()).map(Live::wal_position).unwrap_or_default();
+        Self {
+            accepts_diverged: false,
+            checks_failsafe: limits.failsafe_mode && cluster.is_unlocked(),
+            checks_restored: sync.is_some(),
+            checks_timeline: limits.check_timeline,
+            is_standby_cluster: limits.is_standby_cluster,
+            wal: RequiredWal::Near { leader: cluster.status.optime.max(own), maximum_lag: limits.maximum_lag },
+            ..Self::among(cluster, sync)
+        }
+    }
+
+    /// What the leader race requires after the leader has failed. Lag does not count in synchronous mode or in a
+    /// standby cluster. Under quorum commit a member need not be in `/sync`, because the votes decide.
+    pub fn for_race(cluster: &'a Cluster, settings: &Settings, sync: Option<&'a SyncState>) -> Self {
+        let rule = Self::for_handover(cluster, settings.into(), sync, None);
+        Self {
+            listed_in: sync.filter(|_| settings.synchronous_mode == SynchronousMode::On),
+            checks_failsafe: settings.failsafe_mode.is_on(),
+            wal: if sync.is_some() || rule.is_standby_cluster { RequiredWal::Any } else { rule.wal },
+            ..rule
+        }
+    }
+
     /// The first obstacle in the DCS keys or in the member's response to `GET /patroni`; `None` for a candidate.
     pub fn obstacle(&self, name: &MemberName, member: &Member, response: Option<&PeerResponse>) -> Option<Obstacle> {
         self.obstacles_in_keys(name, member).next().or_else(|| self.obstacle_in_response(response))
@@ -161,8 +219,9 @@ impl<'a> CandidateRule<'a> {
     fn has_other_wal(&self, status: &PeerStatus) -> bool {
         let differs = match self.wal {
             RequiredWal::All(end) => {
-                let elsewhere = status.timeline.zip(end.timeline).is_some_and(|(theirs, ours)| theirs != ours);
-                elsewhere || status.position > end.lsn + WalBytes::new(MAX_SHUTDOWN_RECORD)
+                let ours = end.timeline.or(status.timeline).unwrap_or(Timeline::FIRST);
+                let leaders = Lineage::up_to(ours, end.lsn + WalBytes::new(MAX_SHUTDOWN_RECORD));
+                !Lineage::up_to(status.timeline.unwrap_or(ours), status.position).is_within(&leaders)
             }
             RequiredWal::Any | RequiredWal::Near { .. } => false,
         };

@@ -151,6 +151,11 @@ impl Cluster {
         }
     }
 
+    /// The latest timeline in `/history` or `/status`.
+    pub fn latest_timeline(&self) -> Option<Timeline> {
+        self.timeline().max(self.status.timeline.or(self.status.fingerprint.map(|origin| origin.timeline)))
+    }
+
     /// Where the cluster switched away from `timeline`, according to `/history`.
     pub fn switch_point(&self, timeline: Timeline) -> Option<Lsn> {
         self.history.as_ref()?.value.iter().find(|entry| entry.timeline == timeline.number()).map(|entry| entry.lsn)

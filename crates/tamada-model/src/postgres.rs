@@ -5,8 +5,8 @@ use std::fmt;
 use serde_json::Value;
 
 use crate::{
-    CopiedSlots, Lsn, MemberName, Mono, PendingRestart, PgMajor, PgVersion, Role, State, Synchronous, SystemId,
-    Timeline, TimelineFingerprint, Wall,
+    CopiedSlots, Lineage, Lsn, MemberName, Mono, PendingRestart, PgMajor, PgVersion, ReportedWal, Role, State,
+    Synchronous, SystemId, Timeline, TimelineFingerprint, WalPoint, Wall,
 };
 
 /// The result of one probe of PostgreSQL.
@@ -182,7 +182,7 @@ pub struct DataDirInfo {
     pub newest_timeline: Option<Timeline>,
     /// The ancestors of a running server's timeline with their switch points, oldest first. Empty if unknown, or on
     /// timeline 1.
-    pub history: Vec<(Timeline, Lsn)>,
+    pub history: Vec<WalPoint>,
     /// The fingerprint of a running server's timeline. `None` if unknown, or on timeline 1.
     pub fingerprint: Option<TimelineFingerprint>,
     /// The fingerprint of a later timeline, whose WAL a running standby has received but not replayed.
@@ -573,11 +573,11 @@ pub struct Comparison {
     /// The timeline that the local server would switch to: [`DataDirInfo::newest_timeline`], if its history includes
     /// the local position.
     pub newest_timeline: Timeline,
-    /// The history of that timeline: (parent timeline, switch point), oldest first. `None`: the file is missing.
-    pub local_history: Option<Vec<(Timeline, Lsn)>>,
+    /// The history of that timeline. `None`: the file is missing.
+    pub local_history: Option<Lineage>,
     pub leader_timeline: Timeline,
     /// The history of the leader's timeline. `None`: not obtained.
-    pub leader_history: Option<Vec<(Timeline, Lsn)>>,
+    pub leader_history: Option<Lineage>,
     /// Why the leader does not count as a primary: it is in recovery, or did not answer that query. Its timeline may
     /// change at any moment. `None`: it is a primary.
     pub leader_unready: Option<String>,
@@ -606,20 +606,6 @@ pub enum StaleHistoryFile {
     /// The file appears to continue from the local position. PostgreSQL has made it its recovery target, and must be
     /// restarted without the file.
     Followed,
-}
-
-/// A timeline with its parent and switch point.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct TimelineStart {
-    pub timeline: Timeline,
-    pub from: (Timeline, Lsn),
-}
-
-/// The start of every timeline but the first in `history`, oldest first. `history` holds (parent timeline, switch
-/// point) and leads to `last`.
-pub fn timeline_starts(history: &[(Timeline, Lsn)], last: Timeline) -> impl Iterator<Item = TimelineStart> {
-    let timelines = history.iter().skip(1).map(|(timeline, _)| *timeline).chain(std::iter::once(last));
-    history.iter().zip(timelines).map(|(from, timeline)| TimelineStart { timeline, from: *from })
 }
 
 /// Whether the last timeline that both histories share has the same WAL here and on the leader. Two timelines that
@@ -663,7 +649,7 @@ pub struct PeerStatus {
     pub position_age: std::time::Duration,
     pub timeline: Option<Timeline>,
     /// The most recent ancestors of its timeline with their switch points, oldest first. Patroni does not send this.
-    pub history: Vec<(Timeline, Lsn)>,
+    pub history: Vec<WalPoint>,
     /// The fingerprint of its timeline, if it knows it. Patroni does not send this.
     pub fingerprint: Option<TimelineFingerprint>,
     pub tags: crate::Tags,
@@ -685,6 +671,15 @@ pub struct PeerStatus {
 }
 
 impl PeerStatus {
+    pub fn wal(&self) -> ReportedWal<'_> {
+        ReportedWal {
+            timeline: self.timeline,
+            position: self.position,
+            history: &self.history,
+            fingerprint: self.fingerprint,
+        }
+    }
+
     /// Why the peer cannot be promoted, whatever WAL it has. `leaderless` is as for
     /// [`crate::Tags::promotion_obstacle`].
     pub fn promotion_obstacle(&self, leaderless: bool) -> Option<crate::Obstacle> {
@@ -731,4 +726,12 @@ pub struct HistoryFile {
     pub lines: Vec<(u32, Lsn, String)>,
     /// Modification time of the file, ISO 8601 with the local zone.
     pub modified: String,
+}
+
+impl HistoryFile {
+    pub fn lineage(&self) -> Lineage {
+        let point =
+            |(parent, lsn, _): &(u32, Lsn, String)| Some(WalPoint { timeline: Timeline::new(*parent)?, lsn: *lsn });
+        Lineage::new(self.lines.iter().filter_map(point), self.timeline)
+    }
 }

@@ -5,8 +5,8 @@ use std::cmp::Ordering;
 use std::time::Duration;
 
 use tamada_model::{
-    CommonTimeline, Comparison, ControlState, Divergence, HistoryFile, LocalWal, Lsn, PostgresConfig, ReadError,
-    StaleHistoryFile, Timeline, Upstream,
+    CommonTimeline, Comparison, ControlState, Divergence, HistoryFile, Lineage, LocalWal, Lsn, PostgresConfig,
+    ReadError, StaleHistoryFile, Timeline, TimelineSpan, Upstream, WalPoint,
 };
 use tamada_net::clock::Deadline;
 
@@ -28,14 +28,17 @@ struct LocalPosition {
     end: Option<Lsn>,
 }
 
-/// The ancestors of a timeline, each with the position at which the next one forked from it.
-type History = Vec<(Timeline, Lsn)>;
+impl LocalPosition {
+    fn point(&self) -> WalPoint {
+        WalPoint { timeline: self.timeline, lsn: self.lsn }
+    }
+}
 
 /// The leader's position and timeline history.
 pub(crate) struct LeaderPosition {
     pub timeline: Timeline,
     lsn: Lsn,
-    pub history: Option<History>,
+    pub history: Option<Lineage>,
     not_ready: Option<String>,
 }
 
@@ -66,7 +69,7 @@ impl Postgres {
         let last_wal = match &local_history {
             None => CommonTimeline::Unknown,
             Some(history) => {
-                let common = common_timelines(&local, newest, history, &leader);
+                let common = common_timelines(&local, history, &leader);
                 self.compare_wal(upstream, common, deadline).await?
             }
         };
@@ -131,8 +134,9 @@ impl Postgres {
         local: &LocalPosition,
         leader: &LeaderPosition,
     ) -> Result<bool, PgError> {
-        let forks = leader.history.iter().flatten().filter(|(_, fork)| local.end.is_none_or(|end| end > *fork));
-        let passed = self.first_fork_with_wal_past_it((local.timeline, local.lsn), forks.copied().collect()).await;
+        let forks = leader.history.iter().flat_map(Lineage::switch_points);
+        let forks = forks.filter(|fork| local.end.is_none_or(|end| end > fork.lsn));
+        let passed = self.first_fork_with_wal_past_it(local.point(), forks.copied().collect()).await;
         Ok(passed?.is_some())
     }
 
@@ -144,10 +148,16 @@ impl Postgres {
         }
     }
 
-    async fn local_timelines(&self, deadline: Deadline) -> Result<(LocalPosition, Timeline, Option<History>), PgError> {
+    /// The local position, and the timeline that recovery would switch to with its history.
+    async fn local_timelines(&self, deadline: Deadline) -> Result<(LocalPosition, Timeline, Option<Lineage>), PgError> {
         let local = self.local_position(deadline).await?;
-        let (newest, history) = self.recovery_target_timeline(&local).await?;
-        Ok((local, newest, history))
+        let end = local.point();
+        let target = move |config: &PostgresConfig| match history::newest_after(&config.data_dir, end) {
+            Some((newest, None)) => Ok(Some(newest)),
+            Some((_, Some(_))) | None => Ok(history::lineage(&config.data_dir, end.timeline)),
+        };
+        let history = self.files_quick(target).await?;
+        Ok((local, history.as_ref().map_or(end.timeline, Lineage::timeline), history))
     }
 
     async fn local_position(&self, deadline: Deadline) -> Result<LocalPosition, PgError> {
@@ -217,38 +227,24 @@ impl Postgres {
     }
 
     /// The replay position of a running standby, or the end of WAL of a stopped server.
-    pub(crate) async fn end_of_data(&self, deadline: Deadline) -> Option<(Timeline, Lsn)> {
+    pub(crate) async fn end_of_data(&self, deadline: Deadline) -> Option<WalPoint> {
         let local = self.local_position(deadline).await.ok()?;
-        Some((local.timeline, local.lsn))
-    }
-
-    /// The timeline that recovery would switch to, with its history: the newest one whose history contains the local
-    /// position. PostgreSQL ignores the others.
-    async fn recovery_target_timeline(&self, local: &LocalPosition) -> Result<(Timeline, Option<History>), PgError> {
-        let from = local.timeline;
-        let newest = self.files_quick(move |config| Ok(history::newest(&config.data_dir, from))).await?;
-        let own = self.local_history(from).await;
-        let newer = if newest == from { None } else { self.local_history(newest).await };
-        let is_descendant = |history: &History| {
-            let same = own.as_ref().is_none_or(|own| history.starts_with(own));
-            same && history::contains_position(history, newest, (from, local.lsn))
-        };
-        Ok(newer.filter(is_descendant).map_or((from, own), |history| (newest, Some(history))))
+        Some(local.point())
     }
 
     /// Detects a stale history file that hides the leader's. PostgreSQL reads only its newest history file, so a stale
     /// one hides all older ones, and the leader's file of the same name.
     async fn stale_history(&self, local: &LocalPosition, leader: &LeaderPosition) -> Option<StaleHistoryFile> {
         let theirs = leader.history.as_ref().filter(|_| leader.timeline > local.timeline)?;
-        let end = (local.timeline, local.lsn);
-        if self.may_target_skipped_timeline(end, leader.timeline, theirs).await {
+        let end = local.point();
+        if self.may_target_skipped_timeline(end, theirs).await {
             return Some(StaleHistoryFile::Followed);
         }
-        let found = self.files_quick(move |config| Ok(history::stale_file(&config.data_dir, end))).await;
-        let (file, how) = found.ok()??;
-        let hides = match file.timeline.cmp(&leader.timeline) {
+        let found = self.files_quick(move |config| Ok(history::newest_after(&config.data_dir, end))).await;
+        let (file, Some(how)) = found.ok()?? else { return None };
+        let hides = match file.timeline().cmp(&leader.timeline) {
             Ordering::Greater => true,
-            Ordering::Equal => history::parents_in(&file.lines) != *theirs,
+            Ordering::Equal => file != *theirs,
             Ordering::Less => false,
         };
         if !hides {
@@ -258,7 +254,7 @@ impl Postgres {
             StaleHistoryFile::Blocks => Some(how),
             StaleHistoryFile::Followed => {
                 let can_be_set_aside = move |config: &PostgresConfig| {
-                    let can_be_set_aside = stale_histories::can_be_set_aside(&config.data_dir, file.timeline);
+                    let can_be_set_aside = stale_histories::can_be_set_aside(&config.data_dir, file.timeline());
                     can_be_set_aside.map_err(PgError::file("looking for WAL in", &config.data_dir))
                 };
                 self.files_quick(can_be_set_aside).await.ok()?.then_some(how)
@@ -346,11 +342,8 @@ impl Postgres {
         Ok(first.map(|record| record.end(page)))
     }
 
-    pub(crate) async fn local_history(&self, timeline: Timeline) -> Option<History> {
-        match timeline == Timeline::FIRST {
-            true => Some(History::new()),
-            false => self.history_file(timeline).await.map(|file| history::parents_in(&file.lines)),
-        }
+    pub(crate) async fn local_history(&self, timeline: Timeline) -> Option<Lineage> {
+        self.files_quick(move |config| Ok(history::lineage(&config.data_dir, timeline))).await.ok()?
     }
 
     /// Checks `pg_is_in_recovery()` first, so that a server that is promoted between the two queries shows its new
@@ -414,14 +407,14 @@ impl Postgres {
         replication: &mut Client,
         timeline: Timeline,
         local: Timeline,
-    ) -> Result<Option<History>, PgError> {
+    ) -> Result<Option<Lineage>, PgError> {
         if timeline == Timeline::FIRST {
-            return Ok(Some(History::new()));
+            return Ok(Some(Lineage::new([], timeline)));
         }
         match replication_commands::history(replication, timeline).await {
             Ok(text) => {
                 tracing::info!("primary: history={}", history::excerpt(&text, local));
-                Ok(Some(history::parents(&text)))
+                Ok(Some(history::parse(&text, timeline)))
             }
             Err(error @ PgError::Refused { .. }) => {
                 tracing::error!(
@@ -482,50 +475,21 @@ struct SharedTimeline {
 
 /// The last timeline that both sides were on. If this member may only have received that one, the last one that it has
 /// replayed is added. Timeline 1 needs no check, because there is only one.
-fn common_timelines(
-    local: &LocalPosition,
-    newest: Timeline,
-    history: &History,
-    leader: &LeaderPosition,
-) -> Vec<SharedTimeline> {
-    let Some(theirs) = &leader.history else { return Vec::new() };
-    let both = history.iter().zip(theirs).take_while(|(ours, theirs)| ours == theirs).count();
-    // After the forks that both histories share, each side is on some timeline, which it may have left since.
-    let (local_files, our_end) = timeline_after_forks(history, both, newest);
-    let (leader_files, their_end) = timeline_after_forks(theirs, both, leader.timeline);
-    let known_end = |timeline: Timeline, left: Option<Lsn>| match timeline.cmp(&local.timeline) {
-        Ordering::Less => left,
-        Ordering::Equal => Some(left.map_or(local.written, |left| left.min(local.written))),
-        Ordering::Greater => None,
+fn common_timelines(local: &LocalPosition, history: &Lineage, leader: &LeaderPosition) -> Vec<SharedTimeline> {
+    let shared = |(ours, theirs): (TimelineSpan, TimelineSpan)| {
+        let (timeline, start, left) = (ours.timeline, ours.fork?.lsn, ours.end.min(theirs.end));
+        let end = match timeline.cmp(&local.timeline) {
+            Ordering::Less => Some(left),
+            Ordering::Equal => Some(left.min(local.written)),
+            Ordering::Greater => None,
+        };
+        let (local_files, leader_files) = ([Some(timeline), ours.child], [Some(timeline), theirs.child]);
+        Some(SharedTimeline { timeline, start, end: end.filter(|end| *end > start), local_files, leader_files })
     };
-    let common = |forks: usize, left, local_files: [Option<Timeline>; 2], leader_files| {
-        let (timeline, start) = (local_files[0]?, history[forks.checked_sub(1)?].1);
-        let end = known_end(timeline, left).filter(|end| *end > start);
-        Some(SharedTimeline { timeline, start, end, local_files, leader_files })
-    };
-    let next = |history: &History, last, at: usize| history.get(at + 1).map_or(last, |(timeline, _)| *timeline);
-    let ended_on_both = |at: usize| {
-        let (timeline, left) = history[at];
-        let local_files = [Some(timeline), Some(next(history, newest, at))];
-        let leader_files = [Some(timeline), Some(next(theirs, leader.timeline, at))];
-        common(at, Some(left), local_files, leader_files)
-    };
-    let last = match local_files[0] == leader_files[0] {
-        true => common(both, [our_end, their_end].into_iter().flatten().min(), local_files, leader_files),
-        false => both.checked_sub(1).and_then(ended_on_both),
-    };
-    let replayed = history[..both].iter().position(|(timeline, _)| *timeline == local.timeline).and_then(ended_on_both);
-    let other_than_last = replayed.filter(|replayed| last.is_none_or(|last| last.timeline != replayed.timeline));
-    last.into_iter().chain(other_than_last).collect()
-}
-
-/// The timeline after that many forks and its successor, and the position of the fork between them.
-fn timeline_after_forks(history: &History, forks: usize, last: Timeline) -> ([Option<Timeline>; 2], Option<Lsn>) {
-    let at = |index: usize| history.get(index).map_or(last, |(timeline, _)| *timeline);
-    match history.get(forks) {
-        Some((timeline, left)) => ([Some(*timeline), Some(at(forks + 1))], Some(*left)),
-        None => ([Some(last), None], None),
-    }
+    let mut common: Vec<_> =
+        leader.history.iter().flat_map(|theirs| history.common_spans(theirs)).filter_map(shared).collect();
+    let last = common.pop();
+    last.into_iter().chain(common.into_iter().find(|earlier| earlier.timeline == local.timeline)).collect()
 }
 
 /// Tries each of the leader's candidate files, because only the leader knows which of them exists.

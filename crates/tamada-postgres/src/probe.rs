@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tamada_model::{
-    BootstrapMethod, DataDir, DataDirInfo, Live, Lsn, PendingNames, PostgresFacts, Probe, Process, RecoveryStatus,
+    BootstrapMethod, DataDir, DataDirInfo, Lineage, Live, PendingNames, PostgresFacts, Probe, Process, RecoveryStatus,
     State, Timeline, TimelineFingerprint,
 };
 use tamada_net::clock::{Deadline, mono};
@@ -193,7 +193,8 @@ impl Postgres {
             (known, _) => known,
         };
         self.shared().fingerprint = present.fingerprint;
-        present.history = self.history(timeline, deadline).await;
+        present.history =
+            self.history(timeline, deadline).await.map(|own| own.switch_points().to_vec()).unwrap_or_default();
         if let Some(newest) = present.newest_timeline.filter(|newest| *newest > timeline) {
             present.received_fingerprint = self.received_fingerprint(timeline, newest, deadline).await;
         }
@@ -201,16 +202,16 @@ impl Postgres {
     }
 
     /// The history of `timeline`, cached after the first read.
-    async fn history(&self, timeline: Timeline, deadline: Deadline) -> Vec<(Timeline, Lsn)> {
-        let known = self.shared().history.clone().filter(|(of, _)| *of == timeline);
+    async fn history(&self, timeline: Timeline, deadline: Deadline) -> Option<Lineage> {
+        let known = self.shared().history.clone().filter(|known| known.timeline() == timeline);
         if timeline == Timeline::FIRST || known.is_some() {
-            return known.map(|(_, history)| history).unwrap_or_default();
+            return known;
         }
         let data_dir = self.data_dir();
-        let read = move || history::read(&data_dir, timeline).map(|file| history::parents_in(&file.lines));
+        let read = move || history::lineage(&data_dir, timeline);
         let found = self.0.disk.probes.run(deadline.left() / 2, read).await.ok().flatten();
-        self.shared().history = found.clone().map(|history| (timeline, history));
-        found.unwrap_or_default()
+        self.shared().history = found.clone();
+        found
     }
 
     /// The fingerprint of the newest received timeline that has one. The very newest may exist only as a history file.

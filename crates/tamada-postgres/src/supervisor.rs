@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use tamada_model::{
-    Control, Discarded, Lsn, MemberName, PendingRestart, PgMajor, PgVersion, PostgresConfig, Role, Slot, State,
+    Control, Discarded, Lineage, MemberName, PendingRestart, PgMajor, PgVersion, PostgresConfig, Role, Slot, State,
     StoppedRecovery, SyncNames, SystemId, Timeline, TimelineFingerprint, WalReceiver,
 };
 use tokio::sync::{OwnedMutexGuard, watch};
@@ -155,7 +155,7 @@ pub(crate) struct SharedState {
     /// the same, or the reverse.
     pub fingerprint: Option<TimelineFingerprint>,
     /// The last probed timeline and its history.
-    pub history: Option<(Timeline, Vec<(Timeline, Lsn)>)>,
+    pub history: Option<Lineage>,
     /// If stale, a standby that has just started is taken for one that has reached the end of its WAL.
     pub replay: ReplayProgress,
     /// Replaced when the replay position moves. If stale, a standby is reported as unable to catch up.

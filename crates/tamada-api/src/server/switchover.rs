@@ -12,8 +12,8 @@ use hyper::StatusCode;
 use serde_json::Value;
 use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{
-    CandidateRule, Cluster, Document, FailoverKind, FailoverRequest, Live, Member, MemberName, Mono, Obstacle,
-    PeerResponse, Reply, ReplyBody, Report, Request, RequiredWal, WalBytes, Wall,
+    CandidateLimits, CandidateRule, Cluster, Document, FailoverKind, FailoverRequest, Member, MemberName, Mono,
+    Obstacle, PeerResponse, Reply, ReplyBody, Report, Request, WalBytes, Wall,
 };
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -191,8 +191,7 @@ fn candidates(
     let sync = sync.transpose().map_err(|outdated| not_possible(&outdated.to_string()))?;
     let rule = CandidateRule {
         leader: cluster.leader_name().filter(|_| !is_named && !synchronous_only),
-        listed_in: sync.filter(|_| synchronous_only),
-        ..CandidateRule::new(cluster)
+        ..CandidateRule::among(cluster, sync.filter(|_| synchronous_only))
     };
     match &request.candidate {
         Some(name) if rule.listed_in.is_some_and(|sync| !sync.lists(name)) => {
@@ -233,20 +232,15 @@ fn leaders_rule<'a>(kind: FailoverKind, report: &Report, cluster: &'a Cluster) -
     let is_synchronous = report.is_synchronous_mode && !report.is_standby_cluster && kind == FailoverKind::Switchover;
     let sync = cluster.trusted_sync().ok().filter(|sync| is_synchronous && sync.leader.is_some());
     let live = report.postgres.as_ref().and_then(|facts| facts.probe.live());
-    let own = live.filter(|live| live.is_primary()).map(Live::wal_position).unwrap_or_default();
     let check_timeline = cluster.config.as_ref().and_then(|config| config.value.get("check_timeline"));
-    CandidateRule {
-        listed_in: sync,
-        checks_restored: sync.is_some(),
-        checks_timeline: check_timeline.and_then(boolean).unwrap_or(false),
+    let limits = CandidateLimits {
+        maximum_lag: WalBytes::new(report.maximum_lag_on_failover),
+        check_timeline: check_timeline.and_then(boolean).unwrap_or(false),
+        failsafe_mode: false,
         is_standby_cluster: report.is_standby_cluster,
-        wal: RequiredWal::Near {
-            leader: cluster.status.optime.max(own),
-            maximum_lag: WalBytes::new(report.maximum_lag_on_failover),
-        },
-        slots: if kind == FailoverKind::Switchover { &cluster.status.logical_slots } else { &[] },
-        ..CandidateRule::new(cluster)
-    }
+    };
+    let slots: &[String] = if kind == FailoverKind::Switchover { &cluster.status.logical_slots } else { &[] };
+    CandidateRule { slots, ..CandidateRule::for_handover(cluster, limits, sync, live) }
 }
 
 /// A line for each member that could have been the candidate. They go into headers, because clients compare the body.
@@ -297,7 +291,7 @@ fn unlisted(request: &FailoverRequest, report: &Report, cluster: &Cluster) -> Ve
     let Some(sync) = cluster.trusted_sync().ok().filter(|_| report.is_synchronous_mode && names_leader) else {
         return Vec::new();
     };
-    reasons_under(&CandidateRule { listed_in: Some(sync), ..CandidateRule::new(cluster) }, request, &BTreeMap::new())
+    reasons_under(&CandidateRule::among(cluster, Some(sync)), request, &BTreeMap::new())
 }
 
 /// A request that is in the failover key and has no outcome yet.

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tamada_model::{
     Cluster, ConfiguredUpstream, DataDir, Divergence, Document, FailoverRequest, FailsafeResponse, HistoryEntry,
-    HistoryFile, Initialize, KeyVersion, Lsn, Me, MemberName, Members, Mono, Now, PeerResponse, PostgresFacts, Probe,
-    RecoveryMatch, RecoveryStatus, Schedule, Settings, Tags, Timeline, TimelineFingerprint, Upstream, Versioned, Wait,
-    Waiting, WalSender, Wall,
+    HistoryFile, Initialize, KeyVersion, Me, MemberName, Members, Mono, Now, PeerResponse, PostgresFacts, Probe,
+    RecoveryMatch, RecoveryStatus, Schedule, Settings, Tags, TimelineFingerprint, Upstream, Versioned, Wait, Waiting,
+    WalSender, Wall,
 };
 
 use super::parse_postgres::{local_postgres, other_system_id, our_system_id, peer};
@@ -352,8 +352,7 @@ impl Fixture {
     pub fn postgres(&self) -> PostgresFacts {
         let mut facts = PostgresFacts { observed_at: self.now.mono, ..self.facts.clone() };
         if let (DataDir::DataDirInfo(present), Some(Some(file))) = (&mut facts.data, &self.history_file) {
-            let known = |(parent, left, _): &(u32, Lsn, String)| Some((Timeline::new(*parent)?, *left));
-            present.history = file.lines.iter().filter_map(known).collect();
+            present.history = file.lineage().switch_points().to_vec();
         }
         if let (Probe::Live(live), Some(_)) = (&mut facts.probe, &self.cluster.failover) {
             let has_sender =

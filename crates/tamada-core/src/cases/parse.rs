@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tamada_model::{
     CheckpointFirst, CloneSource, CommonTimeline, Comparison, ConfiguredUpstream, Divergence, FailsafeMode,
-    FailsafeRequest, GuardMode, HistoryFile, Job, KeyVersion, LeaderTimeline, Live, Lsn, Me, MemberName, Now,
+    FailsafeRequest, GuardMode, HistoryFile, Job, KeyVersion, LeaderTimeline, Lineage, Live, Lsn, Me, MemberName, Now,
     PendingNames, PermanentSlot, PostgresFacts, Probe, ReadError, RecoveryMatch, RemoteMember, RestartConditions, Role,
     Schedule, ScheduledRestart, Settings, ShutdownPosition, StaleHistoryFile, Stop, StopMode, SyncNames, SyncState,
     SynchronousMode, Timeline, TimelineFingerprint, Upstream, UpstreamMember, Versioned, WalBytes, WalSender,
@@ -314,7 +314,7 @@ pub fn divergence(tokens: &mut Tokens<'_>) -> Divergence {
     let local_lsn = tokens.lsn();
     let shutdown_checkpoint_end = tokens.eat("checkpoint ends").then(|| tokens.lsn());
     let newest_timeline = if tokens.eat("received tl") { tokens.timeline() } else { local_timeline };
-    let local_history = forks(tokens, "local history");
+    let local_history = forks(tokens, "local history", newest_timeline);
     assert!(tokens.eat("leader"), "expected `leader`");
     let leader_unready = tokens.eat("in recovery").then(|| "the leader is still in recovery".to_owned());
     assert!(tokens.eat("tl"), "on which timeline is the leader?");
@@ -328,7 +328,7 @@ pub fn divergence(tokens: &mut Tokens<'_>) -> Divergence {
         local_history,
         leader_timeline,
         ahead_of_leader,
-        leader_history: forks(tokens, "history"),
+        leader_history: forks(tokens, "history", leader_timeline),
         leader_unready,
         stale_history_file: misled(tokens),
         common_timeline: last_wal(tokens),
@@ -355,14 +355,14 @@ fn last_wal(tokens: &mut Tokens<'_>) -> CommonTimeline {
 }
 
 /// `history 3 at 0/3000 history 4 at 0/4000`
-fn forks(tokens: &mut Tokens<'_>, named: &str) -> Option<Vec<(Timeline, Lsn)>> {
+fn forks(tokens: &mut Tokens<'_>, named: &str, timeline: Timeline) -> Option<Lineage> {
     let mut forks = Vec::new();
     while tokens.eat(named) {
         let parent = tokens.timeline();
         assert!(tokens.eat("at"), "a fork is `4 at 0/4000`");
-        forks.push((parent, tokens.lsn()));
+        forks.push((parent, tokens.lsn()).into());
     }
-    Some(forks).filter(|forks| !forks.is_empty())
+    (!forks.is_empty()).then(|| Lineage::new(forks, timeline))
 }
 
 /// `tl 3, 1 at 0/3000, 2 at 0/4000`

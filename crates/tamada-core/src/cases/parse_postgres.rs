@@ -513,7 +513,7 @@ pub fn peer(name: &MemberName, tokens: &mut Tokens<'_>) -> Peer {
         } else if tokens.eat("left tl") {
             let timeline = tokens.timeline();
             assert!(tokens.eat("at"), "a timeline is left `at 0/3000`");
-            status.history.push((timeline, tokens.lsn()));
+            status.history.push((timeline, tokens.lsn()).into());
         } else if tokens.eat("streaming") {
             record.replication_state = Some("streaming".into());
         } else if !(position(tokens, &mut record, &mut status) || member_fields(tokens, &mut record)) {

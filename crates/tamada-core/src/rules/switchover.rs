@@ -9,9 +9,8 @@ use tamada_model::{
     MemberName, Members, Obstacle, PeerResponse, PeerStatus, RequiredWal, Timeline, Versioned, Wait, WalBytes,
 };
 
-use crate::rules::race::Candidacy;
+use crate::rules::race::{Candidacy, Election};
 use crate::rules::schedule::{Due, due};
-use crate::rules::synchronous::election::sync_voters;
 use crate::rules::upstream::leads_standby_cluster;
 use crate::rules::{failsafe, race, slots};
 use crate::types::decision::{Fact, Housekeeping, Ineligible, Note};
@@ -219,7 +218,7 @@ pub enum RequestEffect {
 /// `nofailover`, the quorum vote decides as after a failure; otherwise the cluster would stay without a leader.
 pub fn without_leader(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest) -> RequestEffect {
     let me = &view.me.name;
-    let electorate = sync_voters(view, cluster).filter(|_| request.leader.is_some());
+    let electorate = Election::of(view, cluster).voters().filter(|_| request.leader.is_some());
     let excluded = electorate.and_then(|voters| {
         let may_lead = |(name, member): (&MemberName, &Arc<Member>)| voters.lists(name) && !member.tags.nofailover();
         voters.excludes(me, cluster.members.iter().any(may_lead))
@@ -255,8 +254,11 @@ fn named_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverRequest
     if request.leader.is_none() {
         return Candidacy::Eligible(Vec::new());
     }
-    let published_is_sufficient = sync_voters(view, cluster)
-        .is_none_or(|voters| !voters.is_quorum() && view.state.postgres.caught_up != CaughtUp::NotSinceRestored);
+    let published_is_sufficient = match Election::of(view, cluster) {
+        Election::Async => true,
+        Election::Sync(_) => view.state.postgres.caught_up != CaughtUp::NotSinceRestored,
+        Election::Quorum(_) => false,
+    };
     if published_is_sufficient && has_published(cluster, view.timeline(), mine) {
         return race::check_timeline_collision(view, cluster).unwrap_or(Candidacy::Eligible(Vec::new()));
     }
@@ -277,7 +279,7 @@ pub fn predates_lock_loss(view: &View<'_>, cluster: &Cluster) -> bool {
 /// The position has reached the published one on the same timeline. Positions on different timelines are not
 /// comparable.
 fn has_published(cluster: &Cluster, timeline: Option<Timeline>, position: Lsn) -> bool {
-    race::cluster_timeline(cluster).is_none_or(|last| timeline == Some(last)) && position >= cluster.status.optime
+    cluster.latest_timeline().is_none_or(|last| timeline == Some(last)) && position >= cluster.status.optime
 }
 
 /// This member is behind the published position or the cluster's timeline. The last promotion may not be in `/history`
@@ -317,7 +319,7 @@ fn another_candidate(
         };
     }
     // The `/sync` rule also applies when the requested candidate cannot take over.
-    let excluded = sync_voters(view, cluster).and_then(|voters| voters.excludes(&view.me.name, false));
+    let excluded = Election::of(view, cluster).excludes(&view.me.name, false);
     if let Some(ineligible) = excluded {
         return RequestEffect::Candidacy(Candidacy::ineligible(ineligible));
     }
@@ -386,7 +388,7 @@ fn without_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverReque
 /// published position queries the former leader, as does every member under quorum commit, and loses if it is behind.
 fn wal_required_of_successor(view: &View<'_>, cluster: &Cluster) -> Option<FinalPosition> {
     let own = view.live().map(Live::wal_position)?;
-    let by_votes = sync_voters(view, cluster).is_some_and(|voters| voters.is_quorum());
+    let by_votes = Election::of(view, cluster).is_quorum();
     let published = cluster.status.optime;
     // The rest of the shutdown checkpoint record follows the published position, and no successor needs it.
     let ended = (published..=published + WalBytes::new(MAX_SHUTDOWN_RECORD)).contains(&own);
@@ -416,7 +418,7 @@ fn ask_one(view: &View<'_>, cluster: &Cluster, name: &MemberName, member: &Arc<M
     };
     match answers.get(name) {
         Some(PeerResponse::Answered(status)) => match status.promotion_obstacle(false) {
-            None if is_switchover(cluster) && race::collides_with_cluster(cluster, status) => {
+            None if is_switchover(cluster) && cluster.collides_with(status.fingerprint) => {
                 Health::Bad(ineligible_note(act, name, "on a different timeline with the same ID as the leader's"))
             }
             None if lags(view, cluster, status) => Health::Bad(ineligible_note(act, name, "too far behind")),
@@ -445,13 +447,13 @@ fn lags(view: &View<'_>, cluster: &Cluster, status: &PeerStatus) -> bool {
 /// and stays without a leader.
 fn is_excluded(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
     let switchover = is_switchover(cluster);
-    switchover && sync_voters(view, cluster).is_some_and(|voters| voters.excludes(name, true).is_some())
+    switchover && Election::of(view, cluster).excludes(name, true).is_some()
 }
 
 /// The candidate needs quorum votes, or a response from every member in `/failsafe`, and may never get them. The others
 /// wait for it only for `LAST_WAL_TIMEOUT`, or the cluster could stay without a leader.
 fn needs_votes(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
-    let by_votes = sync_voters(view, cluster).is_some_and(|voters| voters.is_quorum());
+    let by_votes = Election::of(view, cluster).is_quorum();
     let must_reach_all = failsafe::is_unlisted(view, cluster, name);
     let must_reach_all = must_reach_all && (is_switchover(cluster) || predates_lock_loss(view, cluster));
     by_votes && is_switchover(cluster) || must_reach_all || failsafe::is_quorum_failsafe(cluster)
@@ -533,7 +535,7 @@ pub fn successors_of_stalled(view: &View<'_>, cluster: &Cluster) -> Successors {
         return if queries.is_empty() { Successors::No(Vec::new()) } else { Successors::Ask(Fact::Peers(queries)) };
     };
     let mut rule = candidate_rule(view, cluster, None);
-    if sync_voters(view, cluster).is_some() {
+    if Election::of(view, cluster).is_synchronous() {
         let listed_in = cluster.sync.as_ref().map(|sync| &sync.value);
         rule = CandidateRule { listed_in, checks_restored: true, wal: RequiredWal::Any, ..rule };
     }
@@ -552,7 +554,8 @@ pub fn successors_of_stalled(view: &View<'_>, cluster: &Cluster) -> Successors {
 
 /// Too few members are left to reach the quorum.
 fn quorum_missed(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuery<'_>, successors: usize) -> Option<Note> {
-    let voters = sync_voters(view, cluster).filter(|voters| voters.is_quorum() && wanted.candidate.is_none())?;
+    let voters =
+        Election::of(view, cluster).voters().filter(|voters| voters.is_quorum() && wanted.candidate.is_none())?;
     (successors <= voters.quorum())
         .then(|| Note::info(format!("Quorum requirement {} can not be reached", voters.quorum())))
 }
@@ -562,26 +565,13 @@ fn quorum_missed(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuery<'_>,
 fn candidate_rule<'a>(view: &'a View<'_>, cluster: &'a Cluster, must_have: Option<FinalPosition>) -> CandidateRule<'a> {
     let failover =
         cluster.failover.as_ref().is_some_and(|request| request.value.kind() == FailoverKind::ManualFailover);
-    let is_synchronous = sync_voters(view, cluster).is_some();
-    let maximum_lag = view.settings.maximum_lag_on_failover;
+    let is_synchronous = Election::of(view, cluster).is_synchronous();
+    let sync = cluster.sync.as_ref().map(|sync| &sync.value).filter(|_| is_synchronous && !failover);
+    let rule = CandidateRule::for_handover(cluster, view.settings.into(), sync, view.live());
     CandidateRule {
-        cluster,
         leader: Some(&view.me.name),
-        accepts_diverged: false,
-        listed_in: cluster.sync.as_ref().map(|sync| &sync.value).filter(|_| is_synchronous && !failover),
-        checks_failsafe: cluster.is_unlocked() && view.settings.failsafe_mode.is_on(),
         checks_restored: is_synchronous && is_switchover(cluster),
-        checks_timeline: view.settings.check_timeline,
-        is_standby_cluster: view.settings.standby_cluster.is_some(),
-        wal: must_have
-            .map_or(RequiredWal::Near { leader: leaders_position(view, cluster), maximum_lag }, RequiredWal::All),
-        slots: &[],
+        wal: must_have.map_or(rule.wal, RequiredWal::All),
+        ..rule
     }
-}
-
-/// The position against which a successor's lag is measured. A primary uses its current position, since the published
-/// one is older and would hide a candidate that has stopped receiving.
-fn leaders_position(view: &View<'_>, cluster: &Cluster) -> Lsn {
-    let own = view.live().filter(|live| live.is_primary()).map(Live::wal_position);
-    cluster.status.optime.max(own.unwrap_or_default())
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tamada_model::{Cluster, Live, Lsn, MemberName, PeerResponse, PeerStatus, PotentialLoss, Role, Upstream};
 
 use crate::rules::divergence::rewind::{timeline_differs, with_findings};
-use crate::rules::race::{Candidacy, backoff, candidacy, cluster_timeline, own_effective_position};
+use crate::rules::race::{Candidacy, backoff, candidacy, own_effective_position};
 use crate::rules::switchover::request_for_now;
 use crate::rules::{bootstrap, synchronous, upstream};
 use crate::types::decision::{Decision, Exit, Housekeeping, Ineligible, Note, Reason, Step, Verdict};
@@ -157,7 +157,7 @@ fn when_ineligible(view: &View<'_>, cluster: &Cluster, cause: Ineligible, notes:
 /// leader. Before PostgreSQL 13 detaching needs a restart, and is skipped.
 fn adopted(view: &View<'_>, cluster: &Cluster) -> Verdict {
     let streams = view.live().is_some_and(Live::is_streaming);
-    let on_other_timeline = !streams && timeline_differs(view, cluster_timeline(cluster), cluster.status.fingerprint);
+    let on_other_timeline = !streams && timeline_differs(view, cluster.latest_timeline(), cluster.status.fingerprint);
     let may_mix = view.settings.standby_cluster.is_some() || on_other_timeline;
     match may_mix && upstream::changes_by_reload(view) {
         true => Verdict::Repoint { upstream: Upstream::None, role: upstream::role(view) },

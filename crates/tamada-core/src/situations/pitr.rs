@@ -11,7 +11,7 @@ use tamada_model::{
     Role, Stop, StopMode, Versioned,
 };
 
-use crate::rules::race::{self, Candidacy, cluster_timeline};
+use crate::rules::race::{self, Candidacy};
 use crate::rules::{failsafe, pitr};
 use crate::types::decision::{Decision, Housekeeping, Ineligible, Reason, Step, Verdict};
 use crate::types::pitr::PitrStatus;
@@ -93,7 +93,7 @@ fn stopping(view: &View<'_>, cluster: &Cluster, key: &Key) -> Step {
         next.overwritten.retain(|member| *member != view.me.name);
         next.overwritten.push(view.me.name.clone());
         // There may have been a failover since the request.
-        next.last_timeline = cluster_timeline(cluster).unwrap_or(next.last_timeline).max(next.last_timeline);
+        next.last_timeline = cluster.latest_timeline().unwrap_or(next.last_timeline).max(next.last_timeline);
         enter(key, next).update(StateUpdate::StoppedForPitr(None)).into()
     })
 }
@@ -195,7 +195,7 @@ fn restoring(view: &View<'_>, cluster: &Cluster, key: &Key) -> Step {
         (Some(JobEnd::Done), None) if view.is_running() => stay(PitrStatus::Restoring),
         _ => {
             let last_timeline = key.value.last_timeline;
-            let last_timeline = cluster_timeline(cluster).map_or(last_timeline, |timeline| timeline.max(last_timeline));
+            let last_timeline = cluster.latest_timeline().map_or(last_timeline, |timeline| timeline.max(last_timeline));
             run(key, PitrJob::Restore { plan: key.value.plan.clone(), last_timeline }, PitrStatus::Restoring)
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tamada_model::{
     Cluster, DataDirInfo, Divergence, Document, HistoryFile, Job, Live, Lsn, Me, MemberName, Mono, Now, PeerResponse,
-    PostgresFacts, Probe, RecoveryMatch, Role, Settings, ShutdownPosition, State, SystemId, Timeline,
+    PostgresFacts, Probe, RecoveryMatch, ReportedWal, Role, Settings, ShutdownPosition, State, SystemId, Timeline,
     TimelineFingerprint, Upstream,
 };
 
@@ -141,9 +141,14 @@ impl<'a> View<'a> {
         self.present().and_then(|present| present.system_id)
     }
 
-    /// The ancestors of the local timeline, each with its switch point.
-    pub fn history(&self) -> &'a [(Timeline, Lsn)] {
-        self.present().map(|present| present.history.as_slice()).unwrap_or_default()
+    /// The local WAL. Its position is zero if PostgreSQL cannot be queried.
+    pub fn wal(&self) -> ReportedWal<'a> {
+        ReportedWal {
+            timeline: self.timeline(),
+            position: self.wal_position().unwrap_or_default(),
+            history: self.present().map(|present| present.history.as_slice()).unwrap_or_default(),
+            fingerprint: self.fingerprint(),
+        }
     }
 
     /// The fingerprint of the local timeline.

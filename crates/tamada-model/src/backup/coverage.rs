@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use super::ranges::{Ancestry, Stretch};
+use super::ranges::Stretch;
 use super::{Backup, Catalog, RecoveryTarget, RestorePlan, RestoreRequest, WalEnd};
-use crate::{Lsn, SystemId, Timeline, Wall};
+use crate::{Lineage, Lsn, SystemId, Timeline, Wall};
 
 /// How a target is reached.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -82,14 +82,14 @@ impl Catalog {
             return Err(Uncovered::NoBackup { stanza: self.stanza.clone() });
         }
         let timeline = self.choose_timeline(request)?;
-        let ancestry = self.ancestry(timeline);
-        let stretches = self.stretches(&ancestry);
+        let lineage = self.lineage(timeline);
+        let stretches = self.stretches(&lineage);
         let backup = match &request.set {
-            Some(label) => self.check_set(label, target, timeline, &ancestry)?,
-            None => self.choose_backup(target, timeline, &ancestry, &stretches)?,
+            Some(label) => self.check_set(label, target, timeline, &lineage)?,
+            None => self.choose_backup(target, timeline, &lineage, &stretches)?,
         };
         let Some(Stretch { end, .. }) = stretches.iter().find(|stretch| stretch.includes(backup)) else {
-            let segment = self.segment_name(&ancestry, backup.start_lsn);
+            let segment = lineage.segment_name(self.segment_size, backup.start_lsn);
             return Err(Uncovered::BackupLacksWal { backup: backup.label.clone(), segment });
         };
         let plan = RestorePlan { target: target.clone(), backup: backup.label.clone(), timeline };
@@ -104,7 +104,7 @@ impl Catalog {
                 end: Box::new(end.clone()),
                 is_abandoned: timeline != self.newest_timeline(),
                 newest_segment: self.segment_size.file_name(end.timeline, Lsn::new(end.lsn.bytes().saturating_sub(1))),
-                missing_segment: self.segment_name(&ancestry, end.lsn),
+                missing_segment: lineage.segment_name(self.segment_size, end.lsn),
             }),
         }
     }
@@ -134,14 +134,14 @@ impl Catalog {
         label: &str,
         target: &RecoveryTarget,
         timeline: Timeline,
-        ancestry: &Ancestry,
+        lineage: &Lineage,
     ) -> Result<&Backup, Uncovered> {
         let backup = self.backups.iter().find(|backup| backup.label == label);
         let backup = backup.ok_or_else(|| Uncovered::UnknownSet(label.to_owned()))?;
         if !may_precede(backup, target) {
             return Err(Uncovered::SetTooLate { target: target.clone(), backup: Box::new(backup.clone()) });
         }
-        if !ancestry.includes(backup) {
+        if !backup.is_in(lineage) {
             return Err(Uncovered::SetOnOtherBranch { backup: Box::new(backup.clone()), timeline });
         }
         Ok(backup)
@@ -153,10 +153,10 @@ impl Catalog {
         &self,
         target: &RecoveryTarget,
         timeline: Timeline,
-        ancestry: &Ancestry,
+        lineage: &Lineage,
         stretches: &[Stretch],
     ) -> Result<&Backup, Uncovered> {
-        let candidates = || self.backups.iter().filter(|backup| ancestry.includes(backup));
+        let candidates = || self.backups.iter().filter(|backup| backup.is_in(lineage));
         let first = candidates().next().ok_or(Uncovered::NoBackupOnTimeline(timeline))?;
         match target {
             RecoveryTarget::Time(_) | RecoveryTarget::Lsn(_) => {

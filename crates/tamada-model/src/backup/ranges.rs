@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Backup, Catalog, WalRun, WalTail};
-use crate::{Lsn, Timeline, Wall};
+use crate::{Lineage, Lsn, Timeline, WalPoint, Wall};
 
 /// The targets from the end of a backup to the end of the WAL that follows it without a gap.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,14 +34,10 @@ impl WalEnd {
     }
 }
 
-/// A timeline and its ancestors, the oldest first, each with the position at which it begins.
-pub(super) struct Ancestry(Vec<(Timeline, Lsn)>);
-
-impl Ancestry {
-    /// Whether the backup ended before the ancestry left the backup's timeline.
-    pub fn includes(&self, backup: &Backup) -> bool {
-        let index = self.0.iter().position(|(timeline, _)| *timeline == backup.timeline);
-        index.is_some_and(|index| self.0.get(index + 1).is_none_or(|(_, next)| backup.stop_lsn <= *next))
+impl Backup {
+    /// Whether the backup ended before the lineage left the backup's timeline.
+    pub(super) fn is_in(&self, lineage: &Lineage) -> bool {
+        Lineage::up_to(self.timeline, self.stop_lsn).is_within(lineage)
     }
 }
 
@@ -63,10 +59,9 @@ impl Catalog {
     pub fn ranges(&self) -> Vec<RestorableRange> {
         let last_timelines = self.timelines().into_iter().filter(|timeline| self.continuation(*timeline) == *timeline);
         let ranges_of = |timeline| {
-            let ancestry = self.ancestry(timeline);
-            self.stretches(&ancestry).into_iter().filter_map(move |stretch| {
-                let backup =
-                    self.backups.iter().find(|backup| ancestry.includes(backup) && stretch.includes(backup))?;
+            let lineage = self.lineage(timeline);
+            self.stretches(&lineage).into_iter().filter_map(move |stretch| {
+                let backup = self.backups.iter().find(|backup| backup.is_in(&lineage) && stretch.includes(backup))?;
                 Some(RestorableRange { timeline, first_backup: backup.clone(), end: stretch.end })
             })
         };
@@ -106,31 +101,28 @@ impl Catalog {
         reached.last().copied().unwrap_or(timeline)
     }
 
-    pub(super) fn ancestry(&self, timeline: Timeline) -> Ancestry {
-        let (mut timelines, mut current) = (Vec::<(Timeline, Lsn)>::new(), timeline);
+    pub(super) fn lineage(&self, timeline: Timeline) -> Lineage {
+        let (mut switch_points, mut current) = (Vec::<WalPoint>::new(), timeline);
         // A parent has a lower ID than its child, so one pass finds all ancestors.
         for branch in self.branches.iter().rev() {
             if branch.timeline == current {
-                // A recovery that stops before its target timeline begins still names that timeline as its parent.
-                if timelines.last().is_none_or(|(_, later)| branch.at <= *later) {
-                    timelines.push((current, branch.at));
-                }
                 current = branch.parent;
+                // A recovery that stops before its target timeline begins still names that timeline as its parent.
+                let lsn = switch_points.pop_if(|later| later.lsn < branch.at).map_or(branch.at, |later| later.lsn);
+                switch_points.push(WalPoint { timeline: current, lsn });
             }
         }
-        timelines.push((current, Lsn::ZERO));
-        timelines.reverse();
-        Ancestry(timelines)
+        Lineage::new(switch_points.into_iter().rev(), timeline)
     }
 
-    pub(super) fn stretches(&self, ancestry: &Ancestry) -> Vec<Stretch> {
+    pub(super) fn stretches(&self, lineage: &Lineage) -> Vec<Stretch> {
         let mut stretches: Vec<Stretch> = Vec::new();
-        for run in self.runs_along(ancestry) {
+        for run in self.runs_along(lineage) {
             let WalRun { timeline, mut start, end: lsn, archived_at, tail } = run;
             if let Some(adjacent) = stretches.pop_if(|previous| previous.end.lsn == start) {
                 start = adjacent.start;
             } else if let Some(previous) = stretches.last_mut() {
-                previous.end.gap = Some(self.segment_name(ancestry, previous.end.lsn));
+                previous.end.gap = Some(lineage.segment_name(self.segment_size, previous.end.lsn));
             }
             stretches.push(Stretch { start, end: WalEnd { timeline, lsn, archived_at, tail, gap: None } });
         }
@@ -138,22 +130,16 @@ impl Catalog {
     }
 
     /// The segments that a recovery reads. The segment in which a timeline begins is read from that timeline.
-    fn runs_along(&self, ancestry: &Ancestry) -> Vec<WalRun> {
+    fn runs_along(&self, lineage: &Lineage) -> Vec<WalRun> {
         let mut runs = Vec::new();
-        for (index, (timeline, begin)) in ancestry.0.iter().enumerate() {
-            let from = self.segment_size.start_of(*begin);
-            let until = ancestry.0.get(index + 1).map(|(_, next)| self.segment_size.start_of(*next));
-            for run in self.wal.iter().filter(|run| run.timeline == *timeline) {
-                let (start, end) = (run.start.max(from), until.map_or(run.end, |until| run.end.min(until)));
+        for span in lineage.spans() {
+            let (from, until) = (self.segment_size.start_of(span.start()), self.segment_size.start_of(span.end));
+            for run in self.wal.iter().filter(|run| run.timeline == span.timeline) {
+                let (start, end) = (run.start.max(from), run.end.min(until));
                 let tail = if end == run.end { run.tail } else { WalTail::default() };
                 runs.extend((start < end).then_some(WalRun { start, end, tail, ..*run }));
             }
         }
         runs
-    }
-
-    pub(super) fn segment_name(&self, ancestry: &Ancestry, lsn: Lsn) -> String {
-        let owner = ancestry.0.iter().rfind(|(_, begin)| self.segment_size.start_of(*begin) <= lsn);
-        self.segment_size.file_name(owner.map_or(Timeline::FIRST, |(timeline, _)| *timeline), lsn)
     }
 }

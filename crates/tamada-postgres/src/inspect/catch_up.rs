@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{LocalWal, Lsn, Mono, Probe, Standby, Standstill, Stuck, Timeline, WalSource};
+use tamada_model::{Lineage, LocalWal, Lsn, Mono, Probe, Standby, Standstill, Stuck, Timeline, WalSource};
 use tamada_net::clock::{Deadline, mono};
 
 use super::startup_process::{self, Activity};
@@ -243,16 +243,13 @@ impl Postgres {
         let Some((host, port)) = upstream_address(&recovering.primary_conninfo) else { return Ok(false) };
         let (mut client, position) = (self.connect_replication_to(&host, port).await?, recovering.position);
         let newest = replication_commands::identify(&mut client).await?.timeline;
-        let parents = match newest <= recovering.timeline.unwrap_or(Timeline::FIRST) {
-            true => Vec::new(),
-            false => history::parents(&replication_commands::history(&mut client, newest).await?),
+        let upstream = match newest <= recovering.timeline.unwrap_or(Timeline::FIRST) {
+            true => Lineage::new([], newest),
+            false => history::parse(&replication_commands::history(&mut client, newest).await?, newest),
         };
         // A request at the very end of a timeline succeeds without any WAL, so the next timeline is requested instead.
-        let timeline = recovering.timeline.filter(|own| !parents.contains(&(*own, position))).unwrap_or_else(|| {
-            // After a point-in-time recovery the switch points are not ascending, and the later one counts.
-            let later = parents.iter().rev().take_while(|(_, left)| position < *left);
-            later.last().map_or(newest, |(parent, _)| *parent)
-        });
+        let own = recovering.timeline.filter(|own| upstream.switch_point(*own) != Some(position));
+        let timeline = own.unwrap_or_else(|| upstream.timeline_at(position));
         match client.await_first_wal(&format!("START_REPLICATION PHYSICAL {position} TIMELINE {timeline}")).await {
             // An idle upstream accepts the request, and has nothing to send.
             Ok(()) | Err(PgError::TimedOut(_)) => Ok(true),

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use tamada_model::{HistoryFile, Lsn, StaleHistoryFile, Timeline};
+use tamada_model::{HistoryFile, Lineage, Lsn, StaleHistoryFile, Timeline, WalPoint};
 
 /// `%08X.history`
 pub(crate) fn file_name(timeline: Timeline) -> String {
@@ -44,13 +44,22 @@ pub(crate) fn excerpt(text: &str, local: Timeline) -> String {
     shown.join("\n")
 }
 
-/// The ancestors of a timeline, each with the position at which it ended.
-pub(crate) fn parents(text: &str) -> Vec<(Timeline, Lsn)> {
-    parents_in(&lines(text))
+/// Parses the history file of `timeline`.
+pub(crate) fn parse(text: &str, timeline: Timeline) -> Lineage {
+    HistoryFile { timeline, lines: lines(text), modified: String::new() }.lineage()
 }
 
-pub(crate) fn parents_in(lines: &[(u32, Lsn, String)]) -> Vec<(Timeline, Lsn)> {
-    lines.iter().filter_map(|(timeline, lsn, _)| Some((Timeline::new(*timeline)?, *lsn))).collect()
+/// The local history of `timeline`; `None` if its file cannot be read. Timeline 1 needs none.
+pub(crate) fn lineage(data_dir: &Path, timeline: Timeline) -> Option<Lineage> {
+    match timeline == Timeline::FIRST {
+        true => Some(Lineage::new([], timeline)),
+        false => read(data_dir, timeline).map(|file| file.lineage()),
+    }
+}
+
+/// The local histories of the timelines after `from`, up to `last`.
+pub(crate) fn after(data_dir: &Path, from: Timeline, last: Timeline) -> Vec<Lineage> {
+    (from.number() + 1..=last.number()).filter_map(|number| lineage(data_dir, Timeline::new(number)?)).collect()
 }
 
 /// The local file; `None` if there is none or it cannot be read.
@@ -72,28 +81,18 @@ pub(crate) fn newest(data_dir: &Path, from: Timeline) -> Timeline {
     std::iter::successors(Some(from), |timeline| Some(timeline.next()).filter(exists)).last().unwrap_or(from)
 }
 
-/// The newest history file and its effect on recovery, if a server whose WAL ends at `end` cannot reach that timeline.
-pub(crate) fn stale_file(data_dir: &Path, end: (Timeline, Lsn)) -> Option<(HistoryFile, StaleHistoryFile)> {
-    let newest = Some(newest(data_dir, end.0)).filter(|newest| *newest > end.0)?;
-    let file = read(data_dir, newest)?;
-    let parents = parents_in(&file.lines);
-    if !contains_position(&parents, newest, end) {
-        return Some((file, StaleHistoryFile::Blocks));
-    }
-    // PostgreSQL compares only timeline IDs. The local timeline may have forked elsewhere than the one with the same ID
-    // in that history.
-    let own = read(data_dir, end.0).map(|own| parents_in(&own.lines));
-    own.is_some_and(|own| !parents.starts_with(&own)).then_some((file, StaleHistoryFile::Followed))
-}
-
-/// Whether the position lies in the history of timeline `last`. Both ends of a timeline belong to it
-/// (`tliOfPointInHistory` in PostgreSQL's timeline.c).
-pub(crate) fn contains_position(history: &[(Timeline, Lsn)], last: Timeline, (timeline, lsn): (Timeline, Lsn)) -> bool {
-    let at = history.iter().position(|(parent, _)| *parent == timeline).or((last == timeline).then_some(history.len()));
-    at.is_some_and(|at| {
-        let start = at.checked_sub(1).map_or(Lsn::ZERO, |before| history[before].1);
-        start <= lsn && history.get(at).is_none_or(|(_, left)| lsn <= *left)
-    })
+/// The newest history after the timeline of `end`. If a server whose WAL ends there cannot reach it, also its effect on
+/// recovery.
+pub(crate) fn newest_after(data_dir: &Path, end: WalPoint) -> Option<(Lineage, Option<StaleHistoryFile>)> {
+    let newest = Some(newest(data_dir, end.timeline)).filter(|newest| *newest > end.timeline)?;
+    let newest = lineage(data_dir, newest)?;
+    // PostgreSQL compares only timeline IDs, and would follow a history that has another timeline with the local ID.
+    let collides = lineage(data_dir, end.timeline).is_some_and(|own| own.collision_with(&newest).is_some());
+    let stale = match newest.passes_through(end) {
+        true => collides.then_some(StaleHistoryFile::Followed),
+        false => Some(StaleHistoryFile::Blocks),
+    };
+    Some((newest, stale))
 }
 
 /// ISO 8601 with microseconds and the local zone's offset: `2026-11-23T09:00:00.123456+01:00`.
@@ -132,18 +131,11 @@ mod tests {
         let read = lines(text);
         assert_eq!(read.len(), 2);
         assert_eq!(read[0], (1, Lsn::parse("0/3000060").unwrap(), "no recovery target specified".to_owned()));
-        assert_eq!(parents(text)[1], (Timeline::new(3).unwrap(), Lsn::parse("0/50000A0").unwrap()));
+        assert_eq!(
+            parse(text, Timeline::new(4).unwrap()).switch_points()[1],
+            (Timeline::new(3).unwrap(), Lsn::parse("0/50000A0").unwrap()).into()
+        );
         assert_eq!(file_name(Timeline::new(26).unwrap()), "0000001A.history");
-    }
-
-    #[test]
-    fn position_must_lie_within_its_timeline() {
-        let timeline = |number| Timeline::new(number).unwrap();
-        let history = [(timeline(1), Lsn::new(0x100)), (timeline(2), Lsn::new(0x200))];
-        let contains = |number, lsn| contains_position(&history, timeline(3), (timeline(number), Lsn::new(lsn)));
-        assert!(contains(1, 0x80) && contains(1, 0x100) && !contains(1, 0x101));
-        assert!(!contains(2, 0x80) && contains(2, 0x100) && contains(2, 0x200) && !contains(2, 0x201));
-        assert!(!contains(3, 0x180) && contains(3, 0x300) && !contains(4, 0x300));
     }
 
     #[test]

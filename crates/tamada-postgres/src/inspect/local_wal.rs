@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tamada_model::{LocalWal, Lsn, Mono, Standby, Timeline};
+use tamada_model::{LocalWal, Lsn, Mono, Standby, Timeline, WalPoint};
 
 use super::wal_sample::SegmentPosition;
 use super::waldump;
@@ -65,12 +65,15 @@ impl Postgres {
     /// The first of `forks` at or after `replayed` that the local WAL extends past.
     pub(crate) async fn first_fork_with_wal_past_it(
         &self,
-        replayed: (Timeline, Lsn),
-        forks: Vec<(Timeline, Lsn)>,
-    ) -> Result<Option<(Timeline, Lsn)>, PgError> {
-        for (timeline, fork) in forks {
-            if timeline >= replayed.0 && fork >= replayed.1 && self.has_wal_from(timeline, fork).await? {
-                return Ok(Some((timeline, fork)));
+        replayed: WalPoint,
+        forks: Vec<WalPoint>,
+    ) -> Result<Option<WalPoint>, PgError> {
+        for fork in forks {
+            if fork.timeline >= replayed.timeline
+                && fork.lsn >= replayed.lsn
+                && self.has_wal_from(fork.timeline, fork.lsn).await?
+            {
+                return Ok(Some(fork));
             }
         }
         Ok(None)

@@ -11,7 +11,7 @@ use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::Path;
 
-use tamada_model::{Lsn, PostgresConfig, Timeline, TimelineFingerprint};
+use tamada_model::{Lsn, PostgresConfig, Timeline, TimelineFingerprint, TimelineSpan};
 
 use super::{history, wal_sample};
 use crate::configure::files;
@@ -30,8 +30,8 @@ const RECORD_HEADER: usize = 24;
 
 /// The fingerprint of a timeline in the local history. A clone may have only the newest history file.
 pub(crate) fn find(data_dir: &Path, timeline: Timeline, segment_size: u64) -> Option<TimelineFingerprint> {
-    let fork = history::read(data_dir, timeline).and_then(|file| history::parents_in(&file.lines).pop());
-    let first = fork.and_then(|(_, start)| read(data_dir, timeline, start, segment_size));
+    let fork = history::lineage(data_dir, timeline).and_then(|lineage| lineage.last_fork());
+    let first = fork.and_then(|start| read(data_dir, timeline, start, segment_size));
     first.or_else(|| read_saved(data_dir).into_iter().find(|known| known.timeline == timeline))
 }
 
@@ -42,16 +42,16 @@ pub(crate) fn find_and_save(
     segment_size: u64,
 ) -> Option<TimelineFingerprint> {
     let data_dir = &config.data_dir;
-    let parents = history::parents_in(&history::read(data_dir, timeline)?.lines);
+    let lineage = history::lineage(data_dir, timeline)?;
     let before = read_saved(data_dir);
-    let known = |(timeline, (_, start)): (Timeline, &(Timeline, Lsn))| {
+    let known = |TimelineSpan { timeline, fork, .. }| {
         let noted = before.iter().find(|known| known.timeline == timeline);
-        read(data_dir, timeline, *start, segment_size).or(noted.copied())
+        read(data_dir, timeline, fork?.lsn, segment_size).or(noted.copied())
     };
     // Every probe gets here while the fingerprint is unknown, so the ancestors are read only after this succeeds.
-    let own = known((timeline, parents.last()?))?;
-    let ancestors = parents.iter().skip(1).map(|(parent, _)| *parent);
-    let fingerprints: Vec<TimelineFingerprint> = ancestors.zip(&parents).filter_map(known).chain([own]).collect();
+    let mut spans = lineage.spans();
+    let own = known(spans.next_back()?)?;
+    let fingerprints: Vec<TimelineFingerprint> = spans.filter_map(known).chain([own]).collect();
     if fingerprints != before
         && let Err(error) =
             files::write(config, &data_dir.join(FILE), &fingerprints.iter().map(line).collect::<String>())

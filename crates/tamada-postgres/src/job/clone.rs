@@ -109,7 +109,7 @@ impl Postgres {
     /// Measures the WAL that this member has and the cluster lacks, before the data is removed.
     async fn discarded_for(&self, source: &CloneSource) -> Option<Discarded> {
         let CloneSource::Member { member, .. } = source else { return None };
-        let (history, _) = self.history_of(&Upstream::Member(member.clone())).await.ok()?;
+        let history = self.history_of(&Upstream::Member(member.clone())).await.ok()?;
         self.measure_discarded_wal(&history).await
     }
 

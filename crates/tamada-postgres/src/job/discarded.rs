@@ -3,7 +3,7 @@
 //! That WAL was written here and never reached the new leader. After an asynchronous failover it may hold acknowledged
 //! commits, and this is the only record of the loss.
 
-use tamada_model::{Discarded, Lsn, Timeline};
+use tamada_model::{Discarded, Lineage, WalPoint};
 use tamada_net::clock::Deadline;
 
 use super::rewind::CONTROL_TIMEOUT;
@@ -13,15 +13,11 @@ use crate::inspect::waldump;
 impl Postgres {
     /// Call this before the data is rewound or replaced. `history` is that of the source server. `None` if nothing is
     /// discarded, or the amount is unknown.
-    pub(super) async fn measure_discarded_wal(&self, history: &[(Timeline, Lsn)]) -> Option<Discarded> {
-        let (timeline, to) = self.end_of_data(Deadline::after(CONTROL_TIMEOUT)).await?;
-        let left = history.iter().position(|(parent, _)| *parent == timeline)?;
+    pub(super) async fn measure_discarded_wal(&self, history: &Lineage) -> Option<Discarded> {
+        let WalPoint { timeline, lsn: to } = self.end_of_data(Deadline::after(CONTROL_TIMEOUT)).await?;
+        let from = history.switch_point(timeline).filter(|from| *from < to)?;
         // A different timeline with the same ID says nothing about the local one.
-        if self.local_history(timeline).await? != history[..left] {
-            return None;
-        }
-        let from = history[left].1;
-        if to <= from {
+        if self.local_history(timeline).await?.collision_with(history).is_some() {
             return None;
         }
         let transactions = waldump::commits(self, timeline, from).await;

@@ -32,11 +32,12 @@ impl Postgres {
 }
 
 fn remove_if_partial(data_dir: &Path, timeline: Timeline, size: SegmentSize) -> io::Result<()> {
-    let parents = history::read(data_dir, timeline).map(|file| history::parents_in(&file.lines)).unwrap_or_default();
-    let Some((_, fork)) = parents.last() else { return Ok(()) };
-    let path = |timeline: Timeline| data_dir.join("pg_wal").join(size.file_name(timeline, *fork));
+    let Some(lineage) = history::lineage(data_dir, timeline) else { return Ok(()) };
+    let Some(fork) = lineage.last_fork() else { return Ok(()) };
+    let path = |timeline: Timeline| data_dir.join("pg_wal").join(size.file_name(timeline, fork));
     // The file that PostgreSQL reads in its place.
-    let Some(older) = parents.iter().rev().map(|(parent, _)| path(*parent)).find(|path| path.exists()) else {
+    let Some(older) = lineage.spans().rev().skip(1).map(|parent| path(parent.timeline)).find(|path| path.exists())
+    else {
         return Ok(());
     };
     let segment = path(timeline);

@@ -109,10 +109,9 @@ impl Postgres {
     }
 
     async fn plan_for_standby(&self, backup: &str, upstream: &Upstream) -> Result<RestorePlan, String> {
-        let (history, timeline) =
-            self.history_of(upstream).await.map_err(|why| format!("cannot query the primary: {why}"))?;
-        let (_, fork) = history.last().ok_or("the primary is still on timeline 1")?;
-        let target = RecoveryTarget::Lsn(*fork);
+        let history = self.history_of(upstream).await.map_err(|why| format!("cannot query the primary: {why}"))?;
+        let (timeline, fork) = (history.timeline(), history.last_fork().ok_or("the primary is still on timeline 1")?);
+        let target = RecoveryTarget::Lsn(fork);
         let request = RestoreRequest { target, set: Some(backup.to_owned()), timeline: Some(timeline) };
         let catalog = self.backup_catalog(CatalogDepth::WithArchive).await.map_err(|error| error.to_string())?;
         // The current time matters only for a target time.

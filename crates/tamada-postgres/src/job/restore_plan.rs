@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tamada_model::{Lsn, RecoveryTarget, RestorePlan, Timeline};
+use tamada_model::{Lineage, RecoveryTarget, RestorePlan, WalPoint};
 
 use crate::inspect::{control, history};
 use crate::options::{Program, options};
@@ -43,7 +43,7 @@ impl Postgres {
         of_primary: Vec<(String, PathBuf)>,
     ) -> Result<PreparedRestore, PgError> {
         let (manifest, archived) = self.read_backup(plan).await?;
-        let is_ancestor = self.descends_from(manifest.start).await;
+        let is_ancestor = self.descends_from(manifest.start.into()).await;
         let timeline = plan.timeline;
         let missing_history = match archived {
             ArchivedHistory::Complete => None,
@@ -65,11 +65,10 @@ impl Postgres {
     }
 
     /// Whether the position lies in the history of the local data; `None` if its timeline cannot be read.
-    async fn descends_from(&self, position: (Timeline, Lsn)) -> Option<bool> {
+    async fn descends_from(&self, position: WalPoint) -> Option<bool> {
         let data = control::run_pg_controldata(self.tools(), &self.data_dir(), CONTROL_TIMEOUT).await.ok()?;
         let local = data.control.timeline()?;
-        let file = self.files(move |config| Ok(history::read(&config.data_dir, local))).await.ok()?;
-        let parents = file.map(|file| history::parents_in(&file.lines)).unwrap_or_default();
-        Some(history::contains_position(&parents, local, position))
+        let file = self.files(move |config| Ok(history::lineage(&config.data_dir, local))).await.ok()?;
+        Some(file.unwrap_or_else(|| Lineage::new([], local)).passes_through(position))
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tamada_model::{
-    CheckpointFirst, ControlState, JobEnd, Lsn, PgMajor, State, Stop, StopMode, Timeline, Upstream, timeline_starts,
+    CheckpointFirst, ControlState, JobEnd, Lineage, PgMajor, State, Stop, StopMode, Timeline, Upstream,
 };
 use tamada_net::clock::Deadline;
 
@@ -89,10 +89,11 @@ impl Postgres {
         if let Some(why) = self.missing_privilege(&from, upstream).await {
             return Ok(JobEnd::Failed(why));
         }
-        let (history, timeline) = match self.history_of(upstream).await {
+        let history = match self.history_of(upstream).await {
             Ok(found) => found,
             Err(why) => return Ok(JobEnd::Deferred(format!("cannot query {}: {why}", from.name))),
         };
+        let timeline = history.timeline();
         if let Some(before) = compared.filter(|compared| *compared != timeline) {
             let why =
                 format!("{} is on timeline {timeline} now, and was on {before} at the divergence check", from.name);
@@ -113,7 +114,7 @@ impl Postgres {
             self.restore_host_files().await?;
             return Ok(JobEnd::Deferred(format!("pg_rewind was not run: {}", error.with_causes())));
         }
-        let done = self.run_rewind(&from, &lineage(&history, timeline), handle).await;
+        let done = self.run_rewind(&from, &marker_lines(&history), handle).await;
         if !matches!(done, Ok(Ok(()))) {
             self.forget_harmless_rewind().await?;
         }
@@ -125,7 +126,7 @@ impl Postgres {
             return Ok(self.classify_failure(&from, upstream, &error.with_causes()).await);
         }
         if let Some(size) = segment_size {
-            self.files(move |config| remove_superseded_segments(&config.data_dir, &history, timeline, size)).await?;
+            self.files(move |config| remove_superseded_segments(&config.data_dir, &history, size)).await?;
         }
         self.forget_standstill();
         self.report_discarded_wal(discarded);
@@ -184,9 +185,9 @@ impl Postgres {
         client.query("SET synchronous_commit TO local; SELECT pg_catalog.txid_current()").await.map(drop)
     }
 
-    pub(super) async fn history_of(&self, source: &Upstream) -> Result<(Vec<(Timeline, Lsn)>, Timeline), String> {
+    pub(super) async fn history_of(&self, source: &Upstream) -> Result<Lineage, String> {
         let leader = self.leader_position(source, Timeline::FIRST).await.map_err(|error| error.with_causes())?;
-        Ok((leader.history.ok_or("its timeline history could not be read")?, leader.timeline))
+        leader.history.ok_or_else(|| "its timeline history could not be read".to_owned())
     }
 
     /// A crashed standby must not be recovered in single-user mode. PostgreSQL refuses that while `standby.signal`
@@ -427,23 +428,18 @@ impl Postgres {
 /// pg_rewind keeps the local segment in which the timelines fork. If the source no longer has its own, PostgreSQL would
 /// fall back to the local one and replay the abandoned WAL in it. The source's segment, which an archive may have,
 /// starts with the same WAL up to the fork.
-fn remove_superseded_segments(
-    data_dir: &Path,
-    history: &[(Timeline, Lsn)],
-    timeline: Timeline,
-    segment_size: u64,
-) -> Result<(), PgError> {
+fn remove_superseded_segments(data_dir: &Path, history: &Lineage, segment_size: u64) -> Result<(), PgError> {
     // Without the label, pg_rewind has found nothing to do.
     if !data_dir.join("backup_label").exists() {
         return Ok(());
     }
-    for begun in timeline_starts(history, timeline) {
-        let Some(segment) = SegmentPosition::at(begun.from.1, segment_size) else { continue };
+    for begun in history.spans().skip(1) {
+        let Some(segment) = SegmentPosition::at(begun.start(), segment_size) else { continue };
         if wal_sample::path(data_dir, begun.timeline, segment).exists() {
             continue;
         }
-        let ancestors = history.iter().filter(|(ancestor, _)| *ancestor < begun.timeline);
-        let paths = ancestors.map(|(ancestor, _)| wal_sample::path(data_dir, *ancestor, segment));
+        let ancestors = history.spans().filter(|ancestor| ancestor.timeline < begun.timeline);
+        let paths = ancestors.map(|ancestor| wal_sample::path(data_dir, ancestor.timeline, segment));
         for path in paths.filter(|path| path.exists()) {
             tracing::info!("removing {}: it continues an abandoned timeline", path.display());
             std::fs::remove_file(&path).map_err(PgError::file("removing", &path))?;
@@ -455,11 +451,9 @@ fn remove_superseded_segments(
 }
 
 /// The source's timelines, each with its start position, newest first.
-fn lineage(history: &[(Timeline, Lsn)], timeline: Timeline) -> Vec<String> {
-    let later = timeline_starts(history, timeline).map(|begun| format!("{} {}", begun.timeline, begun.from.1));
-    let mut lineage: Vec<String> = std::iter::once(Timeline::FIRST.to_string()).chain(later).collect();
-    lineage.reverse();
-    lineage
+fn marker_lines(history: &Lineage) -> Vec<String> {
+    let later = history.spans().rev().filter_map(|span| Some(format!("{} {}", span.timeline, span.fork?.lsn)));
+    later.chain([Timeline::FIRST.to_string()]).collect()
 }
 
 /// Covers the connection, the queries, and a checkpoint that may have much to write.

@@ -13,7 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tamada_model::{Control, Lsn, Timeline, WalBytes};
+use tamada_model::{Control, Lineage, Lsn, Timeline, WalBytes, WalPoint};
 use tamada_net::clock::Deadline;
 
 use crate::inspect::history;
@@ -51,17 +51,15 @@ impl Postgres {
     /// The end of the WAL counts, not `pg_control`. Example: b has WAL up to 900 and the history file of a timeline
     /// that forked at 500, and crashes with 300 in `pg_control`. PostgreSQL targets that timeline, finds none of its
     /// WAL, replays its own instead, and then streams from that timeline without an error.
-    async fn beyond_last_fork(&self, end: (Timeline, Lsn)) -> Result<Option<(Timeline, Lsn)>, PgError> {
-        let newest = self.files(move |config| Ok(history::newest(&config.data_dir, end.0))).await?;
-        let mut forks = BTreeSet::new();
-        for later in (end.0.number() + 1..=newest.number()).filter_map(Timeline::new) {
-            forks.extend(self.local_history(later).await.unwrap_or_default());
-        }
+    async fn beyond_last_fork(&self, end: WalPoint) -> Result<Option<WalPoint>, PgError> {
+        let newest = self.files(move |config| Ok(history::newest(&config.data_dir, end.timeline))).await?;
+        let later = self.files(move |config| Ok(history::after(&config.data_dir, end.timeline, newest))).await?;
+        let forks: BTreeSet<WalPoint> = later.iter().flat_map(Lineage::switch_points).copied().collect();
         let passed = self.first_fork_with_wal_past_it(end, forks.into_iter().rev().collect()).await?;
-        Ok(passed.map(|(timeline, fork)| (timeline, fork + WalBytes::new(1))))
+        Ok(passed.map(|fork| WalPoint { lsn: fork.lsn + WalBytes::new(1), ..fork }))
     }
 
-    async fn put_aside_from(&self, end: Option<(Timeline, Lsn)>) -> Result<(), PgError> {
+    async fn put_aside_from(&self, end: Option<WalPoint>) -> Result<(), PgError> {
         let Some(end) = end else { return Ok(()) };
         self.files(move |config| {
             put_aside(&config.data_dir, end).map_err(PgError::file("setting a history file aside in", &config.data_dir))
@@ -86,9 +84,9 @@ impl Postgres {
 }
 
 /// PostgreSQL requires its last checkpoint to lie before the fork, and its minimum recovery point not after it.
-fn end_for_start(control: &Control) -> Option<(Timeline, Lsn)> {
+fn end_for_start(control: &Control) -> Option<WalPoint> {
     let behind_checkpoint = Lsn::new(control.checkpoint.bytes() + 1);
-    Some((control.timeline()?, control.min_recovery_end.max(behind_checkpoint)))
+    Some(WalPoint { timeline: control.timeline()?, lsn: control.min_recovery_end.max(behind_checkpoint) })
 }
 
 /// Whether setting the file aside would last. If it would not, one restart would follow another.
@@ -96,9 +94,9 @@ pub(crate) fn can_be_set_aside(data_dir: &Path, timeline: Timeline) -> io::Resul
     Ok(!has_wal(data_dir, timeline)? && !was_fetched_again(data_dir, timeline))
 }
 
-fn put_aside(data_dir: &Path, end: (Timeline, Lsn)) -> io::Result<()> {
-    while let Some((file, _)) = history::stale_file(data_dir, end) {
-        let (name, timeline) = (history::file_name(file.timeline), file.timeline);
+fn put_aside(data_dir: &Path, end: WalPoint) -> io::Result<()> {
+    while let Some((file, Some(_))) = history::newest_after(data_dir, end) {
+        let (name, timeline) = (history::file_name(file.timeline()), file.timeline());
         if has_wal(data_dir, timeline)? {
             break;
         }
@@ -144,15 +142,15 @@ fn aside(data_dir: &Path) -> io::Result<Vec<PathBuf>> {
 ///
 /// Example: the file names a timeline 2 that ended at 0/9000, and this member has since reached 0/8000 on a different
 /// timeline 2. At promotion, PostgreSQL would accept the file and record that wrong history as its own.
-fn restore_history(aside: &Path, end: Option<(Timeline, Lsn)>) -> io::Result<()> {
+fn restore_history(aside: &Path, end: Option<WalPoint>) -> io::Result<()> {
     let file = aside.with_extension("");
     // The leader's file of that name may have been fetched meanwhile.
     if file.exists() {
         return fs::remove_file(aside);
     }
-    let parents = history::parents(&fs::read_to_string(aside)?);
+    let text = fs::read_to_string(aside)?;
     match (history::timeline_of(&file), end) {
-        (Some(timeline), Some(end)) if !history::contains_position(&parents, timeline, end) => fs::rename(aside, file),
+        (Some(timeline), Some(end)) if !history::parse(&text, timeline).passes_through(end) => fs::rename(aside, file),
         (_, _) => {
             tracing::warn!(
                 "not restoring {}: recovery could follow it; its timeline ID may be reused",
@@ -188,7 +186,7 @@ mod tests {
     #[test]
     fn stale_history_is_set_aside_and_restored() {
         let data_dir = data_dir("back", &[SECOND, THIRD, ("000000010000000000000001.aside", "an operator's")]);
-        let at = |lsn| (Timeline::FIRST, Lsn::new(lsn));
+        let at = |lsn| WalPoint { timeline: Timeline::FIRST, lsn: Lsn::new(lsn) };
         put_aside(&data_dir, at(0x3000)).unwrap();
         assert!(files(&data_dir).contains(&THIRD.0.to_owned()), "it may descend from the local timeline");
         put_aside(&data_dir, at(0x4000)).unwrap();
@@ -207,7 +205,7 @@ mod tests {
     #[test]
     fn history_stays_if_its_timeline_has_wal() {
         let data_dir = data_dir("wal", &[SECOND, ("000000020000000000000001", "")]);
-        put_aside(&data_dir, (Timeline::FIRST, Lsn::new(0x6000))).unwrap();
+        put_aside(&data_dir, WalPoint { timeline: Timeline::FIRST, lsn: Lsn::new(0x6000) }).unwrap();
         assert_eq!(files(&data_dir), [SECOND.0, "000000020000000000000001"]);
         fs::remove_dir_all(data_dir).unwrap();
     }

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{Lsn, State, Timeline};
+use tamada_model::{Lineage, State, Timeline, WalPoint};
 use tamada_net::clock::Deadline;
 
 use super::JobHandle;
@@ -88,8 +88,9 @@ impl Postgres {
                 return Ok(None);
             }
             let replayed = self.end_of_data(deadline).await.ok_or(Undecided::Unreadable("the replay position"))?;
-            let (mut reached, mut target) = (replayed.0, replayed.0);
-            for (timeline, start) in self.timelines_after(replayed, newest).await {
+            let (mut reached, mut target) = (replayed.timeline, replayed.timeline);
+            for later in self.timelines_after(replayed, newest).await {
+                let (timeline, start) = (later.timeline(), later.last_fork().unwrap_or_default());
                 target = timeline;
                 if self.timeline_fingerprint(timeline).await?.is_some() || self.has_wal_from(timeline, start).await? {
                     reached = timeline;
@@ -102,17 +103,12 @@ impl Postgres {
 
     /// Whether the running standby may target a timeline that the leader's history skips, and would target the leader's
     /// after a restart.
-    pub(crate) async fn may_target_skipped_timeline(
-        &self,
-        replayed: (Timeline, Lsn),
-        leader: Timeline,
-        ancestors: &[(Timeline, Lsn)],
-    ) -> bool {
-        let mut later = self.timelines_after(replayed, leader).await;
-        let has_leaders_file = later.pop().is_some_and(|(timeline, _)| timeline == leader);
+    pub(crate) async fn may_target_skipped_timeline(&self, replayed: WalPoint, leader: &Lineage) -> bool {
+        let mut later = self.timelines_after(replayed, leader.timeline()).await;
+        let has_leaders_file = later.pop().is_some_and(|last| last.timeline() == leader.timeline());
         let at_start = self.shared().newest_history_at_start;
-        let is_skipped = |timeline: Timeline| ancestors.iter().all(|(ancestor, _)| *ancestor != timeline);
-        has_leaders_file && later.iter().any(|(timeline, _)| Some(*timeline) >= at_start && is_skipped(*timeline))
+        let is_skipped = |timeline: Timeline| Some(timeline) >= at_start && leader.span(timeline).is_none();
+        has_leaders_file && later.iter().map(Lineage::timeline).any(is_skipped)
     }
 
     pub(super) async fn newest_history(&self) -> Option<Timeline> {
@@ -120,14 +116,9 @@ impl Postgres {
         self.files_quick(move |config| Ok(history::newest(&config.data_dir, recorded))).await.ok()
     }
 
-    /// The timelines up to `last` whose history files continue from this position, each with its start.
-    async fn timelines_after(&self, position: (Timeline, Lsn), last: Timeline) -> Vec<(Timeline, Lsn)> {
-        let mut found = Vec::new();
-        for timeline in (position.0.number() + 1..=last.number()).filter_map(Timeline::new) {
-            let parents = self.local_history(timeline).await.unwrap_or_default();
-            let fork = parents.last().filter(|_| history::contains_position(&parents, timeline, position));
-            found.extend(fork.map(|(_, start)| (timeline, *start)));
-        }
-        found
+    /// The histories up to timeline `last` that continue from this position.
+    async fn timelines_after(&self, position: WalPoint, last: Timeline) -> Vec<Lineage> {
+        let later = self.files_quick(move |config| Ok(history::after(&config.data_dir, position.timeline, last))).await;
+        later.into_iter().flatten().filter(|later| later.passes_through(position)).collect()
     }
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use tamada_model::{CatalogDepth, Lsn, RestorePlan, SegmentSize, Timeline, WalBytes, Wall};
+use tamada_model::{CatalogDepth, Lineage, Lsn, RestorePlan, SegmentSize, WalBytes, Wall};
 use tamada_net::clock::Deadline;
 
 use super::{Repository, TIMEOUT, one_line, tail};
@@ -14,27 +14,11 @@ use crate::{PgError, Postgres};
 
 /// The WAL that a recovery has replayed.
 struct Replayed {
-    timeline: Timeline,
-    /// The ancestors of that timeline, each with its end.
-    parents: Vec<(Timeline, Lsn)>,
+    lineage: Lineage,
     size: SegmentSize,
     /// The end of the backup, before which no recovery can stop.
     start: Lsn,
     end: Lsn,
-}
-
-impl Replayed {
-    /// The segment in which a timeline begins is read from that timeline.
-    fn archived_name(&self, segment: Lsn) -> String {
-        let mut owner = self.timeline;
-        for (parent, end) in self.parents.iter().rev() {
-            if self.size.start_of(*end) <= segment {
-                break;
-            }
-            owner = *parent;
-        }
-        self.size.file_name(owner, segment)
-    }
 }
 
 impl Postgres {
@@ -45,9 +29,9 @@ impl Postgres {
         let backup = catalog.backups.iter().find(|backup| backup.label == plan.backup);
         let start = backup.ok_or_else(|| PgError::Misconfigured(format!("{} has expired", plan.backup)))?.stop_lsn;
         let timeline = plan.timeline;
-        let file = self.files(move |config| Ok(history::read(&config.data_dir, timeline))).await?;
-        let parents = file.map(|file| history::parents_in(&file.lines)).unwrap_or_default();
-        let replayed = Replayed { timeline, parents, size: catalog.segment_size, start, end };
+        let file = self.files(move |config| Ok(history::lineage(&config.data_dir, timeline))).await?;
+        let lineage = file.unwrap_or_else(|| Lineage::new([], timeline));
+        let replayed = Replayed { lineage, size: catalog.segment_size, start, end };
 
         let directory = self.scratch_directory("replayed-wal").await?;
         let found = self.search_backwards(&replayed, time, &directory).await;
@@ -62,13 +46,13 @@ impl Postgres {
         let (first, last) = (wal.size.start_of(wal.start).bytes(), wal.end.bytes().saturating_sub(1));
         for segment in (first / length..=last / length).rev().map(|number| Lsn::new(number * length)) {
             let repository = Repository { config: self.pgbackrest()?, deadline: Deadline::after(TIMEOUT) };
-            let path = |segment| directory.join(wal.size.file_name(wal.timeline, segment));
-            self.fetch_segment(&repository, &wal.archived_name(segment), &path(segment)).await?;
+            let path = |segment| directory.join(wal.size.file_name(wal.lineage.timeline(), segment));
+            self.fetch_segment(&repository, &wal.lineage.segment_name(wal.size, segment), &path(segment)).await?;
             let after_next = segment + WalBytes::new(2 * length);
 
             let mut command = child::command(&self.tools().path(Tool::PgWaldump));
             command.env("TZ", "UTC").arg("--rmgr=Transaction").arg("--path").arg(directory);
-            command.args([format!("--timeline={}", wal.timeline), format!("--start={segment}")]);
+            command.args([format!("--timeline={}", wal.lineage.timeline()), format!("--start={segment}")]);
             command.arg(format!("--end={}", after_next.min(wal.end)));
             let dump = child::output(command, repository.deadline.left()).await?;
             // A segment may hold nothing but the end of a record.

@@ -107,7 +107,7 @@ async fn finished_rewind_with_a_leftover_marker_is_not_recovered() {
     a.run(Job::Stop(fast_stop())).await;
     assert_eq!(a.run(rewind_from(&b)).await, JobEnd::Done);
     std::fs::write(a.dir().join("data.rewind-underway"), "").unwrap();
-    let switchpoint = compared(&a, &b).await.leader_history.unwrap()[0].1;
+    let switchpoint = compared(&a, &b).await.leader_history.unwrap().switch_points()[0].lsn;
     std::fs::write(a.dir().join("data.rewind-source"), format!("2 {switchpoint}")).unwrap();
     let before = control_of(&a).await;
     let end = a.run(rewind_from(&b)).await;
@@ -158,7 +158,7 @@ async fn crashed_standby_is_compared_after_replay() {
     let own_wal = |facts: &PostgresFacts| facts.probe.live().and_then(Live::standby).map(|own| own.local_wal);
     b.until("it has replayed its local WAL", |facts| own_wal(facts) == Some(LocalWal::Replayed)).await;
     let Divergence::Compared(found) = b.postgres.divergence(&c.upstream(), TIMEOUT).await else { panic!("unread") };
-    assert!(found.leader_history.is_some_and(|history| found.local_lsn > history[0].1));
+    assert!(found.leader_history.is_some_and(|history| found.local_lsn > history.switch_points()[0].lsn));
 }
 
 /// A standby that receives all WAL but replays no commit.
@@ -191,7 +191,7 @@ async fn delayed_standby_waits_only_if_it_has_wal_past_the_fork() {
         }
         assert!(is_unreplayed(&divergence(&b, &c).await));
         let beside_d = compared(&b, &d).await;
-        assert!(beside_d.local_lsn < beside_d.leader_history.unwrap()[0].1);
+        assert!(beside_d.local_lsn < beside_d.leader_history.unwrap().switch_points()[0].lsn);
     }
 }
 
@@ -216,5 +216,5 @@ async fn partial_record_at_the_fork_is_ignored() {
     assert_eq!(c.run(alone).await, JobEnd::Done);
     assert_eq!(c.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     let found = compared(&b, &c).await;
-    assert!(found.local_lsn < found.leader_history.unwrap()[0].1);
+    assert!(found.local_lsn < found.leader_history.unwrap().switch_points()[0].lsn);
 }

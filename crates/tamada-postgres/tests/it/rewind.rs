@@ -40,8 +40,8 @@ async fn diverged_primary_is_rewound_and_follows() {
     assert!(!comparison.in_recovery);
     assert_eq!((comparison.local_timeline, comparison.leader_timeline), (Timeline::FIRST, Timeline::FIRST.next()));
     let history = comparison.leader_history.as_ref().unwrap();
-    assert_eq!(history.len(), 1);
-    assert!(history[0].1 < comparison.local_lsn, "a wrote past the fork: {comparison:?}");
+    assert_eq!(history.switch_points().len(), 1);
+    assert!(history.switch_points()[0].lsn < comparison.local_lsn, "a wrote past the fork: {comparison:?}");
     assert!(comparison.shutdown_checkpoint_end.unwrap() > comparison.local_lsn);
 
     assert!(fingerprint_on(&b, Timeline::FIRST.next()).await.is_some());
@@ -109,7 +109,7 @@ async fn cleanly_stopped_primary_has_not_diverged() {
     assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     list_a_zeroed_segment_first(&a);
     let comparison = compared(&a, &b).await;
-    let switchpoint = comparison.leader_history.as_ref().unwrap()[0].1;
+    let switchpoint = comparison.leader_history.as_ref().unwrap().switch_points()[0].lsn;
     assert_eq!(comparison.local_lsn, position.checkpoint);
     assert_eq!(comparison.shutdown_checkpoint_end, Some(switchpoint), "{comparison:?}");
 }
@@ -120,7 +120,8 @@ async fn a_standby_compares_what_it_replayed() {
     let b = Node::standby_of(&a, "b").await;
     let comparison = compared(&b, &a).await;
     assert!(comparison.in_recovery);
-    assert_eq!((comparison.local_history, comparison.leader_history), (Some(vec![]), Some(vec![])));
+    let first = Some(tamada_model::Lineage::new([], Timeline::FIRST));
+    assert_eq!((comparison.local_history, comparison.leader_history), (first.clone(), first));
     assert_eq!(comparison.local_timeline, comparison.leader_timeline);
     assert_eq!(comparison.leader_unready, None);
 }
@@ -132,7 +133,7 @@ async fn history_is_read_from_a_standby_or_without_a_sql_login() {
     a.run(Job::Stop(fast_stop())).await;
     let comparison = compared(&a, &c).await;
     assert_eq!(comparison.leader_unready.as_deref(), Some("the leader is still in recovery"));
-    assert_eq!(comparison.leader_history.map(|history| history.len()), Some(1));
+    assert_eq!(comparison.leader_history.map(|history| history.switch_points().len()), Some(1));
 
     let mut config = a.config.clone();
     config.rewind = Some(credentials("nobody"));
@@ -140,7 +141,7 @@ async fn history_is_read_from_a_standby_or_without_a_sql_login() {
     let comparison = compared(&a, &b).await;
     let unready = comparison.leader_unready.unwrap_or_default();
     assert!(unready.contains("cannot query the leader"), "{unready}");
-    assert_eq!(comparison.leader_history.map(|history| history.len()), Some(1));
+    assert_eq!(comparison.leader_history.map(|history| history.switch_points().len()), Some(1));
 }
 
 /// b has the history file of an abandoned timeline 2 that forked early. c is the primary on a different timeline 2.
@@ -243,8 +244,12 @@ async fn timeline_id_collision_shows_in_histories_but_fools_pg_rewind() {
         let comparison = compared(&b, &c).await;
         assert_eq!((comparison.local_timeline, comparison.leader_timeline), (second, second), "rewound: {rewound}");
         let (ours, theirs) = (comparison.local_history.unwrap(), comparison.leader_history.unwrap());
-        assert_eq!((ours.len(), theirs.len()), (1, 1));
-        assert!(ours[0].0 == theirs[0].0 && ours[0].1 > theirs[0].1, "{ours:?} {theirs:?}");
+        assert_eq!((ours.switch_points().len(), theirs.switch_points().len()), (1, 1));
+        assert!(
+            ours.switch_points()[0].timeline == theirs.switch_points()[0].timeline
+                && ours.switch_points()[0].lsn > theirs.switch_points()[0].lsn,
+            "{ours:?} {theirs:?}"
+        );
         // pg_rewind sees equal timeline IDs, reports success, and changes nothing.
         assert_eq!(b.run(rewind_from(&c)).await, JobEnd::Done);
     }
@@ -430,7 +435,7 @@ async fn interrupted_rewind_prevents_a_start() {
 async fn interrupted_rewind_resumes_only_from_the_same_history() {
     let (a, b) = diverged().await;
     a.run(Job::Stop(fast_stop())).await;
-    let switchpoint = compared(&a, &b).await.leader_history.unwrap()[0].1;
+    let switchpoint = compared(&a, &b).await.leader_history.unwrap().switch_points()[0].lsn;
     let note = |name: &str| a.dir().join(format!("data.rewind-{name}"));
     std::fs::write(note("underway"), "").unwrap();
     for other in ["3 0/9000000".to_owned(), format!("2 {}", switchpoint + WalBytes::new(8))] {

@@ -4,10 +4,10 @@ use std::cmp::Ordering;
 
 use tamada_model::{
     Awaited, CommonTimeline, Comparison, ConfiguredUpstream, Control as ControlFacts, ControlState, DataDir,
-    DataDirInfo, Divergence, HistoryFile, Live, LocalWal, Lsn, Now, Overdue, PendingNames, PendingRestart, PgMajor,
-    PgVersion, PostgresFacts, Probe, Process, ReadError, RecoveryMatch, RecoveryStatus, StaleHistoryFile, Standby,
-    State, Stuck, SyncCommits, Synchronous, Timeline, TimelineFingerprint, Upstream, Wait, Waiting, WalReceiver,
-    WalSender,
+    DataDirInfo, Divergence, HistoryFile, Lineage, Live, LocalWal, Lsn, Now, Overdue, PendingNames, PendingRestart,
+    PgMajor, PgVersion, PostgresFacts, Probe, Process, ReadError, RecoveryMatch, RecoveryStatus, StaleHistoryFile,
+    Standby, State, Stuck, SyncCommits, Synchronous, Timeline, TimelineFingerprint, Upstream, Wait, Waiting, WalPoint,
+    WalReceiver, WalSender,
 };
 
 use super::commit::SyncNames;
@@ -126,7 +126,7 @@ impl PgModel {
             newest_timeline: Some(self.wal.timeline(files.newest)),
             history: reported_timeline(answers)
                 .and_then(|timeline| self.history_branch(files, timeline))
-                .map(|branch| self.wal.history(branch))
+                .map(|branch| self.wal.history(branch).into_iter().map(WalPoint::from).collect())
                 .unwrap_or_default(),
             fingerprint: reported_timeline(answers).and_then(|timeline| self.fingerprint_in(files, timeline)),
             received_fingerprint: reported_timeline(answers)
@@ -351,17 +351,19 @@ impl PgModel {
         }
         let own_end = files.control.checkpoint_end;
         let recovery_target = self.recovery_target(files, local.timeline, local.lsn);
+        let reported =
+            |branch| Lineage::new(self.wal.history(branch).into_iter().map(WalPoint::from), self.wal.timeline(branch));
         Ok(Comparison {
             local_timeline: local.timeline,
             local_lsn: local.lsn,
             in_recovery: local.in_recovery,
             newest_timeline: self.wal.timeline(recovery_target),
-            local_history: Some(self.wal.history(recovery_target)),
+            local_history: Some(reported(recovery_target)),
             leader_timeline,
             ahead_of_leader: unready.is_some()
                 && leader_timeline <= self.wal.timeline(recovery_target)
                 && files.end.1 > end.1,
-            leader_history: Some(history),
+            leader_history: Some(reported(end.0)),
             stale_history_file: self.misled_by_newest(files, &local).filter(|_| {
                 behind
                     && self.wal.timeline(files.newest) >= leader_timeline

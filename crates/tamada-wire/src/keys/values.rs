@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use tamada_model::{
     Document, FailoverRequest, HistoryEntry, LeaderTimeline, Lsn, MemberName, Status, SyncState, Timeline,
-    TimelineFingerprint,
+    TimelineFingerprint, WalPoint,
 };
 
 use crate::json::ObjectWriter;
@@ -80,12 +80,12 @@ fn parse_timeline(value: &Value) -> Option<Timeline> {
 }
 
 /// `[[timeline, switchpoint], …]`, a field that only Tamada has.
-pub(crate) fn history_array(history: &[(Timeline, Lsn)]) -> Value {
-    history.iter().map(|(timeline, switchpoint)| json!([timeline.number(), switchpoint.bytes()])).collect()
+pub(crate) fn history_array(history: &[WalPoint]) -> Value {
+    history.iter().map(|point| json!([point.timeline.number(), point.lsn.bytes()])).collect()
 }
 
-pub(crate) fn parse_history_array(value: &Value) -> Vec<(Timeline, Lsn)> {
-    let line = |line: &Value| Some((parse_timeline(line.get(0)?)?, lsn(line.get(1)?)?));
+pub(crate) fn parse_history_array(value: &Value) -> Vec<WalPoint> {
+    let line = |line: &Value| Some(WalPoint { timeline: parse_timeline(line.get(0)?)?, lsn: lsn(line.get(1)?)? });
     value.as_array().into_iter().flatten().filter_map(line).collect()
 }
 

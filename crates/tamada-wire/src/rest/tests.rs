@@ -83,7 +83,7 @@ fn the_status_has_the_timeline_fingerprint() {
 #[test]
 fn the_status_has_the_recent_timeline_history() {
     let timelines = std::iter::successors(Some(Timeline::FIRST), |timeline| Some(timeline.next()));
-    let history: Vec<(Timeline, Lsn)> = timelines.zip((1..8).map(Lsn::new)).collect();
+    let history: Vec<WalPoint> = timelines.zip((1..8).map(Lsn::new)).map(WalPoint::from).collect();
     let mut report = standby();
     for (known, published) in [(&history[..0], json!("absent")), (&history[..1], json!([[1, 1]]))] {
         change_facts(&mut report, |facts| facts.data = data_with(None, known.to_vec()));
@@ -95,7 +95,7 @@ fn the_status_has_the_recent_timeline_history() {
     assert_eq!(peer.history, history[2..]);
 }
 
-fn data_with(origin: Option<TimelineFingerprint>, history: Vec<(Timeline, Lsn)>) -> DataDir {
+fn data_with(origin: Option<TimelineFingerprint>, history: Vec<WalPoint>) -> DataDir {
     DataDir::DataDirInfo(Box::new(DataDirInfo {
         major: None,
         system_id: None,

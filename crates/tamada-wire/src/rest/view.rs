@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tamada_model::{
     Cluster, Code, DataDirInfo, Live, Lsn, Mono, RecoveryStatus, Report, Role, Standby, State, Timeline,
-    TimelineFingerprint,
+    TimelineFingerprint, WalPoint,
 };
 
 /// A report, evaluated at one instant.
@@ -121,7 +121,7 @@ impl<'a> StatusView<'a> {
     }
 
     /// The ancestors of the current timeline, with their switchpoints.
-    pub fn history(&self) -> &'a [(Timeline, Lsn)] {
+    pub fn history(&self) -> &'a [WalPoint] {
         self.running_data().map(|present| present.history.as_slice()).unwrap_or_default()
     }
 

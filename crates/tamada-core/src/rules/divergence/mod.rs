@@ -27,9 +27,7 @@ pub mod rewind;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use tamada_model::{
-    Cluster, CommonTimeline, Comparison, Lsn, Timeline, TimelineFingerprint, TimelineStart, timeline_starts,
-};
+use tamada_model::{Cluster, CommonTimeline, Comparison, Lineage, Lsn, Timeline, TimelineFingerprint};
 
 use crate::types::state::Rewind;
 use crate::types::view::View;
@@ -111,14 +109,12 @@ fn with_published<'f>(view: &View<'_>, facts: &'f Comparison) -> Cow<'f, Compari
 /// A collision that was found by comparing WAL stays in effect after the leader has recycled that WAL, although the
 /// history files alone then match.
 fn lost_evidence(view: &View<'_>, facts: &Comparison) -> Option<Timeline> {
-    let is_all_known = facts.common_timeline != CommonTimeline::Unknown || find_collision(facts) != Collision::Unknown;
+    let is_all_known = facts.common_timeline != CommonTimeline::Unknown || find_collision(facts).is_some();
     if view.state.divergence.rewind != Rewind::Impossible || is_all_known {
         return None;
     }
-    let theirs: Vec<TimelineStart> = timeline_starts(facts.leader_history.as_ref()?, facts.leader_timeline).collect();
-    let shared =
-        timeline_starts(facts.local_history.as_ref()?, facts.newest_timeline).filter(|our| theirs.contains(our));
-    shared.last().map(|our| our.timeline)
+    let (ours, theirs) = facts.local_history.as_ref()?.common_spans(facts.leader_history.as_ref()?).last()?;
+    ours.fork.and(theirs.fork).map(|_| ours.timeline)
 }
 
 /// The fingerprint of the leader's timeline, from its member key or from `/status`.
@@ -129,8 +125,8 @@ pub fn leader_fingerprint(cluster: &Cluster) -> Option<TimelineFingerprint> {
 /// Whether the last promotion in `/history` is also in the local history; `None` if either is unknown.
 pub fn shares_last_promotion(view: &View<'_>, cluster: &Cluster) -> Option<bool> {
     let last = cluster.history.as_ref()?.value.last()?;
-    let ours = Some(view.history()).filter(|ours| !ours.is_empty())?;
-    Some(ours.iter().any(|(parent, left)| (parent.number(), *left) == (last.timeline, last.lsn)))
+    let ours = Some(view.wal().history).filter(|ours| !ours.is_empty())?;
+    Some(ours.iter().any(|point| (point.timeline.number(), point.lsn) == (last.timeline, last.lsn)))
 }
 
 /// The two timelines have the same ID but different first records.
@@ -139,30 +135,25 @@ pub fn timelines_collide(one: Option<TimelineFingerprint>, other: Option<Timelin
 }
 
 pub fn classify(facts: &Comparison) -> DivergenceResult {
-    let collision = find_collision(facts);
+    // pg_rewind misses a collision that the history files do not show.
+    let (collision, is_hidden) = match facts.common_timeline {
+        CommonTimeline::Other(number) => (Some(number), true),
+        CommonTimeline::Same | CommonTimeline::Unknown => (find_collision(facts), false),
+    };
     if let Some(reason) = &facts.leader_unready {
-        return DivergenceResult::Undetermined {
-            reason: reason.clone(),
-            meanwhile: before_leader_promotion(facts, collision),
-        };
+        // A leader on an earlier timeline may be about to create one with the local ID. It may also be a primary
+        // already, which cannot be queried.
+        let has_diverged =
+            matches!(by_timeline_ids(facts), DivergenceResult::Diverged | DivergenceResult::BeyondRewind(_));
+        let meanwhile = if collision.is_some() || has_diverged { Meanwhile::DoNotFollow } else { Meanwhile::Follow };
+        return DivergenceResult::Undetermined { reason: reason.clone(), meanwhile };
     }
     let ours = facts.local_timeline;
-    match (facts.common_timeline, collision) {
-        // The history files do not show this collision, so pg_rewind misses it too.
-        (CommonTimeline::Other(number), _) if number <= ours => DivergenceResult::BeyondRewind(number),
-        (CommonTimeline::Other(number), _) => not_replayed(facts, number),
-        (CommonTimeline::Same | CommonTimeline::Unknown, Collision::SameId(number)) if number > ours => {
-            not_replayed(facts, number)
-        }
-        (CommonTimeline::Same | CommonTimeline::Unknown, Collision::SameId(number))
-            if ours == facts.leader_timeline =>
-        {
-            DivergenceResult::BeyondRewind(number)
-        }
-        (CommonTimeline::Same | CommonTimeline::Unknown, Collision::SameId(number)) => {
-            DivergenceResult::DivergedWithCollision(number)
-        }
-        (CommonTimeline::Same | CommonTimeline::Unknown, Collision::Unknown) => by_timeline_ids(facts),
+    match collision {
+        Some(number) if number > ours => not_replayed(facts, number),
+        Some(number) if is_hidden || ours == facts.leader_timeline => DivergenceResult::BeyondRewind(number),
+        Some(number) => DivergenceResult::DivergedWithCollision(number),
+        None => by_timeline_ids(facts),
     }
 }
 
@@ -179,40 +170,9 @@ fn not_replayed(facts: &Comparison, number: Timeline) -> DivergenceResult {
     }
 }
 
-/// A leader on an earlier timeline may be about to create one with the same ID as the local one.
-fn before_leader_promotion(facts: &Comparison, collision: Collision) -> Meanwhile {
-    match (collision, facts.common_timeline) {
-        (Collision::SameId(_), _) | (_, CommonTimeline::Other(_)) => Meanwhile::DoNotFollow,
-        (Collision::Unknown, _) if facts.newest_timeline > facts.leader_timeline => Meanwhile::DoNotFollow,
-        // The leader may already be a primary that cannot be queried.
-        (Collision::Unknown, _)
-            if matches!(by_timeline_ids(facts), DivergenceResult::Diverged | DivergenceResult::BeyondRewind(_)) =>
-        {
-            Meanwhile::DoNotFollow
-        }
-        (Collision::Unknown, CommonTimeline::Same | CommonTimeline::Unknown) => Meanwhile::Follow,
-    }
-}
-
-/// Whether the two history files show a timeline ID collision.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Collision {
-    /// This timeline ID has two different switch points.
-    SameId(Timeline),
-    /// They show none, or a file is missing.
-    Unknown,
-}
-
-fn find_collision(facts: &Comparison) -> Collision {
-    let (Some(ours), Some(theirs)) = (&facts.local_history, &facts.leader_history) else {
-        return Collision::Unknown;
-    };
-    let theirs: Vec<TimelineStart> = timeline_starts(theirs, facts.leader_timeline).collect();
-    let collides = |our: &TimelineStart| theirs.iter().any(|their| their.timeline == our.timeline && their != our);
-    match timeline_starts(ours, facts.newest_timeline).find(collides) {
-        Some(our) => Collision::SameId(our.timeline),
-        None => Collision::Unknown,
-    }
+/// The timeline ID collision that the two history files show.
+fn find_collision(facts: &Comparison) -> Option<Timeline> {
+    facts.local_history.as_ref()?.collision_with(facts.leader_history.as_ref()?)
 }
 
 fn by_timeline_ids(facts: &Comparison) -> DivergenceResult {
@@ -239,31 +199,18 @@ fn no_history(timeline: Timeline) -> String {
 }
 
 /// The point to which the leader was recovered, if the local WAL goes beyond it and the history file hides that.
-///
-/// A recovery to a point before an earlier promotion leaves that promotion in the history file, and adds a lower switch
-/// point after it. WAL beyond the lower one is not the leader's, but PostgreSQL and pg_rewind take it to be.
 fn passed_recovery_point(facts: &Comparison) -> Option<Lsn> {
-    let history = facts.leader_history.as_ref()?;
-    let (_, fork) = history.iter().find(|(parent, _)| *parent == facts.local_timeline)?;
-    let later = history.iter().filter(|(parent, _)| *parent > facts.local_timeline);
-    later.map(|(_, switch_point)| *switch_point).filter(|point| point < fork && facts.local_lsn > *point).min()
+    let leader = facts.leader_history.as_ref()?;
+    let shared = Lineage::up_to(facts.local_timeline, facts.local_lsn).shared_with(leader)?.lsn;
+    (shared < facts.local_lsn.min(leader.switch_point(facts.local_timeline)?)).then_some(shared)
 }
 
-fn by_fork(facts: &Comparison, history: &[(Timeline, Lsn)]) -> DivergenceResult {
-    let fork = history
-        .iter()
-        .take_while(|(parent, _)| *parent <= facts.local_timeline)
-        .find(|(parent, _)| *parent == facts.local_timeline);
-    let Some((_, fork)) = fork else {
-        return DivergenceResult::Diverged;
-    };
-    if passed_recovery_point(facts).is_some() {
-        return DivergenceResult::BeyondRewind(facts.local_timeline);
+fn by_fork(facts: &Comparison, leader: &Lineage) -> DivergenceResult {
+    let ends_at = |fork| facts.local_lsn < fork && facts.shutdown_checkpoint_end == Some(fork);
+    let can_continue = facts.in_recovery || leader.switch_point(facts.local_timeline).is_some_and(ends_at);
+    match Lineage::up_to(facts.local_timeline, facts.local_lsn).is_within(leader) {
+        true if can_continue => DivergenceResult::NotDiverged,
+        false if passed_recovery_point(facts).is_some() => DivergenceResult::BeyondRewind(facts.local_timeline),
+        true | false => DivergenceResult::Diverged,
     }
-    let diverged = if facts.in_recovery {
-        facts.local_lsn > *fork
-    } else {
-        facts.local_lsn >= *fork || facts.shutdown_checkpoint_end != Some(*fork)
-    };
-    if diverged { DivergenceResult::Diverged } else { DivergenceResult::NotDiverged }
 }

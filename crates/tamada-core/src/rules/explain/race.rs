@@ -2,8 +2,8 @@
 
 use tamada_model::{Code, Live, LocalWal, Lsn, MemberName, PeerResponse, Role, Timeline, WalBytes};
 
+use crate::rules::race::Election;
 use crate::rules::race::running_lease;
-use crate::rules::synchronous::election::sync_voters;
 use crate::types::decision::{Ineligible, Reason};
 use crate::types::fencing::FencingDevice;
 use crate::types::state::CaughtUp;
@@ -171,8 +171,7 @@ pub(super) fn cause(reason: &Ineligible, view: &View<'_>) -> String {
 }
 
 fn is_sync_leader(view: &View<'_>) -> bool {
-    let voters = view.cluster().and_then(|cluster| sync_voters(view, cluster));
-    voters.is_some_and(|voters| voters.was_leader(&view.me.name))
+    view.cluster().is_some_and(|cluster| Election::of(view, cluster).was_leader(&view.me.name))
 }
 
 fn lease_may_run(holder: Option<&MemberName>, seconds_left: u64) -> String {

@@ -8,7 +8,6 @@ pub mod requests;
 
 use tamada_model::{CloneSource, Cluster, CompletedPitr, Job, PitrJob, Role, Upstream};
 
-use crate::rules::race::cluster_timeline;
 use crate::rules::upstream;
 use crate::types::decision::{Decision, Reason, Step};
 use crate::types::pitr::PitrStatus;
@@ -22,7 +21,7 @@ const MAX_RESTORE_ATTEMPTS: u32 = 3;
 fn completed<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c CompletedPitr> {
     cluster.pitr.as_ref()?.value.completed.as_ref().filter(|completed| {
         cluster.system_id().is_none_or(|id| id == completed.system_id)
-            && cluster_timeline(cluster).is_none_or(|timeline| timeline >= completed.timeline)
+            && cluster.latest_timeline().is_none_or(|timeline| timeline >= completed.timeline)
             && view.settings.standby_cluster.is_none()
     })
 }

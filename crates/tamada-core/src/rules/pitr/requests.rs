@@ -5,8 +5,6 @@ use std::fmt;
 
 use tamada_model::{Cluster, MemberName, Pitr, PitrPhase, PitrRequest, PitrStart, Role, Settings};
 
-use crate::rules::race::cluster_timeline;
-
 /// Why a request is refused. Nothing has been changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PitrRefusal {
@@ -112,7 +110,7 @@ fn start(request: &PitrStart, cluster: &Cluster, settings: &Settings) -> Result<
     }
     let last = cluster.pitr.as_ref().map(|key| &key.value);
     let timelines = cluster.members.values().map(|member| member.timeline);
-    let timelines = timelines.chain([cluster_timeline(cluster), replaced.map(|pitr| pitr.last_timeline)]);
+    let timelines = timelines.chain([cluster.latest_timeline(), replaced.map(|pitr| pitr.last_timeline)]);
     let archives = request.archive_wal && replaced.is_none() && !cluster.is_unlocked();
     Ok(Pitr {
         id: last.map_or(1, |pitr| pitr.id + 1),

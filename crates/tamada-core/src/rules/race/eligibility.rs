@@ -4,15 +4,14 @@ use tamada_model::{Cluster, MemberName, Timeline};
 
 use crate::rules::divergence::shares_last_promotion;
 use crate::rules::fencing::{Fencing, fencing_status};
-use crate::rules::synchronous::election::sync_voters;
 use crate::rules::{failsafe, switchover};
 use crate::types::decision::{Fact, Ineligible, Note};
 use crate::types::fencing::FencingDevice;
 use crate::types::state::CaughtUp;
 use crate::types::view::View;
 
-use super::Candidacy;
-use super::timelines::{checks_timeline, cluster_timeline, fork_point, own_effective_position};
+use super::timelines::{checks_timeline, own_effective_position};
+use super::{Candidacy, Election};
 
 /// A member without its required guard or watchdog is ineligible, even a primary that wants its lock back.
 pub fn check_fencing(view: &View<'_>) -> Option<Candidacy> {
@@ -51,7 +50,7 @@ pub(super) fn running_primary(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     }
     // If the primary does not respond, the timeline of its last checkpoint is a lower bound.
     let checkpointed = view.present().and_then(|present| present.control.as_ref()?.checkpoint_timeline);
-    match (view.timeline().or(checkpointed), cluster_timeline(cluster)) {
+    match (view.timeline().or(checkpointed), cluster.latest_timeline()) {
         (Some(mine), Some(last)) if mine < last => Candidacy::Ineligible(
             Ineligible::TimelineBehindCluster { mine: Some(mine), cluster: last },
             vec![Note::warning(format!("My timeline {mine} is behind last known cluster timeline {last}"))],
@@ -65,9 +64,9 @@ pub(super) fn running_primary(view: &View<'_>, cluster: &Cluster) -> Candidacy {
 /// name. Another member may have been promoted, acknowledged commits and failed before it could update `/history`. The
 /// exception is a primary that was manually promoted to a newer timeline, unless a quorum failsafe lease may exist.
 fn later_leader<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c MemberName> {
-    sync_voters(view, cluster)?;
+    Election::of(view, cluster).voters()?;
     let sync = &cluster.sync.as_ref()?.value;
-    let is_new = view.timeline().is_some_and(|mine| mine > cluster_timeline(cluster).unwrap_or(Timeline::FIRST));
+    let is_new = view.timeline().is_some_and(|mine| mine > cluster.latest_timeline().unwrap_or(Timeline::FIRST));
     let may_be = is_new && !failsafe::is_quorum_failsafe(cluster);
     sync.leader.as_ref().filter(|leader| **leader != view.me.name && !view.was_named(leader) && !may_be)
 }
@@ -87,13 +86,13 @@ pub(super) fn is_named(view: &View<'_>, cluster: &Cluster) -> bool {
 /// itself, and passes.
 fn check_forked_timeline(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     // `/history` is empty on the first timeline.
-    let cluster_tl = cluster_timeline(cluster).unwrap_or(Timeline::FIRST);
+    let cluster_tl = cluster.latest_timeline().unwrap_or(Timeline::FIRST);
     let mine = view.timeline().filter(|mine| *mine > cluster_tl)?;
     let leader = cluster.status.optime;
     if cluster.status.timeline.is_none() && view.live()?.wal_position() >= leader {
         return None;
     }
-    let left = fork_point(view.history(), cluster_tl)?.position;
+    let left = view.wal().until_leaving(cluster_tl)?.position;
     let lacks_much = leader - left > view.settings.maximum_lag_on_failover;
     let ineligible = Ineligible::ForkedBeforeLeadersPosition { mine, cluster: cluster_tl, left, leader };
     lacks_much.then(|| Candidacy::Ineligible(ineligible, vec![Note::info(LAG_EXCEEDED)]))
@@ -114,7 +113,7 @@ pub fn check_lag(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
     if view.settings.standby_cluster.is_some() {
         return None;
     }
-    if sync_voters(view, cluster).is_some() {
+    if Election::of(view, cluster).is_synchronous() {
         let not_caught_up = Some(Candidacy::ineligible(Ineligible::NotCaughtUpSinceClone));
         match view.state.postgres.caught_up {
             CaughtUp::Unknown => {}
@@ -168,9 +167,9 @@ pub(super) fn check_timeline_behind(view: &View<'_>, cluster: &Cluster) -> Optio
 /// It is skipped for the member that `/sync` names as leader: that member may have crashed before it updated
 /// `/history`, and may be the only electable one.
 pub fn check_timeline_collision(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
-    let electorate = sync_voters(view, cluster);
-    let is_checked = checks_timeline(view) || electorate.is_some() || switchover::is_planned(view, cluster);
-    if !is_checked || electorate.is_some_and(|voters| voters.was_leader(&view.me.name)) {
+    let election = Election::of(view, cluster);
+    let is_checked = checks_timeline(view) || election.is_synchronous() || switchover::is_planned(view, cluster);
+    if !is_checked || election.was_leader(&view.me.name) {
         return None;
     }
     check_switch_point(view, cluster).or_else(|| check_fingerprint(view, cluster))
@@ -191,9 +190,9 @@ fn check_switch_point(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
         let ineligible = Ineligible::TimelineNotFromCluster { mine, cluster: cluster_tl, left: last.lsn };
         return Some(Candidacy::Ineligible(ineligible, vec![note]));
     }
-    let (_, began) = view.history().last()?;
+    let began = view.wal().history.last()?.lsn;
     let note = Note::info(format!("My timeline {mine} forked at {began}, the cluster's at {}", last.lsn));
-    let ineligible = Ineligible::TimelineForkDiffers { mine, began: *began, clusters: last.lsn };
+    let ineligible = Ineligible::TimelineForkDiffers { mine, began, clusters: last.lsn };
     Some(Candidacy::Ineligible(ineligible, vec![note]))
 }
 

@@ -4,6 +4,7 @@
 //! the lock. These rules only have to exclude every member whose promotion would lose commits.
 
 mod backoff;
+mod election;
 mod eligibility;
 mod lost_lock;
 pub mod outdated_sync;
@@ -12,7 +13,6 @@ mod votes;
 
 use tamada_model::{Cluster, Probe};
 
-use crate::rules::synchronous::election::sync_voters;
 use crate::rules::{failsafe, pitr, stall, switchover};
 use crate::types::decision::{Fact, Ineligible, Note};
 use crate::types::view::View;
@@ -21,9 +21,10 @@ use backoff::rejoin_seconds_left;
 use eligibility::{is_named, running_primary};
 
 pub use backoff::{backoff, pre_promote_backoff};
+pub use election::Election;
 pub use eligibility::{check_fencing, check_lag, check_timeline_collision};
 pub use lost_lock::running_lease;
-pub use timelines::{cluster_timeline, collides_with_cluster, effective_position, own_effective_position};
+pub use timelines::{effective_position, own_effective_position};
 pub use votes::{health_check, members_to_ask, peer_queries, would_get_votes};
 
 /// Whether this member may take the free lock.
@@ -102,7 +103,6 @@ fn standby(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     if let Some(candidacy) = failsafe::check_failsafe_leader(view, cluster) {
         return candidacy;
     }
-    let electorate = sync_voters(view, cluster);
     if let Some(request) = &cluster.failover {
         match switchover::without_leader(view, cluster, &request.value) {
             switchover::RequestEffect::Ignored => {}
@@ -112,7 +112,7 @@ fn standby(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     if let Some(candidacy) = outdated_sync::check(view, cluster) {
         return candidacy;
     }
-    if let Some(ineligible) = electorate.and_then(|voters| voters.excludes(&view.me.name, false)) {
+    if let Some(ineligible) = Election::of(view, cluster).excludes(&view.me.name, false) {
         return Candidacy::ineligible(ineligible);
     }
     if let Some(ineligible) = check_lag(view, cluster) {

@@ -7,16 +7,16 @@ use std::collections::BTreeSet;
 
 use tamada_model::{Cluster, Live, MemberName, PeerResponse, Role};
 
-use crate::rules::synchronous::{self, election::sync_voters};
+use crate::rules::synchronous;
 use crate::types::decision::{Fact, Ineligible};
 use crate::types::view::View;
 
-use super::Candidacy;
 use super::votes::{known_members, peer_queries, predates_race};
+use super::{Candidacy, Election};
 
 /// `None` if `/sync` can be trusted, or commits are asynchronous.
 pub fn check(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
-    let is_synchronous = || synchronous::is_on(view.settings) || sync_voters(view, cluster).is_some();
+    let is_synchronous = || synchronous::is_on(view.settings) || Election::of(view, cluster).is_synchronous();
     (cluster.is_sync_outdated() && is_synchronous()).then(|| compare_with_all(view, cluster))
 }
 

@@ -1,27 +1,26 @@
 //! The part of the leader race that involves peers: which members to query, and whether each response is a vote or a
 //! veto.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, Live, Member, MemberName, Members, PeerResponse, PeerStatus, Role, SynchronousMode, WalBytes,
+    Cluster, Live, Member, MemberName, Members, PeerResponse, PeerStatus, ReferenceHistory, ReportedWal, Role,
+    SynchronousMode, WalBytes,
 };
 
-use crate::rules::synchronous::election::sync_voters;
+use crate::rules::divergence::timelines_collide;
 use crate::rules::{failsafe, switchover, synchronous};
 use crate::types::decision::{Fact, Ineligible, Note};
 use crate::types::view::{DcsRead, PeerQuery, View};
 
-use super::Candidacy;
 use super::backoff::grace_seconds_left;
 use super::eligibility::{check_timeline_behind, check_timeline_collision, is_named};
 use super::lost_lock;
-use super::timelines::{
-    ByTimeline, WalPoint, acknowledged_point, checks_timeline, cluster_timeline, collides_with_cluster,
-    collides_with_local, compare_timelines, passes_check_timeline, peer_point,
-};
+use super::timelines::{checks_timeline, reference_history};
+use super::{Candidacy, Election};
 
 /// The timeout for a member that is probably down.
 pub(super) const BRIEF_QUERY: Duration = Duration::from_millis(100);
@@ -29,11 +28,7 @@ pub(super) const BRIEF_QUERY: Duration = Duration::from_millis(100);
 /// Queries the other members and compares this member with them. `excluded` is not queried: the former leader in a
 /// switchover.
 pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&MemberName>) -> Candidacy {
-    let Some(position) = view.live().map(Live::wal_position) else {
-        return Candidacy::ineligible(Ineligible::PositionUnknown);
-    };
-    let point = WalPoint { timeline: view.timeline(), position };
-    let Some(mine) = acknowledged_point(view, cluster, point, view.history()) else {
+    let Some(race) = view.live().and_then(|_| Race::new(view, cluster, view.wal())) else {
         return Candidacy::ineligible(Ineligible::PositionUnknown);
     };
     if let Some(candidacy) = check_timeline_behind(view, cluster).or_else(|| check_timeline_collision(view, cluster)) {
@@ -46,14 +41,15 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
         (None, peer_queries) if peer_queries.is_empty() => &no_answers,
         (None, peer_queries) => return Candidacy::Ask(Fact::Peers(peer_queries)),
     };
-    let electorate = sync_voters(view, cluster);
-    let bound = electorate
+    let election = race.election;
+    let bound = election
+        .voters()
         .filter(|voters| voters.is_quorum_failsafe() && !failsafe::former_leader_is_inactive(answers, cluster));
     let mut notes = Vec::new();
     let (mut votes, mut peer_is_ahead, mut peer_is_starting) = (0, false, false);
     for name in members.keys() {
         match answers.get(name) {
-            Some(PeerResponse::Answered(status)) => match vote(view, cluster, name, status, mine, &mut notes) {
+            Some(PeerResponse::Answered(status)) => match race.vote(name, status, &mut notes) {
                 Vote::Veto(ineligible) => return Candidacy::Ineligible(ineligible, notes),
                 Vote::Ahead => peer_is_ahead = true,
                 // A standby that is still replaying local WAL after a restart under-reports its position, so it does
@@ -73,7 +69,7 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
                         "No vote from {name}: it may have acknowledged a primary in failsafe mode"
                     )));
                 }
-                Vote::NotAhead if electorate.is_some_and(|voters| voters.is_quorum() && voters.includes(name)) => {
+                Vote::NotAhead if election.is_quorum() && election.counts(name) => {
                     notes.push(Note::info(format!("Got quorum vote from {name}")));
                     votes += 1;
                 }
@@ -87,11 +83,11 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
     // Wait briefly for members that are starting: after a power loss on all hosts they may have more WAL than the first
     // one up. Do not wait for the former leader, whose slow start is a reason to fail over. There is no need to wait in
     // synchronous mode or in a switchover, where an eligible member has all commits.
-    let may_lack = electorate.is_none() && excluded.is_none();
+    let may_lack = !election.is_synchronous() && excluded.is_none();
     if let Some(seconds_left) = grace_seconds_left(view).filter(|_| peer_is_starting && may_lack) {
         return Candidacy::Ineligible(Ineligible::PeersMayReturn { seconds_left }, notes);
     }
-    match electorate.and_then(|voters| voters.check_votes(&view.me.name, votes, peer_is_ahead)) {
+    match election.voters().and_then(|voters| voters.check_votes(&view.me.name, votes, peer_is_ahead)) {
         Some(ineligible) => Candidacy::Ineligible(ineligible, notes),
         None => Candidacy::Eligible(notes),
     }
@@ -112,18 +108,18 @@ pub fn would_get_votes(
     candidate: &MemberName,
     answers: &BTreeMap<MemberName, PeerResponse>,
 ) -> bool {
-    let Some(voters) = sync_voters(view, cluster) else { return true };
+    let Some(voters) = Election::of(view, cluster).voters() else { return true };
     let statuses = || {
         answers.iter().filter_map(|(name, answer)| match answer {
             PeerResponse::Answered(status) => Some((name, status)),
             PeerResponse::Unreachable { .. } | PeerResponse::WithoutWal { .. } | PeerResponse::Starting => None,
         })
     };
-    let point = statuses().find(|(name, _)| *name == candidate).and_then(|(_, own)| peer_point(view, cluster, own));
-    let Some(point) = point else { return false };
+    let race = statuses().find(|(name, _)| *name == candidate).and_then(|(_, own)| Race::new(view, cluster, own.wal()));
+    let Some(race) = race else { return false };
     let votes = statuses()
         .filter(|(name, status)| *name != candidate && !status.restored && !status.replays_local_wal)
-        .filter(|(name, status)| matches!(vote_of_ineligible(view, cluster, name, status, point), Vote::NotAhead));
+        .filter(|(name, status)| matches!(race.vote_of_ineligible(name, status), Vote::NotAhead));
     voters.check_votes(candidate, votes.count(), false).is_none()
 }
 
@@ -147,9 +143,8 @@ pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&Memb
         let known_by_name = || Arc::new(Member { api_url: Some(api_url.clone()), ..Member::default() });
         members.entry(name.clone()).or_insert_with(known_by_name);
     }
-    // In synchronous mode only the members in `/sync` can have acknowledged commits that others lack.
-    let electorate = sync_voters(view, cluster);
-    let votes = electorate.is_some_and(|voters| voters.is_quorum());
+    let election = Election::of(view, cluster);
+    let votes = election.is_quorum();
     // A member in `/failsafe` may be a failsafe leader, whatever its tags are now.
     let may_be_failsafe_leader = |name: &MemberName| failsafe_listed.is_some_and(|known| known.contains_key(name));
     // A failsafe leader has not asked an unlisted member, so that member queries all listed ones. `/sync` is no guide
@@ -159,8 +154,7 @@ pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&Memb
     // active. After a loss of DCS data, the same responses must give the position of every member.
     let asks_all = is_unlisted && (is_named(view, cluster) || cluster.is_sync_outdated());
     members.retain(|name, member| {
-        let is_relevant =
-            electorate.is_none_or(|voters| voters.includes(name)) || is_unlisted && may_be_failsafe_leader(name);
+        let is_relevant = election.counts(name) || is_unlisted && may_be_failsafe_leader(name);
         let may_lead = !member.tags.nofailover() || votes || may_be_failsafe_leader(name);
         // Under quorum commit the former leader of a switchover votes like any other member.
         let is_excluded = Some(name) == excluded && !votes;
@@ -189,21 +183,16 @@ pub fn peer_queries(view: &View<'_>, cluster: &Cluster, members: &Members) -> BT
         .collect()
 }
 
-/// The peer reports `nofailover`, a stall or an unusable watchdog, so it cannot veto.
-pub fn cannot_be_promoted(status: &PeerStatus) -> bool {
-    status.promotion_obstacle(false).is_some()
-}
-
 /// A peer that is ineligible because of its timeline, or a timeline ID collision, cannot veto. In Patroni it can: with
 /// `check_timeline`, a member with more WAL on an old timeline blocks the race forever.
 fn peer_timeline_objection(view: &View<'_>, cluster: &Cluster, peer: &MemberName, status: &PeerStatus) -> Option<Note> {
     let is_primary_cluster = view.settings.standby_cluster.is_none();
     let is_checked = checks_timeline(view) || is_primary_cluster && switchover::is_planned(view, cluster);
-    if is_checked && collides_with_cluster(cluster, status) {
+    if is_checked && cluster.collides_with(status.fingerprint) {
         return Some(Note::info(format!("Ignoring {peer}: its timeline has the cluster's ID but a different history")));
     }
-    let theirs = status.timeline.filter(|theirs| !passes_check_timeline(view, cluster, Some(*theirs)))?;
-    let last = cluster.timeline()?;
+    let last = cluster.timeline().filter(|_| checks_timeline(view))?;
+    let theirs = status.timeline.filter(|theirs| *theirs < last)?;
     Some(Note::info(format!("Timeline {theirs} of {peer} is behind last known cluster timeline {last}")))
 }
 
@@ -216,79 +205,130 @@ enum Vote {
     None,
 }
 
-fn vote(
-    view: &View<'_>,
-    cluster: &Cluster,
-    peer: &MemberName,
-    status: &PeerStatus,
-    mine: WalPoint,
-    notes: &mut Vec<Note>,
-) -> Vote {
-    let electorate = sync_voters(view, cluster);
-    // A member outside `/sync` is queried only in case it is a primary.
-    if status.in_recovery && electorate.is_some_and(|voters| !voters.includes(peer)) {
-        return Vote::None;
+/// A race from the point of view of one candidate.
+struct Race<'a> {
+    view: &'a View<'a>,
+    cluster: &'a Cluster,
+    election: Election<'a>,
+    reference: ReferenceHistory,
+    mine: ReportedWal<'a>,
+}
+
+impl<'a> Race<'a> {
+    /// `None` if it is unknown how much of the candidate's WAL counts.
+    fn new(view: &'a View<'a>, cluster: &'a Cluster, candidate: ReportedWal<'a>) -> Option<Self> {
+        let reference = reference_history(view, cluster);
+        let mine = reference.without_unelected(candidate)?;
+        Some(Self { view, cluster, election: Election::of(view, cluster), reference, mine })
     }
-    // Data restored from a backup may lack what the member had confirmed, so its position proves nothing.
-    if status.in_recovery && electorate.is_some() && status.restored {
-        notes.push(Note::info(format!("No vote from {peer}: it was restored from a backup")));
-        return Vote::None;
-    }
-    if cannot_be_promoted(status) {
-        return vote_of_ineligible(view, cluster, peer, status, mine);
-    }
-    if !status.in_recovery {
-        notes.push(Note::warning(format!("Primary ({peer}) is still alive")));
-        return Vote::Veto(Ineligible::PrimaryAlive { member: peer.clone() });
-    }
-    if let Some(note) = peer_timeline_objection(view, cluster, peer, status) {
-        notes.push(note);
-        return vote_of_ineligible(view, cluster, peer, status, mine);
-    }
-    let by_votes = electorate.is_some_and(|voters| voters.is_quorum());
-    let Some(theirs) = peer_point(view, cluster, status) else {
-        notes.push(Note::info(format!(
-            "No vote from {peer}: it does not report where it forked from the former leader's timeline"
-        )));
-        return Vote::None;
-    };
-    // Positions on colliding timelines are not comparable: no vote and no veto.
-    if by_votes && collides_with_local(view, status, theirs, mine) {
-        return Vote::None;
-    }
-    match compare_timelines(cluster, theirs, mine) {
-        ByTimeline::Theirs { theirs, mine } => {
-            notes.push(Note::info(format!("Timeline {theirs} of {peer} is newer than my timeline {mine}")));
-            return Vote::Veto(Ineligible::OutrankedByTimeline { member: peer.clone(), theirs, mine });
+
+    fn vote(&self, peer: &MemberName, status: &PeerStatus, notes: &mut Vec<Note>) -> Vote {
+        let Self { view, cluster, election, mine, .. } = *self;
+        // A member outside `/sync` is queried only in case it is a primary.
+        if status.in_recovery && !election.counts(peer) {
+            return Vote::None;
         }
-        ByTimeline::Mine => return vote_from_older_timeline(view, cluster, status, theirs, mine),
-        ByTimeline::Neither => {}
+        // Data restored from a backup may lack what the member had confirmed, so its position proves nothing.
+        if status.in_recovery && election.is_synchronous() && status.restored {
+            notes.push(Note::info(format!("No vote from {peer}: it was restored from a backup")));
+            return Vote::None;
+        }
+        if status.promotion_obstacle(false).is_some() {
+            return self.vote_of_ineligible(peer, status);
+        }
+        if !status.in_recovery {
+            notes.push(Note::warning(format!("Primary ({peer}) is still alive")));
+            return Vote::Veto(Ineligible::PrimaryAlive { member: peer.clone() });
+        }
+        if let Some(note) = peer_timeline_objection(view, cluster, peer, status) {
+            notes.push(note);
+            return self.vote_of_ineligible(peer, status);
+        }
+        let by_votes = election.is_quorum();
+        let Some(theirs) = self.reference.without_unelected(status.wal()) else {
+            notes.push(Note::info(format!(
+                "No vote from {peer}: it does not report where it forked from the former leader's timeline"
+            )));
+            return Vote::None;
+        };
+        // Positions on colliding timelines are not comparable: no vote and no veto.
+        if by_votes && self.collides(status, theirs) {
+            return Vote::None;
+        }
+        match self.reference.compare_timelines(theirs, mine) {
+            Ordering::Greater if let Some((theirs, mine)) = theirs.timeline.zip(mine.timeline) => {
+                notes.push(Note::info(format!("Timeline {theirs} of {peer} is newer than my timeline {mine}")));
+                return Vote::Veto(Ineligible::OutrankedByTimeline { member: peer.clone(), theirs, mine });
+            }
+            Ordering::Less => return self.vote_from_older_timeline(status, theirs),
+            Ordering::Equal | Ordering::Greater => {}
+        }
+        let has_more = theirs.position > mine.position;
+        if has_more && election.was_leader(peer) {
+            notes.push(Note::info("Ignoring the former leader being ahead of us"));
+            return Vote::Ahead;
+        }
+        // A candidate with enough votes has all commits, so extra WAL on an abandoned timeline must not block it.
+        if has_more && theirs.timeline < mine.timeline && by_votes {
+            return Vote::Ahead;
+        }
+        if theirs.position > mine.position + lag_tolerance(view) {
+            notes.push(Note::info(format!("Wal position of {peer} is ahead of my wal position")));
+            let (theirs, mine) = (theirs.position, mine.position);
+            return Vote::Veto(Ineligible::OutrankedByPosition { member: peer.clone(), theirs, mine });
+        }
+        if status.position.is_zero() {
+            return Vote::None;
+        }
+        let may_outrank = theirs.position == mine.position;
+        let outranked = || outranked_by_priority(view, cluster, peer, status, notes);
+        match may_outrank.then(outranked).flatten() {
+            Some(ineligible) => Vote::Veto(ineligible),
+            // A peer on a later timeline may have commits that this member lacks, even at a lower LSN.
+            None if theirs.timeline > mine.timeline => Vote::Ahead,
+            None => Vote::NotAhead,
+        }
     }
-    let has_more = theirs.position > mine.position;
-    if has_more && electorate.is_some_and(|voters| voters.was_leader(peer)) {
-        notes.push(Note::info("Ignoring the former leader being ahead of us"));
-        return Vote::Ahead;
+
+    /// Under quorum commit a peer that cannot be promoted still votes, but cannot veto. Patroni ignores its response, and
+    /// elects no leader if a `nofailover` member's vote is needed.
+    fn vote_of_ineligible(&self, peer: &MemberName, status: &PeerStatus) -> Vote {
+        let Self { cluster, election, mine, .. } = *self;
+        let votes = election.is_quorum() && election.counts(peer);
+        if !votes || !status.in_recovery || status.position.is_zero() || cluster.collides_with(status.fingerprint) {
+            return Vote::None;
+        }
+        let theirs = self.reference.without_unelected(status.wal()).filter(|theirs| !self.collides(status, *theirs));
+        let Some(theirs) = theirs else { return Vote::None };
+        match self.reference.compare_timelines(theirs, mine) {
+            Ordering::Less => self.vote_from_older_timeline(status, theirs),
+            Ordering::Equal if theirs.position <= mine.position && theirs.timeline <= mine.timeline => Vote::NotAhead,
+            Ordering::Equal | Ordering::Greater => Vote::Ahead,
+        }
     }
-    // A candidate with enough votes has all commits, so extra WAL on an abandoned timeline must not block it.
-    if has_more && theirs.timeline < mine.timeline && by_votes {
-        return Vote::Ahead;
+
+    /// The vote of a peer that reports an abandoned timeline.
+    ///
+    /// The peer votes only if its LSN is not ahead, or if it has replayed past the switch point. A slow standby reports the
+    /// old timeline although it has received and confirmed commits on the new one.
+    ///
+    /// It does not vote for a candidate that is neither in `/sync` nor on the cluster's timeline. A timeline ID between the
+    /// peer's and the cluster's does not prove that the candidate shares the cluster's history.
+    fn vote_from_older_timeline(&self, status: &PeerStatus, theirs: ReportedWal<'_>) -> Vote {
+        let Self { view, cluster, election, mine, .. } = *self;
+        let Election::Quorum(voters) = election else { return Vote::NotAhead };
+        if !voters.includes(&view.me.name) && mine.timeline < cluster.latest_timeline() {
+            return Vote::Ahead;
+        }
+        let left = theirs.timeline.and_then(|theirs| cluster.switch_point(theirs));
+        let is_abandoned = left.is_some_and(|left| status.replayed > left);
+        if theirs.position > mine.position && !is_abandoned { Vote::Ahead } else { Vote::NotAhead }
     }
-    if theirs.position > mine.position + lag_tolerance(view) {
-        notes.push(Note::info(format!("Wal position of {peer} is ahead of my wal position")));
-        let (theirs, mine) = (theirs.position, mine.position);
-        return Vote::Veto(Ineligible::OutrankedByPosition { member: peer.clone(), theirs, mine });
-    }
-    if status.position.is_zero() {
-        return Vote::None;
-    }
-    let may_outrank = electorate.is_none_or(|voters| !voters.is_quorum() || voters.includes(peer));
-    let may_outrank = may_outrank && theirs.position == mine.position;
-    let outranked = || outranked_by_priority(view, cluster, peer, status, notes);
-    match may_outrank.then(outranked).flatten() {
-        Some(ineligible) => Vote::Veto(ineligible),
-        // A peer on a later timeline may have commits that this member lacks, even at a lower LSN.
-        None if theirs.timeline > mine.timeline => Vote::Ahead,
-        None => Vote::NotAhead,
+
+    /// The peer's timeline has the local ID but another fingerprint, and a compared position lies on one of the two.
+    fn collides(&self, status: &PeerStatus, theirs: ReportedWal<'_>) -> bool {
+        let are_earlier = theirs.timeline < status.timeline && self.mine.timeline < self.view.timeline();
+        !are_earlier && timelines_collide(self.view.fingerprint(), status.fingerprint)
     }
 }
 
@@ -300,51 +340,6 @@ fn lag_tolerance(view: &View<'_>) -> WalBytes {
     let streams = view.live().is_some_and(Live::is_streaming) && (follows || view.role() == Role::StandbyLeader);
     let leads = follows && view.has_lock();
     if streams || leads { view.settings.maximum_lag_on_failover } else { WalBytes::new(0) }
-}
-
-/// Under quorum commit a peer that cannot be promoted still votes, but cannot veto. Patroni ignores its response, and
-/// elects no leader if a `nofailover` member's vote is needed.
-fn vote_of_ineligible(
-    view: &View<'_>,
-    cluster: &Cluster,
-    peer: &MemberName,
-    status: &PeerStatus,
-    mine: WalPoint,
-) -> Vote {
-    let votes = sync_voters(view, cluster).is_some_and(|voters| voters.is_quorum() && voters.includes(peer));
-    if !votes || !status.in_recovery || status.position.is_zero() || collides_with_cluster(cluster, status) {
-        return Vote::None;
-    }
-    let theirs = peer_point(view, cluster, status).filter(|theirs| !collides_with_local(view, status, *theirs, mine));
-    let Some(theirs) = theirs else { return Vote::None };
-    match compare_timelines(cluster, theirs, mine) {
-        ByTimeline::Mine => vote_from_older_timeline(view, cluster, status, theirs, mine),
-        ByTimeline::Neither if theirs.position <= mine.position && theirs.timeline <= mine.timeline => Vote::NotAhead,
-        ByTimeline::Neither | ByTimeline::Theirs { .. } => Vote::Ahead,
-    }
-}
-
-/// The vote of a peer that reports an abandoned timeline.
-///
-/// The peer votes only if its LSN is not ahead, or if it has replayed past the switch point. A slow standby reports the
-/// old timeline although it has received and confirmed commits on the new one.
-///
-/// It does not vote for a candidate that is neither in `/sync` nor on the cluster's timeline. A timeline ID between the
-/// peer's and the cluster's does not prove that the candidate shares the cluster's history.
-fn vote_from_older_timeline(
-    view: &View<'_>,
-    cluster: &Cluster,
-    status: &PeerStatus,
-    theirs: WalPoint,
-    mine: WalPoint,
-) -> Vote {
-    let Some(voters) = sync_voters(view, cluster).filter(|voters| voters.is_quorum()) else { return Vote::NotAhead };
-    if !voters.includes(&view.me.name) && mine.timeline < cluster_timeline(cluster) {
-        return Vote::Ahead;
-    }
-    let left = theirs.timeline.and_then(|theirs| cluster.switch_point(theirs));
-    let is_abandoned = left.is_some_and(|left| status.replayed > left);
-    if theirs.position > mine.position && !is_abandoned { Vote::Ahead } else { Vote::NotAhead }
 }
 
 fn outranked_by_priority(

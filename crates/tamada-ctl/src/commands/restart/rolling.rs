@@ -367,7 +367,7 @@ impl Rolling<'_> {
             let leader = self.status(ctx, self.leader).await?;
             let NamedCluster { cluster, .. } = self.read_unchanged_cluster(ctx).await?;
             let sync = cluster.trusted_sync().map_err(|outdated| outdated.to_string())?;
-            let rule = CandidateRule { listed_in: Some(sync), ..CandidateRule::new(&cluster) };
+            let rule = CandidateRule::among(&cluster, Some(sync));
             let mut candidates =
                 cluster.members.iter().filter(|(name, key)| rule.obstacles_in_keys(name, key).next().is_none());
             if candidates.any(|(name, _)| leader.has_synchronous_standby(name)) {

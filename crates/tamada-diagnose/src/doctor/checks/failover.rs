@@ -2,9 +2,7 @@
 
 use std::net::IpAddr;
 
-use tamada_model::{
-    CandidateRule, OutdatedSync, PeerResponse, PeerStatus, RequiredWal, SyncState, SynchronousMode, host_and_port,
-};
+use tamada_model::{CandidateRule, OutdatedSync, PeerResponse, PeerStatus, SyncState, SynchronousMode, host_and_port};
 
 use super::Input;
 use crate::doctor::finding::{Code, Findings, Status};
@@ -47,7 +45,7 @@ fn successors<'a>(input: &Input<'a>, leader: &MemberFacts) -> Result<Vec<&'a str
         reason: outdated.to_string(),
         hint: format!("tamadactl why {scope} {}", leader.name),
     })?;
-    let rule = rule(input, sync);
+    let rule = CandidateRule::for_race(&cluster.keys, &cluster.settings, sync);
     let (mut candidates, mut reasons) = (Vec::new(), Vec::new());
     for member in cluster.members.iter().filter(|member| member.name != leader.name) {
         let name = member.name.as_str();
@@ -92,25 +90,6 @@ fn sync_state<'a>(input: &Input<'a>) -> Result<Option<&'a SyncState>, OutdatedSy
         return Ok(None);
     }
     input.cluster.keys.trusted_sync().map(|sync| sync.leader.is_some().then_some(sync))
-}
-
-/// As in the race, lag does not count in synchronous mode or in a standby cluster. Under quorum commit a member need not
-/// be in `/sync`, because the votes decide.
-fn rule<'a>(input: &Input<'a>, sync: Option<&'a SyncState>) -> CandidateRule<'a> {
-    let (keys, settings) = (&input.cluster.keys, &input.cluster.settings);
-    let is_standby_cluster = settings.standby_cluster.is_some();
-    CandidateRule {
-        listed_in: sync.filter(|_| settings.synchronous_mode == SynchronousMode::On),
-        checks_failsafe: settings.failsafe_mode.is_on(),
-        checks_restored: sync.is_some(),
-        checks_timeline: settings.check_timeline,
-        is_standby_cluster,
-        wal: match sync.is_some() || is_standby_cluster {
-            true => RequiredWal::Any,
-            false => RequiredWal::Near { leader: keys.status.optime, maximum_lag: settings.maximum_lag_on_failover },
-        },
-        ..CandidateRule::new(keys)
-    }
 }
 
 /// Under quorum commit, `quorum + 1` standbys of `/sync` must take part: only then does one of them have every commit.

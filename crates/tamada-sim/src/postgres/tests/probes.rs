@@ -94,7 +94,8 @@ fn leader_in_recovery_reports_its_history_and_is_not_ready() {
     let found = fixture.pg.divergence(B, &member(C), &mut fixture.net);
     let Divergence::Compared(numbers) = found else { panic!("{found:?}") };
     assert_eq!(numbers.leader_unready.as_deref(), Some("the leader is still in recovery"));
-    assert_eq!((numbers.local_history, numbers.leader_history), (Some(vec![]), Some(vec![])));
+    let first = Some(tamada_model::Lineage::new([], tamada_model::Timeline::FIRST));
+    assert_eq!((numbers.local_history, numbers.leader_history), (first.clone(), first));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::members::NamedCluster;
 pub fn for_slots(named: &NamedCluster, statuses: &Statuses) -> Option<MemberName> {
     let cluster = &named.cluster;
     let listed_in = if named.mode().synchronous { Some(cluster.trusted_sync().ok()?) } else { None };
-    let rule = CandidateRule { listed_in, ..CandidateRule::new(cluster) };
+    let rule = CandidateRule::among(cluster, listed_in);
     let (mut holders, mut is_blocked) = (Vec::new(), false);
     for (name, status) in statuses {
         let Some(key) = cluster.member(name) else { continue };
