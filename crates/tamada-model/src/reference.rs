@@ -58,6 +58,18 @@ impl ReferenceHistory {
             && wal.until_leaving(timeline).is_none_or(|left| left.timeline == Some(timeline) && left.position >= from)
     }
 
+    /// A standby reports the timeline that it replays, and the position that it has received. A slow one therefore
+    /// reports the old timeline after it has confirmed commits on the new one.
+    pub fn may_have_received_later_timeline(&self, wal: ReportedWal<'_>, replayed: Lsn) -> bool {
+        let Some(timeline) = wal.timeline else { return false };
+        let is_left = timeline < self.published.timeline() || self.leader.is_some_and(|last| timeline < last.timeline);
+        let earliest_fork = match is_left {
+            true => Some(self.published.switch_point(timeline).unwrap_or_default()),
+            false => self.leader.filter(|last| last.timeline == timeline).and_then(|last| last.promoted_from),
+        };
+        earliest_fork.is_some_and(|fork| wal.position > fork.max(replayed))
+    }
+
     /// Which of two members is on the more current timeline. A timeline that is in neither `/history` nor `/status`
     /// gives no advantage, but WAL past a switch point in `/history` is abandoned in any case.
     pub fn compare_timelines(&self, one: ReportedWal<'_>, other: ReportedWal<'_>) -> Ordering {

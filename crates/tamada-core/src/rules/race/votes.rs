@@ -64,6 +64,9 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
                 Vote::NotAhead if predates_race(view, status) => {
                     notes.push(Note::info(format!("No vote from {name}: it read its position before the race began")));
                 }
+                Vote::NotAhead if race.may_lack_unreplayed_commits(status) => {
+                    notes.push(Note::info(format!("No vote from {name}: it may have commits on another timeline")));
+                }
                 Vote::NotAhead if bound.is_some() && status.may_have_acked_failsafe() => {
                     notes.push(Note::info(format!(
                         "No vote from {name}: it may have acknowledged a primary in failsafe mode"
@@ -119,6 +122,7 @@ pub fn would_get_votes(
     let Some(race) = race else { return false };
     let votes = statuses()
         .filter(|(name, status)| *name != candidate && !status.restored && !status.replays_local_wal)
+        .filter(|(_, status)| !race.may_lack_unreplayed_commits(status))
         .filter(|(name, status)| matches!(race.vote_of_ineligible(name, status), Vote::NotAhead));
     voters.check_votes(candidate, votes.count(), false).is_none()
 }
@@ -323,6 +327,13 @@ impl<'a> Race<'a> {
         let left = theirs.timeline.and_then(|theirs| cluster.switch_point(theirs));
         let is_abandoned = left.is_some_and(|left| status.replayed > left);
         if theirs.position > mine.position && !is_abandoned { Vote::Ahead } else { Vote::NotAhead }
+    }
+
+    /// A diverged former primary can have a higher LSN than a slow voter, on the timeline that both report.
+    fn may_lack_unreplayed_commits(&self, voter: &PeerStatus) -> bool {
+        self.election.is_quorum()
+            && self.mine.timeline == voter.timeline
+            && self.reference.may_have_received_later_timeline(voter.wal(), voter.replayed)
     }
 
     /// The peer's timeline has the local ID but another fingerprint, and a compared position lies on one of the two.
