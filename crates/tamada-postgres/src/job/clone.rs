@@ -80,7 +80,8 @@ impl Postgres {
                 "not reinitialized, and nothing removed: cannot open a replication connection to the source: {why}"
             )));
         }
-        if let Err(error) = self.has_unarchived_wal().await {
+        let mounted = self.files(|config| fstab::check_mounted(&config.data_dir)).await;
+        if let Err(error) = mounted.and(self.has_unarchived_wal().await) {
             return Ok(JobEnd::Deferred(format!("not reinitialized, and nothing removed: {}", error.with_causes())));
         }
         let discarded = self.discarded_for(source).await;

@@ -24,9 +24,12 @@ fn missing_mount<'a>(path: &'a Path, fstab: &str, mounts: &str) -> Option<&'a Pa
         .find(|directory| lists(fstab, directory))
 }
 
+/// A `noauto` entry does not count: it may be a spare volume, or one that a replica method mounts.
 fn lists(table: &str, mount_point: &Path) -> bool {
     let entries = table.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let is_manual = |options: &str| options.split(',').any(|option| option == "noauto");
     entries
+        .filter(|line| !line.split_whitespace().nth(3).is_some_and(is_manual))
         .filter_map(|line| line.split_whitespace().nth(1))
         .map(|field| PathBuf::from(field.replace("\\040", " ")))
         .any(|listed| listed == mount_point)
@@ -50,5 +53,6 @@ mod tests {
         ] {
             assert_eq!(missing_mount(Path::new(path), fstab, mounts), expected.map(Path::new), "{path}, {mounts}");
         }
+        assert_eq!(missing_mount(Path::new("/srv/pg"), "/dev/b /srv/pg xfs user,noauto", ""), None);
     }
 }
