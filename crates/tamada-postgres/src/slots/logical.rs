@@ -39,6 +39,7 @@ impl Postgres {
         match &plan.place {
             SlotServerRole::Primary => self.create_logical_slots(plan, &existing).await,
             SlotServerRole::Standby { leader, feedback_slot } => {
+                self.shared().slot_copies.refused.clear();
                 for (slot, at, known) in behind(plan, &existing) {
                     self.advance_logical_slot(slot, at, known).await?;
                 }
