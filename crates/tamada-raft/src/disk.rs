@@ -115,9 +115,16 @@ impl Disk {
         self.inner.monitor.busy_for()
     }
 
-    /// Whether the current write is slow, or recent ones were.
-    pub fn is_slow(&self) -> bool {
-        self.inner.monitor.is_slow()
+    /// Whether the last write both began and ended within this time.
+    pub(crate) fn has_written_within(&self, time: Duration) -> bool {
+        self.inner.monitor.has_written_within(time)
+    }
+
+    /// Starts a write that changes nothing, unless the disk is writing already.
+    pub(crate) fn probe(&self) {
+        if self.busy_for().is_zero() {
+            self.write(Vec::new(), drop);
+        }
     }
 
     pub fn health(&self) -> watch::Receiver<Health> {

@@ -17,8 +17,9 @@
 //! 6. **A leader without a quorum stops its heartbeats, and marks its other messages** ([`Quorum`]). Followers process
 //!    these messages but do not reset their timers. Suppose that of five nodes only x reaches the others, including the
 //!    leader. Every election needs x, which would deny every pre-vote while the leader's heartbeats reach it.
-//! 7. **A leader whose write has taken `RESIGN_AFTER` offers to resign** ([`Heartbeat::resigns`]). Followers with quick
-//!    disks then elect another leader at once. Followers with slow disks ignore the offer, since they would do no better.
+//! 7. **A leader whose write has taken `RESIGN_AFTER` offers to resign** ([`Heartbeat::resigns`]). Each follower then
+//!    tries a write of its own, and starts an election if that ends quickly while the leader still waits. On shared
+//!    storage that stalls for all voters, a new leader would do no better.
 //!
 //! The election timeout grows with each failed election. Wake-ups are most of an idle node's CPU time, so a follower
 //! starts to tick only when a heartbeat is overdue. An idle leader sends most heartbeats outside openraft (see `idle`).
@@ -40,6 +41,7 @@ use tokio::time::sleep;
 
 use super::config::LEADER_LEASE;
 use super::idle::{Activity, HeartbeatRoutes, Route};
+use super::log::LogStore;
 use super::{Membership, NodeAddr, Raft};
 use crate::clock;
 use crate::disk::{Disk, locked};
@@ -58,8 +60,11 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 /// A disk hangs when a write has taken this long. Its node is then replaced as the leader even by followers with slow
 /// disks, and takes no part in the cluster.
 pub(crate) const DISK_TIMEOUT: Duration = Duration::from_secs(2);
-/// With a `ttl` of 3 s, a renewal has 1.75 s to succeed. That covers this time, an election and a retry.
-const RESIGN_AFTER: Duration = Duration::from_millis(800);
+/// With a `ttl` of 3 s, a renewal has 1.75 s to succeed. That covers this time, two heartbeats, an election and a
+/// retry.
+const RESIGN_AFTER: Duration = Duration::from_millis(650);
+/// An election takes several writes in a row. With slower ones, it takes longer than a stall of the leader may.
+const QUICK_WRITE: Duration = Duration::from_millis(400);
 /// Replaces the rest of the election timeout after a resignation.
 const RESIGNATION_JITTER: Duration = Duration::from_millis(100);
 /// Three heartbeats. After this long without a message from the leader, requests look for another route.
@@ -109,6 +114,8 @@ pub(crate) struct Ticker {
     raft: Raft,
     me: u64,
     disk: Disk,
+    /// Unlike openraft's metrics, it includes an entry that is still being written.
+    log: LogStore,
     quorum: LeaderQuorum,
     timer: Arc<Mutex<ElectionTimer>>,
     leader_message: Arc<Notify>,
@@ -189,10 +196,10 @@ impl LeaderQuorum {
 }
 
 impl Ticker {
-    pub(crate) fn new(raft: Raft, me: u64, disk: Disk, quorum: LeaderQuorum) -> Self {
+    pub(crate) fn new(raft: Raft, me: u64, disk: Disk, log: LogStore, quorum: LeaderQuorum) -> Self {
         let timer = Arc::new(Mutex::new(ElectionTimer::after(0)));
         let (leader_message, newest_leader, leader_heard_at) = Default::default();
-        Self { raft, me, disk, quorum, timer, leader_message, newest_leader, leader_heard_at }
+        Self { raft, me, disk, log, quorum, timer, leader_message, newest_leader, leader_heard_at }
     }
 
     /// Resets the election timer when a leader's message arrives. Ignores a deposed leader and a leader without a
@@ -210,12 +217,19 @@ impl Ticker {
     }
 
     pub(crate) fn on_heartbeat(&self, Heartbeat { vote, resigns }: &Heartbeat) {
-        if !resigns || self.disk.is_slow() {
+        if !resigns {
             return self.on_leader_message(vote, Quorum::Held);
         }
-        if self.is_current(vote) && locked(&self.leader_heard_at).take().is_some() {
+        if !self.is_current(vote) || locked(&self.leader_heard_at).is_none() {
+            return;
+        }
+        if self.disk.has_written_within(QUICK_WRITE) {
+            *locked(&self.leader_heard_at) = None;
             *self.locked() = ElectionTimer::after_resignation();
             self.leader_message.notify_one();
+        } else {
+            self.disk.probe();
+            self.on_leader_message(vote, Quorum::Held);
         }
     }
 
@@ -238,8 +252,15 @@ impl Ticker {
         self.locked().elapsed
     }
 
-    /// Restarts the election timer, to give the candidate time to win.
-    pub(crate) fn on_vote_request(&self) {
+    /// Gives the candidate time to win, unless it lacks entries that this node has. That happens when a leader's write
+    /// ends just after its resignation. The candidate's term still deposes it, so the next election must follow soon.
+    pub(crate) fn on_vote_request(&self, candidates_last: Option<LogId<u64>>) {
+        if candidates_last >= self.log.last() {
+            self.back_off();
+        }
+    }
+
+    fn back_off(&self) {
         let mut timer = self.locked();
         *timer = ElectionTimer::after(timer.elections + 1);
     }
@@ -439,7 +460,7 @@ impl Ticker {
 
     async fn campaign(&self) {
         tracing::info!("embedded store: no Raft leader; this node starts an election");
-        self.on_vote_request();
+        self.back_off();
         // This fails only if openraft has stopped.
         let _ = self.raft.trigger().elect().await;
     }

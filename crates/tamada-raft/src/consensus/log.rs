@@ -115,6 +115,10 @@ impl LogStore {
         Ok(on_disk.into_iter().map(|(_, record)| record).chain(cached).collect())
     }
 
+    pub(super) fn last(&self) -> Option<LogId<u64>> {
+        self.locked().last
+    }
+
     /// Returns when an entry was appended. Supports one waiter.
     pub(super) async fn appended(&self) {
         self.appended.notified().await;

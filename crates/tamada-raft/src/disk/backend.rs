@@ -9,7 +9,7 @@
 //! start.
 
 use std::fmt;
-use std::io::{self};
+use std::io;
 use std::ops::Bound;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
@@ -25,8 +25,6 @@ use crate::clock;
 
 /// Space is freed by an operator or by log rotation, so half a second is frequent enough.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// An election takes several writes in a row. With writes this slow, it takes longer than a stall of the leader may.
-const SLOW_WRITE: Duration = Duration::from_millis(400);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Health {
@@ -53,8 +51,8 @@ pub(super) struct DiskMonitor {
     health: watch::Sender<Health>,
     /// When the current write began, as an instant of [`clock::boottime`].
     busy: Mutex<Option<Duration>>,
-    /// Which of the last 32 writes were slow. The lowest bit is the last one.
-    slow_writes: Mutex<u32>,
+    /// When the last write began, if it has ended.
+    completed: Mutex<Option<Duration>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -72,7 +70,7 @@ impl Default for DiskMonitor {
             ended: Condvar::new(),
             health: watch::Sender::new(Health::Ok),
             busy: Mutex::default(),
-            slow_writes: Mutex::default(),
+            completed: Mutex::default(),
         }
     }
 }
@@ -89,17 +87,11 @@ impl DiskMonitor {
     }
 
     pub(super) fn set_busy(&self, since: Option<Duration>) {
-        if since.is_none() {
-            let mut slow = locked(&self.slow_writes);
-            *slow = (*slow << 1) | u32::from(self.busy_for() >= SLOW_WRITE);
-        }
-        *locked(&self.busy) = since;
+        *locked(&self.completed) = std::mem::replace(&mut *locked(&self.busy), since);
     }
 
-    /// A saturated disk is quick between bursts, so earlier writes count too. A single one may be a hang that is over.
-    pub(super) fn is_slow(&self) -> bool {
-        let slow = *locked(&self.slow_writes);
-        self.busy_for() >= SLOW_WRITE || slow & 1 == 1 || slow.count_ones() > 1
+    pub(super) fn has_written_within(&self, time: Duration) -> bool {
+        locked(&self.completed).is_some_and(|began| clock::boottime().saturating_sub(began) < time)
     }
 
     pub(super) fn busy_for(&self) -> Duration {

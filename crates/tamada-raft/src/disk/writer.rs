@@ -137,7 +137,7 @@ impl Writer {
 
     fn commit(&mut self) -> Result<(), DiskError> {
         let began = clock::boottime();
-        if !self.changes.is_empty() {
+        if !self.changes.is_empty() || !self.waiting.is_empty() {
             self.monitor.set_busy(Some(began));
             let written = catch_panic(|| self.write(self.last + 1));
             self.monitor.set_busy(None);

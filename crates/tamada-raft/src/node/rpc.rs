@@ -94,7 +94,7 @@ impl Node {
                 self.check_not_a_copy(peer.node, &peer.address, COPY_CHECK_TIMEOUT).await?;
                 self.contacts.record(peer.node);
                 self.check_disk()?;
-                self.ticker.on_vote_request();
+                self.ticker.on_vote_request(request.last_log_id);
                 let response = self.raft.vote(request).await.map_err(text)?;
                 Ok(message::vote_reply_to_bytes(&response))
             }

@@ -99,7 +99,7 @@ impl RaftNetwork<TypeConfig> for Connection {
     ) -> Result<VoteResponse<u64>, RPCError<u64, NodeAddr, RaftError<u64>>> {
         let (raft, ticker) = self.node()?;
         let (_, request) = message::vote_from_bytes(&message::vote_to_bytes(self.to, &request)).unwrap();
-        ticker.on_vote_request();
+        ticker.on_vote_request(request.last_log_id);
         let answer = raft.vote(request).await.map_err(|error| self.remote(error))?;
         self.node()?;
         Ok(message::vote_reply_from_bytes(&message::vote_reply_to_bytes(&answer)).unwrap())
@@ -128,6 +128,7 @@ pub struct Node {
     pub machine: StateMachine,
     pub faults: Arc<Faults>,
     proposer: Proposer,
+    pub ticker: Ticker,
     ticker_task: JoinHandle<()>,
 }
 
@@ -181,12 +182,12 @@ impl Cluster {
         let quorum = LeaderQuorum::default();
         let net = Net { network: self.network.clone(), from: id, quorum: quorum.clone() };
         let raft = Raft::new(id, raft_config(), net, log.clone(), machine.clone()).await.unwrap();
-        tokio::spawn(limit_log_size(raft.clone(), log, machine.clone()));
+        tokio::spawn(limit_log_size(raft.clone(), log.clone(), machine.clone()));
         let proposer = Proposer::start(raft.clone());
-        let ticker = Ticker::new(raft.clone(), id, disk.clone(), quorum);
+        let ticker = Ticker::new(raft.clone(), id, disk.clone(), log, quorum);
         locked(&self.network.0).nodes.insert(id, (raft.clone(), ticker.clone()));
-        let ticker_task = tokio::spawn(ticker.run(Peers { network: self.network.clone(), own: id }));
-        Node { id, raft, disk, machine, faults, proposer, ticker_task }
+        let ticker_task = tokio::spawn(ticker.clone().run(Peers { network: self.network.clone(), own: id }));
+        Node { id, raft, disk, machine, faults, proposer, ticker, ticker_task }
     }
 
     pub async fn start(&mut self, index: usize) {

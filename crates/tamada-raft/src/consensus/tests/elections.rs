@@ -137,18 +137,35 @@ async fn followers_with_slow_disks_ignore_a_resignation() {
 }
 
 #[tokio::test]
-async fn followers_whose_disks_are_slow_in_bursts_ignore_a_resignation() {
+async fn a_sudden_stall_of_all_disks_causes_no_election() {
     let mut cluster = Cluster::of(3).await;
     cluster.put("a", "0").await;
     let leader = cluster.leader().await;
     let term = cluster.term(leader);
-    for milliseconds in [500, 500, 0, 0] {
-        (0..3).for_each(|index| cluster.node(index).faults.slow_down(Duration::from_millis(milliseconds)));
-        cluster.node(leader).put("a", "1").await;
-    }
+    (0..3).for_each(|index| cluster.node(index).faults.slow_down(Duration::from_millis(500)));
     cluster.node(leader).faults.slow_down(Duration::from_millis(1400));
     cluster.node(leader).put("a", "2").await;
     assert_eq!((cluster.leader().await, cluster.term(leader)), (leader, term));
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn only_a_candidate_that_can_win_delays_the_next_election() {
+    let mut cluster = Cluster::of(3).await;
+    cluster.put("a", "0").await;
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    let revision = cluster.node(leader).machine.revision();
+    timeout(TIMEOUT, cluster.node(follower).machine.wait_for_revision(revision)).await.expect("it follows");
+    cluster.isolate(follower);
+    let ticker = &cluster.node(follower).ticker;
+    while ticker.since_leader_contact().is_zero() {
+        sleep(Duration::from_millis(50)).await;
+    }
+    ticker.on_vote_request(None);
+    assert!(!ticker.since_leader_contact().is_zero());
+    ticker.on_vote_request(cluster.node(leader).machine.last());
+    assert!(ticker.since_leader_contact().is_zero());
     cluster.stop_all().await;
 }
 
