@@ -40,9 +40,12 @@ impl<D: AgentHandle> Server<D> {
     ) -> Result<ApiResponse, ApiResponse> {
         let body = RequestBody::from_body(body);
         body.log(requested);
-        let report = self.agent.report();
-        let (kind, request) = body.check(requested, report.pause, self.agent.now().wall)?;
+        let (kind, request) = body.check(requested, self.agent.report().pause, self.agent.now().wall)?;
         let immediate = request.scheduled_at.is_none();
+        if immediate {
+            self.await_current_keys(kind, &request).await;
+        }
+        let report = self.agent.report();
         let cluster = report.cluster.clone().filter(|_| report.is_fresh(self.agent.now().mono));
         // The request cannot be checked without a recent view of the cluster.
         let cluster = cluster.ok_or(ApiResponse::ErrorPage(StatusCode::SERVICE_UNAVAILABLE))?;
@@ -69,6 +72,17 @@ impl<D: AgentHandle> Server<D> {
             Outcome::Withdrawn => self.explain_failure(&request, &cluster).await,
             Outcome::Pending => ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, pending.unknown()).indeterminate(),
         })
+    }
+
+    /// The client may have seen a new leader or synchronous standby before this agent has read it. So keys that rule
+    /// the request out, and were read before it arrived, get a moment to change.
+    async fn await_current_keys(&self, kind: FailoverKind, request: &FailoverRequest) {
+        let (arrived, mut reports) = (self.agent.now().mono, self.agent.reports());
+        let is_decided = |report: &Arc<Report>| {
+            report.cluster_seen_at >= Some(arrived)
+                || report.cluster.as_ref().is_none_or(|cluster| candidates(kind, request, report, cluster).is_ok())
+        };
+        let _ = timeout(2 * READ_LAG, reports.wait_for(is_decided)).await;
     }
 
     /// The leader does not publish why it dropped a request, so its rule is applied again to new responses.

@@ -75,6 +75,17 @@ async fn a_switchover_is_answered_when_the_new_leader_is_seen() {
 }
 
 #[tokio::test]
+async fn a_switchover_is_not_refused_for_keys_that_the_agent_is_about_to_read() {
+    let peer = start(fixture::standby());
+    let outdated = report_after_read(cluster(&peer), Some("c"), None, Duration::ZERO);
+    let mut server = start(Report { cluster_seen_at: Some(fixture::now() - Duration::from_secs(1)), ..outdated });
+    let mut pending = post(&server, "/switchover", r#"{"leader": "a"}"#);
+    timeout(Duration::from_millis(100), &mut pending).await.expect_err("the request waits");
+    server.publish(leader_report(cluster(&peer)));
+    assert_eq!(written(server.reply_to_next(Reply::text(200, "")).await).leader, Some("a".into()));
+}
+
+#[tokio::test]
 async fn another_member_may_win_a_failover() {
     let peer = start(fixture::standby());
     let mut server = start(leader_report(cluster(&peer)));

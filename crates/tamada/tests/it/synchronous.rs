@@ -96,8 +96,8 @@ fn commits_go_on_without_a_standby_that_stops_confirming() {
     configure(&cluster, &serde_json::json!({"synchronous_mode": true, "synchronous_mode_strict": true}));
     let leader = wait_for_sync_standby(&cluster);
     cluster.sql(former, "create table t (n int)").expect("commits are acknowledged");
-    let answer = cluster.start_switchover(former, leader);
-    wait("the request is answered", || answer.try_recv().ok());
+    let (status, body) = cluster.start_switchover(former, leader).recv().unwrap().expect("it answers");
+    assert_eq!(status, 200, "{body}");
     assert_eq!(cluster.wait_for_cluster(2), leader);
     let commit = |what: &str| {
         let began = clock();
