@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::Value;
+use tamada_model::Settings;
 
 use crate::cli::Args;
 use crate::context::{Context, Request};
@@ -38,5 +39,6 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 
 /// `loop_wait` of the dynamic configuration, in seconds.
 pub fn loop_wait(named: &NamedCluster) -> u64 {
-    named.config_in_force().get("loop_wait").and_then(Value::as_u64).unwrap_or(10)
+    let default = Settings::default().loop_wait.as_secs();
+    named.config_in_force().get("loop_wait").and_then(Value::as_u64).unwrap_or(default)
 }
