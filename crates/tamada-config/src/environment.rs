@@ -210,14 +210,8 @@ fn generic_variable(name: &str) -> Option<(&str, &str, Syntax)> {
         "RETRIABLE_HTTP_CODES" => Syntax::List,
         _ => Syntax::of(rows::all().find(is_of_suffix)?),
     };
-    (!section.is_empty() && !has_row_of_its_own(name)).then_some((section, suffix, syntax))
-}
-
-fn has_row_of_its_own(name: &str) -> bool {
-    rows::all().any(|row| match row.env {
-        Env::Own(own) => own == name,
-        Env::None | Env::IfSection(_) | Env::Generic => false,
-    })
+    let has_own_row = rows::all().any(|row| matches!(row.env, Env::Own(own) if own == name));
+    (!section.is_empty() && !has_own_row).then_some((section, suffix, syntax))
 }
 
 /// How a variable's value is parsed.

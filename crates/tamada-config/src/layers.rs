@@ -11,7 +11,7 @@ use tamada_model::document::{same, scalar_text};
 use crate::check::CheckedConfig;
 use crate::error::Location;
 use crate::local::LocalConfig;
-use crate::path::{at, section};
+use crate::path::{at, join, section};
 use crate::rows::{self, Kind, Layer, Row, TakesEffect};
 use crate::{controlled, dynamic, effective, keys, redact};
 
@@ -242,7 +242,6 @@ impl Walk<'_> {
     }
 
     fn origin(&self, section: &str, key: &str, layer: Layer) -> (Origin, Option<String>) {
-        let path = |key: &str| if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") };
         let value = |document| written(document, section, key).map(|(_, value)| value);
         if layer != Layer::Dynamic && value(self.running) != value(self.merged) {
             return (Origin::Start, Some("has changed since; restart the agent to apply that".to_owned()));
@@ -252,7 +251,7 @@ impl Walk<'_> {
             (None, Some(_)) => (Origin::Written(Location::Dynamic), None),
             // With neither, the key has an old name, and the location is that of its section.
             (own, shared) => {
-                let location = self.layers.local.location(&path(own.map_or(key, |(name, _)| name)));
+                let location = self.layers.local.location(&join(section, own.map_or(key, |(name, _)| name)));
                 let hides = own.zip(shared).is_some_and(|((_, own), shared)| !is_equal(own, shared));
                 let note = hides.then(|| "overrides the dynamic configuration".to_owned());
                 (location.map_or(Origin::Default, Origin::Written), note)

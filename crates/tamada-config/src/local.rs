@@ -104,12 +104,9 @@ impl LocalConfig {
 
     /// Whether both have the same keys and values. Locations are not compared.
     pub fn has_same_content(&self, other: &LocalConfig) -> bool {
-        same_documents(&self.settings.document, &other.settings.document)
+        let (a, b) = (self.document(), other.document());
+        a.len() == b.len() && a.iter().all(|(key, value)| b.get(key).is_some_and(|other| document::same(value, other)))
     }
-}
-
-fn same_documents(a: &Document, b: &Document) -> bool {
-    a.len() == b.len() && a.iter().all(|(key, value)| b.get(key).is_some_and(|other| document::same(value, other)))
 }
 
 fn whole_file(path: &Path) -> Location {

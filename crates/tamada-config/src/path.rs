@@ -61,6 +61,10 @@ pub fn text(document: &Document, path: &str) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
+pub fn join(section: &str, key: &str) -> String {
+    if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") }
+}
+
 pub fn secret(document: &Document, path: &str) -> Option<Secret> {
     text(document, path).map(Secret::new)
 }
@@ -95,6 +99,11 @@ pub fn texts(document: &Document, path: &str) -> Option<Vec<String>> {
 /// Like [`texts`], but numbers and booleans count as strings.
 pub fn scalars(document: &Document, path: &str) -> Option<Vec<String>> {
     at(document, path).map(scalars_in)
+}
+
+/// The entries of a mapping, with their values as strings.
+pub fn text_entries<C: FromIterator<(String, String)>>(document: &Document, path: &str) -> C {
+    section(document, path).into_iter().flatten().map(|(name, value)| (name.clone(), scalar_text(value))).collect()
 }
 
 pub fn scalars_in(value: &Value) -> Vec<String> {

@@ -1,7 +1,5 @@
 //! The body of `GET /tamada/backups`, a restore plan as JSON, and recovery targets as the operator types them.
 
-use std::fmt;
-
 use serde_json::{Value, json};
 use tamada_model::{
     Backup, Branch, Catalog, Lsn, RecoveryTarget, RestorableRange, RestorePlan, SegmentSize, SystemId, Timeline,
@@ -14,34 +12,19 @@ use crate::time::{self, Parsed, ZonedTime};
 const MAX_NAME_BYTES: usize = 63;
 
 /// Why a text is not a recovery target. Each variant carries the text.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidTarget {
+    #[error("the time {0:?} has no zone. Add the offset from UTC, as in \"2030-01-31 12:00:00+00\"")]
     NoZone(String),
+    #[error("{0:?} is not a time. Write it with its offset from UTC, as in \"2030-01-31 12:00:00+00\"")]
     NotATime(String),
+    #[error("{0:?} is not an LSN. Write it as in 0/3000060")]
     NotAnLsn(String),
+    #[error(
+        "{0:?} is not the name of a restore point, which has 1 to {MAX_NAME_BYTES} bytes and no control characters"
+    )]
     NotAName(String),
 }
-
-impl fmt::Display for InvalidTarget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            InvalidTarget::NoZone(text) => {
-                write!(f, "the time {text:?} has no zone. Add the offset from UTC, as in \"2030-01-31 12:00:00+00\"")
-            }
-            InvalidTarget::NotATime(text) => {
-                write!(f, "{text:?} is not a time. Write it with its offset from UTC, as in \"2030-01-31 12:00:00+00\"")
-            }
-            InvalidTarget::NotAnLsn(text) => write!(f, "{text:?} is not an LSN. Write it as in 0/3000060"),
-            InvalidTarget::NotAName(text) => write!(
-                f,
-                "{text:?} is not the name of a restore point, which has 1 to {MAX_NAME_BYTES} bytes and no control \
-                 characters"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for InvalidTarget {}
 
 /// A zone is required, because the operator, the agent and PostgreSQL may each have another one.
 pub fn time_target(text: &str) -> Result<RecoveryTarget, InvalidTarget> {

@@ -105,10 +105,7 @@ fn print_version(name: &str) -> ExitCode {
 fn exit_code(outcome: Result<(), GenerateError>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("{error}");
-            ExitCode::FAILURE
-        }
+        Err(error) => runtime::fail(error),
     }
 }
 

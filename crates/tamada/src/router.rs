@@ -148,10 +148,7 @@ struct Standalone {
 pub fn run(path: Option<PathBuf>) -> ExitCode {
     match Standalone::load(path.as_deref()) {
         Ok(standalone) => runtime::run_with_log(&standalone.checked.log.clone(), |log| standalone.serve(log)),
-        Err(errors) => {
-            eprintln!("{errors}");
-            ExitCode::FAILURE
-        }
+        Err(errors) => runtime::fail(errors),
     }
 }
 
@@ -162,10 +159,7 @@ pub fn validate(path: Option<&Path>) -> ExitCode {
             standalone.checked.warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
             ExitCode::SUCCESS
         }
-        Err(errors) => {
-            eprintln!("{errors}");
-            ExitCode::FAILURE
-        }
+        Err(errors) => runtime::fail(errors),
     }
 }
 

@@ -18,6 +18,12 @@ impl FatalError {
     }
 }
 
+/// Reports an error that ends the program before it has a logger.
+pub fn fail(error: impl std::fmt::Display) -> ExitCode {
+    eprintln!("{error}");
+    ExitCode::FAILURE
+}
+
 /// Installs the logger, and runs `main` on a single-threaded runtime. Flushes the log before it returns.
 pub fn run_with_log<F>(log: &LogConfig, main: impl FnOnce(log::Handle) -> F) -> ExitCode
 where
@@ -25,10 +31,7 @@ where
 {
     match log::install(log) {
         Ok(log) => run(&log, main(log.clone())),
-        Err(error) => {
-            eprintln!("{error}");
-            ExitCode::FAILURE
-        }
+        Err(error) => fail(error),
     }
 }
 

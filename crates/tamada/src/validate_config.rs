@@ -13,16 +13,13 @@ use tamada_model::DcsConfig;
 use tamada_postgres::Postgres;
 
 use crate::configuration::Configuration;
-use crate::{tls_files, vip};
+use crate::{runtime, tls_files, vip};
 
 pub fn run(path: Option<&Path>, ports: ListenPorts, print: bool) -> ExitCode {
     let (environment, _) = Environment::take_from_process();
     let local = match tamada_config::load(path, environment) {
         Ok(local) => local,
-        Err(failure) => {
-            eprintln!("{failure}");
-            return ExitCode::FAILURE;
-        }
+        Err(failure) => return runtime::fail(failure),
     };
     let (fatal, notes): (Vec<_>, Vec<_>) =
         tamada_config::validate(&local, ports).into_iter().partition(|problem| problem.is_fatal);

@@ -25,10 +25,7 @@ pub fn run(path: Option<PathBuf>) -> ExitCode {
             let config = config_files.checked.log.clone();
             runtime::run_with_log(&config, |log| vote(config_files, log))
         }
-        Err(errors) => {
-            eprintln!("{errors}");
-            ExitCode::FAILURE
-        }
+        Err(errors) => runtime::fail(errors),
     }
 }
 

@@ -1,16 +1,14 @@
 //! The `kubernetes` section, and the variables that lead to the API server.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use tamada_model::document::scalar_text;
 use tamada_model::{Document, KubernetesAccess, KubernetesConfig, KubernetesPort};
 
 use crate::address::unbracket;
 use crate::environment::Environment;
-use crate::path::{self, at, file, is_scalar, port, scalars, text};
+use crate::path::{self, at, file, is_scalar, port, scalars, text, text_entries};
 use crate::rows::{POSTGRES_PORT, key, row};
 
 use super::dcs_common::Problem;
@@ -21,14 +19,14 @@ pub fn kubernetes(section: &Document, effective: &Document, environment: &Enviro
     KubernetesConfig {
         access: access(section, environment),
         namespace: namespace(effective).map_or(default.namespace, |(_, namespace)| namespace),
-        labels: labels(section, key!("kubernetes", "labels")),
+        labels: text_entries(section, key!("kubernetes", "labels")),
         scope_label: row!("kubernetes.scope_label").text(effective),
         role_label: row!("kubernetes.role_label").text(effective),
         leader_label_value: row!("kubernetes.leader_label_value").text(effective),
         follower_label_value: row!("kubernetes.follower_label_value").text(effective),
         standby_leader_label_value: row!("kubernetes.standby_leader_label_value").text(effective),
         tmp_role_label: text(section, key!("kubernetes", "tmp_role_label")),
-        bootstrap_labels: labels(section, key!("kubernetes", "bootstrap_labels")),
+        bootstrap_labels: text_entries(section, key!("kubernetes", "bootstrap_labels")),
         use_endpoints: row!("kubernetes", "use_endpoints").flag(section),
         pod_ip: text(section, key!("kubernetes", "pod_ip")),
         ports: ports.map_or(default.ports, |ports| ports.iter().filter_map(endpoint_port).collect()),
@@ -58,11 +56,6 @@ fn access(section: &Document, environment: &Environment) -> KubernetesAccess {
 /// The key that sets the namespace, and its value. The top-level key wins, as in Patroni.
 fn namespace(effective: &Document) -> Option<(&'static str, String)> {
     ["namespace", "kubernetes.namespace"].into_iter().find_map(|path| Some((path, text(effective, path)?)))
-}
-
-fn labels(section: &Document, key: &str) -> BTreeMap<String, String> {
-    let entries = path::section(section, key).into_iter().flatten();
-    entries.map(|(name, value)| (name.clone(), scalar_text(value))).collect()
 }
 
 fn endpoint_port(entry: &Value) -> Option<KubernetesPort> {

@@ -7,7 +7,7 @@ use tamada_model::{BasicAuth, Document, RestApiConfig, Secret, ServerTokens, Tls
 use crate::address::hosts_and_port;
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
-use crate::path::{at, file, scalars, secret, section, text};
+use crate::path::{at, file, scalars, secret, section, text, text_entries};
 use crate::rows::{key, row};
 
 use super::required::error_at;
@@ -21,8 +21,8 @@ pub fn restapi(effective: &Document) -> RestApiConfig {
         authentication: basic_auth(effective, "restapi"),
         allowlist: scalars(effective, key!("restapi.allowlist")).unwrap_or_default(),
         allowlist_include_members: row!("restapi.allowlist_include_members").flag(effective),
-        http_extra_headers: headers(effective, key!("restapi.http_extra_headers")),
-        https_extra_headers: headers(effective, key!("restapi.https_extra_headers")),
+        http_extra_headers: text_entries(effective, key!("restapi.http_extra_headers")),
+        https_extra_headers: text_entries(effective, key!("restapi.https_extra_headers")),
         request_queue_size: row!("restapi.request_queue_size").clamped(effective) as u32,
         server_tokens: server_tokens(effective),
         tls: TlsFiles {
@@ -104,11 +104,6 @@ pub fn warnings(effective: &Document) -> Vec<String> {
          this member's failsafe requests and, with verify_client: required, its queries in the leader race",
     );
     warnings
-}
-
-fn headers(effective: &Document, path: &str) -> Vec<(String, String)> {
-    let headers = section(effective, path).into_iter().flatten();
-    headers.map(|(name, value)| (name.clone(), scalar_text(value))).collect()
 }
 
 fn server_tokens(effective: &Document) -> ServerTokens {

@@ -15,7 +15,7 @@ use crate::error::{Location, ValidationError};
 use crate::last_valid::LAST_VALID;
 use crate::local::LocalConfig;
 use crate::nearest::{misspelt_tag, nearest};
-use crate::path::{at, is_scalar, section, text, texts};
+use crate::path::{at, is_scalar, join, section, text, texts};
 use crate::rows::{self, Kind, Layer, Row, TakesEffect, key};
 use crate::{controlled, redact};
 
@@ -162,10 +162,6 @@ struct Search<'d> {
     /// The paths of the custom methods in use.
     methods: Vec<String>,
     findings: Vec<Finding>,
-}
-
-fn join(section: &str, key: &str) -> String {
-    if section.is_empty() { key.to_owned() } else { format!("{section}.{key}") }
 }
 
 fn rows_in(section: &str) -> impl Iterator<Item = &'static Row> {

@@ -379,17 +379,11 @@ impl Row {
     }
 
     pub fn is_local(&self) -> bool {
-        match self.layer {
-            Layer::Local | Layer::Both => true,
-            Layer::Dynamic => false,
-        }
+        self.layer != Layer::Dynamic
     }
 
     pub fn is_dynamic(&self) -> bool {
-        match self.layer {
-            Layer::Dynamic | Layer::Both => true,
-            Layer::Local => false,
-        }
+        self.layer != Layer::Local
     }
 }
 

@@ -12,6 +12,7 @@ use super::events::{CORE_TAG_PREFIX, Event, Events, Position, Problem, Yaml12, Y
 use super::libyaml::Yaml11;
 use super::limits::{Budget, Limit, MAX_DEPTH, Usage};
 use super::scalar::{self, ScalarType};
+use crate::path::join;
 
 /// A document, and the line on which each dotted path was written.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -151,10 +152,6 @@ impl Node {
             }
         }
     }
-}
-
-fn join(path: &str, key: &str) -> String {
-    if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
 }
 
 struct Composer<'u, E> {

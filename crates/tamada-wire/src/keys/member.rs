@@ -7,7 +7,7 @@ use tamada_model::{
     Tags, Timeline,
 };
 
-use super::values::{fingerprint_object, lsn, parse_fingerprint};
+use super::values::{fingerprint_object, lsn, parse_fingerprint, parse_timeline};
 use crate::json::{Fields, ObjectWriter};
 use crate::{json, time, url};
 
@@ -71,10 +71,6 @@ fn legacy_member(value: &[u8]) -> Option<Member> {
     }
     let api_url = query.split('&').find_map(|pair| pair.strip_prefix("application_name=")).map(url::decoded);
     Some(Member { conn_url: Some(base.to_owned()), api_url, ..Member::default() })
-}
-
-fn parse_timeline(value: &Value) -> Option<Timeline> {
-    u32::try_from(value.as_u64()?).ok().and_then(Timeline::new)
 }
 
 /// The `pending_restart_reason` field of the member key and the status document.

@@ -1,9 +1,9 @@
 //! The `pitr` key. Patroni ignores it.
 
 use serde_json::{Value, json};
-use tamada_model::{CompletedPitr, MemberName, Pitr, PitrPhase, RecoveryPoint, SystemId, Timeline};
+use tamada_model::{CompletedPitr, MemberName, Pitr, PitrPhase, RecoveryPoint, SystemId};
 
-use super::values::lsn;
+use super::values::{lsn, parse_timeline};
 use crate::backups::{parse_plan, plan_json};
 use crate::json::Fields;
 use crate::{json, time};
@@ -17,7 +17,7 @@ pub fn parse_pitr(value: &[u8]) -> Option<Pitr> {
         member: MemberName::new(value["member"].as_str()?),
         plan: parse_plan(&value["plan"])?,
         phase: PitrPhase::parse(value["phase"].as_str()?)?,
-        last_timeline: timeline(&value["last_timeline"])?,
+        last_timeline: parse_timeline(&value["last_timeline"])?,
         overwritten: value["overwritten"].as_array().map(names).unwrap_or_default(),
         reached: lsn(&value["reached"]["lsn"]).map(|lsn| RecoveryPoint {
             lsn,
@@ -32,12 +32,8 @@ fn parse_completed(value: &Value) -> Option<CompletedPitr> {
     Some(CompletedPitr {
         plan: parse_plan(&value["plan"])?,
         system_id: SystemId::parse(value["system_id"].as_str()?)?,
-        timeline: timeline(&value["timeline"])?,
+        timeline: parse_timeline(&value["timeline"])?,
     })
-}
-
-fn timeline(value: &Value) -> Option<Timeline> {
-    Timeline::new(u32::try_from(value.as_u64()?).ok()?)
 }
 
 /// The key's value, which is also the response to `POST /tamada/pitr`.
@@ -77,7 +73,7 @@ mod tests {
         let plan = plan_json(&tamada_model::RestorePlan {
             target: tamada_model::RecoveryTarget::Name("before_release".into()),
             backup: "20261123-090000F".into(),
-            timeline: Timeline::FIRST,
+            timeline: tamada_model::Timeline::FIRST,
         });
         let value = json!({
             "id": 2, "member": "a", "phase": "at target", "plan": plan, "last_timeline": 3, "overwritten": ["b", "a"],

@@ -75,7 +75,7 @@ pub(crate) fn fingerprint_object(TimelineFingerprint { timeline, checksum }: Tim
     json!({"timeline": timeline.number(), "checksum": format!("{checksum:08x}")})
 }
 
-fn parse_timeline(value: &Value) -> Option<Timeline> {
+pub(super) fn parse_timeline(value: &Value) -> Option<Timeline> {
     u32::try_from(value.as_u64()?).ok().and_then(Timeline::new)
 }
 
