@@ -3,7 +3,7 @@
 pub mod member;
 mod peers;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use base64::Engine;
@@ -12,6 +12,7 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Method};
 use tamada_model::{BasicAuth, CtlConfig};
 use tamada_net::http::{self, Request};
+use tamada_net::locked;
 use tamada_net::tls::{Reloading, TlsClient};
 
 pub use peers::PeerRequests;
@@ -67,15 +68,11 @@ impl Client {
     /// Replaces the credentials and certificates of this client and all its clones.
     pub fn configure(&self, config: &CtlConfig) {
         let options = client_options(config, self.is_agent);
-        let mut state = self.state();
+        let mut state = locked(&self.state);
         state.authentication = config.authentication.clone();
         if *state.tls.options() != options {
             state.tls = Reloading::lazy(options);
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub async fn get(&self, url: &str, timeout: Duration) -> Result<Response, CallError> {
@@ -84,7 +81,7 @@ impl Client {
 
     /// Sends the request and reads the whole response within `timeout`.
     pub async fn send(&self, call: Call, timeout: Duration) -> Result<Response, CallError> {
-        let State { authentication, tls } = self.state().clone();
+        let State { authentication, tls } = locked(&self.state).clone();
         let mut headers = HeaderMap::new();
         if call.body.is_some() {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use tamada_model::{CtlConfig, RestApiConfig, Secret, TlsFiles, VerifyClient};
+use tamada_model::{CtlConfig, RestApiConfig, VerifyClient};
 use tamada_net::tls::{
     ClientAuth, ClientOptions, FromFiles, Identity, LoadError, Roots, ServerOptions, TlsClient, TlsServer, Verify,
 };
@@ -58,7 +58,7 @@ fn load_warnings<T: FromFiles>(key: &str, options: &T::Options) -> Vec<String> {
 /// `None`: the API is served without TLS.
 pub fn server_options(config: &RestApiConfig) -> Option<ServerOptions> {
     Some(ServerOptions {
-        identity: identity(&config.tls, config.keyfile_password.as_ref())?,
+        identity: Identity::from_files(&config.tls, config.keyfile_password.as_ref())?,
         client_auth: match config.verify_client {
             VerifyClient::None => ClientAuth::None,
             VerifyClient::Optional => ClientAuth::Optional,
@@ -72,17 +72,11 @@ pub fn server_options(config: &RestApiConfig) -> Option<ServerOptions> {
 
 /// As in Patroni, an insecure client that presents a certificate still verifies the server's chain, but not its name.
 pub(crate) fn client_options(config: &CtlConfig, is_agent: bool) -> ClientOptions {
-    let identity = identity(&config.tls, config.keyfile_password.as_ref());
-    let verify = match (config.insecure || is_agent, &identity) {
+    let options = ClientOptions::from_files(&config.tls, config.keyfile_password.as_ref());
+    let verify = match (config.insecure || is_agent, &options.identity) {
         (false, _) => Verify::ChainAndHost,
         (true, Some(_)) => Verify::Chain,
         (true, None) => Verify::None,
     };
-    let roots = config.tls.ca.clone().map_or(Roots::System, Roots::File);
-    ClientOptions { verify, roots, identity, ..ClientOptions::default() }
-}
-
-fn identity(files: &TlsFiles, password: Option<&Secret>) -> Option<Identity> {
-    let password = password.map(|password| password.expose().to_owned());
-    Some(Identity { cert: files.cert.clone()?, key: files.key.clone(), password })
+    ClientOptions { verify, ..options }
 }

@@ -3,8 +3,8 @@
 pub mod discovery;
 pub(crate) mod stale_response;
 
-use tamada_model::Etcd3Config;
-use tamada_net::tls::{ClientOptions, Identity, Roots};
+use tamada_model::{Etcd3Config, KeyVersion};
+use tamada_net::tls::ClientOptions;
 use tamada_net::{Cause, Detail};
 
 use crate::http::{Endpoint, Options};
@@ -35,13 +35,7 @@ impl LoginSettings {
 
 /// `protocol` is the application protocol to negotiate.
 pub(crate) fn tls_options(config: &Etcd3Config, protocol: &'static str) -> ClientOptions {
-    let password = config.key_password.as_ref().map(|password| password.expose().to_owned());
-    ClientOptions {
-        roots: config.tls.ca.clone().map_or(Roots::System, Roots::File),
-        identity: config.tls.cert.clone().map(|cert| Identity { cert, key: config.tls.key.clone(), password }),
-        alpn: Some(protocol),
-        ..ClientOptions::default()
-    }
+    ClientOptions { alpn: Some(protocol), ..ClientOptions::from_files(&config.tls, config.key_password.as_ref()) }
 }
 
 /// The endpoints that are listed in the configuration.
@@ -53,4 +47,8 @@ pub(crate) fn configured(config: &Etcd3Config) -> Vec<Endpoint> {
 /// The options of an HTTP/1.1 client for the configured endpoints.
 pub(crate) fn http_options(config: &Etcd3Config) -> Options {
     Options { name: "etcd", endpoints: configured(config), tls: tls_options(config, "http/1.1"), server_name: None }
+}
+
+pub(crate) fn version(revision: i64) -> KeyVersion {
+    KeyVersion::new(revision.to_string())
 }

@@ -16,6 +16,6 @@ pub use bytes::Bytes;
 pub use client::{Client, Options};
 pub use endpoints::{Endpoint, Endpoints};
 pub use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
-pub use message::{Answer, Error, Repeat, Request, Response, Verdict};
+pub use message::{Answer, ApiError, Error, Repeat, Request, Response, Verdict};
 pub use tamada_net::clock::Deadline;
 pub use watch::{Lines, Opened};

@@ -12,7 +12,7 @@ pub mod kubernetes;
 mod lock;
 pub mod zookeeper;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tamada_dcs::{Dcs, DcsError};
 use tamada_model::{DcsConfig, DcsScope};
@@ -41,8 +41,4 @@ pub fn open(config: &DcsConfig, scope: DcsScope) -> Result<Arc<dyn Dcs>, DcsErro
             Ok(Arc::new(embedded::Embedded::open(client, scope)))
         }
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,12 +1,12 @@
 //! Runs the operations of `tamada-dcs-lock` on etcd or the embedded store.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
-use tamada_dcs::kv::KvBackend;
+use tamada_dcs::kv::{Intent, KvBackend};
 use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_dcs_lock::txn::{LeaseId, version};
-use tamada_dcs_lock::{Access, Holder, LockOutcome, Next, Operation, Response, Updates};
+use tamada_dcs_lock::{Access, Holder, LockOutcome, Next, Operation, Response};
 use tamada_model::KeyVersion;
 use tamada_net::clock::Deadline;
 use tracing::warn;
@@ -23,7 +23,7 @@ pub struct SendError {
 }
 
 pub trait LockTransport: KvBackend + Sized {
-    fn holder_cell(&self) -> &Mutex<Holder>;
+    fn holder(&self) -> MutexGuard<'_, Holder>;
 
     /// Sends the operation's next transaction, under a live lease if it needs one.
     fn send(
@@ -31,14 +31,15 @@ pub trait LockTransport: KvBackend + Sized {
         operation: &Operation,
         deadline: Deadline,
     ) -> impl Future<Output = Result<Response, SendError>> + Send;
-
-    fn holder(&self) -> MutexGuard<'_, Holder> {
-        self.holder_cell().lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
-pub fn updates(pending: &PendingWrites) -> Updates {
-    pending.values().map(|(key, value)| (key, value.into())).collect()
+pub fn begin(intent: Intent, pending: &PendingWrites) -> Operation {
+    let updates = pending.values().map(|(key, value)| (key, value.into())).collect();
+    match intent {
+        Intent::Acquire => Operation::acquire(updates),
+        Intent::Renew => Operation::renew(updates),
+        Intent::Take => Operation::take(updates),
+    }
 }
 
 /// Sends transactions until the operation has a result. Shrinks `pending` if a renewal had to leave keys out.

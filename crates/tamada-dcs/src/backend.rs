@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{DcsConfig, DcsTimeouts, KeyVersion, Member, ShutdownPosition};
+use tamada_model::{DcsConfig, KeyVersion, Member, ShutdownPosition};
 use tamada_net::clock::Deadline;
 use tamada_wire::keys::Entry;
 
@@ -55,19 +55,12 @@ pub trait KeyOps {
     ) -> impl Future<Output = Result<Vec<Item>, DcsError>> + Send;
     /// A linearizable read of one key.
     fn get(&self, key: &str, deadline: Deadline) -> impl Future<Output = Result<Option<Item>, DcsError>> + Send;
-    /// Gives the key a new version, even if it already has this value.
-    fn put(
+    /// Deletes the key if `value` is `None`. Otherwise gives it a new version, even if it already has this value.
+    fn write(
         &self,
         key: &'static str,
-        value: String,
-        precondition: Precondition,
-        deadline: Deadline,
-    ) -> impl Future<Output = WriteResult> + Send;
-    /// Deletes the key if it has `expected_version`.
-    fn delete(
-        &self,
-        key: &'static str,
-        expected_version: KeyVersion,
+        value: Option<&str>,
+        precondition: &Precondition,
         deadline: Deadline,
     ) -> impl Future<Output = WriteResult> + Send;
     fn delete_all(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
@@ -94,15 +87,29 @@ pub trait MemberOps {
     fn delete_member(&self, deadline: Deadline) -> impl Future<Output = WriteResult> + Send;
 }
 
+/// Which existing lock a write of the lock may replace.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Intent {
+    /// Only one that this process has written.
+    Acquire,
+    /// One with this member's name, also from before a restart of the agent or a change of the ttl.
+    Renew,
+    /// Any.
+    Take,
+}
+
 /// The leader lock. [`Dcs`](crate::Dcs) documents the meaning of each operation.
 ///
 /// A write of the lock also writes the `pending` keys, and is `Done` without them only if the DCS refuses them. The
 /// backend then shrinks `pending`, so that the next renewal tries again. A write that notices a reset should end
 /// without changing the lock.
 pub trait LockOps {
-    fn acquire(&self, pending: &mut PendingWrites, deadline: Deadline) -> impl Future<Output = LockResult> + Send;
-    fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> impl Future<Output = LockResult> + Send;
-    fn take(&self, pending: &mut PendingWrites, deadline: Deadline) -> impl Future<Output = LockResult> + Send;
+    fn lock(
+        &self,
+        intent: Intent,
+        pending: &mut PendingWrites,
+        deadline: Deadline,
+    ) -> impl Future<Output = LockResult> + Send;
     /// Writes `renewal` to the key of that name if it deletes this member's lock, and no later than that.
     fn release(
         &self,
@@ -125,8 +132,6 @@ pub trait KvBackend: KeyOps + MemberOps + LockOps + WatchOps + Send + Sync + 'st
     const NAME: &'static str;
 
     fn local(&self) -> &LocalState;
-    fn timeouts(&self) -> DcsTimeouts;
-    fn set_times(&self, times: DcsTimeouts);
     /// See [`Dcs::granted_ttl`](crate::Dcs::granted_ttl).
     fn granted_ttl(&self) -> Option<Duration> {
         None

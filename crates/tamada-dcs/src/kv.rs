@@ -4,7 +4,7 @@
 //! all backends: key names, serialization, deadlines, skipping unchanged writes, and logging of failures.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tamada_model::{
@@ -12,11 +12,14 @@ use tamada_model::{
     Pitr, ShutdownPosition, Status, SyncState, SystemId, Versioned,
 };
 use tamada_net::clock::{Deadline, mono};
+use tamada_net::locked;
 use tamada_wire::keys;
 use tokio::sync::watch;
 use tracing::debug;
 
-pub use crate::backend::{Item, KeyOps, KvBackend, LockOps, MemberOps, Precondition, WatchOps, after_lost_reply};
+pub use crate::backend::{
+    Intent, Item, KeyOps, KvBackend, LockOps, MemberOps, Precondition, WatchOps, after_lost_reply,
+};
 use crate::lock::{Claim, ReadError, SharedLock};
 pub use crate::member_key::publish_member;
 use crate::member_key::replace_member;
@@ -83,7 +86,19 @@ impl<T: KvBackend> KvDcs<T> {
         precondition: Precondition,
         timeout: Duration,
     ) -> BoxFuture<'_, WriteResult> {
-        self.write(name, self.backend.put(key, value, precondition, Deadline::after(timeout)))
+        let deadline = Deadline::after(timeout);
+        self.write(name, async move { self.backend.write(key, Some(&value), &precondition, deadline).await })
+    }
+
+    fn delete(
+        &self,
+        name: &'static str,
+        key: &'static str,
+        version: &KeyVersion,
+        timeout: Duration,
+    ) -> BoxFuture<'_, WriteResult> {
+        let (precondition, deadline) = (Precondition::Version(version.clone()), Deadline::after(timeout));
+        self.write(name, async move { self.backend.write(key, None, &precondition, deadline).await })
     }
 
     fn claim(&self, name: &'static str, claim: Claim, timeout: Duration) -> BoxFuture<'_, LockResult> {
@@ -95,7 +110,7 @@ impl<T: KvBackend> KvDcs<T> {
     async fn read_cluster(&self, freshness: Freshness, deadline: Deadline) -> Result<Cluster, DcsError> {
         let result = self.lock.read(&*self.backend, freshness, deadline).await;
         if let Err(ReadError::Recovering(_)) = result
-            && let Some(record) = { self.member_record().clone() }
+            && let Some(record) = { locked(&self.member_record).clone() }
         {
             // A failed write is repeated with the next read.
             let _ = publish_member(&*self.backend, &self.completed(&record), deadline).await;
@@ -106,10 +121,6 @@ impl<T: KvBackend> KvDcs<T> {
     /// Adds what only this client knows.
     fn completed(&self, record: &Member) -> Member {
         Member { outdated_sync: self.lock.known().outdated_sync(), ..record.clone() }
-    }
-
-    fn member_record(&self) -> MutexGuard<'_, Option<Member>> {
-        self.member_record.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -159,7 +170,7 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
     }
 
     fn take_member(&self, record: &Member, previous: Option<AgentId>, timeout: Duration) -> BoxFuture<'_, WriteResult> {
-        *self.member_record() = Some(record.clone());
+        *locked(&self.member_record) = Some(record.clone());
         let (record, deadline) = (self.completed(record), Deadline::after(timeout));
         Box::pin(async move {
             match replace_member(&*self.backend, &record, previous, deadline).await {
@@ -172,7 +183,7 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
 
     fn delete_member(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {
         self.backend.local().forget_published();
-        *self.member_record() = None;
+        *locked(&self.member_record) = None;
         self.write("delete_member", self.backend.delete_member(Deadline::after(timeout)))
     }
 
@@ -191,8 +202,7 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
     }
 
     fn delete_initialize(&self, expected_version: &KeyVersion, timeout: Duration) -> BoxFuture<'_, WriteResult> {
-        let deleted = self.backend.delete(keys::INITIALIZE, expected_version.clone(), Deadline::after(timeout));
-        self.write("cancel_initialization", deleted)
+        self.delete("cancel_initialization", keys::INITIALIZE, expected_version, timeout)
     }
 
     fn set_config(
@@ -226,10 +236,7 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
     }
 
     fn delete_sync(&self, expected_version: &KeyVersion, timeout: Duration) -> BoxFuture<'_, WriteResult> {
-        self.write(
-            "delete_sync_state",
-            self.backend.delete(keys::SYNC, expected_version.clone(), Deadline::after(timeout)),
-        )
+        self.delete("delete_sync_state", keys::SYNC, expected_version, timeout)
     }
 
     fn set_history(&self, history: &[HistoryEntry], timeout: Duration) -> BoxFuture<'_, WriteResult> {
@@ -277,7 +284,7 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
         expected_version: &KeyVersion,
         timeout: Duration,
     ) -> BoxFuture<'_, WriteResult> {
-        self.write(key.name(), self.backend.delete(key.name(), expected_version.clone(), Deadline::after(timeout)))
+        self.delete(key.name(), key.name(), expected_version, timeout)
     }
 
     fn delete_cluster(&self, timeout: Duration) -> BoxFuture<'_, WriteResult> {
@@ -297,7 +304,7 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
     }
 
     fn set_times(&self, times: DcsTimeouts) {
-        self.backend.set_times(times);
+        self.backend.local().set_times(times);
     }
 
     fn granted_ttl(&self) -> Option<Duration> {

@@ -1,12 +1,13 @@
-//! The state that all key-value backends keep for one member: the key prefix, the member's name, and its last writes.
+//! The state that all key-value backends keep for one member: the key prefix, its name, timeouts and last writes.
 //!
 //! The last writes are cached only to skip writing the same value again. Every read and every watch event corrects the
 //! cache.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use tamada_model::{DcsScope, KeyVersion, MemberName};
+use tamada_model::{DcsScope, DcsTimeouts, KeyVersion, MemberName};
+use tamada_net::locked;
 use tamada_wire::keys::{Entry, FAILSAFE, RENEWAL, STATUS, member_key, status_json};
 use tracing::{debug, error, warn};
 
@@ -61,6 +62,8 @@ impl Keys {
 
 pub struct LocalState {
     pub keys: Keys,
+    /// A client that runs tasks of its own shares these.
+    pub times: Arc<Mutex<DcsTimeouts>>,
     me: MemberName,
     /// Whether this member held the lock at the last reply. The leader is not notified of changes to `/status`, and
     /// does not warn when its lock is under an earlier lease.
@@ -132,12 +135,21 @@ impl LocalState {
     pub fn new(scope: DcsScope) -> Self {
         Self {
             keys: Keys::new(&scope.base),
+            times: Arc::new(Mutex::new(scope.timeouts)),
             me: scope.name,
             leading: AtomicBool::new(false),
             is_member: AtomicBool::new(false),
             status_failure_logged: AtomicBool::new(false),
             last_written: Mutex::default(),
         }
+    }
+
+    pub fn times(&self) -> DcsTimeouts {
+        *locked(&self.times)
+    }
+
+    pub fn set_times(&self, times: DcsTimeouts) {
+        *locked(&self.times) = times;
     }
 
     pub fn me(&self) -> &MemberName {
@@ -164,7 +176,7 @@ impl LocalState {
     pub fn set_leading(&self, is_leader: bool) {
         let was_leader = self.leading.swap(is_leader, Ordering::Relaxed);
         if was_leader != is_leader {
-            let mut last_written = self.last_written();
+            let mut last_written = locked(&self.last_written);
             last_written.status = None;
             last_written.failsafe = None;
         }
@@ -172,24 +184,24 @@ impl LocalState {
 
     /// The last write of the member key, if it had this value.
     pub fn published(&self, value: &str) -> Option<Published> {
-        let last_written = self.last_written();
+        let last_written = locked(&self.last_written);
         last_written.member.as_ref().filter(|(written, _)| written == value).map(|(_, published)| published.clone())
     }
 
     /// The member key as it was last written.
     pub fn published_item(&self) -> Option<Item> {
-        let (value, Published { session, version }) = self.last_written().member.clone()?;
+        let (value, Published { session, version }) = locked(&self.last_written).member.clone()?;
         Some(Item { key: member_key(&self.me), value: value.into_bytes(), version, session })
     }
 
     pub fn set_published(&self, value: String, published: Published) {
         self.is_member.store(true, Ordering::Relaxed);
-        self.last_written().member = Some((value, published));
+        locked(&self.last_written).member = Some((value, published));
     }
 
     /// Makes the next touch write the member key again.
     pub fn forget_published(&self) {
-        self.last_written().member = None;
+        locked(&self.last_written).member = None;
     }
 
     /// A lease without keys is not renewed, so its expiry is no error.
@@ -206,7 +218,7 @@ impl LocalState {
 
     /// The parts of the renewal that differ from what was last written.
     pub fn pending_writes(&self, renewal: &Renewal) -> PendingWrites {
-        let last_written = self.last_written();
+        let last_written = locked(&self.last_written);
         let status = renewal.status.as_ref().map(status_json);
         let failsafe = renewal.failsafe.as_ref().map(|members| tamada_wire::json::compact(&members.clone().into()));
         PendingWrites {
@@ -226,7 +238,7 @@ impl LocalState {
 
     pub fn remember(&self, pending: &PendingWrites) {
         self.status_failure_logged.fetch_and(!pending.has_status(), Ordering::Relaxed);
-        let mut last_written = self.last_written();
+        let mut last_written = locked(&self.last_written);
         if pending.status.is_some() {
             last_written.status.clone_from(&pending.status);
         }
@@ -243,14 +255,10 @@ impl LocalState {
         let is_published = |(value, published): &(String, Published)| {
             member.is_some_and(|entry| entry.session == published.session && entry.value == value.as_bytes())
         };
-        let mut last_written = self.last_written();
+        let mut last_written = locked(&self.last_written);
         last_written.member.take_if(|published| !is_published(published));
         last_written.status.take_if(|value| !has(STATUS, value));
         last_written.failsafe.take_if(|value| !has(FAILSAFE, value));
-    }
-
-    fn last_written(&self) -> MutexGuard<'_, LastWritten> {
-        self.last_written.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

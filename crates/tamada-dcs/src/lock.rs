@@ -2,16 +2,17 @@
 //!
 //! A backend only notices resets, reports the `renewal` key from its watch, and writes that key with the lock.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tamada_dcs_lock::known::{KnownLock, Reading, Recovery, Reset};
 use tamada_model::{Cluster, MemberName, Mono, ShutdownPosition};
 use tamada_net::clock::{Deadline, mono};
+use tamada_net::locked;
 use tamada_wire::keys::{self, RENEWAL};
 use tracing::warn;
 
-use crate::backend::{Item, KvBackend};
+use crate::backend::{Intent, Item, KvBackend};
 use crate::local_state::PendingWrites;
 use crate::{DcsError, Freshness, Grant, LockResult, Renewal, WriteResult};
 
@@ -49,7 +50,7 @@ impl SharedLock {
     }
 
     pub fn known(&self) -> MutexGuard<'_, KnownLock> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.0)
     }
 
     /// The loop repeats only after a reset or a write, and every request in it fails once the deadline has passed.
@@ -70,7 +71,7 @@ impl SharedLock {
             backend.local().forget_overwritten(&entries);
             let cluster = keys::parse_cluster(entries);
             let renewal = items.iter().find(|item| item.key == RENEWAL).map(|item| &item.value[..]);
-            let reading = Reading { cluster: &cluster, renewal, reset, asked_at, ttl: backend.timeouts().ttl };
+            let reading = Reading { cluster: &cluster, renewal, reset, asked_at, ttl: backend.local().times().ttl };
             let knew_of_loss = self.known().lost(mono()).is_some_and(|lost| lost.holder.is_none());
             let recovery = self.known().on_read(reading, mono());
             let written = match recovery {
@@ -144,18 +145,15 @@ impl SharedLock {
 
     /// Writes the lock with a new record. The grant never exceeds the ttl that the record has announced.
     async fn write<T: KvBackend>(&self, backend: &T, claim: &Claim, reset: Reset, deadline: Deadline) -> LockResult {
-        let (started, requested) = (mono(), backend.timeouts().lock_ttl);
+        let (started, requested) = (mono(), backend.local().times().lock_ttl);
         let announced = backend.granted_ttl().map_or(requested, |granted| granted.min(requested));
-        let mut pending = match claim {
-            Claim::Renew(renewal) => backend.local().pending_writes(renewal),
-            Claim::Acquire | Claim::Take => PendingWrites::default(),
+        let (intent, mut pending) = match claim {
+            Claim::Acquire => (Intent::Acquire, PendingWrites::default()),
+            Claim::Renew(renewal) => (Intent::Renew, backend.local().pending_writes(renewal)),
+            Claim::Take => (Intent::Take, PendingWrites::default()),
         };
         pending.set_renewal(self.next_record(Some(announced)));
-        let result = match claim {
-            Claim::Acquire => backend.acquire(&mut pending, deadline).await,
-            Claim::Renew(_) => backend.renew(&mut pending, deadline).await,
-            Claim::Take => backend.take(&mut pending, deadline).await,
-        };
+        let result = backend.lock(intent, &mut pending, deadline).await;
         if backend.last_reset() != reset && !matches!(result, WriteResult::Failed(_)) {
             return WriteResult::Indeterminate(interrupted(T::NAME));
         }

@@ -4,11 +4,12 @@
 //! it: a DCS that is full, or has no quorum, still serves some reads.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tamada_model::Mono;
 use tamada_net::clock::mono;
+use tamada_net::locked;
 use tracing::{debug, error, info};
 
 use crate::DcsError;
@@ -46,7 +47,7 @@ impl OutageLog {
     /// Returns whether the failure is to be logged.
     fn record_failure(&self, operation: &'static str, error: &DcsError, now: Mono) -> bool {
         let was_refused = matches!(error, DcsError::Refused(_));
-        let mut current = self.locked();
+        let mut current = locked(&self.0);
         // An operation that worked during the outage now fails for another cause.
         let Some(outage) = current.as_mut().filter(|outage| !outage.succeeded.contains(operation)) else {
             let (failed, succeeded) = ([operation].into(), BTreeSet::new());
@@ -65,15 +66,11 @@ impl OutageLog {
 
     /// Returns the start of the outage that this success ends.
     fn record_success(&self, operation: &'static str, now: Mono) -> Option<Mono> {
-        let mut current = self.locked();
+        let mut current = locked(&self.0);
         // The operation that failed was not needed again.
         current.take_if(|outage| now.since(outage.last_failure) >= REMINDER);
         current.as_mut()?.succeeded.insert(operation);
         current.take_if(|outage| outage.failed.contains(operation)).map(|outage| outage.began)
-    }
-
-    fn locked(&self) -> MutexGuard<'_, Option<Outage>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,9 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
+
+use crate::locked;
 
 /// The open connections of one listener.
 pub struct Connections {
@@ -24,7 +26,7 @@ impl Connections {
 
     /// A place for a new client, or `None` if every connection is in the middle of a request.
     pub fn admit(self: &Arc<Self>) -> Option<Permit> {
-        let mut open = self.lock();
+        let mut open = locked(&self.open);
         if open.len() >= self.limit {
             let (_, longest) = open.iter().filter_map(|(id, activity)| Some((activity.idle_since()?, *id))).min()?;
             open.remove(&longest)?.evict.notify_one();
@@ -33,11 +35,6 @@ impl Connections {
         let activity = Arc::new(Activity { clock: self.clock.clone(), idle_since: id.into(), ..Activity::default() });
         open.insert(id, activity.clone());
         Some(Permit { id, activity, connections: self.clone() })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Activity>>> {
-        // No statement leaves the map inconsistent, so poisoning can be ignored.
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -61,7 +58,7 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.connections.lock().remove(&self.id);
+        locked(&self.connections.open).remove(&self.id);
     }
 }
 
@@ -140,10 +137,10 @@ mod tests {
         let _busy = permits[0].activity().begin();
         drop(permits[1].activity().begin());
         permits.push(connections.admit().unwrap());
-        let is_open: Vec<_> = permits.iter().map(|permit| connections.lock().contains_key(&permit.id)).collect();
+        let is_open: Vec<_> = permits.iter().map(|permit| locked(&connections.open).contains_key(&permit.id)).collect();
         assert_eq!(is_open, [true, true, false, true, true]);
         drop(permits);
-        assert!(connections.lock().is_empty());
+        assert!(locked(&connections.open).is_empty());
     }
 
     #[tokio::test]

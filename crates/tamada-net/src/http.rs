@@ -25,7 +25,7 @@ use crate::clock::Deadline;
 use crate::error_chain::chain;
 use crate::tls::{PeerAlert, Reloading, TlsClient};
 use crate::{Detail, Stream};
-use url::{Address, BadUrl};
+use url::Address;
 
 /// Larger responses are refused. A cluster of hundreds of members needs far less.
 const BODY_MAX: usize = 8 * 1024 * 1024;
@@ -107,7 +107,7 @@ async fn attempt(
     deadline: Deadline,
     is_sent: &mut bool,
 ) -> Result<Response, RequestError> {
-    let address = Address::parse(&request.url).map_err(|BadUrl(reason)| RequestError::Impossible(reason))?;
+    let address = Address::parse(&request.url).map_err(RequestError::Impossible)?;
     let mut message = hyper::Request::builder()
         .method(request.method)
         .uri(address.path_and_query.as_str())

@@ -10,6 +10,8 @@ pub mod http;
 pub mod resolver;
 pub mod tls;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use detail::{Cause, Detail};
@@ -18,3 +20,8 @@ pub use detail::{Cause, Detail};
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// Ignores poisoning. For a value that no panic can leave half changed.
+pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -8,13 +8,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use crate::clock::Deadline;
+use crate::locked;
 
 /// How long the addresses of a name are cached, as in Patroni.
 const CACHE_TTL: Duration = Duration::from_secs(600);
@@ -80,12 +81,12 @@ impl Dial {
 
     /// The address that was tried last.
     pub fn address(&self) -> Option<IpAddr> {
-        *self.address.lock().unwrap_or_else(PoisonError::into_inner)
+        *locked(&self.address)
     }
 
     /// For an attempt over a connection that an earlier one has made.
     pub fn set_address(&self, address: Option<IpAddr>) {
-        *self.address.lock().unwrap_or_else(PoisonError::into_inner) = address;
+        *locked(&self.address) = address;
     }
 
     /// Reports that the server was of no use, so that the next attempts try the host's other addresses first.
@@ -103,7 +104,7 @@ impl Resolver {
 
     /// How many servers these hosts are known to stand for, and at least one each. Sends no query.
     pub fn count<'a>(&self, hosts: impl IntoIterator<Item = (&'a str, u16)>) -> usize {
-        let (names, mut addresses, mut unresolved, mut listed) = (self.lock(), BTreeSet::new(), 0, 0);
+        let (names, mut addresses, mut unresolved, mut listed) = (locked(&self.0), BTreeSet::new(), 0, 0);
         for (host, port) in hosts {
             let cached = || names.get(host).map(|entry| entry.addresses.clone()).unwrap_or_default();
             let known = host.parse().map_or_else(|_| cached(), |address| vec![address]);
@@ -119,7 +120,7 @@ impl Resolver {
             return Ok(vec![address]);
         }
         let mut in_flight = {
-            let mut names = self.lock();
+            let mut names = locked(&self.0);
             let entry = names.entry(host.to_owned()).or_default();
             if entry.expires.is_some_and(|expires| !expires.has_passed()) {
                 return Ok(entry.addresses.clone());
@@ -129,7 +130,7 @@ impl Resolver {
         // Wait for half of the time only, so that the rest is left for connecting to the cached addresses.
         let half = Deadline::after(limit.left() / 2);
         let ended = half.limit(in_flight.changed()).await.is_some();
-        let mut names = self.lock();
+        let mut names = locked(&self.0);
         let entry = names.entry(host.to_owned()).or_default();
         match &entry.last_error {
             _ if !entry.addresses.is_empty() => Ok(entry.addresses.clone()),
@@ -151,7 +152,7 @@ impl Resolver {
     }
 
     fn store_result(&self, host: String, found: std::io::Result<Vec<IpAddr>>) {
-        let mut names = self.lock();
+        let mut names = locked(&self.0);
         let entry = names.entry(host).or_default();
         entry.in_flight = None;
         match found {
@@ -165,7 +166,7 @@ impl Resolver {
 
     /// Moves the address to the end, and looks the name up in the background, because its server may have moved.
     fn demote(&self, host: &str, address: IpAddr) {
-        if let Some(entry) = self.lock().get_mut(host) {
+        if let Some(entry) = locked(&self.0).get_mut(host) {
             entry.addresses.sort_by_key(|other| *other == address);
             entry.in_flight.get_or_insert_with(|| self.look_up(host));
         }
@@ -173,13 +174,9 @@ impl Resolver {
 
     /// Forces a new lookup. Called when no address accepted a connection, because the addresses may have changed.
     fn invalidate(&self, host: &str) {
-        if let Some(entry) = self.lock().get_mut(host) {
+        if let Some(entry) = locked(&self.0).get_mut(host) {
             entry.expires = None;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, CacheEntry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -229,7 +226,7 @@ mod tests {
         let names = Resolver::default();
         let found = names.addresses("localhost", Deadline::after(SECOND * 5)).await.unwrap();
         assert!(found.iter().all(IpAddr::is_loopback) && !found.is_empty());
-        assert!(names.lock()["localhost"].expires.is_some());
+        assert!(locked(&names.0)["localhost"].expires.is_some());
         names.invalidate("localhost");
         assert_eq!(names.addresses("localhost", Deadline::after(SECOND * 5)).await.unwrap(), found);
     }
@@ -241,8 +238,8 @@ mod tests {
         let address = "10.0.0.1".parse().unwrap();
         let entry =
             CacheEntry { addresses: vec![address], in_flight: Some(in_flight.clone()), ..CacheEntry::default() };
-        names.lock().insert("node".into(), entry);
-        names.lock().insert("new".into(), CacheEntry { in_flight: Some(in_flight), ..CacheEntry::default() });
+        locked(&names.0).insert("node".into(), entry);
+        locked(&names.0).insert("new".into(), CacheEntry { in_flight: Some(in_flight), ..CacheEntry::default() });
         let brief = || Deadline::after(Duration::from_millis(20));
         assert_eq!(names.addresses("node", brief()).await.unwrap(), vec![address]);
         assert!(names.addresses("new", brief()).await.unwrap_err().to_string().contains("the name lookup timed out"));

@@ -26,11 +26,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tamada_net::locked;
 use tokio::sync::{mpsc, watch};
 
 pub use self::listen::Listeners;
 pub use self::routes::{Backend, Port, Routes};
-use self::shared::{Shared, lock};
+use self::shared::Shared;
 pub use self::statistics::{BackendStatistics, Meter, PortStatistics, Statistics};
 use self::worker::Worker;
 
@@ -104,7 +105,7 @@ impl Proxy {
     /// Applies all options or, after an error, none. Open connections stay, also on threads that are no longer used
     /// for new ones.
     pub fn reconfigure(&self, options: Options) -> Result<(), ProxyError> {
-        let Running { listeners, workers } = &mut *lock(&self.running);
+        let Running { listeners, workers } = &mut *locked(&self.running);
         worker::grow(workers, options.threads)?;
         listeners.rebind(&options)?;
         self.shared.configure(options, workers);

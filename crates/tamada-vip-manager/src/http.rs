@@ -1,12 +1,10 @@
-//! Builds HTTP requests and their TLS options.
+//! Builds HTTP requests.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::{HeaderMap, Method};
-use tamada_model::TlsFiles;
 use tamada_net::http::Request;
-use tamada_net::tls::{ClientOptions, Identity, Roots};
 
 use crate::settings::Url;
 
@@ -19,12 +17,4 @@ pub fn get(url: &Url) -> Request {
         headers.insert(AUTHORIZATION, value);
     }
     Request { method: Method::GET, url: url.to_string(), headers, body: Default::default() }
-}
-
-pub fn tls_options(files: &TlsFiles) -> ClientOptions {
-    ClientOptions {
-        roots: files.ca.clone().map_or(Roots::System, Roots::File),
-        identity: files.cert.clone().map(|cert| Identity { cert, key: files.key.clone(), password: None }),
-        ..ClientOptions::default()
-    }
 }

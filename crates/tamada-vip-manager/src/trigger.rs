@@ -14,9 +14,8 @@ use tamada_dcs_backends::consul::ConsulKey;
 use tamada_dcs_backends::embedded::EmbeddedKey;
 use tamada_dcs_backends::etcd3::{EtcdKey, LoginSettings};
 use tamada_model::RaftConfig;
-use tamada_net::tls::{LoadError, TlsClient};
+use tamada_net::tls::{ClientOptions, LoadError, TlsClient};
 
-use crate::http::tls_options;
 use crate::settings::keys::{CONSUL_TOKEN, ETCD_PASSWORD, ETCD_USER};
 use crate::settings::{OnUnreachable, Source, TriggerSettings, Vip};
 use rest::Rest;
@@ -87,7 +86,7 @@ pub fn check_tls_files(vip: &Vip) -> Result<Option<String>, LoadError> {
         Source::Embedded { .. } => true,
     };
     if is_used || matches!(&vip.on_unreachable, OnUnreachable::FollowLocal(url) if url.is_https) {
-        return TlsClient::load(&tls_options(files)).map(|_| None);
+        return TlsClient::load(&ClientOptions::from_files(files, None)).map(|_| None);
     }
     Ok(Some(format!("etcd-ca-file {} is not used, because no endpoint starts with https://", first.display())))
 }

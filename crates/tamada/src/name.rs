@@ -9,13 +9,14 @@ mod duplicates;
 mod ownership;
 mod rules;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tamada_clock as clock;
 use tamada_dcs::{Dcs, LockResult, WriteResult};
 use tamada_model::{AgentId, Cluster, Member, MemberName, Report};
 use tamada_net::clock::Deadline;
+use tamada_net::locked;
 
 pub use claimant::{Attempt, Claimant};
 pub use duplicates::DuplicateLog;
@@ -33,10 +34,6 @@ struct Shared {
 }
 
 impl Name {
-    fn ownership(&self) -> MutexGuard<'_, Ownership> {
-        self.0.ownership.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether another agent has lately had this name, and may have confirmed commits that this data lacks.
     pub fn may_be_outdated(&self) -> bool {
         self.0.may_be_outdated
@@ -44,7 +41,7 @@ impl Name {
 
     /// The message for the operator, if another agent has taken the name.
     pub fn loss(&self) -> Option<String> {
-        let ownership = self.ownership();
+        let ownership = locked(&self.0.ownership);
         let (name, owner) = (&self.0.name, address(ownership.lost_to.as_ref()?));
         let own = address(&ownership.record);
         Some(format!("the agent at {owner} has taken the name {name} from this agent at {own}, which therefore exits"))
@@ -53,7 +50,7 @@ impl Name {
     /// Lets the other members report both agents.
     pub async fn record_loss(&self, dcs: &dyn Dcs) {
         let (own, owner) = {
-            let ownership = self.ownership();
+            let ownership = locked(&self.0.ownership);
             (ownership.record.clone(), ownership.lost_to.clone())
         };
         if let Some(owner) = owner {
@@ -63,25 +60,25 @@ impl Name {
 
     /// Writes the member key.
     pub async fn publish(&self, dcs: &dyn Dcs, record: Member, timeout: Duration) -> WriteResult {
-        self.ownership().record = Member { agent: Some(self.0.agent), ..record };
+        locked(&self.0.ownership).record = Member { agent: Some(self.0.agent), ..record };
         self.confirm(dcs, timeout).await
     }
 
     /// Writes the member key for the last time, so that this host need not wait for its expiry after a reboot.
     pub async fn publish_exit(&self, dcs: &dyn Dcs, record: Member, timeout: Duration) -> WriteResult {
-        self.ownership().record = Member { agent: Some(self.0.agent.exited()), ..record };
+        locked(&self.0.ownership).record = Member { agent: Some(self.0.agent.exited()), ..record };
         self.confirm(dcs, timeout).await
     }
 
     /// `Done` if the member key is this agent's. That needs no request unless the key may have changed or expired.
     async fn confirm(&self, dcs: &dyn Dcs, timeout: Duration) -> WriteResult {
         let write = {
-            let ownership = self.ownership();
+            let ownership = locked(&self.0.ownership);
             ownership.lost_to.is_none().then(|| (ownership.record.clone(), ownership.replaces))
         };
         let Some((record, replaces)) = write else { return WriteResult::Conflict };
         let result = dcs.take_member(&record, replaces, timeout).await;
-        if let (WriteResult::Done(_), mut ownership) = (&result, self.ownership())
+        if let (WriteResult::Done(_), mut ownership) = (&result, locked(&self.0.ownership))
             && ownership.replaces == replaces
         {
             ownership.replaces = Some(self.0.agent);
@@ -95,7 +92,7 @@ impl Name {
         let deadline = Deadline::after(timeout);
         let result = write.await;
         if let WriteResult::Done(_) | WriteResult::Indeterminate(_) = result {
-            self.ownership().lock_written();
+            locked(&self.0.ownership).lock_written();
         }
         let WriteResult::Done(grant) = result else { return result };
         match self.confirm(dcs, deadline.left()).await {
@@ -110,7 +107,7 @@ impl Name {
     /// lock for its own.
     pub async fn check(&self, dcs: &dyn Dcs, cluster: &Cluster, own: &Report, timeout: Duration) -> Result<(), String> {
         let (name, now) = (&self.0.name, clock::now().mono);
-        let verdict = self.ownership().check(Sighting {
+        let verdict = locked(&self.0.ownership).check(Sighting {
             key: cluster.member(name),
             is_lock_in_name: cluster.leader_name() == Some(name),
             has_lease: own.lease_until.is_some_and(|end| now < end),

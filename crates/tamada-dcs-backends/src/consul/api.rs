@@ -6,16 +6,15 @@ use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
-use tamada_dcs::{DcsError, WriteResult};
+use tamada_dcs::DcsError;
 use tamada_model::Secret;
 use tamada_net::clock::Deadline;
 use tamada_net::tls::ClientOptions;
-use tamada_net::{Cause, Detail};
+use tamada_net::{Cause, Detail, locked};
 
 use crate::http::{
-    Answer, Client, Endpoint, Error, HeaderName, HeaderValue, Method, Options, Repeat, Request, Response, Verdict,
+    Answer, ApiError, Client, Endpoint, HeaderName, HeaderValue, Method, Options, Repeat, Request, Response, Verdict,
 };
-use crate::locked;
 
 pub const NAME: &str = "Consul";
 
@@ -40,62 +39,6 @@ pub struct Api {
     token_setting: &'static str,
     /// The agent has refused a key's name in a path.
     pub restricts_names: AtomicBool,
-}
-
-#[derive(Clone, PartialEq, Debug)]
-pub enum RequestError {
-    NotApplied(DcsError),
-    /// The request may have been applied, or may still be.
-    Unknown(String),
-}
-
-impl RequestError {
-    pub fn unreachable(reason: impl Into<Detail>) -> Self {
-        Self::NotApplied(DcsError::unreachable(reason))
-    }
-
-    pub fn refused(reason: impl Into<Detail>) -> Self {
-        Self::NotApplied(DcsError::refused(reason))
-    }
-
-    /// The error of an operation in which an earlier write may have been applied.
-    pub fn after_write(self, maybe_applied: bool) -> Self {
-        match self {
-            Self::NotApplied(error) if maybe_applied => Self::Unknown(error.to_string()),
-            Self::NotApplied(_) | Self::Unknown(_) => self,
-        }
-    }
-
-    pub fn into_result<T>(self) -> WriteResult<T> {
-        match self {
-            Self::NotApplied(error) => WriteResult::Failed(error),
-            Self::Unknown(reason) => WriteResult::Indeterminate(reason),
-        }
-    }
-}
-
-impl From<DcsError> for RequestError {
-    fn from(error: DcsError) -> Self {
-        Self::NotApplied(error)
-    }
-}
-
-impl From<Error> for RequestError {
-    fn from(error: Error) -> Self {
-        match error {
-            Error::Unknown(reason) => Self::Unknown(reason.text),
-            Error::NotApplied(_) | Error::Impossible(_) => Self::NotApplied(error.into()),
-        }
-    }
-}
-
-impl From<RequestError> for DcsError {
-    fn from(error: RequestError) -> Self {
-        match error {
-            RequestError::NotApplied(error) => error,
-            RequestError::Unknown(reason) => Self::unreachable(reason),
-        }
-    }
 }
 
 impl Api {
@@ -132,7 +75,7 @@ impl Api {
         body: Option<&Value>,
         is_final: impl Fn(&Response) -> bool,
         deadline: Deadline,
-    ) -> Result<Answer, RequestError> {
+    ) -> Result<Answer, ApiError> {
         let request = self.request(Method::PUT, path, &[], body, Repeat::Allowed)?;
         let classify = |response: &Response| if is_final(response) { Verdict::Accept } else { classify(response) };
         Ok(self.client.send(&request, deadline, classify).await?)

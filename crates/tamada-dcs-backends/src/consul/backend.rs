@@ -7,15 +7,15 @@ use std::time::Duration;
 use tamada_dcs::DcsError;
 use tamada_dcs::kv::{KvBackend, KvDcs};
 use tamada_dcs::local_state::LocalState;
-use tamada_model::{ConsulConfig, ConsulConsistency, DcsConfig, DcsScope, DcsTimeouts, TlsFiles};
-use tamada_net::tls::{ClientOptions, Identity, Roots, TlsClient, Verify};
+use tamada_model::{ConsulConfig, ConsulConsistency, DcsConfig, DcsScope};
+use tamada_net::locked;
+use tamada_net::tls::{ClientOptions, TlsClient, Verify};
 
 use crate::consul::api::{self, Access, Api};
 use crate::consul::restore::Memory;
 use crate::consul::service::Service;
 use crate::consul::session::Sessions;
 use crate::http::Endpoint;
-use crate::locked;
 
 /// Named by every message about a missing or insufficient token.
 const TOKEN_SETTING: &str = "consul.token";
@@ -32,13 +32,13 @@ pub struct Consul {
     /// The index of the leader key for which a release was last sent.
     pub(super) released: AtomicU64,
     pub(super) consistency: Mutex<ConsulConsistency>,
-    times: Mutex<DcsTimeouts>,
 }
 
 impl Consul {
     /// Sends no request yet. Fails only if the TLS files cannot be loaded.
     pub fn open(config: &ConsulConfig, scope: DcsScope) -> Result<KvDcs<Self>, DcsError> {
-        let tls = tls_options(&config.tls, config.verify);
+        let verify = if config.verify { Verify::ChainAndHost } else { Verify::None };
+        let tls = ClientOptions { verify, ..ClientOptions::from_files(&config.tls, None) };
         if config.https {
             TlsClient::load(&tls).map_err(|reason| DcsError::refused(format!("consul: {reason}")))?;
         }
@@ -51,17 +51,12 @@ impl Consul {
             memory: Mutex::default(),
             released: AtomicU64::new(0),
             consistency: Mutex::new(config.consistency),
-            times: Mutex::new(scope.timeouts),
             local: LocalState::new(scope),
         }))
     }
 
     pub(super) fn key(&self, relative: &str) -> String {
         format!("{}{relative}", self.prefix)
-    }
-
-    pub(super) fn times(&self) -> DcsTimeouts {
-        *locked(&self.times)
     }
 }
 
@@ -72,16 +67,8 @@ impl KvBackend for Consul {
         &self.local
     }
 
-    fn timeouts(&self) -> DcsTimeouts {
-        self.times()
-    }
-
-    fn set_times(&self, times: DcsTimeouts) {
-        *locked(&self.times) = times;
-    }
-
     fn granted_ttl(&self) -> Option<Duration> {
-        self.sessions.usable(self.times()).map(|session| session.lifetime)
+        self.sessions.usable(self.local.times()).map(|session| session.lifetime)
     }
 
     fn reconfigure(&self, config: &DcsConfig) {
@@ -94,13 +81,4 @@ impl KvBackend for Consul {
 
 fn access(config: &ConsulConfig) -> Access {
     Access { token: config.token.clone(), datacenter: config.datacenter.clone() }
-}
-
-pub(super) fn tls_options(files: &TlsFiles, verify: bool) -> ClientOptions {
-    ClientOptions {
-        verify: if verify { Verify::ChainAndHost } else { Verify::None },
-        roots: files.ca.clone().map_or(Roots::System, Roots::File),
-        identity: files.cert.clone().map(|cert| Identity { cert, key: files.key.clone(), password: None }),
-        ..ClientOptions::default()
-    }
 }

@@ -3,13 +3,13 @@
 use tamada_dcs::kv::{Item, KeyOps, Precondition, after_lost_reply};
 use tamada_dcs::local_state::NAMESPACE_SEARCH_LIMIT;
 use tamada_dcs::{DcsError, Freshness, WriteResult};
-use tamada_model::KeyVersion;
+use tamada_dcs_lock::txn::version;
 use tamada_net::clock::Deadline;
+use tamada_net::locked;
 
 use crate::consul::backend::Consul;
-use crate::consul::store::{Entry, index, version};
+use crate::consul::store::{Entry, index};
 use crate::consul::txn::{Outcome, Txn};
-use crate::locked;
 
 impl KeyOps for Consul {
     /// Every read is consistent. A cheaper one could not be checked against this client's own deletions, for which
@@ -29,18 +29,33 @@ impl KeyOps for Consul {
         Ok(self.local.keys.other_clusters(paths.iter().map(String::as_bytes)))
     }
 
-    async fn put(
+    async fn write(
         &self,
-        key: &'static str,
-        value: String,
-        precondition: Precondition,
+        relative: &'static str,
+        value: Option<&str>,
+        precondition: &Precondition,
         deadline: Deadline,
     ) -> WriteResult {
-        self.write(key, Some(&value), precondition, deadline).await
-    }
-
-    async fn delete(&self, key: &'static str, expected_version: KeyVersion, deadline: Deadline) -> WriteResult {
-        self.write(key, None, Precondition::Version(expected_version), deadline).await
+        let key = self.key(relative);
+        let txn = match precondition {
+            Precondition::None => Txn::default(),
+            Precondition::Absent => Txn::default().if_absent(&key),
+            Precondition::Version(expected) => Txn::default().if_at(&key, index(expected)),
+        };
+        let txn = match value {
+            Some(value) => txn.set(&key, value),
+            None => txn.delete(&key),
+        };
+        match self.api.commit(txn, deadline).await {
+            Ok(commit) if commit.outcome == Outcome::CheckFailed && commit.maybe_applied_earlier => {
+                match self.get(relative, deadline).await {
+                    Ok(found) => after_lost_reply(relative, precondition, value, found.as_ref()),
+                    Err(error) => WriteResult::Indeterminate(error.to_string()),
+                }
+            }
+            Ok(commit) => result(commit.outcome),
+            Err(error) => error.into_result(),
+        }
     }
 
     async fn delete_all(&self, deadline: Deadline) -> WriteResult {
@@ -53,36 +68,6 @@ impl KeyOps for Consul {
 }
 
 impl Consul {
-    /// Deletes the key if `value` is `None`.
-    async fn write(
-        &self,
-        relative: &'static str,
-        value: Option<&str>,
-        precondition: Precondition,
-        deadline: Deadline,
-    ) -> WriteResult {
-        let key = self.key(relative);
-        let txn = match &precondition {
-            Precondition::None => Txn::default(),
-            Precondition::Absent => Txn::default().if_absent(&key),
-            Precondition::Version(expected) => Txn::default().if_at(&key, index(expected)),
-        };
-        let txn = match value {
-            Some(value) => txn.set(&key, value),
-            None => txn.delete(&key),
-        };
-        match self.api.commit(txn, deadline).await {
-            Ok(commit) if commit.outcome == Outcome::CheckFailed && commit.maybe_applied_earlier => {
-                match self.get(relative, deadline).await {
-                    Ok(found) => after_lost_reply(relative, &precondition, value, found.as_ref()),
-                    Err(error) => WriteResult::Indeterminate(error.to_string()),
-                }
-            }
-            Ok(commit) => result(commit.outcome),
-            Err(error) => error.into_result(),
-        }
-    }
-
     pub(super) async fn write_unconditionally(&self, txn: Txn, deadline: Deadline) -> WriteResult {
         match self.api.commit(txn, deadline).await {
             Ok(commit) => result(commit.outcome),

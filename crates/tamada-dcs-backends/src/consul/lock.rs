@@ -6,39 +6,28 @@
 
 use std::sync::atomic::Ordering;
 
-use tamada_dcs::kv::LockOps;
+use tamada_dcs::kv::{Intent, LockOps};
 use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs::{DcsError, Grant, LockResult, Reset, WriteResult, interrupted};
+use tamada_dcs_lock::txn::version;
 use tamada_model::ShutdownPosition;
 use tamada_net::clock::Deadline;
+use tamada_net::locked;
 use tamada_wire::keys::{LEADER, RENEWAL, STATUS, parse_status, status_json};
 use tracing::warn;
 
-use crate::consul::api::{NAME, RequestError};
+use crate::consul::api::NAME;
 use crate::consul::backend::Consul;
 use crate::consul::session::Session;
-use crate::consul::store::{Entry, Listing, version};
+use crate::consul::store::{Entry, Listing};
 use crate::consul::txn::{Commit, Outcome, Txn};
-use crate::locked;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Intent {
-    Acquire,
-    Renew,
-    Take,
-}
+use crate::http::ApiError;
 
 impl LockOps for Consul {
-    async fn acquire(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Intent::Acquire, pending, deadline).await
-    }
-
-    async fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Intent::Renew, pending, deadline).await
-    }
-
-    async fn take(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Intent::Take, pending, deadline).await
+    async fn lock(&self, intent: Intent, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        let mut has_written = false;
+        let result = self.hold(intent, pending, &mut has_written, deadline).await;
+        result.unwrap_or_else(|error| error.after_write(has_written).into_result())
     }
 
     async fn release(&self, last: Option<ShutdownPosition>, renewal: &str, deadline: Deadline) -> WriteResult {
@@ -53,35 +42,26 @@ impl LockOps for Consul {
 }
 
 impl Consul {
-    async fn lock(&self, intent: Intent, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        let mut has_written = false;
-        match self.hold(intent, pending, &mut has_written, deadline).await {
-            Ok(Some(grant)) => WriteResult::Done(grant),
-            Ok(None) => WriteResult::Conflict,
-            Err(error) => error.after_write(has_written).into_result(),
-        }
-    }
-
-    /// `None` if the lock is another's. The loop repeats only after a concurrent change, and every request in it fails
-    /// once the deadline has passed.
+    /// A `Conflict` if the lock is another's. The loop repeats only after a concurrent change, and every request in it
+    /// fails once the deadline has passed.
     async fn hold(
         &self,
         mut intent: Intent,
         pending: &mut PendingWrites,
         has_written: &mut bool,
         deadline: Deadline,
-    ) -> Result<Option<Grant>, RequestError> {
+    ) -> Result<LockResult, ApiError> {
         let (key, reset) = (self.key(LEADER), self.last_reset());
         loop {
             let tree = self.read_tree_since(reset, deadline).await?;
             let found = tree.find(&key);
             if intent != Intent::Take && found.is_some_and(|entry| !self.names_me(entry)) {
-                return Ok(None);
+                return Ok(WriteResult::Conflict);
             }
-            let session = self.sessions.get(&self.api, self.times(), deadline).await?;
+            let session = self.sessions.get(&self.api, self.local.times(), deadline).await?;
             let own = found.filter(|entry| self.names_me(entry) && entry.session.as_ref() == Some(&session.id));
             if intent == Intent::Acquire && found.is_some() && own.is_none() {
-                return Ok(None);
+                return Ok(WriteResult::Conflict);
             }
             // A release without a response may still arrive. Writing the key again makes its check fail.
             let held = match own.filter(|entry| entry.index != self.released.load(Ordering::Relaxed)) {
@@ -106,15 +86,15 @@ impl Consul {
                 continue;
             }
             if self.write_pending(&held, pending, has_written, deadline).await? {
-                return Ok(Some(Grant { version: version(held.index), ttl: session.lifetime }));
+                return Ok(WriteResult::Done(Grant { version: version(held.index), ttl: session.lifetime }));
             }
         }
     }
 
     /// Fails after a restore, because the leader key in the new data cannot be trusted yet.
-    async fn read_tree_since(&self, reset: Reset, deadline: Deadline) -> Result<Listing, RequestError> {
+    async fn read_tree_since(&self, reset: Reset, deadline: Deadline) -> Result<Listing, ApiError> {
         let tree = self.read_tree(deadline).await?;
-        if self.last_reset() == reset { Ok(tree) } else { Err(RequestError::unreachable(interrupted(NAME))) }
+        if self.last_reset() == reset { Ok(tree) } else { Err(DcsError::unreachable(interrupted(NAME)).into()) }
     }
 
     /// Replaces the key as it was `found`, in one transaction, so that the lock is never free meanwhile.
@@ -123,7 +103,7 @@ impl Consul {
         found: Option<&Entry>,
         session: &Session,
         deadline: Deadline,
-    ) -> Result<Commit, RequestError> {
+    ) -> Result<Commit, ApiError> {
         let key = self.key(LEADER);
         let txn = Txn::default().if_unchanged(&key, found).lock(&key, self.local.me().as_str(), &session.id);
         self.commit_under(session, txn, deadline).await
@@ -136,7 +116,7 @@ impl Consul {
         pending: &mut PendingWrites,
         has_written: &mut bool,
         deadline: Deadline,
-    ) -> Result<bool, RequestError> {
+    ) -> Result<bool, ApiError> {
         while pending.values().next().is_some() {
             let txn = Txn::default().if_unchanged(&held.key, Some(held));
             let txn = pending.values().fold(txn, |txn, (key, value)| txn.set(&self.key(key), value));
@@ -145,7 +125,7 @@ impl Consul {
                     *has_written |= commit.maybe_applied();
                     return Ok(matches!(commit.outcome, Outcome::Applied(_)));
                 }
-                Err(RequestError::NotApplied(DcsError::Refused(reason))) => {
+                Err(ApiError { error: DcsError::Refused(reason), maybe_applied: false, .. }) => {
                     self.local.log_status_not_written(&reason.text);
                     pending.shrink();
                 }
@@ -167,7 +147,7 @@ impl Consul {
         renewal: &str,
         has_written: &mut bool,
         deadline: Deadline,
-    ) -> Result<WriteResult, RequestError> {
+    ) -> Result<WriteResult, ApiError> {
         let (key, status_key) = (self.key(LEADER), self.key(STATUS));
         let (mut deleted, reset) = (None, self.last_reset());
         loop {

@@ -3,15 +3,16 @@
 use tamada_dcs::kv::{Item, MemberOps};
 use tamada_dcs::local_state::Published;
 use tamada_dcs::{DcsError, WriteResult};
+use tamada_dcs_lock::txn::version;
 use tamada_model::Member;
 use tamada_net::clock::{Deadline, mono};
 use tamada_wire::keys::member_key;
 
-use crate::consul::api::RequestError;
 use crate::consul::backend::Consul;
 use crate::consul::session::Session;
-use crate::consul::store::{index, version};
+use crate::consul::store::index;
 use crate::consul::txn::{Commit, Outcome, Txn};
+use crate::http::ApiError;
 
 /// Patroni's line.
 const SESSION_LOST: &str = "Our session disappeared from Consul. Will try to get a new one and retry attempt";
@@ -25,9 +26,9 @@ impl MemberOps for Consul {
         expected: Option<&Item>,
         deadline: Deadline,
     ) -> WriteResult<Published> {
-        let service = self.service.converge(&self.api, record, self.times(), deadline);
+        let service = self.service.converge(&self.api, record, self.local.times(), deadline);
         let (published, ()) = tokio::join!(self.publish(value, unchanged, expected, deadline), service);
-        published.unwrap_or_else(RequestError::into_result)
+        published.unwrap_or_else(ApiError::into_result)
     }
 
     async fn delete_member(&self, deadline: Deadline) -> WriteResult {
@@ -43,12 +44,12 @@ impl Consul {
         unchanged: Option<Published>,
         expected: Option<&Item>,
         deadline: Deadline,
-    ) -> Result<WriteResult<Published>, RequestError> {
+    ) -> Result<WriteResult<Published>, ApiError> {
         let key = self.key(&member_key(self.local.me()));
         let mut has_written = false;
         loop {
             let session = self.live_session(deadline).await;
-            let session = session.map_err(|error| RequestError::from(error).after_write(has_written))?;
+            let session = session.map_err(|error| ApiError::from(error).after_write(has_written))?;
             if let Some(published) = unchanged.as_ref().filter(|it| it.session.as_ref() == Some(&session.id)) {
                 return Ok(WriteResult::Done(published.clone()));
             }
@@ -70,7 +71,7 @@ impl Consul {
 
     async fn live_session(&self, deadline: Deadline) -> Result<Session, DcsError> {
         loop {
-            let times = self.times();
+            let times = self.local.times();
             let session = self.sessions.get(&self.api, times, deadline).await?;
             let is_recent = mono().since(session.confirmed) < times.member_renewal_interval();
             if is_recent || self.renew_session(&session, deadline).await? {
@@ -80,7 +81,7 @@ impl Consul {
     }
 
     /// Returns false if the session is lost.
-    pub(super) async fn renew_session(&self, session: &Session, deadline: Deadline) -> Result<bool, RequestError> {
+    pub(super) async fn renew_session(&self, session: &Session, deadline: Deadline) -> Result<bool, ApiError> {
         let is_alive = self.sessions.renew(&self.api, session, deadline).await?;
         if !is_alive {
             self.local.log_expired_lease(SESSION_LOST);
@@ -93,7 +94,7 @@ impl Consul {
         session: &Session,
         txn: Txn,
         deadline: Deadline,
-    ) -> Result<Commit, RequestError> {
+    ) -> Result<Commit, ApiError> {
         let commit = self.api.commit(txn, deadline).await?;
         if commit.outcome == Outcome::SessionLost {
             self.sessions.abandon(session);

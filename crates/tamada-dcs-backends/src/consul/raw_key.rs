@@ -7,10 +7,10 @@ use tamada_dcs::raw_key::{LIST_LIMIT, RawKey};
 use tamada_dcs::{BoxFuture, DcsError};
 use tamada_model::{ConsulConsistency, Secret, TlsFiles};
 use tamada_net::clock::Deadline;
+use tamada_net::tls::ClientOptions;
 use tokio::sync::Notify;
 
 use crate::consul::api::{Access, Api};
-use crate::consul::backend::tls_options;
 use crate::consul::store::Range;
 use crate::http::Endpoint;
 
@@ -31,7 +31,12 @@ impl ConsulKey {
         tls: &TlsFiles,
         key: &str,
     ) -> Self {
-        let api = Api::new(endpoints, tls_options(tls, true), Access { token, datacenter: None }, token_setting);
+        let api = Api::new(
+            endpoints,
+            ClientOptions::from_files(tls, None),
+            Access { token, datacenter: None },
+            token_setting,
+        );
         Self { api, key: key.trim_start_matches('/').to_owned() }
     }
 

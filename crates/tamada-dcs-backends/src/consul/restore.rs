@@ -7,12 +7,12 @@ use std::time::Duration;
 use tamada_dcs::{DcsError, Reset};
 use tamada_model::Mono;
 use tamada_net::clock::{Deadline, mono};
+use tamada_net::locked;
 use tamada_wire::keys::LEADER;
 use tracing::warn;
 
 use crate::consul::backend::Consul;
 use crate::consul::store::{Listing, Range};
-use crate::locked;
 
 /// Consul forgets a deletion after 15 minutes (`tombstone_ttl`), which also lowers the index of a listing. An older
 /// read is therefore not compared.
@@ -71,7 +71,7 @@ impl Consul {
         }
         if let Some((from, to)) = regression(&earlier, &tree).filter(|_| now.since(read_at) < COMPARABLE_FOR) {
             warn!("Consul's index went back from {from} to {to} (restored from a snapshot, or wiped?)");
-            (memory.generation, memory.reset) = (generation + 1, memory.reset.next(now + self.times().ttl));
+            (memory.generation, memory.reset) = (generation + 1, memory.reset.next(now + self.local.times().ttl));
             // A restored leader key has to expire, so its session must not be renewed.
             self.sessions.abandon_any();
         }

@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use tamada_dcs::DcsError;
 use tamada_model::{ConsulService, DcsTimeouts, Member, MemberName, Role, Secret, State};
 use tamada_net::clock::Deadline;
+use tamada_net::locked;
 use tracing::{info, warn};
 
 use crate::consul::api::Api;
-use crate::locked;
 
 /// `replica.NAME.service.consul` must fit into the 253 characters of a DNS name.
 const LONGEST_NAME: usize = 230;

@@ -12,10 +12,10 @@ use serde_json::json;
 use tamada_dcs::DcsError;
 use tamada_model::{DcsTimeouts, Mono};
 use tamada_net::clock::{Deadline, mono};
+use tamada_net::locked;
 
-use crate::consul::api::{Api, RequestError, json, malformed, mentions, message};
-use crate::http::Response;
-use crate::locked;
+use crate::consul::api::{Api, json, malformed, mentions, message};
+use crate::http::{ApiError, Response};
 
 const TTL_MULTIPLIER: u32 = 2;
 const LONGEST_TTL: Duration = Duration::from_secs(24 * 60 * 60);
@@ -74,7 +74,7 @@ impl Sessions {
     }
 
     /// Returns false if the session is lost.
-    pub async fn renew(&self, api: &Api, session: &Session, deadline: Deadline) -> Result<bool, RequestError> {
+    pub async fn renew(&self, api: &Api, session: &Session, deadline: Deadline) -> Result<bool, ApiError> {
         let sent_at = mono();
         let response = api.put(&format!("session/renew/{}", session.id), None, |_| false, deadline).await?.response;
         let exists = match response.status {

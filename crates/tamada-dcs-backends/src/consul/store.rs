@@ -173,10 +173,6 @@ fn entry(object: &Value) -> Option<Entry> {
     })
 }
 
-pub fn version(index: u64) -> KeyVersion {
-    KeyVersion::new(index.to_string())
-}
-
 /// A version that is not a number becomes an index that no key has.
 pub fn index(version: &KeyVersion) -> u64 {
     version.as_str().parse().unwrap_or(0)

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use tamada_dcs::DcsError;
 use tamada_net::clock::Deadline;
 
-use crate::consul::api::{Api, RequestError, json, malformed};
+use crate::consul::api::{Api, json, malformed};
 use crate::consul::store::Entry;
-use crate::http::Response;
+use crate::http::{ApiError, Response};
 
 /// Patroni's sessions have a lock-delay of 1 ms, and Tamada's have none.
 const FIRST_LOCK_DELAY_PAUSE: Duration = Duration::from_millis(2);
@@ -100,7 +100,7 @@ enum Rollback {
 
 impl Api {
     /// Waits out a lock-delay, as far as the deadline allows.
-    pub async fn commit(&self, txn: Txn, deadline: Deadline) -> Result<Commit, RequestError> {
+    pub async fn commit(&self, txn: Txn, deadline: Deadline) -> Result<Commit, ApiError> {
         let body = Value::Array(txn.operations);
         let (mut maybe_applied_earlier, mut pause) = (false, FIRST_LOCK_DELAY_PAUSE);
         loop {
@@ -111,7 +111,7 @@ impl Api {
             let permission = || format!("write access to the key {}", body[0]["KV"]["Key"]);
             let error = match response.status {
                 200 => {
-                    let index = last_index(response).map_err(|error| RequestError::Unknown(error.to_string()))?;
+                    let index = last_index(response).map_err(|error| ApiError::from(error).after_write(true))?;
                     return Ok(Commit { outcome: Outcome::Applied(index), maybe_applied_earlier });
                 }
                 409 => match json(response).ok().and_then(|reply| rollback(&body, &reply)) {
@@ -133,7 +133,7 @@ impl Api {
                 },
                 _ => self.rejection(response, &permission()),
             };
-            return Err(RequestError::NotApplied(error).after_write(maybe_applied_earlier));
+            return Err(ApiError::from(error).after_write(maybe_applied_earlier));
         }
     }
 }

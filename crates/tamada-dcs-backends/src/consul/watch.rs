@@ -7,12 +7,12 @@ use tamada_dcs::DcsError;
 use tamada_dcs::kv::WatchOps;
 use tamada_dcs::notify::{ChangeSender, KeyEvent};
 use tamada_net::clock::Deadline;
+use tamada_net::locked;
 use tamada_wire::keys::RENEWAL;
 use tracing::debug;
 
 use crate::consul::backend::Consul;
 use crate::consul::store::{Listing, Range};
-use crate::locked;
 
 const SHORTEST_WAIT: Duration = Duration::from_secs(5);
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
@@ -27,11 +27,11 @@ impl WatchOps for Consul {
 impl Consul {
     async fn watch_once(&self, sender: &ChangeSender) -> Result<Infallible, DcsError> {
         let range = Range::Prefix(&self.prefix);
-        let mut previous = self.api.read(range, Deadline::after(self.times().retry_timeout)).await?;
+        let mut previous = self.api.read(range, Deadline::after(self.local.times().retry_timeout)).await?;
         sender.notify();
         loop {
             // The Consul agent may be waiting for a server that is gone, which only the end of the wait reveals.
-            let wait = self.times().retry_timeout.clamp(SHORTEST_WAIT, LONGEST_WAIT);
+            let wait = self.local.times().retry_timeout.clamp(SHORTEST_WAIT, LONGEST_WAIT);
             let consistency = *locked(&self.consistency);
             let present = self.api.read_after(range, &previous, consistency, wait).await?;
             if let Some(renewal) = present.find(&self.key(RENEWAL)) {

@@ -1,14 +1,15 @@
 //! The state of the embedded backend: its client, its lease, and the newest revision seen.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tamada_dcs::Reset;
 use tamada_dcs::kv::{KvBackend, KvDcs};
 use tamada_dcs::local_state::LocalState;
 use tamada_dcs_lock::Holder;
-use tamada_model::{DcsScope, DcsTimeouts};
+use tamada_model::DcsScope;
 use tamada_net::clock::mono;
+use tamada_net::locked;
 use tamada_raft::{Client, Revision};
 
 use super::lease::Lease;
@@ -19,8 +20,7 @@ pub struct Embedded {
     pub(super) local: LocalState,
     pub(super) lease: Lease,
     pub(super) holder: Mutex<Holder>,
-    times: Mutex<DcsTimeouts>,
-    reset: Mutex<Reset>,
+    pub(super) reset: Mutex<Reset>,
     /// The newest revision in any reply. A monotonic read must not return an older one.
     newest: AtomicU64,
     /// The revision up to which the watch has delivered all events; 0 if it must start over.
@@ -39,7 +39,6 @@ impl Embedded {
         Self {
             client,
             holder: Mutex::new(Holder::new(&scope.name)),
-            times: Mutex::new(scope.timeouts),
             reset: Mutex::default(),
             local: LocalState::new(scope),
             lease: Lease::default(),
@@ -47,14 +46,6 @@ impl Embedded {
             watched: AtomicU64::new(0),
             rolled_back: tokio::sync::Notify::new(),
         }
-    }
-
-    pub(super) fn times(&self) -> DcsTimeouts {
-        *self.times.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn reset(&self) -> MutexGuard<'_, Reset> {
-        self.reset.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn newest_revision(&self) -> Revision {
@@ -67,8 +58,8 @@ impl Embedded {
 
     /// Accepts a lower revision that a linearizable read returned, as after a restore.
     pub(super) fn reset_revision(&self, revision: Revision) {
-        let mut reset = self.reset();
-        *reset = reset.next(mono() + self.times().ttl);
+        let mut reset = locked(&self.reset);
+        *reset = reset.next(mono() + self.local.times().ttl);
         self.newest.store(revision, Ordering::Relaxed);
         self.rolled_back.notify_one();
     }
@@ -79,13 +70,5 @@ impl KvBackend for Embedded {
 
     fn local(&self) -> &LocalState {
         &self.local
-    }
-
-    fn timeouts(&self) -> DcsTimeouts {
-        self.times()
-    }
-
-    fn set_times(&self, times: DcsTimeouts) {
-        *self.times.lock().unwrap_or_else(PoisonError::into_inner) = times;
     }
 }

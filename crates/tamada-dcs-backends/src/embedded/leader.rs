@@ -1,14 +1,15 @@
 //! Carries the transactions of the lock protocol to the embedded store.
 
-use std::sync::Mutex;
+use std::sync::MutexGuard;
 
-use tamada_dcs::kv::LockOps;
+use tamada_dcs::kv::{Intent, LockOps};
 use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs::{Freshness, Grant, LockResult, Reset, WriteResult};
 use tamada_dcs_lock::txn::{Op, Reply};
-use tamada_dcs_lock::{Access, Holder, Operation, Response, Updates};
+use tamada_dcs_lock::{Access, Holder, Operation, Response};
 use tamada_model::ShutdownPosition;
 use tamada_net::clock::Deadline;
+use tamada_net::locked;
 use tamada_raft::Refusal;
 
 use super::backend::Embedded;
@@ -18,16 +19,11 @@ use super::translate::found;
 use crate::lock::{self, LockTransport, SendError};
 
 impl LockOps for Embedded {
-    async fn acquire(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Operation::acquire, pending, deadline).await
-    }
-
-    async fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Operation::renew, pending, deadline).await
-    }
-
-    async fn take(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Operation::take, pending, deadline).await
+    /// The store grants every ttl that it is asked for. That may change during the operation.
+    async fn lock(&self, intent: Intent, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        let requested = self.local.times().lock_ttl;
+        let result = lock::run(self, lock::begin(intent, pending), Some(pending), deadline).await;
+        result.map(|(version, _)| Grant { version, ttl: requested.min(self.local.times().lock_ttl) })
     }
 
     async fn release(&self, last: Option<ShutdownPosition>, renewal: &str, deadline: Deadline) -> WriteResult {
@@ -38,13 +34,13 @@ impl LockOps for Embedded {
     }
 
     fn last_reset(&self) -> Reset {
-        *self.reset()
+        *locked(&self.reset)
     }
 }
 
 impl LockTransport for Embedded {
-    fn holder_cell(&self) -> &Mutex<Holder> {
-        &self.holder
+    fn holder(&self) -> MutexGuard<'_, Holder> {
+        locked(&self.holder)
     }
 
     async fn send(&self, operation: &Operation, deadline: Deadline) -> Result<Response, SendError> {
@@ -68,18 +64,6 @@ impl LockTransport for Embedded {
 }
 
 impl Embedded {
-    /// The store grants every ttl that it is asked for. That may change during the operation.
-    async fn lock(
-        &self,
-        begin: fn(Updates) -> Operation,
-        pending: &mut PendingWrites,
-        deadline: Deadline,
-    ) -> LockResult {
-        let requested = self.times().lock_ttl;
-        let result = lock::run(self, begin(lock::updates(pending)), Some(pending), deadline).await;
-        result.map(|(version, _)| Grant { version, ttl: requested.min(self.times().lock_ttl) })
-    }
-
     /// A read needs no entry in the Raft log, as a transaction would.
     async fn read_keys(&self, gets: &[Op], deadline: Deadline) -> Result<Response, RequestError> {
         let keys = gets.iter().filter_map(|op| if let Op::Get(key) = op { Some(key) } else { None });

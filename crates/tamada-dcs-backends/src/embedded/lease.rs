@@ -3,7 +3,7 @@
 //! The leader key and the member key are attached to the lease. [`tamada_dcs_lock::lease`] has the rules for when it is
 //! replaced.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use tamada_dcs::DcsError;
@@ -11,6 +11,7 @@ use tamada_dcs_lock::Response;
 use tamada_dcs_lock::lease::{MemberLease, grant_txn};
 use tamada_dcs_lock::txn::{LeaseId, Txn};
 use tamada_net::clock::{Deadline, mono};
+use tamada_net::locked;
 use tamada_raft::Refusal;
 use tracing::debug;
 
@@ -28,14 +29,14 @@ pub struct Lease {
 
 impl Lease {
     pub fn state(&self) -> MutexGuard<'_, MemberLease> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.state)
     }
 }
 
 impl Embedded {
     /// Returns a lease with the current ttl and without a pending lock write. Replaces the lease if necessary.
     pub async fn ensure_lease(&self, deadline: Deadline) -> Result<LeaseId, RequestError> {
-        let ttl = self.times().lock_ttl;
+        let ttl = self.local.times().lock_ttl;
         if let Some(lease) = self.lease.state().usable(ttl) {
             return Ok(lease);
         }

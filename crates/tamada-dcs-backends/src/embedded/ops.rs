@@ -39,7 +39,7 @@ pub fn delete(keys: Keys) -> Op {
 }
 
 pub fn is_absent(key: Vec<u8>) -> Compare {
-    is_created_at(key, 0)
+    equal(key, Operand::Created(0))
 }
 
 /// The key was last modified at this revision; 0 means that it is absent.
@@ -47,20 +47,7 @@ pub fn is_at(key: Vec<u8>, revision: Revision) -> Compare {
     equal(key, Operand::Modified(revision))
 }
 
-/// The key was created at this revision, so it has not been deleted and created again.
-pub fn is_created_at(key: Vec<u8>, revision: Revision) -> Compare {
-    equal(key, Operand::Created(revision))
-}
-
-pub fn has_value(key: Vec<u8>, value: impl Into<Bytes>) -> Compare {
-    equal(key, Operand::Value(value.into()))
-}
-
-pub fn is_under(lease: LeaseId, key: Vec<u8>) -> Compare {
-    equal(key, Operand::Lease(lease))
-}
-
-fn equal(key: Vec<u8>, to: Operand) -> Compare {
+pub fn equal(key: Vec<u8>, to: Operand) -> Compare {
     Compare { keys: Keys::One(key.into()), is: Is::Equal, to }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tamada_dcs::WriteResult;
 use tamada_dcs::conformance::times;
-use tamada_dcs::kv::{KeyOps, KvBackend, LockOps, publish_member};
+use tamada_dcs::kv::{Intent, KeyOps, KvBackend, LockOps, publish_member};
 use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs_lock::{Next, Operation};
 use tamada_model::{DcsScope, Lsn, MemberName, ShutdownPosition, Timeline};
@@ -131,7 +131,7 @@ async fn a_release_cancels_pending_acquires() {
     let a = fixture.member("a");
     let lease = a.ensure_lease(deadline()).await.expect("a lease");
     let late = delayed(&a, &Operation::acquire(Vec::new()), lease);
-    done(a.acquire(&mut PendingWrites::default(), deadline()).await);
+    done(a.lock(Intent::Acquire, &mut PendingWrites::default(), deadline()).await);
     a.lease.state().mark_pending_lock_write();
     done(a.release(None, RELEASED, deadline()).await);
     assert_eq!(fixture.apply(late).await.result, Err(Refusal::LeaseNotFound));
@@ -147,7 +147,7 @@ async fn an_acquire_whose_reply_was_lost_moves_to_the_new_lease() {
     a.lease.state().mark_pending_lock_write();
     write_member_key(&a).await;
     assert_eq!(fixture.leader().await.as_deref(), Some("a"));
-    done(a.renew(&mut PendingWrites::default(), deadline()).await);
+    done(a.lock(Intent::Renew, &mut PendingWrites::default(), deadline()).await);
     assert_eq!(
         fixture.client().lease(lease.cast_signed(), LIMIT).await.expect("an answer"),
         None,
@@ -161,7 +161,7 @@ async fn a_delayed_take_does_not_overwrite_a_newer_holder() {
     let (a, b) = (fixture.member("a"), fixture.member("b"));
     let lease = a.ensure_lease(deadline()).await.expect("a lease");
     let late = delayed(&a, &Operation::take(Vec::new()), lease);
-    done(b.acquire(&mut PendingWrites::default(), deadline()).await);
+    done(b.lock(Intent::Acquire, &mut PendingWrites::default(), deadline()).await);
     assert!(!fixture.apply(late).await.result.expect("not refused").succeeded);
     assert_eq!(fixture.leader().await.as_deref(), Some("b"));
 }
@@ -170,11 +170,11 @@ async fn a_delayed_take_does_not_overwrite_a_newer_holder() {
 async fn a_delayed_release_does_not_delete_a_newer_lock() {
     let fixture = Fixture::new();
     let a = fixture.member("a");
-    done(a.acquire(&mut PendingWrites::default(), deadline()).await);
+    done(a.lock(Intent::Acquire, &mut PendingWrites::default(), deadline()).await);
     let write = delayed_release(&a, ended_at(100)).await;
     let late = || write.clone();
     done(a.release(None, RELEASED, deadline()).await);
-    done(a.acquire(&mut PendingWrites::default(), deadline()).await);
+    done(a.lock(Intent::Acquire, &mut PendingWrites::default(), deadline()).await);
     assert!(!fixture.apply(late()).await.result.expect("not refused").succeeded);
     assert_eq!(fixture.leader().await.as_deref(), Some("a"));
     assert_eq!(fixture.key("status").await, None);
@@ -190,9 +190,9 @@ async fn a_delayed_release_does_not_delete_a_newer_lock() {
 async fn a_delayed_release_does_not_delete_a_lock_that_was_renewed_since() {
     let fixture = Fixture::new();
     let a = fixture.member("a");
-    done(a.acquire(&mut PendingWrites::default(), deadline()).await);
+    done(a.lock(Intent::Acquire, &mut PendingWrites::default(), deadline()).await);
     let late = delayed_release(&a, None).await;
-    done(a.renew(&mut PendingWrites::default(), deadline()).await);
+    done(a.lock(Intent::Renew, &mut PendingWrites::default(), deadline()).await);
     assert!(!fixture.apply(late).await.result.expect("not refused").succeeded);
     assert_eq!(fixture.leader().await.as_deref(), Some("a"));
 }
@@ -203,10 +203,10 @@ async fn a_new_ttl_moves_the_keys_to_a_new_lease() {
     let fixture = Fixture::new();
     let a = fixture.member("a");
     write_member_key(&a).await;
-    done(a.acquire(&mut PendingWrites::default(), deadline()).await);
+    done(a.lock(Intent::Acquire, &mut PendingWrites::default(), deadline()).await);
     let old = fixture.key("leader").await.expect("the lock is taken");
-    a.set_times(times(TTL * 2));
-    done(a.renew(&mut PendingWrites::default(), deadline()).await);
+    a.local().set_times(times(TTL * 2));
+    done(a.lock(Intent::Renew, &mut PendingWrites::default(), deadline()).await);
     let (leader, member) = (fixture.key("leader").await, fixture.key("members/a").await);
     let (leader, member) = (leader.expect("still ours"), member.expect("still there"));
     assert_eq!((leader.created, member.version), (old.created, 2));
@@ -225,7 +225,7 @@ async fn a_lease_that_ended_is_replaced() {
     let lease = a.ensure_lease(deadline()).await.expect("a lease");
     fixture.apply(txn([], [tamada_raft::Op::Revoke(lease.cast_signed())], [])).await.result.expect("it is there");
     a.lease.state().mark_pending_lock_write();
-    done(a.acquire(&mut PendingWrites::default(), deadline()).await);
+    done(a.lock(Intent::Acquire, &mut PendingWrites::default(), deadline()).await);
     assert_ne!(a.ensure_lease(deadline()).await.expect("a lease"), lease);
 }
 
@@ -241,7 +241,7 @@ async fn the_watch_starts_over_when_the_revision_goes_back() {
     member.list(tamada_dcs::Freshness::Linearizable, deadline()).await.expect("the store answers");
     deadline().limit(changed.changed()).await.expect("the watch begins again").expect("it runs");
     assert!(matches!(
-        fixture.member("b").acquire(&mut PendingWrites::default(), deadline()).await,
+        fixture.member("b").lock(Intent::Acquire, &mut PendingWrites::default(), deadline()).await,
         WriteResult::Done(_)
     ));
     deadline().limit(changed.changed()).await.expect("the new leader is noticed").expect("it runs");

@@ -2,16 +2,16 @@
 
 use tamada_dcs::local_state::Keys;
 use tamada_dcs_lock::txn::{Compare, Found, Op, Reply, Txn};
-use tamada_raft::{self as raft, OpReply, RangeReply, TxnReply};
+use tamada_raft::{self as raft, OpReply, Operand, RangeReply, TxnReply};
 
 use super::ops;
 
 pub fn request(keys: &Keys, txn: Txn) -> raft::Txn {
     let compare = |compare| match compare {
-        Compare::CreatedAt(key, at) => ops::is_created_at(keys.key(&key), at),
+        Compare::CreatedAt(key, at) => ops::equal(keys.key(&key), Operand::Created(at)),
         Compare::ModifiedAt(key, at) => ops::is_at(keys.key(&key), at),
-        Compare::HasLease(key, lease) => ops::is_under(lease.cast_signed(), keys.key(&key)),
-        Compare::HasValue(key, value) => ops::has_value(keys.key(&key), value.to_string()),
+        Compare::HasLease(key, lease) => ops::equal(keys.key(&key), Operand::Lease(lease.cast_signed())),
+        Compare::HasValue(key, value) => ops::equal(keys.key(&key), Operand::Value(value.to_string().into())),
     };
     let operation = |op| match op {
         Op::Get(key) => ops::get(keys.key(&key)),

@@ -12,6 +12,7 @@ use tamada_wire::keys::RENEWAL;
 use tracing::debug;
 
 use super::backend::Embedded;
+use super::ops::whole_tree;
 
 impl WatchOps for Embedded {
     async fn watch(&self, sender: &ChangeSender) {
@@ -29,7 +30,7 @@ impl Embedded {
         // Name the start revision, because a lagging voter would replay changes that were already seen.
         let known = if delivered == 0 { seen } else { delivered };
         let from = (known != 0).then_some(known + 1);
-        match self.client.watch(self.whole_tree(), from, self.times().retry_timeout).await {
+        match self.client.watch(whole_tree(&self.local.keys), from, self.local.times().retry_timeout).await {
             Ok(watch) => {
                 if delivered == 0 {
                     self.watched.store(seen.max(watch.start_revision()), Ordering::Relaxed);

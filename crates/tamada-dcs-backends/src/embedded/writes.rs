@@ -5,7 +5,7 @@ use tamada_dcs::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 use tamada_dcs::{DcsError, Freshness, WriteResult};
 use tamada_dcs_lock::lease::touch_txn;
 use tamada_dcs_lock::txn::{revision, version};
-use tamada_model::{KeyVersion, Member};
+use tamada_model::Member;
 use tamada_net::clock::{Deadline, mono};
 use tamada_raft::{KeyValue, Keys, Part, Range};
 
@@ -17,16 +17,15 @@ use crate::lock::LockTransport;
 impl KeyOps for Embedded {
     /// Reads all keys of the cluster in one range.
     async fn list(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
-        let found = self.read_ranges(vec![Range::of(self.whole_tree())], freshness, deadline).await;
+        let found = self.read_ranges(vec![Range::of(whole_tree(&self.local.keys))], freshness, deadline).await;
         let kvs = found.map_err(RequestError::into_error)?.pop().unwrap_or_default().kvs;
         Ok(kvs.iter().filter_map(|kv| self.item(kv)).collect())
     }
 
     async fn other_clusters(&self, deadline: Deadline) -> Result<Vec<String>, DcsError> {
-        let ((from, to), limit) = (self.local.keys.namespace().whole_range(), NAMESPACE_SEARCH_LIMIT.into());
-        let range = Range { limit, part: Part::KeysOnly, ..Range::of(Keys::Between(from.into(), to.into())) };
-        let found = self.read_ranges(vec![range], Freshness::Linearizable, deadline).await;
-        let kvs = found.map_err(RequestError::into_error)?.pop().unwrap_or_default().kvs;
+        let (keys, limit) = (whole_tree(&self.local.keys.namespace()), NAMESPACE_SEARCH_LIMIT.into());
+        let range = Range { limit, part: Part::KeysOnly, ..Range::of(keys) };
+        let kvs = self.read_range(range, deadline).await.map_err(RequestError::into_error)?.kvs;
         Ok(self.local.keys.other_clusters(kvs.iter().map(|kv| &kv.key[..])))
     }
 
@@ -35,22 +34,36 @@ impl KeyOps for Embedded {
         Ok(found.map_err(RequestError::into_error)?.kvs.first().and_then(|kv| self.item(kv)))
     }
 
-    async fn put(
+    async fn write(
         &self,
-        key: &'static str,
-        value: String,
-        precondition: Precondition,
+        relative: &'static str,
+        wanted: Option<&str>,
+        precondition: &Precondition,
         deadline: Deadline,
     ) -> WriteResult {
-        self.write(key, Some(&value), &precondition, deadline).await
-    }
-
-    async fn delete(&self, key: &'static str, expected_version: KeyVersion, deadline: Deadline) -> WriteResult {
-        self.write(key, None, &Precondition::Version(expected_version), deadline).await
+        let key = self.local.keys.key(relative);
+        let compare = match precondition {
+            Precondition::None => Vec::new(),
+            Precondition::Absent => vec![is_absent(key.clone())],
+            Precondition::Version(expected) => vec![is_at(key.clone(), revision(expected))],
+        };
+        let write = match wanted {
+            Some(value) => put(key.clone(), value.to_owned()),
+            None => delete(Keys::One(key.clone().into())),
+        };
+        match self.submit(txn(compare, [write], [get(key)]), deadline).await {
+            Ok(response) if response.reply.succeeded => done(&response),
+            Ok(response) if response.maybe_applied_earlier => {
+                let found = found(response.reply).and_then(|kv| self.item(&kv));
+                after_lost_reply(relative, precondition, wanted, found.as_ref())
+            }
+            Ok(_) => WriteResult::Conflict,
+            Err(error) => write_result(error),
+        }
     }
 
     async fn delete_all(&self, deadline: Deadline) -> WriteResult {
-        self.delete_keys(self.whole_tree(), deadline).await
+        self.delete_keys(whole_tree(&self.local.keys), deadline).await
     }
 }
 
@@ -67,7 +80,7 @@ impl MemberOps for Embedded {
             Ok(lease) => lease,
             Err(error) => return WriteResult::Failed(error.into_error()),
         };
-        let is_fresh = self.lease.state().is_fresh(lease, self.times().member_renewal_interval(), mono());
+        let is_fresh = self.lease.state().is_fresh(lease, self.local.times().member_renewal_interval(), mono());
         let is_current = |published: &Published| is_fresh && published.session == Some(lease.to_string());
         if let Some(published) = unchanged.filter(is_current) {
             return WriteResult::Done(published);
@@ -95,39 +108,6 @@ impl Embedded {
             Ok(response) => done(&response),
             Err(error) => write_result(error),
         }
-    }
-
-    /// Writes `wanted`, where `None` means deletion.
-    async fn write(
-        &self,
-        relative: &str,
-        wanted: Option<&str>,
-        precondition: &Precondition,
-        deadline: Deadline,
-    ) -> WriteResult {
-        let key = self.local.keys.key(relative);
-        let compare = match precondition {
-            Precondition::None => Vec::new(),
-            Precondition::Absent => vec![is_absent(key.clone())],
-            Precondition::Version(expected) => vec![is_at(key.clone(), revision(expected))],
-        };
-        let write = match wanted {
-            Some(value) => put(key.clone(), value.to_owned()),
-            None => delete(Keys::One(key.clone().into())),
-        };
-        match self.submit(txn(compare, [write], [get(key)]), deadline).await {
-            Ok(response) if response.reply.succeeded => done(&response),
-            Ok(response) if response.maybe_applied_earlier => {
-                let found = found(response.reply).and_then(|kv| self.item(&kv));
-                after_lost_reply(relative, precondition, wanted, found.as_ref())
-            }
-            Ok(_) => WriteResult::Conflict,
-            Err(error) => write_result(error),
-        }
-    }
-
-    pub(super) fn whole_tree(&self) -> Keys {
-        whole_tree(&self.local.keys)
     }
 
     fn item(&self, kv: &KeyValue) -> Option<Item> {

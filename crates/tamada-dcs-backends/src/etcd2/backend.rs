@@ -8,13 +8,12 @@ use std::time::Duration;
 use tamada_dcs::DcsError;
 use tamada_dcs::kv::{KvBackend, KvDcs};
 use tamada_dcs::local_state::LocalState;
-use tamada_model::{DcsConfig, DcsScope, DcsTimeouts, Etcd2Config, KeyVersion, Mono};
+use tamada_model::{DcsConfig, DcsScope, Etcd2Config, KeyVersion, Mono};
 use tamada_net::dns::Dns;
 use tamada_net::tls::TlsClient;
 
 use crate::etcd_shared::http_options;
 use crate::etcd2::client::Client;
-use crate::locked;
 
 /// One member's access to one cluster's keys in etcd's v2 store.
 pub struct Etcd2 {
@@ -25,13 +24,8 @@ pub struct Etcd2 {
     pub(super) versions: Mutex<BTreeMap<&'static str, KeyVersion>>,
     /// A lock with this member's name may have been written by this process, and not by another with the same name.
     pub(super) may_hold_lock: AtomicBool,
-    pub(super) member: Mutex<MemberKey>,
-}
-
-#[derive(Default)]
-pub(super) struct MemberKey {
-    /// When the last successful write was sent, and its ttl.
-    pub written: Option<(Mono, Duration)>,
+    /// When the last successful write of the member key was sent, and its ttl.
+    pub(super) member_written: Mutex<Option<(Mono, Duration)>>,
 }
 
 impl Etcd2 {
@@ -46,12 +40,13 @@ impl Etcd2 {
         if config.https {
             TlsClient::load(&options.tls).map_err(|reason| DcsError::refused(format!("etcd: {reason}")))?;
         }
+        let local = LocalState::new(scope);
         Ok(KvDcs::new(Self {
-            client: Arc::new(Client::new(config, options, scope.timeouts, dns)),
-            local: LocalState::new(scope),
+            client: Arc::new(Client::new(config, options, local.times.clone(), dns)),
+            local,
             versions: Mutex::default(),
             may_hold_lock: AtomicBool::new(false),
-            member: Mutex::default(),
+            member_written: Mutex::default(),
         }))
     }
 
@@ -66,14 +61,6 @@ impl KvBackend for Etcd2 {
 
     fn local(&self) -> &LocalState {
         &self.local
-    }
-
-    fn timeouts(&self) -> DcsTimeouts {
-        self.client.times()
-    }
-
-    fn set_times(&self, times: DcsTimeouts) {
-        *locked(&self.client.times) = times;
     }
 
     /// As in Patroni, the user name and the password follow a reload.

@@ -4,26 +4,25 @@ use std::sync::{Arc, Mutex};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use tamada_dcs::{DcsError, Reset, WriteResult};
+use tamada_dcs::{DcsError, Reset};
+use tamada_etcd_proto::ResponseHeader;
 use tamada_model::{DcsTimeouts, Etcd2Config, Secret};
 use tamada_net::clock::mono;
 use tamada_net::dns::Dns;
+use tamada_net::locked;
 use tracing::warn;
 
 use crate::etcd_shared::LoginSettings;
-use crate::etcd_shared::stale_response::{
-    self, Consistency, EndpointSource, ResponseContext, ResponseFilter, ResponseHeader, Seen,
-};
+use crate::etcd_shared::stale_response::{self, Consistency, EndpointSource, ResponseContext, ResponseFilter, Seen};
 use crate::etcd2::reply::{self, Failure, Outcome};
 use crate::etcd2::topology::Topology;
 use crate::http::header::AUTHORIZATION;
-use crate::http::{Deadline, Endpoint, Error, HeaderValue, Options, Repeat, Request, Response, Verdict};
-use crate::locked;
+use crate::http::{ApiError, Deadline, Endpoint, HeaderValue, Options, Repeat, Request, Response, Verdict};
 
 pub struct Client {
     pub http: crate::http::Client,
     pub topology: Topology,
-    pub times: Mutex<DcsTimeouts>,
+    times: Arc<Mutex<DcsTimeouts>>,
     /// The user name, and the `Authorization` header.
     credentials: Mutex<Option<(String, HeaderValue)>>,
     filter: Mutex<ResponseFilter>,
@@ -35,46 +34,12 @@ pub struct Reply {
     pub maybe_applied_earlier: bool,
 }
 
-/// Why a call has no reply.
-pub struct CallError {
-    pub error: DcsError,
-    pub maybe_applied: bool,
-}
-
-impl CallError {
-    /// `earlier`: an earlier request of the same operation may have been applied.
-    pub fn into_result<T>(self, earlier: bool) -> WriteResult<T> {
-        match self.maybe_applied || earlier {
-            true => WriteResult::Indeterminate(self.error.to_string()),
-            false => WriteResult::Failed(self.error),
-        }
-    }
-}
-
-impl From<DcsError> for CallError {
-    fn from(error: DcsError) -> Self {
-        Self { error, maybe_applied: false }
-    }
-}
-
-impl From<Error> for CallError {
-    fn from(error: Error) -> Self {
-        Self { maybe_applied: matches!(error, Error::Unknown(_)), error: error.into() }
-    }
-}
-
-impl From<CallError> for DcsError {
-    fn from(failed: CallError) -> Self {
-        failed.error
-    }
-}
-
 impl Client {
-    pub fn new(config: &Etcd2Config, options: Options, times: DcsTimeouts, dns: Dns) -> Self {
+    pub fn new(config: &Etcd2Config, options: Options, times: Arc<Mutex<DcsTimeouts>>, dns: Dns) -> Self {
         Self {
             http: crate::http::Client::new(options),
             topology: Topology::new(config, dns),
-            times: Mutex::new(times),
+            times,
             credentials: Mutex::new(credentials(config)),
             filter: Mutex::default(),
         }
@@ -97,21 +62,21 @@ impl Client {
     }
 
     /// Sends a write or a quorum read. etcd passes both through its Raft log, even if their comparison fails.
-    pub async fn call(self: &Arc<Self>, request: Request, deadline: Deadline) -> Result<Reply, CallError> {
+    pub async fn call(self: &Arc<Self>, request: Request, deadline: Deadline) -> Result<Reply, ApiError> {
         let before = self.seen();
         let check = |endpoint: &_, header| self.check(endpoint, header, before);
         let is_write = request.repeat != Repeat::Read;
         let reply = self.send(request, deadline, check).await?;
         if self.seen().epoch != before.epoch {
             let error = DcsError::unreachable("etcd was restored or replaced during the request");
-            return Err(CallError { error, maybe_applied: is_write });
+            return Err(ApiError { status: None, error, maybe_applied: is_write });
         }
         Ok(reply)
     }
 
     /// Sends a read that the node answers from its local state. `None` if that is older than an earlier response: only
     /// a quorum read can tell a node that lags from one that has lost its data.
-    pub async fn call_local(self: &Arc<Self>, read: Request, deadline: Deadline) -> Result<Option<Reply>, CallError> {
+    pub async fn call_local(self: &Arc<Self>, read: Request, deadline: Deadline) -> Result<Option<Reply>, ApiError> {
         let reply = self.send(read, deadline, |_, _| Ok(())).await?;
         let seen = self.seen();
         let is_current = reply.header.revision >= seen.revision && self.observe(reply.header, seen);
@@ -136,7 +101,7 @@ impl Client {
         request: Request,
         deadline: Deadline,
         check: impl Fn(&Endpoint, ResponseHeader) -> Result<(), String>,
-    ) -> Result<Reply, CallError> {
+    ) -> Result<Reply, ApiError> {
         self.find_first_nodes(deadline).await?;
         let without_v2 = Mutex::new(Vec::new());
         let classify = |response: &Response| match reply::outcome(response) {
@@ -165,7 +130,11 @@ impl Client {
                     let health = self.http.send_to(&response.endpoint, &Request::get("/health"), deadline).await;
                     failure = health.ok().as_ref().and_then(reply::without_v2).unwrap_or(failure);
                 }
-                Err(CallError { error: self.error(&response.endpoint, failure), maybe_applied: maybe_applied_earlier })
+                Err(ApiError {
+                    status: None,
+                    error: self.error(&response.endpoint, failure),
+                    maybe_applied: maybe_applied_earlier,
+                })
             }
         }
     }

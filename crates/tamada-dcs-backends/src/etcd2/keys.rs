@@ -3,18 +3,27 @@
 use tamada_dcs::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
 use tamada_dcs::local_state::Published;
 use tamada_dcs::{DcsError, Freshness, WriteResult};
-use tamada_model::{KeyVersion, Member};
+use tamada_model::Member;
 use tamada_net::clock::mono;
+use tamada_net::locked;
 
-use crate::etcd2::backend::MemberKey;
-use crate::etcd2::reply::{Outcome, version};
+use crate::etcd_shared::version;
+use crate::etcd2::reply::Outcome;
 use crate::etcd2::{Etcd2, request};
 use crate::http::{Deadline, Request};
-use crate::locked;
 
 impl KeyOps for Etcd2 {
     async fn list(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
-        self.read_tree(freshness, deadline).await
+        let prefix = self.local.keys.key("");
+        let local = match freshness {
+            Freshness::Monotonic => self.client.call_local(request::list(&prefix, freshness), deadline).await?,
+            Freshness::Linearizable => None,
+        };
+        let reply = match local {
+            Some(reply) => reply,
+            None => self.client.call(request::list(&prefix, Freshness::Linearizable), deadline).await?,
+        };
+        Ok(reply.outcome.items(&self.local.keys))
     }
 
     async fn get(&self, key: &str, deadline: Deadline) -> Result<Option<Item>, DcsError> {
@@ -22,21 +31,29 @@ impl KeyOps for Etcd2 {
         Ok(reply.outcome.items(&self.local.keys).into_iter().find(|item| item.key == key))
     }
 
-    async fn put(
+    async fn write(
         &self,
         key: &'static str,
-        value: String,
-        precondition: Precondition,
+        wanted: Option<&str>,
+        precondition: &Precondition,
         deadline: Deadline,
     ) -> WriteResult {
-        let request = request::put(&self.local.keys.key(key), value.as_bytes(), None, (&precondition).into());
-        self.write(request, (key, Some(&value)), &precondition, deadline).await
-    }
-
-    async fn delete(&self, key: &'static str, expected_version: KeyVersion, deadline: Deadline) -> WriteResult {
-        let precondition = Precondition::Version(expected_version);
-        let request = request::delete(&self.local.keys.key(key), (&precondition).into());
-        self.write(request, (key, None), &precondition, deadline).await
+        let request = match wanted {
+            Some(value) => request::put(&self.local.keys.key(key), value.as_bytes(), None, precondition.into()),
+            None => request::delete(&self.local.keys.key(key), precondition.into()),
+        };
+        let reply = match self.client.call(request, deadline).await {
+            Ok(reply) => reply,
+            Err(error) => return error.into_result(),
+        };
+        match reply.outcome {
+            Outcome::Event(_) => WriteResult::Done(version(reply.outcome.index())),
+            Outcome::NoMatch | Outcome::HistoryCleared if !reply.maybe_applied_earlier => WriteResult::Conflict,
+            Outcome::NoMatch | Outcome::HistoryCleared => match self.get(key, deadline).await {
+                Ok(found) => after_lost_reply(key, precondition, wanted, found.as_ref()),
+                Err(error) => WriteResult::Indeterminate(error.to_string()),
+            },
+        }
     }
 
     async fn delete_all(&self, deadline: Deadline) -> WriteResult {
@@ -63,10 +80,8 @@ impl MemberOps for Etcd2 {
         deadline: Deadline,
     ) -> WriteResult<Published> {
         let (now, ttl, interval) = (mono(), self.ttl(), self.client.times().member_renewal_interval());
-        let is_recent = {
-            let member = locked(&self.member);
-            member.written.is_some_and(|(at, written_ttl)| written_ttl == ttl && now.since(at) < interval)
-        };
+        let is_recent = locked(&self.member_written)
+            .is_some_and(|(at, written_ttl)| written_ttl == ttl && now.since(at) < interval);
         if let Some(published) = unchanged.filter(|_| is_recent) {
             return WriteResult::Done(published);
         }
@@ -74,62 +89,27 @@ impl MemberOps for Etcd2 {
         let request = request::put(&self.local.member_key(), value.as_bytes(), Some(ttl), (&precondition).into());
         match self.client.call(request, deadline).await.map(|reply| reply.outcome) {
             Ok(outcome @ Outcome::Event(_)) => {
-                locked(&self.member).written = Some((now, ttl));
+                *locked(&self.member_written) = Some((now, ttl));
                 WriteResult::Done(Published { session: None, version: version(outcome.index()) })
             }
             Ok(Outcome::NoMatch | Outcome::HistoryCleared) => WriteResult::Conflict,
-            Err(error) => error.into_result(false),
+            Err(error) => error.into_result(),
         }
     }
 
     async fn delete_member(&self, deadline: Deadline) -> WriteResult {
-        *locked(&self.member) = MemberKey::default();
+        *locked(&self.member_written) = None;
         let request = request::delete(&self.local.member_key(), (&Precondition::None).into());
         self.write_unconditionally(request, deadline).await
     }
 }
 
 impl Etcd2 {
-    pub(super) async fn read_tree(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
-        let prefix = self.local.keys.key("");
-        let local = match freshness {
-            Freshness::Monotonic => self.client.call_local(request::list(&prefix, freshness), deadline).await?,
-            Freshness::Linearizable => None,
-        };
-        let reply = match local {
-            Some(reply) => reply,
-            None => self.client.call(request::list(&prefix, Freshness::Linearizable), deadline).await?,
-        };
-        Ok(reply.outcome.items(&self.local.keys))
-    }
-
-    /// `wanted` is the key and its new value, or `None` for a deletion.
-    async fn write(
-        &self,
-        request: Request,
-        (key, wanted): (&'static str, Option<&str>),
-        precondition: &Precondition,
-        deadline: Deadline,
-    ) -> WriteResult {
-        let reply = match self.client.call(request, deadline).await {
-            Ok(reply) => reply,
-            Err(error) => return error.into_result(false),
-        };
-        match reply.outcome {
-            Outcome::Event(_) => WriteResult::Done(version(reply.outcome.index())),
-            Outcome::NoMatch | Outcome::HistoryCleared if !reply.maybe_applied_earlier => WriteResult::Conflict,
-            Outcome::NoMatch | Outcome::HistoryCleared => match self.get(key, deadline).await {
-                Ok(found) => after_lost_reply(key, precondition, wanted, found.as_ref()),
-                Err(error) => WriteResult::Indeterminate(error.to_string()),
-            },
-        }
-    }
-
     /// Deleting a key that does not exist is a success.
     async fn write_unconditionally(&self, request: Request, deadline: Deadline) -> WriteResult {
         match self.client.call(request, deadline).await {
             Ok(reply) => WriteResult::Done(version(reply.outcome.index())),
-            Err(error) => error.into_result(false),
+            Err(error) => error.into_result(),
         }
     }
 }

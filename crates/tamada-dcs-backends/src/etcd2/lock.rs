@@ -6,91 +6,24 @@
 
 use std::sync::atomic::Ordering;
 
-use tamada_dcs::kv::{Item, KeyOps, LockOps, Precondition};
+use tamada_dcs::kv::{Intent, Item, KeyOps, LockOps, Precondition};
 use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs::{DcsError, Freshness, Grant, LockResult, Reset, WriteResult};
 use tamada_model::ShutdownPosition;
+use tamada_net::locked;
 use tamada_wire::keys::{LEADER, RENEWAL, STATUS, parse_status, status_json};
 
+use crate::etcd_shared::version;
 use crate::etcd2::Etcd2;
-use crate::etcd2::client::CallError;
-use crate::etcd2::reply::{Outcome, version};
+use crate::etcd2::reply::Outcome;
 use crate::etcd2::request::{self, Compare};
-use crate::http::Deadline;
-use crate::locked;
-
-/// Which existing lock a write may replace.
-#[derive(Clone, Copy)]
-enum Replace {
-    /// One that this process has written.
-    OwnProcess,
-    OwnName,
-    Any,
-}
+use crate::http::{ApiError, Deadline};
 
 impl LockOps for Etcd2 {
-    async fn acquire(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Replace::OwnProcess, pending, deadline).await
-    }
-
-    async fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Replace::OwnName, pending, deadline).await
-    }
-
-    async fn take(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Replace::Any, pending, deadline).await
-    }
-
-    fn last_reset(&self) -> Reset {
-        self.client.last_reset()
-    }
-
-    /// Writes `/status` first, so that a member that sees the lock free also sees the final LSN. `/status` is also
-    /// written if the lock has expired and there is no new leader.
-    async fn release(&self, mut last: Option<ShutdownPosition>, renewal: &str, deadline: Deadline) -> WriteResult {
-        locked(&self.versions).clear();
-        let mut maybe_deleted = false;
-        loop {
-            let items = match self.read_tree(Freshness::Linearizable, deadline).await {
-                Ok(items) => items,
-                Err(error) => return CallError::from(error).into_result(maybe_deleted),
-            };
-            let find = |key| items.iter().find(|item| item.key == key);
-            let own_lock = find(LEADER).filter(|lock| self.local.is_me(&lock.value));
-            if let Some(position) = last.take().filter(|_| own_lock.is_some() || find(LEADER).is_none()) {
-                let status = find(STATUS).map(|item| parse_status(&item.value)).unwrap_or_default();
-                let value = status_json(&status.ended(position));
-                if self.put(STATUS, value, Precondition::unchanged(find(STATUS)), half_of(deadline)).await
-                    == WriteResult::Conflict
-                {
-                    last = Some(position);
-                    continue;
-                }
-            }
-            let Some(lock) = own_lock else {
-                self.may_hold_lock.store(false, Ordering::Relaxed);
-                return if maybe_deleted { WriteResult::Done(version(0)) } else { WriteResult::Conflict };
-            };
-            // Without this record the other members wait for the lease, which is no reason to keep the lock.
-            self.put(RENEWAL, renewal.to_owned(), Precondition::unchanged(find(RENEWAL)), half_of(deadline)).await;
-            let compare = Compare { precondition: &Precondition::unchanged(Some(lock)), value: Some(&lock.value) };
-            match self.client.call(request::delete(&self.local.keys.key(LEADER), compare), deadline).await {
-                Ok(reply) if matches!(reply.outcome, Outcome::Event(_)) => {
-                    self.may_hold_lock.store(false, Ordering::Relaxed);
-                    return WriteResult::Done(version(reply.outcome.index()));
-                }
-                Ok(reply) => maybe_deleted |= reply.maybe_applied_earlier,
-                Err(error) => return error.into_result(maybe_deleted),
-            }
-        }
-    }
-}
-
-impl Etcd2 {
     /// The other keys follow the lock, so that only its holder writes them.
-    async fn lock(&self, replace: Replace, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+    async fn lock(&self, intent: Intent, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
         let limit = deadline.min(Deadline::after(self.ttl()));
-        let result = self.write_lock(replace, deadline).await;
+        let result = self.write_lock(intent, deadline).await;
         let WriteResult::Done(_) = result else { return result };
         let writes = pending.values().map(async |(key, value)| {
             (key, self.publish(key, value, if key == RENEWAL { limit } else { half_of(limit) }).await)
@@ -108,16 +41,62 @@ impl Etcd2 {
         result
     }
 
+    fn last_reset(&self) -> Reset {
+        self.client.last_reset()
+    }
+
+    /// Writes `/status` first, so that a member that sees the lock free also sees the final LSN. `/status` is also
+    /// written if the lock has expired and there is no new leader.
+    async fn release(&self, mut last: Option<ShutdownPosition>, renewal: &str, deadline: Deadline) -> WriteResult {
+        locked(&self.versions).clear();
+        let mut maybe_deleted = false;
+        loop {
+            let items = match self.list(Freshness::Linearizable, deadline).await {
+                Ok(items) => items,
+                Err(error) => return ApiError::from(error).after_write(maybe_deleted).into_result(),
+            };
+            let find = |key| items.iter().find(|item| item.key == key);
+            let own_lock = find(LEADER).filter(|lock| self.local.is_me(&lock.value));
+            if let Some(position) = last.take().filter(|_| own_lock.is_some() || find(LEADER).is_none()) {
+                let status = find(STATUS).map(|item| parse_status(&item.value)).unwrap_or_default();
+                let value = status_json(&status.ended(position));
+                if self.write(STATUS, Some(&value), &Precondition::unchanged(find(STATUS)), half_of(deadline)).await
+                    == WriteResult::Conflict
+                {
+                    last = Some(position);
+                    continue;
+                }
+            }
+            let Some(lock) = own_lock else {
+                self.may_hold_lock.store(false, Ordering::Relaxed);
+                return if maybe_deleted { WriteResult::Done(version(0)) } else { WriteResult::Conflict };
+            };
+            // Without this record the other members wait for the lease, which is no reason to keep the lock.
+            self.write(RENEWAL, Some(renewal), &Precondition::unchanged(find(RENEWAL)), half_of(deadline)).await;
+            let compare = Compare { precondition: &Precondition::unchanged(Some(lock)), value: Some(&lock.value) };
+            match self.client.call(request::delete(&self.local.keys.key(LEADER), compare), deadline).await {
+                Ok(reply) if matches!(reply.outcome, Outcome::Event(_)) => {
+                    self.may_hold_lock.store(false, Ordering::Relaxed);
+                    return WriteResult::Done(version(reply.outcome.index()));
+                }
+                Ok(reply) => maybe_deleted |= reply.maybe_applied_earlier,
+                Err(error) => return error.after_write(maybe_deleted).into_result(),
+            }
+        }
+    }
+}
+
+impl Etcd2 {
     /// `Done` only for a write of this call, whose ttl has therefore started after the call did.
-    async fn write_lock(&self, replace: Replace, deadline: Deadline) -> LockResult {
+    async fn write_lock(&self, intent: Intent, deadline: Deadline) -> LockResult {
         let (key, name, ttl) = (self.local.keys.key(LEADER), self.local.name(), self.ttl());
         let last_written = locked(&self.versions).remove(LEADER);
-        let mut expected = match (last_written, replace) {
+        let mut expected = match (last_written, intent) {
             (Some(version), _) => Some(Item { key: LEADER.into(), value: name.clone(), version, session: None }),
-            (None, Replace::OwnProcess) => None,
+            (None, Intent::Acquire) => None,
             // Guessing that the key is missing would send a creation, which could be applied after a later release.
-            (None, Replace::OwnName | Replace::Any) => match self.get(LEADER, deadline).await {
-                Ok(Some(lock)) if !self.may_replace(&lock, replace) => return WriteResult::Conflict,
+            (None, Intent::Renew | Intent::Take) => match self.get(LEADER, deadline).await {
+                Ok(Some(lock)) if !self.may_replace(&lock, intent) => return WriteResult::Conflict,
                 Ok(found) => found,
                 Err(error) => return WriteResult::Failed(error),
             },
@@ -137,21 +116,21 @@ impl Etcd2 {
                     return WriteResult::Done(Grant { version, ttl });
                 }
                 Ok(_) => {}
-                Err(error) => return error.into_result(maybe_applied),
+                Err(error) => return error.after_write(maybe_applied).into_result(),
             }
             expected = match self.get(LEADER, deadline).await {
-                Ok(Some(lock)) if !self.may_replace(&lock, replace) => return WriteResult::Conflict,
+                Ok(Some(lock)) if !self.may_replace(&lock, intent) => return WriteResult::Conflict,
                 Ok(found) => found,
-                Err(error) => return CallError::from(error).into_result(maybe_applied),
+                Err(error) => return ApiError::from(error).after_write(maybe_applied).into_result(),
             };
         }
     }
 
-    fn may_replace(&self, lock: &Item, replace: Replace) -> bool {
-        match replace {
-            Replace::OwnProcess => self.local.is_me(&lock.value) && self.may_hold_lock.load(Ordering::Relaxed),
-            Replace::OwnName => self.local.is_me(&lock.value),
-            Replace::Any => true,
+    fn may_replace(&self, lock: &Item, intent: Intent) -> bool {
+        match intent {
+            Intent::Acquire => self.local.is_me(&lock.value) && self.may_hold_lock.load(Ordering::Relaxed),
+            Intent::Renew => self.local.is_me(&lock.value),
+            Intent::Take => true,
         }
     }
 
@@ -164,7 +143,7 @@ impl Etcd2 {
                 Some(version) => Precondition::Version(version),
                 None => Precondition::unchanged(self.get(key, deadline).await?.as_ref()),
             };
-            match self.put(key, value.clone(), precondition, deadline).await {
+            match self.write(key, Some(&value), &precondition, deadline).await {
                 WriteResult::Done(version) => {
                     locked(&self.versions).insert(key, version);
                     return Ok(());

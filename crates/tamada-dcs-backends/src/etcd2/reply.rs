@@ -4,10 +4,10 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use tamada_dcs::kv::Item;
 use tamada_dcs::local_state::Keys;
-use tamada_model::KeyVersion;
+use tamada_etcd_proto::ResponseHeader;
 use tamada_wire::adapters::or_absent;
 
-use crate::etcd_shared::stale_response::ResponseHeader;
+use crate::etcd_shared::version;
 use crate::http::Response;
 
 const KEY_NOT_FOUND: u64 = 100;
@@ -157,10 +157,6 @@ fn item(node: &Node, prefix: &Keys) -> Option<Item> {
         version: version(node.modified_index?),
         session: None,
     })
-}
-
-pub fn version(index: i64) -> KeyVersion {
-    KeyVersion::new(index.to_string())
 }
 
 #[cfg(test)]

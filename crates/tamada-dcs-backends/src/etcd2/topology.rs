@@ -8,6 +8,7 @@ use tamada_dcs::DcsError;
 use tamada_model::{Etcd2Config, Mono};
 use tamada_net::clock::mono;
 use tamada_net::dns::Dns;
+use tamada_net::locked;
 use tracing::debug;
 
 use crate::etcd_shared::configured;
@@ -15,7 +16,6 @@ use crate::etcd_shared::discovery::{Search, client_urls};
 use crate::etcd2::client::Client;
 use crate::etcd2::reply;
 use crate::http::{Deadline, Endpoint, Request};
-use crate::locked;
 
 /// The endpoints are refreshed after this many ttl periods, as in Patroni.
 const REFRESH_EVERY_TTLS: u32 = 10;

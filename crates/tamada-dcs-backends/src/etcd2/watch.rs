@@ -5,10 +5,10 @@
 use tamada_dcs::DcsError;
 use tamada_dcs::kv::WatchOps;
 use tamada_dcs::notify::{ChangeSender, KeyEvent};
+use tamada_etcd_proto::ResponseHeader;
 use tamada_wire::keys::{LEADER, RENEWAL};
 use tracing::debug;
 
-use crate::etcd_shared::stale_response::ResponseHeader;
 use crate::etcd2::reply::{self, Event, Outcome};
 use crate::etcd2::{Etcd2, request};
 use crate::http::{Deadline, Verdict};

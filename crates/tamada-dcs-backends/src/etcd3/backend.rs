@@ -6,7 +6,7 @@ use tamada_dcs::DcsError;
 use tamada_dcs::kv::{KvBackend, KvDcs};
 use tamada_dcs::local_state::LocalState;
 use tamada_dcs_lock::Holder;
-use tamada_model::{DcsScope, DcsTimeouts, Etcd3Config};
+use tamada_model::{DcsScope, Etcd3Config};
 use tamada_net::tls::TlsClient;
 use tamada_wire::keys::LEADER;
 
@@ -30,9 +30,8 @@ impl Etcd {
             TlsClient::load(&tls_options(config, HTTP2))
                 .map_err(|reason| DcsError::refused(format!("etcd3: {reason}")))?;
         }
-        let times = scope.timeouts;
         let local = LocalState::new(scope);
-        let client = Client::new(config.clone(), LoginSettings::V3, times, local.keys.key(LEADER));
+        let client = Client::new(config.clone(), LoginSettings::V3, local.times.clone(), local.keys.key(LEADER));
         Ok(KvDcs::new(Self { client, holder: Mutex::new(Holder::new(local.me())), local, lease: Lease::default() }))
     }
 }
@@ -42,13 +41,5 @@ impl KvBackend for Etcd {
 
     fn local(&self) -> &LocalState {
         &self.local
-    }
-
-    fn timeouts(&self) -> DcsTimeouts {
-        self.client.times()
-    }
-
-    fn set_times(&self, times: DcsTimeouts) {
-        self.client.set_times(times);
     }
 }

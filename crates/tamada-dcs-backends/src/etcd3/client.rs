@@ -14,11 +14,11 @@ use std::time::Duration;
 use tamada_dcs::{DcsError, Reset};
 use tamada_etcd_proto::{Call, HasHeader, RangeRequest, ResponseHeader, StatusRequest};
 use tamada_model::{DcsTimeouts, Etcd3Config, Mono};
-use tamada_net::Detail;
 use tamada_net::clock::{Deadline, mono};
 use tamada_net::dns::Dns;
 use tamada_net::resolver::Dial;
 use tamada_net::tls::{Reloading, TlsClient};
+use tamada_net::{Detail, locked};
 use tonic::Status;
 use tracing::{debug, info, warn};
 
@@ -27,12 +27,9 @@ use super::login::Login;
 use super::rpc::{Connection, HTTP2, ResponseStream, Token, detail};
 use super::topology::DiscoveryState;
 use super::version::VersionCheck;
-use crate::etcd_shared::stale_response::{
-    self, Consistency, EndpointSource, ResponseContext, ResponseFilter, Seen, Verdict,
-};
+use crate::etcd_shared::stale_response::{Consistency, EndpointSource, ResponseContext, ResponseFilter, Seen, Verdict};
 use crate::etcd_shared::{LoginSettings, configured, tls_options};
 use crate::http::{Attempts, Endpoint, Endpoints};
-use crate::locked;
 
 /// A healthy node accepts a connection well within this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -100,7 +97,7 @@ pub struct Client {
     probe_key: Vec<u8>,
     version_check: VersionCheck,
     pub(super) login: Login,
-    times: Mutex<DcsTimeouts>,
+    times: Arc<Mutex<DcsTimeouts>>,
 }
 
 /// The connection in use.
@@ -145,7 +142,12 @@ impl AttemptError {
 }
 
 impl Client {
-    pub fn new(config: Etcd3Config, settings: LoginSettings, times: DcsTimeouts, probe_key: Vec<u8>) -> Arc<Self> {
+    pub fn new(
+        config: Etcd3Config,
+        settings: LoginSettings,
+        times: Arc<Mutex<DcsTimeouts>>,
+        probe_key: Vec<u8>,
+    ) -> Arc<Self> {
         let configured = configured(&config);
         Arc::new_cyclic(|myself| Self {
             login: Login::new(config.username.clone(), config.password.clone(), settings),
@@ -160,16 +162,12 @@ impl Client {
             response_filter: Mutex::default(),
             probe_key,
             version_check: VersionCheck::default(),
-            times: Mutex::new(times),
+            times,
         })
     }
 
     pub fn times(&self) -> DcsTimeouts {
         *locked(&self.times)
-    }
-
-    pub fn set_times(&self, times: DcsTimeouts) {
-        *locked(&self.times) = times;
     }
 
     /// The newest cluster ID, term and revision in etcd's responses.
@@ -381,7 +379,7 @@ impl Client {
         };
         let voters = locked(&self.endpoints).voters();
         let context = ResponseContext { before, consistency, source, voters, ttl: self.times().ttl, now: mono() };
-        match locked(&self.response_filter).check(&origin(header), context) {
+        match locked(&self.response_filter).check(header, context) {
             Verdict::Accepted => Ok(()),
             Verdict::Rejected(reason) => Err(format!("response rejected: {reason}")),
             Verdict::Reset(reason) => {
@@ -487,7 +485,7 @@ impl Client {
             Some(Ok(status)) if status.leader == 0 => Err("the node has no raft leader".into()),
             Some(Ok(status)) => {
                 self.version_check.warn_once(endpoint, &status.version);
-                match status.header().is_some_and(|header| locked(&self.response_filter).is_suspect(&origin(header))) {
+                match status.header().is_some_and(|header| locked(&self.response_filter).is_suspect(header)) {
                     true => Ok(self.probe(endpoint, connection, timeout).await?),
                     false => Ok(self.check_header(endpoint, status.header(), before, Consistency::Serializable)?),
                 }
@@ -517,9 +515,4 @@ impl Client {
             }
         }
     }
-}
-
-fn origin(header: &ResponseHeader) -> stale_response::ResponseHeader {
-    let &ResponseHeader { cluster_id, member_id, raft_term, revision } = header;
-    stale_response::ResponseHeader { cluster_id, member_id, raft_term, revision }
 }

@@ -4,17 +4,18 @@
 //! the start of the operation, so `Done` requires a grant or keepalive that was sent during the operation. If the last
 //! keepalive was 9 s earlier, the key would expire 9 s before its holder expects.
 
-use std::sync::Mutex;
+use std::sync::MutexGuard;
 
 use futures_util::future::try_join_all;
-use tamada_dcs::kv::LockOps;
+use tamada_dcs::kv::{Intent, LockOps};
 use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs::{Grant, LockResult, Reset, WriteResult};
 use tamada_dcs_lock::txn::{Op, Reply, Txn};
-use tamada_dcs_lock::{Access, Holder, Operation, Response, Updates};
+use tamada_dcs_lock::{Access, Holder, Operation, Response};
 use tamada_etcd_proto::TxnResponse;
 use tamada_model::ShutdownPosition;
 use tamada_net::clock::Deadline;
+use tamada_net::locked;
 
 use super::backend::Etcd;
 use super::classify_error::describe;
@@ -28,16 +29,26 @@ use crate::lock::{self, LockTransport, SendError};
 const NO_LEASE: LeaseId = LeaseId(0);
 
 impl LockOps for Etcd {
-    async fn acquire(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Operation::acquire, pending, deadline).await
-    }
-
-    async fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Operation::renew, pending, deadline).await
-    }
-
-    async fn take(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Operation::take, pending, deadline).await
+    /// Sends another keepalive if etcd's Raft term changed during the operation.
+    ///
+    /// A Raft leader that was frozen can acknowledge a keepalive before it learns of its successor. The successor has
+    /// not seen that keepalive, and would expire the lease earlier than this member expects.
+    async fn lock(&self, intent: Intent, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        let term = self.client.seen().raft_term;
+        let (version, lease) = match lock::run(self, lock::begin(intent, pending), Some(pending), deadline).await.done()
+        {
+            Ok((version, lease)) => (version, LeaseId(lease.cast_signed())),
+            Err(result) => return result,
+        };
+        if self.client.seen().raft_term != term
+            && let Err(error) = self.lease.ensure(&self.client, &self.local, KeptAlive::Now, deadline).await
+        {
+            return WriteResult::Indeterminate(error.into_error().to_string());
+        }
+        match self.lease.granted_ttl(lease) {
+            Some(ttl) => WriteResult::Done(Grant { version, ttl }),
+            None => WriteResult::Indeterminate("this member's lease in etcd ended during the request".to_owned()),
+        }
     }
 
     async fn release(&self, last: Option<ShutdownPosition>, renewal: &str, deadline: Deadline) -> WriteResult {
@@ -50,8 +61,8 @@ impl LockOps for Etcd {
 }
 
 impl LockTransport for Etcd {
-    fn holder_cell(&self) -> &Mutex<Holder> {
-        &self.holder
+    fn holder(&self) -> MutexGuard<'_, Holder> {
+        locked(&self.holder)
     }
 
     async fn send(&self, operation: &Operation, deadline: Deadline) -> Result<Response, SendError> {
@@ -73,33 +84,6 @@ impl LockTransport for Etcd {
 }
 
 impl Etcd {
-    /// Sends another keepalive if etcd's Raft term changed during the operation.
-    ///
-    /// A Raft leader that was frozen can acknowledge a keepalive before it learns of its successor. The successor has
-    /// not seen that keepalive, and would expire the lease earlier than this member expects.
-    async fn lock(
-        &self,
-        begin: fn(Updates) -> Operation,
-        pending: &mut PendingWrites,
-        deadline: Deadline,
-    ) -> LockResult {
-        let term = self.client.seen().raft_term;
-        let (version, lease) =
-            match lock::run(self, begin(lock::updates(pending)), Some(pending), deadline).await.done() {
-                Ok((version, lease)) => (version, LeaseId(lease.cast_signed())),
-                Err(result) => return result,
-            };
-        if self.client.seen().raft_term != term
-            && let Err(error) = self.lease.ensure(&self.client, &self.local, KeptAlive::Now, deadline).await
-        {
-            return WriteResult::Indeterminate(error.into_error().to_string());
-        }
-        match self.lease.granted_ttl(lease) {
-            Some(ttl) => WriteResult::Done(Grant { version, ttl }),
-            None => WriteResult::Indeterminate("this member's lease in etcd ended during the request".to_owned()),
-        }
-    }
-
     /// Sends the keepalive and the check of the lock concurrently. If the lease was replaced meanwhile, the check is
     /// repeated for the new lease.
     ///

@@ -12,11 +12,11 @@ use tamada_dcs::local_state::LocalState;
 use tamada_etcd_proto::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use tamada_model::Mono;
 use tamada_net::clock::{Deadline, mono};
+use tamada_net::locked;
 use tracing::debug;
 
 use super::classify_error::is_lease_lost;
 use super::client::{Client, RequestError};
-use crate::locked;
 
 /// Patroni's line.
 pub const EXPIRED: &str = "Our lease disappeared from Etcd. Will try to get a new one and retry attempt";
@@ -83,10 +83,7 @@ impl Lease {
 
     /// Forgets a lease, so that it is not renewed again.
     pub fn lost(&self, id: LeaseId) {
-        let mut held = locked(&self.held);
-        if held.is_some_and(|held| held.id == id) {
-            *held = None;
-        }
+        locked(&self.held).take_if(|held| held.id == id);
     }
 
     /// The current lease, if it was requested with this ttl.

@@ -4,13 +4,12 @@ use std::sync::Mutex;
 
 use tamada_etcd_proto::AuthenticateRequest;
 use tamada_model::Secret;
-use tamada_net::Detail;
+use tamada_net::{Detail, locked};
 
 use super::classify_error::is_auth_off;
 use super::client::RequestError;
 use super::rpc::{Connection, Token};
 use crate::etcd_shared::LoginSettings;
-use crate::locked;
 
 pub struct Login {
     user: Option<String>,

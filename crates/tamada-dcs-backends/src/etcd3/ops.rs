@@ -66,27 +66,12 @@ pub fn txn(
     }
 }
 
-/// The result of the last operation that a transaction ran, including nested transactions.
-#[derive(Debug)]
-pub enum LastOp {
-    Put,
-    Deleted,
-    Found(KeyValue),
-    FoundNothing,
-}
-
-pub fn last_op(reply: &TxnResponse) -> LastOp {
-    match reply.responses.last().and_then(|response| response.response.as_ref()) {
-        Some(Outcome::Put(_)) => LastOp::Put,
-        Some(Outcome::DeleteRange(_)) => LastOp::Deleted,
-        Some(Outcome::Range(found)) => found.kvs.first().cloned().map_or(LastOp::FoundNothing, LastOp::Found),
-        Some(Outcome::Txn(nested)) => last_op(nested),
-        None => LastOp::FoundNothing,
+/// The key that the transaction's last operation returned, if that was a read.
+pub fn found(mut reply: TxnResponse) -> Option<KeyValue> {
+    match reply.responses.pop()?.response? {
+        Outcome::Range(found) => found.kvs.into_iter().next(),
+        Outcome::Put(_) | Outcome::DeleteRange(_) | Outcome::Txn(_) => None,
     }
-}
-
-pub fn to_version(revision: i64) -> KeyVersion {
-    KeyVersion::new(revision.to_string())
 }
 
 /// A version that is not a number becomes a revision that never matches.

@@ -9,8 +9,9 @@ use tamada_dcs::{BoxFuture, DcsError};
 use tamada_etcd_proto::{
     KeyValue, RangeRequest, WATCH_PATH, WatchCreateRequest, WatchRequest, WatchRequestKind, WatchResponse,
 };
-use tamada_model::{DcsTimeouts, Etcd3Config, EtcdEndpoints, Secret, TlsFiles};
+use tamada_model::{Etcd3Config, EtcdEndpoints, Secret, Settings, TlsFiles};
 use tamada_net::clock::Deadline;
+use tamada_net::locked;
 use tamada_raft::Keys;
 use tokio::sync::Notify;
 
@@ -18,14 +19,6 @@ use super::client::{ActiveConnection, Client, RequestError};
 use super::rpc::ResponseStream;
 use crate::etcd_shared::LoginSettings;
 use crate::http::{Endpoint, Endpoints};
-use crate::locked;
-
-/// Patroni's defaults. A reader holds no lease; the ttl only decides when a restored minority of etcd is accepted.
-const TIMES: DcsTimeouts = DcsTimeouts {
-    ttl: Duration::from_secs(30),
-    lock_ttl: Duration::from_secs(30),
-    retry_timeout: Duration::from_secs(10),
-};
 
 pub struct EtcdKey {
     client: Arc<Client>,
@@ -51,7 +44,9 @@ impl EtcdKey {
             tls,
             key_password: None,
         };
-        let client = Client::new(config, settings, TIMES, key.into());
+        // A reader holds no lease; the ttl only decides when a restored minority of etcd is accepted.
+        let times = Arc::new(Settings::default().dcs_timeouts().into());
+        let client = Client::new(config, settings, times, key.into());
         *locked(&client.endpoints) = Endpoints::new(endpoints);
         Self { client, key: key.into() }
     }

@@ -6,11 +6,11 @@
 
 use std::error::Error;
 use std::future::Future;
+use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use std::{fmt, io};
 
 use futures_util::stream::{self, StreamExt};
 use http::uri::PathAndQuery;
@@ -26,7 +26,7 @@ use tamada_net::clock::{Deadline, mono};
 use tamada_net::error_chain::chain;
 use tamada_net::resolver::Dial;
 use tamada_net::tls::TlsClient;
-use tamada_net::{Cause, Detail, Stream};
+use tamada_net::{Cause, Detail, Stream, locked};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tonic::body::Body;
@@ -105,7 +105,7 @@ impl Connection {
                 self.grpc().unary(with_metadata(request, token), PathAndQuery::from_static(C::PATH), codec).await;
             reply.map(tonic::Response::into_inner)
         };
-        *self.answered.lock().unwrap_or_else(PoisonError::into_inner) = mono();
+        *locked(&self.answered) = mono();
         reply
     }
 
@@ -133,7 +133,7 @@ impl Connection {
 
     /// Whether any call on this connection has completed since then.
     pub fn has_answered_since(&self, then: Mono) -> bool {
-        *self.answered.lock().unwrap_or_else(PoisonError::into_inner) > then
+        *locked(&self.answered) > then
     }
 
     /// Sends one request and returns its stream of responses.
@@ -255,13 +255,13 @@ struct Tasks(Mutex<JoinSet<()>>);
 
 impl Tasks {
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = locked(&self.0);
         while tasks.try_join_next().is_some() {}
         tasks.spawn(task);
     }
 
     fn end(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).abort_all();
+        locked(&self.0).abort_all();
     }
 }
 
@@ -308,20 +308,9 @@ impl tower_service::Service<Request<Body>> for Sender {
     }
 }
 
-#[derive(Debug)]
-struct Unsent(Detail);
-
-impl fmt::Display for Unsent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.text)
-    }
-}
-
-impl Error for Unsent {
-    fn source(&self) -> Option<&(dyn Error + 'static)> {
-        Some(&self.0)
-    }
-}
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Unsent(#[source] Detail);
 
 #[cfg(test)]
 mod tests {

@@ -1,12 +1,13 @@
 //! Queries every etcd node for its own status, for `tamadactl doctor`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tamada_etcd_proto::{MemberListRequest, StatusRequest, StatusResponse};
 use tamada_model::{Etcd3Config, Settings};
-use tamada_net::Detail;
 use tamada_net::clock::Deadline;
+use tamada_net::{Detail, locked};
 
 use super::client::{Client, RequestError};
 use super::rpc::{Connection, detail};
@@ -14,7 +15,6 @@ use super::topology::load_tls;
 use super::version::fixed_in;
 use crate::etcd_shared::{LoginSettings, configured};
 use crate::http::Endpoint;
-use crate::locked;
 
 pub struct Survey {
     /// Whether `nodes` are exactly the voters. Behind a proxy, or without the member list, they are the configured
@@ -33,7 +33,8 @@ pub struct NodeStatus {
 
 /// The member list and the nodes have half of `timeout` each.
 pub async fn survey(config: &Etcd3Config, timeout: Duration) -> Survey {
-    let client = Client::new(config.clone(), LoginSettings::V3, Settings::default().dcs_timeouts(), Vec::new());
+    let times = Arc::new(Settings::default().dcs_timeouts().into());
+    let client = Client::new(config.clone(), LoginSettings::V3, times, Vec::new());
     let voters = if config.fixed_endpoints { None } else { voters(&client, Deadline::after(timeout / 2)).await };
     let lists_voters = voters.is_some();
     let only = |endpoint: Endpoint| (endpoint.to_string(), vec![endpoint]);

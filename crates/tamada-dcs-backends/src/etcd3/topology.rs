@@ -5,6 +5,7 @@ use std::time::Duration;
 use tamada_etcd_proto::MemberListRequest;
 use tamada_model::Mono;
 use tamada_net::clock::{Deadline, mono};
+use tamada_net::locked;
 use tamada_net::tls::{Reloading, TlsClient};
 use tracing::debug;
 
@@ -12,7 +13,6 @@ use super::client::Client;
 use crate::etcd_shared::discovery::Search;
 use crate::etcd_shared::{configured, http_options};
 use crate::http::Endpoint;
-use crate::locked;
 
 /// The member list is refreshed after this many ttl periods.
 const MEMBERS_EVERY_TTLS: u32 = 10;

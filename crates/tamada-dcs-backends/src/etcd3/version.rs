@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
+use tamada_net::locked;
 use tracing::warn;
 
 use crate::http::Endpoint;
-use crate::locked;
 
 #[derive(Default)]
 pub struct VersionCheck {

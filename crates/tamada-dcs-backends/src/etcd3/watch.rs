@@ -19,38 +19,37 @@ use crate::etcd_shared::stale_response::Consistency;
 
 impl WatchOps for Etcd {
     async fn watch(&self, sender: &ChangeSender) {
-        watch_once(self, sender).await;
-    }
-}
-
-async fn watch_once(etcd: &Etcd, sender: &ChangeSender) {
-    let deadline = Deadline::after(etcd.client.times().retry_timeout);
-    let before = etcd.client.seen();
-    let (key, range_end) = etcd.local.keys.whole_range();
-    let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
-    let request = WatchRequest { request: Some(WatchRequestKind::Create(create)) };
-    let opened = etcd.client.subscribe::<_, WatchResponse>(WATCH_PATH, request, deadline).await;
-    let (active, mut replies) = match opened {
-        Ok(opened) => opened,
-        Err(reason) => {
-            debug!("could not start the watch: {reason}");
+        let deadline = Deadline::after(self.client.times().retry_timeout);
+        let before = self.client.seen();
+        let (key, range_end) = self.local.keys.whole_range();
+        let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
+        let request = WatchRequest { request: Some(WatchRequestKind::Create(create)) };
+        let opened = self.client.subscribe::<_, WatchResponse>(WATCH_PATH, request, deadline).await;
+        let (active, mut replies) = match opened {
+            Ok(opened) => opened,
+            Err(reason) => {
+                debug!("could not start the watch: {reason}");
+                return;
+            }
+        };
+        let Some(Some(first)) = deadline.limit(next(self, &active, &mut replies)).await else { return };
+        if first.canceled
+            || self
+                .client
+                .check_header(&active.endpoint, first.header.as_ref(), before, Consistency::Serializable)
+                .is_err()
+        {
+            handle_cancel(self, &active, &first);
             return;
         }
-    };
-    let Some(Some(first)) = deadline.limit(next(etcd, &active, &mut replies)).await else { return };
-    if first.canceled
-        || etcd.client.check_header(&active.endpoint, first.header.as_ref(), before, Consistency::Serializable).is_err()
-    {
-        handle_cancel(etcd, &active, &first);
-        return;
-    }
-    sender.notify();
-    while let Some(reply) = next(etcd, &active, &mut replies).await {
-        if reply.canceled {
-            handle_cancel(etcd, &active, &reply);
-            break;
+        sender.notify();
+        while let Some(reply) = next(self, &active, &mut replies).await {
+            if reply.canceled {
+                handle_cancel(self, &active, &reply);
+                break;
+            }
+            handle_events(self, &active, sender, &reply);
         }
-        handle_events(etcd, &active, sender, &reply);
     }
 }
 

@@ -4,7 +4,7 @@ use tamada_dcs::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
 use tamada_dcs::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
 use tamada_dcs::{DcsError, Freshness, WriteResult};
 use tamada_etcd_proto::{Call, DeleteRangeRequest, KeyValue, RangeRequest, RangeResponse, ResponseHeader};
-use tamada_model::{KeyVersion, Member};
+use tamada_model::Member;
 use tamada_net::clock::Deadline;
 use tracing::error;
 
@@ -12,9 +12,8 @@ use super::backend::Etcd;
 use super::classify_error::{describe, is_lease_lost};
 use super::client::{RequestError, Response};
 use super::lease::{EXPIRED, KeptAlive, LeaseId};
-use super::ops::{
-    LastOp, delete, get, has_value, is_absent, is_at, last_op, put, put_under, range, revision, to_version, txn,
-};
+use super::ops::{delete, found, get, has_value, is_absent, is_at, put, put_under, range, revision, txn};
+use crate::etcd_shared::version;
 
 impl KeyOps for Etcd {
     /// Reads all keys of the cluster in one range.
@@ -39,18 +38,29 @@ impl KeyOps for Etcd {
         Ok(response.map_err(RequestError::into_error)?.reply.kvs.pop().and_then(|kv| self.item(kv)))
     }
 
-    async fn put(
+    async fn write(
         &self,
-        key: &'static str,
-        value: String,
-        precondition: Precondition,
+        relative: &'static str,
+        wanted: Option<&str>,
+        precondition: &Precondition,
         deadline: Deadline,
     ) -> WriteResult {
-        self.write(key, Some(&value), &precondition, deadline).await
-    }
-
-    async fn delete(&self, key: &'static str, expected_version: KeyVersion, deadline: Deadline) -> WriteResult {
-        self.write(key, None, &Precondition::Version(expected_version), deadline).await
+        let key = self.local.keys.key(relative);
+        let compare = match precondition {
+            Precondition::None => Vec::new(),
+            Precondition::Absent => vec![is_absent(key.clone())],
+            Precondition::Version(version) => vec![is_at(key.clone(), revision(version))],
+        };
+        let write = wanted.map_or_else(|| delete(key.clone()), |value| put(key.clone(), value));
+        match self.client.call(txn(compare, [write], [get(key)]), deadline).await {
+            Ok(response) if response.reply.succeeded => done(response.reply.header.as_ref()),
+            Ok(response) if response.maybe_applied_earlier => {
+                let found = found(response.reply).and_then(|kv| self.item(kv));
+                after_lost_reply(relative, precondition, wanted, found.as_ref())
+            }
+            Ok(_) => WriteResult::Conflict,
+            Err(error) => write_result(error),
+        }
     }
 
     async fn delete_all(&self, deadline: Deadline) -> WriteResult {
@@ -121,7 +131,7 @@ impl Etcd {
     fn item(&self, kv: KeyValue) -> Option<Item> {
         let (key, session) =
             (self.local.keys.relative(&kv.key)?.to_owned(), (kv.lease != 0).then(|| kv.lease.to_string()));
-        Some(Item { key, value: kv.value, version: to_version(kv.mod_revision), session })
+        Some(Item { key, value: kv.value, version: version(kv.mod_revision), session })
     }
 
     /// Runs a write under the lease. If the lease has expired, retries once under a new one.
@@ -148,36 +158,6 @@ impl Etcd {
         Ok((lease, response))
     }
 
-    /// Writes `wanted`, where `None` means deletion.
-    async fn write(
-        &self,
-        relative: &str,
-        wanted: Option<&str>,
-        precondition: &Precondition,
-        deadline: Deadline,
-    ) -> WriteResult {
-        let key = self.local.keys.key(relative);
-        let compare = match precondition {
-            Precondition::None => Vec::new(),
-            Precondition::Absent => vec![is_absent(key.clone())],
-            Precondition::Version(version) => vec![is_at(key.clone(), revision(version))],
-        };
-        let write = wanted.map_or_else(|| delete(key.clone()), |value| put(key.clone(), value));
-        let response = match self.client.call(txn(compare, [write], [get(key)]), deadline).await {
-            Ok(response) => response,
-            Err(error) => return write_result(error),
-        };
-        let found = match last_op(&response.reply) {
-            LastOp::Put | LastOp::Deleted => return done(response.reply.header.as_ref()),
-            LastOp::Found(kv) => self.item(kv),
-            LastOp::FoundNothing => None,
-        };
-        match response.maybe_applied_earlier {
-            true => after_lost_reply(relative, precondition, wanted, found.as_ref()),
-            false => WriteResult::Conflict,
-        }
-    }
-
     async fn delete_range(&self, request: DeleteRangeRequest, deadline: Deadline) -> WriteResult {
         match self.client.call(request, deadline).await {
             Ok(response) => done(response.reply.header.as_ref()),
@@ -198,7 +178,7 @@ pub fn write_result<T>(error: RequestError) -> WriteResult<T> {
 }
 
 pub fn done(header: Option<&ResponseHeader>) -> WriteResult {
-    WriteResult::Done(to_version(revision_of(header)))
+    WriteResult::Done(version(revision_of(header)))
 }
 
 pub fn revision_of(header: Option<&ResponseHeader>) -> i64 {

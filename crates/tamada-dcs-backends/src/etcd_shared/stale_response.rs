@@ -18,20 +18,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tamada_dcs::Reset;
+use tamada_etcd_proto::ResponseHeader;
 use tamada_model::Mono;
 
 /// Conflicting responses in a row before a reset. Each comes over a new connection, so that a load balancer in front of
 /// one rebuilt node gets the chance to choose a healthy one.
 const CONFIRMATIONS: u32 = 3;
-
-/// Where a response comes from. A field is 0 if it is not known. In the v2 API, the revision is the etcd index.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ResponseHeader {
-    pub cluster_id: u64,
-    pub member_id: u64,
-    pub raft_term: u64,
-    pub revision: i64,
-}
 
 /// The newest cluster ID, term and revision in the accepted responses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -112,6 +104,7 @@ impl ResponseFilter {
         contradiction(header, self.seen, Consistency::Linearizable).is_some()
     }
 
+    /// A field of `header` is 0 if it is not known. In the v2 API, the revision is the etcd index.
     pub fn check(&mut self, header: &ResponseHeader, context: ResponseContext) -> Verdict {
         if context.before.epoch != self.seen.epoch {
             return Verdict::Rejected("the request was sent before etcd was restored or replaced".to_owned());

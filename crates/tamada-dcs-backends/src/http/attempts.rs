@@ -13,24 +13,12 @@ use tamada_net::clock::Deadline;
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
-/// Growing pauses between failures, with jitter.
-#[derive(Default)]
-struct Backoff {
-    last: Duration,
-}
-
-impl Backoff {
-    fn next_pause(&mut self) -> Duration {
-        self.last = (self.last * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE);
-        self.last + Duration::from_millis(fastrand::u64(0..100))
-    }
-}
-
 pub struct Attempts {
     deadline: Deadline,
     nodes: usize,
     done: usize,
-    backoff: Backoff,
+    /// The last pause between rounds, without its jitter.
+    pause: Duration,
     next_round: Deadline,
     maybe_done: bool,
     /// The most recent errors, at most as many as there are nodes.
@@ -43,7 +31,7 @@ impl Attempts {
             deadline,
             nodes: 1,
             done: 0,
-            backoff: Backoff::default(),
+            pause: Duration::ZERO,
             next_round: Deadline::after(Duration::ZERO),
             maybe_done: false,
             errors: Vec::new(),
@@ -78,10 +66,12 @@ impl Attempts {
     /// How long to wait before the next attempt: some time after each full round of failures, so that an unreachable
     /// DCS causes no busy loop.
     pub fn next_pause(&mut self) -> Duration {
-        match self.done.is_multiple_of(self.nodes) {
-            true => self.backoff.next_pause().max(self.next_round.left()).min(self.deadline.left()),
-            false => Duration::ZERO,
+        if !self.done.is_multiple_of(self.nodes) {
+            return Duration::ZERO;
         }
+        self.pause = (self.pause * 2).clamp(FIRST_PAUSE, LONGEST_PAUSE);
+        let jitter = Duration::from_millis(fastrand::u64(0..100));
+        (self.pause + jitter).max(self.next_round.left()).min(self.deadline.left())
     }
 
     pub fn maybe_done(&self) -> bool {

@@ -12,13 +12,12 @@ use tamada_net::clock::{Deadline, boottime};
 use tamada_net::error_chain::chain;
 use tamada_net::resolver::Dial;
 use tamada_net::tls::{ClientOptions, PeerAlert, Reloading, TlsClient};
-use tamada_net::{Detail, Stream};
+use tamada_net::{Detail, Stream, locked};
 use tokio::sync::watch;
 use tracing::{debug, info};
 
 use crate::http::connection::{self, Connection, Message};
 use crate::http::{Endpoint, Endpoints, Error, Repeat, Request, Response};
-use crate::locked;
 
 pub(super) const TIMED_OUT: &str = "timed out";
 /// A healthy host accepts a TCP connection well within this time.

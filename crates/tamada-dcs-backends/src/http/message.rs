@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use tamada_dcs::DcsError;
+use tamada_dcs::{DcsError, WriteResult};
 use tamada_net::Detail;
 
 use crate::http::Endpoint;
@@ -109,5 +109,48 @@ impl From<Error> for DcsError {
             Error::NotApplied(reason) | Error::Unknown(reason) => DcsError::unreachable(reason),
             Error::Impossible(reason) => DcsError::refused(reason),
         }
+    }
+}
+
+/// Why a request to a DCS's API has no result.
+#[derive(Debug)]
+pub struct ApiError {
+    /// The status of the response that refused the request, if the backend acts on it.
+    pub status: Option<u16>,
+    pub error: DcsError,
+    /// An attempt may have been applied, or may still be.
+    pub maybe_applied: bool,
+}
+
+impl ApiError {
+    /// The error of an operation in which an earlier write may have been applied.
+    pub fn after_write(self, maybe_applied: bool) -> Self {
+        Self { maybe_applied: self.maybe_applied || maybe_applied, ..self }
+    }
+
+    pub fn into_result<T>(self) -> WriteResult<T> {
+        if self.maybe_applied {
+            WriteResult::Indeterminate(self.error.to_string())
+        } else {
+            WriteResult::Failed(self.error)
+        }
+    }
+}
+
+impl From<DcsError> for ApiError {
+    fn from(error: DcsError) -> Self {
+        Self { status: None, error, maybe_applied: false }
+    }
+}
+
+impl From<Error> for ApiError {
+    fn from(error: Error) -> Self {
+        Self { status: None, maybe_applied: matches!(error, Error::Unknown(_)), error: error.into() }
+    }
+}
+
+impl From<ApiError> for DcsError {
+    fn from(error: ApiError) -> Self {
+        error.error
     }
 }

@@ -69,11 +69,6 @@ impl Client {
 }
 
 impl Lines {
-    /// The status and the headers.
-    pub fn head(&self) -> &Response {
-        &self.started.head
-    }
-
     /// The next line that is not empty, without its newline; `None` if the server has ended the response. If the
     /// deadline passes, the server counts as failed. Cancelling this future loses no data.
     pub async fn next(&mut self, deadline: Deadline) -> Result<Option<Bytes>, Error> {

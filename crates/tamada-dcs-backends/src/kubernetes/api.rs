@@ -5,18 +5,19 @@ use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
-use tamada_dcs::{DcsError, WriteResult};
+use tamada_dcs::DcsError;
 use tamada_model::{KubernetesAccess, KubernetesConfig, Mono, Wall};
 use tamada_net::clock::mono;
+use tamada_net::locked;
 use tamada_net::tls::TlsClient;
 use tracing::warn;
 
 use crate::http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use crate::http::{
-    Client, Deadline, Endpoint, Error, HeaderValue, Lines, Method, Opened, Options, Repeat, Request, Response, Verdict,
+    ApiError, Client, Deadline, Endpoint, HeaderValue, Lines, Method, Opened, Options, Repeat, Request, Response,
+    Verdict,
 };
 use crate::kubernetes::access::Access;
-use crate::locked;
 
 /// The kubelet replaces a service account's token at least two minutes before it expires.
 const CREDENTIALS_INTERVAL: Duration = Duration::from_secs(60);
@@ -49,43 +50,6 @@ pub struct Reply {
     pub body: Value,
     /// The server's clock, in whole seconds.
     pub date: Option<Wall>,
-}
-
-#[derive(Debug)]
-pub struct ApiError {
-    /// The status of the response that refused the request, if there is one.
-    pub status: Option<u16>,
-    pub error: DcsError,
-    /// An attempt may have been applied, or may still be.
-    pub maybe_applied: bool,
-}
-
-impl ApiError {
-    pub fn into_result<T>(self) -> WriteResult<T> {
-        if self.maybe_applied {
-            WriteResult::Indeterminate(self.error.to_string())
-        } else {
-            WriteResult::Failed(self.error)
-        }
-    }
-}
-
-impl From<DcsError> for ApiError {
-    fn from(error: DcsError) -> Self {
-        Self { status: None, error, maybe_applied: false }
-    }
-}
-
-impl From<Error> for ApiError {
-    fn from(error: Error) -> Self {
-        Self { status: None, maybe_applied: matches!(error, Error::Unknown(_)), error: error.into() }
-    }
-}
-
-impl From<ApiError> for DcsError {
-    fn from(error: ApiError) -> Self {
-        error.error
-    }
 }
 
 impl Api {
@@ -127,7 +91,7 @@ impl Api {
             return Err(rejection);
         }
         let result = self.send_with(&request, current, deadline).await;
-        result.map_err(|error| ApiError { maybe_applied: error.maybe_applied || rejection.maybe_applied, ..error })
+        result.map_err(|error| error.after_write(rejection.maybe_applied))
     }
 
     /// Starts a watch. The deadline is for the head of the response.

@@ -7,8 +7,9 @@ use std::time::Duration;
 use tamada_dcs::DcsError;
 use tamada_dcs::kv::{Item, KvBackend, KvDcs};
 use tamada_dcs::local_state::LocalState;
-use tamada_model::{DcsConfig, DcsScope, DcsTimeouts, KubernetesConfig, Mono, Wall};
+use tamada_model::{DcsConfig, DcsScope, KubernetesConfig, Mono, Wall};
 use tamada_net::clock::mono;
+use tamada_net::locked;
 use tamada_wire::keys::LEADER;
 use tokio::sync::Notify;
 use tracing::warn;
@@ -23,7 +24,6 @@ use crate::kubernetes::names::{Names, Place};
 use crate::kubernetes::object::Object;
 use crate::kubernetes::subsets::PodAddress;
 use crate::kubernetes::{annotations, member};
-use crate::locked;
 
 /// Covers the rounding of the server's times to seconds, and small differences between the API servers' clocks.
 const AGE_MARGIN: Duration = Duration::from_secs(2);
@@ -45,7 +45,6 @@ pub struct Kubernetes {
 }
 
 pub(super) struct State {
-    pub times: DcsTimeouts,
     pub objects: Cache,
     pub pods: Cache,
     pub pod_freshness: PodFreshness,
@@ -84,7 +83,6 @@ impl Kubernetes {
             me: scope.name.to_string(),
             updated: Notify::new(),
             state: Mutex::new(State {
-                times: scope.timeouts,
                 objects: Cache::default(),
                 pods: Cache::default(),
                 pod_freshness: PodFreshness::default(),
@@ -107,7 +105,7 @@ impl Kubernetes {
         let (name, now) = (self.names.object(Place::Leader), mono());
         let leader = state.objects.get(&name).map(AsRef::as_ref);
         let age = leader.zip(date).and_then(|(leader, date)| self.age(leader, date)).unwrap_or_default();
-        let sighting = Sighting { now, default_ttl: state.times.ttl, age };
+        let sighting = Sighting { now, default_ttl: self.local.times().ttl, age };
         // `tamadactl remove` causes the loss itself.
         if state.lock.observe(leader, sighting) && !self.me.is_empty() {
             warn!("{}/{name} was deleted or restored from a backup", self.names.resource);
@@ -145,14 +143,6 @@ impl KvBackend for Kubernetes {
 
     fn local(&self) -> &LocalState {
         &self.local
-    }
-
-    fn timeouts(&self) -> DcsTimeouts {
-        self.state().times
-    }
-
-    fn set_times(&self, times: DcsTimeouts) {
-        self.state().times = times;
     }
 
     fn reconfigure(&self, config: &DcsConfig) {

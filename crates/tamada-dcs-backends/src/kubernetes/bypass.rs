@@ -6,11 +6,11 @@ use std::time::Duration;
 use serde_json::Value;
 use tamada_model::Mono;
 use tamada_net::clock::mono;
+use tamada_net::locked;
 use tracing::{debug, warn};
 
 use crate::http::{Deadline, Endpoint, Request};
 use crate::kubernetes::api::Api;
-use crate::locked;
 
 const PATH: &str = "/api/v1/namespaces/default/endpoints/kubernetes";
 /// The service remains as the last endpoint, so an outdated list costs only some failed attempts.

@@ -4,13 +4,12 @@ use futures_util::future::join_all;
 use tamada_dcs::kv::{Item, KeyOps, Precondition};
 use tamada_dcs::local_state::NAMESPACE_SEARCH_LIMIT;
 use tamada_dcs::{DcsError, Freshness, WriteResult};
-use tamada_model::KeyVersion;
 use tamada_net::clock::mono;
 use tamada_wire::keys::{INITIALIZE, MEMBERS};
 
-use crate::http::{Deadline, Method, Repeat, Request};
+use crate::http::{ApiError, Deadline, Method, Repeat, Request};
 use crate::kubernetes::annotations::{self, version_of};
-use crate::kubernetes::api::{self, ApiError, encoded};
+use crate::kubernetes::api::{self, encoded};
 use crate::kubernetes::backend::{Collection, Kubernetes};
 use crate::kubernetes::member;
 use crate::kubernetes::names::selector;
@@ -38,19 +37,39 @@ impl KeyOps for Kubernetes {
         Ok(self.item(&self.state(), key))
     }
 
-    async fn put(
+    /// A deletion removes the annotations and keeps the object, as Patroni does. That needs no permission to delete.
+    async fn write(
         &self,
         key: &'static str,
-        value: String,
-        precondition: Precondition,
+        value: Option<&str>,
+        precondition: &Precondition,
         deadline: Deadline,
     ) -> WriteResult {
-        self.write_key(key, Some(&value), &precondition, deadline).await
-    }
-
-    /// Removes the annotations and keeps the object, as Patroni does. That needs no permission to delete.
-    async fn delete(&self, key: &'static str, expected_version: KeyVersion, deadline: Deadline) -> WriteResult {
-        self.write_key(key, None, &Precondition::Version(expected_version), deadline).await
+        let (id, patch) = (format!("{:08x}", fastrand::u32(..)), annotations::write(key, value));
+        let is_applied = |object: &Object| {
+            annotations::write_id(key, object).as_ref() == Some(&id)
+                && patch.iter().all(|(name, value)| object.annotation(name) == value.as_str())
+        };
+        let plan = |Basis { object, maybe_applied, .. }: Basis| {
+            let found = object.and_then(|object| annotations::read(key, object));
+            let holds = match precondition {
+                Precondition::None => true,
+                Precondition::Absent => found.is_none(),
+                Precondition::Version(version) => found.is_some_and(|found| found.version == *version),
+            };
+            match (holds, maybe_applied) {
+                (_, true) if object.is_some_and(is_applied) => Plan::Applied,
+                (true, _) => {
+                    let annotations = annotations::with_write_id(patch.clone(), key, &id, object);
+                    Plan::Write(Change { annotations, subsets: None })
+                }
+                (false, true) => Plan::Superseded,
+                (false, false) => Plan::Conflict,
+            }
+        };
+        let version =
+            |object: &Object| annotations::read(key, object).map_or_else(|| version_of(()), |item| item.version);
+        write_result(self.update(annotations::place(key), deadline, plan).await, version)
     }
 
     async fn delete_all(&self, deadline: Deadline) -> WriteResult {
@@ -85,41 +104,6 @@ impl KeyOps for Kubernetes {
 }
 
 impl Kubernetes {
-    /// Writes the key, or deletes it if `value` is `None`.
-    async fn write_key(
-        &self,
-        key: &'static str,
-        value: Option<&str>,
-        precondition: &Precondition,
-        deadline: Deadline,
-    ) -> WriteResult {
-        let (id, patch) = (format!("{:08x}", fastrand::u32(..)), annotations::write(key, value));
-        let is_applied = |object: &Object| {
-            annotations::write_id(key, object).as_ref() == Some(&id)
-                && patch.iter().all(|(name, value)| object.annotation(name) == value.as_str())
-        };
-        let plan = |Basis { object, maybe_applied, .. }: Basis| {
-            let found = object.and_then(|object| annotations::read(key, object));
-            let holds = match precondition {
-                Precondition::None => true,
-                Precondition::Absent => found.is_none(),
-                Precondition::Version(version) => found.is_some_and(|found| found.version == *version),
-            };
-            match (holds, maybe_applied) {
-                (_, true) if object.is_some_and(is_applied) => Plan::Applied,
-                (true, _) => {
-                    let annotations = annotations::with_write_id(patch.clone(), key, &id, object);
-                    Plan::Write(Change { annotations, subsets: None })
-                }
-                (false, true) => Plan::Superseded,
-                (false, false) => Plan::Conflict,
-            }
-        };
-        let version =
-            |object: &Object| annotations::read(key, object).map_or_else(|| version_of(()), |item| item.version);
-        write_result(self.update(annotations::place(key), deadline, plan).await, version)
-    }
-
     /// Removes the member keys, which would otherwise stay for as long as the pods do.
     async fn finish_removal(&self, deadline: Deadline) -> Result<(), DcsError> {
         self.refresh(Collection::Objects, deadline).await?;

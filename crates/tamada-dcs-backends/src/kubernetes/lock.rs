@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tamada_dcs::kv::LockOps;
+use tamada_dcs::kv::{Intent, LockOps};
 use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs::{Grant, LockResult, Reset, WriteResult};
 use tamada_model::{ShutdownPosition, Wall};
@@ -13,22 +13,12 @@ use tamada_net::clock::mono;
 use tamada_wire::keys::{RENEWAL, STATUS, parse_status, status_json};
 use tamada_wire::time::ZonedTime;
 
-use crate::http::Deadline;
+use crate::http::{ApiError, Deadline};
 use crate::kubernetes::annotations::{self, Patch};
-use crate::kubernetes::api::ApiError;
 use crate::kubernetes::backend::Kubernetes;
 use crate::kubernetes::expiry::{ACQUIRE_TIME, HOLDER, RENEW_TIME, Record, TRANSITIONS, TTL};
 use crate::kubernetes::names::Place;
 use crate::kubernetes::update::{Basis, Change, Plan, write_result};
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Claim {
-    /// Needs a lock that is free, or that this client has written.
-    Acquire,
-    /// Needs a lock that is free, or that has this member's name.
-    Renew,
-    Take,
-}
 
 /// The last lock that this client has tried to write.
 pub struct Tenure {
@@ -39,16 +29,16 @@ pub struct Tenure {
 }
 
 impl LockOps for Kubernetes {
-    async fn acquire(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Claim::Acquire, pending, deadline).await
-    }
-
-    async fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Claim::Renew, pending, deadline).await
-    }
-
-    async fn take(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Claim::Take, pending, deadline).await
+    async fn lock(&self, intent: Intent, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        let refusal = match self.claim(intent, pending, true, deadline).await {
+            Err(error) if intent == Intent::Renew && matches!(error.status, Some(413 | 422)) => error,
+            result => return result.unwrap_or_else(ApiError::into_result),
+        };
+        // An oversized `status` or an invalid address must not cost the leader its lock.
+        self.local.log_status_not_written(&refusal.error.to_string());
+        pending.clear_status();
+        let result = self.claim(intent, pending, false, deadline).await;
+        result.unwrap_or_else(|error| error.after_write(refusal.maybe_applied).into_result())
     }
 
     fn last_reset(&self) -> Reset {
@@ -79,42 +69,30 @@ impl LockOps for Kubernetes {
 }
 
 impl Kubernetes {
-    async fn lock(&self, claim: Claim, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        let refusal = match self.claim(claim, pending, true, deadline).await {
-            Err(error) if claim == Claim::Renew && matches!(error.status, Some(413 | 422)) => error,
-            result => return lock_result(result),
-        };
-        // An oversized `status` or an invalid address must not cost the leader its lock.
-        self.local.log_status_not_written(&refusal.error.to_string());
-        pending.clear_status();
-        let result = self.claim(claim, pending, false, deadline).await;
-        lock_result(result.map_err(|e| ApiError { maybe_applied: e.maybe_applied || refusal.maybe_applied, ..e }))
-    }
-
-    /// Writes a new record and the `pending` keys. Returns `None` if another client holds the lock, or if the object
+    /// Writes a new record and the `pending` keys. A `Conflict` if another client holds the lock, or if the object
     /// turns out to have been deleted or restored.
     async fn claim(
         &self,
-        claim: Claim,
+        intent: Intent,
         pending: &PendingWrites,
         with_address: bool,
         deadline: Deadline,
-    ) -> Result<Option<Grant>, ApiError> {
+    ) -> Result<LockResult, ApiError> {
         let reset = self.last_reset();
         let keys: Patch = pending.values().flat_map(|(key, value)| annotations::write(key, Some(&value))).collect();
         self.learn_own_address(deadline).await;
         // Patroni reads only whole seconds, and uses its own ttl for anything else.
-        let seconds = self.state().times.lock_ttl.as_secs_f64().ceil().max(1.0) as u64;
+        let seconds = self.local.times().lock_ttl.as_secs_f64().ceil().max(1.0) as u64;
         let plan = |Basis { state, object, .. }: Basis| {
             let held = state.lock.held(mono()).map(|lock| &lock.record);
             let own = held.filter(|held| held.holder == self.me);
             let tenure = state.tenure.as_ref();
-            let is_allowed = match claim {
-                Claim::Acquire => {
+            let is_allowed = match intent {
+                Intent::Acquire => {
                     held.is_none() || own.zip(tenure).is_some_and(|(a, b)| a.acquire_time == b.acquire_time)
                 }
-                Claim::Renew => held.is_none() || own.is_some(),
-                Claim::Take => true,
+                Intent::Renew => held.is_none() || own.is_some(),
+                Intent::Take => true,
             };
             if !is_allowed || state.lock.reset != reset {
                 return Plan::Conflict;
@@ -136,15 +114,8 @@ impl Kubernetes {
         };
         let written = self.update(Place::Leader, deadline, plan).await?;
         Ok(written
+            .map_or(WriteResult::Conflict, WriteResult::Done)
             .map(|object| Grant { version: Record::of(Some(&object)).version(), ttl: Duration::from_secs(seconds) }))
-    }
-}
-
-fn lock_result(result: Result<Option<Grant>, ApiError>) -> LockResult {
-    match result {
-        Ok(Some(grant)) => WriteResult::Done(grant),
-        Ok(None) => WriteResult::Conflict,
-        Err(error) => error.into_result(),
     }
 }
 

@@ -14,9 +14,9 @@ use tamada_model::{KubernetesConfig, Member, Role, State};
 use tamada_net::clock::mono;
 use tamada_wire::keys::MEMBERS;
 
-use crate::http::{Deadline, Request};
+use crate::http::{ApiError, Deadline, Request};
 use crate::kubernetes::annotations::version_of;
-use crate::kubernetes::api::{self, ApiError};
+use crate::kubernetes::api::{self};
 use crate::kubernetes::backend::{Collection, Kubernetes, no_revision};
 use crate::kubernetes::names::selector;
 use crate::kubernetes::object::Object;

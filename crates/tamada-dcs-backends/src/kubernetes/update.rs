@@ -6,9 +6,9 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tamada_dcs::{DcsError, WriteResult};
 
-use crate::http::{Deadline, Request};
+use crate::http::{ApiError, Deadline, Request};
 use crate::kubernetes::annotations::Patch;
-use crate::kubernetes::api::{self, ApiError};
+use crate::kubernetes::api::{self};
 use crate::kubernetes::backend::{Collection, Kubernetes, State, no_revision};
 use crate::kubernetes::expiry::HOLDER;
 use crate::kubernetes::names::{Place, selector};
@@ -52,14 +52,12 @@ impl Kubernetes {
         let name = self.names.object(place);
         let mut must_list = !self.state().objects.is_listed();
         let (mut maybe_applied, mut already_exists) = (false, false);
-        let failed =
-            |error: ApiError, earlier: bool| ApiError { maybe_applied: error.maybe_applied || earlier, ..error };
         loop {
             let is_listed = std::mem::replace(&mut must_list, true);
             if is_listed {
                 self.refresh(Collection::Objects, deadline)
                     .await
-                    .map_err(|error| failed(error.into(), maybe_applied))?;
+                    .map_err(|error| ApiError::from(error).after_write(maybe_applied))?;
             }
             let (object, planned) = {
                 let state = &mut *self.state();
@@ -75,23 +73,23 @@ impl Kubernetes {
                 Plan::Conflict => return Ok(None),
                 Plan::Superseded => {
                     let reason = format!("{}/{name} has changed since a request got no response", self.names.resource);
-                    return Err(failed(DcsError::unreachable(reason).into(), true));
+                    return Err(ApiError::from(DcsError::unreachable(reason)).after_write(true));
                 }
             };
             if std::mem::take(&mut already_exists) && object.is_none() {
-                self.restore_labels(&name, deadline).await.map_err(|error| failed(error, maybe_applied))?;
+                self.restore_labels(&name, deadline).await.map_err(|error| error.after_write(maybe_applied))?;
                 continue;
             }
-            match self.write(place, &name, object.as_deref(), change, deadline).await {
+            match self.write_object(place, &name, object.as_deref(), change, deadline).await {
                 Ok(written) => return Ok(Some(written)),
                 Err(error) if is_outdated(&error, object.is_some()) => maybe_applied |= error.maybe_applied,
-                Err(error) => return Err(failed(error, maybe_applied)),
+                Err(error) => return Err(error.after_write(maybe_applied)),
             }
             already_exists = object.is_none();
         }
     }
 
-    async fn write(
+    async fn write_object(
         &self,
         place: Place,
         name: &str,

@@ -179,7 +179,7 @@ impl Kubernetes {
     }
 
     fn request_deadline(&self) -> Deadline {
-        Deadline::after(self.state().times.retry_timeout)
+        Deadline::after(self.local.times().retry_timeout)
     }
 }
 

@@ -7,10 +7,9 @@ use tamada_dcs::DcsError;
 use tamada_dcs::backend::KvBackend;
 use tamada_dcs::kv::KvDcs;
 use tamada_dcs::local_state::LocalState;
-use tamada_model::{DcsScope, DcsTimeouts, ExhibitorConfig, ZooKeeperConfig, ZooKeeperSession};
-use tamada_net::tls::{ClientOptions, Identity, Reloading, Roots, TlsClient, Verify};
+use tamada_model::{DcsScope, ExhibitorConfig, ZooKeeperConfig, ZooKeeperSession};
+use tamada_net::tls::{ClientOptions, Reloading, TlsClient, Verify};
 
-use crate::locked;
 use crate::zookeeper::data_loss::DataLossDetector;
 use crate::zookeeper::servers::Servers;
 use crate::zookeeper::session::Session;
@@ -28,7 +27,6 @@ pub struct ZooKeeper {
     pub(super) data_loss: Mutex<DataLossDetector>,
     /// The members in the last read. The next read requests their keys without waiting for the list.
     pub(super) member_names: Mutex<Vec<String>>,
-    times: Mutex<DcsTimeouts>,
 }
 
 impl ZooKeeper {
@@ -54,7 +52,6 @@ impl ZooKeeper {
         let segments = chroot.split('/').chain(scope.base.split('/')).filter(|segment| !segment.is_empty());
         Ok(KvDcs::new(Self {
             base: segments.flat_map(|segment| ["/", segment]).collect(),
-            times: Mutex::new(scope.timeouts),
             local: LocalState::new(scope),
             settings: settings.clone(),
             servers,
@@ -64,10 +61,6 @@ impl ZooKeeper {
             data_loss: Mutex::default(),
             member_names: Mutex::default(),
         }))
-    }
-
-    pub(super) fn times(&self) -> DcsTimeouts {
-        *locked(&self.times)
     }
 
     pub(super) fn path(&self, key: &str) -> String {
@@ -82,14 +75,6 @@ impl KvBackend for ZooKeeper {
         &self.local
     }
 
-    fn timeouts(&self) -> DcsTimeouts {
-        self.times()
-    }
-
-    fn set_times(&self, times: DcsTimeouts) {
-        *locked(&self.times) = times;
-    }
-
     fn granted_ttl(&self) -> Option<Duration> {
         self.negotiated_timeout()
     }
@@ -97,11 +82,8 @@ impl KvBackend for ZooKeeper {
 
 /// As in Patroni, `verify` checks the certificate's chain and not its host name.
 fn tls_options(settings: &ZooKeeperSession) -> ClientOptions {
-    let password = settings.key_password.as_ref().map(|password| password.expose().to_owned());
     ClientOptions {
         verify: if settings.verify { Verify::Chain } else { Verify::None },
-        roots: settings.tls.ca.clone().map_or(Roots::System, Roots::File),
-        identity: settings.tls.cert.clone().map(|cert| Identity { cert, key: settings.tls.key.clone(), password }),
-        ..ClientOptions::default()
+        ..ClientOptions::from_files(&settings.tls, settings.key_password.as_ref())
     }
 }

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_dcs::{DcsError, WriteResult};
-use tamada_net::Detail;
 use tamada_net::clock::Deadline;
+use tamada_net::{Detail, locked};
 use tracing::debug;
 
-use crate::locked;
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::connection::Broken;
 use crate::zookeeper::protocol::{Code, MAX_REQUEST, Malformed, Reply, Request};

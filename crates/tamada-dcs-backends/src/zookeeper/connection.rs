@@ -9,12 +9,11 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes, BytesMut};
 use tamada_net::clock::Deadline;
 use tamada_net::tls::PeerAlert;
-use tamada_net::{Detail, Stream};
+use tamada_net::{Detail, Stream, locked};
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::task::AbortHandle;
 
-use crate::locked;
 use crate::zookeeper::protocol::{self, Code, EVENT_XID, Malformed, PING_XID, Reply, Request, Ticket};
 
 /// A node holds 1 MiB by default. A larger length more likely comes from another protocol.

@@ -11,13 +11,12 @@ use serde_json::Value;
 use tamada_model::{ExhibitorConfig, Mono};
 use tamada_net::address::{authority, host_header, unbracket};
 use tamada_net::clock::{Deadline, mono};
-use tamada_net::http;
 use tamada_net::resolver::Resolver;
 use tamada_net::tls::{ClientOptions, Reloading};
+use tamada_net::{http, locked};
 use tokio::task::JoinSet;
 use tracing::{debug, info, warn};
 
-use crate::locked;
 use crate::zookeeper::servers::Server;
 
 const LIST_PATH: &str = "/exhibitor/v1/cluster/list";

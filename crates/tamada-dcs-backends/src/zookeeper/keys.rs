@@ -3,14 +3,13 @@
 use tamada_dcs::backend::{Item, KeyOps, Precondition, after_lost_reply};
 use tamada_dcs::local_state::NAMESPACE_SEARCH_LIMIT;
 use tamada_dcs::{DcsError, Freshness, WriteResult};
-use tamada_model::KeyVersion;
 use tamada_net::clock::Deadline;
+use tamada_net::locked;
 use tamada_wire::keys::{
     CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, LEADER_OPTIME, MEMBERS, PITR, RENEWAL, STATUS,
     SYNC,
 };
 
-use crate::locked;
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::call::Call;
 use crate::zookeeper::protocol::{ANY_VERSION, Lifetime, Node, Request, Watch};
@@ -33,21 +32,15 @@ impl KeyOps for ZooKeeper {
         Ok(replies[1].node()?.map(|node| item(key, &node)))
     }
 
-    async fn put(
+    async fn write(
         &self,
         key: &'static str,
-        value: String,
-        precondition: Precondition,
+        value: Option<&str>,
+        precondition: &Precondition,
         deadline: Deadline,
     ) -> WriteResult {
         let mut call = Call::new(self, Via::Main, deadline);
-        let result = write(&mut call, key, Some(&value), &precondition).await;
-        call.outcome(result)
-    }
-
-    async fn delete(&self, key: &'static str, expected_version: KeyVersion, deadline: Deadline) -> WriteResult {
-        let mut call = Call::new(self, Via::Main, deadline);
-        let result = write(&mut call, key, None, &Precondition::Version(expected_version)).await;
+        let result = write(&mut call, key, value, precondition).await;
         call.outcome(result)
     }
 

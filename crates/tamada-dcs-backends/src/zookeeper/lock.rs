@@ -7,40 +7,35 @@
 //! 2. It commits a transaction over that connection, so that leader still had a quorum. Any later leader restarts the
 //!    timeout once more.
 
-use tamada_dcs::backend::{KvBackend, LockOps};
+use tamada_dcs::backend::{Intent, KvBackend, LockOps};
 use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs::{DcsError, Grant, LockResult, Reset, WriteResult, interrupted};
 use tamada_model::ShutdownPosition;
 use tamada_net::clock::{Deadline, mono};
+use tamada_net::locked;
 use tamada_wire::keys::{LEADER, RENEWAL, STATUS, member_key, parse_status, status_json};
 
-use crate::locked;
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::call::Call;
 use crate::zookeeper::protocol::{Lifetime, Request, Watch};
 use crate::zookeeper::session::Via;
 use crate::zookeeper::txn::{Txn, key_version};
 
-/// Which existing lock an operation replaces.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Replace {
-    Nothing,
-    /// One with this member's name from another session: before a restart of the agent, or a change of the ttl.
-    OwnName,
-    Anything,
-}
-
 impl LockOps for ZooKeeper {
-    async fn acquire(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Replace::Nothing, pending, deadline).await
-    }
-
-    async fn renew(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Replace::OwnName, pending, deadline).await
-    }
-
-    async fn take(&self, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        self.lock(Replace::Anything, pending, deadline).await
+    async fn lock(&self, intent: Intent, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        let mut call = Call::new(self, Via::LeaseConnectedAfter(mono()), deadline);
+        let epoch = self.last_reset().epoch;
+        let mut result = self.write_lock(&mut call, intent, pending, epoch).await;
+        // A quota or an ACL that refuses `/status` must not cost the leader its lock.
+        while let Err(DcsError::Refused(reason)) = result.clone()
+            && pending.shrink()
+        {
+            result = self.write_lock(&mut call, intent, pending, epoch).await;
+            if matches!(result, Ok(WriteResult::Done(_))) {
+                self.local.log_status_not_written(&reason.text);
+            }
+        }
+        call.outcome(result)
     }
 
     async fn release(&self, last: Option<ShutdownPosition>, renewal: &str, deadline: Deadline) -> WriteResult {
@@ -63,26 +58,10 @@ impl LockOps for ZooKeeper {
 }
 
 impl ZooKeeper {
-    async fn lock(&self, replace: Replace, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        let mut call = Call::new(self, Via::LeaseConnectedAfter(mono()), deadline);
-        let epoch = self.last_reset().epoch;
-        let mut result = self.write_lock(&mut call, replace, pending, epoch).await;
-        // A quota or an ACL that refuses `/status` must not cost the leader its lock.
-        while let Err(DcsError::Refused(reason)) = result.clone()
-            && pending.shrink()
-        {
-            result = self.write_lock(&mut call, replace, pending, epoch).await;
-            if matches!(result, Ok(WriteResult::Done(_))) {
-                self.local.log_status_not_written(&reason.text);
-            }
-        }
-        call.outcome(result)
-    }
-
     async fn write_lock(
         &self,
         call: &mut Call<'_>,
-        replace: Replace,
+        intent: Intent,
         pending: &PendingWrites,
         epoch: u64,
     ) -> Result<LockResult, DcsError> {
@@ -95,11 +74,11 @@ impl ZooKeeper {
             }
             let has_own_name = found.as_ref().is_some_and(|node| self.local.is_me(&node.value));
             let held = found.as_ref().filter(|node| has_own_name && txn.owns(node));
-            match (held, &found, replace) {
+            match (held, &found, intent) {
                 (Some(node), _, _) => txn.check(&self.path(LEADER), node.stat.version),
-                (None, None, _) | (None, Some(_), Replace::Anything) => {}
-                (None, Some(_), Replace::OwnName) if has_own_name => self.require_owner_alive(call, &mut txn).await?,
-                (None, Some(_), Replace::Nothing | Replace::OwnName) => return Ok(WriteResult::Conflict),
+                (None, None, _) | (None, Some(_), Intent::Take) => {}
+                (None, Some(_), Intent::Renew) if has_own_name => self.require_owner_alive(call, &mut txn).await?,
+                (None, Some(_), Intent::Acquire | Intent::Renew) => return Ok(WriteResult::Conflict),
             }
             if held.is_none() {
                 txn.put(call, LEADER, &self.local.name(), Lifetime::Ephemeral);

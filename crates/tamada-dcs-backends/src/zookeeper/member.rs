@@ -5,9 +5,9 @@ use tamada_dcs::local_state::Published;
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::Member;
 use tamada_net::clock::{Deadline, mono};
+use tamada_net::locked;
 use tamada_wire::keys::{LEADER, member_key};
 
-use crate::locked;
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::call::Call;
 use crate::zookeeper::connection::Pings;
@@ -45,7 +45,7 @@ impl ZooKeeper {
             let age = mono().since(*locked(&link.confirmed));
             published.session == Some(link.connection.ticket.id.to_string())
                 && link.granted >= link.requested
-                && age < self.times().member_renewal_interval()
+                && age < self.local.times().member_renewal_interval()
         })
     }
 

@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex};
 use tamada_model::ExhibitorConfig;
 use tamada_net::address::authority;
 use tamada_net::clock::Deadline;
+use tamada_net::locked;
 use tamada_net::resolver::{Dial, Resolver, count_servers};
 
-use crate::locked;
 use crate::zookeeper::exhibitor::Discovery;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

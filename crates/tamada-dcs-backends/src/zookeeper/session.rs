@@ -16,10 +16,9 @@ use tamada_dcs::DcsError;
 use tamada_model::Mono;
 use tamada_net::clock::{Deadline, mono};
 use tamada_net::resolver::Dial;
-use tamada_net::{Detail, Stream};
+use tamada_net::{Detail, Stream, locked};
 use tracing::{debug, warn};
 
-use crate::locked;
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::connection::{Broken, Connection, Pings};
 use crate::zookeeper::data_loss::{Evidence, Seen};
@@ -76,14 +75,14 @@ impl ZooKeeper {
             Via::Main | Via::Lease => true,
             Via::LeaseConnectedAfter(start) => link.opened >= start,
         };
-        let is_current = link.requested == self.times().lock_ttl && self.servers.all().contains(&link.server);
+        let is_current = link.requested == self.local.times().lock_ttl && self.servers.all().contains(&link.server);
         (is_recent && is_current && link.connection.is_open()).then_some(link)
     }
 
     /// The lease session's timeout. Before there is such a session, the main one shows what the server would grant: it
     /// asks for the same timeout, and asks again when the ttl changes.
     pub(super) fn negotiated_timeout(&self) -> Option<Duration> {
-        let of_main = || self.resumable(Via::Main).filter(|link| link.requested == self.times().lock_ttl);
+        let of_main = || self.resumable(Via::Main).filter(|link| link.requested == self.local.times().lock_ttl);
         self.resumable(Via::Lease).map(|link| link.granted).or_else(|| Some(of_main()?.connection.timeout))
     }
 
@@ -97,7 +96,7 @@ impl ZooKeeper {
         let no_server = || ConnectError::Final(DcsError::refused("zookeeper.hosts is empty"));
         let server = self.servers.current().ok_or_else(no_server)?;
         // A renewal waits for this attempt, whatever deadline its caller has.
-        let longest = Deadline::after((self.times().lock_ttl / 6).max(Duration::from_secs(1)));
+        let longest = Deadline::after((self.local.times().lock_ttl / 6).max(Duration::from_secs(1)));
         let limit = if via == Via::Main { share(deadline) } else { share(deadline).min(longest) };
         let dial = self.servers.dial(&server);
         match limit.limit(self.open_link(via, &server, &dial, limit)).await.unwrap_or(Err(Broken::Timeout)) {
@@ -128,12 +127,12 @@ impl ZooKeeper {
     /// new ttl needs a new lease session. The old one keeps its nodes until they are moved or it expires.
     fn resumable(&self, via: Via) -> Option<Arc<Link>> {
         let link = locked(&self.session(via).link).clone()?;
-        let has_ttl = via == Via::Main || link.requested == self.times().lock_ttl;
+        let has_ttl = via == Via::Main || link.requested == self.local.times().lock_ttl;
         (has_ttl && link.epoch == locked(&self.data_loss).seen().epoch).then_some(link)
     }
 
     async fn open_link(&self, via: Via, server: &Server, dial: &Dial, limit: Deadline) -> Result<Link, Broken> {
-        let (opened, seen, requested) = (mono(), locked(&self.data_loss).seen(), self.times().lock_ttl);
+        let (opened, seen, requested) = (mono(), locked(&self.data_loss).seen(), self.local.times().lock_ttl);
         let previous = self.resumable(via).filter(|link| via == Via::Main || link.requested == requested);
         let resumed = match &previous {
             Some(link) => self.handshake(server, dial, Some(&link.connection.ticket), requested, limit).await?,
@@ -218,7 +217,7 @@ impl ZooKeeper {
 
     /// The connection is rejected after a reset too: the next one gets a new session, so that restored nodes expire.
     fn reject(&self, peer: Peer, seen: Seen, zxid: i64, reason: &str) -> Broken {
-        let (server, ttl) = (peer.0.clone(), self.times().ttl);
+        let (server, ttl) = (peer.0.clone(), self.local.times().ttl);
         let mut detector = locked(&self.data_loss);
         if detector.seen().epoch == seen.epoch && detector.record_conflict(peer, &self.servers, zxid, ttl, mono()) {
             warn!("ZooKeeper at {server} was wiped, restored or replaced ({reason}); continuing with its current data");

@@ -30,7 +30,7 @@ impl WatchOps for ZooKeeper {
 
 impl ZooKeeper {
     async fn watch_one_connection(&self, sender: &ChangeSender) -> Result<(), DcsError> {
-        let call = || Call::new(self, Via::Main, Deadline::after(self.times().retry_timeout));
+        let call = || Call::new(self, Via::Main, Deadline::after(self.local.times().retry_timeout));
         let link = call().link().await?;
         let mut events = link.connection.events();
         if call().read_from(&link, self.watch_requests(&WATCHED)).await?.is_none() {

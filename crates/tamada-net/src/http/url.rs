@@ -16,19 +16,15 @@ pub(super) struct Address {
     pub path_and_query: String,
 }
 
-/// Why a URL cannot be used.
-#[derive(Debug)]
-pub(super) struct BadUrl(pub String);
-
 impl Address {
-    pub fn parse(url: &str) -> Result<Self, BadUrl> {
-        let uri: Uri = url.parse().map_err(|error| BadUrl(format!("{url}: {error}")))?;
+    pub fn parse(url: &str) -> Result<Self, String> {
+        let uri: Uri = url.parse().map_err(|error| format!("{url}: {error}"))?;
         let default_port = match uri.scheme_str() {
             Some("http") => 80,
             Some("https") => 443,
-            Some(_) | None => return Err(BadUrl(format!("{url}: not an http or https URL"))),
+            Some(_) | None => return Err(format!("{url}: not an http or https URL")),
         };
-        let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(|| BadUrl(format!("{url}: no host")))?;
+        let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(|| format!("{url}: no host"))?;
         let port = uri.port_u16().unwrap_or(default_port);
         let path_and_query = uri.path_and_query().map_or("/", |path| path.as_str());
         let (https, host) = (uri.scheme_str() == Some("https"), unbracket(host));

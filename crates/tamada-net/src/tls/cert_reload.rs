@@ -6,12 +6,13 @@
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tracing::{info, warn};
 
 use super::error::LoadError;
+use crate::locked;
 
 /// How long a handshake waits for the files before it uses the loaded configuration. Their volume may hang.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -66,7 +67,7 @@ impl<T: FromFiles> Reloading<T> {
 
     /// The configuration for the next handshake. An error only if the files have never been usable.
     pub async fn get(&self) -> Result<T, LoadError> {
-        let current = self.0.loaded().as_ref().map(|loaded| loaded.config.clone());
+        let current = locked(&self.0.loaded).as_ref().map(|loaded| loaded.config.clone());
         let reading = self.0.reading.clone();
         let Some(current) = current else { return self.refresh(reading.lock_owned().await).await };
         let Ok(guard) = reading.try_lock_owned() else { return Ok(current) };
@@ -84,15 +85,11 @@ impl<T: FromFiles> Reloading<T> {
 }
 
 impl<T: FromFiles> Shared<T> {
-    fn loaded(&self) -> MutexGuard<'_, Option<Loaded<T>>> {
-        self.loaded.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn refresh(&self) -> Result<T, LoadError> {
         let files = T::files(&self.options);
         // Taken before loading, so that a write during the load is noticed next time.
         let fingerprint = fingerprint(&files);
-        let previous = self.loaded().clone();
+        let previous = locked(&self.loaded).clone();
         let loaded = match previous {
             None => Loaded { config: T::from_files(&self.options)?, fingerprint, error: None },
             Some(previous) if previous.fingerprint == fingerprint => Loaded { error: None, ..previous },
@@ -111,7 +108,7 @@ impl<T: FromFiles> Shared<T> {
                 }
             },
         };
-        Ok(self.loaded().insert(loaded).config.clone())
+        Ok(locked(&self.loaded).insert(loaded).config.clone())
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use openssl::ssl::{Ssl, SslContext, SslContextBuilder, SslFiletype, SslMethod, SslVerifyMode};
 use openssl::x509::store::X509Lookup;
 use openssl::x509::verify::X509VerifyFlags;
+use tamada_model::{Secret, TlsFiles};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::cert_reload::FromFiles;
@@ -68,6 +69,14 @@ pub struct ClientOptions {
     /// `None`: TLS 1.2.
     pub min_version: Option<TlsVersion>,
     pub max_version: Option<TlsVersion>,
+}
+
+impl ClientOptions {
+    /// Trusts the configured CA, or else the system's, and presents the configured certificate.
+    pub fn from_files(files: &TlsFiles, key_password: Option<&Secret>) -> Self {
+        let roots = files.ca.clone().map_or(Roots::System, Roots::File);
+        Self { roots, identity: Identity::from_files(files, key_password), ..Self::default() }
+    }
 }
 
 /// A loaded client configuration; cheap to clone.

@@ -8,6 +8,7 @@ use openssl::error::ErrorStack;
 use openssl::pkey::{PKey, Private};
 use openssl::ssl::{SslContextBuilder, SslMethod, SslMode, SslOptions, SslSessionCacheMode, SslVersion};
 use openssl::x509::X509;
+use tamada_model::{Secret, TlsFiles};
 
 use super::error::{LoadError, reason};
 
@@ -23,6 +24,11 @@ pub struct Identity {
 }
 
 impl Identity {
+    pub fn from_files(files: &TlsFiles, password: Option<&Secret>) -> Option<Self> {
+        let password = password.map(|password| password.expose().to_owned());
+        Some(Self { cert: files.cert.clone()?, key: files.key.clone(), password })
+    }
+
     pub(super) fn files(&self) -> impl Iterator<Item = &Path> {
         [Some(self.cert.as_path()), self.key.as_deref()].into_iter().flatten()
     }

@@ -4,8 +4,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Mutex;
 
 use rustix::pipe::{PipeFlags, fcntl_setpipe_size, pipe_with};
-
-use super::shared::lock;
+use tamada_net::locked;
 
 /// Together they take 8 MiB of the 64 MiB that Linux allows for all pipes of a user.
 pub(super) const MAX_PIPES: usize = 32;
@@ -30,7 +29,7 @@ pub(super) struct Pipe<'a> {
 impl Pipes {
     /// `None` if all pipes are in use or none can be created.
     pub fn borrow(&self) -> Option<Pipe<'_>> {
-        let mut pool = lock(&self.0);
+        let mut pool = locked(&self.0);
         let ends = match pool.idle.pop() {
             Some(ends) => ends,
             None if pool.lent < MAX_PIPES => create()?,
@@ -61,7 +60,7 @@ impl Pipe<'_> {
 impl Drop for Pipe<'_> {
     fn drop(&mut self) {
         let reusable = self.ends.take().filter(|_| self.filled == 0);
-        let mut pool = lock(&self.pipes.0);
+        let mut pool = locked(&self.pipes.0);
         pool.lent -= 1;
         pool.idle.extend(reusable);
     }
@@ -84,6 +83,6 @@ mod tests {
         assert_eq!(rustix::io::read(next.reader(), &mut [0; 8]), Err(rustix::io::Errno::AGAIN));
 
         drop(lent);
-        assert_eq!(lock(&pipes.0).idle.len(), MAX_PIPES - 1);
+        assert_eq!(locked(&pipes.0).idle.len(), MAX_PIPES - 1);
     }
 }

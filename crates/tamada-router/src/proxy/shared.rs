@@ -1,10 +1,11 @@
 //! The state that the data path's threads share. No lock is held while a thread waits for the network.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tamada_clock::mono;
 use tamada_model::Mono;
+use tamada_net::locked;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 
@@ -13,10 +14,6 @@ use super::statistics::{Counter, PortCounters};
 use super::table::{Table, Target};
 use super::worker::Worker;
 use super::{Backend, Options, Port, Routes, cancel, descriptors};
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 pub(super) struct Shared {
     settings: Mutex<Settings>,
@@ -55,7 +52,7 @@ impl Shared {
     }
 
     pub fn configure(&self, options: Options, workers: &[Worker]) {
-        let mut settings = lock(&self.settings);
+        let mut settings = locked(&self.settings);
         if settings.workers.is_empty() || settings.options.max_connections != options.max_connections {
             settings.max_connections = descriptors::raise_file_limit(options.max_connections);
         }
@@ -64,16 +61,16 @@ impl Shared {
     }
 
     pub fn options(&self) -> Options {
-        lock(&self.settings).options.clone()
+        locked(&self.settings).options.clone()
     }
 
     pub fn max_connections(&self) -> usize {
-        lock(&self.settings).max_connections
+        locked(&self.settings).max_connections
     }
 
     /// The thread for the `nth` client.
     pub fn worker(&self, nth: usize) -> Handle {
-        let workers = &lock(&self.settings).workers;
+        let workers = &locked(&self.settings).workers;
         workers[nth % workers.len()].clone()
     }
 
@@ -86,7 +83,7 @@ impl Shared {
 
     /// The table, with the latest routes applied.
     pub fn table(&self) -> MutexGuard<'_, Table> {
-        let mut table = lock(&self.table);
+        let mut table = locked(&self.table);
         table.refresh();
         table
     }
@@ -108,7 +105,7 @@ impl Shared {
 
     /// Records a sign that the server is down or shutting down, and requests a check of it.
     pub fn suspect(&self, target: &Target) {
-        *lock(&target.suspected_at) = Some(mono());
+        *locked(&target.suspected_at) = Some(mono());
         self.request_check(target);
     }
 
@@ -127,7 +124,7 @@ impl Throttle {
     pub const LOG: Duration = Duration::from_secs(10);
 
     pub fn permits(&self, interval: Duration) -> bool {
-        let (mut last, now) = (lock(&self.0), mono());
+        let (mut last, now) = (locked(&self.0), mono());
         let permitted = last.is_none_or(|last| now.since(last) >= interval);
         if permitted {
             *last = Some(now);

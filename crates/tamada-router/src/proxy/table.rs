@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use tamada_clock::mono;
 use tamada_model::Mono;
+use tamada_net::locked;
 use tokio::sync::{SetOnce, watch};
 
-use super::shared::{Throttle, lock};
+use super::shared::Throttle;
 use super::statistics::{BackendCounters, Counter};
 use super::{Backend, Port, Routes};
 
@@ -55,7 +56,7 @@ impl Target {
 
     /// How long the encrypted sessions from this address have waited for a response. `None` if there are none.
     fn longest_wait(&self, address: IpAddr, now: Mono) -> Option<Duration> {
-        lock(&self.encrypted).get(&address)?.values().map(|waiting| waiting.duration(now)).max()
+        locked(&self.encrypted).get(&address)?.values().map(|waiting| waiting.duration(now)).max()
     }
 }
 
@@ -96,7 +97,7 @@ impl Assignment {
     /// The session no longer counts for cancel affinity.
     pub fn set_unencrypted(&mut self) {
         let Some(address) = self.encrypted_from.take() else { return };
-        let mut encrypted = lock(&self.target.encrypted);
+        let mut encrypted = locked(&self.target.encrypted);
         let Some(sessions) = encrypted.get_mut(&address) else { return };
         sessions.remove(&self.serial);
         if sessions.is_empty() {
@@ -213,7 +214,7 @@ impl Table {
         let Some(target) = candidates.min_by_key(|target| self.rank(target, request, least, now)).cloned() else {
             return Choice::None;
         };
-        let check_needed_after = lock(&target.suspected_at).map(|suspected_at| suspected_at.min(request.since));
+        let check_needed_after = locked(&target.suspected_at).map(|suspected_at| suspected_at.min(request.since));
         if request.port == Port::ReadWrite
             && check_needed_after.is_some_and(|after| self.routes.primary_checked_at <= Some(after))
         {
@@ -224,7 +225,7 @@ impl Table {
         target.assigned.add(1);
         target.last_assigned.store(serial, Relaxed);
         if let Some(address) = request.encrypted_from {
-            lock(&target.encrypted).entry(address).or_default().insert(serial, Arc::clone(&waiting));
+            locked(&target.encrypted).entry(address).or_default().insert(serial, Arc::clone(&waiting));
         }
         Choice::Assigned(Assignment { target, waiting, serial, encrypted_from: request.encrypted_from })
     }
@@ -232,7 +233,7 @@ impl Table {
     /// The candidate with the lowest rank is chosen. `least` is the number of connections of the least used replica.
     fn rank(&self, target: &Target, request: &Request<'_>, least: u64, now: Mono) -> impl Ord + use<> {
         let is_fallback = !self.routes.replicas.contains(&target.backend);
-        let has_failed = lock(&target.suspected_at).is_some_and(|at| now.since(at) < PENALTY);
+        let has_failed = locked(&target.suspected_at).is_some_and(|at| now.since(at) < PENALTY);
         let connections = target.assigned.get();
         let longest_wait = request.encrypted_from.and_then(|address| target.longest_wait(address, now));
         let cancel_affinity = longest_wait

@@ -13,9 +13,9 @@ use tamada_dcs::DcsError;
 use tamada_model::TlsFiles;
 use tamada_net::clock::Deadline;
 use tamada_net::http::{Response, send};
-use tamada_net::tls::{Reloading, TlsClient};
+use tamada_net::tls::{ClientOptions, Reloading, TlsClient};
 
-use crate::http::{get, tls_options};
+use crate::http::get;
 use crate::settings::Url;
 
 /// For each endpoint, including its redirects.
@@ -30,7 +30,7 @@ pub struct Rest {
 
 impl Rest {
     pub fn new(urls: Vec<Url>, tls: &TlsFiles, host_name: String) -> Self {
-        Self { urls, tls: Reloading::lazy(tls_options(tls)), member: Mutex::new(host_name) }
+        Self { urls, tls: Reloading::lazy(ClientOptions::from_files(tls, None)), member: Mutex::new(host_name) }
     }
 
     pub async fn status(&self) -> Result<u16, DcsError> {

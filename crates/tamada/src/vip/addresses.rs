@@ -4,9 +4,10 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use tamada_fence::guard::{Address, AddressDeadlines};
+use tamada_net::locked;
 use tamada_vip::{Desired, Keeper, Status, VirtualIp};
 
 use super::REMOVAL_TIMEOUT;
@@ -48,7 +49,7 @@ impl Addresses {
     }
 
     pub fn set(&self, vip: &VirtualIp, desired: Desired) {
-        let mut entries = self.entries();
+        let mut entries = locked(&self.entries);
         let before = entries.insert(key(vip), Entry { vip: vip.clone(), desired, configured: true });
         if before.is_some_and(|before| before.vip == *vip && before.desired == desired) {
             return;
@@ -61,7 +62,7 @@ impl Addresses {
 
     /// Removes an address that is no longer configured.
     pub fn forget(&self, vip: &VirtualIp) {
-        let mut entries = self.entries();
+        let mut entries = locked(&self.entries);
         entries.insert(key(vip), Entry { vip: vip.clone(), desired: Desired::Release, configured: false });
         self.publish(&entries);
     }
@@ -86,7 +87,7 @@ impl Addresses {
 
     /// Takes the deadlines of removed addresses from the guard, and drops those that are no longer configured.
     pub fn forget_removed(&self) {
-        let mut entries = self.entries();
+        let mut entries = locked(&self.entries);
         let Some(statuses) = self.keeper.current_status() else { return };
         entries.retain(|key_of_entry, entry| {
             let status = statuses.iter().find(|status| key(&status.vip) == *key_of_entry);
@@ -104,10 +105,6 @@ impl Addresses {
         // An address leaves one interface before it joins another.
         list.sort_by_key(|(_, desired)| *desired != Desired::Release);
         self.keeper.set(list);
-    }
-
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<Key, Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
