@@ -7,3 +7,6 @@ pub mod client;
 pub mod metrics;
 pub mod server;
 pub mod tls;
+
+/// In the reply to a switchover or failover that has not ended in time. Patroni says so only in the body.
+pub const STATUS_UNKNOWN: &str = "status unknown";

@@ -21,6 +21,7 @@ use tracing::{info, warn};
 
 use super::response::ApiResponse;
 use super::{AgentHandle, Server, write};
+use crate::STATUS_UNKNOWN;
 
 /// The timeout for a candidate's status response.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -371,7 +372,7 @@ impl PendingRequest {
 
     fn unknown(&self) -> String {
         let (title, seconds) = (title(self.kind), self.limit.as_secs());
-        format!("{title} status unknown after {seconds} seconds; operation may still be in progress")
+        format!("{title} {STATUS_UNKNOWN} after {seconds} seconds; operation may still be in progress")
     }
 }
 

@@ -260,7 +260,7 @@ async fn execute(ctx: &mut Context, named: &NamedCluster, plan: &Plan) -> Result
 fn print_refusal(ctx: &mut Context, action: Action, response: &Response) {
     let body = response.text();
     // Patroni and older members say it only in the body.
-    let is_unknown = crate::outcome::is_indeterminate(response) || body.contains("status unknown");
+    let is_unknown = crate::outcome::is_indeterminate(response) || body.contains(tamada_api::STATUS_UNKNOWN);
     let outcome = if is_unknown { "result unknown" } else { "failed" };
     ctx.console.print(format_args!("{} {outcome}, details: {}, {body}", action.title(), response.status));
     crate::outcome::print_causes(&mut ctx.console, response);
