@@ -1,14 +1,16 @@
 //! The URL in `tamadactl -d`.
 
 use serde_json::Value;
-use tamada_model::Document;
+use tamada_model::{ConsulConfig, Document};
 
 use super::url::unescape;
 use crate::rows::{ETCD_PORT, ZOOKEEPER_PORT};
 
 /// The URL schemes and their default ports. A URL without a scheme gets the first scheme whose port matches.
-const SCHEMES: [(&str, u16); 5] =
-    [("zookeeper", ZOOKEEPER_PORT), ("exhibitor", 8181), ("consul", 8500), ("etcd", ETCD_PORT), ("etcd3", ETCD_PORT)];
+fn schemes() -> [(&'static str, u16); 5] {
+    let consul = ConsulConfig::default().port;
+    [("zookeeper", ZOOKEEPER_PORT), ("exhibitor", 8181), ("consul", consul), ("etcd", ETCD_PORT), ("etcd3", ETCD_PORT)]
+}
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DcsUrlError {
@@ -31,7 +33,7 @@ pub enum DcsUrlError {
 impl DcsUrlError {
     /// A line to print below the message, which is patronictl's.
     pub fn hint(&self) -> Option<String> {
-        let schemes = SCHEMES.map(|(scheme, _)| scheme).join(", ");
+        let schemes = schemes().map(|(scheme, _)| scheme).join(", ");
         matches!(self, Self::UnknownScheme(_))
             .then(|| format!("the schemes are {schemes} and kubernetes, as in etcd3://HOST:2379"))
     }
@@ -85,7 +87,7 @@ fn kubernetes(rest: &str) -> Option<Document> {
 }
 
 fn scheme_of(scheme: &str, port: Option<u16>) -> Result<(&'static str, u16), DcsUrlError> {
-    let mut schemes = SCHEMES.into_iter();
+    let mut schemes = schemes().into_iter();
     match scheme {
         "" => Ok(schemes.find(|(_, default)| Some(*default) == port).unwrap_or(("etcd", ETCD_PORT))),
         scheme => {
