@@ -33,11 +33,9 @@ impl WatchOps for Etcd {
             }
         };
         let Some(Some(first)) = deadline.limit(next(self, &active, &mut replies)).await else { return };
+        let header = first.header.as_ref();
         if first.canceled
-            || self
-                .client
-                .check_header(&active.endpoint, first.header.as_ref(), before, Consistency::Serializable)
-                .is_err()
+            || self.client.check_header(&active.endpoint, header, before, Consistency::Serializable).is_err()
         {
             handle_cancel(self, &active, &first);
             return;
@@ -89,13 +87,9 @@ fn handle_events(etcd: &Etcd, active: &ActiveConnection, sender: &ChangeSender, 
 fn key_event(event: &WatchEvent) -> Option<(&[u8], KeyEvent)> {
     let kv = event.kv.as_ref()?;
     let kind = match kv.version {
-        _ if is_deletion(event) => KeyEvent::Deleted,
+        _ if event.kind == i32::from(WatchEventKind::Delete) => KeyEvent::Deleted,
         1 => KeyEvent::Created,
         _ => KeyEvent::Changed,
     };
     Some((&kv.key, kind))
-}
-
-fn is_deletion(event: &WatchEvent) -> bool {
-    event.kind == i32::from(WatchEventKind::Delete)
 }
