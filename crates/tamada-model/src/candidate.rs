@@ -6,8 +6,8 @@
 use std::fmt;
 
 use crate::{
-    Cluster, Lineage, Live, Lsn, Member, MemberName, MissingSlots, PeerResponse, PeerStatus, Settings,
-    ShutdownPosition, SyncState, SynchronousMode, Timeline, WalBytes,
+    Cluster, Lineage, Live, Lsn, Member, MemberName, MissingSlots, PeerResponse, PeerStatus, ReferenceHistory,
+    Settings, ShutdownPosition, SyncState, SynchronousMode, Timeline, WalBytes,
 };
 
 /// An upper bound on the WAL from the start of the shutdown checkpoint: one record of about 120 bytes, and possibly a
@@ -236,7 +236,7 @@ impl<'a> CandidateRule<'a> {
             RequiredWal::Near { leader, maximum_lag } => {
                 let position = match self.is_standby_cluster {
                     true => status.position,
-                    false => self.cluster.effective_position(status.timeline, status.position),
+                    false => ReferenceHistory::new(self.cluster, None).shared_position(status.wal()),
                 };
                 (leader - position > maximum_lag).then_some(Obstacle::Lags { position, leader, maximum_lag })
             }

@@ -5,7 +5,8 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 
 use crate::{
-    Document, Duplicate, Loss, Lsn, Member, MemberName, Mono, Pitr, ShutdownPosition, SystemId, Timeline, Wall,
+    Document, Duplicate, Loss, Lsn, Member, MemberName, Mono, Pitr, ReferenceHistory, ReportedWal, ShutdownPosition,
+    SystemId, Timeline, Wall,
 };
 
 /// The version of a key in the DCS (in etcd, `mod_revision`). It is compared for equality only: a conditional write
@@ -156,15 +157,9 @@ impl Cluster {
         self.timeline().max(self.status.timeline.or(self.status.fingerprint.map(|origin| origin.timeline)))
     }
 
-    /// Where the cluster switched away from `timeline`, according to `/history`.
-    pub fn switch_point(&self, timeline: Timeline) -> Option<Lsn> {
-        self.history.as_ref()?.value.iter().find(|entry| entry.timeline == timeline.number()).map(|entry| entry.lsn)
-    }
-
-    /// Caps a position at the point where the cluster left that timeline. WAL past that point has diverged: it makes
-    /// the LSN high without containing any of the later leader's commits.
+    /// [`ReferenceHistory::shared_position`] for a member whose history is unknown.
     pub fn effective_position(&self, timeline: Option<Timeline>, position: Lsn) -> Lsn {
-        timeline.and_then(|timeline| self.switch_point(timeline)).map_or(position, |left| position.min(left))
+        ReferenceHistory::new(self, None).shared_position(ReportedWal { timeline, position, ..ReportedWal::default() })
     }
 
     /// The timeline with this fingerprint has the ID of the cluster's, but comes from another promotion.

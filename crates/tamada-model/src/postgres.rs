@@ -675,6 +675,7 @@ impl PeerStatus {
         ReportedWal {
             timeline: self.timeline,
             position: self.position,
+            replayed: self.replayed,
             history: &self.history,
             fingerprint: self.fingerprint,
         }

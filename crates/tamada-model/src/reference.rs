@@ -2,23 +2,44 @@
 
 use std::cmp::Ordering;
 
-use crate::{Cluster, LeaderTimeline, Lineage, Lsn, Timeline, TimelineFingerprint, WalPoint};
+use crate::{Cluster, LeaderTimeline, Lineage, Lsn, Relation, Timeline, TimelineFingerprint, WalPoint};
 
 /// What a member reports about its WAL. Patroni reports no history, and Tamada only the recent switch points.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReportedWal<'a> {
     pub timeline: Option<Timeline>,
     pub position: Lsn,
+    pub replayed: Lsn,
     pub history: &'a [WalPoint],
     pub fingerprint: Option<TimelineFingerprint>,
 }
 
-impl ReportedWal<'_> {
+impl<'a> ReportedWal<'a> {
+    /// The switch points that a member reports to its peers.
+    pub fn recent(history: &'a [WalPoint]) -> &'a [WalPoint] {
+        &history[history.len().saturating_sub(5)..]
+    }
+
     /// The part before the first timeline that is later than this one; `None` if the history does not reach back so far.
     pub fn until_leaving(self, timeline: Timeline) -> Option<Self> {
         let index = self.history.iter().rposition(|point| point.timeline <= timeline)?;
         let (left, history) = (self.history[index], &self.history[..index]);
-        Some(Self { timeline: Some(left.timeline), position: left.lsn, history, fingerprint: None })
+        Some(Self { timeline: Some(left.timeline), position: left.lsn, history, fingerprint: None, ..self })
+    }
+}
+
+/// How a peer ranks against a candidate.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Rank {
+    NewerTimeline { theirs: Timeline, mine: Timeline },
+    MoreWal { theirs: Lsn, mine: Lsn },
+    Equal,
+    Lower,
+}
+
+impl Rank {
+    pub fn is_higher(self) -> bool {
+        matches!(self, Rank::NewerTimeline { .. } | Rank::MoreWal { .. })
     }
 }
 
@@ -58,27 +79,118 @@ impl ReferenceHistory {
             && wal.until_leaving(timeline).is_none_or(|left| left.timeline == Some(timeline) && left.position >= from)
     }
 
-    /// A standby reports the timeline that it replays, and the position that it has received. A slow one therefore
-    /// reports the old timeline after it has confirmed commits on the new one.
-    pub fn may_have_received_later_timeline(&self, wal: ReportedWal<'_>, replayed: Lsn) -> bool {
-        let Some(timeline) = wal.timeline else { return false };
-        let is_left = timeline < self.published.timeline() || self.leader.is_some_and(|last| timeline < last.timeline);
-        let earliest_fork = match is_left {
-            true => Some(self.published.switch_point(timeline).unwrap_or_default()),
-            false => self.leader.filter(|last| last.timeline == timeline).and_then(|last| last.promoted_from),
-        };
-        earliest_fork.is_some_and(|fork| wal.position > fork.max(replayed))
+    /// Completes a member's history from `/history`. A member uses no more of its own than it reports, so that all
+    /// members rank alike.
+    fn lineage(&self, wal: ReportedWal<'_>) -> Option<Lineage> {
+        let (timeline, recent) = (wal.timeline?, ReportedWal::recent(wal.history));
+        let oldest = recent.first().map_or(timeline, |point| point.timeline);
+        let older = self.published.switch_points().iter().filter(|point| point.timeline < oldest);
+        Some(
+            Lineage::new(older.chain(recent).copied(), timeline)
+                .ending_at(wal.position)
+                .with_fingerprint(wal.fingerprint),
+        )
     }
 
-    /// Which of two members is on the more current timeline. A timeline that is in neither `/history` nor `/status`
-    /// gives no advantage, but WAL past a switch point in `/history` is abandoned in any case.
-    pub fn compare_timelines(&self, one: ReportedWal<'_>, other: ReportedWal<'_>) -> Ordering {
-        let supersedes = |later: ReportedWal<'_>, earlier: ReportedWal<'_>| {
-            let Some((new, old)) = later.timeline.zip(earlier.timeline) else { return false };
-            let is_past = |left| earlier.position > left && later.position >= left;
-            let last = self.published.timeline();
-            new > old && (last >= new || last > old && self.published.switch_point(old).is_none_or(is_past))
+    /// The position from which a member's lag is measured: on an earlier timeline, the end of the WAL that it shares
+    /// with the cluster. WAL counts in full if `/history` does not show where that is.
+    pub fn shared_position(&self, wal: ReportedWal<'_>) -> Lsn {
+        let Some(lineage) = self.lineage(wal).filter(|own| own.timeline() < self.published.timeline()) else {
+            return wal.position;
         };
-        supersedes(one, other).cmp(&supersedes(other, one))
+        let shared = lineage.shared_with(&self.published).map(|shared| shared.lsn);
+        // `/status` can be several promotions ahead of `/history`.
+        let may_continue =
+            self.published.switch_points().last().is_some_and(|last| lineage.switch_points().contains(last));
+        let end = shared.or(self.published.switch_point(lineage.timeline())).filter(|_| !may_continue);
+        end.map_or(wal.position, |end| end.min(wal.position))
+    }
+
+    /// Members are ordered by the WAL that they share with the cluster, then by timeline, then by position. The order
+    /// is total, so no members defer to each other in a circle.
+    ///
+    /// WAL on the cluster's timeline ID or a later one counts in full, because its leader may have failed before
+    /// publishing it. A later ID gives no advantage, because it may come from a manual promotion.
+    fn sort_key(&self, wal: ReportedWal<'_>) -> Option<(Lsn, Timeline, Lsn)> {
+        let (lineage, last) = (self.lineage(wal)?, self.published.timeline());
+        let counted = match lineage.timeline() < last {
+            true => lineage.shared_with(&self.published).map_or(Lsn::ZERO, |shared| shared.lsn),
+            false => wal.position.max(lineage.span(last).and(self.published.last_fork()).unwrap_or_default()),
+        };
+        Some((counted, lineage.timeline().min(last), wal.position))
+    }
+
+    /// Compares only the positions if a timeline is unknown, as Patroni always does.
+    pub fn rank(&self, peer: ReportedWal<'_>, candidate: ReportedWal<'_>) -> Rank {
+        let by_position = |wal: ReportedWal<'_>| (wal.position, Timeline::FIRST, wal.position);
+        let keys = self.sort_key(peer).zip(self.sort_key(candidate));
+        let (theirs, mine) = keys.unwrap_or((by_position(peer), by_position(candidate)));
+        let ((their_share, their_timeline, _), (my_share, my_timeline, _)) = (theirs, mine);
+        match theirs.cmp(&mine) {
+            Ordering::Less => Rank::Lower,
+            Ordering::Equal => Rank::Equal,
+            Ordering::Greater if their_timeline > my_timeline => {
+                Rank::NewerTimeline { theirs: peer.timeline.unwrap_or(their_timeline), mine: my_timeline }
+            }
+            Ordering::Greater if peer.position > candidate.position => {
+                Rank::MoreWal { theirs: peer.position, mine: candidate.position }
+            }
+            Ordering::Greater => Rank::MoreWal { theirs: their_share, mine: my_share },
+        }
+    }
+
+    /// The voter is on a later timeline or at a higher LSN. WAL that it has replayed past a switch point is abandoned.
+    pub fn is_ahead(&self, voter: ReportedWal<'_>, candidate: ReportedWal<'_>) -> bool {
+        let left = voter.timeline.and_then(|timeline| self.published.switch_point(timeline));
+        let is_abandoned = left.is_some_and(|left| voter.replayed > left)
+            && voter.timeline < candidate.timeline
+            && !self.rank(voter, candidate).is_higher();
+        voter.timeline > candidate.timeline || voter.position > candidate.position && !is_abandoned
+    }
+
+    /// Whether the candidate has every acknowledged commit of a voter that is not [ahead](Self::is_ahead).
+    pub fn has_commits_of(&self, voter: ReportedWal<'_>, candidate: ReportedWal<'_>) -> bool {
+        let Some((theirs, mine)) = self.lineage(voter).zip(self.lineage(candidate)) else { return true };
+        if self.may_have_received_later_timeline(voter) {
+            let is_recorded = self.leader.is_none_or(|leader| leader.promoted_from.is_none());
+            let has_diverged = mine.switch_point(theirs.timeline()).is_some_and(|left| voter.replayed > left);
+            let has_enough = has_diverged || voter.position <= candidate.position;
+            return is_recorded && mine.timeline() >= self.latest_timeline() && has_enough;
+        }
+        // An elected leader's timeline begins with all earlier commits.
+        let follows_later_leader = self.recency(candidate) > self.recency(voter);
+        match theirs.relative_to(&mine) {
+            Relation::Same | Relation::Behind => true,
+            Relation::Forked { at } if at.timeline == theirs.timeline() => {
+                follows_later_leader
+                    || mine.timeline() >= self.published.timeline()
+                    || self.shared_position(voter) <= at.lsn
+            }
+            Relation::Ahead | Relation::Forked { .. } | Relation::Unknown => follows_later_leader,
+        }
+    }
+
+    fn latest_timeline(&self) -> Timeline {
+        self.leader.map_or(Timeline::FIRST, |leader| leader.timeline).max(self.published.timeline())
+    }
+
+    /// Orders timelines by the last leader that may have written them. The IDs do not: a promotion can choose a lower
+    /// ID than one that it has not seen.
+    fn recency(&self, wal: ReportedWal<'_>) -> impl Ord + use<> {
+        let is_recorded = wal.timeline == self.leader.map(|leader| leader.timeline);
+        let may_follow = self.may_follow_promotion(wal);
+        (may_follow, may_follow || is_recorded || wal.timeline >= Some(self.latest_timeline()))
+    }
+
+    /// A standby reports the timeline that it replays, and the position that it has received. A slow one therefore
+    /// reports the old timeline after it has confirmed commits on the new one.
+    fn may_have_received_later_timeline(&self, wal: ReportedWal<'_>) -> bool {
+        let promotion =
+            self.leader.filter(|leader| wal.timeline == Some(leader.timeline)).and_then(|leader| leader.promoted_from);
+        wal.position > wal.replayed
+            && (wal.timeline < Some(self.latest_timeline()) || promotion.is_some_and(|from| wal.position > from))
     }
 }
+
+#[cfg(test)]
+mod every_tree;

@@ -142,6 +142,7 @@ impl Fixture {
                 if tokens.eat("on tl") {
                     self.cluster.status.timeline = Some(tokens.timeline());
                 }
+                self.cluster.status.ended |= tokens.eat("ended");
             }
             ("slots", "") => {
                 while !tokens.is_empty() {

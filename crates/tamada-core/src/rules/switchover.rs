@@ -438,7 +438,7 @@ fn ask_one(view: &View<'_>, cluster: &Cluster, name: &MemberName, member: &Arc<M
 /// A lagging switchover candidate enters the normal race (see [`named_candidate`]), so the others do not wait for it.
 fn lags(view: &View<'_>, cluster: &Cluster, status: &PeerStatus) -> bool {
     let switchover = is_switchover(cluster);
-    let position = race::effective_position(view, cluster, status.timeline, status.position);
+    let position = race::effective_position(view, cluster, status.wal());
     let lacks = !has_published(cluster, status.timeline, status.position) && !may_yet_arrive(view);
     switchover && (lacks || cluster.status.optime - position > view.settings.maximum_lag_on_failover)
 }

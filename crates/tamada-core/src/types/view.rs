@@ -146,6 +146,7 @@ impl<'a> View<'a> {
         ReportedWal {
             timeline: self.timeline(),
             position: self.wal_position().unwrap_or_default(),
+            replayed: self.live().and_then(|live| live.standby()?.replayed).unwrap_or_default(),
             history: self.present().map(|present| present.history.as_slice()).unwrap_or_default(),
             fingerprint: self.fingerprint(),
         }

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use tamada_model::{
-    AgentVersion, FailedReinitialize, GuardStatus, Live, LocalWal, Lsn, Mono, PgMajor, Report, Standby, Timeline,
-    WalSender,
+    AgentVersion, FailedReinitialize, GuardStatus, Live, LocalWal, Lsn, Mono, PgMajor, Report, ReportedWal, Standby,
+    Timeline, WalSender,
 };
 
 use super::{StatusView, TimedFlags};
@@ -30,8 +30,7 @@ fn put_postgres(view: &StatusView, live: &Live, fields: &mut Fields) {
     fields.put("server_version", live.server_version.number());
     fields.put("xlog", xlog(view));
     fields.put("timeline", view.timeline().map(Timeline::number));
-    let history = view.history();
-    let recent = &history[history.len().saturating_sub(MAX_HISTORY_ENTRIES)..];
+    let recent = ReportedWal::recent(view.history());
     fields.put_some("history", (!recent.is_empty()).then(|| keys::history_array(recent)));
     fields.put_some("origin", view.fingerprint().map(keys::fingerprint_object));
     fields.put_flag("reads_own_wal", view.standby().is_some_and(|standby| standby.local_wal != LocalWal::Replayed));
@@ -52,10 +51,6 @@ fn logical_slots(view: &StatusView, live: &Live) -> Option<Value> {
     let matters = is_published || live.server_version.major() >= PgMajor::of(17);
     (matters && !live.is_primary()).then(|| live.logical_slots().cloned().collect())
 }
-
-/// The leader race needs this member's position on the former leader's timeline, which is at most a few promotions
-/// back.
-const MAX_HISTORY_ENTRIES: usize = 5;
 
 fn xlog(view: &StatusView) -> Value {
     let bytes = |lsn: Option<Lsn>| lsn.unwrap_or_default().bytes();

@@ -1,13 +1,12 @@
 //! The part of the leader race that involves peers: which members to query, and whether each response is a vote or a
 //! veto.
 
-use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, Live, Member, MemberName, Members, PeerResponse, PeerStatus, ReferenceHistory, ReportedWal, Role,
+    Cluster, Live, Member, MemberName, Members, PeerResponse, PeerStatus, Rank, ReferenceHistory, ReportedWal, Role,
     SynchronousMode, WalBytes,
 };
 
@@ -52,6 +51,9 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
             Some(PeerResponse::Answered(status)) => match race.vote(name, status, &mut notes) {
                 Vote::Veto(ineligible) => return Candidacy::Ineligible(ineligible, notes),
                 Vote::Ahead => peer_is_ahead = true,
+                Vote::Unproven => {
+                    notes.push(Note::info(format!("No vote from {name}: it may have commits on another timeline")));
+                }
                 // A standby that is still replaying local WAL after a restart under-reports its position, so it does
                 // not vote and is treated as starting. Patroni takes the report at face value, and after a power loss
                 // on all hosts can elect a member that lacks confirmed commits.
@@ -63,9 +65,6 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
                 }
                 Vote::NotAhead if predates_race(view, status) => {
                     notes.push(Note::info(format!("No vote from {name}: it read its position before the race began")));
-                }
-                Vote::NotAhead if race.may_lack_unreplayed_commits(status) => {
-                    notes.push(Note::info(format!("No vote from {name}: it may have commits on another timeline")));
                 }
                 Vote::NotAhead if bound.is_some() && status.may_have_acked_failsafe() => {
                     notes.push(Note::info(format!(
@@ -122,7 +121,6 @@ pub fn would_get_votes(
     let Some(race) = race else { return false };
     let votes = statuses()
         .filter(|(name, status)| *name != candidate && !status.restored && !status.replays_local_wal)
-        .filter(|(_, status)| !race.may_lack_unreplayed_commits(status))
         .filter(|(name, status)| matches!(race.vote_of_ineligible(name, status), Vote::NotAhead));
     voters.check_votes(candidate, votes.count(), false).is_none()
 }
@@ -206,6 +204,8 @@ enum Vote {
     /// The peer may have more WAL, so it does not vote for this member, but it cannot veto either.
     Ahead,
     NotAhead,
+    /// The peer is not ahead, but may have commits on another timeline.
+    Unproven,
     None,
 }
 
@@ -248,98 +248,62 @@ impl<'a> Race<'a> {
             notes.push(note);
             return self.vote_of_ineligible(peer, status);
         }
-        let by_votes = election.is_quorum();
         let Some(theirs) = self.reference.without_unelected(status.wal()) else {
             notes.push(Note::info(format!(
                 "No vote from {peer}: it does not report where it forked from the former leader's timeline"
             )));
             return Vote::None;
         };
-        // Positions on colliding timelines are not comparable: no vote and no veto.
-        if by_votes && self.collides(status, theirs) {
-            return Vote::None;
-        }
-        match self.reference.compare_timelines(theirs, mine) {
-            Ordering::Greater if let Some((theirs, mine)) = theirs.timeline.zip(mine.timeline) => {
+        match self.reference.rank(theirs, mine) {
+            // Positions on colliding timelines are not comparable: no vote and no veto.
+            _ if election.is_quorum() && timelines_collide(theirs.fingerprint, mine.fingerprint) => Vote::None,
+            Rank::NewerTimeline { theirs, mine } => {
                 notes.push(Note::info(format!("Timeline {theirs} of {peer} is newer than my timeline {mine}")));
-                return Vote::Veto(Ineligible::OutrankedByTimeline { member: peer.clone(), theirs, mine });
+                Vote::Veto(Ineligible::OutrankedByTimeline { member: peer.clone(), theirs, mine })
             }
-            Ordering::Less => return self.vote_from_older_timeline(status, theirs),
-            Ordering::Equal | Ordering::Greater => {}
-        }
-        let has_more = theirs.position > mine.position;
-        if has_more && election.was_leader(peer) {
-            notes.push(Note::info("Ignoring the former leader being ahead of us"));
-            return Vote::Ahead;
-        }
-        // A candidate with enough votes has all commits, so extra WAL on an abandoned timeline must not block it.
-        if has_more && theirs.timeline < mine.timeline && by_votes {
-            return Vote::Ahead;
-        }
-        if theirs.position > mine.position + lag_tolerance(view) {
-            notes.push(Note::info(format!("Wal position of {peer} is ahead of my wal position")));
-            let (theirs, mine) = (theirs.position, mine.position);
-            return Vote::Veto(Ineligible::OutrankedByPosition { member: peer.clone(), theirs, mine });
-        }
-        if status.position.is_zero() {
-            return Vote::None;
-        }
-        let may_outrank = theirs.position == mine.position;
-        let outranked = || outranked_by_priority(view, cluster, peer, status, notes);
-        match may_outrank.then(outranked).flatten() {
-            Some(ineligible) => Vote::Veto(ineligible),
-            // A peer on a later timeline may have commits that this member lacks, even at a lower LSN.
-            None if theirs.timeline > mine.timeline => Vote::Ahead,
-            None => Vote::NotAhead,
+            Rank::MoreWal { .. } if election.was_leader(peer) => {
+                notes.push(Note::info("Ignoring the former leader being ahead of us"));
+                Vote::Ahead
+            }
+            // A candidate with enough votes has all commits, so extra WAL on an earlier timeline must not block it.
+            Rank::MoreWal { .. } if election.is_quorum() && theirs.timeline < mine.timeline => {
+                self.without_veto(theirs)
+            }
+            Rank::MoreWal { theirs, mine } if theirs > mine + lag_tolerance(view) => {
+                notes.push(Note::info(format!("Wal position of {peer} is ahead of my wal position")));
+                Vote::Veto(Ineligible::OutrankedByPosition { member: peer.clone(), theirs, mine })
+            }
+            _ if status.position.is_zero() => Vote::None,
+            Rank::Equal => outranked_by_priority(view, cluster, peer, status, notes)
+                .map_or_else(|| self.without_veto(theirs), Vote::Veto),
+            Rank::MoreWal { .. } | Rank::Lower => self.without_veto(theirs),
         }
     }
 
-    /// Under quorum commit a peer that cannot be promoted still votes, but cannot veto. Patroni ignores its response, and
-    /// elects no leader if a `nofailover` member's vote is needed.
+    /// Under quorum commit a peer that cannot be promoted still votes, but cannot veto. Patroni ignores its response,
+    /// and elects no leader if a `nofailover` member's vote is needed.
     fn vote_of_ineligible(&self, peer: &MemberName, status: &PeerStatus) -> Vote {
-        let Self { cluster, election, mine, .. } = *self;
-        let votes = election.is_quorum() && election.counts(peer);
-        if !votes || !status.in_recovery || status.position.is_zero() || cluster.collides_with(status.fingerprint) {
+        let votes = self.election.is_quorum() && self.election.counts(peer);
+        if !votes || !status.in_recovery || status.position.is_zero() || self.cluster.collides_with(status.fingerprint)
+        {
             return Vote::None;
         }
-        let theirs = self.reference.without_unelected(status.wal()).filter(|theirs| !self.collides(status, *theirs));
-        let Some(theirs) = theirs else { return Vote::None };
-        match self.reference.compare_timelines(theirs, mine) {
-            Ordering::Less => self.vote_from_older_timeline(status, theirs),
-            Ordering::Equal if theirs.position <= mine.position && theirs.timeline <= mine.timeline => Vote::NotAhead,
-            Ordering::Equal | Ordering::Greater => Vote::Ahead,
-        }
+        let theirs = self.reference.without_unelected(status.wal());
+        let comparable = theirs.filter(|theirs| !timelines_collide(theirs.fingerprint, self.mine.fingerprint));
+        comparable.map_or(Vote::None, |theirs| self.without_veto(theirs))
     }
 
-    /// The vote of a peer that reports an abandoned timeline.
-    ///
-    /// The peer votes only if its LSN is not ahead, or if it has replayed past the switch point. A slow standby reports the
-    /// old timeline although it has received and confirmed commits on the new one.
-    ///
-    /// It does not vote for a candidate that is neither in `/sync` nor on the cluster's timeline. A timeline ID between the
-    /// peer's and the cluster's does not prove that the candidate shares the cluster's history.
-    fn vote_from_older_timeline(&self, status: &PeerStatus, theirs: ReportedWal<'_>) -> Vote {
+    fn without_veto(&self, theirs: ReportedWal<'_>) -> Vote {
         let Self { view, cluster, election, mine, .. } = *self;
-        let Election::Quorum(voters) = election else { return Vote::NotAhead };
-        if !voters.includes(&view.me.name) && mine.timeline < cluster.latest_timeline() {
+        if !election.is_quorum() {
+            return if theirs.timeline > mine.timeline { Vote::Ahead } else { Vote::NotAhead };
+        }
+        // No fingerprint shows that a timeline between the voter's and the cluster's is in the cluster's history.
+        let is_between = theirs.timeline < mine.timeline && mine.timeline < cluster.latest_timeline();
+        if self.reference.is_ahead(theirs, mine) || is_between && !election.counts(&view.me.name) {
             return Vote::Ahead;
         }
-        let left = theirs.timeline.and_then(|theirs| cluster.switch_point(theirs));
-        let is_abandoned = left.is_some_and(|left| status.replayed > left);
-        if theirs.position > mine.position && !is_abandoned { Vote::Ahead } else { Vote::NotAhead }
-    }
-
-    /// A diverged former primary can have a higher LSN than a slow voter, on the timeline that both report.
-    fn may_lack_unreplayed_commits(&self, voter: &PeerStatus) -> bool {
-        self.election.is_quorum()
-            && self.mine.timeline == voter.timeline
-            && self.reference.may_have_received_later_timeline(voter.wal(), voter.replayed)
-    }
-
-    /// The peer's timeline has the local ID but another fingerprint, and a compared position lies on one of the two.
-    fn collides(&self, status: &PeerStatus, theirs: ReportedWal<'_>) -> bool {
-        let are_earlier = theirs.timeline < status.timeline && self.mine.timeline < self.view.timeline();
-        !are_earlier && timelines_collide(self.view.fingerprint(), status.fingerprint)
+        if self.reference.has_commits_of(theirs, mine) { Vote::NotAhead } else { Vote::Unproven }
     }
 }
 

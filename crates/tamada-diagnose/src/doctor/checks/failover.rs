@@ -2,7 +2,10 @@
 
 use std::net::IpAddr;
 
-use tamada_model::{CandidateRule, OutdatedSync, PeerResponse, PeerStatus, SyncState, SynchronousMode, host_and_port};
+use tamada_model::{
+    CandidateRule, OutdatedSync, PeerResponse, PeerStatus, Rank, ReferenceHistory, SyncState, SynchronousMode,
+    host_and_port,
+};
 
 use super::Input;
 use crate::doctor::finding::{Code, Findings, Status};
@@ -30,7 +33,7 @@ pub fn failover(input: &Input<'_>, findings: &mut Findings) -> String {
     }
 }
 
-/// The candidates with the most WAL and, among those, the highest `failover_priority`.
+/// The candidates with the most of the cluster's WAL and, among those, the highest `failover_priority`.
 fn successors<'a>(input: &Input<'a>, leader: &MemberFacts) -> Result<Vec<&'a str>, Impossible> {
     let (scope, cluster) = (input.scope, input.cluster);
     if cluster.settings.pause {
@@ -53,20 +56,26 @@ fn successors<'a>(input: &Input<'a>, leader: &MemberFacts) -> Result<Vec<&'a str
         match rule.cause(&member.name, &member.key, Some(&member.status)) {
             Some(obstacle) => reasons.push(format!("{name} {obstacle}")),
             None if !reads_dcs => reasons.push(format!("{name} cannot read the DCS")),
-            None => {
-                candidates.extend(answer(member).map(|peer| ((peer.position, peer.tags.failover_priority()), name)))
-            }
+            None => candidates.extend(answer(member).map(|peer| (peer, name))),
         }
     }
-    let Some(best) = candidates.iter().map(|(rank, _)| *rank).max() else {
+    if candidates.is_empty() {
         return Err(match reasons.is_empty() {
             true => Impossible { reason: "there is no replica".into(), hint: replica_hint(input) },
             false => Impossible { reason: reasons.join("; "), hint: format!("tamadactl why {scope}") },
         });
-    };
+    }
     check_votes(input, sync)?;
     check_dcs_majority(input, leader)?;
-    Ok(candidates.into_iter().filter(|(rank, _)| *rank == best).map(|(_, name)| name).collect())
+    let reference = ReferenceHistory::new(&cluster.keys, sync.and_then(|sync| sync.leader_timeline));
+    let wins = |own| !candidates.iter().any(|(peer, _)| outranks(&reference, peer, own));
+    Ok(candidates.iter().filter(|(own, _)| wins(*own)).map(|(_, name)| *name).collect())
+}
+
+fn outranks(reference: &ReferenceHistory, peer: &PeerStatus, own: &PeerStatus) -> bool {
+    let [theirs, mine] = [peer.wal(), own.wal()].map(|wal| reference.without_unelected(wal).unwrap_or_default());
+    let rank = reference.rank(theirs, mine);
+    rank.is_higher() || rank == Rank::Equal && peer.tags.failover_priority() > own.tags.failover_priority()
 }
 
 /// A member whose key has expired is known only while the leader retains its slot.

@@ -194,6 +194,16 @@ fn the_successor_has_the_most_wal_and_then_the_highest_priority() {
 }
 
 #[test]
+fn wal_on_an_abandoned_timeline_does_not_make_a_successor() {
+    let (mut case, first) = (Case::healthy(), tamada_model::Timeline::FIRST);
+    case.cluster().keys.status.timeline = Some(first.next());
+    case.status(1).timeline = Some(first.next());
+    case.status(2).timeline = Some(first);
+    case.status(2).position = Lsn::new(POSITION + 4096);
+    assert_eq!(case.message("failover"), "if a failed now, b would be promoted");
+}
+
+#[test]
 fn synchronous_mode_needs_the_standbys_in_the_sync_key() {
     let sync =
         |quorum, standbys| versioned(SyncState { leader: Some("a".into()), quorum, standbys, ..SyncState::default() });
