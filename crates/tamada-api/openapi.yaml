@@ -661,6 +661,9 @@ components:
           properties:
             timeline: {type: integer}
             checksum: {type: string}
+        newest_timeline:
+          type: integer
+          description: Tamada. The newest timeline whose history file a standby has. Only in synchronous mode, with unreplayed WAL.
         xlog_age_ms: {type: integer, description: Tamada. How long before the request a slow quorum voter read its position.}
         reads_own_wal: {$ref: "#/components/schemas/Flag"}
         replication_state: {enum: [streaming, in archive recovery]}

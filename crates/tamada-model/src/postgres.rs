@@ -337,6 +337,11 @@ pub struct Live {
 }
 
 impl Live {
+    /// Whether this is a standby that has received more than it has replayed, if only a part of a record.
+    pub fn has_unreplayed_wal(&self) -> bool {
+        self.standby().is_some_and(|standby| standby.received > standby.replayed)
+    }
+
     pub fn is_primary(&self) -> bool {
         match self.recovery {
             RecoveryStatus::Primary { .. } => true,
@@ -648,6 +653,9 @@ pub struct PeerStatus {
     /// How long before the request it read its position, if PostgreSQL was too slow for a new reading.
     pub position_age: std::time::Duration,
     pub timeline: Option<Timeline>,
+    /// Its [`DataDirInfo::newest_timeline`], read after its position. Only a standby with unreplayed WAL sends this,
+    /// in synchronous mode. Patroni and Tamada up to 0.2.0 do not.
+    pub newest_timeline: Option<Timeline>,
     /// The most recent ancestors of its timeline with their switch points, oldest first. Patroni does not send this.
     pub history: Vec<WalPoint>,
     /// The fingerprint of its timeline, if it knows it. Patroni does not send this.
@@ -676,6 +684,7 @@ impl PeerStatus {
             timeline: self.timeline,
             position: self.position,
             replayed: self.replayed,
+            newest_timeline: self.newest_timeline,
             history: &self.history,
             fingerprint: self.fingerprint,
         }

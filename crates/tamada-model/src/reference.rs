@@ -10,6 +10,8 @@ pub struct ReportedWal<'a> {
     pub timeline: Option<Timeline>,
     pub position: Lsn,
     pub replayed: Lsn,
+    /// See [`crate::PeerStatus::newest_timeline`].
+    pub newest_timeline: Option<Timeline>,
     pub history: &'a [WalPoint],
     pub fingerprint: Option<TimelineFingerprint>,
 }
@@ -25,6 +27,14 @@ impl<'a> ReportedWal<'a> {
         let index = self.history.iter().rposition(|point| point.timeline <= timeline)?;
         let (left, history) = (self.history[index], &self.history[..index]);
         Some(Self { timeline: Some(left.timeline), position: left.lsn, history, fingerprint: None, ..self })
+    }
+
+    /// A member that reports no history is taken to be on the other's timeline with that ID, if there is one. A guess
+    /// from `/history`, which may be outdated, would look like a fork between the two.
+    fn completed_from(self, other: Self) -> Self {
+        let ancestor = self.timeline.and_then(|timeline| other.until_leaving(timeline));
+        let same = ancestor.into_iter().chain([other]).find(|wal| wal.timeline == self.timeline);
+        same.filter(|_| self.history.is_empty()).map_or(self, |same| Self { history: same.history, ..self })
     }
 }
 
@@ -49,14 +59,24 @@ pub struct ReferenceHistory {
     published: Lineage,
     /// The timeline on which the last leader acknowledged commits, published or not.
     leader: Option<LeaderTimeline>,
+    /// That timeline, unless a later one is published.
+    last_elected: Option<Timeline>,
 }
 
 impl ReferenceHistory {
+    /// A Patroni leader leaves the timeline in `/sync` unchanged, so one below the published timeline is outdated,
+    /// unless `/status` confirms it. A recorded promotion always counts: the published timeline may be its result,
+    /// because `/status` is written first, but may also be an earlier leader's that the promotion has abandoned.
     pub fn new(cluster: &Cluster, leader: Option<LeaderTimeline>) -> Self {
         let entries = cluster.history.iter().flat_map(|history| &history.value);
         let points =
             entries.filter_map(|entry| Some(WalPoint { timeline: Timeline::new(entry.timeline)?, lsn: entry.lsn }));
-        Self { published: Lineage::new(points, cluster.latest_timeline().unwrap_or(Timeline::FIRST)), leader }
+        let published = Lineage::new(points, cluster.latest_timeline().unwrap_or(Timeline::FIRST));
+        let last_elected = leader.map(|leader| leader.timeline).filter(|timeline| *timeline >= published.timeline());
+        let leader = leader.filter(|leader| {
+            last_elected.is_some() || leader.promoted_from.is_some() || cluster.status.timeline == Some(leader.timeline)
+        });
+        Self { published, leader, last_elected }
     }
 
     /// Cuts off a timeline that no elected leader can have begun. Returns `None` if its fork is unknown.
@@ -64,10 +84,8 @@ impl ReferenceHistory {
     /// Otherwise a standby that followed a manually promoted member could look ahead of the voter that has the last
     /// commits, count its vote, and be elected without them.
     pub fn without_unelected<'a>(&self, wal: ReportedWal<'a>) -> Option<ReportedWal<'a>> {
-        // A Patroni leader leaves the timeline in `/sync` unchanged, so it may be outdated.
-        let leader = self.leader.filter(|leader| leader.timeline >= self.published.timeline());
-        match leader.filter(|leader| wal.timeline > Some(leader.timeline) && !self.may_follow_promotion(wal)) {
-            Some(leader) => wal.until_leaving(leader.timeline),
+        match self.last_elected.filter(|last| wal.timeline > Some(*last) && !self.may_follow_promotion(wal)) {
+            Some(last) => wal.until_leaving(last),
             None => Some(wal),
         }
     }
@@ -115,15 +133,22 @@ impl ReferenceHistory {
         let (lineage, last) = (self.lineage(wal)?, self.published.timeline());
         let counted = match lineage.timeline() < last {
             true => lineage.shared_with(&self.published).map_or(Lsn::ZERO, |shared| shared.lsn),
-            false => wal.position.max(lineage.span(last).and(self.published.last_fork()).unwrap_or_default()),
+            false => wal.position.max(self.fork_passed_by(&lineage).unwrap_or_default()),
         };
         Some((counted, lineage.timeline().min(last), wal.position))
+    }
+
+    /// The last switch point in `/history`, if the lineage continues the cluster's timeline. The ID is enough only if
+    /// `/status` is ahead of `/history`, which may then describe an abandoned timeline.
+    fn fork_passed_by(&self, lineage: &Lineage) -> Option<Lsn> {
+        let (fork, span) = (*self.published.switch_points().last()?, lineage.span(self.published.timeline())?);
+        (span.fork == Some(fork) || span.timeline > fork.timeline.next()).then_some(fork.lsn)
     }
 
     /// Compares only the positions if a timeline is unknown, as Patroni always does.
     pub fn rank(&self, peer: ReportedWal<'_>, candidate: ReportedWal<'_>) -> Rank {
         let by_position = |wal: ReportedWal<'_>| (wal.position, Timeline::FIRST, wal.position);
-        let keys = self.sort_key(peer).zip(self.sort_key(candidate));
+        let keys = self.sort_key(peer.completed_from(candidate)).zip(self.sort_key(candidate.completed_from(peer)));
         let (theirs, mine) = keys.unwrap_or((by_position(peer), by_position(candidate)));
         let ((their_share, their_timeline, _), (my_share, my_timeline, _)) = (theirs, mine);
         match theirs.cmp(&mine) {
@@ -150,6 +175,7 @@ impl ReferenceHistory {
 
     /// Whether the candidate has every acknowledged commit of a voter that is not [ahead](Self::is_ahead).
     pub fn has_commits_of(&self, voter: ReportedWal<'_>, candidate: ReportedWal<'_>) -> bool {
+        let (voter, candidate) = (voter.completed_from(candidate), candidate.completed_from(voter));
         let Some((theirs, mine)) = self.lineage(voter).zip(self.lineage(candidate)) else { return true };
         if self.may_have_received_later_timeline(voter) {
             let is_recorded = self.leader.is_none_or(|leader| leader.promoted_from.is_none());
@@ -171,7 +197,7 @@ impl ReferenceHistory {
     }
 
     fn latest_timeline(&self) -> Timeline {
-        self.leader.map_or(Timeline::FIRST, |leader| leader.timeline).max(self.published.timeline())
+        self.last_elected.unwrap_or(self.published.timeline())
     }
 
     /// Orders timelines by the last leader that may have written them. The IDs do not: a promotion can choose a lower
@@ -183,11 +209,13 @@ impl ReferenceHistory {
     }
 
     /// A standby reports the timeline that it replays, and the position that it has received. A slow one therefore
-    /// reports the old timeline after it has confirmed commits on the new one.
+    /// reports the old timeline after it has confirmed commits on the new one. It cannot have done so without that
+    /// timeline's history file.
     fn may_have_received_later_timeline(&self, wal: ReportedWal<'_>) -> bool {
         let promotion =
             self.leader.filter(|leader| wal.timeline == Some(leader.timeline)).and_then(|leader| leader.promoted_from);
         wal.position > wal.replayed
+            && wal.newest_timeline != wal.timeline
             && (wal.timeline < Some(self.latest_timeline()) || promotion.is_some_and(|from| wal.position > from))
     }
 }

@@ -183,6 +183,10 @@ impl Postgres {
             RecoveryStatus::Standby(standby) => standby.timeline,
         });
         let (DataDir::DataDirInfo(present), Some(timeline)) = (&mut data, timeline) else { return data };
+        // Peers conclude from this that the position is not on a later timeline, so it must be read after the position.
+        if present.newest_timeline.is_some() && answers.live().is_some_and(Live::has_unreplayed_wal) {
+            present.newest_timeline = self.newest_in_files(deadline).await;
+        }
         let known = self.shared().fingerprint.filter(|origin| origin.timeline == timeline);
         present.fingerprint = match (known, present.control.as_ref().and_then(control::segment_size)) {
             (None, Some(segment_size)) if timeline != Timeline::FIRST => {

@@ -535,7 +535,9 @@ pub fn peer(name: &MemberName, tokens: &mut Tokens<'_>) -> Peer {
 fn position(tokens: &mut Tokens<'_>, record: &mut Member, status: &mut PeerStatus) -> bool {
     if tokens.eat("tl") {
         record.timeline = Some(tokens.timeline());
-        status.timeline = record.timeline;
+        (status.timeline, status.newest_timeline) = (record.timeline, record.timeline);
+    } else if tokens.eat("newest tl") {
+        status.newest_timeline = (!tokens.eat("unknown")).then(|| tokens.timeline());
     } else if tokens.eat("at") {
         record.xlog_location = Some(tokens.lsn());
         status.position = if status.in_recovery { record.xlog_location.unwrap_or_default() } else { Lsn::ZERO };

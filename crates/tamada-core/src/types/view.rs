@@ -147,6 +147,7 @@ impl<'a> View<'a> {
             timeline: self.timeline(),
             position: self.wal_position().unwrap_or_default(),
             replayed: self.live().and_then(|live| live.standby()?.replayed).unwrap_or_default(),
+            newest_timeline: self.present().and_then(|present| present.newest_timeline),
             history: self.present().map(|present| present.history.as_slice()).unwrap_or_default(),
             fingerprint: self.fingerprint(),
         }

@@ -3,6 +3,7 @@
 //! The tree knows which WAL contains which, without [`Lineage`].
 
 use super::*;
+use crate::{HistoryEntry, KeyVersion, Status, Versioned};
 
 /// A branch of the tree, and a position on it.
 type Point = (usize, u64);
@@ -64,20 +65,27 @@ impl Tree {
     fn report(&self, (index, lsn): Point) -> ReportedWal<'_> {
         let (Branch { id, history, .. }, position) = (&self.0[index], Lsn::new(lsn));
         let fingerprint = Some(TimelineFingerprint { timeline: *id, checksum: index as u32 });
-        ReportedWal { timeline: Some(*id), position, replayed: position, history, fingerprint }
+        ReportedWal { timeline: Some(*id), position, replayed: position, newest_timeline: None, history, fingerprint }
     }
 
     /// A standby that has not replayed any of its branch.
     fn slow_report(&self, point: Point) -> ReportedWal<'_> {
-        ReportedWal { position: Lsn::new(point.1), ..self.report(self.0[point.0].fork) }
+        let newest_timeline = Some(self.0[point.0].id);
+        ReportedWal { position: Lsn::new(point.1), newest_timeline, ..self.report(self.0[point.0].fork) }
     }
 
-    fn patronis_report(&self, point: Point) -> ReportedWal<'_> {
-        ReportedWal { history: &[], fingerprint: None, ..self.report(point) }
+    /// A standby whose WAL ends in the middle of a record.
+    fn torn_report(&self, point: Point) -> ReportedWal<'_> {
+        ReportedWal { replayed: Lsn::new(point.1 - 1), newest_timeline: Some(self.0[point.0].id), ..self.report(point) }
     }
 
-    /// `/sync` is from the last leader, before or after its promotion. `/history` and `/status` are from any leader.
-    /// The flag says that both are from the last one.
+    fn reports(&self, point: Point) -> [ReportedWal<'_>; 3] {
+        [self.report(point), self.torn_report(point), self.slow_report(point)]
+    }
+
+    /// `/history`, whole or only its last entry, and `/status` are from any leader. The flag says that both are from
+    /// the last one. `/sync` is from the last leader, before or after its promotion; with the flag, it may also have an
+    /// earlier timeline or none.
     fn references(&self) -> Vec<(ReferenceHistory, bool)> {
         let last = self.0.len() - 1;
         let after = LeaderTimeline { timeline: self.0[last].id, promoted_from: None };
@@ -88,10 +96,13 @@ impl Tree {
         let mut references = Vec::new();
         for (history, status) in (0..=last).flat_map(|history| (0..=last).map(move |status| (history, status))) {
             let points = &self.0[history].history;
-            let timeline = points.last().map_or(Timeline::FIRST, |fork| fork.timeline.next()).max(self.0[status].id);
-            for leader in before.into_iter().chain([after]).map(Some) {
-                let reference = ReferenceHistory { published: Lineage::new(points.clone(), timeline), leader };
-                references.push((reference, history == last && status == last));
+            let is_current = history == last && status == last;
+            let earlier = self.0.iter().filter(|branch| branch.id < after.timeline);
+            let outdated = earlier.map(|branch| Some(LeaderTimeline { timeline: branch.id, ..after })).chain([None]);
+            for leader in before.into_iter().chain([after]).map(Some).chain(outdated.filter(|_| is_current)) {
+                for kept in [points, &points[points.len().saturating_sub(1)..]] {
+                    references.push((ReferenceHistory::new(&cluster(kept, self.0[status].id), leader), is_current));
+                }
             }
         }
         references
@@ -102,6 +113,24 @@ impl Tree {
         let last = self.0.len() - 1;
         self.0[candidate.0].id >= self.0[last].id && candidate.0 != last
     }
+}
+
+fn cluster(history: &[WalPoint], timeline: Timeline) -> Cluster {
+    let entry = |point: &WalPoint| HistoryEntry {
+        timeline: point.timeline.number(),
+        lsn: point.lsn,
+        reason: String::new(),
+        loss: None,
+        at: None,
+        new_leader: None,
+    };
+    let history = Versioned { value: history.iter().map(entry).collect(), version: KeyVersion::new("1") };
+    let status = Status { timeline: Some(timeline), ..Status::default() };
+    Cluster { history: Some(history), status, ..Cluster::default() }
+}
+
+fn by_patroni(wal: ReportedWal<'_>) -> ReportedWal<'_> {
+    ReportedWal { history: &[], fingerprint: None, newest_timeline: None, ..wal }
 }
 
 fn votes(reference: &ReferenceHistory, voter: ReportedWal<'_>, candidate: ReportedWal<'_>) -> bool {
@@ -121,12 +150,13 @@ fn a_vote_proves_that_the_candidate_has_the_voters_commits() {
         for (reference, is_current) in tree.references() {
             let is_covered = |candidate| !tree.repeats_an_id() || is_current && !tree.fails_collision_check(candidate);
             for (voter, candidate) in lossy.iter().copied().filter(|(_, candidate)| is_covered(*candidate)) {
-                let by_patroni = (!tree.repeats_an_id()).then(|| tree.patronis_report(voter));
-                for report in [tree.report(voter), tree.slow_report(voter)].into_iter().chain(by_patroni) {
-                    assert!(
-                        !votes(&reference, report, tree.report(candidate)),
-                        "{report:?} for {candidate:?}: {reference:?} {tree:?}"
-                    );
+                let reports = tree.reports(voter);
+                let older = reports.map(|report| ReportedWal { newest_timeline: None, ..report });
+                let patronis = reports.map(by_patroni).into_iter().filter(|_| !tree.repeats_an_id());
+                for voter in reports.into_iter().chain(older).chain(patronis) {
+                    for own in tree.reports(candidate) {
+                        assert!(!votes(&reference, voter, own), "{voter:?} for {own:?}: {reference:?} {tree:?}");
+                    }
                 }
             }
         }
@@ -138,25 +168,51 @@ fn a_member_never_blocks_one_that_has_all_its_wal() {
     for tree in Tree::all() {
         for (reference, _) in tree.references() {
             for (more, less) in tree.pairs().into_iter().filter(|(more, less)| tree.contains(*more, *less)) {
-                let (more, less) = (tree.report(more), tree.report(less));
-                assert!(!reference.rank(less, more).is_higher(), "{less:?} {more:?} {reference:?}");
-                assert!(votes(&reference, less, more), "{less:?} {more:?} {reference:?}");
+                // Patroni does not report where an unelected timeline forked, and has no vote on one.
+                let is_elected = |point| {
+                    reference.without_unelected(tree.report(point)).is_some_and(|wal| wal.fingerprint.is_some())
+                };
+                let patronis = (is_elected(less) && is_elected(more)).then(|| by_patroni(tree.report(less)));
+                let is_latest = less.0 == more.0 && tree.0[more.0].id >= reference.latest_timeline();
+                let is_recorded = reference.leader.is_none_or(|leader| leader.promoted_from.is_none());
+                let slow = (is_latest && is_recorded && is_elected(more)).then(|| tree.slow_report(less));
+                let more = tree.report(more);
+                for less in [tree.report(less), tree.torn_report(less)].into_iter().chain(patronis).chain(slow) {
+                    assert!(!reference.rank(less, more).is_higher(), "{less:?} {more:?} {reference:?}");
+                    assert!(votes(&reference, less, more), "{less:?} {more:?} {reference:?}");
+                }
             }
         }
     }
 }
 
-/// If the members can be removed one by one, each without a veto from the rest, every subset of them has a winner.
+/// If the members can be removed one by one, each outranked by none of the rest, every subset of them has a winner.
+/// Patroni ranks by its own rule, and is left out.
 #[test]
-fn no_members_veto_each_other_in_a_circle() {
+fn no_members_outrank_each_other_in_a_circle() {
     for tree in Tree::all() {
-        for (reference, _) in tree.references().into_iter().step_by(2) {
-            let mut members: Vec<_> =
-                tree.points().into_iter().flat_map(|point| [tree.report(point), tree.patronis_report(point)]).collect();
-            members.sort_by_cached_key(|member| reference.sort_key(*member));
-            while let Some(best) = members.pop() {
-                assert!(!members.iter().any(|peer| reference.rank(*peer, best).is_higher()), "{best:?} {reference:?}");
+        for (reference, _) in tree.references() {
+            let reports = tree.points().into_iter().flat_map(|point| [tree.report(point), tree.slow_report(point)]);
+            let mut members: Vec<_> = reports.filter_map(|wal| reference.without_unelected(wal)).collect();
+            while !members.is_empty() {
+                let wins = |own| !members.iter().rev().any(|peer| reference.rank(*peer, own).is_higher());
+                let best = members.iter().copied().rposition(wins);
+                members.remove(best.unwrap_or_else(|| panic!("{members:?} {reference:?}")));
             }
+        }
+    }
+}
+
+#[test]
+fn the_member_with_more_of_the_leaders_wal_ranks_higher() {
+    for tree in Tree::all().into_iter().filter(|tree| !tree.repeats_an_id()) {
+        let last = tree.0.len() - 1;
+        let Branch { id, fork, history } = &tree.0[last];
+        let reference = ReferenceHistory::new(&cluster(history, *id), None);
+        let shared =
+            |wal| tree.points().iter().filter(|at| tree.contains(*fork, **at) && tree.contains(wal, **at)).count();
+        for (more, less) in tree.pairs().into_iter().filter(|(more, less)| shared(*more) > shared(*less)) {
+            assert!(reference.rank(tree.report(more), tree.report(less)).is_higher(), "{more:?} {less:?} {tree:?}");
         }
     }
 }

@@ -40,14 +40,15 @@ fn peer_status(body: Value) -> Result<PeerStatus, &'static str> {
             received().map(|(received, replayed)| received.max(replayed)).ok_or("its WAL position is not a number")?
         }
     };
-    let timeline = body.get("timeline").and_then(Value::as_u64).and_then(|number| u32::try_from(number).ok());
+    let timeline = |key: &str| Timeline::new(u32::try_from(body.get(key)?.as_u64()?).ok()?);
     Ok(PeerStatus {
         in_recovery,
         position,
         replayed: wal.get("replayed_location").and_then(Value::as_u64).map(Lsn::new).unwrap_or_default(),
         replays_local_wal: field("reads_own_wal").is_some(),
         position_age: Duration::from_millis(field("xlog_age_ms").and_then(Value::as_u64).unwrap_or(0)),
-        timeline: timeline.and_then(Timeline::new),
+        timeline: timeline("timeline"),
+        newest_timeline: timeline("newest_timeline"),
         history: body.get("history").map(keys::parse_history_array).unwrap_or_default(),
         fingerprint: body.get("origin").and_then(keys::parse_fingerprint),
         tags: body.get("tags").and_then(Value::as_object).cloned().map(Tags).unwrap_or_default(),

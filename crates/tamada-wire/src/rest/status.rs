@@ -30,6 +30,7 @@ fn put_postgres(view: &StatusView, live: &Live, fields: &mut Fields) {
     fields.put("server_version", live.server_version.number());
     fields.put("xlog", xlog(view));
     fields.put("timeline", view.timeline().map(Timeline::number));
+    fields.put_some("newest_timeline", view.newest_timeline().map(Timeline::number));
     let recent = ReportedWal::recent(view.history());
     fields.put_some("history", (!recent.is_empty()).then(|| keys::history_array(recent)));
     fields.put_some("origin", view.fingerprint().map(keys::fingerprint_object));

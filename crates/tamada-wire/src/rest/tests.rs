@@ -95,6 +95,22 @@ fn the_status_has_the_recent_timeline_history() {
     assert_eq!(peer.history, history[2..]);
 }
 
+#[test]
+fn unreplayed_wal_in_synchronous_mode_adds_the_newest_timeline() {
+    for (is_synchronous_mode, replayed, expected) in [(true, 8, Timeline::new(6)), (true, 9, None), (false, 8, None)] {
+        let mut report = Report { is_synchronous_mode, ..standby() };
+        change_facts(&mut report, |facts| {
+            facts.data = data_with(None, Vec::new());
+            let Probe::Live(live) = &mut facts.probe else { panic!("the fixture responds") };
+            let RecoveryStatus::Standby(standby) = &mut live.recovery else { panic!("the fixture is a standby") };
+            (standby.received, standby.replayed) = (Some(Lsn::new(9)), Some(Lsn::new(replayed)));
+        });
+        let body = spaced(&status_document(&report, now()));
+        let PeerResponse::Answered(peer) = parse_peer_status(body.as_bytes()) else { panic!("no status: {body}") };
+        assert_eq!(peer.wal().newest_timeline, expected);
+    }
+}
+
 fn data_with(origin: Option<TimelineFingerprint>, history: Vec<WalPoint>) -> DataDir {
     DataDir::DataDirInfo(Box::new(DataDirInfo {
         major: None,
@@ -106,7 +122,7 @@ fn data_with(origin: Option<TimelineFingerprint>, history: Vec<WalPoint>) -> Dat
         rewind_shows_no_write: false,
         unfinished_restore: false,
         bootstrap_method: None,
-        newest_timeline: None,
+        newest_timeline: Timeline::new(6),
         history,
         fingerprint: origin,
         received_fingerprint: None,

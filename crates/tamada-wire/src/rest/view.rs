@@ -125,6 +125,12 @@ impl<'a> StatusView<'a> {
         self.running_data().map(|present| present.history.as_slice()).unwrap_or_default()
     }
 
+    /// See [`tamada_model::PeerStatus::newest_timeline`].
+    pub fn newest_timeline(&self) -> Option<Timeline> {
+        let matters = self.report.is_synchronous_mode && self.live?.has_unreplayed_wal();
+        self.running_data()?.newest_timeline.filter(|_| matters)
+    }
+
     fn running_data(&self) -> Option<&'a DataDirInfo> {
         let facts = self.report.postgres.as_ref().filter(|_| self.live.is_some())?;
         facts.data.present()

@@ -27,7 +27,7 @@ pub mod rewind;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use tamada_model::{Cluster, CommonTimeline, Comparison, Lineage, Lsn, Timeline, TimelineFingerprint};
+use tamada_model::{Cluster, CommonTimeline, Comparison, Lineage, Lsn, ReportedWal, Timeline, TimelineFingerprint};
 
 use crate::types::state::Rewind;
 use crate::types::view::View;
@@ -122,10 +122,10 @@ pub fn leader_fingerprint(cluster: &Cluster) -> Option<TimelineFingerprint> {
     cluster.leader_member().and_then(|leader| leader.fingerprint).or(cluster.status.fingerprint)
 }
 
-/// Whether the last promotion in `/history` is also in the local history; `None` if either is unknown.
-pub fn shares_last_promotion(view: &View<'_>, cluster: &Cluster) -> Option<bool> {
+/// Whether the last promotion in `/history` is also in a member's history; `None` if either is unknown.
+pub fn shares_last_promotion(wal: ReportedWal<'_>, cluster: &Cluster) -> Option<bool> {
     let last = cluster.history.as_ref()?.value.last()?;
-    let ours = Some(view.wal().history).filter(|ours| !ours.is_empty())?;
+    let ours = Some(wal.history).filter(|ours| !ours.is_empty())?;
     Some(ours.iter().any(|point| (point.timeline.number(), point.lsn) == (last.timeline, last.lsn)))
 }
 

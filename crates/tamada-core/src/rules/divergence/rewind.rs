@@ -36,7 +36,7 @@ pub fn is_on_other_timeline(view: &View<'_>, cluster: &Cluster) -> bool {
             // The same timeline ID can stand for another history, after a rewind or a second promotion.
             let leaders = cluster.leader_member().and_then(|leader| leader.timeline);
             let forked_elsewhere =
-                view.timeline() == cluster.timeline() && shares_last_promotion(view, cluster) == Some(false);
+                view.timeline() == cluster.timeline() && shares_last_promotion(view.wal(), cluster) == Some(false);
             timeline_differs(view, leaders, leader_fingerprint(cluster))
                 || forked_elsewhere && !is_receiving(view, leaders)
         }

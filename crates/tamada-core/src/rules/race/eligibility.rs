@@ -1,6 +1,6 @@
 //! The checks of the leader race that need no peer: this member's fencing devices, lag and timeline.
 
-use tamada_model::{Cluster, MemberName, Timeline};
+use tamada_model::{Cluster, MemberName, ReportedWal, Timeline};
 
 use crate::rules::divergence::shares_last_promotion;
 use crate::rules::fencing::{Fencing, fencing_status};
@@ -79,20 +79,20 @@ pub(super) fn is_named(view: &View<'_>, cluster: &Cluster) -> bool {
     cluster.failover.as_ref().and_then(|request| request.value.candidate.as_ref()) == Some(&view.me.name)
 }
 
-/// If the cluster never reached the local timeline, lag is measured from where that timeline forked. A member that was
+/// If the cluster never reached a member's timeline, lag is measured from where that timeline forked. A member that was
 /// promoted and crashed at once may have a high LSN and none of the commits that the leader made afterwards.
 ///
 /// Patroni publishes positions without a timeline. A member that has reached such a position may have published it
 /// itself, and passes.
-fn check_forked_timeline(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
+fn check_forked_timeline(view: &View<'_>, cluster: &Cluster, wal: ReportedWal<'_>) -> Option<Candidacy> {
     // `/history` is empty on the first timeline.
     let cluster_tl = cluster.latest_timeline().unwrap_or(Timeline::FIRST);
-    let mine = view.timeline().filter(|mine| *mine > cluster_tl)?;
+    let mine = wal.timeline.filter(|mine| *mine > cluster_tl)?;
     let leader = cluster.status.optime;
-    if cluster.status.timeline.is_none() && view.live()?.wal_position() >= leader {
+    if cluster.status.timeline.is_none() && wal.position >= leader {
         return None;
     }
-    let left = view.wal().until_leaving(cluster_tl)?.position;
+    let left = wal.until_leaving(cluster_tl)?.position;
     let lacks_much = leader - left > view.settings.maximum_lag_on_failover;
     let ineligible = Ineligible::ForkedBeforeLeadersPosition { mine, cluster: cluster_tl, left, leader };
     lacks_much.then(|| Candidacy::Ineligible(ineligible, vec![Note::info(LAG_EXCEEDED)]))
@@ -125,7 +125,7 @@ pub fn check_lag(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
             }
         }
     }
-    if let Some(candidacy) = check_forked_timeline(view, cluster) {
+    if let Some(candidacy) = check_forked_timeline(view, cluster, view.wal()) {
         return Some(candidacy);
     }
     let Some(mine) = own_effective_position(view, cluster) else {
@@ -167,30 +167,48 @@ pub(super) fn check_timeline_behind(view: &View<'_>, cluster: &Cluster) -> Optio
 /// It is skipped for the member that `/sync` names as leader: that member may have crashed before it updated
 /// `/history`, and may be the only electable one.
 pub fn check_timeline_collision(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
-    let election = Election::of(view, cluster);
-    let is_checked = checks_timeline(view) || election.is_synchronous() || switchover::is_planned(view, cluster);
-    if !is_checked || election.was_leader(&view.me.name) {
+    if !checks_collision(view, cluster, &view.me.name) {
         return None;
     }
-    check_switch_point(view, cluster).or_else(|| check_fingerprint(view, cluster))
+    check_switch_point(view, cluster, &view.me.name, view.wal()).or_else(|| check_fingerprint(view, cluster))
+}
+
+fn checks_collision(view: &View<'_>, cluster: &Cluster, member: &MemberName) -> bool {
+    let election = Election::of(view, cluster);
+    let is_checked = checks_timeline(view) || election.is_synchronous() || switchover::is_planned(view, cluster);
+    is_checked && !election.was_leader(member)
+}
+
+/// Whether a peer's report shows that it excludes itself because of where its timeline forked.
+pub(super) fn is_excluded_by_fork(view: &View<'_>, cluster: &Cluster, peer: &MemberName, wal: ReportedWal<'_>) -> bool {
+    let lags = !Election::of(view, cluster).is_synchronous() && check_forked_timeline(view, cluster, wal).is_some();
+    // A peer reports only its recent switch points, which may all be later than those in `/history`.
+    let reaches_back = wal.history.first().is_some_and(|oldest| Some(oldest.timeline) < cluster.timeline());
+    lags || reaches_back
+        && checks_collision(view, cluster, peer)
+        && check_switch_point(view, cluster, peer, wal).is_some()
 }
 
 /// The former leader is exempt, because it may have failed before it updated `/history`.
-fn check_switch_point(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
-    let led =
-        view.state.race.cluster_with_leader.as_ref().and_then(|before| before.leader_name()) == Some(&view.me.name);
-    if led || shares_last_promotion(view, cluster)? {
+fn check_switch_point(
+    view: &View<'_>,
+    cluster: &Cluster,
+    member: &MemberName,
+    wal: ReportedWal<'_>,
+) -> Option<Candidacy> {
+    let led = view.state.race.cluster_with_leader.as_ref().and_then(|before| before.leader_name()) == Some(member);
+    if led || shares_last_promotion(wal, cluster)? {
         return None;
     }
     let last = cluster.history.as_ref()?.value.last()?;
     let cluster_tl = cluster.timeline()?;
-    let mine = view.timeline().filter(|mine| *mine >= cluster_tl)?;
+    let mine = wal.timeline.filter(|mine| *mine >= cluster_tl)?;
     if mine > cluster_tl {
         let note = Note::info(format!("My timeline {mine} does not descend from the cluster's timeline {cluster_tl}"));
         let ineligible = Ineligible::TimelineNotFromCluster { mine, cluster: cluster_tl, left: last.lsn };
         return Some(Candidacy::Ineligible(ineligible, vec![note]));
     }
-    let began = view.wal().history.last()?.lsn;
+    let began = wal.history.last()?.lsn;
     let note = Note::info(format!("My timeline {mine} forked at {began}, the cluster's at {}", last.lsn));
     let ineligible = Ineligible::TimelineForkDiffers { mine, began, clusters: last.lsn };
     Some(Candidacy::Ineligible(ineligible, vec![note]))

@@ -16,7 +16,7 @@ use crate::types::decision::{Fact, Ineligible, Note};
 use crate::types::view::{DcsRead, PeerQuery, View};
 
 use super::backoff::grace_seconds_left;
-use super::eligibility::{check_timeline_behind, check_timeline_collision, is_named};
+use super::eligibility::{check_timeline_behind, check_timeline_collision, is_excluded_by_fork, is_named};
 use super::lost_lock;
 use super::timelines::{checks_timeline, reference_history};
 use super::{Candidacy, Election};
@@ -254,9 +254,15 @@ impl<'a> Race<'a> {
             )));
             return Vote::None;
         };
+        let is_excluded =
+            view.settings.standby_cluster.is_none() && is_excluded_by_fork(view, cluster, peer, status.wal());
         match self.reference.rank(theirs, mine) {
             // Positions on colliding timelines are not comparable: no vote and no veto.
             _ if election.is_quorum() && timelines_collide(theirs.fingerprint, mine.fingerprint) => Vote::None,
+            Rank::NewerTimeline { .. } | Rank::MoreWal { .. } | Rank::Equal if is_excluded => {
+                notes.push(Note::info(format!("No veto from {peer}: its timeline has left the cluster's history")));
+                self.without_veto(theirs)
+            }
             Rank::NewerTimeline { theirs, mine } => {
                 notes.push(Note::info(format!("Timeline {theirs} of {peer} is newer than my timeline {mine}")));
                 Vote::Veto(Ineligible::OutrankedByTimeline { member: peer.clone(), theirs, mine })
