@@ -176,12 +176,18 @@ impl ReferenceHistory {
     /// Whether the candidate has every acknowledged commit of a voter that is not [ahead](Self::is_ahead).
     pub fn has_commits_of(&self, voter: ReportedWal<'_>, candidate: ReportedWal<'_>) -> bool {
         let (voter, candidate) = (voter.completed_from(candidate), candidate.completed_from(voter));
-        let Some((theirs, mine)) = self.lineage(voter).zip(self.lineage(candidate)) else { return true };
+        let promoted_from = self.leader.and_then(|leader| leader.promoted_from);
+        // If no member can read its timeline, positions must decide, or there would never be a leader.
+        let Some(mine) = self.lineage(candidate) else { return true };
+        let is_latest = mine.timeline() >= self.latest_timeline();
+        // A voter that reports no timeline may be on the last leader's.
+        let Some(theirs) = self.lineage(voter) else {
+            return is_latest && promoted_from.is_none_or(|from| voter.position <= from);
+        };
         if self.may_have_received_later_timeline(voter) {
-            let is_recorded = self.leader.is_none_or(|leader| leader.promoted_from.is_none());
             let has_diverged = mine.switch_point(theirs.timeline()).is_some_and(|left| voter.replayed > left);
             let has_enough = has_diverged || voter.position <= candidate.position;
-            return is_recorded && mine.timeline() >= self.latest_timeline() && has_enough;
+            return is_latest && promoted_from.is_none() && has_enough;
         }
         // An elected leader's timeline begins with all earlier commits.
         let follows_later_leader = self.recency(candidate) > self.recency(voter);

@@ -153,7 +153,8 @@ fn a_vote_proves_that_the_candidate_has_the_voters_commits() {
                 let reports = tree.reports(voter);
                 let older = reports.map(|report| ReportedWal { newest_timeline: None, ..report });
                 let patronis = reports.map(by_patroni).into_iter().filter(|_| !tree.repeats_an_id());
-                for voter in reports.into_iter().chain(older).chain(patronis) {
+                let unknown = ReportedWal { timeline: None, ..by_patroni(tree.report(voter)) };
+                for voter in reports.into_iter().chain(older).chain(patronis).chain([unknown]) {
                     for own in tree.reports(candidate) {
                         assert!(!votes(&reference, voter, own), "{voter:?} for {own:?}: {reference:?} {tree:?}");
                     }

@@ -179,14 +179,13 @@ fn checks_collision(view: &View<'_>, cluster: &Cluster, member: &MemberName) -> 
     is_checked && !election.was_leader(member)
 }
 
-/// Whether a peer's report shows that it excludes itself because of where its timeline forked.
+/// Whether a peer's report shows that it excludes itself because of its timeline's fork or fingerprint.
 pub(super) fn is_excluded_by_fork(view: &View<'_>, cluster: &Cluster, peer: &MemberName, wal: ReportedWal<'_>) -> bool {
     let lags = !Election::of(view, cluster).is_synchronous() && check_forked_timeline(view, cluster, wal).is_some();
     // A peer reports only its recent switch points, which may all be later than those in `/history`.
     let reaches_back = wal.history.first().is_some_and(|oldest| Some(oldest.timeline) < cluster.timeline());
-    lags || reaches_back
-        && checks_collision(view, cluster, peer)
-        && check_switch_point(view, cluster, peer, wal).is_some()
+    let forked_elsewhere = reaches_back && check_switch_point(view, cluster, peer, wal).is_some();
+    lags || checks_collision(view, cluster, peer) && (forked_elsewhere || cluster.collides_with(wal.fingerprint))
 }
 
 /// The former leader is exempt, because it may have failed before it updated `/history`.
