@@ -29,6 +29,13 @@ impl<'a> ReportedWal<'a> {
         Some(Self { timeline: Some(left.timeline), position: left.lsn, history, fingerprint: None, ..self })
     }
 
+    /// A standby reports the timeline that it replays, and the position that it has received. A slow one therefore
+    /// reports the old timeline after it has confirmed commits on the new one. It cannot have done so without that
+    /// timeline's history file.
+    pub fn may_end_on_later_timeline(self) -> bool {
+        self.position > self.replayed && self.newest_timeline != self.timeline
+    }
+
     /// A member that reports no history is taken to be on the other's timeline with that ID, if there is one. A guess
     /// from `/history`, which may be outdated, would look like a fork between the two.
     fn completed_from(self, other: Self) -> Self {
@@ -214,14 +221,10 @@ impl ReferenceHistory {
         (may_follow, may_follow || is_recorded || wal.timeline >= Some(self.latest_timeline()))
     }
 
-    /// A standby reports the timeline that it replays, and the position that it has received. A slow one therefore
-    /// reports the old timeline after it has confirmed commits on the new one. It cannot have done so without that
-    /// timeline's history file.
     fn may_have_received_later_timeline(&self, wal: ReportedWal<'_>) -> bool {
         let promotion =
             self.leader.filter(|leader| wal.timeline == Some(leader.timeline)).and_then(|leader| leader.promoted_from);
-        wal.position > wal.replayed
-            && wal.newest_timeline != wal.timeline
+        wal.may_end_on_later_timeline()
             && (wal.timeline < Some(self.latest_timeline()) || promotion.is_some_and(|from| wal.position > from))
     }
 }

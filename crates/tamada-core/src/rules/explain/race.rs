@@ -231,7 +231,10 @@ fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
         I::Starting => format!("if this lasts, the WAL that this member needs is elsewhere: {}", start()),
         I::PrimaryAlive { member } => format!("to see why {member} does not take the lock: {}", ask(member, view)),
         I::SyncKeyOutdated { missing } => {
-            format!("start {}. A manual failover loses the commits that no other member has: {failover}", list(missing))
+            format!(
+                "start {}, or let replay finish there. A manual failover loses the commits that no other member has: {failover}",
+                list(missing)
+            )
         }
         I::Paused => format!("{}. To promote this member now: {failover}", resume(view)),
         I::NoFailover if is_sync_leader(view) => {
