@@ -249,7 +249,7 @@ impl Default for KubernetesConfig {
             bootstrap_labels: BTreeMap::new(),
             use_endpoints: false,
             pod_ip: None,
-            ports: vec![KubernetesPort { name: None, port: 5432, protocol: None }],
+            ports: vec![KubernetesPort { name: None, port: crate::POSTGRES_PORT, protocol: None }],
             bypass_api_service: false,
             retriable_http_codes: Vec::new(),
         }

@@ -9,6 +9,9 @@ use crate::{
     AgentId, AgentVersion, Discarded, Document, Lsn, MemberName, Obstacle, Timeline, TimelineFingerprint, Wall,
 };
 
+/// PostgreSQL's default port.
+pub const POSTGRES_PORT: u16 = 5432;
+
 /// A `members/<name>` record as read. Fields that were absent or malformed are `None`.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Member {
@@ -94,7 +97,7 @@ pub fn host_and_port(url: &str) -> Option<(String, u16)> {
     if host.is_empty() {
         return None;
     }
-    Some((host.to_owned(), port.map_or(Some(5432), |port| port.parse().ok())?))
+    Some((host.to_owned(), port.map_or(Some(POSTGRES_PORT), |port| port.parse().ok())?))
 }
 
 /// A member's role in the cluster.

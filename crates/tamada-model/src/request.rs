@@ -54,6 +54,9 @@ pub enum ReplyBody {
 }
 
 impl Reply {
+    /// Ends the text of a refusal that `force` overrides. Patroni's replies have no other mark for it.
+    pub const IN_PROGRESS: &str = "already in progress";
+
     fn new(status: u16, body: ReplyBody) -> Self {
         Self { status, body, warnings: Vec::new(), is_indeterminate: false }
     }

@@ -5,8 +5,8 @@ use std::cmp::Ordering;
 use std::time::Duration;
 
 use tamada_model::{
-    CommonTimeline, Comparison, ControlState, Divergence, HistoryFile, Lineage, LocalWal, Lsn, PostgresConfig,
-    ReadError, StaleHistoryFile, Timeline, TimelineSpan, Upstream, WalPoint,
+    CommonTimeline, Comparison, ControlState, Divergence, HistoryFile, Lineage, LocalWal, Lsn, POSTGRES_PORT,
+    PostgresConfig, ReadError, StaleHistoryFile, Timeline, TimelineSpan, Upstream, WalPoint,
 };
 use tamada_net::clock::Deadline;
 
@@ -554,6 +554,6 @@ pub(crate) fn address(upstream: &Upstream) -> Option<(String, u16)> {
     match upstream {
         Upstream::None => None,
         Upstream::Member(member) => Some((member.host.clone(), member.port)),
-        Upstream::Remote(remote) => Some((remote.host.clone()?, remote.port.unwrap_or(5432))),
+        Upstream::Remote(remote) => Some((remote.host.clone()?, remote.port.unwrap_or(POSTGRES_PORT))),
     }
 }

@@ -305,12 +305,6 @@ impl PgModel {
         self.node(host).files().is_some_and(|files| files.unfinished_rewind.is_none())
     }
 
-    /// The position that queries on this server see.
-    pub fn visible_position(&self, host: Host) -> Option<Point> {
-        let node = self.node(host);
-        node.replayed(&self.wal).or_else(|| node.server.as_ref().and_then(|_| node.point()))
-    }
-
     /// Whether this is a responsive standby that reports its true end of WAL, and has replayed up to its latest
     /// timeline.
     pub fn reports_all_wal(&self, host: Host) -> bool {

@@ -18,10 +18,10 @@ mod vip;
 use std::fmt;
 
 use tamada_model::Document;
+pub use tamada_model::POSTGRES_PORT;
 
 pub(crate) use read::{key, position, row};
 
-pub const POSTGRES_PORT: u16 = 5432;
 pub const ETCD_PORT: u16 = 2379;
 pub const ZOOKEEPER_PORT: u16 = 2181;
 

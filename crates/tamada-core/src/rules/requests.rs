@@ -113,7 +113,7 @@ fn is_kept_down(view: &View<'_>) -> bool {
 }
 
 fn in_progress(action: &str) -> Reply {
-    Reply::text(503, format!("{action} already in progress"))
+    Reply::text(503, format!("{action} {}", Reply::IN_PROGRESS))
 }
 
 fn reinitialize(view: &View<'_>, options: Reinitialize, busy: Option<&str>) -> Response {

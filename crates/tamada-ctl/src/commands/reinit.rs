@@ -84,7 +84,7 @@ async fn reinitialize(
             return Ok(Started::Yes);
         }
         outcomes.print_failure(&mut ctx.console, name, &response);
-        if args.flag(FORCE) || !response.text().ends_with(" already in progress") {
+        if args.flag(FORCE) || !response.text().ends_with(tamada_model::Reply::IN_PROGRESS) {
             return Ok(Started::No);
         }
         match ctx.console.confirm("Do you want to cancel it and reinitialize anyway?").await? {

@@ -6,12 +6,11 @@ use bytes::BytesMut;
 use fallible_iterator::FallibleIterator as _;
 use postgres_protocol::message::backend::{DataRowBody, Message, RowDescriptionBody};
 use postgres_protocol::message::frontend;
-use tamada_model::{PgVersion, Secret};
+use tamada_model::{POSTGRES_PORT, PgVersion, Secret};
 
 use super::{Client, Host, Row, Target, server_error, unreachable};
 use crate::{ConnInfo, PgError};
 
-const DEFAULT_PORT: u16 = 5432;
 /// libpq has no default limit; a command that a script runs should end.
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const COPY_UNSUPPORTED: &str = "COPY FROM STDIN and COPY TO STDOUT are not supported; use psql";
@@ -108,7 +107,7 @@ impl ResultSet {
 }
 
 fn target(info: &ConnInfo) -> Result<Target, PgError> {
-    let port = number(info, "port")?.unwrap_or(DEFAULT_PORT);
+    let port = number(info, "port")?.unwrap_or(POSTGRES_PORT);
     let host = info.get("host").or(info.get("hostaddr")).map(Host::new);
     let host = host.or_else(|| crate::address::socket(None, port));
     let user = info.user();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use tamada_model::document::{boolean, scalar_text, truthy};
-use tamada_model::{Document, PgMajor, PostgresConfig, RemoteMember, Upstream};
+use tamada_model::{Document, POSTGRES_PORT, PgMajor, PostgresConfig, RemoteMember, Upstream};
 
 use super::source_name::SourceName;
 use crate::client::defaults;
@@ -158,7 +158,7 @@ fn follow_remote(
         parameters.extend(value.iter().map(|value| (name.to_owned(), value.clone())));
     }
     let Some(host) = &remote.host else { return Vec::new() };
-    let mut conninfo = dsn::to_server(host, remote.port.unwrap_or(5432), &config.replication);
+    let mut conninfo = dsn::to_server(host, remote.port.unwrap_or(POSTGRES_PORT), &config.replication);
     conninfo.set("dbname", &config.database);
     conninfo.set("application_name", at_source.of(config, remote).application_name());
     conninfo.add_defaults(major);
@@ -168,7 +168,7 @@ fn follow_remote(
             conninfo.set("target_session_attrs", "read-write");
         }
     }
-    let server = pgpass::Server { host, port: remote.port.unwrap_or(5432) };
+    let server = pgpass::Server { host, port: remote.port.unwrap_or(POSTGRES_PORT) };
     set_primary_conninfo(config, conninfo, &server, major, parameters)
 }
 

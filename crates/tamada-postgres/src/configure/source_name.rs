@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tamada_model::document::{boolean, truthy};
-use tamada_model::{MemberName, Mono, PgMajor, PostgresConfig, RemoteMember, SyncNames};
+use tamada_model::{MemberName, Mono, POSTGRES_PORT, PgMajor, PostgresConfig, RemoteMember, SyncNames};
 use tamada_net::clock::mono;
 
 use crate::client::Client;
@@ -63,7 +63,7 @@ pub(crate) fn qualified(config: &PostgresConfig) -> MemberName {
 }
 
 fn address(source: &RemoteMember) -> Option<(String, u16)> {
-    Some((source.host.clone()?, source.port.unwrap_or(5432)))
+    Some((source.host.clone()?, source.port.unwrap_or(POSTGRES_PORT)))
 }
 
 impl SourceName {

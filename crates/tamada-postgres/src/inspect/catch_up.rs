@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use tamada_model::{Lineage, LocalWal, Lsn, Mono, Probe, Standby, Standstill, Stuck, Timeline, WalSource};
+use tamada_model::{
+    Lineage, LocalWal, Lsn, Mono, POSTGRES_PORT, Probe, Standby, Standstill, Stuck, Timeline, WalSource,
+};
 use tamada_net::clock::{Deadline, mono};
 
 use super::startup_process::{self, Activity};
@@ -262,5 +264,5 @@ impl Postgres {
 fn upstream_address(primary_conninfo: &str) -> Option<(String, u16)> {
     let info = ConnInfo::parse(primary_conninfo).ok()?;
     let host = info.get("host").filter(|host| !host.contains(','))?;
-    Some((host.to_owned(), info.get("port").map_or(Some(5432), |port| port.parse().ok())?))
+    Some((host.to_owned(), info.get("port").map_or(Some(POSTGRES_PORT), |port| port.parse().ok())?))
 }

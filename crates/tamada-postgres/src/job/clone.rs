@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use tamada_model::{CloneSource, Discarded, JobEnd, Role, State, Upstream};
+use tamada_model::{CloneSource, Discarded, JobEnd, POSTGRES_PORT, Role, State, Upstream};
 
 use super::remove::immediately;
 use super::stop::RunCallback;
@@ -248,7 +248,7 @@ impl Postgres {
         let dsn = match source {
             CloneSource::Member { member, .. } => Some((dsn::replication(&config, member), member.port)),
             CloneSource::Remote(remote) => remote.host.as_ref().map(|host| {
-                let port = remote.port.unwrap_or(5432);
+                let port = remote.port.unwrap_or(POSTGRES_PORT);
                 (dsn::to_server(host, port, &config.replication), port)
             }),
             CloneSource::WithoutLeader => None,

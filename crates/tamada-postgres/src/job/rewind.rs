@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tamada_model::{
-    CheckpointFirst, ControlState, JobEnd, Lineage, PgMajor, State, Stop, StopMode, Timeline, Upstream,
+    CheckpointFirst, ControlState, JobEnd, Lineage, POSTGRES_PORT, PgMajor, State, Stop, StopMode, Timeline, Upstream,
 };
 use tamada_net::clock::Deadline;
 
@@ -498,7 +498,7 @@ fn source(upstream: &Upstream) -> Option<RewindSource> {
         Upstream::Remote(remote) => Some(RewindSource {
             name: remote.name().to_string(),
             host: remote.host.clone()?,
-            port: remote.port.unwrap_or(5432),
+            port: remote.port.unwrap_or(POSTGRES_PORT),
         }),
     }
 }
