@@ -13,6 +13,7 @@ pub mod checker;
 mod client;
 mod full_disk;
 pub mod harness;
+mod history;
 mod partitions;
 mod processes;
 mod random;

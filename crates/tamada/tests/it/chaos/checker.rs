@@ -13,6 +13,9 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tamada_model::Lsn;
+
+use super::history::Histories;
 use super::record::{Outcome, Write, Writer};
 
 /// The data loss that a round allows.
@@ -35,7 +38,13 @@ pub struct Tally {
 
 /// `tables` holds each member's rows, with duplicates, in any order. All writes are checked; the tally counts those
 /// sent after `since`.
-pub fn check(writes: &[Write], since: Duration, tables: &[Vec<u64>], allowed: Loss) -> Result<Tally, String> {
+pub fn check(
+    writes: &[Write],
+    since: Duration,
+    tables: &[Vec<u64>],
+    histories: &Histories,
+    allowed: Loss,
+) -> Result<Tally, String> {
     let table = identical_tables(tables)?;
     no_duplicates(writes, &table)?;
     let rows: BTreeSet<u64> = table.iter().copied().collect();
@@ -45,7 +54,7 @@ pub fn check(writes: &[Write], since: Duration, tables: &[Vec<u64>], allowed: Lo
         .filter(|(write, ..)| !rows.contains(&write.row))
         .map(|(write, _, by)| (write.row, by))
         .collect();
-    let lost_bytes = longest_loss(writes, &lost);
+    let (lost_bytes, range) = longest_loss(writes, &lost, histories);
     let is_allowed = match allowed {
         Loss::Nothing => lost.is_empty(),
         Loss::AtMost(bytes) => lost_bytes <= bytes,
@@ -53,7 +62,7 @@ pub fn check(writes: &[Write], since: Duration, tables: &[Vec<u64>], allowed: Lo
     if !is_allowed {
         let (first, last) = (&lost[0], &lost[lost.len() - 1]);
         return Err(format!(
-            "{} rows are lost, {lost_bytes} bytes of WAL, from {first:?} to {last:?}; allowed: {allowed:?}",
+            "{} rows are lost, from {first:?} to {last:?}; {lost_bytes} bytes of WAL {range}; allowed: {allowed:?}",
             lost.len()
         ));
     }
@@ -131,8 +140,11 @@ fn no_split_brain(writes: &[Write]) -> Result<(), String> {
     Ok(())
 }
 
-/// Measures from the last surviving row of a timeline to its last lost row.
-fn longest_loss(writes: &[Write], lost: &[(u64, Writer)]) -> u64 {
+/// The size and a description of the longest range from a timeline's fork to its last lost row. The last surviving row
+/// may lie a whole segment before the fork, if the promoted member had received a segment switch.
+///
+/// A lost row that no fork precedes is measured from the surviving row before it.
+fn longest_loss(writes: &[Write], lost: &[(u64, Writer)], histories: &Histories) -> (u64, String) {
     let mut pieces: BTreeMap<u32, (u64, u64)> = BTreeMap::new();
     for (_, by) in lost {
         let (from, to) = pieces.entry(by.timeline).or_insert((by.lsn, by.lsn));
@@ -144,7 +156,13 @@ fn longest_loss(writes: &[Write], lost: &[(u64, Writer)]) -> u64 {
             acknowledged(writes).filter(|(write, _, by)| by.timeline == timeline && !is_lost.contains(&write.row));
         kept.map(|(_, _, by)| by.lsn).filter(|kept| *kept <= lsn).max().unwrap_or(lsn)
     };
-    pieces.iter().map(|(timeline, (from, to))| to - kept_before(*timeline, *from)).max().unwrap_or(0)
+    let ranges = pieces.into_iter().map(|(timeline, (first, last))| {
+        let fork = histories.fork(timeline);
+        let from = fork.filter(|fork| *fork <= first).unwrap_or_else(|| kept_before(timeline, first));
+        let fork = fork.map_or("no fork".to_owned(), |fork| format!("fork at {}", Lsn::new(fork)));
+        (last - from, format!("from {} to {} on timeline {timeline} ({fork})", Lsn::new(from), Lsn::new(last)))
+    });
+    ranges.max().unwrap_or_default()
 }
 
 /// The longest time between two consecutive acknowledgements.
@@ -156,7 +174,19 @@ pub fn longest_gap<'a>(writes: impl Iterator<Item = &'a Write>) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    use super::super::history::History;
     use super::*;
+
+    /// Timeline 1, and its children with the millisecond at which each left it. The last child is the final timeline.
+    fn forks(children: &[(u32, u64)]) -> Histories {
+        let child = |(id, at): &(u32, u64)| History::parse(&format!("{id:08X}1 {}", Lsn::new(at * 100))).unwrap();
+        let written = children.iter().map(child).chain(History::parse("00000001")).collect();
+        Histories { written, last: child(children.last().unwrap()) }
+    }
+
+    fn loss(writes: &[Write], rows: &[u64], children: &[(u32, u64)]) -> String {
+        check(writes, ms(0), &[rows.to_vec()], &forks(children), Loss::AtMost(0)).expect_err("rows are lost")
+    }
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
@@ -174,7 +204,7 @@ mod tests {
 
     /// Checks three members with identical tables.
     fn found(writes: &[Write], rows: &[u64], allowed: Loss) -> Result<Tally, String> {
-        check(writes, Duration::ZERO, &vec![rows.to_vec(); 3], allowed)
+        check(writes, Duration::ZERO, &vec![rows.to_vec(); 3], &forks(&[(2, 10)]), allowed)
     }
 
     fn violation(writes: &[Write], rows: &[u64]) -> String {
@@ -199,6 +229,27 @@ mod tests {
     }
 
     #[test]
+    fn only_wal_after_the_fork_is_lost() {
+        let writes = [ok(1, 10, 0, 1), ok(2, 1010, 0, 1), ok(3, 1020, 0, 1)];
+        let expected = "; 2000 bytes of WAL from 0/186A0 to 0/18E70 on timeline 1 (fork at 0/186A0)";
+        assert!(loss(&writes, &[1], &[(2, 1000)]).contains(expected));
+        assert!(loss(&writes, &[1], &[(2, 20)]).contains("; 100000 bytes"));
+    }
+
+    #[test]
+    fn an_abandoned_timeline_counts_with_the_lost_wal_of_its_parent() {
+        let writes = [ok(1, 10, 0, 1), ok(2, 30, 0, 1), ok(3, 50, 1, 2)];
+        assert!(loss(&writes, &[1], &[(2, 40), (3, 20)]).contains("; 3000 bytes"));
+    }
+
+    #[test]
+    fn a_loss_that_no_fork_explains_counts() {
+        let writes = [ok(1, 10, 0, 1), ok(2, 20, 0, 1), ok(3, 50, 1, 2), ok(4, 70, 1, 2)];
+        assert!(loss(&writes, &[1, 3, 4], &[(2, 40)]).contains("; 1000 bytes"));
+        assert!(loss(&writes, &[1, 2, 3], &[(2, 40)]).contains("; 2000 bytes"));
+    }
+
+    #[test]
     fn phantoms_are_found() {
         assert!(violation(&[], &[7]).contains("row 7 is there, and should not be"));
         assert!(violation(&[ended(7, Outcome::Refused)], &[7]).contains("should not be"));
@@ -212,7 +263,7 @@ mod tests {
 
     #[test]
     fn members_that_differ_are_found() {
-        let verdict = check(&[ok(1, 10, 0, 1)], ms(0), &[vec![1], vec![1], vec![]], Loss::Nothing);
+        let verdict = check(&[ok(1, 10, 0, 1)], ms(0), &[vec![1], vec![1], vec![]], &forks(&[(2, 10)]), Loss::Nothing);
         assert!(verdict.expect_err("the third lacks a row").contains("differ"));
     }
 

@@ -12,6 +12,7 @@ use tokio_postgres::config::TargetSessionAttrs;
 use tokio_postgres::error::Severity;
 use tokio_postgres::{Config, Error, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
+use super::history::{self, History};
 use super::record::{Record, Writer};
 
 /// Per address.
@@ -112,7 +113,8 @@ impl Client {
         // One round trip, so that the response arrives only after the commit.
         let insert = format!(
             "insert into chaos (row) values ({row}) returning host(inet_server_addr()), inet_server_port(), \
-             pg_walfile_name(pg_current_wal_insert_lsn()), pg_current_wal_insert_lsn() - '0/0'"
+             {}, pg_current_wal_insert_lsn() - '0/0'",
+            history::CURRENT
         );
         match timeout(RESPONSE_TIMEOUT, session.client.simple_query(&insert)).await {
             Ok(Ok(answer)) => {
@@ -132,7 +134,9 @@ impl Client {
             SimpleQueryMessage::Row(row) => Some(row),
             _ => None,
         });
-        self.parse_writer(row.expect("an insert that returns one row")).expect("as the insert asked for it")
+        let row = row.expect("an insert that returns one row");
+        self.record.add_history(row.get(2).and_then(History::parse).expect("PostgreSQL wrote the history"));
+        self.parse_writer(row).expect("as the insert asked for it")
     }
 
     fn parse_writer(&self, row: &SimpleQueryRow) -> Option<Writer> {

@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 
 use super::checker::{self, Loss, Tally};
 use super::client::{Client, Target};
+use super::history::{self, History};
 use super::record::Record;
 use super::table::Row;
 use crate::cluster::{TestCluster, Timing, signal, wait};
@@ -195,7 +196,12 @@ impl Harness {
             let tables: Vec<Vec<u64>> = self.all().map(|index| self.rows_of(index)).collect::<Option<_>>()?;
             tables.windows(2).all(|two| two[0] == two[1]).then_some(tables)
         });
-        checker::check(&self.record.writes(), begun, &tables, allowed)
+        // The query fails on a standby.
+        let query = format!("select {}", history::CURRENT);
+        let last = wait("the primary's history is read", || {
+            self.all().find_map(|index| History::parse(&self.cluster.sql(index, &query).ok()?))
+        });
+        checker::check(&self.record.writes(), begun, &tables, &self.record.histories(last), allowed)
     }
 
     fn rows_of(&self, index: usize) -> Option<Vec<u64>> {

@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 use super::checker::{self, Loss};
 use super::client::{Client, Target};
 use super::harness::{ASYNC_LOSS, MEMBERS};
+use super::history::{self, History};
 use super::record::Record;
 use crate::cluster::{LIMIT, poll_for, wait};
 use crate::init::hosts::Hosts;
@@ -177,7 +178,9 @@ impl<'d> Run<'d> {
         let is_primary = |member: &usize| sql(*member, "select pg_is_in_recovery()").as_deref() == Some("f");
         let primary = (0..MEMBERS).find(is_primary).ok_or_else(|| format!("{what}: there is no primary to check"))?;
         let (writes, table) = (record.writes(), rows(primary).ok_or_else(|| format!("{what}: cannot read the rows"))?);
-        let tally = checker::check(&writes, Duration::ZERO, std::slice::from_ref(&table), allowed)
+        let last = sql(primary, &format!("select {}", history::CURRENT)).and_then(|text| History::parse(&text));
+        let histories = record.histories(last.ok_or_else(|| format!("{what}: cannot read the timeline history"))?);
+        let tally = checker::check(&writes, Duration::ZERO, std::slice::from_ref(&table), &histories, allowed)
             .map_err(|why| format!("{what}: {why}"))?;
         let timeline = writes.iter().filter_map(|write| Some(write.acknowledged()?.1.timeline)).max();
         eprintln!(

@@ -3,9 +3,12 @@
 //! Each row number is written once, so it identifies its write. All times are monotonic, and count from the creation of
 //! the record.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use super::history::{Histories, History};
 
 /// The member that acknowledged a row, and its WAL position at the insert.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,6 +51,7 @@ pub struct Record {
     start: Instant,
     is_over: AtomicBool,
     writes: Mutex<Vec<Write>>,
+    histories: Mutex<BTreeSet<History>>,
 }
 
 /// The index of a write in the record.
@@ -55,7 +59,21 @@ pub struct PendingWrite(usize);
 
 impl Record {
     pub fn new() -> Self {
-        Self { start: Instant::now(), is_over: AtomicBool::new(false), writes: Mutex::default() }
+        Self {
+            start: Instant::now(),
+            is_over: AtomicBool::new(false),
+            writes: Mutex::default(),
+            histories: Mutex::default(),
+        }
+    }
+
+    pub fn add_history(&self, history: History) {
+        self.histories.lock().unwrap_or_else(PoisonError::into_inner).insert(history);
+    }
+
+    /// `last` is the history of the final primary.
+    pub fn histories(&self, last: History) -> Histories {
+        Histories { written: self.histories.lock().unwrap_or_else(PoisonError::into_inner).clone(), last }
     }
 
     pub fn now(&self) -> Duration {
