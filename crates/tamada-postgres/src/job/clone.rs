@@ -34,7 +34,6 @@ impl Postgres {
         handle: &JobHandle,
     ) -> Outcome {
         self.check_empty(handle).await?;
-        self.files(|config| fstab::check_mounted(&config.data_dir)).await?;
         let markers = self.0.markers.clone();
         let methods = match self.files(move |_| Ok(markers.find(Marker::UnfinishedRestore))).await? {
             Some(marker) => self.methods_after_restore(source, &marker)?,
@@ -80,8 +79,12 @@ impl Postgres {
                 "not reinitialized, and nothing removed: cannot open a replication connection to the source: {why}"
             )));
         }
-        let mounted = self.files(|config| fstab::check_mounted(&config.data_dir)).await;
-        if let Err(error) = mounted.and(self.has_unarchived_wal().await) {
+        let checks = async {
+            // The copy checks this too, but only after the server has been stopped.
+            self.files(|config| fstab::check_mounted(&config.data_dir)).await?;
+            self.has_unarchived_wal().await
+        };
+        if let Err(error) = checks.await {
             return Ok(JobEnd::Deferred(format!("not reinitialized, and nothing removed: {}", error.with_causes())));
         }
         let discarded = self.discarded_for(source).await;

@@ -19,7 +19,7 @@ use crate::process::orphans;
 use crate::process::pid_file::{self, PidFile};
 use crate::process::tool_run::ToolExit;
 use crate::storage::staging::{Destinations, Targets};
-use crate::storage::{self, Baseline, Layout, preserve};
+use crate::storage::{self, Baseline, Layout, fstab, preserve};
 use crate::{PgError, Postgres, bootstrap_record};
 
 const MARK_INTERVAL: Duration = Duration::from_millis(20);
@@ -80,6 +80,10 @@ impl Postgres {
         self.shared().copy_layout = None;
         if handle.cancel.is_cancelled() {
             return Err(PgError::Cancelled);
+        }
+        // A point-in-time recovery restores in place, and has already stopped the cluster.
+        if filler != CopyMethod::Delta {
+            self.files(|config| fstab::check_mounted(&config.data_dir)).await?;
         }
         if filler.keeps_data() {
             self.remove_stale_pid_file().await?;

@@ -11,7 +11,7 @@ pub(crate) fn check_mounted(data_dir: &Path) -> Result<(), PgError> {
     let existing = data_dir.ancestors().find_map(|path| fs::canonicalize(path).ok()).unwrap_or_default();
     let Some(mount_point) = missing_mount(&existing, &fstab, &mounts) else { return Ok(()) };
     Err(PgError::Misconfigured(format!(
-        "not cloning into {}: {} is in /etc/fstab, but is not mounted; mount it, or remove that entry",
+        "not creating the data directory {}: {} is in /etc/fstab, but is not mounted; mount it, or remove that entry",
         data_dir.display(),
         mount_point.display()
     )))

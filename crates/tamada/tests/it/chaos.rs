@@ -22,3 +22,4 @@ pub mod scenario;
 mod switchover;
 mod synchronous;
 mod table;
+mod unmounted;
