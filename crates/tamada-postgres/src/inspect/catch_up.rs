@@ -68,6 +68,7 @@ struct Recovering {
     timeline: Option<Timeline>,
     segment: String,
     activity: Activity,
+    runs_slow_command: bool,
     primary_conninfo: String,
     has_archive: bool,
 }
@@ -154,6 +155,7 @@ impl Postgres {
                 timeline: None,
                 segment: startup.segment,
                 activity: startup.activity,
+                runs_slow_command: startup_process::runs_slow_command(startup.pid),
                 primary_conninfo: written.remove("primary_conninfo").unwrap_or_default(),
                 has_archive: written.get("restore_command").is_some_and(|command| !command.is_empty()),
             };
@@ -180,7 +182,7 @@ impl Postgres {
     }
 
     async fn query_startup_process(&self, position: Lsn, timeline: Timeline) -> Result<Recovering, PgError> {
-        let sql = "SELECT current_setting('primary_conninfo'), current_setting('restore_command'), wait_event \
+        let sql = "SELECT current_setting('primary_conninfo'), current_setting('restore_command'), wait_event, pid \
                    FROM pg_stat_activity WHERE backend_type = 'startup'";
         let row = self.connect_locally("replication check", StatementTimeout::Short).await?.query_row(sql).await?;
         let place = self.segment_size().and_then(|size| SegmentPosition::at(position, size));
@@ -194,6 +196,7 @@ impl Postgres {
                 Some("RestoreCommand") | None => Activity::Restoring,
                 Some(_) => Activity::Replaying,
             },
+            runs_slow_command: row.text(3).parse().is_ok_and(startup_process::runs_slow_command),
             primary_conninfo: row.text(0),
             has_archive: !row.text(1).is_empty(),
         })
@@ -204,8 +207,11 @@ impl Postgres {
         let waiting = |source| Standstill::Waiting { segment: recovering.segment.clone(), source };
         let (finding, is_conclusive) = match recovering.activity {
             Activity::Replaying => return,
-            Activity::Restoring if !recovering.has_archive && mono().since(since) < MAX_RESTORE_TIME => return,
             Activity::Restoring if mono().since(since) < MAX_RESTORE_TIME => {
+                // A command that has just started may still deliver the WAL, so the upstream is not blamed either.
+                if !recovering.has_archive || !recovering.runs_slow_command {
+                    return;
+                }
                 (Some(waiting(WalSource::Restoring)), false)
             }
             Activity::Restoring | Activity::OutOfWal if recovering.primary_conninfo.is_empty() => {

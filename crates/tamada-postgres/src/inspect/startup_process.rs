@@ -1,10 +1,15 @@
 //! What the startup process of a server does, seen from outside, for the time in which it cannot be queried.
 
 use std::fs;
+use std::time::Duration;
 
 use crate::process::table;
 
+/// A standby that lacks WAL runs `restore_command` every few seconds, so a shorter run is not what holds it up.
+pub(crate) const SLOW_COMMAND: Duration = Duration::from_secs(3);
+
 pub(crate) struct StartupProcess {
+    pub pid: i32,
     /// The WAL segment that it reads or waits for.
     pub segment: String,
     pub activity: Activity,
@@ -30,8 +35,12 @@ pub(crate) fn of(postmaster: i32) -> Option<StartupProcess> {
             true if table::children(pid).is_empty() => Activity::OutOfWal,
             true => Activity::Restoring,
         };
-        Some(StartupProcess { segment, activity })
+        Some(StartupProcess { pid, segment, activity })
     })
+}
+
+pub(crate) fn runs_slow_command(startup: i32) -> bool {
+    table::children(startup).into_iter().filter_map(table::age).any(|age| age >= SLOW_COMMAND)
 }
 
 fn segment_in(title: &str) -> Option<&str> {

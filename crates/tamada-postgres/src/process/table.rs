@@ -3,6 +3,9 @@
 use std::fs;
 use std::path::PathBuf;
 use std::sync::OnceLock;
+use std::time::Duration;
+
+use tamada_net::clock::boottime;
 
 /// The fields of `/proc/<pid>/stat` that the agent uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +96,12 @@ pub(crate) fn created_at(stat: &Stat) -> Option<i64> {
     Some(boot_time()? + (stat.start_ticks / ticks_per_second) as i64)
 }
 
+/// How long the process has been running.
+pub(crate) fn age(pid: i32) -> Option<Duration> {
+    let started = Duration::from_millis(stat(pid)?.start_ticks * 1000 / rustix::param::clock_ticks_per_second());
+    Some(boottime().saturating_sub(started))
+}
+
 fn boot_time() -> Option<i64> {
     let text = fs::read_to_string("/proc/stat").ok()?;
     text.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
@@ -115,6 +124,16 @@ mod tests {
         let line = "42 (a) b (c) S 7 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 987654 100 200";
         let stat = parse(42, line).unwrap();
         assert_eq!((stat.parent, stat.group, stat.zombie, stat.start_ticks), (7, 42, false, 987_654));
+    }
+
+    #[test]
+    fn age_counts_from_the_start_of_the_process() {
+        let before = boottime();
+        let mut child = std::process::Command::new("true").spawn().unwrap();
+        let age = age(child.id() as i32);
+        child.wait().unwrap();
+        // The start time is rounded down to a clock tick.
+        assert!(age.is_some_and(|age| !age.is_zero() && before + age <= boottime() + Duration::from_millis(20)));
     }
 
     #[test]

@@ -14,6 +14,7 @@ use crate::Postgres;
 use crate::configure::parameters::Parameters;
 use crate::connect::StatementTimeout;
 use crate::inspect::monitor::is_conflict;
+use crate::inspect::startup_process::SLOW_COMMAND;
 use crate::process::activity::{Activity, Work};
 
 /// Enough to be promoted, or to begin streaming, after the replay of the local WAL.
@@ -221,14 +222,13 @@ impl RecoveryProgress {
                 self.watch.record_progress();
             }
         }
-        let Some(text) = super::describe(startup) else { return self.watch.waiting().wait };
-        let detail = match (&self.command, &self.wait_event) {
-            (Some(_), Some(event)) if event == "RecoveryEndCommand" => " as recovery_end_command".to_owned(),
-            (Some(_), _) => " as restore_command".to_owned(),
-            (None, Some(event)) => format!(", in wait event {event}"),
-            (None, None) => String::new(),
+        // With a short limit, the command is still named before it is ended.
+        let slow = self.watch.waiting().limit.map_or(SLOW_COMMAND, |limit| SLOW_COMMAND.min(limit / 2));
+        let is_slow = self.command.is_some_and(|(_, since)| mono().since(since) >= slow);
+        let Some(text) = obstacle(startup, is_slow, self.wait_event.as_deref()) else {
+            return self.watch.waiting().wait;
         };
-        self.watch.set_waits_for(text + &detail);
+        self.watch.set_waits_for(text);
         let wait = match &self.wait_event {
             _ if step != Wait::Promotion => step,
             // Giving up the only source of WAL loses commits, so the operator's limit applies.
@@ -245,5 +245,29 @@ impl RecoveryProgress {
     /// One run of the command has lasted the whole limit, as opposed to many that fail.
     fn command_is_overdue(&self) -> bool {
         self.command.zip(self.watch.waiting().limit).is_some_and(|((_, since), limit)| mono().since(since) >= limit)
+    }
+}
+
+/// Describes the startup process, and its command only if this run of it is slow.
+fn obstacle(startup: &[Activity], is_slow: bool, wait_event: Option<&str>) -> Option<String> {
+    let text = super::describe(if is_slow { startup } else { startup.get(..1)? })?;
+    Some(match wait_event {
+        Some("RecoveryEndCommand") if is_slow => format!("{text} as recovery_end_command"),
+        _ if is_slow => format!("{text} as restore_command"),
+        Some(event) if startup.len() == 1 => format!("{text}, in wait event {event}"),
+        Some(_) | None => text,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_that_has_just_started_is_not_named() {
+        let startup = [Activity::titled(7, 1, "postgres: startup"), Activity::titled(9, 7, "scp a b")];
+        let text = |is_slow| obstacle(&startup, is_slow, Some("RestoreCommand")).unwrap();
+        assert_eq!(text(false), "startup (pid 7)");
+        assert_eq!(text(true), "startup (pid 7), which runs scp (pid 9) as restore_command");
     }
 }
