@@ -32,8 +32,16 @@ impl<'a> ReportedWal<'a> {
     /// A standby reports the timeline that it replays, and the position that it has received. A slow one therefore
     /// reports the old timeline after it has confirmed commits on the new one. It cannot have done so without that
     /// timeline's history file.
-    pub fn may_end_on_later_timeline(self) -> bool {
+    fn may_end_on_later_timeline(self) -> bool {
         self.position > self.replayed && self.newest_timeline != self.timeline
+    }
+
+    /// Whether replay may still show that this member is ahead of one that it seems to be behind.
+    pub fn may_overtake(self, other: Self) -> bool {
+        let left = other.history.iter().find(|point| Some(point.timeline) == self.timeline);
+        let has_diverged = left.is_some_and(|left| self.replayed > left.lsn);
+        self.may_end_on_later_timeline()
+            && (self.newest_timeline > other.timeline || self.position > other.position && !has_diverged)
     }
 
     /// A member that reports no history is taken to be on the other's timeline with that ID, if there is one. A guess

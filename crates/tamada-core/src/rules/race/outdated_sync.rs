@@ -47,8 +47,7 @@ pub fn compare_with_all(view: &View<'_>, cluster: &Cluster) -> Candidacy {
                 } else if theirs == timeline && peer.position > position {
                     Ineligible::OutrankedByPosition { member, theirs: peer.position, mine: position }
                 } else {
-                    let may_be_ahead = peer.position > position && peer.wal().may_end_on_later_timeline();
-                    missing.extend(may_be_ahead.then_some(member));
+                    missing.extend(peer.wal().may_overtake(view.wal()).then_some(member));
                     continue;
                 }
             }
