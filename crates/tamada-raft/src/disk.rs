@@ -25,6 +25,7 @@ mod writer;
 
 use std::fmt::Display;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -115,9 +116,9 @@ impl Disk {
         self.inner.monitor.busy_for()
     }
 
-    /// Whether the last write both began and ended within this time.
-    pub(crate) fn has_written_within(&self, time: Duration) -> bool {
-        self.inner.monitor.has_written_within(time)
+    /// When the last write began and ended; `None` during a write.
+    pub(crate) fn last_write(&self) -> Option<Range<Duration>> {
+        self.inner.monitor.last_write()
     }
 
     /// Starts a write that changes nothing, unless the disk is writing already.

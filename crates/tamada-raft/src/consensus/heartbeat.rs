@@ -63,8 +63,8 @@ pub(crate) const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 /// With a `ttl` of 3 s, a renewal has 1.75 s to succeed. That covers this time, two heartbeats, an election and a
 /// retry.
 const RESIGN_AFTER: Duration = Duration::from_millis(650);
-/// An election takes several writes in a row. With slower ones, it takes longer than a stall of the leader may.
-const QUICK_WRITE: Duration = Duration::from_millis(400);
+/// An election and a renewal take up to eight writes in a row. With slower ones, waiting for the leader is no worse.
+const QUICK_WRITE: Duration = Duration::from_millis(100);
 /// Replaces the rest of the election timeout after a resignation.
 const RESIGNATION_JITTER: Duration = Duration::from_millis(100);
 /// Three heartbeats. After this long without a message from the leader, requests look for another route.
@@ -223,7 +223,8 @@ impl Ticker {
         if !self.is_current(vote) || locked(&self.leader_heard_at).is_none() {
             return;
         }
-        if self.disk.has_written_within(QUICK_WRITE) {
+        let recent = self.disk.last_write().filter(|write| clock::boottime() < write.start + LEADER_OVERDUE);
+        if recent.is_some_and(|write| write.end < write.start + QUICK_WRITE) {
             *locked(&self.leader_heard_at) = None;
             *self.locked() = ElectionTimer::after_resignation();
             self.leader_message.notify_one();
@@ -256,7 +257,11 @@ impl Ticker {
     /// ends just after its resignation. The candidate's term still deposes it, so the next election must follow soon.
     pub(crate) fn on_vote_request(&self, candidates_last: Option<LogId<u64>>) {
         if candidates_last >= self.log.last() {
-            self.back_off();
+            return self.back_off();
+        }
+        let mut timer = self.locked();
+        if timer.elections == 0 {
+            timer.timeout = timer.timeout.min(ElectionTimer::after_resignation().timeout);
         }
     }
 

@@ -10,7 +10,7 @@
 
 use std::fmt;
 use std::io;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
@@ -51,8 +51,8 @@ pub(super) struct DiskMonitor {
     health: watch::Sender<Health>,
     /// When the current write began, as an instant of [`clock::boottime`].
     busy: Mutex<Option<Duration>>,
-    /// When the last write began, if it has ended.
-    completed: Mutex<Option<Duration>>,
+    /// When the last write began and ended; `None` during a write.
+    last_write: Mutex<Option<Range<Duration>>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl Default for DiskMonitor {
             ended: Condvar::new(),
             health: watch::Sender::new(Health::Ok),
             busy: Mutex::default(),
-            completed: Mutex::default(),
+            last_write: Mutex::default(),
         }
     }
 }
@@ -87,11 +87,12 @@ impl DiskMonitor {
     }
 
     pub(super) fn set_busy(&self, since: Option<Duration>) {
-        *locked(&self.completed) = std::mem::replace(&mut *locked(&self.busy), since);
+        let began = std::mem::replace(&mut *locked(&self.busy), since);
+        *locked(&self.last_write) = began.map(|began| began..clock::boottime());
     }
 
-    pub(super) fn has_written_within(&self, time: Duration) -> bool {
-        locked(&self.completed).is_some_and(|began| clock::boottime().saturating_sub(began) < time)
+    pub(super) fn last_write(&self) -> Option<Range<Duration>> {
+        locked(&self.last_write).clone()
     }
 
     pub(super) fn busy_for(&self) -> Duration {

@@ -137,12 +137,12 @@ async fn followers_with_slow_disks_ignore_a_resignation() {
 }
 
 #[tokio::test]
-async fn a_sudden_stall_of_all_disks_causes_no_election() {
+async fn followers_whose_disks_have_just_become_slow_ignore_a_resignation() {
     let mut cluster = Cluster::of(3).await;
     cluster.put("a", "0").await;
     let leader = cluster.leader().await;
     let term = cluster.term(leader);
-    (0..3).for_each(|index| cluster.node(index).faults.slow_down(Duration::from_millis(500)));
+    (0..3).for_each(|index| cluster.node(index).faults.slow_down(Duration::from_millis(150)));
     cluster.node(leader).faults.slow_down(Duration::from_millis(1400));
     cluster.node(leader).put("a", "2").await;
     assert_eq!((cluster.leader().await, cluster.term(leader)), (leader, term));
@@ -159,7 +159,8 @@ async fn only_a_candidate_that_can_win_delays_the_next_election() {
     timeout(TIMEOUT, cluster.node(follower).machine.wait_for_revision(revision)).await.expect("it follows");
     cluster.isolate(follower);
     let ticker = &cluster.node(follower).ticker;
-    while ticker.since_leader_contact().is_zero() {
+    let deadline = Instant::now() + TIMEOUT;
+    while ticker.since_leader_contact().is_zero() && Instant::now() < deadline {
         sleep(Duration::from_millis(50)).await;
     }
     ticker.on_vote_request(None);
