@@ -16,7 +16,7 @@ use tamada_wire::keys::MEMBERS;
 
 use crate::http::{ApiError, Deadline, Request};
 use crate::kubernetes::annotations::version_of;
-use crate::kubernetes::api::{self};
+use crate::kubernetes::api;
 use crate::kubernetes::backend::{Collection, Kubernetes, no_revision};
 use crate::kubernetes::names::selector;
 use crate::kubernetes::object::Object;

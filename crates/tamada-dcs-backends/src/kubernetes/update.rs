@@ -8,7 +8,7 @@ use tamada_dcs::{DcsError, WriteResult};
 
 use crate::http::{ApiError, Deadline, Request};
 use crate::kubernetes::annotations::Patch;
-use crate::kubernetes::api::{self};
+use crate::kubernetes::api;
 use crate::kubernetes::backend::{Collection, Kubernetes, State, no_revision};
 use crate::kubernetes::expiry::HOLDER;
 use crate::kubernetes::names::{Place, selector};
