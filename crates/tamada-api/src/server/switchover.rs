@@ -31,7 +31,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 const READ_LAG: Duration = Duration::from_secs(1);
 
 const SYNCHRONOUS_HINT: &str = "Hint: name a member that tamadactl list shows as Sync Standby or Quorum Standby; if \
-    the replicas have just started, wait until they have caught up, and try again";
+    the replicas or synchronous mode have just started, wait until it shows one, and try again";
 
 impl<D: AgentHandle> Server<D> {
     pub(super) async fn change_leader(

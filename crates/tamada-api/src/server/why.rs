@@ -32,7 +32,10 @@ fn with_unapplied_configuration(report: &Report) -> Diagnosis {
             if items == [Unverified::ITEM] {
                 return Unverified::HINT.to_owned();
             }
-            format!("correct the configuration: tamadactl show-config {} --effective {}", report.scope, report.name)
+            let (scope, name) = (&report.scope, &report.name);
+            let awaits_restart = report.postgres.iter().any(|facts| !facts.pending_restart.is_empty());
+            let restart = if awaits_restart { "carry out the pending restart, or " } else { "" };
+            format!("{restart}correct the configuration: tamadactl show-config {scope} --effective {name}")
         });
     }
     diagnosis
