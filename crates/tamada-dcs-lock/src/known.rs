@@ -318,9 +318,10 @@ impl KnownLock {
 /// What the client writes.
 impl KnownLock {
     /// The value of the `renewal` key for a write of the lock with this ttl, or for a release. `at_least` keeps the
-    /// sequence number rising across restarts and losses of data; calendar time serves, even if it is wrong.
+    /// sequence number rising across restarts; calendar time serves. The number also exceeds the records that the DCS
+    /// has lost, so that a backup with one of them is recognized.
     pub fn next_record(&mut self, ttl: Option<Duration>, at_least: u64) -> String {
-        let seen = self.sequence_seen().unwrap_or(0);
+        let seen = self.highest_sequence.unwrap_or(0);
         self.sequence = self.sequence.max(seen).wrapping_add(1).max(at_least);
         renewal_json(&RenewalRecord { holder: self.me.clone(), sequence: self.sequence, ttl })
     }

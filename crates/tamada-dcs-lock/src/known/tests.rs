@@ -236,6 +236,18 @@ fn a_new_record_is_numbered_above_the_last_one_whatever_the_clock_shows() {
     assert_eq!([next(7), next(900), next(8)], [501, 900, 901]);
 }
 
+/// The revision rises with such a restore, so only the record shows it.
+#[test]
+fn a_backup_from_before_a_wipe_is_recognized_even_if_the_new_leaders_clock_is_behind() {
+    let mut leader = Client::following(renewed("a", 500));
+    leader.read(110, "", None);
+    let sequence = parse_renewal(leader.known.next_record(Some(TTL), 7).as_bytes()).unwrap().sequence;
+    let mut other = Client::new();
+    other.read(200, "b", renewed("b", sequence));
+    other.read(201, "a", renewed("a", 400));
+    assert!(!other.known.may_take(at(202)));
+}
+
 #[test]
 fn sync_is_outdated_from_a_loss_of_data_until_it_is_written_or_a_leader_has_lasted() {
     let mut client = Client::following(renewed("a", 9));
