@@ -125,6 +125,8 @@ restart_all_hosts() {
   boot db1
   await "db1 says what it waits for" on db1 'systemctl show --property StatusText tamada | grep -i DCS'
   for host in db2 db3; do boot "$host"; done
+  # For one ttl, the store still lists the members as they were before the power failure.
+  await "a client reaches a primary" on db1 "$(readme PGPASSWORD)"
   settle db1 2
   quietly db1 "$(readme PGPASSWORD)"
 }
