@@ -70,7 +70,9 @@ pub(super) fn retried_failure(view: &View<'_>) -> Option<(Code, Text)> {
     Some(match failure.job {
         Job::Clone { .. } | Job::Reinitialize { .. } => (
             Code::CloneFailed,
-            text.hint("correct the cause, which the agent's log has in full; the agent keeps trying to create the replica"),
+            text.hint(
+                "correct the cause, which the agent's log has in full; the agent keeps trying to create the replica",
+            ),
         ),
         Job::StartPrimary { .. } | Job::StartStandby { .. } | Job::Restart { .. } | Job::ChangeUpstream { .. } => {
             (Code::StartFailed, text.hint(FIX_START))
