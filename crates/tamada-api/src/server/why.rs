@@ -33,9 +33,11 @@ fn with_unapplied_configuration(report: &Report) -> Diagnosis {
                 return Unverified::HINT.to_owned();
             }
             let (scope, name) = (&report.scope, &report.name);
-            let awaits_restart = report.postgres.iter().any(|facts| !facts.pending_restart.is_empty());
-            let restart = if awaits_restart { "carry out the pending restart, or " } else { "" };
-            format!("{restart}correct the configuration: tamadactl show-config {scope} --effective {name}")
+            let correct = format!("correct the configuration: tamadactl show-config {scope} --effective {name}");
+            match report.postgres.iter().all(|facts| facts.pending_restart.is_empty()) {
+                true => correct,
+                false => format!("if the pending restart (tamadactl restart {scope} --rolling) is no cure, {correct}"),
+            }
         });
     }
     diagnosis
