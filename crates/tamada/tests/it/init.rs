@@ -11,7 +11,7 @@ use crate::cluster::wait;
 use crate::testbed::namespaces::{Machines, with_machines_if_possible};
 use hosts::Hosts;
 
-fn on_hosts(count: usize, test: fn(Hosts)) {
+pub fn on_hosts(count: usize, test: impl FnOnce(Hosts)) {
     with_machines_if_possible(|machines| match machines {
         Machines::Separate => test(Hosts::new(count)),
         Machines::Shared => panic!("this test needs network namespaces"),

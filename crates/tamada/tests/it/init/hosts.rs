@@ -39,6 +39,35 @@ impl Hosts {
         hosts
     }
 
+    /// Runs a test on db1, db2 and a witness, at 10.0.0.1 to 10.0.0.3; the fourth host is spare. The cluster has switched
+    /// over, lost its replica for a while, and changed `work_mem` to 7MB. Either member may be the leader.
+    pub fn with_a_past(test: fn(Self)) {
+        super::on_hosts(4, move |mut hosts| {
+            hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3");
+            for (host, name) in ["db1", "db2", "witness"].into_iter().enumerate() {
+                hosts.set_up(host, name);
+            }
+            let first_leader = usize::from(hosts.wait_for_replicas(0, 1) == "db2");
+            hosts.switch_over(0);
+            hosts.wait_for_replicas(0, 1);
+            hosts.cluster.kill_host(first_leader);
+            hosts.wait_for_replicas(2, 0);
+            hosts.succeeds(2, "tamadactl edit-config --force -p work_mem=7MB");
+            hosts.start(first_leader);
+            hosts.wait_for_replicas(0, 1);
+            test(hosts);
+        });
+    }
+
+    /// The replicas have half a second to respond, which a busy machine can miss. The switchover is then refused.
+    pub fn switch_over(&self, host: usize) {
+        wait("the switchover succeeds", || {
+            let reply = self.run(host, "tamadactl switchover --force").unwrap_or_else(|refusal| refusal);
+            eprintln!("{reply}");
+            reply.contains("Successfully switched over").then_some(())
+        });
+    }
+
     pub fn home(&self, host: usize) -> PathBuf {
         self.cluster.base.join(format!("home-{host}"))
     }
