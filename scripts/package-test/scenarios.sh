@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2016,SC2154
 # What an operator does with the packages. containers.sh sources this, and provides `on`, `await`, `boot`, `power_off`,
-# `hosts` and `work`. Each scenario continues with the cluster that the one before has left.
+# `hosts` and `work`. Each scenario continues with the cluster that the one before has left. SCENARIOS selects some.
 
 data=/var/lib/postgresql/main/data
 
@@ -294,9 +294,10 @@ replace_vip_manager() {
   await "vip-manager has added its address" has_vip "$host" 10.0.0.12
 }
 
-for scenario in follow_the_readme check_installed_files run_the_demo survive_a_power_failure restart_all_hosts \
-  shut_down_a_host replace_a_host reload upgrade_under_the_primary kill_the_agent remove_and_purge replace_patroni \
-  witness_vip_and_router witness_from_the_rpm kill_everything terminate_everything replace_vip_manager; do
+scenarios=(follow_the_readme check_installed_files run_the_demo survive_a_power_failure restart_all_hosts
+  shut_down_a_host replace_a_host reload upgrade_under_the_primary kill_the_agent remove_and_purge replace_patroni
+  witness_vip_and_router witness_from_the_rpm kill_everything terminate_everything replace_vip_manager)
+for scenario in ${SCENARIOS:-${scenarios[*]}}; do
   say "[$SECONDS s] ${scenario//_/ }"
   "$scenario"
 done
