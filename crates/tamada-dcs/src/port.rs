@@ -132,6 +132,8 @@ pub struct Renewal {
 pub enum AuxiliaryKey {
     PgBouncer,
     Duplicates,
+    Roster,
+    Secrets,
 }
 
 impl AuxiliaryKey {
@@ -139,6 +141,8 @@ impl AuxiliaryKey {
         match self {
             AuxiliaryKey::PgBouncer => "pgbouncer",
             AuxiliaryKey::Duplicates => tamada_wire::keys::DUPLICATES,
+            AuxiliaryKey::Roster => tamada_wire::keys::ROSTER,
+            AuxiliaryKey::Secrets => tamada_wire::keys::SECRETS,
         }
     }
 }

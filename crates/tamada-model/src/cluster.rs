@@ -5,8 +5,8 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 
 use crate::{
-    Document, Duplicate, Loss, Lsn, Member, MemberName, Mono, Pitr, ReferenceHistory, ReportedWal, ShutdownPosition,
-    SystemId, Timeline, Wall,
+    Document, Duplicate, Loss, Lsn, Member, MemberName, Mono, Pitr, ReferenceHistory, ReportedWal, Roster,
+    ShutdownPosition, SystemId, Timeline, Wall,
 };
 
 /// The version of a key in the DCS (in etcd, `mod_revision`). It is compared for equality only: a conditional write
@@ -53,6 +53,10 @@ pub struct Cluster {
     pub pitr: Option<Versioned<Pitr>>,
     /// See [`Self::duplicate_names`].
     pub duplicates: Vec<Duplicate>,
+    /// See [`Self::member_hosts`] and [`Self::lost_members`].
+    pub roster: Option<Versioned<Roster>>,
+    /// The rotated passwords, sealed.
+    pub secrets: Option<Versioned<String>>,
     /// Not a key: what the reader knows about a lock that is free.
     pub lost_lock: Option<LostLock>,
     /// Not a key: the reader's own [`Member::outdated_sync`].

@@ -7,6 +7,7 @@ mod duplicates;
 mod member;
 mod pitr;
 mod renewal;
+mod roster;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -20,6 +21,7 @@ pub(crate) use member::{discarded_object, reasons_object};
 pub use member::{member_json, parse_member, parse_reasons, scheduled_restart_object};
 pub use pitr::{parse_pitr, pitr_json, pitr_object};
 pub use renewal::{RenewalRecord, parse_renewal, renewal_json};
+pub use roster::{parse_roster, roster_json};
 pub use values::{
     config_json, failover_json, failsafe_document, history_json, parse_failover, parse_history, parse_status,
     parse_sync, status_json, sync_json,
@@ -41,6 +43,8 @@ pub const FAILSAFE: &str = "failsafe";
 pub const PITR: &str = "pitr";
 pub const DUPLICATES: &str = "duplicates";
 pub const RENEWAL: &str = "renewal";
+pub const ROSTER: &str = "roster";
+pub const SECRETS: &str = "secrets";
 
 /// `members/<name>`
 pub fn member_key(name: &MemberName) -> String {
@@ -86,6 +90,8 @@ pub fn parse_cluster<'a>(entries: impl IntoIterator<Item = Entry<'a>>) -> Cluste
             FAILSAFE => cluster.failsafe = parse_failsafe(entry.value),
             PITR => cluster.pitr = parse_pitr(entry.value).map(|pitr| entry.versioned(pitr)),
             DUPLICATES => cluster.duplicates = parse_duplicates(entry.value),
+            ROSTER => cluster.roster = Some(entry.versioned(parse_roster(entry.value))),
+            SECRETS => cluster.secrets = Some(entry.versioned(String::from_utf8_lossy(entry.value).into_owned())),
             other => {
                 if let Some(name) = other.strip_prefix(MEMBERS).filter(|name| !name.is_empty()) {
                     let mut member = parse_member(entry.value);

@@ -13,20 +13,23 @@ use tamada_model::document::scalar_text;
 use tamada_model::{Document, KeyVersion};
 use tamada_wire::json;
 use tamada_wire::keys::{
-    CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, PITR, RENEWAL, STATUS, SYNC, parse_status, status_json,
+    CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, PITR, RENEWAL, ROSTER, SECRETS, STATUS, SYNC,
+    parse_status, status_json,
 };
 
 use crate::kubernetes::names::Place;
 use crate::kubernetes::object::Object;
 
 /// All keys except the lock and the member keys.
-pub const KEYS: [&str; 11] = [
+pub const KEYS: [&str; 13] = [
     INITIALIZE,
     CONFIG,
     HISTORY,
     PITR,
     AuxiliaryKey::PgBouncer.name(),
     DUPLICATES,
+    ROSTER,
+    SECRETS,
     STATUS,
     FAILSAFE,
     RENEWAL,

@@ -6,8 +6,8 @@ use tamada_dcs::{DcsError, Freshness, WriteResult};
 use tamada_net::clock::Deadline;
 use tamada_net::locked;
 use tamada_wire::keys::{
-    CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, LEADER_OPTIME, MEMBERS, PITR, RENEWAL, STATUS,
-    SYNC,
+    CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, LEADER_OPTIME, MEMBERS, PITR, RENEWAL, ROSTER,
+    SECRETS, STATUS, SYNC,
 };
 
 use crate::zookeeper::backend::ZooKeeper;
@@ -17,8 +17,22 @@ use crate::zookeeper::session::Via;
 use crate::zookeeper::txn::{Txn, item, key_version};
 
 /// The keys of a cluster, besides those of its members.
-const KEYS: [&str; 12] =
-    [LEADER, INITIALIZE, CONFIG, STATUS, LEADER_OPTIME, FAILOVER, SYNC, HISTORY, FAILSAFE, PITR, DUPLICATES, RENEWAL];
+const KEYS: [&str; 14] = [
+    LEADER,
+    INITIALIZE,
+    CONFIG,
+    STATUS,
+    LEADER_OPTIME,
+    FAILOVER,
+    SYNC,
+    HISTORY,
+    FAILSAFE,
+    PITR,
+    DUPLICATES,
+    RENEWAL,
+    ROSTER,
+    SECRETS,
+];
 
 impl KeyOps for ZooKeeper {
     async fn list(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {

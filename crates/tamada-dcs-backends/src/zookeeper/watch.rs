@@ -9,7 +9,7 @@ use tamada_dcs::backend::WatchOps;
 use tamada_dcs::notify::{ChangeSender, KeyEvent};
 use tamada_dcs::{AuxiliaryKey, DcsError};
 use tamada_net::clock::Deadline;
-use tamada_wire::keys::{CONFIG, FAILOVER, INITIALIZE, LEADER, MEMBERS, PITR, RENEWAL, STATUS, SYNC};
+use tamada_wire::keys::{CONFIG, FAILOVER, INITIALIZE, LEADER, MEMBERS, PITR, RENEWAL, ROSTER, SECRETS, STATUS, SYNC};
 use tracing::debug;
 
 use crate::zookeeper::backend::ZooKeeper;
@@ -17,8 +17,20 @@ use crate::zookeeper::call::Call;
 use crate::zookeeper::protocol::{Request, Watch};
 use crate::zookeeper::session::Via;
 
-const WATCHED: [&str; 10] =
-    [LEADER, CONFIG, FAILOVER, SYNC, INITIALIZE, PITR, STATUS, RENEWAL, AuxiliaryKey::PgBouncer.name(), MEMBERS];
+const WATCHED: [&str; 12] = [
+    LEADER,
+    CONFIG,
+    FAILOVER,
+    SYNC,
+    INITIALIZE,
+    PITR,
+    STATUS,
+    RENEWAL,
+    AuxiliaryKey::PgBouncer.name(),
+    ROSTER,
+    SECRETS,
+    MEMBERS,
+];
 
 impl WatchOps for ZooKeeper {
     async fn watch(&self, sender: &ChangeSender) {

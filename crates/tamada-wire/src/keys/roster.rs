@@ -1,0 +1,52 @@
+//! The `roster` key: the members that have joined, and those that were removed. Patroni ignores it.
+
+use serde_json::{Value, json};
+use tamada_model::{Document, MemberName, Removal, Roster, RosterEntry, Wall};
+
+use crate::{json, time};
+
+/// A malformed value is an empty roster.
+pub fn parse_roster(value: &[u8]) -> Roster {
+    let roster: Value = serde_json::from_slice(value).unwrap_or_default();
+    let text = |value: &Value| value.as_str().map(str::to_owned);
+    let instant = |value: &Value| value.as_str().and_then(time::instant);
+    let mut parsed = Roster { generation: roster["generation"].as_u64().unwrap_or_default(), ..Roster::default() };
+    for (name, entry) in roster["members"].as_object().into_iter().flatten() {
+        let entry = RosterEntry {
+            host: text(&entry["host"]),
+            api_url: text(&entry["api_url"]),
+            joined_at: instant(&entry["joined_at"]).unwrap_or_default(),
+            lost_since: instant(&entry["lost_since"]),
+        };
+        parsed.members.insert(MemberName::new(name), entry);
+    }
+    for (name, removal) in roster["removed"].as_object().into_iter().flatten() {
+        let Some(at) = instant(&removal["at"]) else { continue };
+        parsed.members.remove(&MemberName::new(name));
+        parsed.removed.insert(MemberName::new(name), Removal { at, node: text(&removal["node"]) });
+    }
+    parsed
+}
+
+pub fn roster_json(roster: &Roster) -> String {
+    let instant = |at: Wall| Some(time::utc_text(at));
+    let member = |(name, entry): (&MemberName, &RosterEntry)| {
+        let fields = [
+            ("host", entry.host.clone()),
+            ("api_url", entry.api_url.clone()),
+            ("joined_at", instant(entry.joined_at)),
+            ("lost_since", entry.lost_since.and_then(instant)),
+        ];
+        (name.to_string(), object(fields))
+    };
+    let removal = |(name, removal): (&MemberName, &Removal)| {
+        (name.to_string(), object([("at", instant(removal.at)), ("node", removal.node.clone())]))
+    };
+    let members: Document = roster.members.iter().map(member).collect();
+    let removed: Document = roster.removed.iter().map(removal).collect();
+    json::compact(&json!({"generation": roster.generation, "members": members, "removed": removed}))
+}
+
+fn object<const N: usize>(fields: [(&str, Option<String>); N]) -> Value {
+    Value::Object(fields.into_iter().filter_map(|(name, text)| Some((name.to_owned(), text?.into()))).collect())
+}
