@@ -374,6 +374,14 @@ impl Postgres {
             false => self.pending_sync_names(&live),
         };
         self.adopt_promotion(&mut client, &live).await?;
+        let left_behind = self.shared().sender_names.left_behind(&live.replication);
+        for (pid, name) in left_behind {
+            tracing::info!("terminating walsender {pid}, which holds the slot of {name} for its former address");
+            match client.query(&format!("SELECT pg_catalog.pg_terminate_backend({pid})")).await {
+                Ok(_) | Err(PgError::Refused { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
         self.keep_heartbeat(postmaster.pid, client);
         if let RecoveryStatus::Standby(standby) = &mut live.recovery {
             self.check_local_wal(standby, mono()).await;

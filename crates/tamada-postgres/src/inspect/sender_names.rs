@@ -28,6 +28,8 @@ struct Published {
 
 struct Connection {
     member: MemberName,
+    /// The host that the member published when this connection was first seen.
+    host: Option<String>,
     /// It has passed for the member. It may lack the slot now, because it is exiting or `use_slots` has changed.
     accepted: bool,
     /// When another connection last had the same name.
@@ -109,6 +111,7 @@ impl SenderNames {
             let Some(name) = self.member_of(sender).cloned() else { continue };
             let new = Connection {
                 member: name.clone(),
+                host: self.host_of(&name).cloned(),
                 accepted: false,
                 shared_at: None,
                 shared_with: None,
@@ -138,6 +141,22 @@ impl SenderNames {
             self.connections.insert(sender.pid, connection);
             senders[index].name_conflict = conflict;
         }
+    }
+
+    /// The walsenders that hold the slot of a member that has changed its address since. Such a connection cannot be
+    /// closed from the old address, and would keep the member waiting for `wal_sender_timeout`.
+    pub fn left_behind(&self, senders: &[WalSender]) -> Vec<(i32, MemberName)> {
+        let left_behind = |sender: &WalSender| {
+            let Connection { member, host, .. } = self.connections.get(&sender.pid)?;
+            let present = self.host_of(member)?;
+            let has_moved = host.as_ref()? != present && sender.client_addr.as_ref() != Some(present);
+            (has_moved && sender.slot == Some(member.slot_name())).then(|| (sender.pid, member.clone()))
+        };
+        senders.iter().filter_map(left_behind).collect()
+    }
+
+    fn host_of(&self, name: &MemberName) -> Option<&String> {
+        Some(&self.members.get(name)?.as_ref()?.address.as_ref()?.0)
     }
 
     /// The member has reconnected: it has streamed WAL that was written after this connection fell silent. Being ahead
