@@ -119,8 +119,8 @@ impl Context {
     }
 
     pub async fn store_statuses(&mut self) -> Result<NodeStatuses, Failure> {
-        let (raft, security) = self.embedded_store()?;
-        Ok(NodeStatuses::gather(raft.voters(), security).await)
+        let (raft, _) = self.embedded_store()?;
+        Ok(NodeStatuses::of(&raft).await)
     }
 
     /// Like `store_statuses`, but fails without a majority. Waits for an election in progress.

@@ -25,7 +25,7 @@ pub fn sheet(nodes: &NodeStatuses, format: Format) -> Sheet {
 
 fn members(nodes: &NodeStatuses, status: &StoreStatus, format: Format) -> Sheet {
     let invited = status.invited.iter().map(|address| invited(status, address));
-    let rows: BTreeMap<&String, Vec<Value>> = status
+    let mut rows: BTreeMap<&String, Vec<Value>> = status
         .members
         .iter()
         .map(|member| (&member.address, member_row(nodes, status, member, format)))
@@ -34,6 +34,15 @@ fn members(nodes: &NodeStatuses, status: &StoreStatus, format: Format) -> Sheet 
     let mut columns = vec!["Address", "Role", "Heard", "Behind", "Size"];
     if !format.is_table() {
         columns.extend(["Store", "Term", "Revision"]);
+    }
+    // Scripts read the other columns by position, so this one comes last.
+    if status.members.iter().any(|member| member.name.is_some()) {
+        for (address, row) in &mut rows {
+            let member = status.members.iter().find(|member| member.address == **address);
+            row.truncate(columns.len());
+            row.push(member.and_then(|member| member.name.clone()).map_or_else(empty, Value::from));
+        }
+        columns.push("Name");
     }
     let title = Some(format!(" Store: {} ", cluster_id(status)));
     Sheet { title, columns, rows: rows.into_values().collect(), empty: EmptyCells::Omitted }
@@ -124,7 +133,7 @@ mod tests {
     use super::*;
 
     fn member(address: &str, voter: bool, response: Option<Duration>, behind: Option<u64>) -> MemberStatus {
-        MemberStatus { address: address.to_owned(), node: 1, voter, last_contact: response, behind }
+        MemberStatus { name: None, address: address.to_owned(), node: 1, voter, last_contact: response, behind }
     }
 
     fn node_status(address: &str, leader: Option<&str>, term: u64, quorum: bool) -> StoreStatus {

@@ -21,4 +21,4 @@ mod writes;
 
 pub use backend::Embedded;
 pub use raw_key::EmbeddedKey;
-pub use setup::{security, voter_config};
+pub use setup::{remote_client, security, voter_config};

@@ -37,7 +37,7 @@ pub fn open(config: &DcsConfig, scope: DcsScope) -> Result<Arc<dyn Dcs>, DcsErro
         DcsConfig::Kubernetes(config) => Ok(Arc::new(kubernetes::Kubernetes::open(config, scope)?)),
 
         DcsConfig::Raft(config) => {
-            let client = tamada_raft::Client::remote(config.voters(), embedded::security(config));
+            let client = embedded::remote_client(config);
             Ok(Arc::new(embedded::Embedded::open(client, scope)))
         }
     }

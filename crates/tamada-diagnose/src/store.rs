@@ -7,6 +7,8 @@ mod outage;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tamada_dcs_backends::embedded::security;
+use tamada_model::RaftConfig;
 use tamada_net::Cause;
 use tamada_raft::transport::Security;
 use tamada_raft::{Client, StoreError, StoreStatus};
@@ -37,8 +39,31 @@ impl NodeStatuses {
     pub async fn gather_within(addresses: Vec<String>, security: Security, timeout: Duration) -> Self {
         let mut nodes = Self::new(BTreeMap::new(), security);
         nodes.query(addresses, timeout).await;
-        nodes.query(nodes.not_queried(), timeout).await;
+        nodes.query_members(timeout).await;
         nodes
+    }
+
+    /// Like `gather`, from the configured nodes, or else from those that this host remembers.
+    pub async fn of(raft: &RaftConfig) -> Self {
+        Self::of_within(raft, STATUS_TIMEOUT).await
+    }
+
+    pub async fn of_within(raft: &RaftConfig, timeout: Duration) -> Self {
+        let mut nodes = Self::gather_within(raft.voters(), security(raft), timeout).await;
+        if let (None, Some(directory)) = (nodes.of_majority(), &raft.address_dir) {
+            let mut remembered = tamada_raft::remembered_addresses(directory).await;
+            remembered.retain(|address| !nodes.knows(address));
+            nodes.query(remembered, timeout).await;
+            nodes.query_members(timeout).await;
+        }
+        nodes
+    }
+
+    /// An address that has left the store is not expected to answer.
+    async fn query_members(&mut self, timeout: Duration) {
+        self.query(self.not_queried(), timeout).await;
+        let Some(members) = self.of_majority().map(|status| status.members.clone()) else { return };
+        self.by_address.retain(|address, status| status.is_ok() || members.iter().any(|node| node.address == *address));
     }
 
     async fn query(&mut self, addresses: Vec<String>, timeout: Duration) {

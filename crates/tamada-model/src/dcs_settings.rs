@@ -299,6 +299,8 @@ pub struct RaftConfig {
     pub voter: Option<RaftVoter>,
     /// The other voters, each once.
     pub partners: Vec<String>,
+    /// `raft.data_dir`, where the addresses of the store's present nodes are remembered, also without a local voter.
+    pub address_dir: Option<PathBuf>,
     pub password: Option<Secret>,
     pub tls: TlsFiles,
     /// The address of the etcd-compatible endpoint, with `*` for all interfaces; `None` disables it.
@@ -306,8 +308,14 @@ pub struct RaftConfig {
 }
 
 /// A voter of the embedded store.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RaftVoter {
+    /// The member's or the witness's `name`.
+    pub name: Option<String>,
+    /// `raft.join`: admits the node once without an invitation.
+    pub join_id: Option<String>,
+    /// `raft.bootstrap` is off.
+    pub never_bootstraps: bool,
     /// The address that the other voters connect to.
     pub self_addr: String,
     /// Where it listens, if that differs; `*` for all addresses of this host.

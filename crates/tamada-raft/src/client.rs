@@ -3,12 +3,15 @@
 //! Each call takes a total timeout. A write that was sent but not answered is [`Submitted::Indeterminate`]: it may have
 //! been applied, or may be applied later.
 
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 
+use crate::address_book::AddressBook;
 use crate::node::LocalNode;
-use crate::remote::RemoteClient;
+use crate::remote::{Discovery, RemoteClient};
 use crate::request::{Failure, Reply, Request};
 use crate::transport::Security;
 use crate::{Change, Command, Keys, LeaseId, LeaseView, Outcome, Range, RangeReply, Refusal, Revision, Txn};
@@ -123,6 +126,8 @@ pub struct StoreStatus {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberStatus {
+    /// The `name` in the node's configuration, also while it is down. `None` if it has none, or runs an older release.
+    pub name: Option<String>,
     pub address: String,
     pub node: u64,
     pub voter: bool,
@@ -150,7 +155,14 @@ impl Client {
 
     /// A client of the voters at these addresses (`host:port`). It connects on demand, on the caller's runtime.
     pub fn remote(addresses: Vec<String>, security: Security) -> Self {
-        Self(Backend::Remote(RemoteClient::new(addresses, security)))
+        let book = Arc::new(AddressBook::new(addresses, None));
+        Self(Backend::Remote(RemoteClient::new(book, Discovery::Off, security)))
+    }
+
+    /// Like [`Client::remote`], but it also uses the nodes that the store has now, and remembers them in `directory`.
+    pub fn from_seeds(seeds: Vec<String>, directory: Option<PathBuf>, security: Security) -> Self {
+        let book = Arc::new(AddressBook::new(seeds, directory));
+        Self(Backend::Remote(RemoteClient::new(book, Discovery::On, security)))
     }
 
     /// Executes a transaction at most once.

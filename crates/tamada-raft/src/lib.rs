@@ -3,6 +3,7 @@
 //! It knows nothing about PostgreSQL or about what the keys mean. [`txn`] defines the operations, `keyspace` applies
 //! them, [`transport`] connects and authenticates nodes, and `node::join` bootstraps or joins a Raft cluster.
 
+mod address_book;
 mod check_timer;
 mod client;
 mod codec;
@@ -19,6 +20,7 @@ pub mod txn;
 
 use tamada_net::clock;
 
+pub use address_book::remembered_addresses;
 pub use client::{
     Changes, Client, Consistency, LocalStatus, MemberChange, MemberStatus, ReadReply, StoreError, StoreStatus,
     Submitted, Watch, WatchEnd,

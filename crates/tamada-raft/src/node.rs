@@ -8,6 +8,9 @@ mod join;
 mod lease_expiry;
 mod members;
 mod network;
+mod promotion;
+mod registry;
+mod relocate;
 mod routing;
 mod rpc;
 mod status;
@@ -53,6 +56,7 @@ pub(crate) struct Node {
     disk: Disk,
     peers: Arc<Peers>,
     contacts: Arc<Contacts>,
+    callers: relocate::Callers,
     /// Serializes membership changes.
     changing: tokio::sync::Mutex<()>,
     /// Why this node cannot join the cluster. Set and cleared by `join`.

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::client::StoreError;
-use crate::request::{Failure, Reply, RequestEnvelope, response_from_bytes};
+use crate::disk::locked;
+use crate::request::{Failure, NodeList, Reply, RequestEnvelope, response_from_bytes};
 use crate::transport::{CallError, Identity, Peer, Security};
 
 /// The `kind` of a request frame. A number is never reused.
@@ -54,6 +55,17 @@ pub(crate) struct Introduction {
     /// The node has no log and no snapshot.
     #[prost(bool, tag = "4")]
     pub empty: bool,
+    /// The node takes no part in a bootstrap, and joins afterwards.
+    #[prost(bool, tag = "5")]
+    pub never_bootstraps: bool,
+}
+
+/// A member that answers at another address than the membership has for it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Move {
+    pub node: u64,
+    pub from: String,
+    pub to: String,
 }
 
 /// Connections to other nodes, opened on demand.
@@ -61,6 +73,8 @@ pub(crate) struct Peers {
     security: Security,
     introduce: Arc<dyn Fn() -> Identity + Send + Sync>,
     known: Mutex<BTreeMap<String, PeerClient>>,
+    /// Set by `node::relocate`, until the membership has the new addresses.
+    pub moves: Mutex<Vec<Move>>,
 }
 
 /// A client of one other node.
@@ -69,7 +83,14 @@ pub(crate) struct PeerClient(Arc<Peer>);
 
 impl Peers {
     pub fn new(security: Security, introduce: Arc<dyn Fn() -> Identity + Send + Sync>) -> Self {
-        Self { security, introduce, known: Mutex::default() }
+        Self { security, introduce, known: Mutex::default(), moves: Mutex::default() }
+    }
+
+    /// The client of a member that has this address in the membership.
+    pub fn of_member(&self, node: u64, address: &str) -> PeerClient {
+        let moves = locked(&self.moves);
+        let moved = moves.iter().find(|moved| moved.node == node && moved.from == address);
+        self.at(moved.map_or(address, |moved| &moved.to))
     }
 
     pub fn at(&self, address: &str) -> PeerClient {
@@ -96,8 +117,16 @@ impl PeerClient {
     /// Sends a client request. The outer error is a transport failure.
     pub async fn run(&self, envelope: &RequestEnvelope) -> Result<Result<Reply, Failure>, CallError> {
         let response = self.call(Rpc::Request, envelope.to_bytes(), envelope.timeout).await?;
-        let undecodable = |error| Err(Failure::Store(StoreError::Refused(format!("invalid response: {error}"))));
-        Ok(response_from_bytes(&response).unwrap_or_else(undecodable))
+        Ok(decode_response(&response))
+    }
+
+    /// Also returns the addresses of the store's nodes, if the response has them.
+    pub async fn run_and_list_nodes(
+        &self,
+        envelope: &RequestEnvelope,
+    ) -> Result<(Result<Reply, Failure>, Vec<String>), CallError> {
+        let response = self.call(Rpc::Request, envelope.to_bytes(), envelope.timeout).await?;
+        Ok((decode_response(&response), NodeList::decode(response).unwrap_or_default().addresses))
     }
 
     pub async fn introduce(&self, own: &Introduction, timeout: Duration) -> Result<Introduction, CallError> {
@@ -108,4 +137,9 @@ impl PeerClient {
     pub fn peer(&self) -> &Peer {
         &self.0
     }
+}
+
+fn decode_response(bytes: &[u8]) -> Result<Reply, Failure> {
+    let undecodable = |error| Err(Failure::Store(StoreError::Refused(format!("invalid response: {error}"))));
+    response_from_bytes(bytes).unwrap_or_else(undecodable)
 }

@@ -1,13 +1,14 @@
 //! A client of remote voters. It uses any voter that answers, which forwards requests to the leader.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 
+use crate::address_book::AddressBook;
 use crate::client::{StoreError, Watch, WatchEnd};
 use crate::clock;
+use crate::disk::locked;
 use crate::peers::{Peers, Rpc};
 use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope, WatchMessage};
 use crate::transport::{CallError, Identity, Role, Security, Stream};
@@ -17,77 +18,119 @@ use crate::{Keys, Range, Revision};
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// The number of changes queued for a slow reader.
 const QUEUE: usize = 64;
+const NO_ADDRESS: &str = "no voter address is configured in raft.partner_addrs";
 
 #[derive(Clone)]
 pub(crate) struct RemoteClient(Arc<Inner>);
 
+/// Whether a client uses the nodes that responses list.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Discovery {
+    On,
+    Off,
+}
+
 struct Inner {
-    addresses: Vec<String>,
+    book: Arc<AddressBook>,
+    discovery: Discovery,
     peers: Peers,
-    /// The index of the voter to try first: the last one that answered, or the one after the last that did not.
-    first: AtomicUsize,
+    /// The voter to try first: the last one that answered, or the one after the last that did not.
+    first: Mutex<Option<String>>,
+}
+
+/// One request's pass over the addresses.
+struct Attempts<'c> {
+    client: &'c Inner,
+    deadline: Duration,
+    tried: Vec<String>,
+}
+
+impl Attempts<'_> {
+    /// The next address, and its share of the time.
+    async fn next(&mut self) -> Option<(String, Duration)> {
+        let book = &self.client.book;
+        if self.untried().is_empty() {
+            book.recall(self.deadline.saturating_sub(clock::boottime())).await;
+        }
+        let untried = self.untried();
+        let address = untried.first()?.clone();
+        // Addresses that have left the store do not shorten the attempts. Seeds that fail leave time for the file.
+        let shares = untried.len() + usize::from(!self.tried.is_empty() && book.can_recall());
+        let timeout = attempt_timeout(self.deadline, shares.min(book.seed_count().max(3)));
+        self.tried.push(address.clone());
+        Some((address, timeout))
+    }
+
+    fn untried(&self) -> Vec<String> {
+        let mut addresses = self.client.book.addresses();
+        let first = locked(&self.client.first);
+        let index = addresses.iter().position(|address| Some(address) == first.as_ref());
+        addresses.rotate_left(index.unwrap_or(0));
+        addresses.retain(|address| !self.tried.contains(address));
+        addresses
+    }
 }
 
 impl RemoteClient {
-    pub fn new(addresses: Vec<String>, security: Security) -> Self {
+    pub fn new(book: Arc<AddressBook>, discovery: Discovery, security: Security) -> Self {
         let software = concat!("tamada ", env!("CARGO_PKG_VERSION")).to_owned();
         let client = Identity { role: Role::Client, cluster: None, node: 0, address: String::new(), software };
         let identity = Arc::new(move || client.clone());
-        Self(Arc::new(Inner { addresses, peers: Peers::new(security, identity), first: AtomicUsize::new(0) }))
+        Self(Arc::new(Inner { book, discovery, peers: Peers::new(security, identity), first: Mutex::default() }))
     }
 
+    /// Whether the store is configured as one node, and has gained no other.
     pub fn has_no_addresses(&self) -> bool {
-        self.0.addresses.is_empty()
+        self.0.book.seed_count() == 0 && self.0.book.addresses().len() <= 1
     }
 
     /// Tries each voter in turn, until one answers or a write may have been sent.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Reply, Failure> {
-        let deadline = clock::boottime() + timeout;
-        let mut last =
-            Failure::Store(StoreError::Unreachable("no voter address is configured in raft.partner_addrs".to_owned()));
-        let mut left = self.0.addresses.len();
-        for index in self.round_robin() {
-            let envelope =
-                RequestEnvelope { request: request.clone(), timeout: attempt_timeout(deadline, left), hop: Hop::First };
-            left -= 1;
-            match self.try_at(index, &envelope).await {
-                Err(failure @ Failure::Store(StoreError::Unreachable(_))) => last = failure,
-                response => return response,
+        let (mut attempts, mut refusal) = (self.attempts(timeout), None);
+        let mut last = NO_ADDRESS.to_owned();
+        while let Some((address, timeout)) = attempts.next().await {
+            let envelope = RequestEnvelope { request: request.clone(), timeout, hop: Hop::First };
+            match self.try_at(&address, &envelope).await {
+                Ok(Err(Failure::Store(StoreError::Unreachable(reason)))) => last = reason,
+                Ok(response) => return response,
+                // The address of a seed may belong to something else by now.
+                Err(CallError::Refused(reason)) if !self.0.book.has_left(&address) => {
+                    refusal = refusal.or(Some(reason))
+                }
+                Err(CallError::Lost(reason)) if request.is_write() => return Err(Failure::Indeterminate(reason)),
+                Err(error) => last = error.to_string(),
             }
         }
-        Err(last)
+        Err(Failure::Store(refusal.map_or(StoreError::Unreachable(last), StoreError::Refused)))
     }
 
-    async fn try_at(&self, index: usize, envelope: &RequestEnvelope) -> Result<Reply, Failure> {
-        let address = &self.0.addresses[index];
-        let response = self.0.peers.at(address).run(envelope).await;
-        let first = match &response {
-            Ok(Ok(_) | Err(Failure::Store(StoreError::Refused(_)))) => index,
-            // This voter is down, frozen or partitioned from the others. Try the next one first.
-            Ok(Err(Failure::Store(StoreError::Unreachable(_)) | Failure::Indeterminate(_) | Failure::NotLeader))
-            | Err(_) => index + 1,
-        };
-        self.0.first.store(first, Ordering::Relaxed);
-        let unreachable = |reason: String| Err(Failure::Store(StoreError::Unreachable(reason)));
-        match response {
-            Ok(response) => response,
-            Err(CallError::Refused(reason)) => Err(Failure::Store(StoreError::Refused(reason))),
-            Err(CallError::NotSent(reason)) => unreachable(reason),
-            Err(CallError::Lost(reason)) if envelope.request.is_write() => Err(Failure::Indeterminate(reason)),
-            Err(CallError::Lost(reason)) => unreachable(reason),
+    async fn try_at(&self, address: &str, envelope: &RequestEnvelope) -> Result<Result<Reply, Failure>, CallError> {
+        let answer = self.0.peers.at(address).run_and_list_nodes(envelope).await;
+        let (response, nodes) = answer.inspect_err(|_| self.skip(address))?;
+        if self.0.discovery == Discovery::On {
+            self.0.book.learn(nodes);
         }
+        match &response {
+            Ok(_) | Err(Failure::Store(StoreError::Refused(_))) => *locked(&self.0.first) = Some(address.to_owned()),
+            Err(Failure::Store(StoreError::Unreachable(_)) | Failure::Indeterminate(_) | Failure::NotLeader) => {
+                self.skip(address)
+            }
+        }
+        Ok(response)
+    }
+
+    /// This voter is down, frozen or partitioned from the others, so the next one is tried first.
+    fn skip(&self, address: &str) {
+        let next = self.0.book.addresses().into_iter().skip_while(|other| other != address).nth(1);
+        *locked(&self.0.first) = next;
     }
 
     pub async fn watch(&self, keys: Keys, from: Option<Revision>, timeout: Duration) -> Result<Watch, StoreError> {
-        let deadline = clock::boottime() + timeout;
         let what = crate::codec::encode_range(&Range { at: from, ..Range::of(keys) });
-        let mut last = StoreError::Unreachable("no voter address is configured in raft.partner_addrs".to_owned());
-        let mut left = self.0.addresses.len();
-        for index in self.round_robin() {
-            let timeout = attempt_timeout(deadline, left);
-            left -= 1;
-            let address = &self.0.addresses[index];
-            match self.0.peers.at(address).peer().open_stream(Rpc::Watch as u16, what.clone().into(), timeout).await {
+        let mut last = StoreError::Unreachable(NO_ADDRESS.to_owned());
+        let mut attempts = self.attempts(timeout);
+        while let Some((address, timeout)) = attempts.next().await {
+            match self.0.peers.at(&address).peer().open_stream(Rpc::Watch as u16, what.clone().into(), timeout).await {
                 Ok(stream) => match begin(stream, timeout).await {
                     Ok(watch) => return Ok(watch),
                     Err(reason) => last = StoreError::Unreachable(reason),
@@ -95,14 +138,13 @@ impl RemoteClient {
                 Err(CallError::Refused(reason)) => last = StoreError::Refused(reason),
                 Err(CallError::NotSent(reason) | CallError::Lost(reason)) => last = StoreError::Unreachable(reason),
             }
-            self.0.first.store(index + 1, Ordering::Relaxed);
+            self.skip(&address);
         }
         Err(last)
     }
 
-    fn round_robin(&self) -> impl Iterator<Item = usize> + use<> {
-        let (count, first) = (self.0.addresses.len(), self.0.first.load(Ordering::Relaxed));
-        (0..count).map(move |step| (first + step) % count)
+    fn attempts(&self, timeout: Duration) -> Attempts<'_> {
+        Attempts { client: &self.0, deadline: clock::boottime() + timeout, tried: Vec::new() }
     }
 }
 

@@ -91,6 +91,13 @@ pub(crate) fn response_to_bytes(response: &Result<Reply, Failure>) -> Vec<u8> {
     message::Response::from(response).encode_to_vec()
 }
 
+/// A further field of a response, to be appended to its bytes. Releases up to 0.2.0 neither send nor read it.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct NodeList {
+    #[prost(string, repeated, tag = "32")]
+    pub addresses: Vec<String>,
+}
+
 /// The outer error means that the bytes cannot be decoded.
 pub(crate) fn response_from_bytes(bytes: &[u8]) -> Result<Result<Reply, Failure>, CodecError> {
     message::Response::decode(bytes).map_err(CodecError::from)?.try_into()

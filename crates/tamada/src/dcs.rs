@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use tamada_api::metrics::{self, Kind, Page};
 use tamada_dcs::{Dcs, DcsError};
-use tamada_dcs_backends::embedded::{Embedded, security, voter_config};
+use tamada_dcs_backends::embedded::{Embedded, remote_client, security, voter_config};
 use tamada_etcd_server::{EtcdEndpoint, EtcdEndpointConfig};
 use tamada_model::{DcsConfig, DcsScope, RaftConfig};
 use tamada_raft::{Client, Voter};
@@ -85,7 +85,7 @@ impl EmbeddedNode {
         let voter = start_voter(raft).await?;
         let client = match &voter {
             Some(voter) => voter.client(),
-            None => Client::remote(raft.voters(), security(raft)),
+            None => remote_client(raft),
         };
         let endpoint = match &raft.etcd_addr {
             Some(address) => Some(Endpoint::start(client.clone(), raft, address).await?),
@@ -111,7 +111,7 @@ impl EmbeddedNode {
             return Ok(embedded);
         }
         tracing::warn!("continuing without a local voter; using the voters in raft.partner_addrs");
-        Ok(Self { client: Client::remote(raft.partners.clone(), security(raft)), voter: None, endpoint: None })
+        Ok(Self { client: remote_client(&RaftConfig { voter: None, ..raft.clone() }), voter: None, endpoint: None })
     }
 
     pub fn client(&self) -> Client {
@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn the_advertised_address_is_reachable() {
         let self_addr = "[fd00::1]:2222".to_owned();
-        let voter = Some(RaftVoter { self_addr, bind_addr: None, data_dir: "/raft".into() });
+        let voter = Some(RaftVoter { self_addr, ..RaftVoter::default() });
         let raft = RaftConfig { voter, ..RaftConfig::default() };
         assert_eq!(advertised(&raft, "10.0.0.1:2379").as_deref(), Some("10.0.0.1:2379"));
         assert_eq!(advertised(&raft, "*:2379").as_deref(), Some("[fd00::1]:2379"));

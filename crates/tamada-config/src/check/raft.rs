@@ -9,7 +9,7 @@ use tamada_model::{Document, RaftConfig, RaftVoter};
 use super::dcs_common::tls_files;
 use crate::address::{authority, hosts_and_port};
 use crate::directory::absolute;
-use crate::path::{file, scalars, secret, section, text};
+use crate::path::{at, file, flag, scalars, secret, section, text};
 use crate::rows::{key, row};
 
 /// Hosts that are valid for listening but not for connecting.
@@ -18,11 +18,16 @@ pub const WILDCARD_HOSTS: [&str; 4] = ["", "*", "0.0.0.0", "::"];
 pub fn raft(effective: &Document) -> RaftConfig {
     RaftConfig {
         voter: address(effective, key!("raft.self_addr")).map(|self_addr| RaftVoter {
+            name: text(effective, key!("name")).filter(|name| !name.is_empty()),
+            join_id: text(effective, key!("raft.join")).filter(|id| !id.is_empty()),
+            never_bootstraps: at(effective, key!("raft.bootstrap")).is_some_and(|value| !value.is_null())
+                && !flag(effective, key!("raft.bootstrap")),
             self_addr,
             bind_addr: listen_address(effective, key!("raft.bind_addr")),
             data_dir: row!("raft.data_dir").text(effective).into(),
         }),
         partners: partners(effective),
+        address_dir: file(effective, key!("raft.data_dir")),
         password: secret(effective, key!("raft.password")),
         tls: section(effective, key!("raft")).map(tls_files).unwrap_or_default(),
         etcd_addr: listen_address(effective, key!("raft.etcd_addr")),
@@ -69,9 +74,11 @@ pub fn problems(effective: &Document) -> Vec<(&'static str, String)> {
 /// Warnings about settings that work but are probably mistakes.
 pub fn warnings(raft: &RaftConfig, effective: &Document) -> Vec<String> {
     let voters = raft.voters().len();
+    // In any other file, the list says nothing about the number of voters.
+    let lists_voters = raft.voter.as_ref().is_some_and(|voter| voter.join_id.is_none() && !voter.never_bootstraps);
     let rules = [
         (
-            voters.is_multiple_of(2),
+            lists_voters && voters.is_multiple_of(2),
             format!(
                 "raft: {voters} voters tolerate no more failures than {}; use an odd number, for example by adding a \
                  voter without PostgreSQL (`tamada voter`)",

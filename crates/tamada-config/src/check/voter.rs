@@ -1,4 +1,4 @@
-//! The settings of `tamada voter`: only the `raft` and `log` sections. Other sections are ignored, so a member's
+//! The settings of `tamada voter`: only `name`, and the `raft` and `log` sections. Other sections are ignored, so a member's
 //! complete file works too.
 
 use serde_json::Value;

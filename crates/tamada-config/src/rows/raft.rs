@@ -13,9 +13,16 @@ pub(super) const ROWS: &[Row] = table![
         .restart()
         .default("raft.self_addr")
         .env("PATRONI_RAFT_BIND_ADDR"),
-    /// Addresses of the other voters, as a list or separated by commas. The total number of voters should be odd.
+    /// Addresses of the other voters, as a list or separated by commas. They bootstrap the store together, so their total
+    /// should be odd. Afterwards the list serves only for the first contact.
     local("raft.partner_addrs", Kind::Peers { port: None }).required().restart().env("PATRONI_RAFT_PARTNER_ADDRS"),
+    /// Any text that no other node has used. The node joins without `tamadactl store add`, and is promoted when that
+    /// makes the store safer. After its removal it needs a new text.
+    local("raft.join", Kind::Text).restart(),
+    /// Whether a node without data may bootstrap a new store with its partners. Otherwise it only joins one.
+    local("raft.bootstrap", Kind::Bool).restart().default("true"),
     /// Directory of the voter's data. Must be outside `postgresql.data_dir`.
+    /// Without `self_addr`, it holds only the addresses of the store's nodes.
     local("raft.data_dir", Kind::Text).restart().default(".").env("PATRONI_RAFT_DATA_DIR"),
     /// Shared secret that authenticates and encrypts connections to the voters. Must be equal on all members and for
     /// `tamadactl`.

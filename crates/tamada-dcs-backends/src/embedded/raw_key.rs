@@ -10,7 +10,7 @@ use tamada_raft::{Client, Consistency, KeyValue, Keys, Part, Range, StoreError};
 use tokio::sync::Notify;
 
 use super::request::dcs_error;
-use super::setup::security;
+use super::setup::remote_client;
 
 /// The pause after every voter has failed. The store may only be electing a Raft leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -23,7 +23,7 @@ pub struct EmbeddedKey {
 impl EmbeddedKey {
     /// Sends no request yet.
     pub fn new(config: &RaftConfig, key: &str) -> Self {
-        Self { client: Client::remote(config.voters(), security(config)), key: Keys::One(key.to_owned().into()) }
+        Self { client: remote_client(config), key: Keys::One(key.to_owned().into()) }
     }
 
     async fn range(&self, range: Range, timeout: Duration) -> Result<Vec<KeyValue>, DcsError> {

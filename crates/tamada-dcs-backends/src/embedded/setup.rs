@@ -1,8 +1,8 @@
 //! Converts the `raft` section into the configuration types of `tamada-raft`.
 
 use tamada_model::RaftConfig;
-use tamada_raft::VoterConfig;
 use tamada_raft::transport::{Password, Security, TlsFiles};
+use tamada_raft::{Client, VoterConfig};
 
 /// The password and TLS files that authenticate peers.
 pub fn security(config: &RaftConfig) -> Security {
@@ -15,10 +15,18 @@ pub fn security(config: &RaftConfig) -> Security {
     }
 }
 
+/// A client that begins with the configured voters, and then follows the store's membership.
+pub fn remote_client(config: &RaftConfig) -> Client {
+    Client::from_seeds(config.voters(), config.address_dir.clone(), security(config))
+}
+
 /// The configuration of this member's voter; `None` without `raft.self_addr`.
 pub fn voter_config(config: &RaftConfig) -> Option<VoterConfig> {
     let voter = config.voter.clone()?;
     Some(VoterConfig {
+        name: voter.name,
+        join_id: voter.join_id,
+        never_bootstraps: voter.never_bootstraps,
         data_dir: voter.data_dir,
         self_addr: voter.self_addr,
         bind_addr: voter.bind_addr,

@@ -39,9 +39,9 @@ impl Fixture {
         let config = VoterConfig {
             data_dir: folder.clone(),
             self_addr: format!("127.0.0.1:{}", free_port()),
-            bind_addr: None,
             partner_addrs: Vec::new(),
             security: Security::default(),
+            ..VoterConfig::default()
         };
         Self { voter: Some(Voter::start(config).expect("a voter that starts")), folder }
     }

@@ -49,9 +49,9 @@ impl Voters {
             let config = VoterConfig {
                 data_dir: folder.0.join(own),
                 self_addr: own.clone(),
-                bind_addr: None,
                 partner_addrs: addresses.iter().filter(|address| *address != own).cloned().collect(),
                 security: security(),
+                ..VoterConfig::default()
             };
             Some(Voter::start(config).expect("a voter that starts"))
         };

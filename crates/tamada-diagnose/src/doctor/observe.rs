@@ -9,7 +9,6 @@ use serde_json::Value;
 use tamada_api::client::member::Request;
 use tamada_api::client::{Client, Response};
 use tamada_dcs::DcsError;
-use tamada_dcs_backends::embedded::security;
 use tamada_dcs_backends::etcd3::survey::survey;
 use tamada_model::{Cluster, DcsConfig, Etcd3Config, Member, MemberName, PeerResponse, Settings, SystemId, Wall};
 use tamada_net::{Cause, Detail};
@@ -133,7 +132,7 @@ async fn members_without_dcs(target: &Target) -> Option<ClusterFacts> {
 pub async fn dcs_nodes(config: &DcsConfig) -> DcsNodes {
     match config {
         DcsConfig::Etcd3(etcd) => etcd_nodes(etcd).await,
-        DcsConfig::Raft(raft) => raft_nodes(&NodeStatuses::gather(raft.voters(), security(raft)).await, raft.voters()),
+        DcsConfig::Raft(raft) => raft_nodes(&NodeStatuses::of(raft).await, raft.voters()),
         DcsConfig::Consul(_)
         | DcsConfig::Etcd2(_)
         | DcsConfig::Exhibitor(_)

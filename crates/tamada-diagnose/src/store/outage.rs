@@ -98,8 +98,14 @@ mod tests {
     /// Refuses the password, a voter whose disk Hangs, or `-` for a voter that is down.
     fn remedy(states: &str) -> Option<String> {
         let nodes = || ('a'..).map(|host| format!("{host}:1")).zip(states.chars());
-        let member =
-            |(address, state)| MemberStatus { address, node: 1, voter: state != 'L', last_contact: None, behind: None };
+        let member = |(address, state)| MemberStatus {
+            name: None,
+            address,
+            node: 1,
+            voter: state != 'L',
+            last_contact: None,
+            behind: None,
+        };
         let result = |address: String, state| match state {
             '-' => Err(StoreError::Unreachable(address)),
             'R' => Err(StoreError::Refused(address)),

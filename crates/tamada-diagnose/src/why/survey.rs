@@ -10,7 +10,6 @@ use serde_json::Value;
 use tamada_api::client::Client;
 use tamada_api::client::member::endpoint;
 use tamada_dcs::DcsError;
-use tamada_dcs_backends::embedded::security;
 use tamada_model::{Cluster, Code, MemberName};
 use tamada_net::Detail;
 use tamada_net::clock::Deadline;
@@ -103,7 +102,7 @@ impl Survey {
         let raft = raft.filter(|_| survey.dcs.is_err());
         let outage = async {
             let raft = raft?;
-            NodeStatuses::gather_within(raft.voters(), security(raft), STORE_ROUND).await.outage()
+            NodeStatuses::of_within(raft, STORE_ROUND).await.outage()
         };
         if let (Some(outage), ()) = tokio::join!(outage, survey.ask_all(client, urls, wanted)) {
             survey.dcs = Err(DcsError::unreachable(outage.cause.clone()));

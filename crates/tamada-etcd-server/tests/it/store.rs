@@ -100,8 +100,8 @@ fn config(folder: &std::path::Path, index: usize, addresses: &[String]) -> Voter
         data_dir: folder.join(index.to_string()),
         partner_addrs: addresses.iter().filter(|address| **address != own).cloned().collect(),
         self_addr: own,
-        bind_addr: None,
         security: Security::default(),
+        ..VoterConfig::default()
     }
 }
 

@@ -4,8 +4,8 @@
 //! same member list. The node with the smallest address does it. A node with an empty disk cannot tell whether it is
 //! new or has lost its data, so a weaker rule could create a second cluster, and with it a second primary.
 //!
-//! If any partner has data, an empty node asks to join under its new node ID. `members` describes how it replaces its
-//! old ID.
+//! If any partner has data, or any node that has connected to it, an empty node asks to join under its new node ID.
+//! `members` describes how it replaces its old ID, and `registry` how a new node invites itself.
 //!
 //! A node with data also asks to join at startup, because its address may have changed or it may have been removed.
 
@@ -33,6 +33,9 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(40);
 /// How often a member checks that it is still one. A removed node is not notified: it only stops receiving heartbeats,
 /// and must ask.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The answer from each address.
+type Introductions = Vec<(String, Result<Introduction, CallError>)>;
 
 /// Why the node is not a member yet.
 enum JoinError {
@@ -105,36 +108,52 @@ impl Node {
             address: self.config.self_addr.clone(),
             partners: self.config.partner_addrs.clone(),
             empty: self.is_empty(),
+            never_bootstraps: self.config.never_bootstraps,
         }
     }
 
     async fn try_join(&self) -> Result<(), JoinError> {
         if !self.is_empty() {
-            self.request_join(&self.config.partner_addrs).await?;
+            let mut addresses = self.config.partner_addrs.clone();
+            addresses.extend(self.unlisted(self.member_addresses()));
+            self.request_join(&addresses).await?;
             return self.check_non_members().await;
         }
-        let introductions = self.query_partners().await;
-        let has_data = |(_, introduction): &(&String, Result<Introduction, CallError>)| {
-            introduction.as_ref().is_ok_and(|introduction| !introduction.empty)
-        };
-        let members: Vec<String> = introductions
-            .iter()
-            .filter(|introduction| has_data(introduction))
-            .map(|(address, _)| (*address).clone())
+        let partners = self.query(self.config.partner_addrs.clone()).await;
+        let callers = self.query(self.unlisted(self.callers.addresses())).await;
+        let members: Vec<String> = (partners.iter().chain(&callers))
+            .filter(|(_, introduction)| introduction.as_ref().is_ok_and(|introduction| !introduction.empty))
+            .map(|(address, _)| address.clone())
             .collect();
-        if members.is_empty() { self.bootstrap(introductions).await } else { self.request_join(&members).await }
+        match (members.is_empty(), self.config.never_bootstraps) {
+            (false, _) => self.request_join(&members).await,
+            (true, false) => self.bootstrap(partners).await,
+            (true, true) => {
+                let errors = partners.iter().filter_map(|(_, introduction)| introduction.as_ref().err());
+                Err(JoinError::Blocked(format!(
+                    "waiting for a store to join: raft.bootstrap is off, and no node in raft.partner_addrs has one{}",
+                    errors.map(|error| format!("; {error}")).collect::<String>()
+                )))
+            }
+        }
     }
 
-    async fn query_partners(&self) -> Vec<(&String, Result<Introduction, CallError>)> {
+    /// Leaves out the configured addresses.
+    fn unlisted(&self, mut addresses: Vec<String>) -> Vec<String> {
+        addresses.retain(|address| *address != self.config.self_addr && !self.config.partner_addrs.contains(address));
+        addresses
+    }
+
+    async fn query(&self, addresses: Vec<String>) -> Introductions {
         let own = &self.introduction();
-        let queries =
-            self.config.partner_addrs.iter().map(|address| async move {
-                (address, self.peers.at(address).introduce(own, INTRODUCTION_TIMEOUT).await)
-            });
+        let queries = addresses.into_iter().map(|address| async move {
+            let introduction = self.peers.at(&address).introduce(own, INTRODUCTION_TIMEOUT).await;
+            (address, introduction)
+        });
         futures_util::future::join_all(queries).await
     }
 
-    async fn bootstrap(&self, introductions: Vec<(&String, Result<Introduction, CallError>)>) -> Result<(), JoinError> {
+    async fn bootstrap(&self, introductions: Introductions) -> Result<(), JoinError> {
         let mut members = BTreeMap::from([(self.me, NodeAddr { address: self.config.self_addr.clone() })]);
         for (address, introduction) in introductions {
             let introduction = introduction.map_err(|reason| {
@@ -142,8 +161,10 @@ impl Node {
                     "waiting for {reason} (a new store is bootstrapped when all of raft.partner_addrs are reachable)"
                 ))
             })?;
-            self.check_partner(address, &introduction)?;
-            members.insert(introduction.node, NodeAddr { address: introduction.address });
+            if !introduction.never_bootstraps {
+                self.check_partner(&address, &introduction)?;
+                members.insert(introduction.node, NodeAddr { address: introduction.address });
+            }
         }
         let first = members.values().map(|addr| &addr.address).min();
         if first != Some(&self.config.self_addr) {
@@ -164,16 +185,17 @@ impl Node {
         }
     }
 
-    /// Fails if a partner that is not a member refuses this node, because it may belong to another Raft cluster.
+    /// Fails if half of the configured nodes are not members and refuse this node, because they may be another Raft
+    /// cluster. Fewer are taken for former members whose addresses have another use by now.
     async fn check_non_members(&self) -> Result<(), JoinError> {
-        for address in self.config.partner_addrs.iter().filter(|address| self.member_at(address).is_none()) {
-            if let Err(CallError::Refused(reason)) =
-                self.peers.at(address).introduce(&self.introduction(), INTRODUCTION_TIMEOUT).await
-            {
-                return Err(JoinError::Blocked(reason));
-            }
+        let mut addresses = self.config.partner_addrs.clone();
+        addresses.retain(|address| self.member_at(address).is_none());
+        let errors = self.query(addresses).await.into_iter().filter_map(|(_, introduction)| introduction.err());
+        let refusals: Vec<CallError> = errors.filter(|error| matches!(error, CallError::Refused(_))).collect();
+        match refusals.first().filter(|_| refusals.len() * 2 > self.config.partner_addrs.len()) {
+            Some(refusal) => Err(JoinError::Blocked(refusal.to_string())),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Checks that a partner is configured for the same set of members.
@@ -215,15 +237,40 @@ impl Node {
     async fn request_join(&self, members: &[String]) -> Result<(), JoinError> {
         let request = Request::Join { node: self.me, address: self.config.self_addr.clone() };
         let envelope = RequestEnvelope { request, timeout: JOIN_TIMEOUT, hop: Hop::First };
-        if self.has_live_leader() {
-            return join_result(self.run(envelope).await);
+        if self.has_live_leader() && self.is_member() {
+            match join_result(self.run(envelope.clone()).await) {
+                // It may have been removed while it was down, and has to invite itself.
+                Err(JoinError::Blocked(_)) if self.config.join_id.is_some() => {}
+                result => return result,
+            }
         }
+        // The others cannot forward the request to this node before they know its new address.
+        let is_elected = async {
+            loop {
+                self.leader_changed(&self.leader()).await;
+                if self.is_leader() {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            result = self.request_join_through(members, &envelope) => result,
+            () = is_elected => Err(JoinError::Retry),
+        }
+    }
+
+    async fn request_join_through(&self, members: &[String], envelope: &RequestEnvelope) -> Result<(), JoinError> {
         let mut refusal = JoinError::Retry;
         for address in members {
-            match self.peers.at(address).run(&envelope).await {
+            match self.peers.at(address).run(envelope).await {
                 Ok(response) => match join_result(response) {
                     Ok(()) => return Ok(()),
-                    Err(reason) => refusal = reason,
+                    Err(JoinError::Retry) => refusal = JoinError::Retry,
+                    Err(blocked @ JoinError::Blocked(_)) => match self.invite_self(address).await {
+                        Ok(true) => return Err(JoinError::Retry),
+                        Ok(false) => refusal = blocked,
+                        Err(failure) => refusal = join_result(Err(failure)).err().unwrap_or(blocked),
+                    },
                 },
                 Err(CallError::Refused(reason)) => refusal = JoinError::Blocked(reason),
                 Err(CallError::NotSent(_) | CallError::Lost(_)) => {}

@@ -4,7 +4,7 @@
 //! voter once it has caught up. The old ID never votes again and the new one has never voted, so a lost disk cannot
 //! cause two votes in one term.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft::error::{ChangeMembershipError, ClientWriteError, RaftError};
@@ -19,7 +19,7 @@ use crate::consensus::{NodeAddr, ProposeError};
 use crate::request::{Failure, Reply};
 
 /// How long a node may take to show that it is reachable.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a learner may take to catch up before its request fails and must be repeated.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -57,15 +57,19 @@ impl Node {
             self.change_to(ChangeMembers::RemoveNodes([node].into()), Retain::No).await?;
             return Ok(format!("{address} was removed from the store."));
         }
+        let successors = self.learners_to_promote(voters.len()).await;
+        voters.extend(&successors);
+        let promoted: String =
+            successors.iter().map(|node| format!(" {} is now a voter.", self.address_of(*node))).collect();
         self.check_quorum_remains(address, &voters).await?;
         let warning = even_count_warning(voters.len());
         self.change_to(ChangeMembers::ReplaceAllVoters(voters), Retain::No).await?;
-        Ok(format!("{address} was removed from the store.{warning}"))
+        Ok(format!("{address} was removed from the store.{promoted}{warning}"))
     }
 
     async fn disinvite(&self, address: &str) -> Result<String, Failure> {
         if !self.is_invited(address) {
-            let members: Vec<String> = self.membership().nodes().map(|(_, addr)| addr.address.clone()).collect();
+            let members: Vec<String> = self.member_addresses();
             return Err(refused(format!(
                 "{address} is not a member of the store; the members are: {}",
                 members.join(", ")
@@ -93,7 +97,7 @@ impl Node {
     }
 
     /// The nodes that answer a probe now. Recent contact is not enough, since a node may have died a moment ago.
-    async fn reachable(&self, nodes: &BTreeSet<u64>) -> BTreeSet<u64> {
+    pub(super) async fn reachable(&self, nodes: &BTreeSet<u64>) -> BTreeSet<u64> {
         let probe = |node: &u64| {
             let (node, address) = (*node, self.address_of(*node));
             async move {
@@ -142,8 +146,13 @@ impl Node {
             Some(known) if known.address == address => return self.finish_joining(node, addr).await,
             Some(_) => {
                 self.check_not_a_copy(node, address, PROBE_TIMEOUT).await.map_err(refused)?;
-                self.check_free(node, address)?;
-                self.change_to(ChangeMembers::SetNodes(BTreeMap::from([(node, addr)])), Retain::Yes).await?;
+                // Members that have exchanged their addresses can only move together.
+                let mut moved = self.pending_moves();
+                if self.another_at(address, node).is_none_or(|other| !moved.contains_key(&other)) {
+                    self.check_free(node, address)?;
+                }
+                moved.insert(node, addr);
+                self.change_to(ChangeMembers::SetNodes(moved), Retain::Yes).await?;
                 return Ok(Reply::Message("a member, at its new address".to_owned()));
             }
             None => {}
@@ -180,7 +189,7 @@ impl Node {
     }
 
     /// A member at this address with a different node ID.
-    fn another_at(&self, address: &str, node: u64) -> Option<u64> {
+    pub(super) fn another_at(&self, address: &str, node: u64) -> Option<u64> {
         let membership = self.membership();
         let mut others = membership.nodes().filter(|(other, addr)| **other != node && addr.address == address);
         others.next().map(|(other, _)| *other)
@@ -193,24 +202,6 @@ impl Node {
                 Err(refused(format!("two nodes use the address {address}: give one of them another raft.self_addr")))
             }
             Some(_) | None => Ok(()),
-        }
-    }
-
-    /// Fails if `node`, which claims to be at `address`, also runs at the address that it has as a member. A clone of a
-    /// host has the same node ID, and two nodes with one ID could both win an election.
-    pub(super) async fn check_not_a_copy(&self, node: u64, address: &str, time_limit: Duration) -> Result<(), String> {
-        let known = self.address_of(node);
-        if known.is_empty() || known == address {
-            return Ok(());
-        }
-        let own = self.introduction();
-        let original = if node == self.me { Ok(own) } else { self.peers.at(&known).introduce(&own, time_limit).await };
-        match original {
-            Ok(original) if original.node == node && original.address != address => Err(format!(
-                "the raft.data_dir of {address} is a copy of that of {known}, which is running: stop {address}, and \
-                 empty its raft.data_dir"
-            )),
-            Ok(_) | Err(_) => Ok(()),
         }
     }
 
@@ -260,7 +251,7 @@ impl Node {
         }
     }
 
-    async fn change_to(&self, change: ChangeMembers<u64, NodeAddr>, retain: Retain) -> Changed {
+    pub(super) async fn change_to(&self, change: ChangeMembers<u64, NodeAddr>, retain: Retain) -> Changed {
         to_failure(self.raft.change_membership(change, retain == Retain::Yes).await.map(|_| ()))
     }
 
@@ -268,7 +259,7 @@ impl Node {
         to_failure(self.proposer.propose(command).await.map(|_| ()))
     }
 
-    fn voters(&self) -> BTreeSet<u64> {
+    pub(super) fn voters(&self) -> BTreeSet<u64> {
         self.membership().voter_ids().collect()
     }
 
@@ -276,8 +267,14 @@ impl Node {
         self.membership().nodes().find(|(_, addr)| addr.address == address).map(|(node, _)| *node)
     }
 
-    fn address_of(&self, node: u64) -> String {
-        self.membership().get_node(&node).map_or_else(String::new, |addr| addr.address.clone())
+    pub(super) fn address_of(&self, node: u64) -> String {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow();
+        metrics.membership_config.membership().get_node(&node).map_or_else(String::new, |addr| addr.address.clone())
+    }
+
+    pub(super) fn member_addresses(&self) -> Vec<String> {
+        self.raft.server_metrics().borrow().membership_config.nodes().map(|(_, addr)| addr.address.clone()).collect()
     }
 
     pub(super) fn is_leader(&self) -> bool {
@@ -287,7 +284,7 @@ impl Node {
 
 /// Whether a removed voter stays as a learner.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Retain {
+pub(super) enum Retain {
     Yes,
     No,
 }

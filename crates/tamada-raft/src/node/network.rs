@@ -53,7 +53,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
 impl RaftConnection {
     async fn call(&self, kind: Rpc, body: Vec<u8>, timeout: Duration) -> Result<bytes::Bytes, CallError> {
-        let response = self.peers.at(&self.address).call(kind, body, timeout).await?;
+        let response = self.peers.of_member(self.to, &self.address).call(kind, body, timeout).await?;
         self.contacts.record(self.to);
         Ok(response)
     }
@@ -125,7 +125,7 @@ struct Voters(Arc<Node>);
 impl TickerNetwork for Voters {
     async fn request_pre_vote(&self, voter: u64, addr: NodeAddr, pre_vote: PreVote) -> bool {
         let request = message::pre_vote_to_bytes(voter, &pre_vote);
-        let response = self.0.peers.at(&addr.address).call(Rpc::PreVote, request, PRE_VOTE_TIMEOUT).await;
+        let response = self.0.peers.of_member(voter, &addr.address).call(Rpc::PreVote, request, PRE_VOTE_TIMEOUT).await;
         let Ok(response) = response else { return false };
         self.0.contacts.record(voter);
         message::pre_vote_reply_from_bytes(&response).unwrap_or(false)
@@ -133,6 +133,9 @@ impl TickerNetwork for Voters {
 
     fn send_heartbeat(&self, voter: u64, addr: &NodeAddr, heartbeat: Heartbeat) {
         // A lost heartbeat is followed by the next one.
-        self.0.peers.at(&addr.address).notify(Rpc::Heartbeat, message::heartbeat_to_bytes(voter, &heartbeat));
+        self.0
+            .peers
+            .of_member(voter, &addr.address)
+            .notify(Rpc::Heartbeat, message::heartbeat_to_bytes(voter, &heartbeat));
     }
 }

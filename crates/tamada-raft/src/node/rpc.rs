@@ -1,7 +1,6 @@
 //! Handles RPCs from other nodes: Raft messages, client requests, introductions and watches.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -12,13 +11,11 @@ use super::Node;
 use crate::codec;
 use crate::consensus::{Quorum, message};
 use crate::peers::Rpc;
-use crate::request::{RequestEnvelope, WatchMessage, response_to_bytes};
-use crate::transport::{Handler, Identity};
+use crate::request::{NodeList, RequestEnvelope, WatchMessage, response_to_bytes};
+use crate::transport::{Handler, Identity, Role};
 
 /// The number of watch messages queued for the connection.
 const QUEUE: usize = 64;
-/// A candidate that has really moved must get its vote before its request times out.
-const COPY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Dispatches RPCs to the node. The slot is empty until the node has started.
 pub(super) struct RpcHandler(pub Arc<std::sync::OnceLock<Arc<Node>>>, pub Arc<dyn Fn() -> Identity + Send + Sync>);
@@ -37,7 +34,12 @@ impl Handler for RpcHandler {
                  the first, stop it and move its raft.data_dir away",
                 own.address, peer.address
             )),
-            _ => Ok(()),
+            _ => {
+                if let (Some(node), Role::Voter) = (self.0.get(), peer.role) {
+                    node.callers.record(&peer.address);
+                }
+                Ok(())
+            }
         }
     }
 
@@ -82,6 +84,7 @@ impl Node {
             Rpc::Append => {
                 let (to, quorum, request) = message::append_from_bytes(&body).map_err(text)?;
                 self.check_recipient(to)?;
+                self.check_leader(peer).await?;
                 self.contacts.record(peer.node);
                 self.ticker.on_leader_message(&request.vote, quorum);
                 self.check_disk()?;
@@ -91,7 +94,7 @@ impl Node {
             Rpc::Vote => {
                 let (to, request) = message::vote_from_bytes(&body).map_err(text)?;
                 self.check_recipient(to)?;
-                self.check_not_a_copy(peer.node, &peer.address, COPY_CHECK_TIMEOUT).await?;
+                self.check_candidate(peer).await?;
                 self.contacts.record(peer.node);
                 self.check_disk()?;
                 self.ticker.on_vote_request(request.last_log_id);
@@ -101,6 +104,7 @@ impl Node {
             Rpc::Snapshot => {
                 let (to, vote, snapshot) = message::snapshot_from_bytes(&body).map_err(text)?;
                 self.check_recipient(to)?;
+                self.check_leader(peer).await?;
                 self.contacts.record(peer.node);
                 self.ticker.on_leader_message(&vote, Quorum::Held);
                 self.check_disk()?;
@@ -122,7 +126,11 @@ impl Node {
             }
             Rpc::Request => {
                 let envelope = RequestEnvelope::from_bytes(&body).map_err(text)?;
-                Ok(response_to_bytes(&self.run(envelope).await))
+                let mut response = response_to_bytes(&self.run(envelope).await);
+                if peer.role == Role::Client && self.participates() {
+                    response.extend(NodeList { addresses: self.member_addresses() }.encode_to_vec());
+                }
+                Ok(response)
             }
             Rpc::Introduction => Ok(self.introduction().encode_to_vec()),
             Rpc::Watch => Err("a watch is a stream".to_owned()),

@@ -176,6 +176,10 @@ impl Node {
             let response = tokio::time::timeout(LEADER_STATUS_TIMEOUT, peer.run(&envelope)).await;
             if let Ok(Ok(Ok(Reply::Status(from_leader)))) = response {
                 status.members = from_leader.members;
+                // A leader of an older release sends no names.
+                for member in status.members.iter_mut().filter(|member| member.name.is_none()) {
+                    member.name = self.name_of(member.node);
+                }
             }
         }
         status
@@ -193,6 +197,7 @@ impl Node {
                 confirmed.map(|log| metrics.last_log_index.unwrap_or(0).saturating_sub(log.index().unwrap_or(0)));
             let itself = *node == self.me;
             MemberStatus {
+                name: self.name_of(*node),
                 address: addr.address.clone(),
                 node: *node,
                 voter: voters.contains(node),
@@ -234,16 +239,25 @@ impl Node {
         if voters > 0 && voters.is_multiple_of(2) {
             warnings.push(even_count_advice(voters));
         }
-        let known = |address: &String| *address == self.config.self_addr || self.config.partner_addrs.contains(address);
-        for (_, addr) in membership.nodes().filter(|(_, addr)| !known(&addr.address)) {
-            warnings.push(format!(
-                "{} is a member of the store, but not in raft.partner_addrs of {}: add it there, or this node could \
-                 not \
-                 find the others after losing its disk",
-                addr.address, self.config.self_addr
-            ));
-        }
+        warnings.extend(self.second_store_warning(membership));
         warnings
+    }
+
+    /// The one danger of an outdated `raft.partner_addrs`: all its nodes are members, and the store can run without them.
+    fn second_store_warning(&self, membership: &Membership) -> Option<String> {
+        let (own, partners) = (&self.config.self_addr, &self.config.partner_addrs);
+        let others = membership.voter_ids().filter(|node| *node != self.me).map(|node| self.address_of(node));
+        let unlisted: Vec<String> = others.filter(|address| !partners.contains(address)).collect();
+        let is_possible = !self.config.never_bootstraps
+            && unlisted.len() * 2 > membership.voter_ids().count()
+            && partners.iter().all(|partner| self.member_at(partner).is_some());
+        is_possible.then(|| {
+            format!(
+                "{own} could bootstrap a second store after losing its disk, because its raft.partner_addrs lacks {}: \
+                 add them, by hand or with `tamada init replace`, and restart it",
+                unlisted.join(", ")
+            )
+        })
     }
 }
 

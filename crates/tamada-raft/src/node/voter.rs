@@ -12,12 +12,13 @@ use tokio::sync::{oneshot, watch};
 use super::network::{self, Network};
 use super::rpc::RpcHandler;
 use super::status::Contacts;
-use super::{LocalNode, Node, event_log, join, lease_expiry};
+use super::{LocalNode, Node, event_log, join, lease_expiry, promotion, registry, relocate};
+use crate::address_book::AddressBook;
 use crate::client::Client;
 use crate::consensus::{self, LeaderQuorum, Proposer, Raft, Ticker};
 use crate::disk::{Disk, Health, Identity as Kept};
 use crate::peers::Peers;
-use crate::remote::RemoteClient;
+use crate::remote::{Discovery, RemoteClient};
 use crate::transport::{BindError, Identity, Listener, Role, Security};
 
 /// Opening verifies the file, which takes well under a second on a working disk.
@@ -26,10 +27,15 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The validated `raft` section of the configuration. Addresses are `host:port`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct VoterConfig {
+    /// Shown in the status.
+    pub name: Option<String>,
+    /// Admits the node once without an invitation, and lets the Raft leader promote it.
+    pub join_id: Option<String>,
+    pub never_bootstraps: bool,
     pub data_dir: PathBuf,
-    /// The address at which other nodes reach this one. It also serves as the node's name.
+    /// The address at which other nodes reach this one.
     pub self_addr: String,
     /// The address to listen on, if it differs from `self_addr`.
     pub bind_addr: Option<String>,
@@ -127,12 +133,16 @@ async fn run(
         Err(reason) => return drop(ready.send(Err(reason))),
     };
     let local = LocalNode { node: node.clone(), runtime: Handle::current(), ended: end_sender.subscribe() };
-    let others = RemoteClient::new(node.config.partner_addrs.clone(), node.config.security.clone());
+    let book = Arc::new(AddressBook::new(node.config.partner_addrs.clone(), Some(node.config.data_dir.clone())));
+    let others = RemoteClient::new(book.clone(), Discovery::On, node.config.security.clone());
     let tasks = [
         tokio::spawn(listening),
         tokio::spawn(network::run_ticker(node.clone())),
         tokio::spawn(join::stay_joined(node.clone())),
         tokio::spawn(join::maintain_cluster(node.clone())),
+        tokio::spawn(registry::stay_registered(node.clone(), book)),
+        tokio::spawn(promotion::promote_learners(node.clone())),
+        tokio::spawn(relocate::find_moved_members(node.clone())),
         tokio::spawn(lease_expiry::expire_leases(node.clone())),
         tokio::spawn(event_log::log_changes(node.clone())),
     ];
@@ -185,6 +195,7 @@ async fn begin(config: VoterConfig) -> Result<(Arc<Node>, impl Future<Output = (
         disk,
         peers,
         contacts,
+        callers: relocate::Callers::default(),
         changing: tokio::sync::Mutex::default(),
         join_error: Mutex::default(),
     });

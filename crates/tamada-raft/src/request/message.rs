@@ -78,6 +78,7 @@ struct Join {
     address: String,
 }
 
+/// Field 32 is [`super::NodeList`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Response {
     #[prost(oneof = "ResponseKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
@@ -182,6 +183,8 @@ struct Member {
     last_contact_ms: Option<u64>,
     #[prost(uint64, optional, tag = "5")]
     behind: Option<u64>,
+    #[prost(string, optional, tag = "6")]
+    name: Option<String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -402,14 +405,28 @@ impl From<MemberStatus> for Member {
     fn from(member: MemberStatus) -> Self {
         let last_contact_ms =
             member.last_contact.map(|last_contact| u64::try_from(last_contact.as_millis()).unwrap_or(u64::MAX));
-        Self { address: member.address, node: member.node, voter: member.voter, last_contact_ms, behind: member.behind }
+        Self {
+            name: member.name,
+            address: member.address,
+            node: member.node,
+            voter: member.voter,
+            last_contact_ms,
+            behind: member.behind,
+        }
     }
 }
 
 impl From<Member> for MemberStatus {
     fn from(member: Member) -> Self {
         let last_contact = member.last_contact_ms.map(Duration::from_millis);
-        Self { address: member.address, node: member.node, voter: member.voter, last_contact, behind: member.behind }
+        Self {
+            name: member.name,
+            address: member.address,
+            node: member.node,
+            voter: member.voter,
+            last_contact,
+            behind: member.behind,
+        }
     }
 }
 

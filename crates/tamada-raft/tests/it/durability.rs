@@ -76,7 +76,7 @@ fn next_confirmed(stdout: &mut BufReader<ChildStdout>) -> Option<u64> {
 async fn the_child_that_is_a_store() {
     let (Ok(data_dir), Ok(self_addr)) = (std::env::var(STORE), std::env::var(ADDRESS)) else { return };
     let security = Security::default();
-    let config = VoterConfig { data_dir: data_dir.into(), self_addr, bind_addr: None, partner_addrs: vec![], security };
+    let config = VoterConfig { data_dir: data_dir.into(), self_addr, security, ..VoterConfig::default() };
     let voter = Voter::start(config).expect("a store that starts");
     let client = voter.client();
     let mut out = fs::File::options().write(true).open("/dev/stdout").expect("standard output");

@@ -3,6 +3,8 @@
 
 mod client;
 mod durability;
+mod growth;
 mod members;
+mod moves;
 mod transport;
 mod voters;

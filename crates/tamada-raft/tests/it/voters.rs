@@ -82,6 +82,19 @@ impl Voters {
         drop(self.each[index].voter.take());
     }
 
+    /// Waits until the node sees exactly these voters and learners.
+    pub async fn until_members(&self, index: usize, voters: &[usize], learners: &[usize]) -> StoreStatus {
+        let has = |status: &StoreStatus, one: &usize, votes| {
+            status.members.iter().any(|member| member.address == self.address(*one) && member.voter == votes)
+        };
+        let is_reached = |status: &StoreStatus| {
+            status.members.len() == voters.len() + learners.len()
+                && voters.iter().all(|one| has(status, one, true))
+                && learners.iter().all(|one| has(status, one, false))
+        };
+        self.until(index, &format!("{voters:?} vote and {learners:?} learn"), is_reached).await
+    }
+
     pub fn lose_disk(&self, index: usize) {
         std::fs::remove_dir_all(&self.each[index].config.data_dir).expect("its folder");
     }
@@ -134,8 +147,8 @@ fn config(folder: &Path, index: usize, addresses: &[String]) -> VoterConfig {
         data_dir: folder.join(index.to_string()),
         partner_addrs: addresses.iter().filter(|address| **address != own).cloned().collect(),
         self_addr: own,
-        bind_addr: None,
         security: Security::default(),
+        ..VoterConfig::default()
     }
 }
 

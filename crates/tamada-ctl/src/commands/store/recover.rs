@@ -7,7 +7,6 @@
 use tamada_diagnose::store::NodeStatuses;
 use tamada_model::{RaftConfig, RaftVoter};
 use tamada_raft::StoreStatus;
-use tamada_raft::transport::Security;
 
 use crate::cli::Args;
 use crate::context::Context;
@@ -16,14 +15,14 @@ use crate::failure::Failure;
 const AWARE: &str = "Yes I am aware";
 
 pub async fn recover(ctx: &mut Context, _: &Args) -> Result<(), Failure> {
-    let (raft, security) = ctx.embedded_store()?;
+    let (raft, _) = ctx.embedded_store()?;
     let voter = raft.voter.clone().ok_or_else(|| {
         Failure::command(
             "There is no voter to recover here: run this on the host of a voter that still has its data, with that \
              voter's configuration (raft.self_addr and raft.data_dir)",
         )
     })?;
-    let unreachable = check_majority_is_lost(&raft, security).await?;
+    let unreachable = check_majority_is_lost(&raft).await?;
     explain(ctx, &voter, &unreachable);
     confirm(ctx, &voter).await?;
     let RaftVoter { data_dir, self_addr, .. } = voter;
@@ -38,8 +37,8 @@ pub async fn recover(ctx: &mut Context, _: &Args) -> Result<(), Failure> {
 
 /// Fails if this node is running, or if another node has Raft data or refuses the connection. A node without Raft data
 /// is ignored: it only waits to join. Returns the error of each unreachable node.
-async fn check_majority_is_lost(raft: &RaftConfig, security: Security) -> Result<Vec<String>, Failure> {
-    let nodes = NodeStatuses::gather(raft.voters(), security).await;
+async fn check_majority_is_lost(raft: &RaftConfig) -> Result<Vec<String>, Failure> {
+    let nodes = NodeStatuses::of(raft).await;
     if let Some(reason) = nodes.refusal() {
         return Err(Failure::Command(format!(
             "{reason}. A node that refuses the connection is still running; fix that error first"

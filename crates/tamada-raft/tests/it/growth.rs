@@ -1,0 +1,96 @@
+//! Nodes that join and are promoted by themselves, their names, and a store that all its seeds have left.
+
+use tamada_raft::transport::Security;
+use tamada_raft::{Client, MemberChange, StoreStatus, remembered_addresses};
+
+use crate::voters::{TIMEOUT, Voters, done, put, value};
+
+fn add(voters: &mut Voters, name: &str) -> usize {
+    let index = voters.newcomer();
+    let config = &mut voters.each[index].config;
+    (config.name, config.join_id, config.never_bootstraps) = (Some(name.to_owned()), Some(index.to_string()), true);
+    voters.start(index);
+    index
+}
+
+async fn remove(voters: &Voters, through: usize, index: usize) {
+    let change = MemberChange::Remove { address: voters.address(index) };
+    voters.client(through).change(change, TIMEOUT).await.expect("it goes");
+}
+
+#[tokio::test]
+async fn a_learner_takes_a_free_vote_and_returns_only_with_a_new_join_id() {
+    let mut voters = Voters::new(3).await;
+    let new = add(&mut voters, "db3");
+    voters.until_members(new, &[0, 1, 2], &[new]).await;
+    remove(&voters, 0, 2).await;
+    voters.stop(2);
+    voters.until_members(0, &[0, 1, new], &[]).await;
+    voters.until(0, "there is no warning", |status| status.warnings.is_empty()).await;
+
+    voters.stop(new);
+    voters.stop(0);
+    voters.start(0);
+    let has_name = |status: &StoreStatus| status.members.iter().any(|member| member.name.as_deref() == Some("db3"));
+    voters.until(0, "the dead node has its name", has_name).await;
+    value(&voters.client(0), "a").await;
+    remove(&voters, 0, new).await;
+    voters.start(new);
+    voters.warning(new, "not a member").await;
+    voters.stop(new);
+    voters.each[new].config.join_id = Some("again".to_owned());
+    voters.start(new);
+    voters.until_members(0, &[0, 1, new], &[]).await;
+
+    remove(&voters, 0, new).await;
+    voters.stop(new);
+    voters.lose_disk(new);
+    voters.start(new);
+    voters.warning(new, "not a member").await;
+}
+
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn nodes_and_clients_outlive_their_seeds() {
+    let mut voters = Voters::new(1).await;
+    let (seeds, directory) = (vec![voters.address(0)], voters.each[0].config.data_dir.with_file_name("client"));
+    std::fs::create_dir(&directory).unwrap();
+    let new_client = || Client::from_seeds(seeds.clone(), Some(directory.clone()), Security::default());
+    let client = new_client();
+    let [a, b] = ["a", "b"].map(|name| add(&mut voters, name));
+    voters.until_members(0, &[0, a, b], &[]).await;
+    voters.warning(0, "could bootstrap a second store").await;
+    let c = add(&mut voters, "c");
+    voters.until_members(c, &[0, a, b], &[c]).await;
+    let is_remembered = async {
+        while remembered_addresses(&directory).await.len() < 4 {
+            done(&client, put("a", "1")).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, is_remembered).await.expect("the client writes its file");
+    remove(&voters, a, 0).await;
+    voters.stop(0);
+    voters.until_members(b, &[a, b, c], &[]).await;
+    for client in [client, new_client()] {
+        assert_eq!(value(&client, "a").await.as_deref(), Some("1"));
+    }
+
+    // Its only partner is gone, so it finds the store by being dialed.
+    voters.stop(a);
+    voters.lose_disk(a);
+    voters.start(a);
+    let votes = |status: &StoreStatus| status.members.iter().any(|member| member.node == status.node && member.voter);
+    voters.until(a, "it votes under its new ID", votes).await;
+
+    let successor = add(&mut voters, "c");
+    voters.warning(successor, "c is running at").await;
+    voters.stop(c);
+    voters.until_members(b, &[a, b, successor], &[]).await;
+}
+
+#[tokio::test]
+async fn an_added_node_never_bootstraps() {
+    let mut voters = Voters::prepared(0);
+    let alone = add(&mut voters, "db3");
+    voters.warning(alone, "waiting for a store to join").await;
+}
