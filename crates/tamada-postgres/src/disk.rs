@@ -23,6 +23,8 @@ pub(crate) struct Disk {
     pub cycle_work: ThreadLimit,
     /// For the record of the tablespace locations, whose updates must stay in order.
     pub records: ThreadLimit,
+    /// For the installed programs, whose volume may hang while that of the data does not.
+    pub programs: ThreadLimit,
 }
 
 /// Limits the number of threads, so that work which is repeated while a volume hangs cannot exhaust the host.
@@ -43,6 +45,7 @@ impl Default for Disk {
             samples: limit(2),
             cycle_work: limit(4),
             records: limit(1),
+            programs: limit(1),
         }
     }
 }

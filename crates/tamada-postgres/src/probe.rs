@@ -75,6 +75,7 @@ impl Postgres {
             self.resume_post_bootstrap();
         }
         let waits = self.update_watches(&answers);
+        let outdated_binary = self.outdated_binary();
         let shared = self.shared();
         PostgresFacts {
             observed_at: mono(),
@@ -85,7 +86,7 @@ impl Postgres {
             overdue,
             state: shared.state,
             role: shared.role,
-            pending_restart: shared.pending_restart.clone(),
+            pending_restart: shared.pending_restart.clone().into_iter().chain(outdated_binary).collect(),
             pending_configuration: shared.pending.all().into_iter().chain(shared.slot_copies.refused.clone()).collect(),
             waits,
             callback_called: shared.callback_called,

@@ -53,13 +53,16 @@ fn check_programs(tools: &Tools) -> Result<(), SetupError> {
 }
 
 /// `postgres (PostgreSQL) 15.18 (Debian …)`
+pub(crate) fn parse_version(output: &str) -> Option<PgVersion> {
+    PgVersion::parse(output.split_once(") ")?.1)
+}
+
 async fn program_version(tools: &Tools) -> Result<PgVersion, SetupError> {
     let program = tools.path(Tool::Postgres);
     let broken = |answer: String| SetupError::ProgramBroken { program: program.display().to_string(), answer };
     let result = child::output(child::with_args(child::command(&program), ["--version"]), TIMEOUT).await;
     let output = result.map_err(|error| broken(error.with_causes()))?;
-    let version = output.stdout.split_once(") ").and_then(|(_, tail)| PgVersion::parse(tail));
-    version.ok_or_else(|| broken(format!("{}{}", output.stdout.trim(), output.stderr.trim())))
+    parse_version(&output.stdout).ok_or_else(|| broken(format!("{}{}", output.stdout.trim(), output.stderr.trim())))
 }
 
 fn check_data_dir(config: &PostgresConfig, programs: PgMajor, place: String) -> Result<(), SetupError> {

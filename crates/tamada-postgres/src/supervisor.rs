@@ -30,6 +30,7 @@ use crate::inspect::sender_names::SenderNames;
 use crate::leader_name::LeaderName;
 use crate::markers::Markers;
 use crate::missing_wal::MissingWal;
+use crate::process::binary::Binary;
 use crate::process::postmaster::Postmaster;
 use crate::process::tool_run::CurrentRun;
 use crate::process::watched::ProcessHandle;
@@ -204,6 +205,8 @@ pub(crate) struct SharedState {
     pub rewind_works: Option<bool>,
     /// The version that the running server reports.
     pub server_version: Option<PgVersion>,
+    /// Reset when the postmaster changes.
+    pub binary: Binary,
     /// Major version of the data directory.
     pub major: Option<PgMajor>,
 }
@@ -291,6 +294,7 @@ impl Postgres {
             query_failure_logged: false,
             rewind_works: None,
             server_version: None,
+            binary: Binary::default(),
             major: None,
         };
         Self(Arc::new(Inner {
@@ -356,6 +360,7 @@ impl Postgres {
         shared.history = None;
         shared.replay = ReplayProgress::default();
         shared.server_version = None;
+        shared.binary = Binary::default();
         shared.slots = None;
         shared.slot_copies = SlotCopies::default();
         drop(shared);

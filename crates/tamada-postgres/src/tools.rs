@@ -71,11 +71,15 @@ pub fn has_waldump(config: &PostgresConfig) -> bool {
 
 /// Whether a program exists and may be executed; a bare name is looked for in `PATH`.
 pub(crate) fn can_run(program: &Path) -> bool {
+    locate(program).is_some()
+}
+
+pub(crate) fn locate(program: &Path) -> Option<PathBuf> {
     if program.components().count() > 1 {
-        return is_executable(program);
+        return is_executable(program).then(|| program.to_owned());
     }
     let directories = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&directories).any(|directory| is_executable(&directory.join(program)))
+    std::env::split_paths(&directories).map(|directory| directory.join(program)).find(|path| is_executable(path))
 }
 
 fn is_executable(path: &Path) -> bool {

@@ -10,6 +10,7 @@ pub const CLUSTER: &str = "CLUSTER_NAME";
 pub const MEMBERS: &str = "MEMBER_NAMES";
 pub const FLUSH_TARGET: &str = "TARGET";
 pub const ABORT: &str = "abort";
+pub const ALL: &str = "all";
 pub const ANY: &str = "any";
 pub const APPLY: &str = "apply";
 pub const CANDIDATE: &str = "candidate";
@@ -139,16 +140,23 @@ fn member_actions(prog: &str) -> Vec<Command> {
     let selection = || [required_cluster(), members(), group(), force()];
     vec![
         command("reload", "Make members read their configuration again", selection()).arg(role()),
-        command("restart", "Restart PostgreSQL on members, now or at a scheduled time", selection()).args([
-            role(),
-            scheduled(),
-            flag(ANY, "Restart only one of the selected members, chosen at random"),
-            flag(PENDING, "Restart only members with a pending restart"),
-            flag(ROLLING, "Apply all pending restarts in the right order, with a switchover where possible")
-                .conflicts_with_all([MEMBERS, ROLE, ANY, SCHEDULED, PG_VERSION]),
-            option(PG_VERSION, "VERSION", "Restart only members whose PostgreSQL is older than this, e.g. 16.4"),
-            option(TIMEOUT, "TIME", "Report failure, and allow a failover, if the start takes longer"),
-        ]),
+        command("restart", "Restart PostgreSQL on members, now or at a scheduled time", selection())
+            .mut_arg(CLUSTER, |_| {
+                cluster().required_unless_present(ROLLING).help("The cluster; optional with --rolling")
+            })
+            .args([
+                role(),
+                scheduled(),
+                flag(ANY, "Restart only one of the selected members, chosen at random"),
+                flag(PENDING, "Restart only members with a pending restart"),
+                flag(ROLLING, "Apply all pending restarts in the right order, with a switchover where possible")
+                    .conflicts_with_all([MEMBERS, ROLE, ANY, SCHEDULED, PG_VERSION]),
+                flag(ALL, "With --rolling, also restart the members without a pending restart")
+                    .requires(ROLLING)
+                    .conflicts_with_all([MEMBERS, ROLE, ANY, SCHEDULED, PG_VERSION, PENDING]),
+                option(PG_VERSION, "VERSION", "Restart only members whose PostgreSQL is older than this, e.g. 16.4"),
+                option(TIMEOUT, "TIME", "Report failure, and allow a failover, if the start takes longer"),
+            ]),
         command("reinit", "Delete a replica's data directory and take a new base backup", selection())
             .mut_arg(MEMBERS, |arg| arg.help("The replicas; without any, the command prompts for one"))
             .mut_arg(FORCE, |arg| arg.help("Do not prompt, and cancel any job that the member is running"))

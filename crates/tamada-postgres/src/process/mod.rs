@@ -1,6 +1,7 @@
 //! Processes on this host: finding and launching the postmaster, and running child programs.
 
 pub(crate) mod activity;
+pub(crate) mod binary;
 pub(crate) mod child;
 pub(crate) mod file_limit;
 mod group;

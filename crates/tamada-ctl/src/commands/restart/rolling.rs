@@ -1,6 +1,7 @@
 //! `restart --rolling`: applies the pending restarts one member at a time, and stops at the first failure.
 //!
 //! The command keeps no state. Its plan follows from what is pending, so a second run continues an interrupted one.
+//! With `--all`, every member counts as pending, and a second run starts over.
 
 mod plan;
 mod status;
@@ -18,7 +19,7 @@ use tamada_model::{CandidateRule, MemberName, PendingRestart};
 use tamada_net::clock::Deadline;
 use tokio::time::sleep;
 
-use crate::cli::{Args, TIMEOUT};
+use crate::cli::{ALL, Args, TIMEOUT};
 use crate::commands::reload::loop_wait;
 use crate::commands::switchover;
 use crate::context::{Context, Request};
@@ -46,7 +47,10 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let refused = |reason| Failure::Command(format!("No member was restarted: {reason}"));
     let leader = undisturbed_leader(&named).map_err(refused)?.clone();
     let before = settled_statuses(ctx, &named).await.map_err(refused)?;
-    let pending = pending(&before);
+    let mut pending = pending(&before);
+    for name in before.keys().filter(|_| args.flag(ALL)) {
+        pending.entry(name.clone()).or_default();
+    }
     let steps = plan::plan(&named, &leader, &pending);
     if steps.is_empty() {
         ctx.console.print("No restart is pending");
@@ -57,18 +61,28 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let question = format!("Are you sure you want to restart cluster {} in this order?", named.scope);
     selection::confirm(ctx, args, &question, "Aborted restart").await?;
     let rolling = Rolling { args, named: &named, leader: &leader, before };
+    let (next_run, success) = match args.flag(ALL) {
+        true => ("restarts every member again", "every member was restarted"),
+        false => ("continues with what is still pending", "the pending restarts are applied"),
+    };
     for (number, step) in (1..).zip(&steps) {
         ctx.console.print(format_args!("Step {number} of {}: {}", steps.len(), step.describe(&leader)));
         ctx.console.flush();
         rolling.perform(ctx, step).await.map_err(|reason| {
             Failure::Command(format!(
                 "Stopped at step {number} of {}: {reason}\nHint: correct the cause and run the command again; it \
-                 continues with what is still pending",
+                 {next_run}",
                 steps.len()
             ))
         })?;
     }
-    ctx.console.print("Success: the pending restarts are applied");
+    // A package may have been installed on another host meanwhile.
+    for name in rolling.before.keys().filter(|name| !pending.contains_key(*name)) {
+        if rolling.status(ctx, name).await.is_ok_and(|status| status.pending_restart().is_some()) {
+            ctx.console.print_error(&format!("Warning: {name} needs a restart too by now; run the command again"));
+        }
+    }
+    ctx.console.print(format_args!("Success: {success}"));
     let now = ctx.read_again(&named).await?;
     members::show(&mut ctx.console, &now, Format::Pretty, Columns::AsNeeded);
     Ok(())
@@ -165,7 +179,7 @@ async fn wait_for(
 }
 
 fn show_plan(ctx: &mut Context, named: &NamedCluster, leader: &MemberName, pending: &Pending, steps: &[Step]) {
-    for (name, changes) in pending {
+    for (name, changes) in pending.iter().filter(|(_, changes)| !changes.is_empty()) {
         let changes: Vec<_> =
             changes.iter().map(|(name, value)| format!("{name}: {}->{}", value.old, value.new)).collect();
         ctx.console.print(format_args!("Pending on {name}: {}", changes.join(", ")));
