@@ -17,6 +17,6 @@ pub use cert_reload::{FromFiles, Reloading};
 pub use client::{ClientOptions, Roots, TlsClient, Verify};
 pub use context::{Identity, PemIdentity, TlsVersion};
 pub use error::{HandshakeError, LoadError, PeerAlert};
-pub use expiry::expiry_times;
+pub use expiry::{describe_expiry, expiry_times};
 pub use server::{ClientAuth, ServerOptions, TlsServer};
 pub use stream::TlsStream;

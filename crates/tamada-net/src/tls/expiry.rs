@@ -23,3 +23,14 @@ pub fn expiry_times(file: &Path) -> Result<Vec<Wall>, LoadError> {
     };
     certificates.iter().map(expiry).collect()
 }
+
+/// The message for a peer's expired certificate. That of rustls has Unix timestamps.
+pub fn describe_expiry(error: &std::io::Error) -> Option<String> {
+    let rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { not_after, .. }) =
+        error.get_ref()?.downcast_ref::<rustls::Error>()?
+    else {
+        return None;
+    };
+    let date = Asn1Time::from_unix(not_after.as_secs().try_into().ok()?).ok()?;
+    Some(format!("its certificate expired on {}; renew it, for example with tamada init renew", *date))
+}

@@ -3,8 +3,8 @@
 use std::io;
 
 use rustls::pki_types::ServerName;
-use tamada_net::tls::Reloading;
 use tamada_net::tls::with_rustls::{Acceptor, Connector};
+use tamada_net::tls::{Reloading, describe_expiry};
 use tokio::net::TcpStream;
 use tokio_rustls::{client, server};
 
@@ -30,7 +30,8 @@ pub async fn accept(tls: &Reloading<Acceptor>, tcp: TcpStream) -> Result<server:
         Err((error, _)) if error.kind() == io::ErrorKind::UnexpectedEof => Err(HandshakeError::Disconnected),
         Err((error, mut tcp)) => {
             linger(&mut tcp).await;
-            Err(HandshakeError::Refused(format!("TLS: {error}")))
+            let reason = describe_expiry(&error).unwrap_or_else(|| error.to_string());
+            Err(HandshakeError::Refused(format!("TLS: {reason}")))
         }
     }
 }
@@ -41,7 +42,10 @@ fn dial_error(address: &str, error: &io::Error) -> CallError {
         Some(rustls::Error::AlertReceived(alert)) => {
             CallError::Refused(format!("{address} rejected this node: TLS: {alert:?}"))
         }
-        Some(cause) => CallError::Refused(format!("{address}: TLS: {cause}")),
+        Some(cause) => {
+            let reason = describe_expiry(error).unwrap_or_else(|| cause.to_string());
+            CallError::Refused(format!("{address}: TLS: {reason}"))
+        }
         None => CallError::NotSent(format!("{address}: TLS: {error}")),
     }
 }
