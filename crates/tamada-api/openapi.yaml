@@ -439,6 +439,11 @@ paths:
     post:
       operationId: getFullDiagnostics
       summary: The same with paths and restricted facts; changes nothing
+      parameters:
+        - name: fresh
+          in: query
+          description: Try the logins and archiving now, instead of reusing results for up to 15 minutes
+          schema: {type: boolean, default: false}
       security: [{}, {password: []}, {certificate: []}]
       responses:
         "200":

@@ -11,7 +11,7 @@ use std::time::Duration;
 pub use checks::{Limits, run as check};
 pub use finding::{Code, Outcome, Status};
 pub(crate) use observe::dcs_nodes;
-pub use observe::observe;
+pub use observe::{TrialAge, observe};
 
 pub const DEFAULT_MAX_BACKUP_AGE: Duration = Duration::from_secs(48 * 3600);
 

@@ -56,7 +56,7 @@ impl Inspector {
 
     /// The `results` of `doctor --format json`.
     pub async fn doctor(&mut self) -> Result<Vec<Value>, String> {
-        let observed = doctor::observe(&self.target()?).await;
+        let observed = doctor::observe(&self.target()?, doctor::TrialAge::Recent).await;
         let mut outcomes = doctor::check(&observed, Limits { backup_age: DEFAULT_MAX_BACKUP_AGE });
         outcomes.sort_by_key(|outcome| outcome.status);
         Ok(outcomes.iter().flat_map(Outcome::results).collect())

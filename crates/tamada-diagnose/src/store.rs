@@ -166,7 +166,9 @@ impl NodeStatuses {
         let Some(status) = self.responses().find(|status| status.address == address) else {
             // The store's client passes on the words of rustls.
             let is_wrong_host = self.problem_of(address)?.contains("not valid for name");
-            return crate::tls_hint::for_dcs(is_wrong_host.then_some(Cause::TlsHostName));
+            let is_refused = matches!(self.by_address.get(address), Some(Err(StoreError::Refused(_))));
+            let refused = is_refused.then_some("this node runs; fix the cause that the error names");
+            return crate::tls_hint::for_dcs(is_wrong_host.then_some(Cause::TlsHostName)).or(refused);
         };
         match (&status.disk_problem, status.is_cut_off) {
             (Some(_), _) => Some("repair or free the disk of its raft.data_dir, and it resumes by itself"),

@@ -10,6 +10,8 @@ pub enum Cause {
     Tls,
     /// The server's certificate was not issued for the name or address in the URL.
     TlsHostName,
+    /// The server's certificate has expired.
+    TlsExpired,
     /// A token, a password or an identity is missing, wrong or insufficient.
     Credentials,
 }
@@ -56,9 +58,13 @@ impl From<&str> for Detail {
 
 impl From<HandshakeError> for Detail {
     fn from(error: HandshakeError) -> Self {
-        let cause = match error {
+        let cause = match &error {
             HandshakeError::Io(_) => None,
             HandshakeError::HostName { .. } => Some(Cause::TlsHostName),
+            // These are the words of OpenSSL.
+            HandshakeError::Certificate { reason, .. } if reason == "certificate has expired" => {
+                Some(Cause::TlsExpired)
+            }
             HandshakeError::Certificate { .. } | HandshakeError::Protocol(_) => Some(Cause::Tls),
         };
         Self { cause, text: error.to_string() }

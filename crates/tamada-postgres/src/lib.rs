@@ -57,6 +57,7 @@ pub use client::{ResultColumn, ResultSet, Session};
 pub use conninfo::{ConnInfo, ConnInfoError};
 pub use error::{PgError, SetupError};
 pub use inspect::hba_rules::HbaRule;
+pub use inspect::trials::{ArchiveTrial, PrimarySettings};
 pub use inspect::upkeep::{SlotUsage, Upkeep};
 pub use job::{CancelToken, Cancellation, JobHandle, JobProgress};
 pub use probe::ProbeOptions;

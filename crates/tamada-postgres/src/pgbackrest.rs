@@ -129,6 +129,6 @@ impl Repository {
 }
 
 /// A message of pgBackRest on one line, with secrets masked.
-fn one_line(text: &str) -> String {
+pub(crate) fn one_line(text: &str) -> String {
     pasteable::mask(&text.split_whitespace().collect::<Vec<_>>().join(" "))
 }

@@ -178,6 +178,73 @@ pub struct Restricted {
     pub hba_rules: Option<HbaRules>,
     /// Why the last reload was rejected, until a valid file is loaded.
     pub rejected_reload: Option<String>,
+    /// `None` from an older agent.
+    pub hba_source: Option<HbaSource>,
+    /// `None` from an older agent.
+    pub trials: Option<Trials>,
+}
+
+/// How the member's configuration sets `pg_hba.conf`.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct HbaSource {
+    /// The host's file has `postgresql.pg_hba`.
+    pub is_local: bool,
+    /// That list lacks a rule of the one in the dynamic configuration.
+    pub hides_dynamic: bool,
+    /// A promotion changes the rules.
+    pub depends_on_role: bool,
+    /// The users of `postgresql.authentication`.
+    pub own_users: Vec<String>,
+}
+
+/// What the member found when it tried what a failover needs.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Trials {
+    pub logins: Vec<Login>,
+    /// Whether it could archive as the primary.
+    pub archiving: Trial,
+    /// `pg_hba.conf` was modified after PostgreSQL last loaded it.
+    pub hba_needs_reload: bool,
+}
+
+/// A login to the PostgreSQL of `member`.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Login {
+    pub member: String,
+    /// The section of `postgresql.authentication`.
+    pub purpose: String,
+    pub trial: Trial,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Trial {
+    pub verdict: Verdict,
+    /// Empty if the trial has passed.
+    pub detail: String,
+}
+
+impl Trial {
+    pub fn new(verdict: Verdict, detail: impl Into<String>) -> Self {
+        Self { verdict, detail: detail.into() }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    Passed,
+    WrongPassword,
+    /// `pg_hba.conf` or the role's attributes refuse the login.
+    NotAdmitted,
+    NotPrivileged,
+    /// For any other cause.
+    Failed,
+    Off,
+    /// It cannot be tried with this configuration.
+    Unsupported,
+    /// There was no result this time, or one that only a later version knows.
+    #[serde(other)]
+    Unknown,
 }
 
 /// The configuration that a member's agent runs with.

@@ -6,6 +6,7 @@
 mod exposure;
 mod host;
 mod routing;
+mod trials;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +39,7 @@ pub struct Collector {
     layers: watch::Receiver<Arc<Layers>>,
     rejected_reload: watch::Receiver<Option<String>>,
     host: host::Inspector,
+    trials: trials::Runner,
     problems: Vec<ProblemSource>,
     /// The last collection, and when it ended.
     last: Mutex<Option<(Mono, Diagnostics)>>,
@@ -57,6 +59,7 @@ impl Collector {
             layers,
             rejected_reload,
             host: host::Inspector::default(),
+            trials: trials::Runner::default(),
             problems,
             last: Mutex::default(),
         }
@@ -68,13 +71,21 @@ impl Collector {
         let may_write = match inquiry {
             Inquiry::Settings => return json!(settings(&layers, report)),
             Inquiry::Diagnostics => false,
-            Inquiry::FullDiagnostics => true,
+            Inquiry::FullDiagnostics | Inquiry::FreshDiagnostics => true,
         };
         let restricted = async {
             match may_write {
                 true => {
-                    let hba_rules = routing::hba_rules(&self.postgres).await;
-                    Some(exposure::restricted(&layers, report, hba_rules, self.rejected_reload.borrow().clone()))
+                    let fresh = inquiry == Inquiry::FreshDiagnostics;
+                    let trials = self.trials.results(&self.postgres, &layers, report, fresh);
+                    let (hba_rules, trials) = tokio::join!(routing::hba_rules(&self.postgres), trials);
+                    Some(exposure::restricted(
+                        &layers,
+                        report,
+                        hba_rules,
+                        trials,
+                        self.rejected_reload.borrow().clone(),
+                    ))
                 }
                 false => None,
             }

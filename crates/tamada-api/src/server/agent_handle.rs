@@ -27,6 +27,8 @@ pub enum Inquiry {
     Diagnostics,
     /// The diagnostics with the facts that would help an attacker.
     FullDiagnostics,
+    /// The same, without reusing the results of earlier trials.
+    FreshDiagnostics,
     /// The effective configuration.
     Settings,
 }

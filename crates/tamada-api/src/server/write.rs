@@ -17,9 +17,10 @@ use tamada_wire::time::{self, Parsed};
 use tokio::time::timeout;
 
 use super::body::{self, Presence};
+use super::query::Query;
 use super::response::ApiResponse;
 use super::route::Write;
-use super::{AgentHandle, Server};
+use super::{AgentHandle, Inquiry, Server};
 
 /// The agent's own timeouts are all shorter, so this one expires only if the agent hangs.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -52,6 +53,11 @@ impl<D: AgentHandle> Server<D> {
                 return self.change_leader(FailoverKind::ManualFailover, &fields).await;
             }
             Write::Pitr => return self.pitr(&body::read(request, Presence::Required).await?).await,
+            Write::Inquire(Inquiry::FullDiagnostics)
+                if Query::parse(request.uri().query()).get("fresh") == Some("true") =>
+            {
+                return Ok(self.inquire(Inquiry::FreshDiagnostics).await);
+            }
             Write::Inquire(inquiry) => return Ok(self.inquire(inquiry).await),
             Write::CancelSwitchover => Request::ClearFailover,
             Write::Failsafe if !self.agent.report().failsafe_mode => {

@@ -1,11 +1,13 @@
 //! The list of checks. Each adds its findings, and returns the message that is shown if there are none.
 
+mod clients;
 mod configuration;
 mod connection_names;
 mod data;
 mod dcs;
 mod failover;
 mod hosts;
+mod logins;
 mod members;
 mod routing;
 #[cfg(test)]
@@ -14,7 +16,7 @@ mod tests;
 use std::time::Duration;
 
 use tamada_model::PeerResponse;
-use tamada_wire::diagnostics::{Diagnostics, Host, Restricted, Server};
+use tamada_wire::diagnostics::{Diagnostics, HbaSource, Host, Restricted, Server, Trials};
 
 use super::finding::{Findings, Outcome};
 use super::observe::{ClusterFacts, DcsNodes, Diagnosed, MemberFacts, Observed, elapsed};
@@ -40,6 +42,8 @@ const CLUSTER_CHECKS: &[(&str, Check)] = &[
     ("pause", members::pause),
     ("failover", failover::failover),
     ("network", members::network),
+    ("logins", logins::logins),
+    ("clients", clients::clients),
     ("clocks", hosts::clocks),
     ("fencing", hosts::fencing),
     ("timing", configuration::timing),
@@ -57,6 +61,8 @@ const CLUSTER_CHECKS: &[(&str, Check)] = &[
 /// The checks that need only what the members report.
 const WORK_WITHOUT_DCS: [&str; 7] = ["clocks", "fencing", "settings", "backups", "disks", "certificates", "access"];
 
+const OLDER_AGENT: &str = "it runs an older Tamada";
+
 pub fn run(observed: &Observed, limits: Limits) -> Vec<Outcome> {
     let mut findings = Findings::new("dcs");
     let passed = dcs::dcs(observed, &mut findings);
@@ -67,6 +73,10 @@ pub fn run(observed: &Observed, limits: Limits) -> Vec<Outcome> {
         let passed = match observed.cluster.as_ref().ok().or(without_dcs) {
             Some(cluster) => {
                 check(&Input { scope: &observed.scope, dcs: &observed.dcs, cluster, limits }, &mut findings)
+            }
+            None if let ("certificates", Some((file, at))) = (*name, &observed.expired_here) => {
+                hosts::expired_here(file, *at, &mut findings);
+                String::new()
             }
             None => {
                 findings.not_checked("the DCS cannot be read");
@@ -81,6 +91,15 @@ pub fn run(observed: &Observed, limits: Limits) -> Vec<Outcome> {
 impl<'a> Input<'a> {
     fn leader(&self) -> Option<&'a MemberFacts> {
         self.cluster.members.iter().find(|member| Some(&member.name) == self.cluster.keys.leader_name())
+    }
+
+    fn is_leader(&self, name: &str) -> bool {
+        self.cluster.keys.leader_name().is_some_and(|leader| leader.as_str() == name)
+    }
+
+    fn can_lead(&self, name: &str) -> bool {
+        let mut members = self.cluster.members.iter();
+        self.is_leader(name) || members.any(|member| member.name.as_str() == name && !member.key.tags.nofailover())
     }
 
     /// The next step in a pause. A resume demotes a primary without the lock, such as a leader that was just renamed.
@@ -127,6 +146,14 @@ fn host(member: &Diagnosed) -> Result<&Host, String> {
 
 fn server(member: &Diagnosed) -> Result<&Server, String> {
     member.facts.server.as_ref().map_err(|error| format!("its agent cannot query PostgreSQL: {error}"))
+}
+
+fn trials(member: &Diagnosed) -> Result<&Trials, String> {
+    Ok(restricted(member)?.trials.as_ref().ok_or(OLDER_AGENT)?)
+}
+
+fn hba_source(member: &Diagnosed) -> Result<&HbaSource, String> {
+    Ok(restricted(member)?.hba_source.as_ref().ok_or(OLDER_AGENT)?)
 }
 
 fn restricted(member: &Diagnosed) -> Result<&Restricted, String> {

@@ -84,6 +84,9 @@ codes! {
     FailoverImpossible = "failover-impossible",
     PeerUnreachable = "peer-unreachable",
     DcsUnreachableFromMember = "dcs-unreachable-from-member",
+    LoginFails = "login-fails",
+    HbaDiffers = "hba-differs",
+    HbaOverridden = "hba-overridden",
     ClockSkew = "clock-skew",
     GuardFailed = "guard-failed",
     NoFencing = "no-fencing",
@@ -96,8 +99,10 @@ codes! {
     ReplicaMethodMissing = "replica-method-missing",
     WaldumpMissing = "pg-waldump-missing",
     ArchivingFails = "archiving-fails",
+    ArchivingWouldFail = "archiving-would-fail",
     ArchivingOff = "archiving-off",
     BackupsNotConfigured = "backups-not-configured",
+    BackupSectionMissing = "backup-section-missing",
     BackupRepositoryUnusable = "backup-repository-unusable",
     BackupTooOld = "backup-too-old",
     SlotRetainsWal = "slot-retains-wal",
@@ -191,6 +196,11 @@ impl Findings {
 
     pub fn not_checked_on(&mut self, member: &str, reason: &str) {
         self.add(Status::Unknown, Code::NotChecked, format!("not checked on {member}: {reason}")).on(member);
+    }
+
+    /// For what a valid configuration keeps from being checked, which must not fail the cluster on every run.
+    pub fn cannot_be_checked(&mut self, reason: &str) {
+        self.add(Status::Note, Code::NotChecked, format!("not checked: {reason}"));
     }
 
     pub fn has_any_on(&self, member: &str) -> bool {

@@ -1,6 +1,7 @@
 //! Gathers what the checks need. The DCS nodes and the members are queried concurrently, and no request is repeated, so
 //! any number of silent hosts delays the result by a few seconds only.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -11,6 +12,7 @@ use tamada_api::client::{Client, Response};
 use tamada_dcs::DcsError;
 use tamada_dcs_backends::etcd3::survey::survey;
 use tamada_model::{Cluster, DcsConfig, Etcd3Config, Member, MemberName, PeerResponse, Settings, SystemId, Wall};
+use tamada_net::tls::expiry_times;
 use tamada_net::{Cause, Detail};
 use tamada_wire::backups::parse_catalog;
 use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics};
@@ -24,10 +26,18 @@ use crate::{Target, tls_hint, vip};
 
 const DCS_TIMEOUT: Duration = Duration::from_secs(4);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
-/// A member waits up to 4 s for its peers, PostgreSQL and its disks.
-const DIAGNOSTICS_TIMEOUT: Duration = Duration::from_secs(6);
+/// A member waits up to 4 s for its peers, PostgreSQL and its disks, and meanwhile up to 5 s for its trials.
+const DIAGNOSTICS_TIMEOUT: Duration = Duration::from_secs(8);
+const FILE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The repository may be an object store far away. Only members that respond are asked for it.
 const BACKUPS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Whether members try their logins and archiving now, or may report earlier results.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum TrialAge {
+    Fresh,
+    Recent,
+}
 
 pub struct Observed {
     pub scope: String,
@@ -36,6 +46,8 @@ pub struct Observed {
     pub cluster: Result<ClusterFacts, DcsError>,
     /// If it could not be read: the members that the local agent saw last. Keys and settings are defaults.
     pub without_dcs: Option<ClusterFacts>,
+    /// If it could not be read: this host's expired certificate file for the DCS, and when it expired.
+    pub expired_here: Option<(PathBuf, Wall)>,
 }
 
 #[derive(Default)]
@@ -111,12 +123,26 @@ pub struct Diagnosed {
     pub answered_at: Wall,
 }
 
-pub async fn observe(target: &Target) -> Observed {
-    let (dcs, cluster) = tokio::join!(dcs_nodes(&target.dcs_config), cluster(target));
+pub async fn observe(target: &Target, age: TrialAge) -> Observed {
+    let (dcs, cluster) = tokio::join!(dcs_nodes(&target.dcs_config), cluster(target, age));
     let cluster = cluster
         .map_err(|error| dcs.outage.as_ref().map_or(error, |outage| DcsError::unreachable(outage.cause.clone())));
-    let without_dcs = if cluster.is_err() { members_without_dcs(target).await } else { None };
-    Observed { scope: target.scope.clone(), dcs, cluster, without_dcs }
+    let (without_dcs, expired_here) = match cluster {
+        Ok(_) => (None, None),
+        Err(_) => tokio::join!(members_without_dcs(target), expired_certificate(&target.dcs_config)),
+    };
+    Observed { scope: target.scope.clone(), dcs, cluster, without_dcs, expired_here }
+}
+
+/// A chain needs all of its certificates. A CA file may keep expired roots beside their successors.
+async fn expired_certificate(config: &DcsConfig) -> Option<(PathBuf, Wall)> {
+    let (files, now) = (config.tls_files(), tamada_clock::now().wall);
+    let expired = move |file: Option<PathBuf>, deciding: fn(Wall, Wall) -> Wall| {
+        let at = expiry_times(file.as_ref()?).ok()?.into_iter().reduce(deciding)?;
+        (at < now).then_some((file?, at))
+    };
+    let read = tokio::task::spawn_blocking(move || expired(files.cert, Ord::min).or(expired(files.ca, Ord::max)));
+    tokio::time::timeout(FILE_TIMEOUT, read).await.ok()?.ok()?
 }
 
 /// `None` if the configuration file describes no member, or its agent does not respond.
@@ -125,7 +151,7 @@ async fn members_without_dcs(target: &Target) -> Option<ClusterFacts> {
     let urls = ask_for_members(target.client.clone(), url, target.scope.clone()).await.ok()?;
     let keys: Vec<_> =
         urls.into_iter().map(|(name, url)| (name, Member { api_url: Some(url), ..Member::default() })).collect();
-    let members = join_all(keys.iter().map(|(name, key)| member(&target.client, name, key))).await;
+    let members = join_all(keys.iter().map(|(name, key)| member(&target.client, name, key, TrialAge::Recent))).await;
     Some(ClusterFacts { keys: Cluster::default(), settings: Settings::default(), adjustments: Vec::new(), members })
 }
 
@@ -200,20 +226,21 @@ fn raft_nodes(statuses: &NodeStatuses, configured: Vec<String>) -> DcsNodes {
     DcsNodes { kind: DcsKind::Embedded, lists_voters, nodes, alarms, outage: statuses.outage() }
 }
 
-async fn cluster(target: &Target) -> Result<ClusterFacts, DcsError> {
+async fn cluster(target: &Target, age: TrialAge) -> Result<ClusterFacts, DcsError> {
     let (named, dcs) = (target.read(DCS_TIMEOUT).await?, target.dcs_config.name());
     let (settings, adjustments) = tamada_config::dynamic::shared_settings(&named.config_in_force(), dcs);
-    let members = join_all(named.cluster.members.iter().map(|(name, key)| member(&target.client, name, key))).await;
+    let members =
+        join_all(named.cluster.members.iter().map(|(name, key)| member(&target.client, name, key, age))).await;
     Ok(ClusterFacts { keys: named.cluster, settings, adjustments, members })
 }
 
-async fn member(client: &Client, name: &MemberName, key: &Member) -> MemberFacts {
+async fn member(client: &Client, name: &MemberName, key: &Member, age: TrialAge) -> MemberFacts {
     let request = Request { method: Method::GET, path: "/patroni", body: None, timeout: STATUS_TIMEOUT };
     let response = client.call_member(key, request).await.map_err(Detail::from);
     let unreachable_cause = response.as_ref().err().and_then(|error| error.cause);
     let (status, addresses, diagnostics) = match response {
         Ok(response) => {
-            (parse_peer_status(&response.body), vip::parse(&response.body), diagnose(client, name, key).await)
+            (parse_peer_status(&response.body), vip::parse(&response.body), diagnose(client, name, key, age).await)
         }
         Err(error) => {
             (PeerResponse::Unreachable { error: error.text }, None, Err("its REST API does not respond".to_owned()))
@@ -262,9 +289,10 @@ pub fn elapsed(earlier: Wall, later: Wall) -> Duration {
 }
 
 /// `POST` also returns the restricted facts. A caller that may not write gets the rest with `GET`.
-async fn diagnose(client: &Client, name: &MemberName, key: &Member) -> Result<Diagnosed, String> {
+async fn diagnose(client: &Client, name: &MemberName, key: &Member, age: TrialAge) -> Result<Diagnosed, String> {
+    let path = format!("{DIAGNOSTICS_PATH}?fresh={}", age == TrialAge::Fresh);
     let mut requested_at = tamada_clock::now().wall;
-    let mut response = send(client, key, Method::POST, DIAGNOSTICS_PATH, DIAGNOSTICS_TIMEOUT).await?;
+    let mut response = send(client, key, Method::POST, &path, DIAGNOSTICS_TIMEOUT).await?;
     if matches!(response.status, 401 | 403) {
         requested_at = tamada_clock::now().wall;
         response = send(client, key, Method::GET, DIAGNOSTICS_PATH, DIAGNOSTICS_TIMEOUT).await?;

@@ -123,7 +123,7 @@ pub(crate) fn manages_sync_names(config: &PostgresConfig) -> bool {
 }
 
 /// The configured parameters, except those that the agent manages.
-fn configured(config: &PostgresConfig, role: Role, warnings: &mut Vec<String>) -> Parameters {
+pub(crate) fn configured(config: &PostgresConfig, role: Role, warnings: &mut Vec<String>) -> Parameters {
     fn by_lower_name<'a>((name, value): (&'a String, &'a Value)) -> (String, (&'a String, &'a Value)) {
         (name.to_ascii_lowercase(), (name, value))
     }

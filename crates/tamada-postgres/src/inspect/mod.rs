@@ -12,6 +12,7 @@ pub(crate) mod replication_commands;
 pub(crate) mod sender_names;
 pub(crate) mod startup_process;
 pub(crate) mod timeline_fingerprint;
+pub(crate) mod trials;
 pub(crate) mod upkeep;
 pub(crate) mod wal_sample;
 pub(crate) mod waldump;

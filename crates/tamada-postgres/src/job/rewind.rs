@@ -16,6 +16,7 @@ use super::{JobHandle, Outcome};
 use crate::configure::{files, validate};
 use crate::connect::rewind_credentials;
 use crate::dsn;
+use crate::inspect::trials::REWIND_CALLS;
 use crate::inspect::wal_sample::{self, SegmentPosition};
 use crate::markers::Marker;
 use crate::options::{Program, options};
@@ -159,11 +160,8 @@ impl Postgres {
     /// Calls the functions that pg_rewind needs on the source. pg_rewind itself first calls the last one when it has
     /// already emptied files, so that a refusal would ruin the data.
     async fn missing_privilege(&self, from: &RewindSource, upstream: &Upstream) -> Option<String> {
-        let sql = "SELECT pg_catalog.pg_ls_dir('global', true, false), pg_catalog.pg_stat_file('PG_VERSION', true), \
-                   pg_catalog.pg_read_binary_file('PG_VERSION'), \
-                   pg_catalog.pg_read_binary_file('PG_VERSION', 0, 1, true) LIMIT 1";
         let (host, port) = self.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
-        let error = self.connect_to(&host, port).await.ok()?.query(sql).await.err()?;
+        let error = self.connect_to(&host, port).await.ok()?.query(REWIND_CALLS).await.err()?;
         matches!(&error, PgError::Refused { sqlstate, .. } if sqlstate == INSUFFICIENT_PRIVILEGE)
             .then(|| format!("{} refuses the rewind user: {}", from.name, error.with_causes()))
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tamada_config::Layers;
 use tamada_model::{Document, RaftConfig, Report, RestApiConfig, VerifyClient};
-use tamada_wire::diagnostics::{HbaRule, HbaRules, Host, Restricted};
+use tamada_wire::diagnostics::{HbaRule, HbaRules, HbaSource, Host, Restricted, Trials};
 
 /// Without TLS, a recorded handshake lets an attacker test passwords offline.
 const MIN_PASSWORD_LENGTH: usize = 16;
@@ -15,6 +15,7 @@ pub fn restricted(
     layers: &Layers,
     report: &Report,
     hba_rules: Result<Vec<HbaRule>, String>,
+    trials: Trials,
     rejected_reload: Option<String>,
 ) -> Restricted {
     Restricted {
@@ -23,7 +24,32 @@ pub fn restricted(
         ignored_settings: layers.ignored(stored_config(report)),
         hba_rules: Some(HbaRules(hba_rules)),
         rejected_reload,
+        hba_source: Some(hba_source(layers, report)),
+        trials: Some(trials),
     }
+}
+
+fn hba_source(layers: &Layers, report: &Report) -> HbaSource {
+    let config = &layers.checked.postgres;
+    let (local, dynamic) = (hba_lines(layers.local.document()), hba_lines(&layers.dynamic));
+    let of_role = |role: &str| config.role_pg_hba.get(role).or(config.pg_hba.as_ref());
+    let leader_role = if report.is_standby_cluster { "standby_leader" } else { "primary" };
+    let users = [&config.superuser, &config.replication].into_iter().chain(&config.rewind);
+    HbaSource {
+        is_local: local.is_some(),
+        hides_dynamic: local.zip(dynamic).is_some_and(|(local, dynamic)| !dynamic.is_subset(&local)),
+        depends_on_role: of_role("replica") != of_role(leader_role),
+        own_users: users.filter_map(|user| user.username.clone()).collect(),
+    }
+}
+
+/// The words of each rule in one layer's `postgresql.pg_hba`, which is a list or one text.
+fn hba_lines(layer: &Document) -> Option<BTreeSet<Vec<&str>>> {
+    let value = layer.get("postgresql")?.get("pg_hba").filter(|value| !value.is_null())?;
+    let entries = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    let lines = entries.iter().filter_map(|entry| entry.as_str()).flat_map(str::lines);
+    let rules = lines.map(|line| Vec::from_iter(line.split_whitespace().take_while(|word| !word.starts_with('#'))));
+    Some(rules.filter(|words| !words.is_empty()).collect())
 }
 
 /// Removes the host's paths, and the errors that quote them, for a caller that may not write.

@@ -1,5 +1,8 @@
 //! `tamadactl doctor` and `show-config --effective` on running clusters.
 
+mod minor_upgrade;
+mod trials;
+
 use std::collections::BTreeSet;
 use std::fs;
 
@@ -136,7 +139,10 @@ fn a_caller_without_the_password_learns_no_weakness(cluster: &TestCluster, index
     let (output, code) = wait("the other checks pass", || {
         Some(cluster.ctl_with(&anonymous, &DOCTOR, "")).filter(|(output, _)| output.contains("ok        slots"))
     });
-    assert!(code == Some(1) && output.contains("unknown   access: not checked on a"), "{output}");
+    assert!(
+        code == Some(1) && output.contains("unknown   logins, clients, archiving, access: not checked on a"),
+        "{output}"
+    );
     let (output, code) = cluster.ctl_with(&anonymous, &["show-config", "--effective"], "");
     assert!(code == Some(1) && output.contains("refused the request (no auth header received)"), "{output}");
 }

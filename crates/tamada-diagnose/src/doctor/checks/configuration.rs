@@ -45,6 +45,7 @@ pub fn restarts(input: &Input<'_>, findings: &mut Findings) -> String {
 pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
     // Every member reports a mistake in the dynamic configuration, so each text is one finding.
     let [mut unapplied, mut ignored]: [BTreeMap<&str, Vec<&str>>; 2] = Default::default();
+    let mut without_waldump = Vec::new();
     for (name, facts) in input.each(findings, facts) {
         for text in &facts.unapplied {
             unapplied.entry(text).or_default().push(name);
@@ -57,14 +58,7 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
                     let hint = format!("install the program, or correct postgresql.{method}.command");
                     findings.add(Status::Warning, Code::ReplicaMethodMissing, message).on(name).hint(hint);
                 }
-                if host.has_waldump == Some(false) {
-                    let message = format!(
-                        "{name} has no pg_waldump, so it cannot compare timelines by their WAL, count lost \
-                         transactions, or find the last archived commit"
-                    );
-                    let hint = "install it in postgresql.bin_dir; on RHEL and Fedora it is in postgresql-contrib";
-                    findings.add(Status::Warning, Code::WaldumpMissing, message).on(name).hint(hint);
-                }
+                without_waldump.extend((host.has_waldump == Some(false)).then_some(name));
             }
         }
         if facts.restricted.is_none() {
@@ -80,6 +74,15 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
         for text in facts.restricted.iter().flat_map(|restricted| &restricted.ignored_settings) {
             ignored.entry(text).or_default().push(name);
         }
+    }
+    if !without_waldump.is_empty() {
+        let message = format!(
+            "without pg_waldump, {} cannot compare timelines by their WAL, count lost transactions, or find the last \
+             archived commit",
+            without_waldump.join(", ")
+        );
+        let hint = "install it in postgresql.bin_dir; on RHEL and Fedora it is in postgresql-contrib";
+        findings.add(Status::Warning, Code::WaldumpMissing, message).on_members(&without_waldump).hint(hint);
     }
     let edit = format!("tamadactl edit-config {}", input.scope);
     for (text, mut names) in unapplied {

@@ -3,13 +3,17 @@
 use std::time::Duration;
 
 use tamada_model::{PeerResponse, WalBytes, rough_duration};
+use tamada_wire::diagnostics::{Trial, Verdict};
 
-use super::{Input, elapsed, host, server};
+use super::{Input, elapsed, host, server, trials};
 use crate::doctor::finding::{Code, Findings, Status};
-use crate::doctor::observe::Repository;
+use crate::doctor::observe::{MemberFacts, Repository};
 
 /// A WAL file that has waited this long is not being archived, whatever `pg_stat_archiver` says.
 const MAX_ARCHIVE_DELAY: Duration = Duration::from_secs(300);
+
+const ADD_SECTION: &str = "give it the others' backup section and reload; on a cluster from tamada init, sudo tamada init \
+                           migrate on each host shares that section";
 
 pub fn archiving(input: &Input<'_>, findings: &mut Findings) -> String {
     let mut archivers = Vec::new();
@@ -19,8 +23,7 @@ pub fn archiving(input: &Input<'_>, findings: &mut Findings) -> String {
     });
     for (name, (server, backlog, now)) in members {
         if !server.archives {
-            let is_leader = input.leader().is_some_and(|leader| leader.name.as_str() == name);
-            if is_leader && input.cluster.settings.standby_cluster.is_none() {
+            if input.is_leader(name) && input.cluster.settings.standby_cluster.is_none() {
                 let message = format!("archive_mode is off on {name}, so there is no point-in-time recovery");
                 findings.add(Status::Note, Code::ArchivingOff, message).on(name);
             }
@@ -40,13 +43,78 @@ pub fn archiving(input: &Input<'_>, findings: &mut Findings) -> String {
             format!("PostgreSQL's log on {name} has the output of archive_command; pg_wal grows until it succeeds");
         findings.add(status, Code::ArchivingFails, message).on(name).hint(hint);
     }
+    let tried = match after_promotion(input, findings).join(", ") {
+        names if names.is_empty() => names,
+        names => format!("; archive_command reaches the repository from {names} (writing to it is not checked)"),
+    };
     match archivers.is_empty() {
         true => "no member is expected to archive WAL".to_owned(),
-        false => format!("no WAL file is overdue on {}", archivers.join(", ")),
+        false => format!("no WAL file is overdue on {}{tried}", archivers.join(", ")),
     }
 }
 
-/// One member with a `backup` section is enough, and the newest backup that any member finds counts.
+/// The member's trial, if it can become the leader of a cluster that archives.
+fn archive_trial<'a>(input: &Input<'_>, member: &'a MemberFacts) -> Option<Result<&'a Trial, String>> {
+    let archives = server(input.leader()?.diagnostics.as_ref().ok()?).ok()?.archives;
+    let diagnosed = member.diagnostics.as_ref().ok().filter(|_| archives && input.can_lead(member.name.as_str()))?;
+    Some(trials(diagnosed).map(|trials| &trials.archiving))
+}
+
+fn replica_cannot_archive(input: &Input<'_>, member: &MemberFacts) -> bool {
+    !input.is_leader(member.name.as_str())
+        && matches!(archive_trial(input, member), Some(Ok(Trial { verdict: Verdict::Failed | Verdict::Off, .. })))
+}
+
+fn lacks_section(input: &Input<'_>, member: &MemberFacts) -> bool {
+    let has_one =
+        |other: &MemberFacts| matches!(other.repository, Ok(Repository::Read { .. } | Repository::Unreadable(_)));
+    matches!(member.repository, Ok(Repository::NotConfigured)) && input.cluster.members.iter().any(has_one)
+}
+
+/// Returns the members whose trial has passed.
+fn after_promotion<'a>(input: &Input<'a>, findings: &mut Findings) -> Vec<&'a str> {
+    let mut passed = Vec::new();
+    for member in &input.cluster.members {
+        let name = member.name.as_str();
+        // The check of the backups reports a repository that cannot be read.
+        let is_reported = findings.has_any_on(name) || matches!(member.repository, Ok(Repository::Unreadable(_)));
+        let Trial { verdict, detail } = match archive_trial(input, member).filter(|_| !is_reported) {
+            Some(Ok(trial)) => trial,
+            Some(Err(reason)) => {
+                findings.not_checked_on(name, &reason);
+                continue;
+            }
+            None => continue,
+        };
+        match verdict {
+            Verdict::Passed => passed.push(name),
+            Verdict::Unsupported if input.is_leader(name) => {}
+            Verdict::Unsupported => findings.cannot_be_checked(&format!("whether {name} could archive; {detail}")),
+            Verdict::Unknown | Verdict::WrongPassword | Verdict::NotAdmitted | Verdict::NotPrivileged => {
+                findings.not_checked_on(name, &format!("the trial of archive_command: {detail}"));
+            }
+            Verdict::Off | Verdict::Failed => {
+                let mut hint = match *verdict == Verdict::Off {
+                    true => {
+                        format!("set archive_mode for {name} too, then: tamadactl restart {} --rolling", input.scope)
+                    }
+                    false => format!(
+                        "install and configure the program on {name}; pgBackRest needs the cluster's repository, and \
+                         the member's postgresql.data_dir as pg1-path"
+                    ),
+                };
+                if lacks_section(input, member) {
+                    hint = format!("{hint}. Also {ADD_SECTION}");
+                }
+                let message = format!("{name} could not archive WAL as the leader: {detail}");
+                findings.add(Status::Warning, Code::ArchivingWouldFail, message).on(name).hint(hint);
+            }
+        }
+    }
+    passed
+}
+
+/// The newest backup that any member finds counts.
 pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
     let members = &input.cluster.members;
     let mut ages = Vec::new();
@@ -54,7 +122,17 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
         let name = member.name.as_str();
         match &member.repository {
             Err(reason) => findings.not_checked_on(name, reason),
+            Ok(Repository::NotConfigured) if lacks_section(input, member) && !replica_cannot_archive(input, member) => {
+                let message = format!("{name} has no backup section, so a point-in-time recovery would be refused");
+                findings.add(Status::Warning, Code::BackupSectionMissing, message).on(name).hint(ADD_SECTION);
+            }
             Ok(Repository::NotConfigured) => {}
+            Ok(Repository::Unreadable(error)) if replica_cannot_archive(input, member) => {
+                let message = format!("{name} cannot list backups, and could not archive WAL as the leader: {error}");
+                let hint =
+                    format!("install pgBackRest on {name}, with the same repository and stanza as on the leader");
+                findings.add(Status::Warning, Code::BackupRepositoryUnusable, message).on(name).hint(hint);
+            }
             Ok(Repository::Unreadable(error)) => findings
                 .add(Status::Warning, Code::BackupRepositoryUnusable, format!("{name} cannot list backups: {error}"))
                 .on(name)

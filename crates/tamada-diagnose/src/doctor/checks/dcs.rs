@@ -10,6 +10,12 @@ use crate::doctor::observe::{DcsNodes, Observed};
 pub fn dcs(observed: &Observed, findings: &mut Findings) -> String {
     let dcs = &observed.dcs;
     let inspect = dcs.kind.status_command();
+    // No node can be judged with an expired certificate.
+    if let (Err(error), Some((file, at))) = (&observed.cluster, &observed.expired_here) {
+        let message = format!("the DCS cannot be read: {} ({error})", super::hosts::expiry(file, *at));
+        findings.add(Status::Critical, Code::DcsUnreachable, message).hint(crate::tls_hint::RENEW);
+        return String::new();
+    }
     if let Err(error) = &observed.cluster {
         let hint = match (&dcs.outage, dcs_hint::remedy(error, dcs_hint::THIS_COMMAND)) {
             (Some(outage), _) => outage.remedy.clone(),

@@ -78,9 +78,14 @@ fn outranks(reference: &ReferenceHistory, peer: &PeerStatus, own: &PeerStatus) -
     rank.is_higher() || rank == Rank::Equal && peer.tags.failover_priority() > own.tags.failover_priority()
 }
 
-/// A member whose key has expired is known only while the leader retains its slot.
+/// Without a roster, a member whose key has expired is known only while the leader retains its slot.
 fn replica_hint(input: &Input<'_>) -> String {
-    match input.cluster.keys.absent_members().collect::<Vec<_>>().join(", ") {
+    let keys = &input.cluster.keys;
+    let absent: Vec<_> = match keys.roster {
+        Some(_) => keys.lost_members().map(|(name, _)| name.as_str()).collect(),
+        None => keys.absent_members().collect(),
+    };
+    match absent.join(", ") {
         absent if absent.is_empty() => "start the missing member if there is one, or add a second member".to_owned(),
         absent => format!("start the agent on {absent}, or add another member"),
     }

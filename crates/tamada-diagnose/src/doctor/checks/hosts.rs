@@ -1,15 +1,19 @@
 //! The checks of each member's host: clock, fencing, disks and certificates.
 
+use std::path::Path;
 use std::time::Duration;
 
-use tamada_model::{GuardStatus, WalBytes, rough_duration};
+use tamada_model::{GuardStatus, WalBytes, Wall, rough_duration};
+use tamada_net::Cause;
 use tamada_wire::diagnostics::{Certificate, Space};
 use tamada_wire::time::ZonedTime;
 
 use super::{Input, elapsed, host};
 use crate::doctor::finding::{Code, Findings, Status};
 use crate::doctor::observe::Diagnosed;
+use crate::tls_hint::RENEW;
 
+pub const DATE: &str = "%Y-%m-%d %H:%M UTC";
 const MAX_SKEW_SECONDS: f64 = 1.0;
 const DISK_WARNING_PERCENT: u64 = 90;
 const DISK_CRITICAL_PERCENT: u64 = 97;
@@ -96,7 +100,19 @@ pub fn disks(input: &Input<'_>, findings: &mut Findings) -> String {
     format!("the fullest file system is {fullest}% full")
 }
 
+pub fn expiry(file: &Path, at: Wall) -> String {
+    format!("the certificate {} on this host has expired ({})", file.display(), ZonedTime::utc(at).format(DATE))
+}
+
+pub fn expired_here(file: &Path, at: Wall, findings: &mut Findings) {
+    findings.add(Status::Critical, Code::CertificateExpiring, expiry(file, at)).hint(RENEW);
+}
+
 pub fn certificates(input: &Input<'_>, findings: &mut Findings) -> String {
+    for member in input.cluster.members.iter().filter(|member| member.unreachable_cause == Some(Cause::TlsExpired)) {
+        let message = format!("the certificate of the REST API of {} has expired", member.name);
+        findings.add(Status::Critical, Code::CertificateExpiring, message).on(member.name.as_str()).hint(RENEW);
+    }
     let mut first: Option<Duration> = None;
     for (name, (host, now)) in input.each(findings, |member| Ok((host(member)?, member.facts.sent_at))) {
         for Certificate { setting, file, expires_at } in &host.certificates {
@@ -118,13 +134,9 @@ pub fn certificates(input: &Input<'_>, findings: &mut Findings) -> String {
                 } else {
                     format!("expires in {}", rough_duration(left))
                 };
-                let date = ZonedTime::utc(expires_at).format("%Y-%m-%d %H:%M UTC");
+                let date = ZonedTime::utc(expires_at).format(DATE);
                 let message = format!("{setting} of {name}, {file}, {when} ({date})");
-                let hint = match setting.starts_with("ssl_") {
-                    true => format!("replace the file, then run SELECT pg_reload_conf() on {name}"),
-                    false => "replace the file under the same name; the next connection uses it".to_owned(),
-                };
-                findings.add(status, Code::CertificateExpiring, message).on(name).hint(hint);
+                findings.add(status, Code::CertificateExpiring, message).on(name).hint(RENEW);
             }
         }
     }

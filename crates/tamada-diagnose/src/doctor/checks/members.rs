@@ -2,6 +2,7 @@
 
 use tamada_model::{Code as WhyCode, Duplicate, PeerResponse, PeerStatus, Severity, SynchronousMode};
 use tamada_wire::rest::MemberWhy;
+use tamada_wire::time::ZonedTime;
 
 use super::{Input, facts};
 use crate::doctor::finding::{Code, Findings, Status};
@@ -23,8 +24,16 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
         let message = "no member holds the leader lock";
         findings.add(Status::Critical, Code::NoLeader, message).hint(format!("tamadactl why {scope}"));
     }
-    // The leader keeps the slot of a member whose key has expired for `member_slots_ttl`.
-    for slot in keys.absent_members() {
+    for (name, entry) in keys.lost_members() {
+        let since = entry.lost_since.map(|at| format!(" since {}", ZonedTime::utc(at).format(super::hosts::DATE)));
+        findings
+            .add(Status::Warning, Code::MemberAbsent, format!("{name} is absent{}", since.unwrap_or_default()))
+            .on(name.as_str())
+            .hint(format!("start its agent, or if it is gone for good: tamadactl member remove {name}"));
+    }
+    // A member that the roster lacks is known by its slot, which the leader keeps for `member_slots_ttl`.
+    let listed: Vec<_> = keys.lost_members().map(|(name, _)| name).chain(keys.removed_members()).collect();
+    for slot in keys.absent_members().filter(|slot| !listed.iter().any(|name| name.slot_name() == *slot)) {
         findings
             .add(Status::Warning, Code::MemberAbsent, format!("the member that used the slot {slot} has disappeared"))
             .hint("start its agent; if it was renamed or removed, this ends after member_slots_ttl");

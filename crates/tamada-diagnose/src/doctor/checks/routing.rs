@@ -24,7 +24,7 @@ pub fn routing(input: &Input<'_>, findings: &mut Findings) -> String {
                 .hint(&problem.hint);
         }
     }
-    across_members::compare(input, findings);
+    let addresses = across_members::compare(input, findings);
     let routers: Vec<_> = reports.iter().filter(|(_, routing)| routing.has_router).collect();
     let mut open_to_other_hosts = Vec::new();
     for (server, facts) in &members {
@@ -59,8 +59,10 @@ pub fn routing(input: &Input<'_>, findings: &mut Findings) -> String {
         names => format!("no pg_hba.conf admits the clients of the router on {names} without a password"),
     };
     match open_to_other_hosts.join(", ") {
-        names if names.is_empty() => routers,
-        names => format!("{routers}; run no `tamada router` on the other hosts that pg_hba.conf trusts on {names}"),
+        names if names.is_empty() => addresses + &routers,
+        names => format!(
+            "{addresses}{routers}; run no `tamada router` on the other hosts that pg_hba.conf trusts on {names}"
+        ),
     }
 }
 
@@ -92,7 +94,7 @@ fn report_open_rules(server: &str, rules: &[HbaRule], sources: &[Source<'_>], fi
 }
 
 /// `pg_hba_file_rules` splits `10.0.0.0/24` into an address and a mask.
-fn address_as_written(HbaRule { address, netmask, .. }: &HbaRule) -> String {
+pub fn address_as_written(HbaRule { address, netmask, .. }: &HbaRule) -> String {
     let Some(netmask) = netmask else { return address.clone() };
     let bits = match netmask.parse() {
         Ok(IpAddr::V4(mask)) => u128::from(mask.to_bits()) << 96,

@@ -6,7 +6,9 @@ use tamada_model::{
     Cluster, FailsafeMode, Initialize, KeyVersion, Lsn, Member, PeerResponse, PeerStatus, Settings, SyncState,
     SynchronousMode, SystemId, Tags, Versioned, Wall,
 };
-use tamada_wire::diagnostics::{ArchiveBacklog, Certificate, Peer, Routing, Slot, Space, Volume};
+use tamada_wire::diagnostics::{
+    ArchiveBacklog, Certificate, HbaRule, HbaRules, Login, Peer, Routing, Slot, Space, Trial, Verdict, Volume,
+};
 
 use super::*;
 use crate::doctor::finding::{Code, Status};
@@ -56,7 +58,13 @@ fn member(name: &str) -> MemberFacts {
             rest_is_open: false,
             raft_weakness: None,
             ignored_settings: Vec::new(),
-            hba_rules: None,
+            hba_rules: Some(HbaRules(Ok(Vec::new()))),
+            hba_source: Some(HbaSource { own_users: vec!["replicator".to_owned()], ..HbaSource::default() }),
+            trials: Some(Trials {
+                logins: Vec::new(),
+                archiving: Trial::new(Verdict::Passed, ""),
+                hba_needs_reload: false,
+            }),
             rejected_reload: None,
         }),
     };
@@ -90,6 +98,7 @@ impl Case {
             dcs: DcsNodes { lists_voters: true, nodes, ..DcsNodes::default() },
             cluster: Ok(ClusterFacts { keys, settings: Settings::default(), adjustments: Vec::new(), members }),
             without_dcs: None,
+            expired_here: None,
         })
     }
 
@@ -103,6 +112,10 @@ impl Case {
 
     fn host(&mut self, index: usize) -> &mut Host {
         self.diagnosed(index).facts.host.as_mut().unwrap()
+    }
+
+    fn restricted(&mut self, index: usize) -> &mut Restricted {
+        self.diagnosed(index).facts.restricted.as_mut().unwrap()
     }
 
     fn server(&mut self, index: usize) -> &mut Server {
@@ -384,11 +397,15 @@ fn the_newest_backup_of_this_cluster_counts() {
         })
     };
     let (ours, absent) = (|days| repository("7000000001", days), || Ok(Repository::NotConfigured));
-    assert_eq!(with([absent(), ours(Some(9)), ours(Some(2))]), NONE);
-    assert_eq!(with([absent(), ours(Some(3)), ours(Some(3))]), ["warning backup-too-old"]);
-    assert_eq!(with([absent(), absent(), ours(None)]), ["warning backup-too-old"]);
+    assert_eq!(with([ours(None), ours(Some(9)), ours(Some(2))]), NONE);
+    assert_eq!(with([absent(), ours(Some(9)), ours(Some(2))]), ["warning backup-section-missing"]);
+    assert_eq!(with([ours(None), ours(Some(3)), ours(Some(3))]), ["warning backup-too-old"]);
+    assert_eq!(with([ours(None), ours(None), ours(None)]), ["warning backup-too-old"]);
     assert_eq!(with([absent(), absent(), absent()]), ["note backups-not-configured"]);
-    assert_eq!(with([absent(), absent(), repository("7000000002", Some(0))]), ["critical backup-repository-unusable"]);
+    assert_eq!(
+        with([ours(Some(0)), ours(Some(0)), repository("7000000002", Some(0))]),
+        ["critical backup-repository-unusable"]
+    );
 }
 
 #[test]
@@ -498,4 +515,59 @@ fn a_setting_that_several_members_report_is_one_finding_with_a_result_for_each()
     let found = outcomes.iter().filter(|outcome| outcome.code.is_some());
     let found: Vec<_> = found.map(|outcome| (outcome.results().len(), outcome.message.as_str())).collect();
     assert_eq!(found, [(2, "b, c could not apply work_mem"), (3, "a, b, c: tll"), (1, "b: wachdog")]);
+}
+
+#[test]
+fn the_passed_check_names_the_holder_of_the_virtual_ip() {
+    let mut case = Case::healthy();
+    (0..3).for_each(|index| case.set_vip(index, index == 0));
+    assert_eq!(case.message("routing"), "the virtual IP 10.0.0.10 is on a; no member runs a router");
+}
+
+#[test]
+fn only_differences_that_a_client_would_notice_count() {
+    let rule = |text: &str| {
+        let words: Vec<_> = text.split(' ').map(str::to_owned).collect();
+        let [users, address, method] = words.try_into().unwrap();
+        HbaRule { line: 1, kind: "host".into(), databases: "all".into(), users, address, netmask: None, method }
+    };
+    for (of_others, of_c, expected) in [
+        ("replicator c md5", "replicator a md5", ""),
+        ("app x md5; app y md5", "app y md5; app x md5", ""),
+        ("app x md5; app y md5", "app x md5", "warning hba-differs"),
+        ("app x reject; app all md5", "app all md5; app x reject", "warning hba-differs"),
+    ] {
+        let mut case = Case::healthy();
+        for (index, file) in [of_others, of_others, of_c].into_iter().enumerate() {
+            case.restricted(index).hba_rules = Some(HbaRules(Ok(file.split("; ").map(rule).collect())));
+        }
+        assert_eq!(case.findings().concat(), expected, "{of_c}");
+        case.cluster().members[2].key.tags = Tags([("nofailover".to_owned(), json!(true))].into_iter().collect());
+        assert_eq!(case.findings(), NONE);
+    }
+}
+
+#[test]
+fn a_replica_whose_rules_change_with_its_promotion_may_refuse_logins() {
+    let mut case = Case::healthy();
+    let login = Login { member: "b".into(), purpose: "rewind".into(), trial: Trial::new(Verdict::NotAdmitted, "no") };
+    case.restricted(0).trials.as_mut().unwrap().logins.push(login);
+    assert_eq!(case.findings(), ["warning login-fails"]);
+    case.restricted(1).hba_source.as_mut().unwrap().depends_on_role = true;
+    assert_eq!(case.findings(), ["note not-checked"; 2]);
+}
+
+#[test]
+fn a_replica_without_any_backup_setup_is_one_finding() {
+    for (verdict, repository, expected) in [
+        (Verdict::Failed, Ok(Repository::NotConfigured), "warning archiving-would-fail"),
+        (Verdict::Failed, Ok(Repository::Unreadable("no".into())), "warning backup-repository-unusable"),
+        (Verdict::Off, repository("7000000001", None), "warning archiving-would-fail"),
+        (Verdict::Unsupported, repository("7000000001", None), "note not-checked"),
+    ] {
+        let mut case = Case::healthy();
+        case.restricted(1).trials.as_mut().unwrap().archiving.verdict = verdict;
+        case.cluster().members[1].repository = repository;
+        assert_eq!(case.findings(), [expected]);
+    }
 }

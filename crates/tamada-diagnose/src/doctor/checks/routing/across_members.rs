@@ -8,7 +8,8 @@ use crate::doctor::finding::{Code, Findings, Status};
 use crate::doctor::observe::MemberFacts;
 use crate::vip::PrimaryAddresses;
 
-pub fn compare(input: &Input<'_>, findings: &mut Findings) {
+/// Returns where the addresses are, as the start of the message of a passed check.
+pub fn compare(input: &Input<'_>, findings: &mut Findings) -> String {
     // A member without diagnostics is reported as not checked. It may run Patroni with a vip-manager.
     let members: Vec<_> = input.cluster.members.iter().filter(|member| member.diagnostics.is_ok()).collect();
     let addresses = members.iter().filter_map(|member| Some((member.name.clone(), member.addresses.clone()?)));
@@ -34,6 +35,8 @@ pub fn compare(input: &Input<'_>, findings: &mut Findings) {
         }
     }
     locate(input, &addresses, findings);
+    let place = |ip| format!("the virtual IP {ip} is on {}; ", addresses.holders(ip).first().unwrap_or(&"no member"));
+    addresses.all().into_iter().map(place).collect()
 }
 
 fn has_pgbouncer(member: &MemberFacts) -> bool {

@@ -1,0 +1,90 @@
+//! The check that each member can log in to every possible leader. Failures with the same cure are one finding.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tamada_wire::diagnostics::{Login, Verdict};
+
+use super::{Input, hba_source, trials};
+use crate::doctor::finding::{Code, Findings, Status};
+
+pub fn logins(input: &Input<'_>, findings: &mut Findings) -> String {
+    let mut by_verdict: BTreeMap<Verdict, Vec<(&str, &Login)>> = BTreeMap::new();
+    for (name, trials) in input.each(findings, trials) {
+        for login in &trials.logins {
+            let verdict = match login.trial.verdict {
+                Verdict::NotAdmitted | Verdict::Failed if rules_will_change(input, &login.member) => {
+                    Verdict::Unsupported
+                }
+                verdict => verdict,
+            };
+            by_verdict.entry(verdict).or_default().push((name, login));
+        }
+    }
+    let mut passed = "no member has another running member to follow".to_owned();
+    for (verdict, logins) in by_verdict {
+        let purposes: BTreeSet<_> = logins.iter().map(|(_, login)| login.purpose.as_str()).collect();
+        let mut names: Vec<_> = logins.iter().map(|(name, _)| *name).collect();
+        names.dedup();
+        let described = describe(&logins);
+        match verdict {
+            Verdict::Passed => {
+                let users = Vec::from_iter(purposes).join(" and ");
+                passed = format!("each member logs in to every running possible leader with the {users} credentials");
+            }
+            Verdict::Unknown | Verdict::Off => findings.not_checked(&described),
+            Verdict::Unsupported => findings.cannot_be_checked(&format!("a promotion changes pg_hba; now {described}")),
+            Verdict::WrongPassword | Verdict::NotAdmitted | Verdict::NotPrivileged | Verdict::Failed => {
+                let message = format!("a member may not rejoin after a failover: {described}");
+                findings
+                    .add(Status::Warning, Code::LoginFails, message)
+                    .on_members(&names)
+                    .hint(cure(verdict, &purposes));
+            }
+        }
+    }
+    passed
+}
+
+fn rules_will_change(input: &Input<'_>, name: &str) -> bool {
+    let mut replicas = input.cluster.members.iter().filter(|member| !input.is_leader(member.name.as_str()));
+    let diagnosed = replicas.find(|member| member.name.as_str() == name).and_then(|one| one.diagnostics.as_ref().ok());
+    diagnosed.is_some_and(|diagnosed| hba_source(diagnosed).is_ok_and(|source| source.depends_on_role))
+}
+
+fn describe(logins: &[(&str, &Login)]) -> String {
+    let mut by_error: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
+    for (name, Login { member, purpose, trial }) in logins {
+        by_error.entry((purpose, &trial.detail)).or_default().push(format!("{name} to {member}"));
+    }
+    let parts = by_error
+        .iter()
+        .map(|((purpose, error), pairs)| format!("the {purpose} login fails from {} ({error})", pairs.join(", ")));
+    parts.collect::<Vec<_>>().join("; ")
+}
+
+fn cure(verdict: Verdict, purposes: &BTreeSet<&str>) -> String {
+    let each = |cure: fn(&str) -> String| purposes.iter().map(|purpose| cure(purpose)).collect::<Vec<_>>().join("; ");
+    let rotate = each(|purpose| format!("tamadactl password rotate {purpose}"));
+    match verdict {
+        Verdict::WrongPassword => format!(
+            "{rotate}. Without secrets.key, set the password in postgresql.authentication on every member, and reload"
+        ),
+        Verdict::NotAdmitted => "check that the role exists and has LOGIN, and admit it from every member: see \
+                                 tamadactl hba list, or postgresql.pg_hba if it is in the hosts' files"
+            .to_owned(),
+        Verdict::NotPrivileged => each(|purpose| {
+            match purpose {
+                "replication" => "on the primary: ALTER ROLE <replication user> REPLICATION",
+                _ => {
+                    "on the primary: GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, \
+                     boolean), pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO \
+                     <rewind user>, who also needs CONNECT on the database"
+                }
+            }
+            .to_owned()
+        }),
+        Verdict::Failed | Verdict::Passed | Verdict::Off | Verdict::Unsupported | Verdict::Unknown => {
+            format!("correct postgresql.authentication or the certificates, and reload; for a wrong password: {rotate}")
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! Tries what this member will need after a failover, for `tamadactl doctor`: its logins and its `archive_command`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tamada_model::Role;
+
+use crate::configure::parameters;
+use crate::connect::StatementTimeout;
+use crate::process::{child, pasteable};
+use crate::{PgError, Postgres, pgbackrest, shell_words, wal};
+
+/// Calls each function that pg_rewind needs on its source.
+pub(crate) const REWIND_CALLS: &str = "SELECT pg_catalog.pg_ls_dir('global', true, false), \
+    pg_catalog.pg_stat_file('PG_VERSION', true), pg_catalog.pg_read_binary_file('PG_VERSION'), \
+    pg_catalog.pg_read_binary_file('PG_VERSION', 0, 1, true) LIMIT 1";
+
+/// `archive_library` exists from PostgreSQL 15.
+const SETTINGS: &str = "SELECT current_setting('archive_mode') <> 'off', current_setting('archive_command'), \
+    current_setting('archive_library', true), \
+    (pg_stat_file(current_setting('hba_file'), true)).modification > pg_conf_load_time()";
+
+/// No such segment can exist, because timelines begin at 1.
+const NO_SEGMENT: &str = "000000000000000000000000";
+/// pgBackRest's exit code for a missing file.
+const FILE_MISSING: i32 = 55;
+
+/// What the running server would work with as the primary.
+pub struct PrimarySettings {
+    archives: bool,
+    archive_command: String,
+    archive_library: String,
+    /// `pg_hba.conf` was modified after PostgreSQL last loaded it.
+    pub hba_needs_reload: bool,
+}
+
+pub enum ArchiveTrial {
+    Passed,
+    Off,
+    /// The text says why it cannot be tried.
+    Unsupported(&'static str),
+    Failed(String),
+}
+
+impl Postgres {
+    pub async fn try_replication_login(&self, host: &str, port: u16) -> Result<(), PgError> {
+        self.connect_replication_to(host, port).await?.query("IDENTIFY_SYSTEM").await.map(drop)
+    }
+
+    pub async fn try_rewind_login(&self, host: &str, port: u16) -> Result<(), PgError> {
+        self.connect_to(host, port).await?.query(REWIND_CALLS).await.map(drop)
+    }
+
+    /// The section of `postgresql.authentication` that pg_rewind logs in with.
+    pub fn rewind_purpose(&self) -> &'static str {
+        if self.config().rewind.is_some() { "rewind" } else { "superuser" }
+    }
+
+    /// A promotion applies `parameters_primary`, but not an `archive_mode` in it, which needs a restart.
+    pub async fn primary_settings(&self) -> Result<PrimarySettings, PgError> {
+        let row = self.connect_locally("diagnostics", StatementTimeout::Short).await?.query_row(SETTINGS).await?;
+        let (config, role) = (self.config(), self.shared().role);
+        let [now, promoted] = [role, Role::Primary].map(|role| parameters::configured(&config, role, &mut Vec::new()));
+        let value = |name: &str, column| match promoted.get(name) {
+            Some(value) if now.get(name) != Some(value) => value.clone(),
+            Some(_) | None => row.text(column),
+        };
+        Ok(PrimarySettings {
+            archives: row.boolean(0),
+            archive_command: value("archive_command", 1),
+            archive_library: value("archive_library", 2),
+            hba_needs_reload: row.boolean(3),
+        })
+    }
+
+    /// Gives pgBackRest a segment that does not exist. It checks its configuration, `pg1-path`, the repository and the
+    /// stanza's system identifier before it misses the file, and writes nothing. Another command is not run: it might
+    /// store an empty file.
+    pub async fn try_archiving(&self, settings: &PrimarySettings, timeout: Duration) -> Result<ArchiveTrial, PgError> {
+        if !settings.archives {
+            return Ok(ArchiveTrial::Off);
+        }
+        if !settings.archive_library.is_empty() {
+            return Ok(ArchiveTrial::Unsupported("only PostgreSQL can run an archive_library"));
+        }
+        let Some(line) = pgbackrest_line(&settings.archive_command) else {
+            return self.find_program(&settings.archive_command, timeout).await;
+        };
+        let mut shell = child::shell_in(&self.data_dir(), &line);
+        // A variable, because pgBackRest refuses an option that the command has already.
+        shell.env("PGBACKREST_LOG_LEVEL_CONSOLE", "error").kill_on_drop(true);
+        let output = child::output(shell, timeout).await?;
+        let text = output.stdout + &output.stderr;
+        let error = text.split_once("ERROR: ").map_or(text.as_str(), |(_, error)| error);
+        Ok(match output.code {
+            FILE_MISSING if error.contains(NO_SEGMENT) => ArchiveTrial::Passed,
+            FILE_MISSING if error.is_empty() => ArchiveTrial::Unsupported("archive_command turns off pgBackRest's log"),
+            0 => ArchiveTrial::Unsupported("pgBackRest skipped the file, as it does beyond archive-push-queue-max"),
+            code => {
+                let quote = pgbackrest::one_line(&error.lines().take(2).collect::<Vec<_>>().join(" "));
+                ArchiveTrial::Failed(format!("archive_command exited with code {code}: {quote}"))
+            }
+        })
+    }
+
+    async fn find_program(&self, command: &str, timeout: Duration) -> Result<ArchiveTrial, PgError> {
+        let Some(program) = command.split_whitespace().next() else {
+            return Ok(ArchiveTrial::Failed("archive_command is empty".to_owned()));
+        };
+        if program.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
+            let search = child::shell_in(&self.data_dir(), &format!("command -v {program}"));
+            if !child::output(search, timeout).await?.ok() {
+                return Ok(ArchiveTrial::Failed(format!("the program {program} of archive_command is not found")));
+            }
+        }
+        Ok(ArchiveTrial::Unsupported("only a plain pgbackrest archive-push can be tried without archiving a file"))
+    }
+}
+
+/// The trial's command line, if the command is one call of `pgbackrest archive-push`. It is made synchronous, because
+/// the asynchronous process would push the files that are ready.
+fn pgbackrest_line(command: &str) -> Option<String> {
+    if command.contains(|c| ";&|<>$`()*?~#\n".contains(c)) {
+        return None;
+    }
+    let mut words = shell_words::split(&wal::expand(command, &format!("pg_wal/{NO_SEGMENT}"), NO_SEGMENT))?;
+    let program = words.first().filter(|word| !word.contains('='))?;
+    let is_push = Path::new(program).ends_with("pgbackrest")
+        && words.iter().any(|word| word == "archive-push")
+        && words.iter().any(|word| Path::new(word).ends_with(NO_SEGMENT));
+    words.retain(|word| !word.starts_with("--archive-async") && word != "--no-archive-async");
+    let words: Vec<_> = words.iter().map(|word| pasteable::quote(word)).collect();
+    is_push.then(|| format!("exec {} --no-archive-async", words.join(" ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_single_call_of_pgbackrest_is_run() {
+        let line = pgbackrest_line("/bin/pgbackrest --archive-async archive-push \"%p\"").unwrap();
+        assert_eq!(line, format!("exec /bin/pgbackrest archive-push pg_wal/{NO_SEGMENT} --no-archive-async"));
+        for command in [
+            "",
+            "cp %p /archive/%f",
+            "pgbackrest archive-push %p; gzip <%p >/archive/%f",
+            "pgbackrest --stanza=$STANZA archive-push %p",
+            "PGBACKREST_CONFIG_PATH=/etc/pgbackrest pgbackrest archive-push %p",
+            "pgbackrest archive-push pg_wal/00000002.history",
+            "pgbackrest expire %p",
+        ] {
+            assert_eq!(pgbackrest_line(command), None, "{command}");
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Runs the trials of the diagnostics concurrently, and keeps their results, so that a dashboard causes few logins.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tamada_clock as clock;
+use tamada_config::Layers;
+use tamada_model::{Mono, Report};
+use tamada_postgres::{ArchiveTrial, PgError, Postgres};
+use tamada_wire::diagnostics::{Login, Trial, Trials, Verdict};
+use tokio::sync::Mutex;
+
+/// For each trial. Released versions of `tamadactl` wait 6 s for the response.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const REUSE: Duration = Duration::from_secs(15 * 60);
+/// For results of which one is unknown.
+const REUSE_INCOMPLETE: Duration = Duration::from_secs(2 * 60);
+
+const INVALID_PASSWORD: &str = "28P01";
+const INVALID_AUTHORIZATION: &str = "28000";
+const INSUFFICIENT_PRIVILEGE: &str = "42501";
+/// "too_many_connections", which the other members' trials can cause, and "query_canceled".
+const BUSY: [&str; 2] = ["53300", "57014"];
+
+/// A member that is the leader or can become it.
+#[derive(PartialEq)]
+struct Upstream {
+    name: String,
+    /// `None` unless PostgreSQL runs.
+    address: Option<(String, u16)>,
+}
+
+struct Round {
+    ended: Mono,
+    layers: Weak<Layers>,
+    upstreams: Vec<Upstream>,
+    trials: Trials,
+}
+
+#[derive(Default)]
+pub struct Runner(Mutex<Option<Round>>);
+
+impl Runner {
+    /// Requests that arrive during a round share it. Unless `fresh`, so do later ones, while the configuration and the
+    /// running members are the same.
+    pub async fn results(&self, postgres: &Postgres, layers: &Arc<Layers>, report: &Report, fresh: bool) -> Trials {
+        let (received, upstreams) = (clock::now().mono, upstreams(report));
+        let mut last = self.0.lock().await;
+        if let Some(round) = &*last {
+            let is_unchanged = round.upstreams == upstreams && round.layers.ptr_eq(&Arc::downgrade(layers));
+            let reuse = if is_unchanged && !fresh { reuse_time(&round.trials) } else { Duration::ZERO };
+            if round.ended + reuse > received {
+                return round.trials.clone();
+            }
+        }
+        let trials = run(postgres, report, &upstreams, layers.checked.postgres.use_pg_rewind).await;
+        let round = Round { ended: clock::now().mono, layers: Arc::downgrade(layers), upstreams, trials };
+        last.insert(round).trials.clone()
+    }
+}
+
+fn reuse_time(trials: &Trials) -> Duration {
+    let mut all = trials.logins.iter().map(|login| &login.trial).chain([&trials.archiving]);
+    if all.any(|trial| trial.verdict == Verdict::Unknown) { REUSE_INCOMPLETE } else { REUSE }
+}
+
+/// Includes this member, so that the start of its server ends the reuse too.
+fn upstreams(report: &Report) -> Vec<Upstream> {
+    let Some(cluster) = &report.cluster else { return Vec::new() };
+    if cluster.member(&report.name).is_some_and(|own| own.tags.nostream()) {
+        return Vec::new();
+    }
+    let possible =
+        cluster.members.iter().filter(|(name, key)| !key.tags.nofailover() || cluster.leader_name() == Some(*name));
+    possible
+        .map(|(name, key)| Upstream { name: name.to_string(), address: key.address().filter(|_| key.is_running()) })
+        .collect()
+}
+
+async fn run(postgres: &Postgres, report: &Report, upstreams: &[Upstream], rewinds: bool) -> Trials {
+    let others = upstreams.iter().filter(|upstream| upstream.name != report.name.as_str());
+    let logins = join_all(others.map(|upstream| log_in(postgres, upstream, rewinds)));
+    let mut hba_needs_reload = false;
+    let archiving = in_time(async {
+        let settings = postgres.primary_settings().await?;
+        hba_needs_reload = settings.hba_needs_reload;
+        postgres.try_archiving(&settings, TIMEOUT).await
+    });
+    let (logins, archiving) = tokio::join!(logins, archiving);
+    let mut logins = logins.concat();
+    let archiving = match archiving {
+        Ok(ArchiveTrial::Passed) => Trial::new(Verdict::Passed, ""),
+        Ok(ArchiveTrial::Off) => Trial::new(Verdict::Off, "archive_mode is off"),
+        Ok(ArchiveTrial::Unsupported(reason)) => Trial::new(Verdict::Unsupported, reason),
+        Ok(ArchiveTrial::Failed(error)) => Trial::new(Verdict::Failed, error),
+        Err(error) => {
+            let trial = failed_login(&error);
+            if trial.verdict == Verdict::WrongPassword {
+                logins.push(Login { member: report.name.to_string(), purpose: "superuser".to_owned(), trial });
+            }
+            Trial::new(Verdict::Unknown, error.with_causes())
+        }
+    };
+    Trials { logins, archiving, hba_needs_reload }
+}
+
+async fn log_in(postgres: &Postgres, upstream: &Upstream, rewinds: bool) -> Vec<Login> {
+    let Some((host, port)) = &upstream.address else { return Vec::new() };
+    let rewind = async { if rewinds { Some(in_time(postgres.try_rewind_login(host, *port)).await) } else { None } };
+    let (replication, rewind) = tokio::join!(in_time(postgres.try_replication_login(host, *port)), rewind);
+    let login = |purpose: &str, result: Result<(), PgError>| Login {
+        member: upstream.name.clone(),
+        purpose: purpose.to_owned(),
+        trial: result.map_or_else(|error| failed_login(&error), |()| Trial::new(Verdict::Passed, "")),
+    };
+    let mut logins = vec![login("replication", replication)];
+    logins.extend(rewind.map(|result| login(postgres.rewind_purpose(), result)));
+    logins
+}
+
+async fn in_time<T>(trial: impl Future<Output = Result<T, PgError>>) -> Result<T, PgError> {
+    tokio::time::timeout(TIMEOUT, trial).await.unwrap_or(Err(PgError::TimedOut(TIMEOUT)))
+}
+
+fn failed_login(error: &PgError) -> Trial {
+    if let PgError::Refused { sqlstate, message } = error {
+        let verdict = match sqlstate.as_str() {
+            INVALID_PASSWORD => Verdict::WrongPassword,
+            INVALID_AUTHORIZATION => Verdict::NotAdmitted,
+            INSUFFICIENT_PRIVILEGE => Verdict::NotPrivileged,
+            state if BUSY.contains(&state) => Verdict::Unknown,
+            _ => Verdict::Failed,
+        };
+        Trial::new(verdict, message)
+    } else if let PgError::ConnectionFailed { why, .. } = error {
+        Trial::new(Verdict::Failed, why)
+    } else {
+        Trial::new(Verdict::Unknown, error.with_causes())
+    }
+}
