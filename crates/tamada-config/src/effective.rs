@@ -1,8 +1,8 @@
 //! Merges the built-in defaults, the dynamic configuration and the local configuration, in rising precedence.
 //!
 //! Timeouts and whatever must be equal on all members are dynamic only. This host's addresses and paths are local only.
-//! Other `postgresql` keys may be in either, and the local value wins. A key in the wrong layer is ignored, as in
-//! Patroni.
+//! Other `postgresql` and `backup` keys may be in either, and the local value wins. A key in the wrong layer is ignored,
+//! as in Patroni.
 
 use std::collections::HashMap;
 
@@ -12,7 +12,7 @@ use tamada_model::document::truthy;
 
 use crate::controlled;
 use crate::legacy;
-use crate::path::section;
+use crate::path::{at, section, set};
 use crate::rows;
 
 /// Top-level keys that are not copied from the local configuration as they are.
@@ -33,8 +33,18 @@ pub fn effective(local: &Document, dynamic: &Document, warnings: &mut Vec<String
     overlay_local(local, &mut result, &mut postgresql, &mut parameters);
     postgresql.insert("parameters".to_owned(), Value::Object(parameters.values));
     result.insert("postgresql".to_owned(), Value::Object(postgresql));
+    take_dynamic_backup(dynamic, &mut result);
     legacy::rewrite(&mut result);
     result
+}
+
+/// Key by key, so that neither a program nor a path comes from the DCS.
+fn take_dynamic_backup(dynamic: &Document, result: &mut Document) {
+    for row in rows::all().filter(|row| row.is_dynamic() && row.section() == "backup.pgbackrest") {
+        if let (None, Some(value)) = (at(result, row.path), at(dynamic, row.path)) {
+            set(result, row.path, value.clone());
+        }
+    }
 }
 
 fn take_dynamic_parameters(parameters: &mut Parameters, wanted: &Document, warnings: &mut Vec<String>) {

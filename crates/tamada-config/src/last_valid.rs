@@ -6,7 +6,7 @@
 
 use serde_json::Value;
 use tamada_model::Document;
-use tamada_model::document::truthy;
+use tamada_model::document::{scalar_text, truthy};
 
 use crate::accept::check_value;
 use crate::controlled;
@@ -41,11 +41,11 @@ pub fn resolve(stored: &Document, previous: &Document) -> Resolved {
     let (mut last_valid, mut warnings) = (Document::new(), Vec::new());
     for row in rows::all().filter(|row| is_checked(row)) {
         let Some(value) = at(&in_force, row.path) else { continue };
-        let Err(problem) = check_value(row.kind, value) else { continue };
+        let Err(problem) = check_dynamic(row, value) else { continue };
         let mut fallback = None;
         if !means_unset(row.kind, value) {
             fallback = recorded.get(row.path).or_else(|| at(previous, row.path));
-            fallback = fallback.filter(|value| !value.is_null() && check_value(row.kind, value).is_ok());
+            fallback = fallback.filter(|value| !value.is_null() && check_dynamic(row, value).is_ok());
             last_valid.insert(row.path.to_owned(), fallback.cloned().unwrap_or_default());
             warnings.push(skipped(row.path, row.kind, value, &problem, fallback));
         }
@@ -78,6 +78,18 @@ pub fn resolve(stored: &Document, previous: &Document) -> Resolved {
         to_store.insert(LAST_VALID.to_owned(), Value::Object(last_valid));
     }
     Resolved { in_force, to_store, warnings }
+}
+
+/// pgBackRest builds paths from the stanza, so one from the DCS must be a plain name.
+fn check_dynamic(row: &Row, value: &Value) -> Result<(), String> {
+    check_value(row.kind, value)?;
+    let is_name = |text: &str| {
+        text.starts_with(char::is_alphanumeric) && text.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c))
+    };
+    match row.path == "backup.pgbackrest.stanza" && !is_name(&scalar_text(value)) {
+        true => Err("is not a name of letters, digits and `-_.`".to_owned()),
+        false => Ok(()),
+    }
 }
 
 /// The values of PostgreSQL parameters have rules of their own.

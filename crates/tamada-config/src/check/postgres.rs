@@ -35,6 +35,9 @@ pub fn postgres(
             data_dir.display()
         ));
     }
+    if at(effective, key!("backup.pgbackrest")).is_some() && pgbackrest(effective).is_none() {
+        warnings.push("backup.pgbackrest has no effect until backup.pgbackrest.stanza is set".to_owned());
+    }
     // In a standby cluster, `standby_cluster.create_replica_methods` applies to every member.
     let of_standby_cluster = settings.standby_cluster.as_ref().and_then(|remote| remote.create_replica_methods.clone());
     let create_replica_methods = of_standby_cluster

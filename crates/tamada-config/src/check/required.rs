@@ -57,9 +57,6 @@ pub fn missing_or_conflicting(local: &LocalConfig, effective: &Document) -> Vec<
         key!("postgresql.authentication.replication"),
         "set the replication user's `username`, and its `password` if it has one",
     );
-    if at(effective, key!("backup.pgbackrest")).is_some() {
-        missing(key!("backup.pgbackrest.stanza"), "set the name of the cluster's pgBackRest stanza");
-    }
     if local.environment().get("HOME").is_none() {
         missing(
             key!("postgresql.pgpass"),

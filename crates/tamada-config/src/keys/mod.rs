@@ -116,10 +116,10 @@ pub fn in_dynamic(dynamic: &Document, local: &Document) -> Vec<String> {
 pub fn local_overrides(local: &LocalConfig, dynamic: &Document) -> Vec<String> {
     let is_equal = |a: &Value, b: &Value| same(a, b) || (boolean(a).is_some() && boolean(a) == boolean(b));
     let mut findings = Vec::new();
-    for path in ["postgresql", "postgresql.parameters"] {
+    for path in ["postgresql", "postgresql.parameters", "backup.pgbackrest"] {
         let (Some(ours), Some(shared)) = (section(local.document(), path), section(dynamic, path)) else { continue };
         for (key, value) in ours {
-            let hidden = if path == "postgresql" {
+            let hidden = if path != "postgresql.parameters" {
                 let has_one_layer = rows_in(path).any(|row| row.key() == key && row.layer != Layer::Both);
                 shared.get(key).filter(|_| key != "parameters" && !has_one_layer)
             } else {

@@ -2,7 +2,7 @@
 
 use tamada_model::{LogConfig, Settings, WatchdogConfig};
 
-use super::{Case, Kind, Range, Row, local, table};
+use super::{Case, Kind, Range, Row, both, local, table};
 
 const LEVELS: Kind = Kind::Choice(&["DEBUG", "INFO", "WARN", "WARNING", "ERROR", "FATAL", "CRITICAL"], Case::Exact);
 const THREADS: Kind = Kind::Integer(Range::from(5).typed());
@@ -188,17 +188,17 @@ pub(super) const CITUS: &[Row] = table![
 
 pub(super) const BACKUP: &[Row] = table![
     /// The backup tool behind `tamadactl backups` and `tamadactl pitr`.
-    local("backup", Kind::Section),
+    both("backup", Kind::Section),
     /// pgBackRest, which runs as the agent's user.
-    local("backup.pgbackrest", Kind::Section),
-    /// The stanza of this cluster.
-    local("backup.pgbackrest.stanza", Kind::Text).required(),
+    both("backup.pgbackrest", Kind::Section),
+    /// The stanza of this cluster; without one, the section has no effect.
+    both("backup.pgbackrest.stanza", Kind::Text),
     /// Its path, or a name to look for in `PATH`.
     local("backup.pgbackrest.program", Kind::Text).default("pgbackrest"),
     /// pgBackRest's configuration file, if it is not the default one.
     local("backup.pgbackrest.config", Kind::Text),
     /// The number of the repository to list and to restore from; by default the first.
-    local("backup.pgbackrest.repo", Kind::Integer(Range::from(1).typed())),
+    both("backup.pgbackrest.repo", Kind::Integer(Range::from(1).typed())),
 ];
 
 pub(super) const GUARD: &[Row] = table![

@@ -110,3 +110,13 @@ bootstrap: {post_init: p}
     assert_eq!(checked.postgres.create_replica_methods, ["x"]);
     assert_eq!(checked.postgres.bootstrap.post_bootstrap.as_deref(), Some("p"));
 }
+
+#[test]
+fn no_program_or_path_of_the_backup_comes_from_the_dynamic_configuration() {
+    let text = with("backup: {pgbackrest: {repo: 2}}\n");
+    let backup = |dynamic| checked_with(&text, Some(dynamic)).postgres.pgbackrest;
+    let merged = backup("backup: {pgbackrest: {stanza: main, repo: 3, program: /x, config: /y}}").unwrap();
+    assert_eq!((merged.stanza.as_str(), merged.repo), ("main", Some(2)));
+    assert_eq!((merged.program.to_str(), merged.config), (Some("pgbackrest"), None));
+    assert!(backup("backup: {pgbackrest: {stanza: ../x}}").is_none());
+}

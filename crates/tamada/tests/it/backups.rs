@@ -69,6 +69,12 @@ fn backups_and_restorable_ranges_are_listed() {
     cluster.members[0].sections.clear();
     cluster.write_configuration(0, "");
     signal(cluster.members[0].agent_pid().unwrap(), rustix::process::Signal::HUP);
-    wait("only the file configures pgBackRest", || (cluster.get(0, "/tamada/backups")?.0 == 409).then_some(()));
+    wait("the dynamic configuration supplies the stanza", || {
+        let settings = cluster.ctl(0, &["show-config", "--effective"]).0;
+        let is_dynamic = |line: &str| line.starts_with("backup.pgbackrest.stanza = test") && line.ends_with("# dynamic");
+        settings.lines().any(is_dynamic).then_some(())
+    });
+    assert_eq!(cluster.ctl(0, &["edit-config", "--force", "-s", "backup=null"]).1, Some(0));
+    wait("nothing configures pgBackRest", || (cluster.get(0, "/tamada/backups")?.0 == 409).then_some(()));
     assert_backups(&cluster, 1, &["a: no pgBackRest stanza is configured"]);
 }
