@@ -68,11 +68,12 @@ pub fn add(directory: &Path, arguments: Vec<HostArgument>) -> Result<String, Err
     let mut rules: Vec<_> = added.iter().copied().map(render::member_rule).collect();
     rules.retain(|rule| before.members().all(|host| render::member_rule(host) != *rule));
     rules.dedup();
-    let admit = match rules.is_empty() {
+    let admit = match rules.is_empty() || !record.predates_shared_hba() {
         true => String::new(),
         false => format!(
-            "\nFirst, on each existing database host, put this at the top of postgresql.pg_hba in \
-             {CONFIG_DIR}/{MEMBER_FILE},\nand run `sudo systemctl reload tamada`:\n\n    - {}\n",
+            "\nFirst run `sudo tamada init migrate` on each existing host, unless that is done.\n\
+             Or, on each existing database host, put this at the top of postgresql.pg_hba in {CONFIG_DIR}/{MEMBER_FILE}\n\
+             (of pg_hba.conf, if only `bootstrap` has such a list), and run `sudo systemctl reload tamada`:\n\n    - {}\n",
             rules.join("\n    - ")
         ),
     };

@@ -86,6 +86,12 @@ impl Record {
         Ok(record)
     }
 
+    /// Whether the cluster was created with `pg_hba` in each host's file. It may have been migrated since.
+    pub fn predates_shared_hba(&self) -> bool {
+        let text = read(&self.directory.join(DESCRIPTION)).unwrap_or_default();
+        serde_json::from_str::<Value>(&text).is_ok_and(|description| description.get("shared_hba").is_none())
+    }
+
     pub fn added(&self) -> Vec<HostArgument> {
         self.additions.concat()
     }
@@ -96,7 +102,8 @@ impl Record {
     }
 
     pub fn write(&self, batch: &mut Batch) {
-        let description = describe(&self.options, &self.secrets);
+        let mut description = describe(&self.options, &self.secrets);
+        description["shared_hba"] = true.into();
         batch.private_directory(&self.directory);
         batch.file(self.directory.join(KEY), self.authority.key(), PRIVATE);
         batch.file(self.directory.join(CA_CERTIFICATE), self.authority.certificate.clone(), PUBLIC);

@@ -134,8 +134,9 @@ fn bootstrap(cluster: &Cluster) -> String {
         // Such a member would reuse a timeline ID, which pg_rewind and a WAL archive cannot tell from the first.
         false => "    # Do not promote a member that has missed the last failover.\n    check_timeline: true\n",
     };
+    let pg_hba = pg_hba(cluster);
     format!(
-        "# Used once, when the cluster is created. Later, change `dcs` with `tamadactl edit-config`.
+        "# Used once, when the cluster is created. Later, change `dcs` with `tamadactl edit-config` and `tamadactl hba`.
 bootstrap:
   dcs:
     auto_reinitialize: true
@@ -146,7 +147,7 @@ bootstrap:
     postgresql:
       use_pg_rewind: true
       parameters: {{password_encryption: scram-sha-256}}
-{synchronous}  initdb: [{{encoding: UTF8}}, data-checksums]
+{pg_hba}{synchronous}  initdb: [{{encoding: UTF8}}, data-checksums]
 "
     )
 }
@@ -171,11 +172,10 @@ fn postgresql(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
     ssl_cert_file: {CONFIG_DIR}/{CERTIFICATE}
     ssl_key_file: {CONFIG_DIR}/{KEY}
     ssl_ca_file: {CONFIG_DIR}/{CA_CERTIFICATE}
-{pg_hba}  authentication:
+  authentication:
 {superuser}{replication}{rewind}",
         listen = listen(host, options.port),
         connect = host.address.with_port(options.port),
-        pg_hba = pg_hba(cluster),
         superuser = user("superuser", "postgres", &secrets.superuser),
         replication = user("replication", "replicator", &secrets.replication),
         rewind = user("rewind", "rewinder", &secrets.rewind),
@@ -196,25 +196,20 @@ fn user(purpose: &str, name: &str, password: &str) -> String {
 }
 
 fn pg_hba(cluster: &Cluster) -> String {
-    let loopback = ["127.0.0.1/32", "::1/128"].map(str::to_owned);
-    let mut members: Vec<_> = loopback.iter().map(|source| rule_for_source(source)).collect();
-    for rule in cluster.members().map(member_rule) {
-        if !members.contains(&rule) {
-            members.push(rule);
-        }
-    }
+    let members = ["127.0.0.1/32", "::1/128", "{members}"].map(rule_for_source);
     let mut clients: Vec<_> = cluster.options.clients.iter().map(IpNet::to_string).collect();
     if clients.is_empty() {
         clients.push("samenet".to_owned());
     }
-    let members: String = members.iter().map(|rule| format!("    - {rule}\n")).collect();
-    let clients: String = clients.iter().map(|from| format!("    - hostssl all all {from} scram-sha-256\n")).collect();
+    let members: String = members.iter().map(|rule| format!("        - {rule}\n")).collect();
+    let clients: String =
+        clients.iter().map(|from| format!("        - hostssl all all {from} scram-sha-256\n")).collect();
     format!(
-        "  pg_hba:
-    - local all all peer
-    # The cluster's own users need their password and a certificate of this cluster.
-{members}    - host all {CLUSTER_USERS} all reject
-    # Applications need TLS and a password.
+        "      pg_hba:
+        - local all all peer
+        # The cluster's own users need their password and a certificate of this cluster.
+{members}        - host all {CLUSTER_USERS} all reject
+        # Applications need TLS and a password.
 {clients}"
     )
 }
@@ -228,7 +223,7 @@ pub fn member_rule(host: &Host) -> String {
     }
 }
 
-fn rule_for_source(source: &str) -> String {
+pub fn rule_for_source(source: &str) -> String {
     format!("hostssl all,replication {CLUSTER_USERS} {source} scram-sha-256 clientcert=verify-ca")
 }
 

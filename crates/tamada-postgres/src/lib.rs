@@ -25,6 +25,7 @@ mod disk;
 mod divergence;
 mod dsn;
 mod error;
+pub mod hba;
 mod inspect;
 mod job;
 mod kept_wal;

@@ -111,6 +111,8 @@ pub(crate) struct SharedState {
     pub aliases: BTreeMap<String, MemberName>,
     /// Updated by each DCS read and each probe. If stale, a connection is taken for a member, or the reverse.
     pub sender_names: SenderNames,
+    /// Updated by each DCS read. If stale, `{members}` in `pg_hba` stands for the wrong hosts.
+    pub member_hosts: BTreeMap<MemberName, String>,
     /// Updated while this member follows the source of a standby cluster.
     pub source_name: SourceName,
     /// Read at adoption, and replaced whenever the primary leads under another name or with another postmaster.
@@ -252,6 +254,7 @@ impl Postgres {
             launched_with: None,
             aliases: BTreeMap::new(),
             sender_names: SenderNames::default(),
+            member_hosts: BTreeMap::new(),
             source_name: SourceName::default(),
             leader_name: None,
             may_be_promoting: false,

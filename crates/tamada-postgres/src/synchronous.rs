@@ -131,6 +131,7 @@ impl Postgres {
     pub fn record_members(&self, cluster: &Cluster, ttl: Duration) {
         self.shared().sender_names.record(cluster, ttl, mono());
         self.record_leader_name(cluster);
+        self.record_member_hosts(cluster);
         self.record_aliases(cluster.members.keys().chain(cluster.sync.iter().flat_map(|sync| &sync.value.standbys)));
     }
 

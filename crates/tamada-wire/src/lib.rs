@@ -8,6 +8,7 @@ pub mod backups;
 pub mod diagnostics;
 #[cfg(any(test, feature = "fixture"))]
 pub mod fixture;
+pub mod hba;
 pub mod json;
 pub mod keys;
 pub mod rest;

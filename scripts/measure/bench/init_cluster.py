@@ -96,7 +96,7 @@ class InitCluster(Cluster):
             "\n  initdb: [": f"\n  initdb: [{wal}",
             "\n  basebackup: [": f"\n  basebackup: [{wal}",
             "\n  parameters:\n": "\n  parameters:\n    unix_socket_directories: ''\n",
-            "\n  pg_hba:\n": f"\n  pg_hba:\n    - host all all {self.app.address}/32 trust\n",
+            "\n      pg_hba:\n": f"\n      pg_hba:\n        - host all all {self.app.address}/32 trust\n",
         }
         text = (generated / "tamada.yml").read_text()
         for old, new in changes.items():

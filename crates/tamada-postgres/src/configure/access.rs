@@ -11,6 +11,7 @@ use super::files;
 use super::parameters::{Parameters, role_class};
 use super::pending::Step;
 use crate::Postgres;
+use crate::hba::members;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum AccessFile {
@@ -57,6 +58,7 @@ impl Postgres {
         parameters: &Parameters,
         role: Role,
     ) -> Vec<(AccessFile, String)> {
+        let hosts = self.member_hosts(config);
         let mut shared = self.shared();
         let (mut wanted, mut problems) = (Vec::new(), PendingConfiguration::new());
         for file in AccessFile::ALL.into_iter().filter(|file| !parameters.contains_key(file.parameter())) {
@@ -65,7 +67,10 @@ impl Postgres {
                 shared.last_good.record.access.remove(&file);
                 continue;
             };
-            let text = files::access_file_text(entries);
+            let text = match file {
+                AccessFile::Hba => files::access_file_text(&members::expand_all(entries, &hosts)),
+                AccessFile::Ident => files::access_file_text(entries),
+            };
             let rejection = malformed(file, entries).or_else(|| shared.last_good.block_reason(file, &text));
             let Some(rejection) = rejection else {
                 wanted.push((file, text));

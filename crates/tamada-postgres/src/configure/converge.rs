@@ -111,6 +111,15 @@ impl Postgres {
         }
     }
 
+    /// Starts a round now if an HA cycle could, and otherwise leaves it to the next cycle.
+    pub(crate) fn converge_soon(&self) {
+        self.shared().schedule.run_within(Duration::ZERO);
+        let last = self.shared().schedule.fingerprint;
+        if let Some((files, ..)) = last {
+            self.converge_if_needed(files);
+        }
+    }
+
     pub(crate) fn converge_in_background(&self) {
         let round = InProgress::begin(&self.shared().schedule.rounds_running);
         let postgres = self.clone();

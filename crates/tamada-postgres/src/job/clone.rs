@@ -39,6 +39,9 @@ impl Postgres {
             Some(marker) => self.methods_after_restore(source, &marker)?,
             None => self.methods(source),
         };
+        if let CloneSource::Member { member, .. } = source {
+            self.await_admission(&member.host, member.port, &handle.cancel).await;
+        }
         self.clone_by(&methods, source, Replaces::Nothing, handle).await?;
         self.start_copy(source, upstream, handle).await
     }

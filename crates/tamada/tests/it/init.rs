@@ -98,14 +98,7 @@ fn an_ipv6_cluster_with_a_witness_gets_a_third_member_and_new_certificates() {
         hosts.wait_for_replicas(0, 1);
         hosts.wait_until_healthy(2);
 
-        let report = hosts.succeeds(0, "tamada init add main db3=fd00::4");
-        let rule = report.lines().find(|line| line.contains("hostssl")).expect(&report);
-        for host in 0..2 {
-            let file = hosts.home(host).join("etc/tamada.yml");
-            let text = fs::read_to_string(&file).unwrap().replace("  pg_hba:\n", &format!("  pg_hba:\n{rule}\n"));
-            fs::write(file, text).unwrap();
-            hosts.reload(host);
-        }
+        hosts.succeeds(0, "tamada init add main db3=fd00::4");
         hosts.set_up(3, "db3");
         hosts.wait_for_replicas(3, 2);
 

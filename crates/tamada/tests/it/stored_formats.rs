@@ -244,7 +244,7 @@ fn the_directory_of_init_is_extended_and_installed() {
         assert_eq!(secrets("old-db3").lines().count(), 5);
         assert_eq!([secrets("main/db3"), secrets("main/db4")], [secrets("old-db3"), secrets("old-db3")]);
         hosts.succeeds(0, "grep 10.0.0.10/24 main/db4/tamada.yml && grep 10.1.0.0/16 main/db4/tamada.yml");
-        hosts.succeeds(0, "grep 10.0.0.4/32 main/db4/tamada.yml");
+        hosts.succeeds(0, "grep -F {members} main/db4/tamada.yml");
 
         hosts.succeeds(0, &hosts.install_command(0, "main/db1"));
         hosts.succeeds(0, "cmp main/db1/host.key etc/host.key && grep \"interface: 'net'\" etc/tamada.yml");

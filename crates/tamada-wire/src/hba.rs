@@ -1,0 +1,41 @@
+//! The response to `POST /tamada/hba`: a member's `pg_hba.conf`, and its verdict on the rules in the request.
+
+use serde::{Deserialize, Serialize};
+
+pub const HBA_PATH: &str = "/tamada/hba";
+
+/// LDAP and RADIUS secrets are masked in all lines.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct HbaStatus {
+    /// The setting that is used instead of `postgresql.pg_hba` of the dynamic configuration.
+    pub overridden_by: Option<Override>,
+    /// The configured rules, or else those in the file. `None` without either.
+    pub rules: Option<Vec<String>>,
+    /// Whether PostgreSQL runs.
+    pub running: bool,
+    /// Whether PostgreSQL has loaded the configured rules.
+    pub loaded: bool,
+    /// Why it has not.
+    pub problem: Option<String>,
+    /// `None` if the request has no rules.
+    pub verdict: Option<Verdict>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Override {
+    pub key: String,
+    /// The place in the member's own configuration, if the key is there.
+    pub location: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(tag = "result", content = "reason", rename_all = "snake_case")]
+pub enum Verdict {
+    Accepted,
+    /// With PostgreSQL's message.
+    Invalid(String),
+    /// With the login that would fail.
+    LocksOut(String),
+    /// No login would fail, but PostgreSQL could not be asked, for example on a member without data.
+    Unchecked(String),
+}
