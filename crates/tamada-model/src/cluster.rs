@@ -144,7 +144,11 @@ impl Cluster {
     /// The slot names of the members whose keys have expired, and whose slots the last leader retained.
     pub fn absent_members(&self) -> impl Iterator<Item = &str> {
         let is_present = |slot: &str| self.members.keys().any(|name| name.slot_name() == slot);
-        self.status.retain_slots.iter().map(String::as_str).filter(move |slot| !is_present(slot))
+        self.status
+            .retain_slots
+            .iter()
+            .map(String::as_str)
+            .filter(move |slot| !is_present(slot) && !self.is_removed_slot(slot))
     }
 
     /// The last history entry's timeline + 1; 1 for an empty history; unknown without the key. This is a lower bound,

@@ -31,6 +31,33 @@ pub struct Removal {
     pub at: Wall,
     /// The address of its node in the embedded store.
     pub node: Option<String>,
+    /// That node's ID. A node with an empty disk has another.
+    pub node_id: Option<u64>,
+}
+
+impl Roster {
+    /// When the member joined, or was removed.
+    pub fn changed_at(&self, name: &MemberName) -> Option<Wall> {
+        self.members.get(name).map(|entry| entry.joined_at).or_else(|| Some(self.removed.get(name)?.at))
+    }
+
+    /// The member's entry, which is created if necessary. That ends its removal.
+    pub fn admit(&mut self, name: &MemberName, now: Wall) -> &mut RosterEntry {
+        let joined_at = self.next_change(name, now);
+        self.removed.remove(name);
+        self.members.entry(name.clone()).or_insert(RosterEntry { joined_at, ..RosterEntry::default() })
+    }
+
+    pub fn remove(&mut self, name: &MemberName, removal: Removal) {
+        let at = self.next_change(name, removal.at);
+        self.members.remove(name);
+        self.removed.insert(name.clone(), Removal { at, ..removal });
+    }
+
+    /// The changes of one name are ordered even if the hosts' clocks differ.
+    fn next_change(&self, name: &MemberName, now: Wall) -> Wall {
+        self.changed_at(name).map_or(now, |last| now.max(Wall::from_micros(last.micros().saturating_add(1))))
+    }
 }
 
 impl Cluster {
@@ -59,6 +86,13 @@ impl Cluster {
 
     pub fn removal(&self, name: &MemberName) -> Option<&Removal> {
         self.roster.as_ref()?.value.removed.get(name)
+    }
+
+    /// Whether the slot was a removed member's. Several names can have one slot name.
+    pub fn is_removed_slot(&self, slot: &str) -> bool {
+        let uses = |name: &MemberName| name.slot_name() == slot;
+        let mut members = self.members.keys().chain(self.roster_entries().map(|(name, _)| name));
+        self.removed_members().any(uses) && !members.any(uses)
     }
 
     /// The members that were removed, and have no member key any more.

@@ -113,7 +113,7 @@ struct Prepared {
     postgres: Postgres,
 }
 
-/// `None` if a signal asked the agent to exit.
+/// `None` if a signal asked the agent to exit, or the member was removed.
 async fn prepare(
     configuration: &mut Configuration,
     log: &log::Handle,
@@ -225,7 +225,9 @@ fn assemble(
     };
     serve_rest(listener, restapi_config, handle)?;
     process::notify_ready();
-    let driver = Driver { agent, executor, events: event_inbox, requests: request_inbox, configuration, restapi, log };
+    let roster = crate::roster::maintain(executor.dcs.clone(), configuration.layers());
+    let driver =
+        Driver { agent, executor, events: event_inbox, requests: request_inbox, configuration, restapi, roster, log };
     Ok((driver, embedded))
 }
 

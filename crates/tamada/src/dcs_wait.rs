@@ -17,6 +17,7 @@ use tamada_postgres::Postgres;
 use crate::configuration::Configuration;
 use crate::dcs::{self, OpenDcs};
 use crate::name::{Attempt, Claimant, Name};
+use crate::roster::removal::{self, Admission};
 use crate::runtime::FatalError;
 use crate::signals::{Signal, Signals};
 use crate::{orphaned_primary, process, unsupervised, vip};
@@ -54,7 +55,7 @@ impl<'a> DcsWait<'a> {
         Self { configuration, postgres, log, lease, spares_primary: false, logged: None }
     }
 
-    /// `None` if a signal asked the agent to exit.
+    /// `None` if a signal asked the agent to exit, or the member was removed.
     pub async fn run(mut self, signals: &mut Signals) -> Result<Option<Joined>, FatalError> {
         process::notify_status("waiting for the DCS");
         let mut claimant = Claimant::new(self.checked()).await?;
@@ -67,9 +68,14 @@ impl<'a> DcsWait<'a> {
                 signal = signals.next() => Some(signal),
                 read = dcs.store.read(Freshness::Linearizable, self.limit(timeout)) => {
                     match read {
-                        Ok(cluster) => match self.claim_name(&mut claimant, &dcs, &cluster).await? {
-                            Some((name, listener)) => break Ok(Some(Joined { dcs, cluster, name, listener })),
-                            None => None,
+                        Ok(cluster) => match removal::admit(&dcs, &cluster, self.checked()).await? {
+                            Admission::Admitted => match self.claim_name(&mut claimant, &dcs, &cluster).await? {
+                                Some((name, listener)) => break Ok(Some(Joined { dcs, cluster, name, listener })),
+                                None => None,
+                            },
+                            Admission::Removed => break self.leave(dcs).await.map(|()| None),
+                            Admission::Outdated => None,
+                            Admission::Failed(error) => self.read_failed(error).await.map(|()| None)?,
                         },
                         Err(error) => self.read_failed(error).await.map(|()| None)?,
                     }
@@ -96,6 +102,18 @@ impl<'a> DcsWait<'a> {
                 }
             }
         }
+    }
+
+    async fn leave(&self, dcs: OpenDcs) -> Result<(), FatalError> {
+        // systemd restarts a service that exits before it is ready, even with the code 0.
+        process::notify_ready();
+        if self.may_stop_primary() {
+            removal::stop_left_over(self.postgres, self.checked()).await?;
+        }
+        if let Some(embedded) = dcs.embedded {
+            embedded.stop().await;
+        }
+        Ok(())
     }
 
     async fn claim_name(

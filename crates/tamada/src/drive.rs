@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, watch};
 use crate::agent_handle::PendingRequest;
 use crate::configuration::{Change, Configuration};
 use crate::execute::Executor;
+use crate::roster::removal;
 use crate::signals::{Signal, Signals};
 use crate::timer::BootTimer;
 use crate::{dcs_requests, pitr_requests, process};
@@ -26,6 +27,8 @@ pub struct Driver {
     pub requests: mpsc::Receiver<PendingRequest>,
     pub configuration: Configuration,
     pub restapi: watch::Sender<Arc<RestApiConfig>>,
+    /// For the task that keeps the roster.
+    pub roster: watch::Sender<Arc<Cluster>>,
     pub log: log::Handle,
 }
 
@@ -88,7 +91,7 @@ impl Driver {
                 if let Ok(cluster) = cluster {
                     self.executor.slow_comparisons.observe(cluster, postgres);
                     let cluster = cluster.clone();
-                    if let Some(exit) = self.update_from_cluster(&cluster) {
+                    if let Some(exit) = self.update_from_cluster(&cluster).or_else(|| self.leave_if_removed()) {
                         return Some(exit);
                     }
                     self.configuration.keep_cached(postgres.probe.live().is_some() && self.executor.running.is_empty());
@@ -128,6 +131,16 @@ impl Driver {
         self.event(Event::Shutdown)
     }
 
+    /// In a pause the agent would leave PostgreSQL running, so it waits for the end of the pause.
+    fn leave_if_removed(&mut self) -> Option<Exit> {
+        let removal = removal::due(&self.executor.cluster, &self.executor.name)?;
+        if self.executor.paused || *self.executor.shutdown.borrow() {
+            return None;
+        }
+        removal::log(removal, self.configuration.checked());
+        self.event(Event::Shutdown)
+    }
+
     /// After a panic the agent's state cannot be trusted, so it must not leave a primary running.
     fn abort_after_panic(&self) -> io::Error {
         if self.executor.postgres.role().is_primary() && !self.executor.paused {
@@ -145,7 +158,8 @@ impl Driver {
         };
         self.executor.vips.update(&self.agent);
         let mut exit = None;
-        for effect in effects {
+        for mut effect in effects {
+            removal::apply_to(&mut effect, &self.executor.cluster, &self.executor.name);
             exit = self.executor.execute(effect).or(exit);
         }
         if self.agent.is_idle() {
@@ -157,6 +171,7 @@ impl Driver {
     /// Applies the dynamic configuration of a cluster that was just read, before the core decides anything.
     fn update_from_cluster(&mut self, cluster: &Arc<Cluster>) -> Option<Exit> {
         self.executor.cluster = cluster.clone();
+        self.roster.send_replace(cluster.clone());
         self.executor.postgres.record_members(cluster, self.configuration.checked().settings.ttl);
         self.executor.duplicates.update(cluster);
         self.executor.metrics.cluster_read(cluster, &self.executor.name);
@@ -304,9 +319,14 @@ impl Driver {
         });
     }
 
-    /// Writes PostgreSQL's final state to the member key, which then expires with this member's lease.
+    /// Writes PostgreSQL's final state to the member key, which then expires with this member's lease. A removed
+    /// member deletes its key.
     async fn publish_final_state(&self) {
         process::notify_stopping();
+        if removal::due(&self.executor.cluster, &self.executor.name).is_some() && self.executor.claim.loss().is_none() {
+            self.executor.dcs.delete_member(self.agent.settings().retry_timeout).await;
+            return;
+        }
         let Some(record) = self.agent.final_member_record() else {
             return;
         };

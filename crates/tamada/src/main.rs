@@ -20,6 +20,7 @@ mod orphaned_primary;
 mod pgbouncer;
 mod pitr_requests;
 mod process;
+mod roster;
 mod router;
 mod runtime;
 mod signals;

@@ -18,7 +18,7 @@ use tamada_model::{AgentId, Cluster, Member, MemberName, Report};
 use tamada_net::clock::Deadline;
 use tamada_net::locked;
 
-pub use claimant::{Attempt, Claimant};
+pub use claimant::{Attempt, Claimant, inspect};
 pub use duplicates::DuplicateLog;
 use ownership::{Ownership, Sighting, Verdict};
 

@@ -37,8 +37,11 @@ async fn vote(mut config_files: VoterConfig, log: log::Handle) -> Result<Exit, F
     let node = EmbeddedNode::start(&config_files.checked.raft).await.map_err(FatalError)?;
     tracing::info!("voting in the embedded store as {}", config_files.checked.voter.self_addr);
     process::notify_ready();
+    let data_dir = config_files.checked.voter.data_dir.clone();
+    let mut removed = std::pin::pin!(crate::roster::witness::removed(node.client(), &data_dir));
     loop {
         tokio::select! {
+            () = &mut removed => break,
             signal = signals.next() => match signal {
                 Signal::Stop => break,
                 Signal::Reload => config_files.reload(&log),

@@ -22,8 +22,9 @@ pub fn parse_roster(value: &[u8]) -> Roster {
     }
     for (name, removal) in roster["removed"].as_object().into_iter().flatten() {
         let Some(at) = instant(&removal["at"]) else { continue };
+        let node_id = removal["node_id"].as_str().and_then(|id| u64::from_str_radix(id, 16).ok());
         parsed.members.remove(&MemberName::new(name));
-        parsed.removed.insert(MemberName::new(name), Removal { at, node: text(&removal["node"]) });
+        parsed.removed.insert(MemberName::new(name), Removal { at, node: text(&removal["node"]), node_id });
     }
     parsed
 }
@@ -40,7 +41,8 @@ pub fn roster_json(roster: &Roster) -> String {
         (name.to_string(), object(fields))
     };
     let removal = |(name, removal): (&MemberName, &Removal)| {
-        (name.to_string(), object([("at", instant(removal.at)), ("node", removal.node.clone())]))
+        let node_id = removal.node_id.map(|id| format!("{id:016x}"));
+        (name.to_string(), object([("at", instant(removal.at)), ("node", removal.node.clone()), ("node_id", node_id)]))
     };
     let members: Document = roster.members.iter().map(member).collect();
     let removed: Document = roster.removed.iter().map(removal).collect();

@@ -140,7 +140,8 @@ impl Claimant {
     }
 }
 
-async fn inspect<T: Send + 'static>(data_dir: &Path, read: fn(&Path) -> T) -> Result<T, FatalError> {
+/// Reads the data directory on another thread, because its disk may hang.
+pub async fn inspect<T: Send + 'static>(data_dir: &Path, read: fn(&Path) -> T) -> Result<T, FatalError> {
     let path = data_dir.to_owned();
     let result = tokio::time::timeout(INSPECT_TIMEOUT, tokio::task::spawn_blocking(move || read(&path))).await;
     let hung = |_| FatalError(format!("the data directory {} does not respond", data_dir.display()));
