@@ -12,7 +12,7 @@ use tamada_api::client::{CallError, Client, Response};
 use tamada_dcs::{Dcs, DcsError, Freshness, WriteResult};
 use tamada_diagnose::Target;
 use tamada_diagnose::store::NodeStatuses;
-use tamada_model::{Cluster, DcsConfig, Member, RaftConfig};
+use tamada_model::{Cluster, DcsConfig, Member, MemberName, RaftConfig};
 use tamada_net::clock::Deadline;
 use tamada_raft::transport::Security;
 use tokio::io::AsyncWriteExt;
@@ -274,6 +274,10 @@ impl Context {
             self.setup.record_failure(error);
         }
         Ok(result)
+    }
+
+    pub async fn delete_member_key(&mut self, named: &NamedCluster, name: &MemberName) -> Result<WriteResult, Failure> {
+        Ok(self.setup.open_as(&named.scope, named.group, name)?.delete_member(DCS_WRITE_TIMEOUT).await)
     }
 
     /// Sends a request to the member's REST API.

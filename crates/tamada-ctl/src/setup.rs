@@ -123,6 +123,15 @@ impl Setup {
         tamada_diagnose::open_dcs(self.checked()?, cluster, group).map_err(Failure::Command)
     }
 
+    /// Like [`Self::open`], but the client acts under this member's name.
+    pub fn open_as(&mut self, cluster: &str, group: Option<i64>, name: &MemberName) -> Result<Arc<dyn Dcs>, Failure> {
+        let checked = self.checked()?;
+        let mut scope = checked.dcs_scope(cluster);
+        scope.base.extend(group.map(|group| format!("/{group}")));
+        scope.name = name.clone();
+        tamada_dcs_backends::open(&checked.dcs, scope).map_err(|error| Failure::Command(error.to_string()))
+    }
+
     pub fn record_failure(&mut self, error: &DcsError) {
         self.has_failed = true;
         self.lacks_credentials = dcs_hint::asks_for_credentials(error);

@@ -8,6 +8,7 @@ use super::Kind;
 pub const ADDRESS: &str = "ADDRESS";
 pub const CLUSTER: &str = "CLUSTER_NAME";
 pub const MEMBERS: &str = "MEMBER_NAMES";
+pub const NAME: &str = "NAME";
 pub const FLUSH_TARGET: &str = "TARGET";
 pub const ABORT: &str = "abort";
 pub const ALL: &str = "all";
@@ -46,6 +47,7 @@ pub const RESUME: &str = "resume";
 pub const ROLE: &str = "role";
 pub const ROLLING: &str = "rolling";
 pub const SCHEDULED: &str = "scheduled";
+pub const SCOPE: &str = "cluster";
 pub const SET: &str = "set";
 pub const SKIP_ARCHIVING: &str = "skip-archiving";
 pub const TARGET_LSN: &str = "target-lsn";
@@ -139,6 +141,7 @@ fn inspection() -> Vec<Command> {
 fn member_actions(prog: &str) -> Vec<Command> {
     let selection = || [required_cluster(), members(), group(), force()];
     vec![
+        member(),
         command("reload", "Make members read their configuration again", selection()).arg(role()),
         command("restart", "Restart PostgreSQL on members, now or at a scheduled time", selection())
             .mut_arg(CLUSTER, |_| {
@@ -170,6 +173,15 @@ fn member_actions(prog: &str) -> Vec<Command> {
             .mut_arg(MEMBERS, |arg| arg.help("The members (default: all), followed by restart or switchover"))
             .arg(role()),
     ]
+}
+
+fn member() -> Command {
+    let name =
+        Arg::new(NAME).value_parser(Kind::Text).required(true).help("The member or witness, or its raft.self_addr");
+    let scope = option(SCOPE, "CLUSTER_NAME", "The cluster; default: the configured scope");
+    let remove =
+        command("remove", "Remove a database host or a witness, running or not", [name, scope, group(), force()]);
+    group_of("member", "Change the members of a cluster", vec![remove])
 }
 
 fn cluster_actions() -> Vec<Command> {

@@ -8,6 +8,7 @@ mod edit_config;
 mod flush;
 mod history;
 mod list;
+mod member;
 mod pause;
 mod pitr;
 mod query;
@@ -36,6 +37,7 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
         "flush" => flush::run(ctx, args).await,
         "history" => history::run(ctx, args).await,
         "list" => list::list(ctx, args).await,
+        "member remove" => member::remove(ctx, args).await,
         "pause" => pause::run(ctx, args, pause::Action::Pause).await,
         "pitr" => pitr::run(ctx, args).await,
         "promote-cluster" => cluster_role::promote(ctx, args).await,

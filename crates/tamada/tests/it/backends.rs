@@ -41,6 +41,12 @@ macro_rules! on_server {
                 crate::duplicate_names::an_agent_that_wakes_after_its_lease_leaves_the_name_to_the_clone(cluster);
             }
 
+            #[test]
+            #[ignore = "make test-all"]
+            fn live_and_dead_members_are_removed() {
+                crate::member_remove::live_and_dead_members_are_removed(super::configured(START, 3, super::TIMING));
+            }
+
             on_server!(@ignored faults::a_killed_or_frozen_agent_leaves_one_writable_primary);
             on_server!(@ignored faults::the_cluster_recovers_from_each_fault_of_the_server);
             on_server!(@ignored with_patroni::patroni_and_tamada_take_over_from_each_other);

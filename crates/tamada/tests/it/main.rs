@@ -45,6 +45,7 @@ mod init;
 mod losses;
 mod maintenance;
 mod major_upgrade;
+mod member_remove;
 mod minority_faults;
 mod mixed;
 mod monitoring;

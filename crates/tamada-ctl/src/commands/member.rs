@@ -1,0 +1,225 @@
+//! `member remove`: takes a database host or a witness out of the cluster.
+//!
+//! The command keeps no state. Each step does nothing if its result is there, so a second run completes the first.
+
+mod plan;
+
+use std::time::Duration;
+
+use hyper::Method;
+use serde_json::{Value, json};
+use tamada_dcs::{AuxiliaryKey, DcsError, WriteResult};
+use tamada_model::{DcsConfig, MemberName, Removal, State};
+use tamada_net::clock::Deadline;
+use tamada_raft::{MemberChange, StoreError};
+use tamada_wire::keys::roster_json;
+use tokio::time::sleep;
+
+use super::switchover;
+use crate::cli::{Args, FORCE, NAME, SCOPE};
+use crate::context::{Context, Request, require_done};
+use crate::failure::Failure;
+use crate::members::NamedCluster;
+use crate::outcome::{describe_call_error, warnings};
+use crate::{clock, selection, store};
+use plan::{Node, Target};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// For what normally takes a moment: a switchover in progress, or a standby's return to `/sync`.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
+/// For a change of the voters or of the roster.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(45);
+
+pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let scope = ctx.scope(args.text(SCOPE))?;
+    let mut named = ctx.read(&scope, ctx.group_or_own(args)).await?;
+    let word = args.text(NAME).unwrap_or_default();
+    let (mut target, nodes) = check(ctx, &mut named, word).await?;
+    if !args.flag(FORCE) {
+        plan::steps(&named, &target).iter().for_each(|step| ctx.console.print(step));
+        print_warnings(ctx, &named, &plan::nodes_afterwards(&nodes, &target), &target);
+        let question = format!("Are you sure you want to remove {} from cluster {scope}?", target.name);
+        selection::confirm(ctx, args, &question, "Aborted removal").await?;
+        // The prompt may have been open for long.
+        named = ctx.read_again(&named).await?;
+        (target, _) = check(ctx, &mut named, word).await?;
+    }
+    let repeat = [format!("to complete the removal, run: {} member remove {}", ctx.prog, target.name)];
+    ctx.if_interrupted = Some(Failure::command("Interrupted").with_hints(repeat.clone()));
+    perform(ctx, &mut named, &target).await.map_err(|failure| failure.with_hints(repeat))?;
+    let nodes = self::nodes(ctx).await?;
+    ctx.console.print(format_args!("Success: {} is removed from cluster {scope}", target.name));
+    print_warnings(ctx, &named, &nodes, &target);
+    Ok(())
+}
+
+fn print_warnings(ctx: &mut Context, named: &NamedCluster, nodes: &[Node], target: &Target) {
+    for warning in plan::warnings(named, nodes, target) {
+        ctx.console.print_error(&format!("Warning: {warning}"));
+    }
+}
+
+fn progress(ctx: &mut Context, line: impl std::fmt::Display) {
+    ctx.console.print(line);
+    ctx.console.flush();
+}
+
+/// Everything that can refuse the removal. It changes nothing.
+async fn check(ctx: &mut Context, named: &mut NamedCluster, word: &str) -> Result<(Target, Vec<Node>), Failure> {
+    let nodes = nodes(ctx).await?;
+    let target = plan::find(named, &nodes, word)?;
+    if target.is_database {
+        wait(ctx, named, SETTLE_TIMEOUT, plan::leader_change).await?;
+    }
+    plan::check(named, &nodes, &target)?;
+    if let Some(leader) = named.cluster.leader_name().filter(|_| target.is_database) {
+        if state(ctx, named, leader).await.as_deref() != Some(State::Running.text()) {
+            let cause = format!("the leader {leader} does not respond, or its PostgreSQL is not running");
+            return Err(target.refusal(&cause, "wait for the failover, or repair the leader"));
+        }
+        if target.ignores_roster(named) && state(ctx, named, &target.name).await.is_some() {
+            let hint = "stop its service and disable it, after a switchover if it is the leader";
+            return Err(target.refusal("it runs Patroni or an older Tamada, which would not stop", hint));
+        }
+    }
+    Ok((target, nodes))
+}
+
+/// The state of the member's PostgreSQL. `None` if its agent does not respond.
+async fn state(ctx: &Context, named: &NamedCluster, name: &MemberName) -> Option<String> {
+    let request = Request { method: Method::GET, path: "/patroni", body: None, timeout: STATUS_TIMEOUT };
+    let response = ctx.call(named.cluster.member(name)?, request).await.ok()?;
+    let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    Some(status["state"].as_str().unwrap_or_default().to_owned())
+}
+
+async fn perform(ctx: &mut Context, named: &mut NamedCluster, target: &Target) -> Result<(), Failure> {
+    if !target.is_database {
+        // Without its node, only the record tells a second run that the witness existed.
+        record(ctx, named, target).await?;
+        return remove_node(ctx, target).await;
+    }
+    let (name, timeout) = (&target.name, plan::departure_timeout(named));
+    switch_over(ctx, named, name).await?;
+    // A member key on Kubernetes lasts as long as the pod, which stays while its node is down.
+    let is_pod = matches!(ctx.dcs_config()?, DcsConfig::Kubernetes(_)) && named.cluster.member(name).is_some();
+    if is_pod && state(ctx, named, name).await.is_none() {
+        require_done(ctx.delete_member_key(named, name).await?, "Deleting the member key")?;
+    }
+    // The agents would take that key for the member's return.
+    let old_key =
+        |now: &NamedCluster| target.ignores_roster(now).then(|| format!("the member key of {name} to expire"));
+    wait(ctx, named, timeout, old_key).await?;
+    // The record stops the agent and its voter, whose vote the change of the voters may need.
+    remove_node(ctx, target).await?;
+    record(ctx, named, target).await?;
+    wait(ctx, named, timeout, |now| plan::remainder(now, name)).await
+}
+
+/// Reads the cluster until `awaited` names nothing more to wait for.
+async fn wait(
+    ctx: &mut Context,
+    named: &mut NamedCluster,
+    timeout: Duration,
+    awaited: impl Fn(&NamedCluster) -> Option<String>,
+) -> Result<(), Failure> {
+    let (deadline, mut shown) = (Deadline::after(timeout), String::new());
+    while let Some(what) = awaited(named) {
+        if deadline.has_passed() {
+            let failure = Failure::Command(format!("Timed out after {} s waiting for {what}", timeout.as_secs()));
+            return Err(failure.with_hints([format!("see: {} why {}", ctx.prog, named.scope)]));
+        }
+        if what != shown {
+            progress(ctx, format_args!("Waiting for {what}"));
+            shown = what;
+        }
+        sleep(POLL_INTERVAL).await;
+        *named = ctx.read_again(named).await?;
+    }
+    Ok(())
+}
+
+async fn switch_over(ctx: &mut Context, named: &mut NamedCluster, name: &MemberName) -> Result<(), Failure> {
+    let (deadline, body) = (Deadline::after(SETTLE_TIMEOUT), json!({"leader": name.as_str()}));
+    let failed = |reason| Failure::Command(format!("The switchover from {name} failed: {reason}"));
+    while named.cluster.leader_name() == Some(name) {
+        let timeout = switchover::request_timeout(named);
+        let request = Request { method: Method::POST, path: "/switchover", body: Some(&body), timeout };
+        let response = ctx.call(selection::member(&named.cluster, name)?, request).await;
+        let response = response.map_err(|error| failed(describe_call_error(error)))?;
+        match response.status {
+            200 => {
+                progress(ctx, response.text());
+                break;
+            }
+            // The request was refused before anything was stopped.
+            412 if !deadline.has_passed() => sleep(POLL_INTERVAL).await,
+            _ => {
+                let causes: String = warnings(&response).map(|cause| format!("\n{cause}")).collect();
+                return Err(failed(format!("{}{causes}", response.text())));
+            }
+        }
+        *named = ctx.read_again(named).await?;
+    }
+    *named = ctx.read_again(named).await?;
+    let successor = |now: &NamedCluster| {
+        let is_promoted = now.cluster.leader_member().is_some_and(plan::is_running_leader);
+        (!is_promoted || now.cluster.leader_name() == Some(name)).then(|| "the new leader's promotion".to_owned())
+    };
+    wait(ctx, named, plan::departure_timeout(named), successor).await
+}
+
+/// Writes the removal to the roster, from which the agents learn of it.
+async fn record(ctx: &mut Context, named: &mut NamedCluster, target: &Target) -> Result<(), Failure> {
+    let deadline = Deadline::after(CHANGE_TIMEOUT);
+    let (node, node_id) = target.node.as_ref().map(|node| (node.address.clone(), node.id)).unzip();
+    loop {
+        *named = ctx.read_again(named).await?;
+        if named.cluster.removal(&target.name).is_some_and(|old| node_id.is_none() || old.node_id == node_id) {
+            return Ok(());
+        }
+        // Another removal may have been recorded meanwhile.
+        plan::check_database(named, target)?;
+        let (version, roster) = named.cluster.roster.clone().map(|key| (key.version, key.value)).unzip();
+        let mut roster = roster.unwrap_or_default();
+        roster.remove(&target.name, Removal { at: clock::now(), node: node.clone(), node_id });
+        roster.generation = roster.generation.saturating_add(1);
+        let value = roster_json(&roster);
+        let written = ctx
+            .write(named, |dcs, timeout| dcs.set_auxiliary(AuxiliaryKey::Roster, value, version.as_ref(), timeout))
+            .await?;
+        if deadline.has_passed() || matches!(written, WriteResult::Failed(DcsError::Refused(_))) {
+            return require_done(written, "Recording the removal");
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Empty unless the DCS is the embedded store.
+async fn nodes(ctx: &mut Context) -> Result<Vec<Node>, Failure> {
+    if ctx.dcs_config()?.raft().is_none() {
+        return Ok(Vec::new());
+    }
+    Ok(Node::all(&ctx.store_with_majority().await?))
+}
+
+/// A Raft leader that removes itself may not respond, so the membership shows whether the change was made.
+async fn remove_node(ctx: &mut Context, target: &Target) -> Result<(), Failure> {
+    let Some(Node { address, .. }) = &target.node else { return Ok(()) };
+    progress(ctx, format_args!("Removing {address} from the embedded store"));
+    let (deadline, mut last) = (Deadline::after(CHANGE_TIMEOUT), None);
+    loop {
+        let statuses = ctx.store_with_majority().await?;
+        if Node::all(&statuses).iter().all(|node| node.address != *address) {
+            return Ok(());
+        }
+        if deadline.has_passed() || matches!(last, Some(StoreError::Refused(_))) {
+            let reason = last.map(|error| format!(": {error}")).unwrap_or_default();
+            return Err(Failure::Command(format!("{address} is still a node of the embedded store{reason}")));
+        }
+        let client = statuses.client().ok_or_else(|| store::failure(&statuses))?;
+        last = client.change(MemberChange::Remove { address: address.clone() }, deadline.left()).await.err();
+        sleep(POLL_INTERVAL).await;
+    }
+}
