@@ -865,6 +865,7 @@ components:
               postgres_error: {type: [string, "null"]}
         guard: {type: [string, "null"]}
         unapplied: {$ref: "#/components/schemas/Strings"}
+        secrets: {$ref: "#/components/schemas/Object"}
         stalled_step: {type: [string, "null"]}
         server: {$ref: "#/components/schemas/Object"}
         host: {$ref: "#/components/schemas/Object"}

@@ -2,6 +2,7 @@
 
 pub mod member;
 mod peers;
+pub mod secrets;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

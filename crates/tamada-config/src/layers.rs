@@ -13,6 +13,7 @@ use crate::error::Location;
 use crate::local::LocalConfig;
 use crate::path::{at, join, section};
 use crate::rows::{self, Kind, Layer, Row, TakesEffect};
+use crate::secrets::overlay;
 use crate::{controlled, dynamic, effective, keys, redact};
 
 const PARAMETERS: &str = "postgresql.parameters";
@@ -165,6 +166,10 @@ impl Walk<'_> {
 
     fn row(&mut self, row: &Row) {
         match at(self.document_of(row), row.path).cloned() {
+            _ if overlay::overrides(self.layers.local.secrets(), self.running, row.path) => {
+                let note = "is stored encrypted in the DCS, and overrides the file".to_owned();
+                self.add(row.path.to_owned(), redact::MASK.into(), Origin::Derived("secrets"), Some(note));
+            }
             Some(Value::Object(entries)) if row.kind == Kind::Map => self.entries(row.path, &entries, row.layer),
             Some(value) => {
                 let is_secret = matches!(row.kind, Kind::Secret | Kind::SecretMap);

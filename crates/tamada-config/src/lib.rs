@@ -2,7 +2,7 @@
 //!
 //! [`load`] reads a member's local configuration. [`check`] turns it into typed settings, or into a list of all errors
 //! with their locations. No other crate validates the configuration. Apart from reading and writing configuration
-//! files, only `probe` (for `--validate-config` and the sample) and `directory` access the host.
+//! files, only `probe` (for `--validate-config` and the sample), `directory` and `secrets::copy` access the host.
 
 mod accept;
 mod check;
@@ -27,6 +27,7 @@ mod reference;
 mod restart_only;
 pub mod rows;
 mod sample;
+pub mod secrets;
 pub mod timing;
 mod validate;
 pub mod yaml;

@@ -9,6 +9,7 @@ use tamada_model::{Document, document};
 use crate::environment::{CONFIGURATION, Environment, Settings};
 use crate::error::{LoadError, Location, ValidationError, location_of};
 use crate::redact;
+use crate::secrets::Secrets;
 use crate::yaml::{self, Budget};
 
 /// The limit on the number of files in a configuration directory.
@@ -24,6 +25,8 @@ pub struct LocalConfig {
     environment: Environment,
     /// The path that was given, if it does not exist.
     missing: Option<PathBuf>,
+    /// The cluster's secrets, which override the document's. A reload keeps them.
+    secrets: Secrets,
 }
 
 /// Where the configuration came from. Only files can be read again.
@@ -50,8 +53,21 @@ pub fn load(path: Option<&Path>, environment: Environment) -> Result<LocalConfig
 }
 
 impl LocalConfig {
+    fn new(settings: Settings, source: Source, environment: Environment) -> Self {
+        Self { settings, source, environment, missing: None, secrets: Secrets::default() }
+    }
+
     pub fn document(&self) -> &Document {
         &self.settings.document
+    }
+
+    pub fn secrets(&self) -> &Secrets {
+        &self.secrets
+    }
+
+    /// The same configuration, with these secrets merged into those that it has.
+    pub fn with_secrets(&self, secrets: Secrets) -> Self {
+        Self { secrets: secrets.merged(self.secrets.clone()), ..self.clone() }
     }
 
     pub fn source(&self) -> &Source {
@@ -93,7 +109,7 @@ impl LocalConfig {
     /// Reads the files again, with the variables that were read at startup. `None` if the configuration is not from
     /// files.
     pub fn reload(&self) -> Option<Result<LocalConfig, LoadError>> {
-        self.path().map(|path| from_path(path, self.environment.clone()))
+        self.path().map(|path| Ok(from_path(path, self.environment.clone())?.with_secrets(self.secrets.clone())))
     }
 
     /// The configuration as one YAML document, variables included, as `--validate-config --print` shows it.
@@ -102,10 +118,12 @@ impl LocalConfig {
         yaml::dump_with(&Value::Object(self.settings.document.clone()), how)
     }
 
-    /// Whether both have the same keys and values. Locations are not compared.
+    /// Whether both have the same keys, values and secrets. Locations are not compared.
     pub fn has_same_content(&self, other: &LocalConfig) -> bool {
         let (a, b) = (self.document(), other.document());
-        a.len() == b.len() && a.iter().all(|(key, value)| b.get(key).is_some_and(|other| document::same(value, other)))
+        self.secrets == other.secrets
+            && a.len() == b.len()
+            && a.iter().all(|(key, value)| b.get(key).is_some_and(|other| document::same(value, other)))
     }
 }
 
@@ -119,11 +137,11 @@ fn from_variables(environment: Environment) -> Result<LocalConfig, LoadError> {
         let read = read_document(text, &location, &mut Budget::default()).map_err(one)?;
         if let Some(mut settings) = read.filter(|read| !read.document.is_empty()) {
             settings.warnings.extend(environment.replaced_by_configuration());
-            return Ok(LocalConfig { settings, source: Source::Variable, environment, missing: None });
+            return Ok(LocalConfig::new(settings, Source::Variable, environment));
         }
     }
     let settings = environment.checked_settings().map_err(one)?;
-    Ok(LocalConfig { settings, source: Source::Environment, environment, missing: None })
+    Ok(LocalConfig::new(settings, Source::Environment, environment))
 }
 
 fn one(error: ValidationError) -> LoadError {
@@ -149,7 +167,7 @@ fn from_path(path: &Path, environment: Environment) -> Result<LocalConfig, LoadE
     if environment.get(CONFIGURATION).is_some_and(|text| !text.is_empty()) {
         all.warnings.push(format!("{CONFIGURATION} is ignored because a configuration file is given"));
     }
-    Ok(LocalConfig { settings: all, source: Source::Path(path.to_owned()), environment, missing: None })
+    Ok(LocalConfig::new(all, Source::Path(path.to_owned()), environment))
 }
 
 /// The file itself, or the `.yml` and `.yaml` files of a directory in the order of their names.

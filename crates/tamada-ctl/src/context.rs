@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::client::{CallError, Client, Response};
+use tamada_config::LocalConfig;
 use tamada_dcs::{Dcs, DcsError, Freshness, WriteResult};
 use tamada_diagnose::Target;
 use tamada_diagnose::store::NodeStatuses;
@@ -109,6 +110,10 @@ impl Context {
         self.setup.require_usable().map(|()| self.setup.scope())
     }
 
+    pub fn local_config(&self) -> &LocalConfig {
+        self.setup.local()
+    }
+
     pub fn dcs_config(&mut self) -> Result<DcsConfig, Failure> {
         self.setup.dcs_config()
     }
@@ -169,7 +174,7 @@ impl Context {
     pub async fn read(&mut self, scope: &str, group: Option<i64>) -> Result<NamedCluster, Failure> {
         let dcs = self.dcs(scope, group)?;
         let cluster = self.read_with_retries(&*dcs).await?;
-        self.prepare_client()?;
+        self.prepare_client(&cluster)?;
         self.check_cluster_name(scope, &cluster);
         Ok(NamedCluster { scope: scope.to_owned(), group, cluster })
     }
@@ -183,10 +188,10 @@ impl Context {
         }
     }
 
-    fn prepare_client(&mut self) -> Result<(), Failure> {
-        if self.client.is_none() {
-            self.client = Some(Client::new(&self.setup.ctl()?));
-        }
+    /// The password may be rotated while a command runs.
+    fn prepare_client(&mut self, cluster: &Cluster) -> Result<(), Failure> {
+        let ctl = tamada_diagnose::secrets::in_dcs(self.setup.local(), cluster).applied_to(self.setup.ctl()?);
+        self.client.get_or_insert_with(|| Client::new(&ctl)).configure(&ctl);
         Ok(())
     }
 
@@ -196,6 +201,7 @@ impl Context {
             scope: scope.to_owned(),
             group,
             client: Client::new(&self.setup.ctl()?),
+            credentials: Some((self.setup.local().clone(), self.setup.ctl()?)),
             dcs: self.dcs(scope, group)?,
             dcs_config: self.dcs_config()?,
             local_member: self.setup.local_member().filter(|_| self.setup.scope().as_deref() == Some(scope)),

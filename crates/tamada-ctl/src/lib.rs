@@ -16,6 +16,7 @@ mod members;
 mod outcome;
 mod password;
 mod roles;
+mod secrets;
 mod selection;
 mod setup;
 mod store;

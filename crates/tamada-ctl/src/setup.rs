@@ -97,6 +97,10 @@ impl Setup {
         self.dcs_url.is_some() || rows::DCS_SECTIONS.iter().any(|store| self.local.document().contains_key(*store))
     }
 
+    pub fn local(&self) -> &LocalConfig {
+        &self.local
+    }
+
     pub fn scope(&self) -> Option<String> {
         let scope = self.local.document().get("scope")?;
         Some(tamada_model::document::scalar_text(scope)).filter(|scope| !scope.is_empty())

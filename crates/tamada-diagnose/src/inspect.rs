@@ -46,7 +46,7 @@ impl Inspector {
         let (client, dcs_config, local_member) =
             (Client::new(&settings.ctl), settings.dcs.clone(), settings.member.clone());
         self.dcs = Some(dcs.clone());
-        Ok(Target { scope, group, client, dcs, dcs_config, local_member })
+        Ok(Target { scope, group, client, credentials: None, dcs, dcs_config, local_member })
     }
 
     /// `known` has the names of members that may have disappeared from the DCS.

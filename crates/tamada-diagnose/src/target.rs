@@ -6,13 +6,17 @@ use std::time::Duration;
 use tamada_api::client::Client;
 use tamada_config::{CtlSettings, LocalConfig};
 use tamada_dcs::{Dcs, DcsError, Freshness};
-use tamada_model::{Cluster, DcsConfig, MemberName};
+use tamada_model::{Cluster, CtlConfig, DcsConfig, MemberName};
 use tamada_wire::rest::ClusterMode;
+
+use crate::secrets;
 
 pub struct Target {
     pub scope: String,
     pub group: Option<i64>,
     pub client: Client,
+    /// Where `client` gets a rotated password from. `None` if it already has an agent's.
+    pub credentials: Option<(LocalConfig, CtlConfig)>,
     pub dcs: Arc<dyn Dcs>,
     pub dcs_config: DcsConfig,
     /// The name and `api_url` of the member that the configuration file describes, if it is one of this cluster.
@@ -22,7 +26,15 @@ pub struct Target {
 impl Target {
     /// Reads the cluster's keys without retrying.
     pub(crate) async fn read(&self, timeout: Duration) -> Result<NamedCluster, DcsError> {
-        let cluster = self.dcs.read(Freshness::Linearizable, timeout).await?;
+        let read = self.dcs.read(Freshness::Linearizable, timeout).await;
+        if let Some((local, ctl)) = &self.credentials {
+            let secrets = match &read {
+                Ok(cluster) => secrets::in_dcs(local, cluster),
+                Err(_) => secrets::on_this_host(local).await,
+            };
+            self.client.configure(&secrets.applied_to(ctl.clone()));
+        }
+        let cluster = read?;
         Ok(NamedCluster { scope: self.scope.clone(), group: self.group, cluster })
     }
 }

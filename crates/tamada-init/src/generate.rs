@@ -47,7 +47,7 @@ fn dashboard_steps(cluster: &Cluster, directory: &Path) -> String {
     format!(
         "The dashboard will be at {}, and on every other database host.\n\
          Let your browser trust {}, and log in as admin. On a host, this shows the password:\n\n  \
-         sudo grep 'username: admin' {CONFIG_DIR}/{MEMBER_FILE}",
+         sudo tamadactl password show restapi",
         urls.collect::<String>(),
         directory.join(AUTHORITY_DIR).join(CA_CERTIFICATE).display(),
     )

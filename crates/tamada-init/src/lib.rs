@@ -17,6 +17,7 @@ mod host;
 mod install;
 mod record;
 mod render;
+mod secrets_key;
 mod system;
 
 use std::ffi::OsString;

@@ -5,6 +5,7 @@ use ipnet::IpNet;
 use crate::cluster::{Cluster, Host, Role};
 use crate::host::Address;
 use crate::record::Secrets;
+use crate::secrets_key;
 
 /// Seconds until a lost primary is replaced: twice the shortest that caused no false failover in the benchmark, which
 /// has no network delays. `docs/operate/timeouts.md` has the trade-off.
@@ -40,12 +41,19 @@ pub fn configuration(cluster: &Cluster, host: &Host, secrets: &Secrets) -> Strin
          scope: '{scope}'\n"
     );
     match host.role {
-        Role::Witness => [head, raft(cluster, host, secrets), witness_ctl(secrets)].join("\n"),
+        Role::Witness => [
+            head,
+            raft(cluster, host, secrets),
+            witness_ctl(secrets),
+            secrets_key::witness_section(&secrets.raft, &secrets.rest),
+        ]
+        .join("\n"),
         Role::VotingMember | Role::Member => {
             let mut sections = vec![
                 format!("{head}name: '{name}'\n"),
                 raft(cluster, host, secrets),
                 restapi(host, secrets),
+                secrets_key::member_section(secrets),
                 bootstrap(cluster),
                 postgresql(cluster, host, secrets),
             ];

@@ -3,8 +3,6 @@
 use std::ffi::CString;
 use std::mem::MaybeUninit;
 
-use ring::rand::{SecureRandom as _, SystemRandom};
-
 /// Room for the strings of a user's entry.
 const ENTRY_MAX: usize = 64 * 1024;
 
@@ -31,9 +29,7 @@ impl Account {
 
 /// 160 random bits in hexadecimal, which needs no escaping in a URL, a connection string or a shell.
 pub fn random_text() -> Option<String> {
-    let mut bytes = [0u8; 20];
-    SystemRandom::new().fill(&mut bytes).ok()?;
-    Some(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+    tamada_config::secrets::random_password().ok()
 }
 
 #[cfg(test)]

@@ -257,6 +257,8 @@ pub struct BootstrapConfig {
 pub struct Credentials {
     pub username: Option<String>,
     pub password: Option<Secret>,
+    /// The passwords before `tamadactl password rotate`, the newest first.
+    pub former_passwords: Vec<Secret>,
     /// sslmode, sslcert, … in the order of the DSN.
     pub options: BTreeMap<String, String>,
 }
@@ -268,6 +270,8 @@ pub struct RestApiConfig {
     pub listen: (String, u16),
     pub connect_address: (String, u16),
     pub authentication: Option<BasicAuth>,
+    /// Accepted too, while the password is being rotated.
+    pub second_password: Option<Secret>,
     /// As configured: networks, addresses or host names. Empty: all clients are allowed.
     pub allowlist: Vec<String>,
     pub allowlist_include_members: bool,

@@ -61,7 +61,7 @@ impl Postgres {
             database: database.unwrap_or(&config.database).to_owned(),
             ..target_for(&self.local_credentials(&config.superuser))
         };
-        connect(&target).await
+        self.log_in_locally(target, &config.superuser.former_passwords).await
     }
 
     /// A replication session on the local server.
@@ -69,7 +69,8 @@ impl Postgres {
         let config = self.config();
         let (host, port) = self.local_address(Protocol::Replication);
         let credentials = self.local_credentials(&config.replication);
-        connect(&Target { host, port, local: true, ..replication_target(&config, &credentials) }).await
+        let target = Target { host, port, local: true, ..replication_target(&config, &credentials) };
+        self.log_in_locally(target, &credentials.former_passwords).await
     }
 
     /// Where the local server listens now.
@@ -141,7 +142,7 @@ fn replication_target(config: &PostgresConfig, credentials: &Credentials) -> Tar
     }
 }
 
-async fn connect(target: &Target) -> Result<Client, PgError> {
+pub(crate) async fn connect(target: &Target) -> Result<Client, PgError> {
     match tokio::time::timeout(CONNECT_TIMEOUT, Client::connect(target)).await {
         Ok(connected) => connected,
         Err(_) => Err(PgError::TimedOut(CONNECT_TIMEOUT)),

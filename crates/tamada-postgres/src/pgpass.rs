@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
-use tamada_model::Credentials;
+use tamada_model::{Credentials, Secret};
 
 /// The server that a password is for.
 #[derive(Clone, Debug)]
@@ -49,6 +49,11 @@ pub(crate) fn write(path: &Path, lines: &[String]) -> io::Result<bool> {
     Ok(true)
 }
 
+pub(crate) fn has_any(path: &Path, passwords: &[Secret]) -> bool {
+    let text = fs::read_to_string(path).unwrap_or_default();
+    passwords.iter().any(|password| text.contains(&format!(":{}\n", escape(password.expose()))))
+}
+
 /// libpq ignores a password file that the group or others can access.
 pub(crate) fn is_private(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o077 == 0)
@@ -82,7 +87,6 @@ pub(crate) fn pass_to(command: &mut tokio::process::Command, file: Option<&Path>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tamada_model::Secret;
 
     fn credentials(password: &str) -> Credentials {
         Credentials { username: Some("re:pl".into()), password: Some(Secret::new(password)), ..Credentials::default() }

@@ -203,6 +203,8 @@ pub(crate) struct SharedState {
     pub query_error: Option<String>,
     /// Whether a failure of that query was logged as an error, so that its end is logged too.
     pub query_failure_logged: bool,
+    /// By user; updated by each local login. A stale value costs one failed login.
+    pub former_logins: BTreeMap<String, crate::passwords::FormerLogin>,
     /// Whether `pg_rewind --help` succeeds; checked once.
     pub rewind_works: Option<bool>,
     /// The version that the running server reports.
@@ -295,6 +297,7 @@ impl Postgres {
             advancing_backend: None,
             query_error: None,
             query_failure_logged: false,
+            former_logins: BTreeMap::new(),
             rewind_works: None,
             server_version: None,
             binary: Binary::default(),

@@ -2,6 +2,8 @@
 //!
 //! Unknown keys are ignored and a missing `Option` is `None`, so a later version may add fields.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tamada_model::Wall;
@@ -30,6 +32,9 @@ pub struct Diagnostics {
     pub guard: Option<String>,
     /// Parameters and files that could not be applied, each with the reason.
     pub unapplied: Vec<String>,
+    /// `None` from an older agent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secrets: Option<SecretsStatus>,
     /// What a step that makes no progress waits for, as in `why`.
     pub stalled_step: Option<String>,
     #[serde(with = "or_error")]
@@ -49,6 +54,26 @@ pub struct Peer {
     pub rest_error: Option<String>,
     /// Also `None` if that member's PostgreSQL is not expected to run.
     pub postgres_error: Option<String>,
+}
+
+/// How far a member has applied the cluster's secrets. It contains none of them.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct SecretsStatus {
+    /// The IDs of its keys, by the name of the setting.
+    pub key_ids: BTreeMap<String, String>,
+    /// The revision of each secret that it uses.
+    pub revisions: BTreeMap<String, u64>,
+    /// It is the leader and a primary, so the roles have the passwords of those revisions.
+    pub is_primary: bool,
+    /// What it keeps trying. Each text follows the member's name.
+    pub pending: Vec<String>,
+}
+
+impl SecretsStatus {
+    /// Whether the member uses this revision of the secret, or a later one.
+    pub fn uses(&self, secret: &str, revision: u64) -> bool {
+        self.revisions.get(secret).is_some_and(|own| *own >= revision)
+    }
 }
 
 /// What PostgreSQL reports.

@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tamada_config::dynamic::{Resolved, resolve};
+use tamada_config::secrets::{self, Keys, Sealed};
 use tamada_config::{CheckedConfig, Environment, Layers, LoadError, LocalConfig, StartValues, ValidationError};
 use tamada_core::Setup;
-use tamada_model::{Document, KeyVersion, Versioned, document};
+use tamada_model::{Cluster, Document, KeyVersion, Versioned, document};
 use tokio::sync::{Mutex, watch};
 
 use crate::tls_files;
@@ -27,6 +28,8 @@ pub struct Configuration {
     to_store: Option<Versioned<Document>>,
     /// The version of `/config` that was checked last, so that each version is checked once.
     checked_version: Option<KeyVersion>,
+    /// The text of the key `secrets` that was decrypted last, and with which keys.
+    opened_secrets: Option<(String, Keys)>,
     /// Whether the data directory was in use, and no job running, in the last HA cycle.
     data_was_in_use: bool,
 }
@@ -61,6 +64,7 @@ impl Configuration {
     }
 
     pub fn from_local(local: LocalConfig) -> Result<Self, ConfigError> {
+        let local = local.with_secrets(secrets::copy::load(&local));
         let checked = tamada_config::check(&local, None)
             .map_err(|errors| ConfigError::Invalid(errors, tamada_config::ignored_keys(&local, &Document::new())))?;
         check_components(&checked, None)?;
@@ -78,6 +82,7 @@ impl Configuration {
             rejected_reload: watch::Sender::default(),
             to_store: None,
             checked_version: None,
+            opened_secrets: None,
             data_was_in_use: false,
         })
     }
@@ -121,6 +126,26 @@ impl Configuration {
             return Change::Unchanged;
         }
         self.adopt(in_force)
+    }
+
+    /// Applies the secrets in the DCS that are newer than this agent's.
+    pub fn update_secrets(&mut self, cluster: &Cluster) -> Change {
+        let Layers { local, dynamic, checked } = &*self.layers;
+        let Some(Versioned { value: text, .. }) = &cluster.secrets else { return Change::Unchanged };
+        if self.opened_secrets.as_ref().is_some_and(|(last, keys)| last == text && *keys == checked.secrets_keys) {
+            return Change::Unchanged;
+        }
+        self.opened_secrets = Some((text.clone(), checked.secrets_keys.clone()));
+        let updated = local.with_secrets(Sealed::parse(text).open(&checked.secrets_keys));
+        match tamada_config::check_running(&updated, dynamic, &checked.start_values) {
+            Ok(checked) if updated.secrets() != local.secrets() => {
+                let layers = Layers { local: updated, dynamic: dynamic.clone(), checked };
+                self.replace(layers);
+                Change::Changed
+            }
+            // No check depends on the secrets, and the rest has passed before.
+            Ok(_) | Err(_) => Change::Unchanged,
+        }
     }
 
     /// What the leader should write over that version of `/config`, so that all members use the same values.

@@ -32,6 +32,7 @@ use crate::execute::Executor;
 use crate::metrics::AgentMetrics;
 use crate::router::MemberRouter;
 use crate::runtime::{self, FatalError};
+use crate::secrets::SecretsKeeper;
 use crate::signals::Signals;
 use crate::unsupervised::{self, StartupExit};
 use crate::vip::{self, Vips};
@@ -205,6 +206,7 @@ fn assemble(
         client.clone(),
         configuration.layers(),
         configuration.rejected_reload(),
+        SecretsKeeper::start(&executor, configuration.layers()),
         problems,
     ));
     let mut metrics: Vec<metrics::Source> = vec![vip.metrics(), router.metrics(), pgbouncer::metrics(pgbouncers)];

@@ -122,6 +122,7 @@ impl<'a> DcsWait<'a> {
         dcs: &OpenDcs,
         cluster: &Cluster,
     ) -> Result<Option<(Name, Listener)>, FatalError> {
+        self.configuration.update_secrets(cluster);
         if let Some(config) = &cluster.config {
             self.configuration.update_from_dcs(config);
         }

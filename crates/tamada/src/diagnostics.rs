@@ -19,7 +19,7 @@ use tamada_clock as clock;
 use tamada_config::Layers;
 use tamada_model::{Member, MemberName, Mono, Report};
 use tamada_postgres::{Postgres, Upkeep};
-use tamada_wire::diagnostics::{Diagnostics, Peer, Server, Setting, Settings, Slot};
+use tamada_wire::diagnostics::{Diagnostics, Peer, SecretsStatus, Server, Setting, Settings, Slot};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
@@ -38,6 +38,7 @@ pub struct Collector {
     client: Client,
     layers: watch::Receiver<Arc<Layers>>,
     rejected_reload: watch::Receiver<Option<String>>,
+    secrets: watch::Receiver<SecretsStatus>,
     host: host::Inspector,
     trials: trials::Runner,
     problems: Vec<ProblemSource>,
@@ -51,6 +52,7 @@ impl Collector {
         client: Client,
         layers: watch::Receiver<Arc<Layers>>,
         rejected_reload: watch::Receiver<Option<String>>,
+        secrets: watch::Receiver<SecretsStatus>,
         problems: Vec<ProblemSource>,
     ) -> Self {
         Self {
@@ -58,6 +60,7 @@ impl Collector {
             client,
             layers,
             rejected_reload,
+            secrets,
             host: host::Inspector::default(),
             trials: trials::Runner::default(),
             problems,
@@ -95,6 +98,7 @@ impl Collector {
         if let (Inquiry::Diagnostics, Ok(host)) = (inquiry, &mut collected.host) {
             exposure::hide_paths(host);
         }
+        collected.secrets = Some(self.secrets.borrow().clone());
         json!(Diagnostics { received_at: received.wall, sent_at: clock::now().wall, restricted, ..collected })
     }
 
@@ -135,6 +139,7 @@ impl Collector {
             peers,
             guard: report.guard.map(|guard| guard.text().to_owned()),
             unapplied: unapplied.map(|(name, reason)| format!("{name}: {reason}")).collect(),
+            secrets: None,
             stalled_step: waits.into_iter().flatten().find(|waiting| waiting.is_stalled()).map(ToString::to_string),
             server,
             host,

@@ -175,6 +175,11 @@ impl Driver {
         self.executor.postgres.record_members(cluster, self.configuration.checked().settings.ttl);
         self.executor.duplicates.update(cluster);
         self.executor.metrics.cluster_read(cluster, &self.executor.name);
+        if self.configuration.update_secrets(cluster) == Change::Changed
+            && let Some(exit) = self.apply(Force::No)
+        {
+            return Some(exit);
+        }
         let config = cluster.config.as_ref()?;
         let change = self.configuration.update_from_dcs(config);
         self.record_last_valid_values();

@@ -23,6 +23,7 @@ mod process;
 mod roster;
 mod router;
 mod runtime;
+mod secrets;
 mod signals;
 mod slow_comparison;
 mod timer;

@@ -131,7 +131,7 @@ fn check_password(policy: &Policy, headers: &HeaderMap) -> Result<(), ApiRespons
         return Err(ApiResponse::unauthorized("no auth header received"));
     };
     match given.as_bytes().strip_prefix(b"Basic ") {
-        Some(given) if given.ct_eq(expected.as_bytes()).into() => Ok(()),
+        Some(given) if expected.iter().any(|expected| given.ct_eq(expected.as_bytes()).into()) => Ok(()),
         Some(_) | None => Err(ApiResponse::unauthorized("not authenticated")),
     }
 }

@@ -17,8 +17,8 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Policy {
     pub config: Arc<RestApiConfig>,
-    /// The expected text after `Basic `, or `None` if authentication is off.
-    pub expected_auth: Option<String>,
+    /// The accepted texts after `Basic `, or `None` if authentication is off.
+    pub expected_auth: Option<Vec<String>>,
     /// The networks and addresses of the allowlist. Host names are added once they are resolved.
     pub allowed: Vec<Net>,
     host_names: Vec<String>,
@@ -39,8 +39,12 @@ impl Policy {
         }
         Self {
             config: Arc::new(config.clone()),
-            expected_auth: auth
-                .map(|auth| BASE64_STANDARD.encode(format!("{}:{}", auth.username, auth.password.expose()))),
+            expected_auth: auth.map(|auth| {
+                let passwords = [&auth.password].into_iter().chain(&config.second_password);
+                passwords
+                    .map(|password| BASE64_STANDARD.encode(format!("{}:{}", auth.username, password.expose())))
+                    .collect()
+            }),
             allowed,
             host_names,
             server_header: server_header(config.server_tokens),

@@ -27,6 +27,7 @@ pub fn credentials(effective: &Document, user: &str) -> Option<Credentials> {
     Some(Credentials {
         username: text(given, "username"),
         password: text(given, "password").map(Secret::new),
+        former_passwords: Vec::new(),
         options: PLAIN_OPTIONS.into_iter().filter_map(option).chain(paths).collect(),
     })
 }

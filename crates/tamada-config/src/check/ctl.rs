@@ -67,7 +67,7 @@ pub fn check_for_ctl(local: &LocalConfig, dcs_url: Option<&str>) -> Result<CtlSe
         scope: text(&document, key!("scope")),
         namespace: dcs::namespace(&document),
         dcs: client_settings(dcs::dcs_config(&document, local.environment())),
-        ctl: ctl(&document),
+        ctl: local.secrets().applied_to(ctl(&document)),
         group: integer(&document, key!("citus.group"), None),
         member: member(&document),
     })

@@ -20,6 +20,7 @@ mod raft;
 mod required;
 mod restapi;
 mod router;
+mod secrets;
 mod settings;
 mod slots;
 mod url;
@@ -39,9 +40,11 @@ use crate::local::LocalConfig;
 use crate::path::at;
 use crate::restart_only::StartValues;
 use crate::rows::key;
+use crate::secrets::{Keys, overlay};
 use crate::{effective, keys, last_valid, rows, timing};
 
-pub use ctl::{CtlSettings, check_for_ctl};
+pub use authentication::credentials;
+pub use ctl::{CtlSettings, check_for_ctl, ctl as ctl_config};
 pub use dcs::dcs_servers;
 pub use dcs_url::{DcsUrlError, dcs_from_url};
 pub use pgbouncer::PgBouncerConfig;
@@ -60,6 +63,7 @@ pub struct CheckedConfig {
     pub postgres: PostgresConfig,
     pub restapi: RestApiConfig,
     pub ctl: CtlConfig,
+    pub secrets_keys: Keys,
     pub log: LogConfig,
     pub dcs: DcsConfig,
     pub dcs_scope: DcsScope,
@@ -114,6 +118,7 @@ fn check_with(
     errors.extend(restapi::problems(local, &effective));
     errors.extend(router::problems(local, &effective));
     errors.extend(authentication::errors(local, &effective));
+    errors.extend(secrets::errors(local, &effective));
     errors.extend(pgbouncer::errors(local, &effective));
     errors.extend(vip::errors(local, &effective));
     if !errors.is_empty() {
@@ -134,10 +139,11 @@ fn check_with(
     warnings.extend(member::name_warnings(&me.name));
     let dcs = dcs::dcs_config(&effective, local.environment());
     warnings.extend(dcs::warnings(&dcs, &effective));
-    Ok(CheckedConfig {
+    let checked = CheckedConfig {
         dcs,
         dcs_scope: dcs::scope(&effective, &settings),
         ctl: ctl::ctl(&effective),
+        secrets_keys: Keys::of(&effective),
         router: router::router(&effective),
         log: log::log(&effective, &mut warnings),
         watchdog: watchdog::watchdog(&effective),
@@ -150,7 +156,8 @@ fn check_with(
         warnings,
         bootstrap_dcs: initial,
         start_values: start_values.cloned().unwrap_or_else(|| StartValues::of(&effective)),
-    })
+    };
+    Ok(overlay::apply(checked, local.secrets()))
 }
 
 /// Errors in `bootstrap.dcs` that stop a start: a new cluster has no earlier timing or sections to fall back on.

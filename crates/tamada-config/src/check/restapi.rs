@@ -19,6 +19,7 @@ pub fn restapi(effective: &Document) -> RestApiConfig {
         connect_address: address(key!("restapi.connect_address")).unwrap_or_else(|| listen.clone()),
         listen,
         authentication: basic_auth(effective, "restapi"),
+        second_password: None,
         allowlist: scalars(effective, key!("restapi.allowlist")).unwrap_or_default(),
         allowlist_include_members: row!("restapi.allowlist_include_members").flag(effective),
         http_extra_headers: text_entries(effective, key!("restapi.http_extra_headers")),

@@ -13,6 +13,7 @@ mod postgresql;
 mod raft;
 mod read;
 mod router;
+mod secrets;
 mod vip;
 
 use std::fmt;
@@ -393,6 +394,7 @@ pub(crate) static TABLES: &[&[Row]] = &[
     dcs::CONSUL, dcs::ETCD, dcs::ETCD3, dcs::EXHIBITOR, dcs::EXHIBITOR_SESSION, dcs::KUBERNETES,
     raft::ROWS, raft::IGNORED, dcs::ZOOKEEPER, dcs::ZOOKEEPER_SESSION, local::CITUS,
     postgresql::CONNECTIONS, postgresql::REPLICATION, postgresql::SUPERUSER, postgresql::REWIND, postgresql::ROWS,
+    secrets::ROWS,
     local::BACKUP, vip::ROWS, router::ROWS, pgbouncer::ROWS, local::GUARD, local::WATCHDOG, local::TAGS, dynamic::ROWS,
 ];
 

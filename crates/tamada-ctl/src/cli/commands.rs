@@ -35,6 +35,7 @@ pub const LEADER: &str = "leader";
 pub const MAX_BACKUP_AGE: &str = "max-backup-age";
 pub const MEMBER: &str = "member";
 pub const PASSWORD: &str = "password";
+pub const PASSWORD_NAME: &str = "NAME";
 pub const PENDING: &str = "pending";
 pub const PG: &str = "pg";
 pub const PG_VERSION: &str = "pg-version";
@@ -50,6 +51,7 @@ pub const SCHEDULED: &str = "scheduled";
 pub const SCOPE: &str = "cluster";
 pub const SET: &str = "set";
 pub const SKIP_ARCHIVING: &str = "skip-archiving";
+pub const STDIN: &str = "stdin";
 pub const TARGET_LSN: &str = "target-lsn";
 pub const TARGET_NAME: &str = "target-name";
 pub const TARGET_TIME: &str = "target-time";
@@ -196,6 +198,7 @@ fn cluster_actions() -> Vec<Command> {
         ]),
         command("failover", "Promote a replica, even if there is no leader", [cluster(), group(), force()])
             .arg(candidate()),
+        password(),
         command("pause", "Turn automatic failover off (maintenance mode)", [cluster(), group(), wait()]),
         command("resume", "Turn automatic failover on again", [cluster(), group(), wait()]),
         command("edit-config", "Change the dynamic configuration", [cluster(), group(), force()]).args([
@@ -214,6 +217,17 @@ fn cluster_actions() -> Vec<Command> {
         command("promote-cluster", "Turn a standby cluster into a primary cluster", [cluster(), force()]),
         command("remove", "Delete a cluster's keys from the DCS", [required_cluster(), group(), format()]),
     ]
+}
+
+fn password() -> Command {
+    let names = Kind::OneOf(&["replication", "rewind", "superuser", "restapi"]);
+    let name = || Arg::new(PASSWORD_NAME).value_parser(names).required(true).help("Which password");
+    let given = flag(STDIN, "Read the new password from standard input; default: a random one");
+    let commands = vec![
+        command("rotate", "Change a password on all members", [name(), given]),
+        command("show", "Print the password in force", [name()]),
+    ];
+    group_of("password", "Change or print the cluster's own passwords", commands)
 }
 
 fn pitr() -> Command {

@@ -9,6 +9,7 @@ mod flush;
 mod history;
 mod list;
 mod member;
+mod password;
 mod pause;
 mod pitr;
 mod query;
@@ -38,6 +39,8 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
         "history" => history::run(ctx, args).await,
         "list" => list::list(ctx, args).await,
         "member remove" => member::remove(ctx, args).await,
+        "password rotate" => password::rotate(ctx, args).await,
+        "password show" => password::show(ctx, args).await,
         "pause" => pause::run(ctx, args, pause::Action::Pause).await,
         "pitr" => pitr::run(ctx, args).await,
         "promote-cluster" => cluster_role::promote(ctx, args).await,

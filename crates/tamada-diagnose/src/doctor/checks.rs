@@ -10,6 +10,7 @@ mod hosts;
 mod logins;
 mod members;
 mod routing;
+mod secrets;
 #[cfg(test)]
 mod tests;
 

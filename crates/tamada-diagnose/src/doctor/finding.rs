@@ -113,6 +113,8 @@ codes! {
     CertificateUnreadable = "certificate-unreadable",
     RestApiOpen = "rest-api-open",
     RaftPasswordWeak = "raft-password-weak",
+    SecretsKeyWrong = "secrets-key-wrong",
+    SecretsNotApplied = "secrets-not-applied",
     RouterTrusted = "router-trusted",
     RouterFailed = "router-failed",
     PgBouncerUnusable = "pgbouncer-unusable",

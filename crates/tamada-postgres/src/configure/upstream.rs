@@ -117,7 +117,12 @@ impl Postgres {
             return RecoveryMatch::Restart;
         }
         if self.state().is_starting() {
-            return self.match_while_starting(&wanted).await;
+            return match self.match_while_starting(&wanted).await {
+                RecoveryMatch::Same if !passwords_match && wanted.parameters.contains_key("primary_conninfo") => {
+                    RecoveryMatch::Reload(ConfiguredUpstream::Wanted)
+                }
+                verdict => verdict,
+            };
         }
         let Some(active_settings) = self.active_settings(times).await else { return RecoveryMatch::Same };
         let receiver = self.shared().receiver.clone();

@@ -163,7 +163,7 @@ const REWIND_FUNCTIONS: [&str; 4] = [
 ];
 
 /// Keeps this session's statements out of all logs, and its commits from waiting for a standby.
-async fn disable_logging_and_sync_commit(client: &mut Client) -> Result<(), PgError> {
+pub(crate) async fn disable_logging_and_sync_commit(client: &mut Client) -> Result<(), PgError> {
     let settings = [
         "log_statement TO none",
         "log_min_duration_statement TO -1",

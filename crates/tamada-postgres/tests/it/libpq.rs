@@ -157,7 +157,7 @@ async fn connect(request: &str) -> String {
     let pairs = options.split_whitespace().filter_map(|option| option.split_once('='));
     let mut options: std::collections::BTreeMap<String, String> = pairs.map(|(k, v)| (k.into(), v.into())).collect();
     let (username, password) = (options.remove("user"), options.remove("password").map(Secret::new));
-    config.superuser = Credentials { username, password, options };
+    config.superuser = Credentials { username, password, options, ..Credentials::default() };
     let postgres = Postgres::open(config).await.unwrap();
     let answers = postgres.probe(ProbeOptions { leader_timeline: None, timeout: TIMEOUT }).await.probe;
     fs::remove_dir_all(scratch).unwrap();

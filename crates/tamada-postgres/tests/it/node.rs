@@ -61,7 +61,7 @@ pub fn credentials(name: &str) -> Credentials {
     Credentials {
         username: Some(name.into()),
         password: Some(Secret::new(format!("secret of {name}"))),
-        options: Default::default(),
+        ..Credentials::default()
     }
 }
 

@@ -50,6 +50,7 @@ mod minority_faults;
 mod mixed;
 mod monitoring;
 mod names;
+mod passwords;
 mod pgbouncer;
 mod pitr;
 mod pitr_history;

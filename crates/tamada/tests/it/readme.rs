@@ -34,12 +34,12 @@ fn as_superuser(hosts: &Hosts, from: usize, leader: usize, options: &str, sql: &
 
 /// With only what a browser has: the CA's certificate and the password.
 fn open_the_dashboard(hosts: &Hosts, report_of_init: &str) {
-    let (url, show_password) = ("https://10.0.0.1:8008/ui", "sudo grep 'username: admin' /etc/tamada/tamada.yml");
+    let (url, show_password) = ("https://10.0.0.1:8008/ui", "sudo tamadactl password show restapi");
     for text in [README, report_of_init] {
         assert!(text.contains(url) && text.contains(show_password), "{text}");
     }
     let line = hosts.succeeds(1, show_password);
-    let login = format!("-u admin:{}", line.split('\'').nth(1).unwrap());
+    let login = format!("-u admin:{}", line.trim());
     let curl = "curl -sSL -m 30 --noproxy '*' --cacert /etc/tamada/ca.crt -o /dev/null -w '%{http_code}'";
     let status = |arguments: &str| hosts.succeeds(1, &format!("{curl} {arguments}"));
     assert_eq!(status(url), "401");

@@ -123,6 +123,7 @@ pub fn access(input: &Input<'_>, findings: &mut Findings) -> String {
             findings.add(Status::Warning, Code::RaftPasswordWeak, format!("{name}: {weakness}")).on(name).hint(hint);
         }
     }
+    super::secrets::check(input, findings);
     let store = if input.dcs.is_embedded() { ", and the embedded store has a strong password or TLS" } else { "" };
     format!("every REST API restricts write requests{store}")
 }

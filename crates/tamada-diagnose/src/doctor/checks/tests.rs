@@ -43,6 +43,7 @@ fn member(name: &str) -> MemberFacts {
         peers: NAMES.map(peer).into(),
         guard: Some("armed".to_owned()),
         unapplied: Vec::new(),
+        secrets: None,
         stalled_step: None,
         server: Ok(Server { archives: name == "a", failed_archive: None, max_wal_bytes: 1 << 30, slots: Vec::new() }),
         host: Ok(Host {

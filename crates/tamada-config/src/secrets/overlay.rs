@@ -1,0 +1,78 @@
+//! Puts the cluster's secrets in the place of the file's.
+
+use std::collections::BTreeSet;
+
+use tamada_model::{BasicAuth, Credentials, CtlConfig, Document, Secret};
+
+use super::{Entry, Name, Secrets, Stage};
+use crate::check::{credentials, ctl_config};
+use crate::path::text;
+use crate::{CheckedConfig, LocalConfig, legacy};
+
+pub fn apply(mut checked: CheckedConfig, secrets: &Secrets) -> CheckedConfig {
+    let postgres = &mut checked.postgres;
+    for credentials in [&mut postgres.superuser, &mut postgres.replication].into_iter().chain(&mut postgres.rewind) {
+        role(credentials, secrets);
+    }
+    checked.restapi.second_password = rest(&mut checked.restapi.authentication, secrets);
+    checked.ctl = secrets.applied_to(checked.ctl);
+    checked
+}
+
+impl Secrets {
+    pub fn applied_to(&self, mut ctl: CtlConfig) -> CtlConfig {
+        rest(&mut ctl.authentication, self);
+        ctl
+    }
+}
+
+/// The user and the password in force, as far as the configuration has them.
+pub fn login(local: &LocalConfig, name: Name) -> (Option<String>, Option<Secret>) {
+    let mut document = local.document().clone();
+    legacy::rewrite(&mut document);
+    if !name.is_role() {
+        let authentication = local.secrets().applied_to(ctl_config(&document)).authentication;
+        return authentication.map(|auth| (auth.username, auth.password)).unzip();
+    }
+    let mut credentials = credentials(&document, name.text()).unwrap_or_default();
+    role(&mut credentials, local.secrets());
+    (credentials.username, credentials.password)
+}
+
+/// Whether the value of this key comes from the cluster's secrets.
+pub fn overrides(secrets: &Secrets, effective: &Document, path: &str) -> bool {
+    let Some(section) = path.strip_suffix(".password") else { return false };
+    let Some(user) = text(effective, &format!("{section}.username")) else { return false };
+    match section {
+        "restapi.authentication" | "ctl.authentication" => of_rest_user(secrets, &user).is_some(),
+        _ => section.starts_with("postgresql.authentication.") && secrets.of_role(&user).is_some(),
+    }
+}
+
+fn role(credentials: &mut Credentials, secrets: &Secrets) {
+    let Some(user) = &credentials.username else { return };
+    let values: BTreeSet<_> = secrets.all_of_role(user).flat_map(Entry::values).collect();
+    let mut newest_first = values.into_iter().rev().map(|(_, value)| Secret::new(value));
+    let Some(password) = newest_first.next() else { return };
+    let of_file = credentials.password.replace(password.clone());
+    credentials.former_passwords = newest_first.chain(of_file).filter(|former| *former != password).collect();
+}
+
+fn of_rest_user<'s>(secrets: &'s Secrets, user: &str) -> Option<&'s Entry> {
+    secrets.get(Name::RestApi).filter(|entry| entry.user == user)
+}
+
+/// Sets the password that clients send, and returns the one that servers accept besides.
+fn rest(authentication: &mut Option<BasicAuth>, secrets: &Secrets) -> Option<Secret> {
+    let authentication = authentication.as_mut()?;
+    let entry = of_rest_user(secrets, &authentication.username)?;
+    let old = entry.former.last().map_or_else(|| authentication.password.clone(), |(_, old)| Secret::new(old));
+    let new = Secret::new(&entry.value);
+    let (sent, second) = match entry.stage {
+        Stage::Accepted => (old, Some(new)),
+        Stage::Sent => (new, Some(old)),
+        Stage::Complete => (new, None),
+    };
+    authentication.password = sent;
+    second
+}

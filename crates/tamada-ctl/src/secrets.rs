@@ -1,0 +1,180 @@
+//! Changes one of the cluster's secrets: checks that the members can follow, stores it, and waits until they use it.
+//!
+//! The one write to the DCS is the whole change. The agents do the rest, so the command may be killed at any time.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tamada_api::client::secrets::{MemberSecrets, NoStatus};
+use tamada_config::secrets::{Entry, Keys, Name, Sealed, Stage};
+use tamada_dcs::{AuxiliaryKey, WriteResult};
+use tamada_model::MemberName;
+use tamada_net::clock::Deadline;
+use tokio::time::sleep;
+
+use crate::context::{Context, require_done};
+use crate::failure::Failure;
+use crate::members::NamedCluster;
+
+/// Covers a failover with a short `ttl`, and the end of an earlier change.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Covers a failover with the default `ttl`.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+const KEY_HINT: &str = "all database hosts need the same secrets section. For a cluster from `tamada init`, \
+                        `sudo tamada init migrate` adds it; otherwise set secrets.key to the output of \
+                        `openssl rand -hex 32`, and reload";
+
+type Answers = Vec<(MemberName, Result<MemberSecrets, NoStatus>)>;
+
+/// Why a secret cannot be changed now.
+enum Obstacle {
+    /// It may pass within seconds.
+    Passing(String),
+    Lasting {
+        cause: String,
+        hint: &'static str,
+    },
+}
+
+/// An empty `value` returns to that in the hosts' files.
+pub async fn change(
+    ctx: &mut Context,
+    named: &NamedCluster,
+    name: Name,
+    user: &str,
+    value: &str,
+) -> Result<(), Failure> {
+    let keys = Keys::of(ctx.local_config().document());
+    if keys.id(name).is_none() {
+        return Err(Failure::command("This host's configuration has no secrets.key").with_hints([KEY_HINT.to_owned()]));
+    }
+    let verifier = name.is_role().then(|| tamada_postgres::password_verifier(value));
+    let stored = store(ctx, named, name, Entry { verifier, ..Entry::new(name, 0, user, value) }, &keys).await?;
+    let goes_on = "The change is stored, and the agents finish it by themselves";
+    ctx.if_interrupted = Some(Failure::command(format!("Interrupted. {goes_on}")));
+    let revision = Entry { stage: Stage::Complete, ..stored }.revision();
+    let deadline = Deadline::after(APPLY_TIMEOUT);
+    loop {
+        let named = ctx.read_again(named).await.map_err(|failure| failure.with_hints([goes_on.to_owned()]))?;
+        match outstanding(&named, &ask_members(ctx, &named).await, name, revision) {
+            None => {
+                for (member, _) in named.cluster.lost_members() {
+                    ctx.console.print(format!("{member} is down, and catches up when it returns."));
+                }
+                return Ok(());
+            }
+            Some(cause) if deadline.has_passed() => {
+                let message = format!("{goes_on}, but after {} s {cause}", APPLY_TIMEOUT.as_secs());
+                return Err(Failure::Command(message).with_hints([format!("{} doctor", ctx.prog)]));
+            }
+            Some(_) => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+/// Returns the entry with the generation that it was given.
+async fn store(
+    ctx: &mut Context,
+    named: &NamedCluster,
+    name: Name,
+    mut entry: Entry,
+    keys: &Keys,
+) -> Result<Entry, Failure> {
+    let refusal = |cause| Failure::Command(format!("Nothing was changed, because {cause}"));
+    let deadline = Deadline::after(READY_TIMEOUT);
+    loop {
+        let named = ctx.read_again(named).await?;
+        let (answers, mut sealed) = (ask_members(ctx, &named).await, Sealed::of(&named.cluster));
+        let cause = match check_ready(&named, &answers, name, keys) {
+            Err(Obstacle::Lasting { cause, hint }) => return Err(refusal(cause).with_hints([hint.to_owned()])),
+            Err(Obstacle::Passing(cause)) => cause,
+            Ok(()) => {
+                entry.generation = next_generation(&sealed, &answers, keys);
+                sealed.add(name, &entry, keys).map_err(|error| refusal(error.to_string()))?;
+                let version = named.cluster.secrets.as_ref().map(|key| &key.version);
+                let written = ctx.write(&named, |dcs, timeout| {
+                    dcs.set_auxiliary(AuxiliaryKey::Secrets, sealed.text(), version, timeout)
+                });
+                match written.await? {
+                    WriteResult::Conflict => "the key secrets keeps changing".to_owned(),
+                    result => return require_done(result, "Storing the secret").map(|()| entry),
+                }
+            }
+        };
+        if deadline.has_passed() {
+            return Err(refusal(cause).with_hints([format!("{} doctor", ctx.prog)]));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The time in milliseconds, unless this host's clock is behind that of an earlier change.
+fn next_generation(sealed: &Sealed, answers: &Answers, keys: &Keys) -> u64 {
+    let stored = sealed.open(keys).entries().map(|(_, entry)| entry.revision()).max();
+    let members = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+    let known = members.flat_map(|member| member.status.revisions.values().copied()).chain(stored).max();
+    let now = u64::try_from(tamada_clock::now().wall.micros() / 1000).unwrap_or(0);
+    now.max(known.unwrap_or(0).saturating_add(1))
+}
+
+async fn ask_members(ctx: &Context, named: &NamedCluster) -> Answers {
+    let Some(client) = ctx.client() else { return Vec::new() };
+    let members = named.cluster.members.iter();
+    join_all(members.map(|(name, member)| async move { (name.clone(), client.secrets_of(name, member).await) })).await
+}
+
+/// A standby cluster gets its roles from its source.
+fn needs_primary(named: &NamedCluster, name: Name) -> bool {
+    name.is_role() && !named.mode().standby_cluster
+}
+
+fn primary<'a>(named: &NamedCluster, answers: &'a Answers) -> Option<(&'a MemberName, &'a MemberSecrets)> {
+    let (leader, answer) = answers.iter().find(|(member, _)| Some(member) == named.cluster.leader_name())?;
+    Some((leader, answer.as_ref().ok().filter(|answer| answer.status.is_primary)?))
+}
+
+fn check_ready(named: &NamedCluster, answers: &Answers, name: Name, keys: &Keys) -> Result<(), Obstacle> {
+    let setting = name.key_setting();
+    for (member, answer) in answers {
+        let (cause, hint) = match answer.as_ref().map(|answer| answer.status.key_ids.get(setting)) {
+            Ok(id) if id == keys.id(name).as_ref() => continue,
+            Ok(Some(_)) => (format!("{member} has another {setting} than this host"), KEY_HINT),
+            Ok(None) => (format!("{member} has no {setting}"), KEY_HINT),
+            Err(error @ NoStatus::Unsupported) => (format!("{member} {error}"), "upgrade that member first"),
+            Err(error @ (NoStatus::Unreachable(_) | NoStatus::OtherMember(_))) => {
+                return Err(Obstacle::Passing(format!("{member} {error}")));
+            }
+        };
+        return Err(Obstacle::Lasting { cause, hint });
+    }
+    let earlier = Sealed::of(&named.cluster).open(keys);
+    let cause = match primary(named, answers) {
+        _ if answers.is_empty() => format!("no member of {} is running", named.scope),
+        _ if earlier.get(name).is_some_and(|entry| entry.stage != Stage::Complete) => {
+            "the members have not finished the previous rotation".to_owned()
+        }
+        _ if !needs_primary(named, name) => return Ok(()),
+        None => "the cluster has no primary that its agent can query".to_owned(),
+        Some((leader, MemberSecrets { postgres_error: Some(error), .. })) => {
+            format!("the agent of {leader} cannot log in to PostgreSQL: {error}")
+        }
+        Some(_) => return Ok(()),
+    };
+    Err(Obstacle::Passing(cause))
+}
+
+/// What the change still waits for.
+fn outstanding(named: &NamedCluster, answers: &Answers, name: Name, revision: u64) -> Option<String> {
+    if answers.is_empty() || needs_primary(named, name) && primary(named, answers).is_none() {
+        return Some("the cluster has no primary".to_owned());
+    }
+    answers.iter().find_map(|(member, answer)| match answer {
+        Ok(answer) if answer.status.uses(name.text(), revision) => None,
+        Ok(answer) => {
+            Some(format!("{member} {}", answer.status.pending.first().map_or("has not read it", String::as_str)))
+        }
+        Err(error) => Some(format!("{member} {error}")),
+    })
+}

@@ -1,0 +1,48 @@
+//! Checks that every member can decrypt the cluster's secrets, and has applied them.
+
+use tamada_config::secrets::{Name, Sealed};
+use tamada_wire::diagnostics::SecretsStatus;
+
+use super::Input;
+use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::observe::MemberFacts;
+
+const COPY_SECTION: &str =
+    "copy the secrets section from the file of another database host, and send SIGHUP to the agent";
+
+pub fn check(input: &Input<'_>, findings: &mut Findings) {
+    let sealed = Sealed::of(&input.cluster.keys);
+    let stored = Name::ALL.into_iter().filter(|name| sealed.key_id(*name).is_some());
+    for member in input.cluster.members.iter().filter(|member| member.diagnostics.is_ok()) {
+        let name = member.name.as_str();
+        let unreadable = stored.clone().find(|secret| sealed.key_id(*secret) != key_id(member, *secret));
+        if let Some(secret) = unreadable {
+            let (cause, hint) = match (status(member), key_id(member, secret)) {
+                (None, _) => ("it runs an older Tamada".to_owned(), "upgrade Tamada on that host"),
+                (Some(_), None) => (format!("its file has no {}", secret.key_setting()), COPY_SECTION),
+                (Some(_), Some(_)) => (format!("it has another {}", secret.key_setting()), COPY_SECTION),
+            };
+            let message = format!("{name} cannot decrypt the cluster's secret {}, because {cause}", secret.text());
+            findings.add(Status::Warning, Code::SecretsKeyWrong, message).on(name).hint(hint);
+        } else if let Some(leader) = input.leader().filter(|_| stored.clone().next().is_none()) {
+            let differs = |secret: &Name| key_id(leader, *secret).is_some_and(|id| Some(id) != key_id(member, *secret));
+            if let Some(secret) = Name::ALL.into_iter().find(differs).filter(|_| status(member).is_some()) {
+                let (setting, leader) = (secret.key_setting(), &leader.name);
+                let message = format!("{name} lacks the {setting} of {leader}, so passwords cannot be rotated");
+                findings.add(Status::Warning, Code::SecretsKeyWrong, message).on(name).hint(COPY_SECTION);
+            }
+        }
+        for pending in status(member).iter().flat_map(|status| &status.pending) {
+            let hint = "remove the cause; the agent retries every 5 s";
+            findings.add(Status::Warning, Code::SecretsNotApplied, format!("{name} {pending}")).on(name).hint(hint);
+        }
+    }
+}
+
+fn status(member: &MemberFacts) -> Option<&SecretsStatus> {
+    member.diagnostics.as_ref().ok()?.facts.secrets.as_ref()
+}
+
+fn key_id(member: &MemberFacts, secret: Name) -> Option<&str> {
+    status(member)?.key_ids.get(secret.key_setting()).map(String::as_str)
+}
