@@ -464,6 +464,21 @@ paths:
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}
 
+  /tamada/hba:
+    post:
+      operationId: checkHba
+      summary: The member's pg_hba rules, and its verdict on other rules; changes nothing
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        content: {application/json: {schema: {type: object, properties: {rules: {type: array, items: {type: string}}}}}}
+      responses:
+        "200":
+          description: The status
+          content: {application/json: {schema: {$ref: "#/components/schemas/HbaStatus"}}}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+
   /tamada/pitr:
     post:
       operationId: pitr
@@ -871,6 +886,21 @@ components:
         host: {$ref: "#/components/schemas/Object"}
         routing: {$ref: "#/components/schemas/Object"}
         restricted: {type: [object, "null"], additionalProperties: true}
+    HbaStatus:
+      type: object
+      required: [running, loaded]
+      properties:
+        overridden_by:
+          type: [object, "null"]
+          properties: {key: {type: string}, location: {type: [string, "null"]}}
+        rules: {type: [array, "null"], items: {type: string}}
+        running: {type: boolean}
+        loaded: {type: boolean}
+        problem: {type: [string, "null"]}
+        verdict:
+          type: [object, "null"]
+          properties: {result: {enum: [accepted, invalid, locks_out, unchecked]}, reason: {type: string}}
+
     Settings:
       type: object
       required: [member, settings, ignored]

@@ -27,6 +27,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 pub use cli::definition;
+pub use commands::hba::migrate::{Migration, MigrationRefused};
 pub use console::Console;
 pub use env::Env;
 pub use password::HiddenInput;

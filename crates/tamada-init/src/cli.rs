@@ -10,11 +10,13 @@ use tamada_vip::{AddressError, VirtualIp};
 use crate::cluster::Options;
 use crate::host::{self, HostArgument};
 use crate::install::InstallOptions;
+use crate::migrate::MigrateOptions;
 use crate::render::{CONFIG_DIR, DEFAULT_INTERFACE};
 
 pub const INSTALL: &str = "install";
 pub const ADD: &str = "add";
 pub const REPLACE: &str = "replace";
+pub const MIGRATE: &str = "migrate";
 pub const RENEW: &str = "renew";
 
 const NAME: &str = "name";
@@ -32,6 +34,7 @@ const OUTPUT: &str = "output";
 const DIRECTORY: &str = "directory";
 const TARGET: &str = "config-dir";
 const USER: &str = "user";
+const DRY_RUN: &str = "dry-run";
 const START: &str = "start";
 const SKIP_CHECKS: &str = "skip-network-checks";
 
@@ -71,6 +74,7 @@ pub fn definition() -> Command {
         ])
         .subcommands([
             install(),
+            migrate(),
             Command::new(ADD)
                 .about("Generate the directories of further database hosts")
                 .args([cluster_directory(), hosts_argument()]),
@@ -103,6 +107,17 @@ fn install() -> Command {
             .action(ArgAction::SetTrue)
             .help("Do not check that this host has its address, and that its ports are free"),
     ])
+}
+
+fn migrate() -> Command {
+    Command::new(MIGRATE).about("Move this host's pg_hba and backup settings into the cluster, as root").args([
+        Arg::new(DRY_RUN).long(DRY_RUN).action(ArgAction::SetTrue).help("Make all checks, and only print the changes"),
+        option(TARGET, "DIR", "Where the host's file is").value_parser(absolute_path).default_value(CONFIG_DIR),
+    ])
+}
+
+pub fn migrate_options(matches: &ArgMatches) -> MigrateOptions {
+    MigrateOptions { config_dir: one(matches, TARGET).unwrap_or_default(), is_dry_run: matches.get_flag(DRY_RUN) }
 }
 
 fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {

@@ -19,6 +19,10 @@ pub enum Error {
     Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error("{} is not {expected}", path.display())]
     Unexpected { path: PathBuf, expected: &'static str },
+    #[error(transparent)]
+    Migration(#[from] tamada_ctl::MigrationRefused),
+    #[error("cannot edit {key} in {}\nHint: write its section with one key on each line, and without YAML anchors.", path.display())]
+    Layout { path: PathBuf, key: &'static str },
     #[error("cannot generate a key or a certificate: {0}")]
     Certificate(#[from] rcgen::Error),
     #[error("the operating system provides no random numbers")]

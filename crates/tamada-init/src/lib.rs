@@ -15,6 +15,7 @@ mod files;
 mod generate;
 mod host;
 mod install;
+mod migrate;
 mod record;
 mod render;
 mod secrets_key;
@@ -35,6 +36,7 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
         Some((cli::INSTALL, matches)) => install::run(&cli::install_options(matches)),
         Some((cli::ADD, matches)) => generate::add(&cli::directory(matches), cli::hosts(matches)),
         Some((cli::REPLACE, matches)) => generate::replace(&cli::directory(matches), &cli::host_name(matches)),
+        Some((cli::MIGRATE, matches)) => migrate::run(&cli::migrate_options(matches)),
         Some((cli::RENEW, matches)) => generate::renew(&cli::directory(matches), cli::output(matches)),
         Some(_) | None => generate::create(cli::options(&matches), cli::output(&matches)),
     };

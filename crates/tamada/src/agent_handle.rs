@@ -10,6 +10,7 @@ use tamada_clock as clock;
 use tamada_dashboard::Dashboard;
 use tamada_model::{CatalogDepth, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
 use tamada_postgres::Postgres;
+use tamada_wire::hba::HbaStatus;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::diagnostics::Collector;
@@ -81,6 +82,11 @@ impl AgentHandle for ChannelHandle {
     fn inquire(&self, inquiry: Inquiry) -> Pin<Box<dyn Future<Output = Option<serde_json::Value>> + Send>> {
         let (diagnostics, report) = (self.diagnostics.clone(), self.report());
         Box::pin(async move { Some(diagnostics.answer(inquiry, &report).await) })
+    }
+
+    fn hba(&self, proposed: Option<Vec<String>>) -> Pin<Box<dyn Future<Output = HbaStatus> + Send>> {
+        let diagnostics = self.diagnostics.clone();
+        Box::pin(async move { diagnostics.hba(proposed).await })
     }
 
     fn progress(&self) -> Option<Progress> {

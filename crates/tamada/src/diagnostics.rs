@@ -4,6 +4,7 @@
 //! diagnostics, so one collection runs at a time, and requests that arrive meanwhile share its result.
 
 mod exposure;
+mod hba;
 mod host;
 mod routing;
 mod trials;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tamada_model::{Catalog, CatalogDepth, CatalogError, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
+use tamada_wire::hba::HbaStatus;
 use tokio::sync::watch;
 
 use super::DashboardReply;
@@ -66,6 +67,11 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
     fn inquire(&self, inquiry: Inquiry) -> Pin<Box<dyn Future<Output = Option<Value>> + Send>> {
         let _ = inquiry;
         Box::pin(std::future::ready(None))
+    }
+
+    /// The state of `pg_hba.conf`, with a verdict on the proposed rules. Every step has a timeout.
+    fn hba(&self, _proposed: Option<Vec<String>>) -> Pin<Box<dyn Future<Output = HbaStatus> + Send>> {
+        Box::pin(std::future::ready(HbaStatus::default()))
     }
 
     /// How far a running clone or restore has come. It changes between HA cycles, so it is not part of the report.

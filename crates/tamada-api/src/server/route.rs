@@ -55,6 +55,8 @@ pub(super) enum Write {
     Inquire(Inquiry),
     Failsafe,
     Pitr,
+    /// Changes nothing either.
+    Hba,
 }
 
 impl Route {
@@ -81,6 +83,7 @@ impl Route {
             ("POST", "failover") => Write::Failover,
             ("POST", "failsafe") => Write::Failsafe,
             ("POST", "tamada") if path.trim_matches('/') == "tamada/pitr" => Write::Pitr,
+            ("POST", "tamada") if path.trim_matches('/') == "tamada/hba" => Write::Hba,
             ("POST", _) if path == DIAGNOSTICS_PATH => Write::Inquire(Inquiry::FullDiagnostics),
             ("POST", _) if path == SETTINGS_PATH => Write::Inquire(Inquiry::Settings),
             _ => return Route::Unsupported,

@@ -59,6 +59,7 @@ impl<D: AgentHandle> Server<D> {
                 return Ok(self.inquire(Inquiry::FreshDiagnostics).await);
             }
             Write::Inquire(inquiry) => return Ok(self.inquire(inquiry).await),
+            Write::Hba => return self.hba(&body::read(request, Presence::Optional).await?).await,
             Write::CancelSwitchover => Request::ClearFailover,
             Write::Failsafe if !self.agent.report().failsafe_mode => {
                 return Err(ApiResponse::ErrorPage(StatusCode::BAD_GATEWAY));
@@ -69,6 +70,12 @@ impl<D: AgentHandle> Server<D> {
             }
         };
         Ok(self.submit(agent_request).await)
+    }
+
+    async fn hba(&self, fields: &Document) -> Result<ApiResponse, ApiResponse> {
+        let rules = fields.get("rules").cloned().map(serde_json::from_value).transpose();
+        let rules = rules.map_err(|_| ApiResponse::text(StatusCode::BAD_REQUEST, "rules must be a list of strings"))?;
+        Ok(ApiResponse::json(StatusCode::OK, &serde_json::json!(self.agent.hba(rules).await)))
     }
 
     pub(super) async fn submit(&self, agent_request: Request) -> ApiResponse {

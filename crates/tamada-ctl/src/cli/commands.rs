@@ -7,6 +7,7 @@ use super::Kind;
 // The IDs of arguments and options. An option's ID is also its long name.
 pub const ADDRESS: &str = "ADDRESS";
 pub const CLUSTER: &str = "CLUSTER_NAME";
+pub const RULE: &str = "LINE";
 pub const MEMBERS: &str = "MEMBER_NAMES";
 pub const NAME: &str = "NAME";
 pub const FLUSH_TARGET: &str = "TARGET";
@@ -14,6 +15,7 @@ pub const ABORT: &str = "abort";
 pub const ALL: &str = "all";
 pub const ANY: &str = "any";
 pub const APPLY: &str = "apply";
+pub const BEFORE: &str = "before";
 pub const CANDIDATE: &str = "candidate";
 pub const COMMAND: &str = "command";
 pub const CONFIG_FILE: &str = "config-file";
@@ -66,7 +68,7 @@ pub const WATCH_TWO: &str = "W";
 
 /// All commands except `store` have the names and options of patronictl's.
 pub fn definition(prog: &str) -> Command {
-    let mut commands = [inspection(), member_actions(prog), cluster_actions(), vec![pitr(), store()]].concat();
+    let mut commands = [inspection(), member_actions(prog), cluster_actions(), vec![hba(), pitr(), store()]].concat();
     commands.sort_by(|a, b| a.get_name().cmp(b.get_name()));
     let mut root = group_of("tamadactl", "Inspect and manage PostgreSQL clusters", commands)
         .bin_name(prog)
@@ -228,6 +230,19 @@ fn password() -> Command {
         command("show", "Print the password in force", [name()]),
     ];
     group_of("password", "Change or print the cluster's own passwords", commands)
+}
+
+fn hba() -> Command {
+    let line =
+        || Arg::new(RULE).index(1).value_parser(Kind::Text).required(true).help("A line of pg_hba.conf, in quotes");
+    let before = option(BEFORE, "NUMBER", "Put it before this rule of `hba list`; default: where it has its effect");
+    let commands = vec![
+        command("add", "Check a rule, and add it on every member", [line(), cluster().index(2), group()])
+            .arg(before.value_parser(Kind::Integer)),
+        command("list", "List the rules in the order in which they apply", [cluster(), group(), format()]),
+        command("remove", "Remove a rule on every member", [line(), cluster().index(2), group()]),
+    ];
+    group_of("hba", "List and change the cluster's pg_hba.conf rules", commands)
 }
 
 fn pitr() -> Command {

@@ -3,7 +3,7 @@
 //! The write is a compare-and-swap: if the key changed after it was read, nothing is written.
 
 mod change;
-mod diff;
+pub(super) mod diff;
 mod editor;
 mod pager;
 mod restart_hint;
@@ -47,6 +47,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         show_difference(ctx, &written, &after).await?;
     }
     warn(ctx, &warnings);
+    super::hba::warn_about_edit(ctx, &named, &to_store).await;
     if confirm(ctx, args).await? == Confirmation::No {
         return Ok(());
     }

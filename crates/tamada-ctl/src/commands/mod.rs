@@ -6,6 +6,7 @@ pub mod doctor;
 mod dsn;
 mod edit_config;
 mod flush;
+pub mod hba;
 mod history;
 mod list;
 mod member;
@@ -36,6 +37,9 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
         "edit-config" => edit_config::run(ctx, args).await,
         "failover" => switchover::run(ctx, args, switchover::Action::Failover).await,
         "flush" => flush::run(ctx, args).await,
+        "hba add" => hba::add(ctx, args).await,
+        "hba list" => hba::list(ctx, args).await,
+        "hba remove" => hba::remove(ctx, args).await,
         "history" => history::run(ctx, args).await,
         "list" => list::list(ctx, args).await,
         "member remove" => member::remove(ctx, args).await,

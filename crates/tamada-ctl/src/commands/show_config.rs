@@ -1,6 +1,6 @@
 //! `show-config`: prints the dynamic configuration as YAML, or the settings of one member.
 
-mod effective;
+pub(super) mod effective;
 
 use serde_json::Value;
 use tamada_config::yaml;

@@ -1,4 +1,11 @@
 //! The rules of `pg_hba.conf`: their syntax, the address `{members}`, and the checks before a change.
 
 pub mod line;
+mod lockout;
 pub mod members;
+pub mod order;
+mod rule;
+mod status;
+mod syntax;
+
+pub use status::{Objection, Status};

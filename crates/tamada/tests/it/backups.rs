@@ -71,7 +71,8 @@ fn backups_and_restorable_ranges_are_listed() {
     signal(cluster.members[0].agent_pid().unwrap(), rustix::process::Signal::HUP);
     wait("the dynamic configuration supplies the stanza", || {
         let settings = cluster.ctl(0, &["show-config", "--effective"]).0;
-        let is_dynamic = |line: &str| line.starts_with("backup.pgbackrest.stanza = test") && line.ends_with("# dynamic");
+        let is_dynamic =
+            |line: &str| line.starts_with("backup.pgbackrest.stanza = test") && line.ends_with("# dynamic");
         settings.lines().any(is_dynamic).then_some(())
     });
     assert_eq!(cluster.ctl(0, &["edit-config", "--force", "-s", "backup=null"]).1, Some(0));

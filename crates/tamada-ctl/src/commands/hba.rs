@@ -1,0 +1,201 @@
+//! `hba add`, `hba remove` and `hba list`: the rules in `postgresql.pg_hba` of the dynamic configuration.
+//!
+//! Every member checks the new list, a compare-and-swap writes it, and the command waits until it is loaded.
+
+pub mod migrate;
+mod survey;
+
+use serde_json::{Value, json};
+use tamada_config::dynamic::{in_force, review_change};
+use tamada_dcs::WriteResult;
+use tamada_model::Document;
+use tamada_model::document::{self, scalar_text};
+use tamada_postgres::hba::line::{self, LineError};
+use tamada_postgres::hba::members::{self, Hosts};
+use tamada_postgres::hba::order::{self, Shadow};
+
+use crate::cli::{Args, BEFORE, CLUSTER, RULE};
+use crate::context::{Context, require_done};
+use crate::failure::Failure;
+use crate::format::{EmptyCells, Format, Sheet};
+use crate::members::NamedCluster;
+use survey::Survey;
+
+/// How often a change is made again after another edit of `/config` came first.
+const ATTEMPTS: usize = 10;
+
+enum Change<'a> {
+    Add { rule: &'a str, before: Option<i64> },
+    Remove(&'a str),
+}
+
+pub async fn add(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let rule = args.text(RULE).unwrap_or_default();
+    line::check(rule).map_err(|error| {
+        let hint = "keep a list with such a rule in postgresql.pg_hba of each member's file";
+        Failure::Command(format!("Cannot add this line: {error}"))
+            .with_hints((error == LineError::Secret).then(|| hint.to_owned()))
+    })?;
+    change(ctx, args, &Change::Add { rule: rule.trim(), before: args.integer(BEFORE) }).await
+}
+
+pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    change(ctx, args, &Change::Remove(args.text(RULE).unwrap_or_default())).await
+}
+
+pub async fn list(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let named = read(ctx, args).await?;
+    let survey = Survey::take(ctx, &named, None).await;
+    let lines = match configured(&named.config_in_force()) {
+        Some(lines) => lines,
+        None => {
+            let (name, rules) = survey.rules().next().ok_or_else(survey::no_rules)?;
+            warn(ctx, [format!("the dynamic configuration has no postgresql.pg_hba; these are the rules of {name}")]);
+            rules.clone()
+        }
+    };
+    let hosts = members::hosts(&named.cluster);
+    let row = |(index, text): (usize, &String)| {
+        let whole = order::shadows(&lines, index, &hosts).into_iter().find(|(_, shadow)| *shadow == Shadow::Whole);
+        let note = whole.map(|(by, _)| format!("shadowed by rule {}", by + 1)).unwrap_or_default();
+        vec![json!(index + 1), json!(line::masked(text).replace(char::is_control, " ")), json!(note)]
+    };
+    let rows = lines.iter().enumerate().map(row).collect();
+    let sheet = Sheet { title: None, columns: vec!["Number", "Rule", "Note"], rows, empty: EmptyCells::Kept };
+    sheet.print(&mut ctx.console, Format::from_args(args));
+    warn(ctx, survey.overrides().chain(survey.problems()));
+    Ok(())
+}
+
+/// For `edit-config`, which checks no rule, so that it can repair a list that has locked the agents out.
+pub async fn warn_about_edit(ctx: &mut Context, named: &NamedCluster, after: &Document) {
+    let before = configured(&named.config_in_force());
+    let Some(lines) = configured(&in_force(after)).filter(|lines| Some(lines) != before.as_ref()) else { return };
+    let survey = Survey::take(ctx, named, None).await;
+    warn(ctx, survey.overrides());
+    if lines.iter().any(|text| line::has_secret(text)) {
+        warn(ctx, [format!("postgresql.pg_hba: {}", LineError::Secret)]);
+    }
+}
+
+fn warn(ctx: &mut Context, warnings: impl IntoIterator<Item = String>) {
+    warnings.into_iter().for_each(|warning| ctx.console.print_error(&format!("Warning: {warning}")));
+}
+
+async fn read(ctx: &mut Context, args: &Args) -> Result<NamedCluster, Failure> {
+    let scope = ctx.scope(args.text(CLUSTER))?;
+    let named = ctx.read(&scope, ctx.group_or_own(args)).await?;
+    match named.cluster.config {
+        Some(_) => Ok(named),
+        None => Err(Failure::Command(format!("The config key does not exist in the cluster {scope}"))),
+    }
+}
+
+/// The lines of `postgresql.pg_hba`. The agents do not apply a list without rules, so it counts as none.
+pub fn configured(config: &Document) -> Option<Vec<String>> {
+    let entries: Vec<String> = match config.get("postgresql")?.get("pg_hba")? {
+        Value::Array(items) => items.iter().map(scalar_text).collect(),
+        other => vec![other.as_str()?.to_owned()],
+    };
+    (!line::rules(&entries).is_empty()).then(|| line::split(&entries))
+}
+
+async fn change(ctx: &mut Context, args: &Args, change: &Change<'_>) -> Result<(), Failure> {
+    for _ in 0..ATTEMPTS {
+        let named = read(ctx, args).await?;
+        let survey = Survey::take(ctx, &named, None).await;
+        survey.require_no_override()?;
+        let stored = configured(&named.config_in_force());
+        let before = match &stored {
+            Some(lines) => lines.clone(),
+            None => survey.common_rules(<[String]>::to_vec)?,
+        };
+        let (after, report) = change.apply(&before, &members::hosts(&named.cluster))?;
+        if stored.as_ref() != Some(&after) {
+            let verdicts = Survey::take(ctx, &named, Some(&after)).await;
+            verdicts.require_approval()?;
+            if after.iter().any(|text| members::is_in(text) && !before.contains(text)) {
+                verdicts.require_all("An agent that does not know {members} could not load this rule")?;
+            }
+            if !write(ctx, &named, &json!({"postgresql": {"pg_hba": after}})).await? {
+                // A number may mean another rule by now.
+                if matches!(change, Change::Add { before: Some(_), .. }) {
+                    break;
+                }
+                continue;
+            }
+        }
+        if stored.is_none() {
+            ctx.console
+                .print(format_args!("Copied {} rules from pg_hba.conf to the dynamic configuration", before.len()));
+        }
+        report.iter().for_each(|text| ctx.console.print(text));
+        ctx.if_interrupted =
+            Some(Failure::command("Stopped waiting; the change is stored, and the members will load it"));
+        return survey::await_loaded(ctx, &named, None).await;
+    }
+    Err(conflict())
+}
+
+fn conflict() -> Failure {
+    Failure::command("Nothing was changed, because the configuration was edited concurrently; repeat the command")
+}
+
+/// Merges `patch` into the version of `/config` that was read. Returns false if there is a newer one.
+async fn write(ctx: &mut Context, named: &NamedCluster, patch: &Value) -> Result<bool, Failure> {
+    let (Some(before), Some(patch)) = (&named.cluster.config, patch.as_object()) else { return Ok(false) };
+    let (mut after, version) = ((*before.value).clone(), before.version.clone());
+    document::patch(&mut after, patch);
+    let after = review_change(&before.value, &after, ctx.dcs_config()?.section()).to_store;
+    let write =
+        ctx.write(named, |dcs, timeout| Box::pin(async move { dcs.set_config(&after, Some(&version), timeout).await }));
+    match write.await? {
+        WriteResult::Conflict => Ok(false),
+        written => require_done(written, "Changing the configuration").map(|()| true),
+    }
+}
+
+impl Change<'_> {
+    /// The new list, and what to print.
+    fn apply(&self, lines: &[String], hosts: &Hosts) -> Result<(Vec<String>, Vec<String>), Failure> {
+        let (Self::Add { rule, .. } | Self::Remove(rule)) = *self;
+        let wanted = line::normalized(rule);
+        let is_same = |text: &String| if wanted.is_empty() { text == rule } else { line::normalized(text) == wanted };
+        let others = |lines: &[String]| lines.iter().filter(|text| !is_same(text)).cloned().collect::<Vec<_>>();
+        let inserted = |at: usize| {
+            let ahead = others(&lines[..at]);
+            (ahead.len(), [ahead, vec![rule.to_owned()], others(&lines[at..])].concat())
+        };
+        let see_list = || ["`tamadactl hba list` shows the rules".to_owned()];
+        let (verb, (index, after)) = match (self, lines.iter().position(is_same)) {
+            (Self::Remove(_), None) => return Err(Failure::command("There is no such rule").with_hints(see_list())),
+            (Self::Remove(_), Some(at)) => {
+                return Ok((others(lines), vec![format!("Removed rule {}: {}", at + 1, line::masked(&lines[at]))]));
+            }
+            (Self::Add { before: None, .. }, Some(at)) => ("Already present as", (at, lines.to_vec())),
+            (Self::Add { before: None, .. }, None) => ("Added", inserted(order::position(lines, rule, hosts))),
+            (Self::Add { before: Some(number), .. }, existing) => {
+                let end = lines.len() + 1;
+                let number = usize::try_from(*number).ok().filter(|number| (1..=end).contains(number));
+                let range = || Failure::Command(format!("--before must be from 1 to {end}")).with_hints(see_list());
+                (if existing.is_some() { "Moved to" } else { "Added" }, inserted(number.ok_or_else(range)? - 1))
+            }
+        };
+        let mut report = vec![format!("{verb} rule {}: {rule}", index + 1)];
+        report.extend(notes(&after, index, hosts));
+        Ok((after, report))
+    }
+}
+
+/// How the rule at `index` and the others shadow each other.
+fn notes(lines: &[String], index: usize, hosts: &Hosts) -> Vec<String> {
+    let shown = |at: usize| format!("rule {} ({})", at + 1, line::masked(&lines[at]));
+    let earlier = order::shadows(lines, index, hosts).into_iter().map(|(at, shadow)| match shadow {
+        Shadow::Whole => {
+            format!("Note: it is shadowed by {}, and has no effect; --before {} moves it", shown(at), at + 1)
+        }
+        Shadow::Part => format!("Note: {} comes first for connections that match both", shown(at)),
+    });
+    let later = (index + 1..lines.len()).filter(|at| order::shadows(lines, *at, hosts) == [(index, Shadow::Whole)]);
+    earlier.chain(later.map(|at| format!("Note: it shadows {}, which has no effect now", shown(at)))).collect()
+}

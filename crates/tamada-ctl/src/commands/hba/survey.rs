@@ -1,0 +1,207 @@
+//! Requests the members' `pg_hba` status, and draws the conclusions from their responses.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use hyper::Method;
+use serde_json::{Value, json};
+use tamada_config::dynamic::shared_settings;
+use tamada_model::{Member, MemberName};
+use tamada_net::clock::Deadline;
+use tamada_postgres::hba::line::{self, LineError};
+use tamada_wire::hba::{HBA_PATH, HbaStatus, Override, Verdict};
+
+use super::{configured, warn};
+use crate::commands::edit_config::diff;
+use crate::context::{Context, Request};
+use crate::failure::Failure;
+use crate::members::NamedCluster;
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+/// On top of `ttl`, in which a member either reads `/config` or loses its key.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Why a member has no status.
+#[derive(Debug, thiserror::Error)]
+enum NoStatus {
+    #[error("is down")]
+    Down,
+    #[error("runs Patroni or an older Tamada")]
+    TooOld,
+    #[error("does not respond ({0})")]
+    Unreachable(String),
+    #[error("refused the request with status {0}")]
+    Refused(u16),
+}
+
+pub struct Survey(BTreeMap<MemberName, Result<HbaStatus, NoStatus>>);
+
+async fn request(ctx: &Context, member: &Member, body: Option<&Value>) -> Result<HbaStatus, NoStatus> {
+    let timeout = if body.is_some() { CHECK_TIMEOUT } else { STATUS_TIMEOUT };
+    let response = ctx.call(member, Request { method: Method::POST, path: HBA_PATH, body, timeout }).await;
+    let response = response.map_err(|error| NoStatus::Unreachable(error.to_string()))?;
+    let status = serde_json::from_slice(&response.body).and_then(serde_json::from_value::<HbaStatus>);
+    status.map_err(|_| if response.status == 501 { NoStatus::TooOld } else { NoStatus::Refused(response.status) })
+}
+
+impl Survey {
+    /// With `proposed`, each member also checks those rules.
+    pub async fn take(ctx: &Context, named: &NamedCluster, proposed: Option<&[String]>) -> Self {
+        let (body, members) = (proposed.map(|rules| json!({"rules": rules})), &named.cluster.members);
+        let responses = join_all(members.values().map(|member| request(ctx, member, body.as_ref()))).await;
+        let lost = named.cluster.lost_members().map(|(name, _)| (name.clone(), Err(NoStatus::Down)));
+        Self(members.keys().cloned().zip(responses).chain(lost).collect())
+    }
+
+    pub fn statuses(&self) -> impl Iterator<Item = (&MemberName, &HbaStatus)> {
+        self.0.iter().filter_map(|(name, status)| Some((name, status.as_ref().ok()?)))
+    }
+
+    fn absences(&self) -> Vec<String> {
+        self.0.iter().filter_map(|(name, status)| Some(format!("{name} {}", status.as_ref().err()?))).collect()
+    }
+
+    pub fn rules(&self) -> impl Iterator<Item = (&MemberName, &Vec<String>)> {
+        self.statuses().filter_map(|(name, status)| Some((name, status.rules.as_ref()?)))
+    }
+
+    pub fn problems(&self) -> impl Iterator<Item = String> {
+        self.statuses().filter_map(|(name, status)| Some(format!("{name}: {}", status.problem.as_ref()?)))
+    }
+
+    pub fn overrides(&self) -> impl Iterator<Item = String> {
+        self.statuses().filter_map(|(name, status)| Some(describe(name, status.overridden_by.as_ref()?)))
+    }
+
+    pub fn require_no_override(&self) -> Result<(), Failure> {
+        let overrides: Vec<_> = self.overrides().collect();
+        if overrides.is_empty() {
+            return Ok(());
+        }
+        let hint = "in a cluster from `tamada init`, run `sudo tamada init migrate` on each host; otherwise remove that \
+                    setting, and reload";
+        Err(Failure::Command(overrides.join("; ")).with_hints([hint.to_owned()]))
+    }
+
+    pub fn require_all(&self, reason: &str) -> Result<(), Failure> {
+        let absences = self.absences();
+        if absences.is_empty() {
+            return Ok(());
+        }
+        let hint = "start or upgrade that member's agent; if its host is gone for good, run `tamadactl member remove`";
+        Err(Failure::Command(format!("{reason}, and {}", absences.join("; "))).with_hints([hint.to_owned()]))
+    }
+
+    /// The rules that all members have, after `prepare`. The first list in `/config` replaces each member's file, so it
+    /// must have all of them.
+    pub fn common_rules(&self, prepare: impl Fn(&[String]) -> Vec<String>) -> Result<Vec<String>, Failure> {
+        self.require_all("The first list in the dynamic configuration needs every member's rules")?;
+        let (first, rules) = self.rules().next().ok_or_else(no_rules)?;
+        let rules = prepare(rules);
+        if let Some((name, _)) = self.statuses().find(|(_, status)| status.running && status.rules.is_none()) {
+            return Err(Failure::Command(format!("{name} cannot read its pg_hba.conf")));
+        }
+        for (name, other) in self.rules() {
+            let hint = "give the members the same rules, reload them, and repeat the command";
+            require_equal((first.as_str(), &rules), (name.as_str(), &prepare(other)), hint)?;
+        }
+        match rules.iter().find(|rule| line::has_secret(rule)) {
+            Some(rule) => Err(Failure::Command(format!("Cannot copy '{rule}' from {first}: {}", LineError::Secret))),
+            None => Ok(rules),
+        }
+    }
+
+    /// No member may object, and at least one PostgreSQL must have parsed the rules.
+    pub fn require_approval(&self) -> Result<(), Failure> {
+        let (mut is_accepted, mut unchecked) = (false, self.absences());
+        for (name, status) in &self.0 {
+            match status.as_ref().map(|status| status.verdict.as_ref()) {
+                Ok(Some(Verdict::Accepted)) => is_accepted = true,
+                Ok(Some(Verdict::Unchecked(reason))) => unchecked.push(format!("{name}: {reason}")),
+                Ok(Some(Verdict::Invalid(message))) => {
+                    return Err(Failure::Command(format!("PostgreSQL on {name} refuses the rules: {message}")));
+                }
+                Ok(Some(Verdict::LocksOut(login))) => {
+                    let hint =
+                        "a rule that admits this login must come first; `hba add --before NUMBER` sets the position";
+                    let message = format!("This change could lock the agents out of {name}: {login}");
+                    return Err(Failure::Command(message).with_hints([hint.to_owned()]));
+                }
+                Err(refusal @ NoStatus::Refused(_)) => return Err(Failure::Command(format!("{name} {refusal}"))),
+                Ok(None) | Err(NoStatus::Down | NoStatus::TooOld | NoStatus::Unreachable(_)) => {}
+            }
+        }
+        unchecked.insert(0, "No member could check the rules, so nothing was changed".to_owned());
+        if is_accepted { Ok(()) } else { Err(Failure::Command(unchecked.join("; "))) }
+    }
+}
+
+pub fn describe(name: &MemberName, Override { key, location }: &Override) -> String {
+    let location = location.as_deref().unwrap_or("dynamic configuration");
+    format!("the cluster's pg_hba is overridden on {name} by {key} ({location})")
+}
+
+pub fn no_rules() -> Failure {
+    Failure::command("The dynamic configuration has no postgresql.pg_hba, and no member reports its rules")
+}
+
+/// Each list comes with its owner. Comments and blanks do not count.
+pub fn require_equal(a: (&str, &[String]), b: (&str, &[String]), hint: &str) -> Result<(), Failure> {
+    let text = |lines| -> String {
+        line::rules(lines).iter().map(|rule| line::masked(&line::normalized(rule)) + "\n").collect()
+    };
+    let (ours, theirs) = (text(a.1), text(b.1));
+    if ours == theirs {
+        return Ok(());
+    }
+    let difference: String = diff::unified(&ours, &theirs).lines().skip(2).flat_map(|line| ["\n", line]).collect();
+    let message = format!("The pg_hba rules of {} (-) and {} (+) differ:{difference}", a.0, b.0);
+    Err(Failure::Command(message).with_hints([hint.to_owned()]))
+}
+
+/// Waits until each running member, or `only` one, has loaded the newest list in `/config`.
+pub async fn await_loaded(ctx: &mut Context, named: &NamedCluster, only: Option<&MemberName>) -> Result<(), Failure> {
+    let (settings, _) = shared_settings(&named.config_in_force(), ctx.dcs_config()?.section());
+    let deadline = Deadline::after(settings.ttl + LOAD_TIMEOUT);
+    ctx.console.flush();
+    loop {
+        let named = ctx.read_again(named).await?;
+        let wanted = line::rules(&configured(&named.config_in_force()).unwrap_or_default());
+        let wanted: Vec<_> = wanted.iter().map(|rule| line::masked(rule)).collect();
+        let survey = Survey::take(ctx, &named, None).await;
+        let (mut loaded, mut skipped, mut waiting) = (Vec::new(), Vec::new(), Vec::new());
+        for (name, status) in survey.0.iter().filter(|(name, _)| only.is_none_or(|only| only == *name)) {
+            match status {
+                Ok(HbaStatus { overridden_by: Some(setting), .. }) => waiting.push(describe(name, setting)),
+                Ok(status) if status.loaded && status.rules.as_ref() == Some(&wanted) => loaded.push(name.as_str()),
+                Ok(HbaStatus { running: false, .. }) | Err(NoStatus::Down) => {
+                    skipped.push(format!("{name} is down, and loads the rules when it starts"));
+                }
+                Ok(HbaStatus { problem: Some(problem), .. }) => waiting.push(format!("{name}: {problem}")),
+                Ok(_) => waiting.push(format!("{name} has not confirmed that it has loaded them")),
+                Err(old @ NoStatus::TooOld) => {
+                    skipped.push(format!("{name} {old}, which cannot check or confirm rules"))
+                }
+                Err(other @ (NoStatus::Unreachable(_) | NoStatus::Refused(_))) => {
+                    waiting.push(format!("{name} {other}"))
+                }
+            }
+        }
+        if !waiting.is_empty() && !deadline.has_passed() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        if !loaded.is_empty() {
+            ctx.console.print(format_args!("Loaded on {}", loaded.join(", ")));
+        }
+        warn(ctx, skipped);
+        if waiting.is_empty() {
+            return Ok(());
+        }
+        let hint = format!("the agents keep trying; see `{} why`", ctx.prog);
+        return Err(Failure::Command(format!("The rules are stored, but {}", waiting.join("; "))).with_hints([hint]));
+    }
+}

@@ -1,0 +1,83 @@
+//! What a member reports to `tamadactl hba`: its rules, whether the server has loaded them, and its objection to others.
+
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+
+use super::lockout::Lockout;
+use super::{line, members};
+use crate::configure::access::AccessFile;
+use crate::configure::converge::fingerprint;
+use crate::configure::files;
+use crate::{PgError, Postgres};
+
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub struct Status {
+    /// The configured rules, or else those in the file.
+    pub rules: Option<Vec<String>>,
+    pub is_running: bool,
+    pub is_loaded: bool,
+    pub problem: Option<String>,
+}
+
+pub enum Objection {
+    /// With PostgreSQL's message.
+    Invalid(String),
+    LocksOut(Lockout),
+    Unchecked(PgError),
+}
+
+impl Postgres {
+    pub async fn hba_status(&self) -> Status {
+        let config = self.config();
+        let (text, files) = self.read_hba().await.unzip();
+        let configured = AccessFile::Hba.entries(&config, self.role());
+        let hosts = self.member_hosts(&config);
+        let wanted = configured.map(|entries| files::access_file_text(&members::expand_all(entries, &hosts)));
+        let is_running = self.postmaster().is_some();
+        let shared = self.shared();
+        // A text becomes the last good one when a connection after the reload has found no error in it.
+        let is_verified = wanted.is_some() && shared.last_good.access(AccessFile::Hba) == wanted.as_ref();
+        Status {
+            is_running,
+            is_loaded: is_running && is_verified && text == wanted && shared.reload.loaded == files,
+            rules: configured.map(|entries| line::rules(entries)).or_else(|| Some(line::rules(&[text?]))),
+            problem: shared.pending.all().remove(AccessFile::Hba.name()),
+        }
+    }
+
+    /// Changes nothing.
+    pub async fn check_hba(&self, entries: &[String]) -> Result<(), Objection> {
+        let config = self.config();
+        let after = members::expand_all(&line::rules(entries), &self.member_hosts(&config));
+        let invalid = self.first_invalid(&after).await;
+        if let Ok(Some(message)) = invalid {
+            return Err(Objection::Invalid(message));
+        }
+        let Some((text, _)) = self.read_hba().await else {
+            return Err(Objection::Unchecked(PgError::Misconfigured("its pg_hba.conf cannot be read".to_owned())));
+        };
+        match self.lockout(&line::rules(&[text]), &after).await {
+            Some(lockout) => Err(Objection::LocksOut(lockout)),
+            None => invalid.map(drop).map_err(Objection::Unchecked),
+        }
+    }
+
+    /// The file, and the fingerprint of all files that a reload reads. A disk that hangs costs one thread, which is not
+    /// the HA cycle's.
+    async fn read_hba(&self) -> Option<(String, u64)> {
+        static TURN: Mutex<()> = Mutex::const_new(());
+        let config = self.config();
+        let read = async {
+            let turn = TURN.lock().await;
+            let read = tokio::task::spawn_blocking(move || {
+                let _turn = turn;
+                let text = std::fs::read_to_string(AccessFile::Hba.path(&config)).ok()?;
+                Some((text, fingerprint(&files::loaded_by_server(&config))))
+            });
+            read.await.ok()?
+        };
+        tokio::time::timeout(READ_TIMEOUT, read).await.ok()?
+    }
+}
