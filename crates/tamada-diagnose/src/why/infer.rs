@@ -246,8 +246,8 @@ fn absent_member(name: &str, survey: &Survey) -> MemberWhy {
              replication slot {slot}{retained}"
         )),
         hint: Some(format!(
-            "start the agent on {name}; if it runs, its log says why it cannot reach the DCS. If it was renamed or \
-             removed, this ends after member_slots_ttl"
+            "start the agent on {name}; if it runs, its log says why it cannot reach the DCS. If it is gone for \
+             good, run: tamadactl member remove {name}"
         )),
         ..diagnosis(name, Code::MemberAbsent)
     }
