@@ -47,7 +47,8 @@ impl Node {
         let mut members = cluster.hosts_by_member();
         members.retain(|_, host| host.eq_ignore_ascii_case(self.host()));
         let is_unique = members.len() == 1 && nodes.iter().filter(|node| node.host() == self.host()).count() == 1;
-        let by_host = members.into_keys().next().filter(|_| is_unique);
+        let may_be_older = |name: &MemberName| cluster.member(name).is_none_or(|member| member.agent.is_none());
+        let by_host = members.into_keys().find(|name| is_unique && may_be_older(name));
         self.name.as_ref().map(MemberName::new).or(by_host).unwrap_or_else(|| MemberName::new(&self.address))
     }
 }
