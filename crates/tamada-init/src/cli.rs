@@ -7,6 +7,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use ipnet::IpNet;
 use tamada_vip::{AddressError, VirtualIp};
 
+use crate::change::{Addition, Replacement};
 use crate::cluster::Options;
 use crate::host::{self, HostArgument};
 use crate::install::InstallOptions;
@@ -21,7 +22,7 @@ pub const RENEW: &str = "renew";
 
 const NAME: &str = "name";
 const HOSTS: &str = "hosts";
-const HOST: &str = "host";
+const FORGET: &str = "forget";
 const WITNESS: &str = "witness";
 const VIP: &str = "vip";
 const CLIENTS: &str = "clients";
@@ -43,8 +44,6 @@ Example:
   tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.10/24";
 
 pub fn definition() -> Command {
-    let witness = option(WITNESS, "[NAME=]ADDRESS", "A host without PostgreSQL that votes in the embedded store");
-    let vip = option(VIP, "IP[/PREFIX]", "An unused address that follows the primary");
     let clients = option(CLIENTS, "NETWORK", "A network of applications, for pg_hba.conf; default: the hosts' subnets");
     Command::new("init")
         .about("Generate the configuration, secrets and certificates of a new cluster, one directory per host")
@@ -56,8 +55,8 @@ pub fn definition() -> Command {
         .args([
             option(NAME, "NAME", "The name of the cluster").required(true).value_parser(host::name),
             hosts_argument(),
-            witness.value_parser(str::parse::<HostArgument>).action(ArgAction::Append),
-            vip.value_parser(virtual_ip).action(ArgAction::Append),
+            witness_option(),
+            vip_option("An unused address that follows the primary"),
             clients.value_parser(network).action(ArgAction::Append),
             option(PORT, "PORT", "PostgreSQL's port")
                 .value_parser(value_parser!(u16).range(1024..))
@@ -75,15 +74,23 @@ pub fn definition() -> Command {
         .subcommands([
             install(),
             migrate(),
-            Command::new(ADD)
-                .about("Generate the directories of further database hosts")
-                .args([cluster_directory(), hosts_argument()]),
-            Command::new(REPLACE)
-                .about("Generate a host's directory again, for a new machine or disk at its address")
-                .args([
-                    cluster_directory(),
-                    Arg::new(HOST).value_name("NAME").help("The name of the host").required(true),
-                ]),
+            Command::new(ADD).about("Generate the directories of further hosts").args([
+                cluster_directory(),
+                hosts_argument().required(false).required_unless_present(WITNESS),
+                witness_option(),
+                forget_option(),
+            ]),
+            Command::new(REPLACE).about("Generate hosts' directories again, for a new address, machine or disk").args([
+                cluster_directory(),
+                Arg::new(HOSTS)
+                    .value_name("NAME[=ADDRESS]")
+                    .help("A host or a witness, with its new address if that changes")
+                    .value_parser(host::name_and_new_address)
+                    .action(ArgAction::Append)
+                    .required_unless_present(VIP),
+                vip_option("A new virtual IP; give one for each that the cluster has"),
+                forget_option(),
+            ]),
             Command::new(RENEW)
                 .about("Generate a new key and certificate for every host")
                 .args([cluster_directory(), output_option("Where to write; default: ./NAME-renewed")]),
@@ -97,7 +104,7 @@ fn install() -> Command {
             .long(START)
             .action(ArgAction::SetTrue)
             .conflicts_with_all([TARGET, USER])
-            .help("Also enable and start the service with systemd"),
+            .help("Also enable and start the service with systemd, or restart it if its addresses change"),
         bin_dir_option(),
         interface_option(),
         option(TARGET, "DIR", "Where to install").value_parser(absolute_path).default_value(CONFIG_DIR),
@@ -122,6 +129,21 @@ pub fn migrate_options(matches: &ArgMatches) -> MigrateOptions {
 
 fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(value).help(help)
+}
+
+fn witness_option() -> Arg {
+    option(WITNESS, "[NAME=]ADDRESS", "A host without PostgreSQL that votes in the embedded store")
+        .value_parser(str::parse::<HostArgument>)
+        .action(ArgAction::Append)
+}
+
+fn vip_option(help: &'static str) -> Arg {
+    option(VIP, "IP[/PREFIX]", help).value_parser(virtual_ip).action(ArgAction::Append)
+}
+
+fn forget_option() -> Arg {
+    option(FORGET, "NAME", "A host that was removed from the cluster, whose name and address are free again")
+        .action(ArgAction::Append)
 }
 
 fn hosts_argument() -> Arg {
@@ -223,12 +245,16 @@ pub fn install_options(matches: &ArgMatches) -> InstallOptions {
     }
 }
 
-pub fn hosts(matches: &ArgMatches) -> Vec<HostArgument> {
+fn hosts(matches: &ArgMatches) -> Vec<HostArgument> {
     all(matches, HOSTS)
 }
 
-pub fn host_name(matches: &ArgMatches) -> String {
-    one(matches, HOST).unwrap_or_default()
+pub fn addition(matches: &ArgMatches) -> Addition {
+    Addition { members: hosts(matches), witnesses: all(matches, WITNESS), forgotten: all(matches, FORGET) }
+}
+
+pub fn replacement(matches: &ArgMatches) -> Replacement {
+    Replacement { hosts: all(matches, HOSTS), vips: all(matches, VIP), forgotten: all(matches, FORGET) }
 }
 
 pub fn directory(matches: &ArgMatches) -> PathBuf {

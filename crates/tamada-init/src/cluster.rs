@@ -30,7 +30,7 @@ pub struct Options {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// PostgreSQL and a voter.
+    /// PostgreSQL and a node of the store. An added one may be a learner.
     VotingMember,
     /// PostgreSQL only.
     Member,
@@ -43,6 +43,10 @@ pub struct Host {
     pub name: String,
     pub address: Address,
     pub role: Role,
+    /// It is from `tamada init add`, and never bootstraps a store.
+    pub is_added: bool,
+    /// Its `raft.join`, while `add` or `replace` writes its directory.
+    pub join_id: Option<String>,
 }
 
 pub struct Cluster {
@@ -80,6 +84,17 @@ pub enum ClusterError {
     VipTwice(IpAddr),
     #[error("the cluster has no host {name}; its hosts are {known}\nHint: for a new host, run `tamada init add`.")]
     UnknownHost { name: String, known: String },
+    #[error(
+        "{conflict}\nHint: if {name} was removed from the cluster, repeat this command with `--forget {name}`. To change \
+         its address, use `tamada init replace`."
+    )]
+    Recorded { conflict: Box<ClusterError>, name: String },
+    #[error("the host {0} is given twice")]
+    HostTwice(String),
+    #[error("a new host needs a voter to contact, and none would remain")]
+    NoPartner,
+    #[error("--vip is given {given} times, but the cluster has {recorded} virtual IPs; `replace` only changes them")]
+    VipCount { given: usize, recorded: usize },
     #[error("port {0} is used for Raft or the REST API; choose another for PostgreSQL")]
     Port(u16),
     #[error("the configuration of {host} would be invalid:\n{errors}")]
@@ -87,25 +102,30 @@ pub enum ClusterError {
 }
 
 impl Cluster {
-    /// `added` are the members that `tamada init add` has added since. They do not vote, so that adding one changes
-    /// nothing in the embedded store.
+    /// `added` are the members that `tamada init add` of releases up to 0.2.0 has added since. They do not vote.
     pub fn new(options: Options, added: &[HostArgument]) -> Result<Self, ClusterError> {
         let members = options.members.iter().chain(added).zip(1..).map(|(argument, number)| {
             let votes = number <= options.members.len().min(MAX_VOTERS);
-            host(argument, format!("db{number}"), if votes { Role::VotingMember } else { Role::Member })
+            host(argument, default_name(Role::Member, number), if votes { Role::VotingMember } else { Role::Member })
         });
         let witnesses = options.witnesses.iter().zip(1..).map(|(argument, number)| {
-            let default = if number == 1 { "witness".to_owned() } else { format!("witness{number}") };
-            host(argument, default, Role::Witness)
+            host(argument, default_name(Role::Witness, number), Role::Witness)
         });
-        let cluster = Self { hosts: members.chain(witnesses).collect(), options };
-        cluster.check_hosts()?;
-        cluster.check_vips()?;
+        let hosts = members.chain(witnesses).collect();
+        let cluster = Self::with_hosts(options, hosts)?;
         cluster.check_voters()?;
         match cluster.options.port {
             port @ (RAFT_PORT | REST_PORT) => Err(ClusterError::Port(port)),
             _ => Ok(cluster),
         }
+    }
+
+    /// A cluster whose hosts have changed since `options`. The store decides how many of them vote.
+    pub fn with_hosts(options: Options, hosts: Vec<Host>) -> Result<Self, ClusterError> {
+        let cluster = Self { options, hosts };
+        cluster.check_hosts()?;
+        cluster.check_vips()?;
+        Ok(cluster)
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &Host> {
@@ -173,13 +193,21 @@ pub fn check_equals_signs(arguments: &[HostArgument]) -> Result<(), ClusterError
     Ok(())
 }
 
+pub fn default_name(role: Role, number: usize) -> String {
+    match role {
+        Role::Witness if number == 1 => "witness".to_owned(),
+        Role::Witness => format!("witness{number}"),
+        Role::VotingMember | Role::Member => format!("db{number}"),
+    }
+}
+
 /// A host without a name is called by the first label of its host name, or else `default`.
-fn host(argument: &HostArgument, default: String, role: Role) -> Host {
+pub fn host(argument: &HostArgument, default: String, role: Role) -> Host {
     let label = match &argument.address {
         Address::Name(name) => name.split('.').next().map(str::to_owned),
         Address::Ip(_) => None,
     };
-    Host { name: argument.name.clone().or(label).unwrap_or(default), address: argument.address.clone(), role }
+    Host { name: argument.name.clone().or(label).unwrap_or(default), address: argument.address.clone(), role, is_added: false, join_id: None }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::cluster::ClusterError;
-use crate::install::HostError;
+use crate::install::{HostError, UpdateError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -13,7 +13,9 @@ pub enum Error {
     Cluster(#[from] ClusterError),
     #[error(transparent)]
     Host(#[from] HostError),
-    #[error("{} already exists, and tamada init never overwrites a file; nothing was written\nHint: {hint}", path.display())]
+    #[error(transparent)]
+    Update(#[from] UpdateError),
+    #[error("{} already exists, and is not overwritten; nothing was written\nHint: {hint}", path.display())]
     Exists { path: PathBuf, hint: &'static str },
     #[error("cannot {action} {}: {source}{}", path.display(), permission_hint(source))]
     Io { action: &'static str, path: PathBuf, source: io::Error },

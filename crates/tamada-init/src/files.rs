@@ -1,10 +1,10 @@
-//! Creates a batch of files and directories: all of them or none, and never over an existing file.
+//! Creates a batch of files and directories: all of them or none, and without losing an existing file.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, Mode, OFlags, fchmod, mkdirat, open, openat, unlinkat};
@@ -74,6 +74,32 @@ impl Batch {
         self.check_absent(hint)?;
         let mut created = Created::default();
         self.create_each(&mut created).inspect_err(|_| created.remove())
+    }
+
+    /// Like [`Batch::create`], but an existing file passes its owner and mode on, and is kept as `NAME.old.N`. All is
+    /// written before the files are renamed, in their order.
+    pub fn replace(self) -> Result<(), Error> {
+        let suffixed = |path: &Path, suffix: &str| PathBuf::from([path.as_os_str(), OsStr::new(suffix)].join(OsStr::new(".")));
+        let (mut staged, mut renames) = (Self { directories: self.directories, files: Vec::new() }, Vec::new());
+        let is_free = |suffix: &String| self.files.iter().all(|(path, ..)| suffixed(path, suffix).symlink_metadata().is_err());
+        let old_suffix = (1..u32::MAX).map(|number| format!("old.{number}")).find(is_free).unwrap_or_default();
+        for (path, text, mut access) in self.files {
+            if let Ok(old) = fs::metadata(&path) {
+                access = Access { mode: old.mode() & 0o777, uid: Some(old.uid()), gid: Some(old.gid()) };
+                staged.file(suffixed(&path, &old_suffix), read(&path)?, access);
+            }
+            let temporary = suffixed(&path, "tamada-unfinished");
+            // It is left from an interrupted command. `create` reports it if it cannot be removed.
+            let _ = fs::remove_file(&temporary);
+            staged.file(temporary.clone(), text, access);
+            renames.push((temporary, path));
+        }
+        staged.create("move it away.")?;
+        for (temporary, path) in renames {
+            let renamed = fs::rename(temporary, &path).and_then(|()| fs::File::open(path.with_file_name("."))?.sync_all());
+            renamed.map_err(Error::io("replace", &path))?;
+        }
+        Ok(())
     }
 
     fn create_each(&self, created: &mut Created) -> Result<(), Error> {

@@ -1,4 +1,4 @@
-//! The commands that write hosts' directories: `tamada init`, and its `add`, `replace` and `renew`. Each returns its
+//! The commands that write hosts' directories: `tamada init` and its `renew`. Each returns its
 //! report for the operator.
 
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use crate::authority::HOST_YEARS;
 use crate::cluster::{Cluster, ClusterError, Host, Options, Role, check_equals_signs};
 use crate::error::Error;
 use crate::files::{Batch, PRIVATE, PUBLIC};
-use crate::host::{Address, HostArgument};
+use crate::host::Address;
 use crate::install::is_own_address;
 use crate::record::{AUTHORITY_DIR, Record};
 use crate::render::{self, CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE, REST_PORT};
@@ -53,52 +53,6 @@ fn dashboard_steps(cluster: &Cluster, directory: &Path) -> String {
     )
 }
 
-pub fn add(directory: &Path, arguments: Vec<HostArgument>) -> Result<String, Error> {
-    check_equals_signs(&arguments)?;
-    let record = Record::read(directory)?;
-    let before = record.cluster()?;
-    let cluster = Cluster::new(record.options.clone(), &[record.added(), arguments.clone()].concat())?;
-    let added: Vec<&Host> = cluster.members().skip(before.members().count()).collect();
-    let mut batch = Batch::default();
-    for host in &added {
-        write_host(&cluster, host, &record, directory, &mut batch)?;
-    }
-    record.write_addition(&arguments, &mut batch);
-    batch.create("move it away, or give the host another name.")?;
-    let mut rules: Vec<_> = added.iter().copied().map(render::member_rule).collect();
-    rules.retain(|rule| before.members().all(|host| render::member_rule(host) != *rule));
-    rules.dedup();
-    let admit = match rules.is_empty() || !record.predates_shared_hba() {
-        true => String::new(),
-        false => format!(
-            "\nFirst run `sudo tamada init migrate` on each existing host, unless that is done.\n\
-             Or, on each existing database host, put this at the top of postgresql.pg_hba in {CONFIG_DIR}/{MEMBER_FILE}\n\
-             (of pg_hba.conf, if only `bootstrap` has such a list), and run `sudo systemctl reload tamada`:\n\n    - {}\n",
-            rules.join("\n    - ")
-        ),
-    };
-    let names: Vec<_> = added.iter().map(|host| host.name.as_str()).collect();
-    let steps = next_steps(added.iter().copied(), directory);
-    Ok(format!("Added {} to {}.\n{admit}{}", names.join(", "), directory.display(), steps.trim_end()))
-}
-
-pub fn replace(directory: &Path, name: &str) -> Result<String, Error> {
-    let record = Record::read(directory)?;
-    let cluster = record.cluster()?;
-    let host = cluster.hosts.iter().find(|host| host.name == name).ok_or_else(|| {
-        let known: Vec<_> = cluster.hosts.iter().map(|host| host.name.as_str()).collect();
-        ClusterError::UnknownHost { name: name.to_owned(), known: known.join(", ") }
-    })?;
-    let mut batch = Batch::default();
-    write_host(&cluster, host, &record, directory, &mut batch)?;
-    batch.create("install that directory, or move it away to get a new key.")?;
-    Ok(format!(
-        "Wrote {}, without the edits that were made on the hosts since `tamada init`.\n{}",
-        directory.join(name).display(),
-        next_steps([host].into_iter(), directory).trim_end()
-    ))
-}
-
 pub fn renew(directory: &Path, output: Option<PathBuf>) -> Result<String, Error> {
     let record = Record::read(directory)?;
     let cluster = record.cluster()?;
@@ -112,13 +66,12 @@ pub fn renew(directory: &Path, output: Option<PathBuf>) -> Result<String, Error>
     Ok(format!(
         "Wrote new keys and certificates, valid for {HOST_YEARS} years, to {}.\n\
          Copy each host's directory to that host, and there:\n\n  \
-         sudo cp DIR/{KEY} DIR/{CERTIFICATE} {CONFIG_DIR}/\n  \
-         sudo systemctl reload tamada    # not on a witness",
+         sudo tamada init install --start DIR",
         output.display()
     ))
 }
 
-fn write_host(cluster: &Cluster, host: &Host, record: &Record, base: &Path, batch: &mut Batch) -> Result<(), Error> {
+pub fn write_host(cluster: &Cluster, host: &Host, record: &Record, base: &Path, batch: &mut Batch) -> Result<(), Error> {
     let (directory, text) = (base.join(&host.name), render::configuration(cluster, host, &record.secrets));
     check(host, &text).map_err(|errors| ClusterError::Invalid { host: host.name.clone(), errors })?;
     write_identity(cluster, host, record, &directory, batch)?;
@@ -151,7 +104,7 @@ fn check(host: &Host, text: &str) -> Result<Vec<String>, String> {
     warnings.map_err(|errors| format_errors(&errors))
 }
 
-fn next_steps<'a>(hosts: impl Iterator<Item = &'a Host>, directory: &Path) -> String {
+pub fn next_steps<'a>(hosts: impl Iterator<Item = &'a Host>, directory: &Path) -> String {
     const INSTALL: &str = "sudo tamada init install --start";
     let steps = |Host { name, address, .. }: &Host| {
         let source = directory.join(name).display().to_string();

@@ -41,6 +41,14 @@ pub fn name(text: &str) -> Result<String, SyntaxError> {
     if is_valid { Ok(text.to_owned()) } else { Err(SyntaxError::Name) }
 }
 
+/// `db1` or `db1=10.0.0.11`. The caller looks the name up.
+pub fn name_and_new_address(text: &str) -> Result<(String, Option<Address>), SyntaxError> {
+    match text.split_once('=') {
+        Some((name, address)) => Ok((name.to_owned(), Some(address.parse()?))),
+        None => Ok((text.to_owned(), None)),
+    }
+}
+
 impl Address {
     pub fn with_port(&self, port: u16) -> String {
         authority(&self.to_string(), port)

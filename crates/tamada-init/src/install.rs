@@ -1,10 +1,12 @@
 //! `tamada init install`: puts a host's directory in place, with the owners and modes that copying does not keep, and
 //! with the settings that only the host knows.
 
+mod addresses;
 mod mounts;
 mod network;
 mod programs;
 mod service;
+mod update;
 mod user;
 
 use std::net::IpAddr;
@@ -21,6 +23,7 @@ use crate::render::{CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE, S
 pub use network::is_own_address;
 pub use programs::newest_bin_dir;
 use service::Service;
+pub use update::UpdateError;
 use user::User;
 
 /// Gives the agent the capabilities for a virtual IP. Other agents must not have them: their children would inherit them.
@@ -83,6 +86,9 @@ pub enum HostError {
 pub fn run(options: &InstallOptions) -> Result<String, Error> {
     if options.source.try_exists().is_ok_and(|exists| !exists) {
         return Err(HostError::NoSource(options.source.clone()).into());
+    }
+    if let Some(report) = update::run(options)? {
+        return Ok(report);
     }
     let service = if options.source.join(WITNESS_FILE).exists() { Service::Witness } else { Service::Agent };
     if !options.starts {

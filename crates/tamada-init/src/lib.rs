@@ -5,9 +5,10 @@
 //!                  checked     and `ca`, which stays            adds what only the host knows
 //! ```
 //!
-//! Every command first plans all its files and then creates them together. None replaces a file.
+//! Every command first plans all its files and then creates them together. A file that is replaced is kept as `NAME.old.N`.
 
 mod authority;
+mod change;
 mod cli;
 mod cluster;
 mod error;
@@ -34,8 +35,8 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
     let matches = definition().no_binary_name(true).bin_name("tamada init").get_matches_from(arguments);
     let outcome = match matches.subcommand() {
         Some((cli::INSTALL, matches)) => install::run(&cli::install_options(matches)),
-        Some((cli::ADD, matches)) => generate::add(&cli::directory(matches), cli::hosts(matches)),
-        Some((cli::REPLACE, matches)) => generate::replace(&cli::directory(matches), &cli::host_name(matches)),
+        Some((cli::ADD, matches)) => change::add(&cli::directory(matches), &cli::addition(matches)),
+        Some((cli::REPLACE, matches)) => change::replace(&cli::directory(matches), &cli::replacement(matches)),
         Some((cli::MIGRATE, matches)) => migrate::run(&cli::migrate_options(matches)),
         Some((cli::RENEW, matches)) => generate::renew(&cli::directory(matches), cli::output(matches)),
         Some(_) | None => generate::create(cli::options(&matches), cli::output(&matches)),

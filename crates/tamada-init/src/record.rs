@@ -7,17 +7,20 @@ use serde_json::{Value, json};
 
 use crate::authority::{Authority, Identity};
 use crate::cli;
-use crate::cluster::{Cluster, ClusterError, Options};
+use crate::cluster::{Cluster, ClusterError, Host, Options, Role};
 use crate::error::Error;
 use crate::files::{Batch, PRIVATE, PUBLIC, read};
-use crate::host::HostArgument;
+use crate::host::{self, HostArgument};
 use crate::render::CA_CERTIFICATE;
 use crate::system::random_text;
 
 pub const AUTHORITY_DIR: &str = "ca";
 const KEY: &str = "ca.key";
 const DESCRIPTION: &str = "cluster.json";
-/// Each `tamada init add` writes one more of these files, so that none has to be rewritten.
+/// The key of [`DESCRIPTION`] with the present hosts, once `add` or `replace` has run.
+const HOSTS: &str = "hosts";
+const ROLES: [(Role, &str); 3] = [(Role::VotingMember, "voting-member"), (Role::Member, "member"), (Role::Witness, "witness")];
+/// Up to release 0.2.0, each `tamada init add` wrote one more of these files.
 const ADDED: &str = "added";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,14 +58,15 @@ pub struct Record {
     pub options: Options,
     pub secrets: Secrets,
     pub authority: Authority,
-    /// The hosts of each `tamada init add`.
+    hosts: Option<Vec<Host>>,
+    /// The hosts in each of the files [`ADDED`].
     additions: Vec<Vec<HostArgument>>,
 }
 
 impl Record {
     pub fn generate(cluster_dir: &Path, options: Options) -> Result<Self, Error> {
         let (secrets, authority) = (Secrets::generate()?, Authority::generate(&options.name)?);
-        Ok(Self { directory: cluster_dir.join(AUTHORITY_DIR), options, secrets, authority, additions: Vec::new() })
+        Ok(Self { directory: cluster_dir.join(AUTHORITY_DIR), options, secrets, authority, hosts: None, additions: Vec::new() })
     }
 
     pub fn read(cluster_dir: &Path) -> Result<Self, Error> {
@@ -73,11 +77,12 @@ impl Record {
             let expected = "a cluster's directory from `tamada init`: it has no file ca/cluster.json";
             return Err(Error::Unexpected { path: cluster_dir.to_owned(), expected });
         }
-        let (options, secrets) = parse(&read(&path)?).ok_or_else(|| damaged(path))?;
+        let text = read(&path)?;
+        let ((options, secrets), hosts) = parse(&text).zip(parse_hosts(&text)).ok_or_else(|| damaged(path))?;
         let (certificate, key) = (read(&directory.join(CA_CERTIFICATE))?, read(&directory.join(KEY))?);
         let authority = Authority::open(&options.name, Identity { certificate, key });
         let authority = authority.map_err(|_| damaged(directory.join(KEY)))?;
-        let mut record = Self { directory, options, secrets, authority, additions: Vec::new() };
+        let mut record = Self { directory, options, secrets, authority, hosts, additions: Vec::new() };
         while record.next_addition().exists() {
             let path = record.next_addition();
             let hosts = read(&path)?.lines().map(str::parse).collect::<Result<_, _>>();
@@ -92,13 +97,24 @@ impl Record {
         serde_json::from_str::<Value>(&text).is_ok_and(|description| description.get("shared_hba").is_none())
     }
 
-    pub fn added(&self) -> Vec<HostArgument> {
-        self.additions.concat()
+    /// Reads the record for a change. No other command changes it until the file is dropped.
+    pub fn lock(cluster_dir: &Path) -> Result<(Self, std::fs::File), Error> {
+        let path = Self::read(cluster_dir)?.directory.join(KEY);
+        let lock = std::fs::File::open(&path).map_err(Error::io("read", &path))?;
+        // Some file systems have no locks.
+        if let Err(std::fs::TryLockError::WouldBlock) = lock.try_lock() {
+            let expected = "free: another `tamada init` is changing it";
+            return Err(Error::Unexpected { path: cluster_dir.to_owned(), expected });
+        }
+        Ok((Self::read(cluster_dir)?, lock))
     }
 
-    /// The cluster with all hosts that have been added.
+    /// The cluster with all hosts that have been added or moved.
     pub fn cluster(&self) -> Result<Cluster, ClusterError> {
-        Cluster::new(self.options.clone(), &self.added())
+        match &self.hosts {
+            Some(hosts) => Cluster::with_hosts(self.options.clone(), hosts.clone()),
+            None => Cluster::new(self.options.clone(), &self.additions.concat()),
+        }
     }
 
     pub fn write(&self, batch: &mut Batch) {
@@ -110,8 +126,18 @@ impl Record {
         batch.file(self.directory.join(DESCRIPTION), format!("{description:#}\n"), PRIVATE);
     }
 
-    pub fn write_addition(&self, hosts: &[HostArgument], batch: &mut Batch) {
-        batch.file(self.next_addition(), hosts.iter().map(|host| format!("{host}\n")).collect(), PRIVATE);
+    /// Plans the description with this cluster's hosts and virtual IPs. Its other keys stay.
+    pub fn write_change(&self, cluster: &Cluster, batch: &mut Batch) -> Result<(), Error> {
+        let path = self.directory.join(DESCRIPTION);
+        let mut description: Value = serde_json::from_str(&read(&path)?).map_err(|error| Error::io("read", &path)(error.into()))?;
+        let describe = |host: &Host| {
+            let role = ROLES.iter().find(|(role, _)| *role == host.role).map(|(_, word)| word);
+            json!({"name": host.name, "address": host.address.to_string(), "role": role, "added": host.is_added})
+        };
+        description["arguments"] = cli::arguments(&cluster.options).into();
+        description[HOSTS] = cluster.hosts.iter().map(describe).collect();
+        batch.file(path, format!("{description:#}\n"), PRIVATE);
+        Ok(())
     }
 
     fn next_addition(&self) -> PathBuf {
@@ -132,6 +158,22 @@ fn parse(text: &str) -> Option<(Options, Secrets)> {
     let secrets = Secrets::from_fn(|name| Some(description.get("secrets")?.get(name)?.as_str()?.to_owned()))?;
     let is_synchronous = description.get("synchronous").map_or(Some(false), Value::as_bool)?;
     Some((Options { is_synchronous, ..cli::options(&matches) }, secrets))
+}
+
+/// The outer `None` means that the text is damaged.
+fn parse_hosts(text: &str) -> Option<Option<Vec<Host>>> {
+    let description: Value = serde_json::from_str(text).ok()?;
+    let Some(hosts) = description.get(HOSTS) else { return Some(None) };
+    let parse = |entry: &Value| {
+        Some(Host {
+            name: host::name(entry["name"].as_str()?).ok()?,
+            address: entry["address"].as_str()?.parse().ok()?,
+            role: ROLES.iter().find(|(_, word)| entry["role"] == *word)?.0,
+            is_added: entry["added"].as_bool()?,
+            join_id: None,
+        })
+    };
+    hosts.as_array()?.iter().map(parse).collect::<Option<_>>().map(Some)
 }
 
 #[cfg(test)]

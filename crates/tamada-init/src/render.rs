@@ -38,7 +38,7 @@ pub fn configuration(cluster: &Cluster, host: &Host, secrets: &Secrets) -> Strin
     let (scope, name) = (&cluster.options.name, &host.name);
     let head = format!(
         "# Host {name} of the cluster {scope}, written by `tamada init`. This file contains passwords.\n\
-         scope: '{scope}'\n"
+         scope: '{scope}'\nname: '{name}'\n"
     );
     match host.role {
         Role::Witness => [
@@ -50,7 +50,7 @@ pub fn configuration(cluster: &Cluster, host: &Host, secrets: &Secrets) -> Strin
         .join("\n"),
         Role::VotingMember | Role::Member => {
             let mut sections = vec![
-                format!("{head}name: '{name}'\n"),
+                head,
                 raft(cluster, host, secrets),
                 restapi(host, secrets),
                 secrets_key::member_section(secrets),
@@ -77,8 +77,8 @@ fn state_dir(cluster: &Cluster, host: &Host) -> String {
 fn raft(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
     let partners = cluster.voters().filter(|voter| *voter != host);
     let partners: Vec<_> = partners.map(|voter| format!("'{}'", voter.address.with_port(RAFT_PORT))).collect();
-    let voter = match host.role {
-        Role::Member => String::new(),
+    let mut voter = match host.role {
+        Role::Member => format!("  data_dir: {}/raft\n", state_dir(cluster, host)),
         Role::VotingMember | Role::Witness => format!(
             "  self_addr: '{}'\n  bind_addr: '{}'\n  data_dir: {}/raft\n",
             host.address.with_port(RAFT_PORT),
@@ -86,6 +86,10 @@ fn raft(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
             state_dir(cluster, host)
         ),
     };
+    voter.extend(host.join_id.iter().map(|id| format!("  join: '{id}'\n")));
+    if host.is_added {
+        voter += "  bootstrap: false\n";
+    }
     format!(
         "# The embedded store, which holds the leader lock.
 raft:

@@ -37,6 +37,13 @@ impl Service {
         if is_known { Ok(()) } else { Err(HostError::NoUnit(self.unit())) }
     }
 
+    /// `action` is `restart` or `reload-or-restart`. Either would otherwise wait until a majority of the voters runs.
+    pub fn enable_and(self, action: &str) -> Result<(), HostError> {
+        let unit = self.unit();
+        let done = systemctl(&["enable", unit]).and_then(|()| systemctl(&[action, "--no-block", unit]));
+        done.map_err(|reason| HostError::NotStarted { unit, reason })
+    }
+
     pub fn start(self) -> Result<(), HostError> {
         systemctl(&self.arguments()).map_err(|reason| HostError::NotStarted { unit: self.unit(), reason })
     }

@@ -1,0 +1,162 @@
+//! `tamada init add` and `replace`: change the recorded hosts, and write the directories of those concerned.
+//!
+//! Neither contacts the cluster, so the record keeps a removed host until `--forget` names it.
+
+use std::path::Path;
+
+use ipnet::IpNet;
+
+use crate::cluster::{self, Cluster, ClusterError, Host, Options, Role, check_equals_signs, default_name};
+use crate::error::Error;
+use crate::files::Batch;
+use crate::generate::{next_steps, write_host};
+use crate::host::{Address, HostArgument};
+use crate::record::Record;
+use crate::render::{self, CONFIG_DIR, MEMBER_FILE, WITNESS_FILE};
+use crate::system::random_text;
+
+const JOIN_ID_LENGTH: usize = 16;
+
+pub struct Addition {
+    pub members: Vec<HostArgument>,
+    pub witnesses: Vec<HostArgument>,
+    pub forgotten: Vec<String>,
+}
+
+pub struct Replacement {
+    /// Each name, and its new address.
+    pub hosts: Vec<(String, Option<Address>)>,
+    pub vips: Vec<IpNet>,
+    pub forgotten: Vec<String>,
+}
+
+pub fn add(directory: &Path, addition: &Addition) -> Result<String, Error> {
+    check_equals_signs(&addition.members)?;
+    let (record, _lock) = Record::lock(directory)?;
+    let mut hosts = recorded_hosts(&record, &addition.forgotten)?;
+    if hosts.iter().all(|host| host.role == Role::Member) {
+        return Err(ClusterError::NoPartner.into());
+    }
+    let members = addition.members.iter().map(|argument| (argument, Role::VotingMember));
+    let mut note = String::new();
+    for (argument, role) in members.chain(addition.witnesses.iter().map(|argument| (argument, Role::Witness))) {
+        let is_of_kind = |host: &Host| (host.role == Role::Witness) == (role == Role::Witness);
+        let is_same = |host: &Host| {
+            is_of_kind(host) && host.address == argument.address && argument.name.as_ref().is_none_or(|name| *name == host.name)
+        };
+        if let Some(host) = hosts.iter_mut().find(|host| is_same(host)) {
+            note += &format!("\n{} was recorded already. If it was removed, move its old data away first.", host.name);
+            select(host)?;
+            continue;
+        }
+        let mut names = (hosts.iter().filter(|host| is_of_kind(host)).count() + 1..).map(|number| default_name(role, number));
+        let name = names.find(|name| hosts.iter().all(|host| host.name != *name)).unwrap_or_default();
+        let mut host = Host { is_added: true, ..cluster::host(argument, name, role) };
+        select(&mut host)?;
+        hosts.push(host);
+    }
+    let (names, steps) = write(&record, record.options.clone(), hosts, directory)?;
+    Ok(format!("Added {names} to {}.{note}\n{steps}", directory.display()))
+}
+
+pub fn replace(directory: &Path, replacement: &Replacement) -> Result<String, Error> {
+    let (record, _lock) = Record::lock(directory)?;
+    let mut hosts = recorded_hosts(&record, &replacement.forgotten)?;
+    for (name, address) in &replacement.hosts {
+        let index = position(&hosts, name)?;
+        select(&mut hosts[index])?;
+        if let Some(address) = address {
+            hosts[index].address = address.clone();
+        }
+    }
+    let mut options = record.options.clone();
+    if !replacement.vips.is_empty() {
+        let (given, recorded) = (replacement.vips.len(), options.vips.len());
+        if given != recorded {
+            return Err(ClusterError::VipCount { given, recorded }.into());
+        }
+        options.vips.clone_from(&replacement.vips);
+        hosts.iter_mut().filter(|host| host.role != Role::Witness && !is_selected(host)).try_for_each(select)?;
+    }
+    let (names, steps) = write(&record, options, hosts, directory)?;
+    Ok(format!(
+        "Wrote {names} to {}.\nA host that is installed already keeps its data and the edits of its file, and its service \
+         restarts.\n{steps}",
+        directory.display()
+    ))
+}
+
+fn recorded_hosts(record: &Record, forgotten: &[String]) -> Result<Vec<Host>, ClusterError> {
+    let mut hosts = record.cluster()?.hosts;
+    for name in forgotten {
+        hosts.remove(position(&hosts, name)?);
+    }
+    Ok(hosts)
+}
+
+fn position(hosts: &[Host], name: &str) -> Result<usize, ClusterError> {
+    let unknown = || ClusterError::UnknownHost { name: name.to_owned(), known: names(hosts.iter()) };
+    hosts.iter().position(|host| host.name == name).ok_or_else(unknown)
+}
+
+fn names<'h>(hosts: impl Iterator<Item = &'h Host>) -> String {
+    hosts.map(|host| host.name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+/// The host gets a new directory, which admits it to the store even if it was removed.
+fn select(host: &mut Host) -> Result<(), Error> {
+    match host.join_id.replace(random_text().ok_or(Error::Random)?[..JOIN_ID_LENGTH].to_owned()) {
+        Some(_) => Err(ClusterError::HostTwice(host.name.clone()).into()),
+        None => Ok(()),
+    }
+}
+
+fn is_selected(host: &Host) -> bool {
+    host.join_id.is_some()
+}
+
+/// Returns the names of the selected hosts, and what to do with their directories.
+fn write(record: &Record, options: Options, hosts: Vec<Host>, directory: &Path) -> Result<(String, String), Error> {
+    let cluster = Cluster::with_hosts(options, hosts.clone()).map_err(|error| suggest_forgetting(error, &hosts))?;
+    let selected = || cluster.hosts.iter().filter(|host| is_selected(host));
+    let mut batch = Batch::default();
+    for host in selected() {
+        let path = directory.join(&host.name).join(if host.role == Role::Witness { MEMBER_FILE } else { WITNESS_FILE });
+        if path.exists() {
+            return Err(Error::Exists { path, hint: "it is of a former host with this name; move it away." });
+        }
+        write_host(&cluster, host, record, directory, &mut batch)?;
+    }
+    record.write_change(&cluster, &mut batch)?;
+    let steps = admission_step(record, &cluster)? + next_steps(selected(), directory).trim_end();
+    batch.skip_identical()?;
+    batch.replace()?;
+    Ok((names(selected()), steps))
+}
+
+fn suggest_forgetting(error: ClusterError, hosts: &[Host]) -> ClusterError {
+    let (ClusterError::SameName(first, second) | ClusterError::SameAddress(first, second, _)) = &error else {
+        return error;
+    };
+    match hosts.iter().find(|host| !is_selected(host) && [first, second].contains(&&host.name)) {
+        Some(host) => ClusterError::Recorded { conflict: Box::new(error), name: host.name.clone() },
+        None => error,
+    }
+}
+
+/// Hosts with a `pg_hba` of their own do not admit a new address.
+fn admission_step(record: &Record, cluster: &Cluster) -> Result<String, ClusterError> {
+    let before = record.cluster()?;
+    let mut rules: Vec<_> = cluster.members().map(render::member_rule).collect();
+    rules.retain(|rule| before.members().all(|host| render::member_rule(host) != *rule));
+    rules.dedup();
+    if rules.is_empty() || !record.predates_shared_hba() {
+        return Ok(String::new());
+    }
+    Ok(format!(
+        "\nFirst run `sudo tamada init migrate` on each existing host, unless that is done.\n\
+         Or, on each existing database host, put this at the top of postgresql.pg_hba in {CONFIG_DIR}/{MEMBER_FILE}\n\
+         (of pg_hba.conf, if only `bootstrap` has such a list), and run `sudo systemctl reload tamada`:\n\n    - {}\n",
+        rules.join("\n    - ")
+    ))
+}

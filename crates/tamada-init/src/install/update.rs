@@ -1,0 +1,144 @@
+//! Installs a directory from `tamada init add`, `replace` or `renew` on the host that already is that host.
+//!
+//! The certificates identify it: the new one is from the installed CA, and has the subject of the installed one.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use openssl::pkey::PKey;
+use openssl::x509::X509;
+
+use super::addresses::{self, own_host};
+use super::service::Service;
+use super::user::User;
+use super::{HostError, InstallOptions, network, plan_state_directories, setting};
+use crate::error::Error;
+use crate::files::{Batch, PRIVATE, PUBLIC, read};
+use crate::generate::load;
+use crate::render::{CA_CERTIFICATE, CERTIFICATE, KEY, MEMBER_FILE, WITNESS_FILE};
+
+/// Exists from before a change of the configuration until `--start` has restarted the service.
+const RESTART_PENDING: &str = "restart-pending";
+
+#[derive(Debug, thiserror::Error)]
+pub enum UpdateError {
+    #[error(
+        "{} is not from the CA that is installed here, or is for another host\n\
+         Hint: install this host's own directory. To give the machine a new identity, stop its service, and move its data \
+         and the files in {config_dir} away.",
+        path.display()
+    )]
+    OtherHost { path: PathBuf, config_dir: String },
+    #[error("{} is older than the installed certificate\nHint: copy this host's latest directory here.", .0.display())]
+    Outdated(PathBuf),
+    #[error(
+        "the new certificate does not cover {0}, the installed address\n\
+         Hint: to change an address, install the directory from `tamada init replace`."
+    )]
+    NotCovered(String),
+    #[error("cannot change {0} in the installed file\nHint: write that section with one key on each line, and try again.")]
+    Layout(&'static str),
+}
+
+/// `None` if the directory is for a first installation.
+pub fn run(options: &InstallOptions) -> Result<Option<String>, Error> {
+    let (source, target) = (options.source.as_path(), Path::new(&options.config_dir));
+    let kinds = [(Service::Witness, WITNESS_FILE, "tamada"), (Service::Agent, MEMBER_FILE, "postgres")];
+    let kind_in = |directory: &Path| kinds.into_iter().find(|(_, file, _)| directory.join(file).exists());
+    let Some((service, file, user)) = kind_in(source).or_else(|| kind_in(target)) else { return Ok(None) };
+    if !target.join(file).exists() || !source.join(CERTIFICATE).exists() {
+        return Ok(None);
+    }
+    let parse = |path: PathBuf| -> Result<_, Error> {
+        let text = read(&path)?;
+        Ok((load(&text).map_err(|errors| HostError::Invalid { path, errors })?, text))
+    };
+    let generated = kind_in(source).map(|_| parse(source.join(file))).transpose()?;
+    if generated.as_ref().is_some_and(|(new, _)| setting(new.document(), "raft.join").is_none()) {
+        return Ok(None);
+    }
+    let (old_certificate, new_certificate) = check_identity(options)?;
+    let (installed, old_text) = parse(target.join(file))?;
+    let (mut batch, mut notes) = (Batch::default(), String::new());
+    if let Some((new, _)) = &generated {
+        let (old, new) = (installed.document(), new.document());
+        if options.checks_network {
+            network::check_address(new)?;
+        }
+        // The disk with the data may be new.
+        plan_state_directories(old, &User::find(options.user.as_deref().unwrap_or(user))?, &mut batch)?;
+        let text = addresses::with_addresses(&old_text, old, new)?;
+        let was_recorded = |ip: IpAddr| covers(&old_certificate, &ip.to_string());
+        let (text, missing) = addresses::with_vips(&text, old, new, was_recorded, options.interface.as_deref());
+        notes.extend(missing.iter().map(|vip| format!("\nNOTE: the installed `vip` section lacks {vip}, and is left so.")));
+        if text != old_text {
+            batch.file(target.join(RESTART_PENDING), String::new(), PUBLIC);
+            // It precedes the certificate, from which a repeated command learns the former virtual IPs.
+            batch.file(target.join(file), text, PRIVATE);
+        }
+    } else if let Some(host) = own_host(installed.document()).filter(|host| !covers(&new_certificate, host)) {
+        return Err(UpdateError::NotCovered(host).into());
+    }
+    read(&target.join(KEY))?;
+    for name in [KEY, CERTIFICATE] {
+        batch.file(target.join(name), read(&source.join(name))?, PRIVATE);
+    }
+    if options.starts {
+        service.check_available()?;
+    }
+    let (from, to) = (source.display(), target.display());
+    let report = match batch.skip_identical()? {
+        true => format!("Updated {to} from {from}, which is no longer needed. The former files end in .old.N."),
+        false => format!("{from} is already installed in {to}."),
+    };
+    batch.replace()?;
+    Ok(Some(format!("{report}{notes}\n{}", apply(options, service)?)))
+}
+
+/// PostgreSQL needs a reload for a new certificate, and the store's node a restart for a new address.
+fn apply(options: &InstallOptions, service: Service) -> Result<String, Error> {
+    let (marker, unit) = (Path::new(&options.config_dir).join(RESTART_PENDING), service.unit());
+    let needs_restart = marker.exists();
+    if !options.starts {
+        let action = if needs_restart { "restart" } else { "reload" };
+        return Ok(format!("To {action} {unit}.service, run this command again with --start."));
+    }
+    if !needs_restart {
+        service.enable_and("reload-or-restart")?;
+        return Ok(format!("{unit}.service is reloading, or starting if it was stopped."));
+    }
+    service.enable_and("restart")?;
+    std::fs::remove_file(&marker).map_err(Error::io("remove", &marker))?;
+    Ok(format!("{unit}.service is restarting; `systemctl status {unit}` shows its progress."))
+}
+
+/// Returns the installed certificate and the new one.
+fn check_identity(options: &InstallOptions) -> Result<(X509, X509), Error> {
+    let (path, target) = (options.source.join(CERTIFICATE), Path::new(&options.config_dir));
+    let (old, new) = (certificates(&target.join(CERTIFICATE))?.remove(0), certificates(&path)?.remove(0));
+    let has_signed = |ca: &X509| ca.public_key().and_then(|key| new.verify(&key)).unwrap_or(false);
+    let is_same_host = old.subject_name().try_cmp(new.subject_name()).is_ok_and(|order| order.is_eq());
+    if !is_same_host || !certificates(&target.join(CA_CERTIFICATE))?.iter().any(has_signed) {
+        return Err(UpdateError::OtherHost { path, config_dir: options.config_dir.clone() }.into());
+    }
+    if new.not_before() < old.not_before() {
+        return Err(UpdateError::Outdated(path).into());
+    }
+    let path = options.source.join(KEY);
+    match (PKey::private_key_from_pem_passphrase(read(&path)?.as_bytes(), b""), new.public_key()) {
+        (Ok(key), Ok(public)) if key.public_eq(&public) => Ok((old, new)),
+        _ => Err(Error::Unexpected { path, expected: "the key of the certificate beside it; copy the directory again" }),
+    }
+}
+
+/// At least one.
+fn certificates(path: &Path) -> Result<Vec<X509>, Error> {
+    let found = X509::stack_from_pem(read(path)?.as_bytes()).ok().filter(|found| !found.is_empty());
+    found.ok_or_else(|| Error::Unexpected { path: path.to_owned(), expected: "a certificate" })
+}
+
+/// The certificates of `tamada init` have each IP address as a DNS name too.
+fn covers(certificate: &X509, host: &str) -> bool {
+    let mut names = certificate.subject_alt_names().into_iter().flatten();
+    names.any(|name| name.dnsname().is_some_and(|name| name.eq_ignore_ascii_case(host)))
+}
