@@ -42,14 +42,17 @@ pub fn add(directory: &Path, addition: &Addition) -> Result<String, Error> {
     for (argument, role) in members.chain(addition.witnesses.iter().map(|argument| (argument, Role::Witness))) {
         let is_of_kind = |host: &Host| (host.role == Role::Witness) == (role == Role::Witness);
         let is_same = |host: &Host| {
-            is_of_kind(host) && host.address == argument.address && argument.name.as_ref().is_none_or(|name| *name == host.name)
+            is_of_kind(host)
+                && host.address == argument.address
+                && argument.name.as_ref().is_none_or(|name| *name == host.name)
         };
         if let Some(host) = hosts.iter_mut().find(|host| is_same(host)) {
             note += &format!("\n{} was recorded already. If it was removed, move its old data away first.", host.name);
             select(host)?;
             continue;
         }
-        let mut names = (hosts.iter().filter(|host| is_of_kind(host)).count() + 1..).map(|number| default_name(role, number));
+        let mut names =
+            (hosts.iter().filter(|host| is_of_kind(host)).count() + 1..).map(|number| default_name(role, number));
         let name = names.find(|name| hosts.iter().all(|host| host.name != *name)).unwrap_or_default();
         let mut host = Host { is_added: true, ..cluster::host(argument, name, role) };
         select(&mut host)?;

@@ -80,17 +80,19 @@ pub fn definition() -> Command {
                 witness_option(),
                 forget_option(),
             ]),
-            Command::new(REPLACE).about("Generate hosts' directories again, for a new address, machine or disk").args([
-                cluster_directory(),
-                Arg::new(HOSTS)
-                    .value_name("NAME[=ADDRESS]")
-                    .help("A host or a witness, with its new address if that changes")
-                    .value_parser(host::name_and_new_address)
-                    .action(ArgAction::Append)
-                    .required_unless_present(VIP),
-                vip_option("A new virtual IP; give one for each that the cluster has"),
-                forget_option(),
-            ]),
+            Command::new(REPLACE).about("Generate hosts' directories again, for a new address, machine or disk").args(
+                [
+                    cluster_directory(),
+                    Arg::new(HOSTS)
+                        .value_name("NAME[=ADDRESS]")
+                        .help("A host or a witness, with its new address if that changes")
+                        .value_parser(host::name_and_new_address)
+                        .action(ArgAction::Append)
+                        .required_unless_present(VIP),
+                    vip_option("A new virtual IP; give one for each that the cluster has"),
+                    forget_option(),
+                ],
+            ),
             Command::new(RENEW)
                 .about("Generate a new key and certificate for every host")
                 .args([cluster_directory(), output_option("Where to write; default: ./NAME-renewed")]),

@@ -108,9 +108,11 @@ impl Cluster {
             let votes = number <= options.members.len().min(MAX_VOTERS);
             host(argument, default_name(Role::Member, number), if votes { Role::VotingMember } else { Role::Member })
         });
-        let witnesses = options.witnesses.iter().zip(1..).map(|(argument, number)| {
-            host(argument, default_name(Role::Witness, number), Role::Witness)
-        });
+        let witnesses = options
+            .witnesses
+            .iter()
+            .zip(1..)
+            .map(|(argument, number)| host(argument, default_name(Role::Witness, number), Role::Witness));
         let hosts = members.chain(witnesses).collect();
         let cluster = Self::with_hosts(options, hosts)?;
         cluster.check_voters()?;
@@ -207,7 +209,13 @@ pub fn host(argument: &HostArgument, default: String, role: Role) -> Host {
         Address::Name(name) => name.split('.').next().map(str::to_owned),
         Address::Ip(_) => None,
     };
-    Host { name: argument.name.clone().or(label).unwrap_or(default), address: argument.address.clone(), role, is_added: false, join_id: None }
+    Host {
+        name: argument.name.clone().or(label).unwrap_or(default),
+        address: argument.address.clone(),
+        role,
+        is_added: false,
+        join_id: None,
+    }
 }
 
 #[cfg(test)]

@@ -79,9 +79,11 @@ impl Batch {
     /// Like [`Batch::create`], but an existing file passes its owner and mode on, and is kept as `NAME.old.N`. All is
     /// written before the files are renamed, in their order.
     pub fn replace(self) -> Result<(), Error> {
-        let suffixed = |path: &Path, suffix: &str| PathBuf::from([path.as_os_str(), OsStr::new(suffix)].join(OsStr::new(".")));
+        let suffixed =
+            |path: &Path, suffix: &str| PathBuf::from([path.as_os_str(), OsStr::new(suffix)].join(OsStr::new(".")));
         let (mut staged, mut renames) = (Self { directories: self.directories, files: Vec::new() }, Vec::new());
-        let is_free = |suffix: &String| self.files.iter().all(|(path, ..)| suffixed(path, suffix).symlink_metadata().is_err());
+        let is_free =
+            |suffix: &String| self.files.iter().all(|(path, ..)| suffixed(path, suffix).symlink_metadata().is_err());
         let old_suffix = (1..u32::MAX).map(|number| format!("old.{number}")).find(is_free).unwrap_or_default();
         for (path, text, mut access) in self.files {
             if let Ok(old) = fs::metadata(&path) {
@@ -96,7 +98,8 @@ impl Batch {
         }
         staged.create("move it away.")?;
         for (temporary, path) in renames {
-            let renamed = fs::rename(temporary, &path).and_then(|()| fs::File::open(path.with_file_name("."))?.sync_all());
+            let renamed =
+                fs::rename(temporary, &path).and_then(|()| fs::File::open(path.with_file_name("."))?.sync_all());
             renamed.map_err(Error::io("replace", &path))?;
         }
         Ok(())

@@ -71,7 +71,13 @@ pub fn renew(directory: &Path, output: Option<PathBuf>) -> Result<String, Error>
     ))
 }
 
-pub fn write_host(cluster: &Cluster, host: &Host, record: &Record, base: &Path, batch: &mut Batch) -> Result<(), Error> {
+pub fn write_host(
+    cluster: &Cluster,
+    host: &Host,
+    record: &Record,
+    base: &Path,
+    batch: &mut Batch,
+) -> Result<(), Error> {
     let (directory, text) = (base.join(&host.name), render::configuration(cluster, host, &record.secrets));
     check(host, &text).map_err(|errors| ClusterError::Invalid { host: host.name.clone(), errors })?;
     write_identity(cluster, host, record, &directory, batch)?;

@@ -19,7 +19,8 @@ const KEY: &str = "ca.key";
 const DESCRIPTION: &str = "cluster.json";
 /// The key of [`DESCRIPTION`] with the present hosts, once `add` or `replace` has run.
 const HOSTS: &str = "hosts";
-const ROLES: [(Role, &str); 3] = [(Role::VotingMember, "voting-member"), (Role::Member, "member"), (Role::Witness, "witness")];
+const ROLES: [(Role, &str); 3] =
+    [(Role::VotingMember, "voting-member"), (Role::Member, "member"), (Role::Witness, "witness")];
 /// Up to release 0.2.0, each `tamada init add` wrote one more of these files.
 const ADDED: &str = "added";
 
@@ -66,7 +67,14 @@ pub struct Record {
 impl Record {
     pub fn generate(cluster_dir: &Path, options: Options) -> Result<Self, Error> {
         let (secrets, authority) = (Secrets::generate()?, Authority::generate(&options.name)?);
-        Ok(Self { directory: cluster_dir.join(AUTHORITY_DIR), options, secrets, authority, hosts: None, additions: Vec::new() })
+        Ok(Self {
+            directory: cluster_dir.join(AUTHORITY_DIR),
+            options,
+            secrets,
+            authority,
+            hosts: None,
+            additions: Vec::new(),
+        })
     }
 
     pub fn read(cluster_dir: &Path) -> Result<Self, Error> {
@@ -129,7 +137,8 @@ impl Record {
     /// Plans the description with this cluster's hosts and virtual IPs. Its other keys stay.
     pub fn write_change(&self, cluster: &Cluster, batch: &mut Batch) -> Result<(), Error> {
         let path = self.directory.join(DESCRIPTION);
-        let mut description: Value = serde_json::from_str(&read(&path)?).map_err(|error| Error::io("read", &path)(error.into()))?;
+        let mut description: Value =
+            serde_json::from_str(&read(&path)?).map_err(|error| Error::io("read", &path)(error.into()))?;
         let describe = |host: &Host| {
             let role = ROLES.iter().find(|(role, _)| *role == host.role).map(|(_, word)| word);
             json!({"name": host.name, "address": host.address.to_string(), "role": role, "added": host.is_added})

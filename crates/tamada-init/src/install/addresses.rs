@@ -20,7 +20,9 @@ pub fn own_host(document: &Document) -> Option<String> {
 
 /// `old` is what `text` says.
 pub fn with_addresses(text: &str, old: &Document, new: &Document) -> Result<String, UpdateError> {
-    let (Some(from), Some(to)) = (own_host(old), own_host(new)) else { return Err(UpdateError::Layout(OWN_ADDRESSES[0])) };
+    let (Some(from), Some(to)) = (own_host(old), own_host(new)) else {
+        return Err(UpdateError::Layout(OWN_ADDRESSES[0]));
+    };
     let mut lines: Vec<String> = text.lines().map(|line| with_host(line, &from, &to)).collect();
     let value = |document: &Document, path: &str| document.get("raft")?.get(path.trim_start_matches("raft.")).cloned();
     for path in COPIED {
@@ -48,7 +50,8 @@ fn with_host(line: &str, from: &str, to: &str) -> String {
     for (start, _) in line.match_indices(&from).filter(|_| !line.trim_start().starts_with('#')) {
         let (before, after) = (&line[..start], &line[start + from.len()..]);
         let has_port = after.strip_prefix(':').is_some_and(|port| port.starts_with(|c: char| c.is_ascii_digit()));
-        if before.ends_with([' ', '\'', '"', ',']) && (has_port || before.contains("listen:") && after.starts_with(',')) {
+        if before.ends_with([' ', '\'', '"', ',']) && (has_port || before.contains("listen:") && after.starts_with(','))
+        {
             edited.extend([&line[copied..start], &to]);
             copied = start + from.len();
         }
@@ -65,7 +68,11 @@ fn indent(line: &str) -> Option<usize> {
 fn section(lines: &[String], name: &str) -> Vec<usize> {
     let is_head = |number: &usize| lines[*number].strip_prefix(name).is_some_and(|rest| rest.starts_with(':'));
     let numbers = (0..lines.len()).filter(|number| indent(&lines[*number]).is_some());
-    numbers.skip_while(|number| !is_head(number)).skip(1).take_while(|number| indent(&lines[*number]) > Some(0)).collect()
+    numbers
+        .skip_while(|number| !is_head(number))
+        .skip(1)
+        .take_while(|number| indent(&lines[*number]) > Some(0))
+        .collect()
 }
 
 fn set_raft_key(lines: &mut Vec<String>, key: &str, value: &Value) -> Option<()> {
@@ -119,7 +126,9 @@ pub fn with_vips(
         lines[numbers[index]] = lines[numbers[index]].replacen(from, to, 1);
         let mut entry = numbers[index + 1..].iter().take_while(|number| !lines[**number].trim_start().starts_with('-'));
         let line = entry.find(|number| lines[**number].trim_start().starts_with("interface:"));
-        if let Some((&number, name)) = line.zip(interface.map(str::to_owned).or_else(|| network::interface_for(*ip).ok())) {
+        if let Some((&number, name)) =
+            line.zip(interface.map(str::to_owned).or_else(|| network::interface_for(*ip).ok()))
+        {
             lines[number] = format!("{}interface: {}", " ".repeat(indent(&lines[number]).unwrap_or(0)), quoted(&name));
         }
     }
@@ -132,7 +141,8 @@ mod tests {
     use super::*;
 
     fn edit(text: &str) -> Result<String, UpdateError> {
-        let new = load("{name: w, raft: {self_addr: '[fd00::1]:2222', join: '12', partner_addrs: ['10.0.0.1:2222']}}").unwrap();
+        let new = load("{name: w, raft: {self_addr: '[fd00::1]:2222', join: '12', partner_addrs: ['10.0.0.1:2222']}}")
+            .unwrap();
         with_addresses(text, load(text).unwrap().document(), new.document())
     }
 

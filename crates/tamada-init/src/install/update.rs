@@ -36,7 +36,9 @@ pub enum UpdateError {
          Hint: to change an address, install the directory from `tamada init replace`."
     )]
     NotCovered(String),
-    #[error("cannot change {0} in the installed file\nHint: write that section with one key on each line, and try again.")]
+    #[error(
+        "cannot change {0} in the installed file\nHint: write that section with one key on each line, and try again."
+    )]
     Layout(&'static str),
 }
 
@@ -70,7 +72,9 @@ pub fn run(options: &InstallOptions) -> Result<Option<String>, Error> {
         let text = addresses::with_addresses(&old_text, old, new)?;
         let was_recorded = |ip: IpAddr| covers(&old_certificate, &ip.to_string());
         let (text, missing) = addresses::with_vips(&text, old, new, was_recorded, options.interface.as_deref());
-        notes.extend(missing.iter().map(|vip| format!("\nNOTE: the installed `vip` section lacks {vip}, and is left so.")));
+        notes.extend(
+            missing.iter().map(|vip| format!("\nNOTE: the installed `vip` section lacks {vip}, and is left so.")),
+        );
         if text != old_text {
             batch.file(target.join(RESTART_PENDING), String::new(), PUBLIC);
             // It precedes the certificate, from which a repeated command learns the former virtual IPs.
@@ -127,7 +131,9 @@ fn check_identity(options: &InstallOptions) -> Result<(X509, X509), Error> {
     let path = options.source.join(KEY);
     match (PKey::private_key_from_pem_passphrase(read(&path)?.as_bytes(), b""), new.public_key()) {
         (Ok(key), Ok(public)) if key.public_eq(&public) => Ok((old, new)),
-        _ => Err(Error::Unexpected { path, expected: "the key of the certificate beside it; copy the directory again" }),
+        _ => {
+            Err(Error::Unexpected { path, expected: "the key of the certificate beside it; copy the directory again" })
+        }
     }
 }
 

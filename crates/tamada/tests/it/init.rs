@@ -55,7 +55,10 @@ fn nothing_is_overwritten_or_left_half_written() {
         hosts.succeeds(0, "openssl verify -x509_strict -CAfile main/ca/ca.crt -verify_ip 10.0.0.10 main/db2/host.crt");
         refused(&hosts, "tamada init add main db2=10.0.0.4", "the names db2 and db2 are the same");
         refused(&hosts, "tamada init replace main db4", "its hosts are db1, db2, db3");
-        hosts.succeeds(0, "cp -r main/db3 old && tamada init replace main db3 && cmp old/host.key main/db3/host.key.old.1");
+        hosts.succeeds(
+            0,
+            "cp -r main/db3 old && tamada init replace main db3 && cmp old/host.key main/db3/host.key.old.1",
+        );
         hosts.succeeds(0, "grep -v '^  join: ' main/db3/tamada.yml | cmp - old/tamada.yml");
         hosts.succeeds(0, r#"sed -i 's|"arguments": \[|& "--vip=10.0.0.11/24",|' main/ca/cluster.json"#);
         hosts.succeeds(0, "tamada init renew main");

@@ -28,7 +28,7 @@ fn change_address(hosts: &mut Hosts, host: usize, address: &str) {
 }
 
 fn sql(hosts: &Hosts, host: usize, query: &str) -> String {
-    hosts.succeeds(host, &format!("tamadactl query main --role leader -U postgres --format tsv -c '{query}'"))
+    hosts.succeeds(host, &format!("psql -AtXqc '{query}'"))
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn a_host_is_added_takes_the_vote_of_the_witness_and_a_replica_moves() {
 fn the_primary_the_witness_and_then_all_hosts_move() {
     Hosts::with_a_past(|mut hosts| {
         let leader = usize::from(hosts.wait_for_replicas(0, 1) == "db2");
-        sql(&hosts, 0, "create table kept as select 4711");
+        sql(&hosts, leader, "create table kept as select 4711");
         for host in [leader, 2] {
             let address = format!("10.0.0.2{host}");
             change_address(&mut hosts, host, &address);
@@ -116,7 +116,9 @@ fn an_update_changes_only_addresses_and_certificates() {
         hosts.succeeds(0, "sed -e s/10.9.0/10.0.0/ -e '/^  join: /d' etc/tamada.yml | cmp - etc0/tamada.yml");
         hosts.succeeds(0, "! grep 10.0.0.1 etc/tamada.yml && cmp etc/tamada.yml.old.1 etc0/tamada.yml");
         hosts.succeeds(0, &format!("{} && cmp etc/host.key main-renewed/db1/host.key", install("main-renewed/db1")));
-        for (file, expected) in [("tamada.yml", 0o640), ("host.key", 0o600), ("host.key.old.1", 0o600), ("host.crt", 0o644)] {
+        for (file, expected) in
+            [("tamada.yml", 0o640), ("host.key", 0o600), ("host.key.old.1", 0o600), ("host.crt", 0o644)]
+        {
             assert_eq!(mode(&hosts.home(0).join("etc").join(file)), expected, "{file}");
         }
 
