@@ -59,6 +59,8 @@ pub(crate) struct Node {
     callers: relocate::Callers,
     /// Serializes membership changes.
     changing: tokio::sync::Mutex<()>,
+    /// The Raft leader has confirmed this node's membership since its start. Its own log may predate its removal.
+    has_joined: AtomicBool,
     /// Why this node cannot join the cluster. Set and cleared by `join`.
     join_error: Mutex<Option<String>>,
 }

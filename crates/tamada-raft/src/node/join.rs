@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::error::{InitializeError, RaftError};
@@ -50,6 +51,7 @@ pub(super) async fn stay_joined(node: Arc<Node>) {
     loop {
         match node.try_join().await {
             Ok(()) => {
+                node.has_joined.store(true, Ordering::Relaxed);
                 node.set_join_error(None);
                 logged = None;
                 next_check(CHECK_INTERVAL).await;

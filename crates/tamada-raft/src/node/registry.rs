@@ -4,6 +4,7 @@
 //! collide with them, since those begin with a slash.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,7 +32,7 @@ pub(super) async fn stay_registered(node: Arc<Node>, book: Arc<AddressBook>) {
     loop {
         let is_registered = node.participates() && {
             book.learn(node.member_addresses());
-            node.register().await.is_ok()
+            node.has_joined.load(Ordering::Relaxed) && node.register().await.is_ok()
         };
         tokio::select! {
             () = next_check(if is_registered { CHECK_INTERVAL } else { RETRY_INTERVAL }) => {}

@@ -197,6 +197,7 @@ async fn begin(config: VoterConfig) -> Result<(Arc<Node>, impl Future<Output = (
         contacts,
         callers: relocate::Callers::default(),
         changing: tokio::sync::Mutex::default(),
+        has_joined: false.into(),
         join_error: Mutex::default(),
     });
     // This cannot fail, because the slot was created above.
