@@ -294,6 +294,8 @@ replace_vip_manager() {
   await "vip-manager has added its address" has_vip "$host" 10.0.0.12
 }
 
+. scripts/package-test/adopt.sh
+
 scenarios=(follow_the_readme check_installed_files run_the_demo survive_a_power_failure restart_all_hosts
   shut_down_a_host replace_a_host reload upgrade_under_the_primary kill_the_agent remove_and_purge replace_patroni
   witness_vip_and_router witness_from_the_rpm kill_everything terminate_everything replace_vip_manager)

@@ -3,10 +3,12 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use ipnet::IpNet;
 use tamada_vip::{AddressError, VirtualIp};
 
+use crate::adopt::AdoptOptions;
 use crate::change::{Addition, Replacement};
 use crate::cluster::Options;
 use crate::host::{self, HostArgument};
@@ -31,6 +33,8 @@ const INTERFACE: &str = "interface";
 const BIN_DIR: &str = "bin-dir";
 const DATA_DIR: &str = "data-dir";
 const ASYNC: &str = "async";
+const ADOPT: &str = "adopt";
+const REPLACE_CERTIFICATE: &str = "replace-certificate";
 const OUTPUT: &str = "output";
 const DIRECTORY: &str = "directory";
 const TARGET: &str = "config-dir";
@@ -71,6 +75,7 @@ pub fn definition() -> Command {
                 .help("Do not let commits wait for a standby: they are faster, but a failover can lose the last ones"),
             output_option("Where to write; default: ./NAME"),
         ])
+        .args(adopt_arguments())
         .subcommands([
             install(),
             migrate(),
@@ -129,6 +134,27 @@ pub fn migrate_options(matches: &ArgMatches) -> MigrateOptions {
     MigrateOptions { config_dir: one(matches, TARGET).unwrap_or_default(), is_dry_run: matches.get_flag(DRY_RUN) }
 }
 
+fn adopt_arguments() -> [Arg; 4] {
+    let flag = |name: &'static str, help: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
+    [
+        flag(ADOPT, "Build the cluster around the PostgreSQL server that runs here, on the first host")
+            .conflicts_with(BIN_DIR),
+        flag(DRY_RUN, "With --adopt: show each change, and write nothing").requires(ADOPT),
+        flag(REPLACE_CERTIFICATE, "With --adopt: accept that the cluster's certificate and CA replace the server's")
+            .requires(ADOPT),
+        flag(SKIP_CHECKS, "With --adopt: do not check that this host has the first address").requires(ADOPT),
+    ]
+}
+
+pub fn adopt_options(matches: &ArgMatches) -> Option<AdoptOptions> {
+    matches.get_flag(ADOPT).then(|| AdoptOptions {
+        port: one(matches, PORT).filter(|_| matches.value_source(PORT) == Some(ValueSource::CommandLine)),
+        is_dry_run: matches.get_flag(DRY_RUN),
+        replaces_certificate: matches.get_flag(REPLACE_CERTIFICATE),
+        checks_network: !matches.get_flag(SKIP_CHECKS),
+    })
+}
+
 fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
     Arg::new(name).long(name).value_name(value).help(help)
 }
@@ -179,7 +205,7 @@ fn interface_option() -> Arg {
         .value_parser(|name: &str| VirtualIp::parse("192.0.2.1/24", name).map(|_| name.to_owned()))
 }
 
-fn absolute_path(text: &str) -> Result<String, &'static str> {
+pub fn absolute_path(text: &str) -> Result<String, &'static str> {
     let path = text.trim_end_matches('/');
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+@~".contains(c);
     match path.starts_with('/') && path.chars().all(is_plain) {
@@ -219,6 +245,7 @@ pub fn options(matches: &ArgMatches) -> Options {
         bin_dir: one(matches, BIN_DIR),
         data_dir: one(matches, DATA_DIR),
         is_synchronous: !matches.get_flag(ASYNC),
+        adopted: None,
     }
 }
 

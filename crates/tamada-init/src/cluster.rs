@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use tamada_model::MemberName;
 
+use crate::adopt::Adopted;
 use crate::host::{Address, HostArgument};
 use crate::record::AUTHORITY_DIR;
 use crate::render::{RAFT_PORT, REST_PORT};
@@ -26,6 +27,7 @@ pub struct Options {
     pub bin_dir: Option<String>,
     pub data_dir: Option<String>,
     pub is_synchronous: bool,
+    pub adopted: Option<Adopted>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -4,11 +4,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::adopt::AdoptError;
 use crate::cluster::ClusterError;
 use crate::install::{HostError, UpdateError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    #[error(transparent)]
+    Adopt(#[from] AdoptError),
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     #[error(transparent)]

@@ -16,21 +16,23 @@ use serde_json::Value;
 use tamada_model::Document;
 use tamada_net::address::hosts_and_port;
 
+use crate::adopt::Installation;
 use crate::error::Error;
 use crate::files::{Access, Batch, PUBLIC, PUBLIC_DIRECTORY, read};
 use crate::generate::load;
 use crate::render::{CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE, SET_BY_INSTALL, WITNESS_FILE, quoted};
 pub use network::is_own_address;
-pub use programs::newest_bin_dir;
+pub use programs::{bin_dirs, newest_bin_dir};
 use service::Service;
 pub use update::UpdateError;
 use user::User;
 
 /// Gives the agent the capabilities for a virtual IP. Other agents must not have them: their children would inherit them.
 const VIP_DROP_IN: &str = include_str!("../../../packaging/systemd/vip.conf");
-const UNIT_DIR: &str = "/etc/systemd/system";
+pub const UNIT_DIR: &str = "/etc/systemd/system";
 const EXISTS_HINT: &str = "this host is already configured. To replace that configuration, move the file away first.";
 
+#[derive(Clone)]
 pub struct InstallOptions {
     pub source: PathBuf,
     pub config_dir: String,
@@ -92,11 +94,11 @@ pub fn run(options: &InstallOptions) -> Result<String, Error> {
     }
     let service = if options.source.join(WITNESS_FILE).exists() { Service::Witness } else { Service::Agent };
     if !options.starts {
-        let report = install_files(options, service)?;
+        let report = install_host(options, service)?;
         return Ok(format!("{report}\nStart the service, unless it runs:\n\n  {}", service.start_command()));
     }
     service.check_available()?;
-    let report = install_files(options, service)?;
+    let report = install_host(options, service)?;
     service.start()?;
     let unit = service.unit();
     Ok(format!(
@@ -105,7 +107,13 @@ pub fn run(options: &InstallOptions) -> Result<String, Error> {
     ))
 }
 
-fn install_files(options: &InstallOptions, service: Service) -> Result<String, Error> {
+fn install_host(options: &InstallOptions, service: Service) -> Result<String, Error> {
+    let Some(adoption) = Installation::read(options)? else { return install_files(options, service, None) };
+    let report = install_files(&adoption.with_programs(options)?, service, Some(&adoption))?;
+    Ok(format!("{report}\n{}", adoption.finish()?))
+}
+
+fn install_files(options: &InstallOptions, service: Service, adoption: Option<&Installation>) -> Result<String, Error> {
     let (file_name, default_user) = match service {
         Service::Agent => (MEMBER_FILE, "postgres"),
         Service::Witness => (WITNESS_FILE, "tamada"),
@@ -129,6 +137,7 @@ fn install_files(options: &InstallOptions, service: Service) -> Result<String, E
     let mut batch = Batch::default();
     batch.directory(target, PUBLIC_DIRECTORY);
     plan_state_directories(document, &user, &mut batch)?;
+    adoption.map_or(Ok(()), |adoption| adoption.plan(options, document, &mut batch))?;
     // PostgreSQL's programs accept a key only if no other user can read it.
     batch.file(target.join(KEY), read(&options.source.join(KEY))?, user.owns(0o600));
     for name in [CERTIFICATE, CA_CERTIFICATE] {
@@ -146,7 +155,7 @@ fn install_files(options: &InstallOptions, service: Service) -> Result<String, E
     batch.check_absent(EXISTS_HINT)?;
     // Where only a drop-in is missing, the service itself may be using the ports.
     if options.checks_network && !target.join(file_name).exists() {
-        network::check_ports(document)?;
+        network::check_ports(document, adoption.is_some_and(Installation::has_server))?;
     }
     batch.create(EXISTS_HINT)?;
     complete_mounts()?;
@@ -223,7 +232,7 @@ fn plan_state_directories(document: &Document, user: &User, batch: &mut Batch) -
     Ok(())
 }
 
-fn setting<'a>(document: &'a Document, path: &str) -> Option<&'a str> {
+pub fn setting<'a>(document: &'a Document, path: &str) -> Option<&'a str> {
     let (section, key) = path.split_once('.')?;
     document.get(section)?.get(key).and_then(Value::as_str)
 }

@@ -7,6 +7,7 @@
 //!
 //! Every command first plans all its files and then creates them together. A file that is replaced is kept as `NAME.old.N`.
 
+mod adopt;
 mod authority;
 mod change;
 mod cli;
@@ -26,7 +27,9 @@ use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
 
+pub use adopt::Takeover;
 pub use cli::definition;
+pub use error::Error;
 pub use install::newest_bin_dir;
 pub use system::{Account, random_text};
 
@@ -39,6 +42,9 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
         Some((cli::REPLACE, matches)) => change::replace(&cli::directory(matches), &cli::replacement(matches)),
         Some((cli::MIGRATE, matches)) => migrate::run(&cli::migrate_options(matches)),
         Some((cli::RENEW, matches)) => generate::renew(&cli::directory(matches), cli::output(matches)),
+        None if let Some(adopt) = cli::adopt_options(&matches) => {
+            adopt::run(cli::options(&matches), &adopt, cli::output(&matches))
+        }
         Some(_) | None => generate::create(cli::options(&matches), cli::output(&matches)),
     };
     match outcome {

@@ -157,7 +157,7 @@ impl Record {
 /// `synchronous` is not among the arguments: earlier releases know no `--async`, and their clusters are asynchronous
 /// without it.
 fn describe(options: &Options, secrets: &Secrets) -> Value {
-    json!({"arguments": cli::arguments(options), "synchronous": options.is_synchronous, "secrets": secrets.to_json()})
+    json!({"arguments": cli::arguments(options), "synchronous": options.is_synchronous, "adopted": options.adopted, "secrets": secrets.to_json()})
 }
 
 fn parse(text: &str) -> Option<(Options, Secrets)> {
@@ -166,7 +166,8 @@ fn parse(text: &str) -> Option<(Options, Secrets)> {
     let matches = cli::definition().no_binary_name(true).try_get_matches_from(arguments).ok()?;
     let secrets = Secrets::from_fn(|name| Some(description.get("secrets")?.get(name)?.as_str()?.to_owned()))?;
     let is_synchronous = description.get("synchronous").map_or(Some(false), Value::as_bool)?;
-    Some((Options { is_synchronous, ..cli::options(&matches) }, secrets))
+    let adopted = serde_json::from_value(description["adopted"].clone()).ok()?;
+    Some((Options { is_synchronous, adopted, ..cli::options(&matches) }, secrets))
 }
 
 /// The outer `None` means that the text is damaged.

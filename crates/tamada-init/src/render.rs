@@ -26,9 +26,11 @@ pub const KEY: &str = "host.key";
 
 /// Ends the lines that `tamada init install` completes on the host.
 pub const SET_BY_INSTALL: &str = "# set by `tamada init install`";
+const NO_BOOTSTRAP: &str =
+    "# The cluster has an adopted server's data. Without a `bootstrap` section, no member runs initdb.\n";
 pub const DEFAULT_INTERFACE: &str = "eth0";
 
-const CLUSTER_USERS: &str = "postgres,replicator,rewinder";
+pub const CLUSTER_USERS: &str = "postgres,replicator,rewinder";
 
 pub fn file_name(host: &Host) -> &'static str {
     if host.role == Role::Witness { WITNESS_FILE } else { MEMBER_FILE }
@@ -54,7 +56,7 @@ pub fn configuration(cluster: &Cluster, host: &Host, secrets: &Secrets) -> Strin
                 raft(cluster, host, secrets),
                 restapi(host, secrets),
                 secrets_key::member_section(secrets),
-                bootstrap(cluster),
+                if cluster.options.adopted.is_some() { NO_BOOTSTRAP.to_owned() } else { bootstrap(cluster) },
                 postgresql(cluster, host, secrets),
             ];
             sections.extend(vip(cluster));
@@ -139,7 +141,7 @@ fn witness_ctl(secrets: &Secrets) -> String {
     format!("{}  authentication: {{username: admin, password: '{}'}}\n", ctl(), secrets.rest)
 }
 
-fn bootstrap(cluster: &Cluster) -> String {
+pub fn bootstrap(cluster: &Cluster) -> String {
     // Not strict: with two databases, the loss of the standby would otherwise stop all commits.
     let synchronous = match cluster.options.is_synchronous {
         true => "    # A commit waits for any one standby, if there is one.\n    synchronous_mode: quorum\n",
@@ -167,6 +169,9 @@ bootstrap:
 fn postgresql(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
     let (options, state_dir) = (&cluster.options, state_dir(cluster, host));
     let data_dir = options.data_dir.clone().unwrap_or_else(|| format!("{state_dir}/data"));
+    let adopted = options.adopted.as_ref();
+    let data_dir = adopted.filter(|it| it.member == host.name).map_or(data_dir, |it| it.data_dir.clone());
+    let names = if adopted.is_some() { crate::adopt::ROLES } else { ["postgres", "replicator", "rewinder"] };
     let bin_dir = match &options.bin_dir {
         Some(directory) => directory.clone(),
         None => format!("''  {SET_BY_INSTALL}"),
@@ -188,9 +193,9 @@ fn postgresql(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
 {superuser}{replication}{rewind}",
         listen = listen(host, options.port),
         connect = host.address.with_port(options.port),
-        superuser = user("superuser", "postgres", &secrets.superuser),
-        replication = user("replication", "replicator", &secrets.replication),
-        rewind = user("rewind", "rewinder", &secrets.rewind),
+        superuser = user("superuser", names[0], &secrets.superuser),
+        replication = user("replication", names[1], &secrets.replication),
+        rewind = user("rewind", names[2], &secrets.rewind),
     )
 }
 

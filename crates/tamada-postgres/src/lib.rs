@@ -56,12 +56,13 @@ mod watch;
 
 pub use callbacks::Callback;
 pub use client::{ResultColumn, ResultSet, Session};
+pub use configure::files::setting as append_setting;
 pub use conninfo::{ConnInfo, ConnInfoError};
 pub use error::{PgError, SetupError};
 pub use inspect::hba_rules::HbaRule;
 pub use inspect::trials::{ArchiveTrial, PrimarySettings};
 pub use inspect::upkeep::{SlotUsage, Upkeep};
-pub use job::{CancelToken, Cancellation, JobHandle, JobProgress};
+pub use job::{CancelToken, Cancellation, JobHandle, JobProgress, REWIND_FUNCTIONS};
 pub use passwords::password_verifier;
 pub use probe::ProbeOptions;
 pub use process::file_limit::remember_file_limit;

@@ -153,7 +153,7 @@ impl Configuration {
         self.to_store.as_ref()
     }
 
-    fn adopt(&mut self, dynamic: Document) -> Change {
+    pub fn adopt(&mut self, dynamic: Document) -> Change {
         match tamada_config::check_running(&self.layers.local, &dynamic, &self.layers.checked.start_values) {
             Ok(checked) => {
                 let logged: HashSet<_> = self.layers.checked.warnings.iter().collect();

@@ -3,6 +3,8 @@
 //! The wait has no timeout. Meanwhile SIGTERM ends it, SIGHUP reloads the configuration and reconnects, and a primary
 //! that an earlier agent left running is stopped before its lease can have ended (`orphaned_primary.rs`).
 
+mod adoption;
+
 use std::time::Duration;
 
 use tamada_api::server::Listener;
@@ -43,7 +45,7 @@ pub struct DcsWait<'a> {
     /// The longest lease under which a primary that is found running may still accept writes.
     lease: HeldLease,
     /// Another agent has the name, and no agent has left a primary here. One that runs anyway is the operator's, and may
-    /// be a standalone server with a mistyped name.
+    /// be a standalone server with a mistyped name. The server of `tamada init --adopt` is spared too.
     spares_primary: bool,
     /// The error that was logged last, and when, so that it is repeated once a minute and not every second.
     logged: Option<(String, Mono)>,
@@ -59,7 +61,7 @@ impl<'a> DcsWait<'a> {
     pub async fn run(mut self, signals: &mut Signals) -> Result<Option<Joined>, FatalError> {
         process::notify_status("waiting for the DCS");
         let mut claimant = Claimant::new(self.checked()).await?;
-        let mut dcs = self.open().await?;
+        let Some(mut dcs) = self.open_and_adopt(signals).await? else { return Ok(None) };
         loop {
             let timeout =
                 read_timeout(self.checked().settings.retry_timeout, self.logged.is_some(), dcs.embedded.is_some());

@@ -25,8 +25,9 @@ pub fn is_own_address(ip: IpAddr) -> bool {
     ip.is_loopback() || interfaces().iter().any(|(_, net)| net.addr() == ip)
 }
 
-pub fn check_ports(document: &Document) -> Result<(), HostError> {
-    for key in ["postgresql.listen", "restapi.listen", "raft.bind_addr"] {
+/// A server that is being adopted keeps its port.
+pub fn check_ports(document: &Document, adopts: bool) -> Result<(), HostError> {
+    for key in (!adopts).then_some("postgresql.listen").into_iter().chain(["restapi.listen", "raft.bind_addr"]) {
         let Some((host, port)) = address(document, key) else { continue };
         let is_taken = |address| TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
         if listen_candidates(&host, port).unwrap_or_default().into_iter().any(is_taken) {

@@ -29,10 +29,17 @@ pub fn warning(bin_dir: &str) -> Option<String> {
 
 /// The programs of the newest packaged version, else the first in `PATH`.
 pub fn newest_bin_dir() -> Option<PathBuf> {
-    let packaged = PACKAGED.iter().flat_map(|(parent, prefix)| versions(Path::new(parent), prefix)).max();
+    bin_dirs().into_iter().next()
+}
+
+/// The packaged versions, newest first, and then those in `PATH`.
+pub fn bin_dirs() -> Vec<PathBuf> {
+    let mut packaged: Vec<_> =
+        PACKAGED.iter().flat_map(|(parent, prefix)| versions(Path::new(parent), prefix)).collect();
+    packaged.sort();
     let search_path = std::env::var_os("PATH").unwrap_or_default();
-    let in_path = || std::env::split_paths(&search_path).find(|path| path.is_absolute() && has_server(path));
-    packaged.map(|(_, directory)| directory).or_else(in_path)
+    let in_path = std::env::split_paths(&search_path).filter(|path| path.is_absolute() && has_server(path));
+    packaged.into_iter().rev().map(|(_, directory)| directory).chain(in_path).collect()
 }
 
 fn versions(parent: &Path, prefix: &str) -> Vec<(u32, PathBuf)> {

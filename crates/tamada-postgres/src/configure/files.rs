@@ -48,7 +48,7 @@ fn base_name(config: &PostgresConfig) -> String {
     format!("{}.base.conf", config.config_base_name)
 }
 
-pub(crate) fn setting(text: &mut String, name: &str, value: &str) {
+pub fn setting(text: &mut String, name: &str, value: &str) {
     text.push_str(&format!("{name} = '{}'\n", quote(value)));
 }
 

@@ -37,6 +37,7 @@ mod unreached_timeline;
 use tamada_model::{Job, JobEnd, State};
 
 pub use handle::{CancelToken, Cancellation, JobHandle, JobProgress};
+pub use post_bootstrap::REWIND_FUNCTIONS;
 pub(crate) use post_bootstrap::disable_logging_and_sync_commit;
 
 use crate::supervisor::InProgress;

@@ -155,7 +155,7 @@ impl Postgres {
 }
 
 /// The functions that pg_rewind needs if its user is not a superuser.
-const REWIND_FUNCTIONS: [&str; 4] = [
+pub const REWIND_FUNCTIONS: [&str; 4] = [
     "pg_ls_dir(text, boolean, boolean)",
     "pg_stat_file(text, boolean)",
     "pg_read_binary_file(text)",

@@ -1,0 +1,134 @@
+//! `tamada init --adopt`: a new cluster around a running server.
+//!
+//! ```text
+//! init --adopt ─────► init install ───────────────► the agent, once all voters run
+//! reads the server,   leaves `adoption.pending`,    reads the server again, creates the roles,
+//! writes directories  ties the old service to it    and restarts it (`takeover.rs`)
+//! ```
+//!
+//! The server runs under its old service until the last step. No host's file has a `bootstrap` section, so no member
+//! can run initdb: the first dynamic configuration comes from the server's settings at the time of the takeover.
+
+mod changes;
+mod error;
+mod installation;
+mod old_service;
+mod postmaster;
+mod program;
+mod report;
+mod roles;
+mod server;
+mod takeover;
+
+use std::fs;
+use std::io;
+use std::net::ToSocketAddrs as _;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::cluster::{Cluster, Host, Options, check_equals_signs};
+use crate::error::Error;
+use crate::files::{Batch, PRIVATE};
+use crate::generate::{next_steps, write_host};
+use crate::install::is_own_address;
+use crate::record::{AUTHORITY_DIR, Record};
+use changes::{Changes, Plan};
+pub use error::AdoptError;
+pub use installation::Installation;
+use postmaster::Postmaster;
+pub use roles::ROLES;
+use server::Server;
+pub use takeover::Takeover;
+
+const EXISTS_HINT: &str = "choose another directory with --output. If no host is installed from it, you can remove it.";
+
+pub struct AdoptOptions {
+    /// Chooses among several servers.
+    pub port: Option<u16>,
+    pub is_dry_run: bool,
+    pub replaces_certificate: bool,
+    pub checks_network: bool,
+}
+
+/// The member whose data existed before the cluster, and stays where it was.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Adopted {
+    pub member: String,
+    pub data_dir: String,
+}
+
+pub fn run(mut options: Options, adopt: &AdoptOptions, output: Option<PathBuf>) -> Result<String, Error> {
+    check_equals_signs(&options.members)?;
+    let directory = output.unwrap_or_else(|| PathBuf::from(&options.name));
+    let first = Cluster::new(options.clone(), &[])?.hosts.swap_remove(0);
+    if adopt.checks_network && !is_this_host(&first) {
+        return Err(AdoptError::OtherHost(first.address).into());
+    }
+    let server = Server::read(Postmaster::find(adopt.port)?)?;
+    let data_dir = crate::cli::absolute_path(&server.postmaster.data_dir.to_string_lossy());
+    let data_dir =
+        data_dir.map_err(|expected| AdoptError::DataDirName(server.postmaster.data_dir.clone(), expected))?;
+    options.port = server.postmaster.port;
+    options.adopted = Some(Adopted { member: first.name, data_dir });
+    let cluster = Cluster::new(options, &[])?;
+    let plan = Plan::new(&cluster, adopt.replaces_certificate);
+    let changes = report::describe(&server, &plan, &Changes::new(&server, &plan)?);
+    let is_written = Record::read(&directory).is_ok_and(|record| record.options == cluster.options);
+    if !is_written && fs::read_dir(&directory).is_ok_and(|mut entries| entries.next().is_some()) {
+        return Err(Error::Exists { path: directory, hint: EXISTS_HINT });
+    }
+    if adopt.is_dry_run {
+        return Ok(format!("{changes}\nThis was a dry run: nothing was written or changed."));
+    }
+    if !is_written {
+        write(&cluster, &server, &plan, &directory)?;
+    }
+    Ok(format!(
+        "{changes}\nThe cluster's files are in {}, and the server is unchanged. Install the hosts in any order.\n{}\n\
+         Move {} off the hosts, to a private place: it has the CA's key and all passwords.",
+        directory.display(),
+        next_steps(cluster.hosts.iter(), &directory),
+        directory.join(AUTHORITY_DIR).display(),
+    ))
+}
+
+fn is_this_host(host: &Host) -> bool {
+    let addresses = (host.address.to_string(), 0).to_socket_addrs();
+    addresses.is_ok_and(|mut addresses| addresses.any(|address| is_own_address(address.ip())))
+}
+
+/// The directory gets its name last, so that a command that is killed leaves nothing in the way of the next.
+fn write(cluster: &Cluster, server: &Server, plan: &Plan, directory: &Path) -> Result<(), Error> {
+    let directory = &std::path::absolute(directory).map_err(Error::io("create the directory", directory))?;
+    let staging = directory.with_extension("tamada-unfinished");
+    // The batch reports a file that could not be removed.
+    let _ = fs::remove_dir_all(&staging);
+    let record = Record::generate(&staging, cluster.options.clone())?;
+    let mut batch = Batch::default();
+    batch.private_directory(&staging);
+    record.write(&mut batch);
+    for host in &cluster.hosts {
+        write_host(cluster, host, &record, &staging, &mut batch)?;
+    }
+    for (index, host) in cluster.members().enumerate() {
+        let (bin_dir, plan) = (server.postmaster.bin_dir.clone(), (index == 0).then(|| plan.clone()));
+        let text = format!("{:#}\n", json!(Installation { major: server.facts.major, bin_dir, plan }));
+        batch.file(staging.join(&host.name).join(installation::FILE), text, PRIVATE);
+    }
+    batch.create(EXISTS_HINT)?;
+    // The operator copies the directories with scp, and without sudo.
+    let id = |name: &str| std::env::var(name).ok().and_then(|id| id.parse::<u32>().ok());
+    if rustix::process::geteuid().is_root() {
+        give(&staging, id("SUDO_UID"), id("SUDO_GID")).map_err(Error::io("change the owner of", &staging))?;
+    }
+    fs::rename(&staging, directory).map_err(Error::io("create the directory", directory))
+}
+
+fn give(path: &Path, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
+    if path.symlink_metadata()?.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| give(&entry?.path(), uid, gid))?;
+    }
+    std::os::unix::fs::lchown(path, uid, gid)
+}

@@ -1,0 +1,111 @@
+//! Takes over the server of `tamada init --adopt`, before the agent joins the cluster.
+//!
+//! Until the DCS can be read, the server stays under its old service. It needs no lease meanwhile: no other member has
+//! data, or may create any.
+
+use std::time::Duration;
+
+use tamada_dcs::Freshness;
+use tamada_init::Takeover;
+use tamada_model::{Cluster, Job, JobEnd, State};
+use tamada_postgres::{JobHandle, Postgres};
+
+use super::{DcsWait, FIRST_READ_TIMEOUT, RETRY_INTERVAL, clock};
+use crate::dcs::OpenDcs;
+use crate::process;
+use crate::runtime::FatalError;
+use crate::signals::{Signal, Signals};
+
+/// An attempt that failed runs statements again, so it is repeated less often than a read of the DCS.
+const PREPARE_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("PostgreSQL is left as it is until all voters run: {0}")]
+    NoDcs(String),
+    #[error("cannot adopt PostgreSQL: the DCS already has a cluster of this name")]
+    OtherCluster,
+    #[error("cannot adopt PostgreSQL yet: {0}")]
+    NotPrepared(String),
+    #[error(
+        "the adoption failed, and PostgreSQL runs with its old configuration: {0}\n\
+         Hint: correct that, and try again with: sudo systemctl restart --no-block tamada"
+    )]
+    Undone(String),
+    #[error(
+        "the adoption failed: {cause}; going back to the old configuration failed too: {undo}\n\
+         Hint: correct that, start PostgreSQL's old service, and run: sudo systemctl restart --no-block tamada"
+    )]
+    NotUndone { cause: String, undo: String },
+}
+
+impl DcsWait<'_> {
+    /// Returns at once unless an adoption is due. `None` if a signal asked the agent to exit.
+    pub(super) async fn open_and_adopt(&mut self, signals: &mut Signals) -> Result<Option<OpenDcs>, FatalError> {
+        // A disk that hangs must not delay the stop of a primary whose lease ends.
+        let is_due = self.step(|takeover| Ok(takeover.is_due()));
+        let is_due = tokio::time::timeout(self.limit(FIRST_READ_TIMEOUT), is_due).await == Ok(Ok(true));
+        self.spares_primary = is_due;
+        let mut dcs = self.open().await?;
+        while is_due && let Err(obstacle) = self.adopt(&dcs).await {
+            let message = obstacle.to_string();
+            if !self.was_just_logged(&message) {
+                tracing::warn!("{message}");
+                process::notify_status(&message.replace('\n', " "));
+                self.logged = Some((message, clock::now().mono));
+            }
+            let pause = match obstacle {
+                Obstacle::NoDcs(_) => RETRY_INTERVAL,
+                Obstacle::OtherCluster | Obstacle::NotPrepared(_) => PREPARE_INTERVAL,
+                // Each attempt would restart the server.
+                Obstacle::Undone(_) | Obstacle::NotUndone { .. } => Duration::MAX,
+            };
+            match tokio::time::timeout(pause, signals.next()).await {
+                Err(_) => {}
+                Ok(Signal::Reload) => dcs = self.reload(dcs).await?,
+                Ok(Signal::Stop) => {
+                    if let Some(embedded) = dcs.embedded {
+                        embedded.stop().await;
+                    }
+                    return Ok(None);
+                }
+            }
+        }
+        Ok(Some(dcs))
+    }
+
+    async fn adopt(&mut self, dcs: &OpenDcs) -> Result<(), Obstacle> {
+        let read = dcs.store.read(Freshness::Linearizable, FIRST_READ_TIMEOUT).await;
+        let cluster = read.map_err(|error| Obstacle::NoDcs(error.to_string()))?;
+        if cluster.system_id().is_some() || !cluster.is_unlocked() {
+            return Err(Obstacle::OtherCluster);
+        }
+        self.step(Takeover::prepare).await.map_err(Obstacle::NotPrepared)?;
+        tracing::info!("adopting PostgreSQL: restarting it with the cluster's configuration");
+        if let Err(cause) = self.restart(&cluster).await {
+            return Err(match self.step(Takeover::undo).await {
+                Ok(()) => Obstacle::Undone(cause),
+                Err(undo) => Obstacle::NotUndone { cause, undo },
+            });
+        }
+        self.step(Takeover::finish).await.map_err(Obstacle::NotPrepared)
+    }
+
+    /// The HA cycle would start stopped data as a standby and promote it, which takes longer and empties unlogged
+    /// tables. It registers only a server that its own `Postgres` has not started, so this uses another.
+    async fn restart(&mut self, cluster: &Cluster) -> Result<(), String> {
+        let dynamic = self.step(Takeover::switch).await?;
+        self.configuration.adopt(dynamic);
+        let postgres = Postgres::open(self.checked().postgres.clone()).await.map_err(|error| error.to_string())?;
+        postgres.record_members(cluster, self.checked().settings.ttl);
+        let start = Job::StartPrimary { timeout: Duration::ZERO };
+        let end = postgres.run(start, JobHandle::new(State::Starting)).await;
+        if let JobEnd::Failed(cause) = end { Err(cause) } else { Ok(()) }
+    }
+
+    async fn step<T: Send + 'static>(&self, step: fn(&Takeover) -> Result<T, tamada_init::Error>) -> Result<T, String> {
+        let takeover = Takeover::new(self.checked().postgres.clone());
+        let result = tokio::task::spawn_blocking(move || step(&takeover).map_err(|error| error.to_string())).await;
+        result.map_err(|panic| panic.to_string())?
+    }
+}

@@ -1,0 +1,195 @@
+//! `tamada init --adopt` on servers that are laid out as Debian's and RHEL's. `scripts/package-test/adopt.sh` has the
+//! part of systemd, and the virtual IP.
+
+use super::hosts::Hosts;
+use super::{on_hosts, refused};
+use crate::cluster::wait;
+
+const ADOPT: &str = "tamada init --adopt --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3";
+/// The state directory under a host's home.
+const STATE: &str = "postgresql/main";
+
+const DEBIAN: &str = r#"
+mkdir -p conf/conf.d; mv data/*hba.conf data/*ident.conf data/postgresql.conf conf; echo auto >conf/start.conf
+openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=old \
+  -out ssl-cert-snakeoil.pem -keyout snakeoil.key
+cat >>conf/postgresql.conf <<END
+data_directory = '$DATA'
+hba_file = '$PWD/conf/pg_hba.conf'
+ident_file = '$PWD/conf/pg_ident.conf'
+external_pid_file = '$PWD/15-main.pid'
+cluster_name = '15/main'
+ssl = on
+ssl_cert_file = '$PWD/ssl-cert-snakeoil.pem'
+ssl_key_file = '$PWD/snakeoil.key'
+include_dir = 'conf.d'
+END
+cat >conf/conf.d/own.conf <<END
+port = 5433
+work_mem = 9MB
+app.token = 'it''s secret'
+END
+printf 'local  all  all  peer\nhost  all  all  10.0.0.0/24  scram-sha-256  # office\n' >conf/pg_hba.conf
+pg_ctl start -D $DATA -l old.log -o "-c config_file=$PWD/conf/postgresql.conf"
+"#;
+
+const RHEL: &str = r#"
+printf 'logging_collector = on\nwal_level = minimal\nmax_wal_senders = 0\n' >>data/postgresql.conf
+printf '%s\n' 'local all all peer map=staff' 'host all all 127.0.0.1/32 ident' 'host all all ::1/128 ident' \
+  'host replication all 127.0.0.1/32 ident' 'host all all 10.0.0.0/24 md5' >data/pg_hba.conf
+printf 'staff %s %s\n' $(id -un) $(id -un) $(id -un) replicator >data/pg_ident.conf
+pg_ctl start -D $DATA -l old.log -o '-p 5433'
+"#;
+
+fn start_old_server(hosts: &Hosts, layout: &str) {
+    let data = hosts.cluster.data_dir(0).display().to_string();
+    hosts.succeeds(0, &format!("set -e; DATA={data}; initdb -N $DATA; ln -s $DATA data; {layout}"));
+    sql(hosts, 0, "create table t as select 1 as n; create unlogged table u as select 1 as n");
+}
+
+fn psql(statement: &str) -> String {
+    format!("psql -XAtq -p 5433 postgres -c \"{statement}\"")
+}
+
+fn sql(hosts: &Hosts, host: usize, statement: &str) -> String {
+    hosts.succeeds(host, &psql(statement)).trim().to_owned()
+}
+
+/// `Hosts::set_up` expects a free port.
+fn set_up_first(hosts: &mut Hosts) {
+    hosts.succeeds(0, &hosts.install_command(0, "main/db1"));
+    hosts.start(0);
+}
+
+fn wait_for_log(hosts: &Hosts, text: &str) {
+    wait(text, || hosts.cluster.log(0).contains(text).then_some(()));
+}
+
+#[test]
+fn a_debian_server_waits_for_the_voters_restarts_once_and_can_be_rewound() {
+    on_hosts(3, |mut hosts| {
+        start_old_server(&hosts, DEBIAN);
+        sql(&hosts, 0, "create user app password 'app'; select pg_create_physical_replication_slot('barman')");
+        let old = hosts.cluster.postmaster(0);
+        let plan = hosts.succeeds(0, &format!("{ADOPT} --dry-run && test ! -e main"));
+        for line in ["+ wal_log_hints = 'on'", "  work_mem = '9MB'", "conf/start.conf", "role tamada_rewinder"] {
+            assert!(plan.contains(line), "{line}: {plan}");
+        }
+        hosts.succeeds(0, &format!("{ADOPT} && cp main/ca/ca.key key && {ADOPT} && cmp key main/ca/ca.key"));
+
+        set_up_first(&mut hosts);
+        wait_for_log(&hosts, "PostgreSQL is left as it is");
+        hosts.cluster.kill_agent(0);
+        set_up_first(&mut hosts);
+        hosts.set_up(1, "db2");
+        sql(&hosts, 0, "alter system set max_connections = 77");
+        assert_eq!(hosts.cluster.postmaster(0), old);
+        hosts.set_up(2, "witness");
+        assert_eq!(hosts.wait_for_replicas(0, 1), "db1");
+        hosts.wait_until_healthy(0);
+
+        assert_eq!(hosts.cluster.log(0).matches("starting PostgreSQL 1").count(), 1);
+        assert_eq!(sql(&hosts, 0, "select n from u, pg_replication_slots where slot_name = 'barman'"), "1");
+        for (name, value) in [("work_mem", "9MB"), ("max_connections", "77"), ("app.token", "it's secret")] {
+            assert_eq!([0, 1].map(|host| sql(&hosts, host, &format!("show {name}"))), [value; 2]);
+        }
+        assert!(!hosts.succeeds(0, "tamadactl show-config").contains("s secret"));
+        refused(&hosts, ADOPT, "already managed");
+        hosts.succeeds(0, &hosts.install_command(0, "main/db1"));
+        hosts.succeeds(0, &format!("grep -x disabled conf/start.conf && test ! -e {STATE}/adoption.pending"));
+        let client =
+            "psql -w -c '' 'postgres://app:app@10.0.0.1:5433/postgres?sslmode=verify-full&sslrootcert=etc/ca.crt'";
+        hosts.succeeds(2, client);
+
+        hosts.cluster.kill_host(0);
+        wait("db2 is promoted", || hosts.run(1, &psql("insert into t values (2)")).ok());
+        let diverge = "rm -f data/postmaster.pid; echo 'insert into t values (9)' | postgres --single -D data/ \
+                       -c synchronous_commit=local postgres";
+        wait("the former primary has diverged", || hosts.run(0, diverge).ok());
+        hosts.start(0);
+        assert_eq!(hosts.wait_for_replicas(1, 1), "db2");
+        wait_for_log(&hosts, "rewinding from last common checkpoint");
+        wait("db1 has db2's rows", || hosts.run(0, &psql("select sum(n) from t")).ok().filter(|sum| sum == "3\n"));
+    });
+}
+
+#[test]
+fn a_rhel_server_keeps_its_logins_through_a_failed_and_an_interrupted_takeover() {
+    on_hosts(3, |mut hosts| {
+        start_old_server(&hosts, RHEL);
+        sql(&hosts, 0, "alter role current_user password 'old'; create user replicator password 'old'");
+        hosts.succeeds(0, ADOPT);
+        hosts.set_up(2, "witness");
+        hosts.set_up(1, "db2");
+
+        hosts.succeeds(0, &hosts.install_command(0, "main/db1"));
+        // PostgreSQL does not start with a key that all can read.
+        hosts.succeeds(0, "chmod 644 etc/host.key && cat data/*.conf >before");
+        hosts.start(0);
+        wait_for_log(&hosts, "PostgreSQL runs with its old configuration");
+        assert_eq!(sql(&hosts, 0, "show wal_level"), "minimal");
+        hosts.succeeds(0, "chmod 600 etc/host.key && cat data/*.conf | cmp before");
+        assert!(!hosts.cluster.data_dir(1).join("PG_VERSION").exists());
+        hosts.cluster.kill_agent(0);
+
+        // The agent blocks on this pipe, after it has stopped the server and replaced half of the files.
+        hosts.succeeds(0, "mkfifo data/pg_ident.tamada-new");
+        hosts.start(0);
+        wait("pg_hba.conf is replaced", || hosts.run(0, "test ! -s data/pg_hba.conf").ok());
+        hosts.cluster.kill_agent(0);
+        hosts.succeeds(0, "rm data/pg_ident.tamada-new");
+        hosts.start(0);
+
+        assert_eq!(hosts.wait_for_replicas(0, 1), "db1");
+        hosts.succeeds(0, &format!("cat {STATE}/before-adoption/*.conf | cmp before"));
+        hosts.succeeds(1, &format!("{} -U replicator", psql("select")));
+        for target in ["-h 10.0.0.1", "-h 10.0.0.2", "-h 10.0.0.2 -U replicator"] {
+            hosts.succeeds(2, &format!("PGSSLMODE=disable PGPASSWORD=old {} {target}", psql("select")));
+        }
+        let added = hosts.succeeds(0, "tamada init add main db3=10.0.0.4 && cat main/db3/tamada.yml");
+        assert!(added.contains("username: tamada_superuser") && !added.contains("\nbootstrap:"), "{added}");
+    });
+}
+
+#[test]
+fn a_server_that_cannot_be_adopted_is_refused_before_any_change() {
+    on_hosts(2, |hosts| {
+        refused(&hosts, ADOPT, "no running PostgreSQL server");
+        refused(&hosts, "tamada init --dry-run --name main 10.0.0.1", "--adopt");
+        start_old_server(&hosts, DEBIAN);
+        refused(&hosts, "tamada init --adopt --name main 10.0.0.2", "is not this host");
+        for (file, line, expected) in [
+            ("postgresql.conf", "ssl_cert_file = own", "--replace-certificate"),
+            ("postgresql.conf", "wrok_mem = 1", "unrecognized configuration parameter"),
+            ("postgresql.conf", "shared_preload_libraries = repmgr", "managed by repmgr"),
+            ("pg_hba.conf", "local all @start.conf peer", "reads another file"),
+            ("pg_hba.conf", "local all all ldap ldapserver=localhost ldapbindpasswd=x", "has a password"),
+            ("pg_hba.conf", "local all all pear", "pg_hba.conf:3"),
+        ] {
+            refused(&hosts, &format!("echo '{line}' >>conf/{file}; {ADOPT}"), expected);
+            hosts.succeeds(0, &format!("sed -i '$d' conf/{file}"));
+        }
+        sql(&hosts, 0, "create role tamada_rewinder");
+        refused(&hosts, ADOPT, "the role tamada_rewinder exists");
+        sql(&hosts, 0, "drop role tamada_rewinder");
+
+        let other = hosts.cluster.data_dir(1).display().to_string();
+        hosts.succeeds(
+            0,
+            &format!("initdb -N {other} && touch {other}/standby.signal && pg_ctl start -D {other} -l log"),
+        );
+        refused(&hosts, ADOPT, "several PostgreSQL servers");
+        refused(&hosts, &format!("{ADOPT} --port 5432"), "is a standby");
+        hosts.succeeds(0, &format!("test ! -e main && {ADOPT} --port 5433 && pg_ctl stop -D {other}"));
+        refused(&hosts, &format!("{ADOPT} --async"), "main already exists");
+
+        let install = hosts.install_command(0, "main/db2") + " --skip-network-checks";
+        refused(&hosts, &install, "already has a database");
+        hosts.succeeds(0, "sed -i 's/\"major\": /&1/' main/db2/adoption.json && pg_ctl stop -D data/");
+        refused(&hosts, &install, "that version's programs were not found");
+        refused(&hosts, &hosts.install_command(0, "main/db1"), "does not run in");
+        assert!(!hosts.home(0).join("etc").exists());
+        hosts.succeeds(0, "rm -r data/* && tamada init replace main db1");
+        hosts.succeeds(0, &hosts.install_command(0, "main/db1"));
+    });
+}
