@@ -1,5 +1,5 @@
 //! Why a command of `tamada init` failed. After any of these errors, no file has changed, unless only the start
-//! of the service failed.
+//! or the reload of the service failed.
 
 use std::io;
 use std::path::{Path, PathBuf};

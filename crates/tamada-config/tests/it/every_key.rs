@@ -74,6 +74,7 @@ fn fixture(path: &str) -> (Document, Document) {
     let mut dynamic = document("{postgresql: {custom: {command: c}}}");
     let users = "{authentication: {username: u, password: p}}";
     let more = match path {
+        "backup.pgbackrest.stanza" => "{}".to_owned(),
         "etcd3.host" => "{etcd3: {hosts: null}}".to_owned(),
         "etcd3.port" => "{etcd3: {hosts: h}}".to_owned(),
         "etcd3.srv_suffix" => "{etcd3: {srv: d}}".to_owned(),

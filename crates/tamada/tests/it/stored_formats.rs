@@ -239,8 +239,9 @@ fn the_directory_of_init_is_extended_and_installed() {
             let verify = "openssl verify -x509_strict -no_check_time -CAfile main/db1/ca.crt";
             hosts.succeeds(0, &format!("{verify} -verify_ip 10.0.0.{address} {directory}/host.crt"));
         }
-        let secrets =
-            |directory| hosts.succeeds(0, &format!("grep -oE '[0-9a-f]{{40}}' {directory}/tamada.yml | sort -u"));
+        let secrets = |directory| {
+            hosts.succeeds(0, &format!("grep -oE 'password: .[0-9a-f]{{40}}' {directory}/tamada.yml | sort -u"))
+        };
         assert_eq!(secrets("old-db3").lines().count(), 5);
         assert_eq!([secrets("main/db3"), secrets("main/db4")], [secrets("old-db3"), secrets("old-db3")]);
         hosts.succeeds(0, "grep 10.0.0.10/24 main/db4/tamada.yml && grep 10.1.0.0/16 main/db4/tamada.yml");
