@@ -10,8 +10,8 @@ use crate::doctor::finding::{Code, Findings, Status};
 use crate::doctor::observe::Diagnosed;
 
 const MAX_QUOTED_RULES: usize = 3;
-const MOVE_RULES: &str = "sudo tamada init migrate on each host, or without tamada init, move postgresql.pg_hba from \
-                          the files to the dynamic configuration and reload";
+const MOVE_RULES: &str = "run sudo tamada init migrate on each host (without tamada init: move postgresql.pg_hba from \
+                          the files to the dynamic configuration, and reload)";
 
 struct Access<'a> {
     source: &'a HbaSource,
@@ -31,7 +31,6 @@ fn access(member: &Diagnosed) -> Result<Access<'_>, String> {
 pub fn clients(input: &Input<'_>, findings: &mut Findings) -> String {
     let mut members = input.each(findings, access);
     members.retain(|(name, _)| input.can_lead(name));
-    members.sort_by_key(|(name, _)| !input.is_leader(name));
     let hiding: Vec<_> = members.iter().filter(|(_, one)| one.source.hides_dynamic).map(|(name, _)| *name).collect();
     if !hiding.is_empty() {
         let message = format!(
@@ -39,12 +38,18 @@ pub fn clients(input: &Input<'_>, findings: &mut Findings) -> String {
              its own list",
             hiding.join(", ")
         );
-        let hint = format!(
-            "{MOVE_RULES}. To keep only the files' rules: tamadactl edit-config {} -s postgresql.pg_hba=",
-            input.scope
-        );
+        let hint = match hiding.len() == input.cluster.members.len() {
+            true => format!(
+                "drop that list with tamadactl edit-config {} -s postgresql.pg_hba=null, then {MOVE_RULES}, and add the \
+                 rules with tamadactl hba add",
+                input.scope
+            ),
+            // Another member may depend on the dynamic list.
+            false => format!("give those files the rules of tamadactl hba list, then {MOVE_RULES}"),
+        };
         findings.add(Status::Warning, Code::HbaOverridden, message).on_members(&hiding).hint(hint);
     }
+    members.sort_by_key(|(name, _)| !input.is_leader(name));
     let hosts = input.cluster.keys.member_hosts();
     let mut compared = Vec::new();
     for (name, access) in &members {
@@ -66,7 +71,7 @@ pub fn clients(input: &Input<'_>, findings: &mut Findings) -> String {
         let message =
             format!("a failover would change who may connect: compared with {first}, {}", differences.join("; "));
         let hint = match members.iter().any(|(_, one)| one.source.is_local) {
-            true => format!("make the lists alike, and keep one for tamadactl hba add and remove: {MOVE_RULES}"),
+            true => format!("make the lists alike and reload. To use tamadactl hba add from then on, {MOVE_RULES}"),
             false => "make the files alike and reload, or keep one list as postgresql.pg_hba of the dynamic \
                       configuration; see tamadactl hba list"
                 .to_owned(),

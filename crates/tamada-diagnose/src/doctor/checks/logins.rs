@@ -64,10 +64,15 @@ fn describe(logins: &[(&str, &Login)]) -> String {
 
 fn cure(verdict: Verdict, purposes: &BTreeSet<&str>) -> String {
     let each = |cure: fn(&str) -> String| purposes.iter().map(|purpose| cure(purpose)).collect::<Vec<_>>().join("; ");
-    let rotate = each(|purpose| format!("tamadactl password rotate {purpose}"));
+    let rotate = each(|purpose| match purpose {
+        // An agent needs this login to rotate a password.
+        "superuser" => "in psql on the primary, set \\password to that of tamadactl password show superuser".to_owned(),
+        _ => format!("tamadactl password rotate {purpose}"),
+    });
     match verdict {
         Verdict::WrongPassword => format!(
-            "{rotate}. Without secrets.key, set the password in postgresql.authentication on every member, and reload"
+            "{rotate}. Without secrets.key, first run sudo tamada init migrate on each host, or correct \
+             postgresql.authentication there and reload"
         ),
         Verdict::NotAdmitted => "check that the role exists and has LOGIN, and admit it from every member: see \
                                  tamadactl hba list, or postgresql.pg_hba if it is in the hosts' files"

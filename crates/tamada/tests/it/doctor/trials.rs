@@ -73,11 +73,10 @@ fn wrong_credentials_expired_certificates_and_a_lost_member_are_found() {
 fn certificates_expire(hosts: &Hosts) {
     let home = hosts.home(0).display().to_string();
     let expire = |host| {
-        let sign = format!("openssl x509 -CA {home}/main/ca/ca.crt -CAkey {home}/main/ca/ca.key -set_serial 7 -days 0");
-        hosts.succeeds(
-            host,
-            &format!("{sign} -in /etc/tamada/host.crt -out old.crt && mv old.crt /etc/tamada/host.crt"),
-        );
+        let request = "openssl x509 -x509toreq -copy_extensions copy -in etc/host.crt -key etc/host.key";
+        let ca = format!("-CA {home}/main/ca/ca.crt -CAkey {home}/main/ca/ca.key");
+        let sign = format!("openssl x509 -req -copy_extensions copy {ca} -set_serial 7 -days 0 -out old.crt");
+        hosts.succeeds(host, &format!("{request} | {sign} && mv old.crt etc/host.crt"));
     };
     expire(2);
     wait_for_only(
@@ -146,6 +145,7 @@ fn a_replica_that_could_not_archive_or_admits_other_clients_is_found() {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn what_hangs_costs_only_its_check_and_results_are_reused() {
     let (cluster, leader, replica) = cluster_with_a_backup();
     let path = pgbackrest::config(&cluster, replica);

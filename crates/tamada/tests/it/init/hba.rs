@@ -130,8 +130,10 @@ fn a_released_cluster_is_migrated_while_it_serves_and_then_extended() {
             hosts.succeeds(0, &format!("head -1 {}/postmaster.pid", hosts.cluster.data_dir(host).display()))
         };
         let pids = [0, 1].map(|host| pid(&hosts, host));
+        hosts.wait_until_healthy(0);
         refused(&hosts, "tamadactl hba add 'local a a peer'", "tamada init migrate");
         prints(&hosts, 0, "tamadactl edit-config --force -s 'postgresql.pg_hba=[local a a peer]'", "overridden on db2");
+        wait("doctor reports it", || hosts.run(0, "tamadactl doctor").err()?.find("hba-overridden"));
         refused(&hosts, MIGRATE, "\n-local a a peer");
         hosts.succeeds(0, "tamadactl edit-config --force -s postgresql.pg_hba=null");
         edit(&hosts, 0, "\nctl:", "\nbackup:\n  pgbackrest: {stanza: main, config: /dev/null}\nctl:");
