@@ -183,3 +183,64 @@ tests:
         exp_samples:
           - {labels: '{alertname="TamadaPaused"}', value: 1}
           - {labels: '{alertname="TamadaRestartPending"}', value: 1}
+
+  - name: Backups stop; the newest that any member sees counts
+    interval: 1m
+    input_series:
+      - {series: 'tamada_backup_last_timestamp_seconds{scope="main",name="a"}', values: -999999x50}
+      - {series: 'tamada_backup_last_timestamp_seconds{scope="main",name="b"}', values: -171600x50}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 30m, exp_samples: []}
+      - expr: *firing
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="TamadaBackupTooOld"}', value: 1}
+
+  - name: No backup was ever taken
+    interval: 1m
+    input_series:
+      - {series: 'tamada_backup_last_timestamp_seconds{scope="main",name="a"}', values: 0x70}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m, exp_samples: []}
+      - expr: *firing
+        eval_time: 70m
+        exp_samples:
+          - {labels: '{alertname="TamadaNoBackup"}', value: 1}
+
+  - name: Backups were never set up
+    interval: 1m
+    input_series:
+      - {series: 'tamada_backup_configured{scope="main",name="a"}', values: 0x130}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m, exp_samples: []}
+      - expr: *firing
+        eval_time: 130m
+        exp_samples:
+          - {labels: '{alertname="TamadaBackupsNotConfigured"}', value: 1}
+
+  - name: The repository cannot be read
+    interval: 1m
+    input_series:
+      - {series: 'tamada_backup_repository_up{scope="main",name="a"}', values: 1x10 0x30}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m, exp_samples: []}
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{alertname="TamadaBackupRepositoryUnreadable"}', value: 1}
+
+  - name: A certificate has 22 days left, then 20, then none, and is renewed
+    interval: 1m
+    input_series:
+      - {series: 'tamada_certificate_expiry_timestamp_seconds{scope="main",name="a"}', values: 1900800x20 1728000x20 60x20 99999999x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 19m, exp_samples: []}
+      - expr: *firing
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="TamadaCertificateExpiring"}', value: 1}
+      - expr: *firing
+        eval_time: 60m
+        exp_samples:
+          - {labels: '{alertname="TamadaCertificateExpiryImminent"}', value: 1}
+      - {expr: *firing, eval_time: 70m, exp_samples: []}

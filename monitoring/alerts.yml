@@ -134,6 +134,54 @@ groups:
           summary: "WAL on {{ $labels.name }} has waited more than 15 minutes to be archived"
           description: "The disk will fill, and backups lack recent commits. Read PostgreSQL's log."
 
+      - alert: TamadaBackupTooOld
+        expr: time() - (max by (scope) (tamada_backup_last_timestamp_seconds) != 0) > 48 * 3600
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of cluster {{ $labels.scope }} is {{ $value | humanizeDuration }} old"
+          description: "Check the timer that takes the backups. Run: tamadactl backups {{ $labels.scope }}"
+
+      - alert: TamadaNoBackup
+        expr: max by (scope) (tamada_backup_last_timestamp_seconds) == 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The repository of cluster {{ $labels.scope }} has no backup"
+          description: "Nothing can be restored. Take a backup with pgBackRest on the primary."
+
+      - alert: TamadaBackupsNotConfigured
+        expr: max by (scope) (tamada_backup_configured) == 0
+        for: 2h
+        labels: {severity: info}
+        annotations:
+          summary: "No member of cluster {{ $labels.scope }} has a backup section"
+          description: "Set up backups, or silence this alert if another tool takes them."
+
+      - alert: TamadaBackupRepositoryUnreadable
+        expr: tamada_backup_repository_up == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} cannot list the backups"
+          description: "Run: tamadactl doctor {{ $labels.scope }}"
+
+      - alert: TamadaCertificateExpiring
+        expr: tamada_certificate_expiry_timestamp_seconds - time() < 21 * 86400 >= 3 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.setting }} on {{ $labels.name }} expires in {{ $value | humanizeDuration }}"
+          description: "Renew it; for a cluster from tamada init, with: tamada init renew"
+
+      - alert: TamadaCertificateExpiryImminent
+        expr: tamada_certificate_expiry_timestamp_seconds - time() < 3 * 86400
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.setting }} on {{ $labels.name }} has expired, or expires within 3 days"
+          description: "Renew it; for a cluster from tamada init, with: tamada init renew"
+
       - alert: TamadaPaused
         expr: max by (scope) (patroni_is_paused) == 1
         for: 1h

@@ -70,8 +70,12 @@ impl AgentHandle for ChannelHandle {
     }
 
     fn backups(&self, depth: CatalogDepth) -> CatalogFuture {
-        let postgres = self.postgres.clone();
-        Box::pin(async move { postgres.backup_catalog(depth).await })
+        let (postgres, metrics) = (self.postgres.clone(), self.agent_metrics.backups.clone());
+        Box::pin(async move {
+            let listing = postgres.backup_catalog(depth).await;
+            metrics.record(&listing);
+            listing
+        })
     }
 
     fn check_restore(&self, plan: RestorePlan, primary: Option<(String, u16)>) -> CheckFuture {
@@ -103,6 +107,8 @@ impl AgentHandle for ChannelHandle {
     }
 
     fn refresh_metrics(&self) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        self.agent_metrics.backups.refresh(self.postgres.clone());
+        self.agent_metrics.certificates.refresh(self.diagnostics.clone());
         Box::pin(self.agent_metrics.archive.clone().refresh())
     }
 

@@ -20,7 +20,7 @@ use tamada_clock as clock;
 use tamada_config::Layers;
 use tamada_model::{Member, MemberName, Mono, Report};
 use tamada_postgres::{Postgres, Upkeep};
-use tamada_wire::diagnostics::{Diagnostics, Peer, SecretsStatus, Server, Setting, Settings, Slot};
+use tamada_wire::diagnostics::{Diagnostics, Host, Peer, SecretsStatus, Server, Setting, Settings, Slot};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
@@ -119,16 +119,8 @@ impl Collector {
         let now = clock::now();
         let members = report.cluster.iter().flat_map(|cluster| &cluster.members);
         let peers = members.filter(|(name, _)| **name != report.name).map(|(name, member)| self.reach(name, member));
-        let local = async {
-            let upkeep = match timeout(TIMEOUT, self.postgres.upkeep()).await {
-                Ok(result) => result.map_err(|error| error.to_string()),
-                Err(_) => Err(TIMED_OUT.to_owned()),
-            };
-            let tls_files = upkeep.as_ref().map(|upkeep| upkeep.tls_files.clone()).unwrap_or_default();
-            (upkeep.map(server), self.host.inspect(layers.clone(), tls_files).await)
-        };
         let routing = routing::collect(&self.problems, &layers.checked, report);
-        let (peers, (server, host), routing) = tokio::join!(join_all(peers), local, routing);
+        let (peers, (server, host), routing) = tokio::join!(join_all(peers), self.local(), routing);
         let unapplied = report.postgres.iter().flat_map(|facts| &facts.pending_configuration);
         let waits = report.postgres.as_ref().map(|facts| &facts.waits);
         Diagnostics {
@@ -147,6 +139,17 @@ impl Collector {
             routing: Some(routing),
             restricted: None,
         }
+    }
+
+    /// What this member's PostgreSQL and its host's files show.
+    pub async fn local(&self) -> (Result<Server, String>, Result<Host, String>) {
+        let layers = self.layers.borrow().clone();
+        let upkeep = match timeout(TIMEOUT, self.postgres.upkeep()).await {
+            Ok(result) => result.map_err(|error| error.to_string()),
+            Err(_) => Err(TIMED_OUT.to_owned()),
+        };
+        let tls_files = upkeep.as_ref().map(|upkeep| upkeep.tls_files.clone()).unwrap_or_default();
+        (upkeep.map(server), self.host.inspect(layers, tls_files).await)
     }
 
     /// Connects as this member would in a leader race, and as a replica of that member would.

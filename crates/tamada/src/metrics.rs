@@ -1,8 +1,12 @@
-//! The agent's metrics that Patroni lacks: the lease, DCS requests, HA cycles, failovers, the guard and archiving.
+//! The agent's metrics that Patroni lacks: the lease, DCS requests, HA cycles, failovers, the guard, archiving,
+//! backups and certificates.
 //!
 //! The agent's thread publishes counters in a `watch` channel. A scrape copies them, and formats the copy.
 
 mod archive;
+mod backups;
+mod certificates;
+mod sampled;
 mod takeovers;
 
 use std::path::PathBuf;
@@ -17,12 +21,16 @@ use tamada_model::{Cluster, GuardStatus, MemberName, Mono, Now, PotentialLoss, R
 use tokio::sync::watch;
 
 use archive::Archive;
+use backups::Backups;
+use certificates::Certificates;
 use takeovers::Takeovers;
 
 #[derive(Clone)]
 pub struct AgentMetrics {
     counters: watch::Sender<Counters>,
     pub archive: Arc<Archive>,
+    pub backups: Backups,
+    pub certificates: Certificates,
 }
 
 #[derive(Clone, Default)]
@@ -98,7 +106,12 @@ impl DcsTimer<'_> {
 
 impl AgentMetrics {
     pub fn new(data_dir: PathBuf) -> Self {
-        Self { counters: watch::Sender::default(), archive: Arc::new(Archive::new(data_dir)) }
+        Self {
+            counters: watch::Sender::default(),
+            archive: Arc::new(Archive::new(data_dir)),
+            backups: Backups::default(),
+            certificates: Certificates::default(),
+        }
     }
 
     pub fn dcs_request(&self, operation: DcsOperation) -> DcsTimer<'_> {
@@ -133,6 +146,8 @@ impl AgentMetrics {
             .histogram(&[], &counters.cycles);
         counters.takeovers.write(page);
         self.archive.write(page, now);
+        self.backups.write(page, now.mono);
+        self.certificates.write(page, now.mono);
     }
 }
 

@@ -16,6 +16,12 @@ fn assert_backups(cluster: &TestCluster, code: i32, expected: &[&str]) {
     assert!(exit == Some(code) && expected.iter().all(|text| output.contains(text)), "{exit:?}: {output}");
 }
 
+#[track_caller]
+fn wait_for_metric(cluster: &TestCluster, name: &str, value: i64) {
+    let is_sample = |line: &str| line.starts_with(&format!("{name}{{")) && line.ends_with(&format!("}} {value}"));
+    wait(&format!("{name} is {value}"), || cluster.get(0, "/metrics")?.1.lines().any(is_sample).then_some(()));
+}
+
 fn catalog(cluster: &TestCluster) -> Catalog {
     let (output, _) = cluster.ctl(0, &["backups", "-f", "json"]);
     let json: Value = serde_json::from_str(&output).unwrap_or_else(|_| panic!("{output}"));
@@ -39,9 +45,11 @@ fn backups_and_restorable_ranges_are_listed() {
     fs::write(cluster.config(0), with_password).unwrap();
     cluster.start(0);
     cluster.wait_for_cluster(0);
+    wait_for_metric(&cluster, "tamada_backup_repository_up", 0);
     assert_backups(&cluster, 1, &["a: cannot read the pgBackRest repository: it has no stanza test"]);
     pgbackrest::create_stanza(&cluster, 0);
     assert_backups(&cluster, 0, &["stanza test has no backup"]);
+    wait_for_metric(&cluster, "tamada_backup_last_timestamp_seconds", 0);
     assert_eq!(cluster.get(0, "/tamada/backups").unwrap().0, 401);
     wait("the backups are listed", || (cluster.get(0, "/tamada/backups?archive=false")?.0 == 200).then_some(()));
 
@@ -53,6 +61,7 @@ fn backups_and_restorable_ranges_are_listed() {
     // This segment is archived after both times, and has no commit.
     let lost = pgbackrest::archive_wal(&cluster, 0);
     let listed = catalog(&cluster);
+    wait_for_metric(&cluster, "tamada_backup_last_timestamp_seconds", listed.backups[0].stop.seconds());
     assert_eq!(cover(&listed, &before_commit), Ok(full.clone()));
     assert!(matches!(cover(&listed, &after_commit), Err(Uncovered::BeyondArchive { .. })), "{listed:?}");
 

@@ -16,7 +16,8 @@ const GRAFANA: &str = include_str!("../../../../../monitoring/grafana-dashboard.
 const REFERENCE: &str = include_str!("../../../../../docs/reference/metrics.md");
 
 /// The metrics of parts that the test's cluster does not configure.
-const OPTIONAL: [&str; 4] = ["tamada_vip_", "tamada_store_", "tamada_router_", "tamada_pgbouncer_"];
+const OPTIONAL: [&str; 6] =
+    ["tamada_backup_", "tamada_certificate_", "tamada_vip_", "tamada_store_", "tamada_router_", "tamada_pgbouncer_"];
 
 fn scrape(port: u16) -> String {
     get(port, "/metrics").expect("it responds").body

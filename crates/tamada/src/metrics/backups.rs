@@ -1,0 +1,61 @@
+//! The last backup in the pgBackRest repository. A scrape starts a listing, and a later scrape shows it.
+
+use std::time::Duration;
+
+use tamada_api::metrics::{Kind, Page};
+use tamada_clock as clock;
+use tamada_model::{Catalog, CatalogDepth, CatalogError, Mono, Wall};
+use tamada_postgres::Postgres;
+
+use super::sampled::Sampled;
+
+/// An object store may charge for each request.
+const REUSE: Duration = Duration::from_secs(300);
+
+#[derive(Clone, Default)]
+pub struct Backups(Sampled<Repository>);
+
+#[derive(Clone, Copy, PartialEq)]
+enum Repository {
+    NotConfigured,
+    Unreadable,
+    Read { last_backup: Option<Wall> },
+}
+
+impl Repository {
+    fn of(listing: &Result<Catalog, CatalogError>) -> Self {
+        match listing {
+            Ok(catalog) => Self::Read { last_backup: catalog.backups.last().map(|backup| backup.stop) },
+            Err(CatalogError::NotConfigured) => Self::NotConfigured,
+            Err(CatalogError::Unreadable(_)) => Self::Unreadable,
+        }
+    }
+}
+
+impl Backups {
+    pub fn refresh(&self, postgres: Postgres) {
+        let costs_nothing = self.0.get(clock::now().mono) == Some(Repository::NotConfigured);
+        let list = async move { Repository::of(&postgres.backup_catalog(CatalogDepth::BackupsOnly).await) };
+        self.0.refresh(if costs_nothing { Duration::ZERO } else { REUSE }, list);
+    }
+
+    /// Takes a listing that was made for another purpose.
+    pub fn record(&self, listing: &Result<Catalog, CatalogError>) {
+        self.0.set(Repository::of(listing));
+    }
+
+    pub fn write(&self, page: &mut Page, now: Mono) {
+        let Some(repository) = self.0.get(now) else { return };
+        let is_configured = repository != Repository::NotConfigured;
+        page.family("tamada_backup_configured", Kind::Gauge, "Whether a pgBackRest stanza is configured.")
+            .sample(&[], u8::from(is_configured));
+        if is_configured {
+            page.family("tamada_backup_repository_up", Kind::Gauge, "Whether the backups could be listed.")
+                .sample(&[], u8::from(repository != Repository::Unreadable));
+        }
+        if let Repository::Read { last_backup } = repository {
+            page.family("tamada_backup_last_timestamp_seconds", Kind::Gauge, "End of the last backup, 0 without one.")
+                .sample(&[], last_backup.map_or(0, Wall::seconds));
+        }
+    }
+}
