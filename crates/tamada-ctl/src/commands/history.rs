@@ -1,6 +1,7 @@
 //! `history`: prints the past promotions.
 
 use serde_json::Value;
+use tamada_diagnose::promotion;
 use tamada_wire::rest::history_document;
 
 use crate::cli::{Args, CLUSTER};
@@ -9,6 +10,8 @@ use crate::failure::Failure;
 use crate::format::{EmptyCells, Format, Sheet};
 
 const COLUMNS: [&str; 5] = ["TL", "LSN", "Reason", "Timestamp", "New Leader"];
+/// The table is patronictl's, which scripts read. So only a terminal gets the last promotions in words.
+const DESCRIBED: usize = 5;
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let group = ctx.group_or_own(args);
@@ -19,7 +22,13 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let rows =
         document.as_array().into_iter().flatten().filter_map(Value::as_array).map(|entry| padded(entry)).collect();
     let sheet = Sheet { title: None, columns: COLUMNS.to_vec(), rows, empty: EmptyCells::Kept };
-    sheet.print(&mut ctx.console, Format::from_args(args));
+    let format = Format::from_args(args);
+    sheet.print(&mut ctx.console, format);
+    if format.is_table() && ctx.console.is_terminal() {
+        for entry in &entries[entries.len().saturating_sub(DESCRIBED)..] {
+            ctx.console.print(format_args!(" {}", promotion::describe(entry)));
+        }
+    }
     Ok(())
 }
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tamada_model::Pitr;
+use tamada_diagnose::vip::PrimaryAddresses;
+use tamada_model::{Cluster, Pitr};
 
 use crate::cli::{Args, CLUSTER, EXTENDED, TIMESTAMP, WATCH, WATCH_TWO};
 use crate::clock;
@@ -47,12 +48,27 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
                 ctx.console.print(format_args!(" Warning: {}", refused.describe(now)));
             }
             ctx.console.flush();
+            if format.is_table() && ctx.console.is_terminal() {
+                show_virtual_ips(ctx, &named.cluster).await;
+            }
             ctx.print_dcs_advice();
         }
         let Some(interval) = interval(args).filter(|_| !ctx.console.is_broken()) else { return Ok(()) };
         tokio::time::sleep(interval).await;
         ctx.console.clear_screen();
     }
+}
+
+/// Only for a terminal: scripts get patronictl's output, and do not wait for the members.
+async fn show_virtual_ips(ctx: &mut Context, cluster: &Cluster) {
+    let Some(client) = ctx.client() else { return };
+    let addresses = PrimaryAddresses::request(client, cluster.members.iter().map(|(name, key)| (name, &**key))).await;
+    for ip in addresses.all() {
+        let holders = addresses.holders(ip).join(", ");
+        let holders = if holders.is_empty() { "no member that responds" } else { &holders };
+        ctx.console.print(format_args!(" Virtual IP {ip}: on {holders}"));
+    }
+    ctx.console.flush();
 }
 
 /// The interval of `-w` or `-W`; `None` to print once.
