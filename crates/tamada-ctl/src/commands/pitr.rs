@@ -64,9 +64,11 @@ fn active(named: &NamedCluster) -> Result<&Pitr, Failure> {
 async fn start(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(), Failure> {
     let (name, member) = chosen_member(args, named)?;
     if !member.supports_pitr {
-        return Err(Failure::Command(format!(
-            "{name} cannot be restored: it runs Patroni or an older Tamada, or its configuration has no backup section"
-        )));
+        let cause = match member.agent {
+            Some(_) => "its configuration has no backup section",
+            None => "it runs Patroni, or an older Tamada without a backup section",
+        };
+        return Err(Failure::Command(format!("{name} cannot be restored: {cause}")));
     }
     let mut request = json!({
         "action": "start",

@@ -264,11 +264,7 @@ impl Node {
 /// The advice for a cluster with an even number of voters.
 pub(super) fn even_count_advice(voters: usize) -> String {
     format!(
-        "{voters} voters survive the loss of {}, as {} would: add one (for instance with `tamada voter`) or remove one",
-        match (voters - 1) / 2 {
-            0 => "none".to_owned(),
-            lost => lost.to_string(),
-        },
-        voters - 1,
+        "the store stops if it loses {} of its {voters} voters: add one (for instance with `tamada voter`), or remove one",
+        voters / 2,
     )
 }

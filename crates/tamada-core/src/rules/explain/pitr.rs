@@ -12,7 +12,10 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     let or_abort = |what: &str| format!("{what} with: {command} --resume; or go back with: {command} --abort");
     let target = view.cluster().and_then(|cluster| cluster.pitr.as_ref()).map(|key| &key.value.plan.target);
     Some(match status {
-        P::Stopped { member } => why(format!("{member} is being restored to {}", target?)).hint(or_abort("follow it")),
+        P::Stopped { member } => {
+            why(format!("this member stays stopped during the recovery of {member} to {}", target?))
+                .hint(or_abort("follow it"))
+        }
         P::WaitingForMembers { members } => {
             why(format!("the recovery cannot continue while PostgreSQL may be running on {}", list(members)))
                 .hint(ask(members.first()?, view))

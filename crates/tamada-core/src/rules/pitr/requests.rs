@@ -14,6 +14,7 @@ pub enum PitrRefusal {
     UnknownMember(MemberName),
     NoFailover(MemberName),
     Unsupported(MemberName),
+    NoBackupSection(MemberName),
     /// The current recovery is in a phase that does not allow the request.
     WrongPhase(PitrPhase),
     /// The request names a recovery that is not the active one.
@@ -41,9 +42,12 @@ impl fmt::Display for PitrRefusal {
             }
             Self::Unsupported(member) => write!(
                 f,
-                "{member} cannot take part: it runs Patroni or an older Tamada, or has no backup section; upgrade or \
+                "{member} cannot take part: it runs Patroni, or an older Tamada without a backup section; upgrade and \
                  configure it, or stop it"
             ),
+            Self::NoBackupSection(member) => {
+                write!(f, "{member} cannot take part: it has no backup section; add one and reload it, or stop it")
+            }
             Self::WrongPhase(phase) => write!(
                 f,
                 "a point-in-time recovery is in phase \"{}\"; follow it with --resume, or end it with --abort",
@@ -101,8 +105,9 @@ fn start(request: &PitrStart, cluster: &Cluster, settings: &Settings) -> Result<
     if member.tags.nofailover() {
         return Err(PitrRefusal::NoFailover(request.member.clone()));
     }
-    if let Some((name, _)) = cluster.members.iter().find(|(_, member)| !member.supports_pitr) {
-        return Err(PitrRefusal::Unsupported(name.clone()));
+    if let Some((name, member)) = cluster.members.iter().find(|(_, member)| !member.supports_pitr) {
+        let refusal = if member.agent.is_some() { PitrRefusal::NoBackupSection } else { PitrRefusal::Unsupported };
+        return Err(refusal(name.clone()));
     }
     let replaced = cluster.active_pitr().map(|key| &key.value);
     if let Some(pitr) = replaced.filter(|pitr| !may_be_replaced(pitr, cluster)) {

@@ -104,10 +104,13 @@ fn a_data_directory_of_another_store() {
 fn an_even_number_of_voters() {
     let mut voters = Voters::on_loopback("even", 2);
     voters.start_all();
-    let has_warned = |index: usize| voters.log(index).contains("2 voters survive the loss of none");
+    let has_warned = |index: usize| voters.log(index).contains("the store stops if it loses 1 of its 2 voters");
     assert!(voters.all().any(has_warned), "the voter that bootstraps the Raft cluster warns");
     let warnings = voters.wait_for_status(0).warnings;
-    assert!(warnings.iter().any(|warning| warning.contains("2 voters survive the loss of none")), "{warnings:?}");
+    assert!(
+        warnings.iter().any(|warning| warning.contains("the store stops if it loses 1 of its 2 voters")),
+        "{warnings:?}"
+    );
 }
 
 #[test]
