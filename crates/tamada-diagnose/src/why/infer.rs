@@ -19,15 +19,19 @@ pub struct Problem {
 /// The diagnoses of the wanted members, or of all, by name.
 pub fn members(survey: &Survey, wanted: &[String]) -> Result<Vec<MemberWhy>, String> {
     let is_listed = |slot: &str| survey.members.keys().any(|name| name.slot_name() == slot);
+    let lost = || survey.cluster().into_iter().flat_map(Cluster::lost_members).map(|(name, _)| name);
+    // A member that is not in the roster is known only by its slot.
+    let slots = survey.cluster().into_iter().flat_map(Cluster::absent_members);
+    let slots = slots.filter(|slot| !is_listed(slot) && lost().all(|name| name.slot_name() != *slot));
     let absent: Vec<&str> =
-        survey.cluster().into_iter().flat_map(Cluster::absent_members).filter(|slot| !is_listed(slot)).collect();
+        lost().filter(|name| !survey.members.contains_key(*name)).map(MemberName::as_str).chain(slots).collect();
     let mut members: Vec<MemberWhy> =
         survey.members.iter().filter_map(|(name, response)| of_response(name, response, survey)).collect();
     if wanted.is_empty() {
         members.extend(absent.iter().map(|slot| absent_member(slot, survey)));
     }
     for name in wanted.iter().map(MemberName::new).filter(|name| !survey.members.contains_key(name)) {
-        if absent.contains(&name.slot_name().as_str()) {
+        if absent.iter().any(|known| MemberName::new(*known).slot_name() == name.slot_name()) {
             members.push(absent_member(name.as_str(), survey));
         } else if !survey.members.is_empty() || !absent.is_empty() {
             let mut known: Vec<&str> = survey.members.keys().map(MemberName::as_str).chain(absent).collect();
@@ -239,12 +243,12 @@ fn absent_member(name: &str, survey: &Survey) -> MemberWhy {
         let (position, leader) = (*cluster.status.slots.get(&slot)?, cluster.status.optime);
         (position < leader).then(|| format!(", which holds back at least {} of WAL", (leader - position).pretty()))
     });
-    let retained = retained.unwrap_or_default();
+    let retained = match survey.cluster().is_some_and(|cluster| cluster.status.retain_slots.contains(&slot)) {
+        true => format!(", and the last leader retained its replication slot {slot}{}", retained.unwrap_or_default()),
+        false => String::new(),
+    };
     MemberWhy {
-        cause: Some(format!(
-            "this member is down or unreachable: its member key has expired, and the last leader retained its \
-             replication slot {slot}{retained}"
-        )),
+        cause: Some(format!("this member is down or unreachable: its member key has expired{retained}")),
         hint: Some(format!(
             "start the agent on {name}; if it runs, its log says why it cannot reach the DCS. If it is gone for \
              good, run: tamadactl member remove {name}"
