@@ -479,6 +479,45 @@ paths:
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}
 
+  /tamada/events:
+    get:
+      operationId: getEvents
+      summary: The cluster's latest events, oldest first
+      responses:
+        "200":
+          description: The events
+          content: {application/json: {schema: {$ref: "#/components/schemas/Events"}}}
+    post:
+      operationId: mergeEvents
+      summary: Used between members to merge their events
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/Events"}}}
+      responses:
+        "200":
+          description: The merged events
+          content: {application/json: {schema: {$ref: "#/components/schemas/Events"}}}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+
+  /tamada/notify-test:
+    post:
+      operationId: testNotify
+      summary: Send a test notification
+      security: [{}, {password: []}, {certificate: []}]
+      responses:
+        "200":
+          description: The result for each configured channel
+          content:
+            application/json:
+              schema:
+                type: array
+                items: {type: object, properties: {channel: {enum: [webhook, command]}, error: {type: [string, "null"]}}}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+
   /tamada/pitr:
     post:
       operationId: pitr
@@ -637,6 +676,40 @@ components:
       content: {text/html: {schema: {type: string}}}
 
   schemas:
+    Events:
+      type: object
+      required: [scope, member, channels, events]
+      properties:
+        scope: {type: string}
+        member: {type: string}
+        channels: {type: array, items: {enum: [webhook, command]}, description: What this member's notify section has}
+        events: {type: array, items: {$ref: "#/components/schemas/Event"}}
+
+    Event:
+      type: object
+      required: [id, at, kind, text, recorded_by]
+      properties:
+        id: {type: string}
+        at: {type: string}
+        kind: {type: string, examples: [failover, member-lost]}
+        subject: {type: [string, "null"]}
+        text: {type: string}
+        ends: {type: array, items: {type: string}, description: The IDs of the events that end with this one}
+        recorded_by: {type: string}
+        sent: {type: array, items: {enum: [webhook, command]}}
+        change:
+          type: object
+          properties:
+            from: {type: string}
+            to: {type: string}
+            cause: {enum: [requested, lock-expired, postgres-failed, stalled, shutdown, unknown]}
+            duration_seconds: {type: [number, "null"]}
+            loss: {enum: [none, possible, lost]}
+            lost_transactions: {type: [integer, "null"]}
+            lost_bytes: {type: [integer, "null"]}
+            timeline: {type: [integer, "null"]}
+            lsn: {type: [string, "null"]}
+
     Object: {type: object, additionalProperties: true}
     Strings: {type: array, items: {type: string}}
     Flag: {type: boolean, enum: [true], description: Absent instead of false}

@@ -9,6 +9,7 @@ mod backups;
 mod body;
 mod connection;
 mod dashboard;
+mod events;
 mod health;
 mod listen;
 mod net;
@@ -37,6 +38,7 @@ use tracing::{error, info, warn};
 
 pub use agent_handle::{AgentHandle, CatalogFuture, CheckFuture, Inquiry, ReplyFuture};
 pub use dashboard::DashboardReply;
+pub use events::EventsRequest;
 pub use health::is_healthy_replica;
 pub use listen::{ListenError, Listener};
 

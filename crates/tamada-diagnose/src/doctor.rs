@@ -5,13 +5,15 @@
 mod checks;
 mod finding;
 mod observe;
+mod redundancy;
 
 use std::time::Duration;
 
-pub use checks::{Limits, run as check};
+pub use checks::{CERTIFICATE_WARNING, Limits, MAX_ARCHIVE_DELAY, run as check};
 pub use finding::{Code, Outcome, Status};
 pub(crate) use observe::dcs_nodes;
 pub use observe::{TrialAge, observe};
+pub use redundancy::{Redundancy, redundancy};
 
 pub const DEFAULT_MAX_BACKUP_AGE: Duration = Duration::from_secs(48 * 3600);
 

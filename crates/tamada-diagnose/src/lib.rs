@@ -6,6 +6,7 @@ pub mod dcs_hint;
 pub mod dcs_kind;
 pub mod doctor;
 mod inspect;
+mod members;
 pub mod promotion;
 pub mod secrets;
 pub mod store;

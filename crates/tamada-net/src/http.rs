@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
-use hyper::header::{CONNECTION, HOST, USER_AGENT};
+use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use hyper::{HeaderMap, Method};
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpStream, lookup_host};
@@ -84,6 +84,17 @@ pub enum Family {
 /// Sends the request and reads the whole response before `limit` has passed. `tls` is loaded for `https` URLs only.
 pub async fn send(request: Request, tls: &Reloading<TlsClient>, limit: Duration) -> Result<Response, RequestError> {
     send_over(Family::Any, request, tls, limit).await
+}
+
+/// Posts to a server outside the cluster, whose certificate is checked against the system's CAs.
+pub async fn post_json(url: &str, body: String, limit: Duration) -> Result<Response, RequestError> {
+    let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
+    let request = Request { method: Method::POST, url: url.to_owned(), headers, body: body.into() };
+    send(request, &Reloading::lazy(Default::default()), limit).await
+}
+
+pub fn is_url(text: &str) -> bool {
+    Address::parse(text).is_ok()
 }
 
 /// Like [`send`], to the host's addresses of one family.

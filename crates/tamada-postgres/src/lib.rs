@@ -67,6 +67,7 @@ pub use passwords::password_verifier;
 pub use probe::ProbeOptions;
 pub use process::file_limit::remember_file_limit;
 pub use process::primary::{RunningPrimary, RunningServer};
+pub use process::shell::{ShellError, run_shell};
 pub use process::table as process_table;
 pub use shell_words::split as split_command;
 pub use storage::DiskSpace;

@@ -45,6 +45,8 @@ pub(crate) enum Marker {
     RestoreCommand,
     /// The tablespace locations that this member uses and has used, as JSON. It is never erased.
     Tablespaces,
+    /// The cluster's events, as JSON. It is never erased.
+    Events,
 }
 
 impl Marker {
@@ -60,6 +62,7 @@ impl Marker {
             Marker::UnfinishedRestore => "pitr-underway",
             Marker::RestoreCommand => "restore-command",
             Marker::Tablespaces => "tablespaces",
+            Marker::Events => "events",
         }
     }
 }
@@ -84,11 +87,13 @@ impl Markers {
         self.0.iter().map(move |place| place.with_added_extension(suffix))
     }
 
-    /// The permanent record is a hidden file, so that it is not taken for the remains of a copy.
+    /// A permanent record is a hidden file, so that it is not taken for the remains of a copy.
     fn files(&self, marker: Marker) -> impl Iterator<Item = PathBuf> {
-        self.paths(marker.suffix()).map(move |path| match path.file_name().filter(|_| marker == Marker::Tablespaces) {
-            Some(name) => path.with_file_name(format!(".{}", name.to_string_lossy())),
-            None => path,
+        self.paths(marker.suffix()).map(move |path| {
+            match path.file_name().filter(|_| matches!(marker, Marker::Tablespaces | Marker::Events)) {
+                Some(name) => path.with_file_name(format!(".{}", name.to_string_lossy())),
+                None => path,
+            }
         })
     }
 
@@ -169,6 +174,19 @@ impl Markers {
         self.find(Marker::Copy).is_some()
             && (is_marked_inside(data_dir) || !data_dir.join("global/pg_control").exists())
             && !Baseline::load(self).has_other_data(data_dir)
+    }
+}
+
+/// These block for as long as the disk does.
+impl crate::Postgres {
+    pub fn read_events_file(&self) -> Option<String> {
+        self.0.markers.read(Marker::Events)
+    }
+
+    /// Creates no directory, because its volume may not be mounted yet.
+    pub fn write_events_file(&self, text: &str) -> io::Result<()> {
+        self.data_dir().parent().map(fs::metadata).transpose()?;
+        self.0.markers.write_text(Marker::Events, text)
     }
 }
 

@@ -6,6 +6,7 @@
 pub mod adapters;
 pub mod backups;
 pub mod diagnostics;
+pub mod events;
 #[cfg(any(test, feature = "fixture"))]
 pub mod fixture;
 pub mod hba;

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use tamada_api::client::Client;
 use tamada_api::metrics::{self, Page};
-use tamada_api::server::{AgentHandle, CatalogFuture, CheckFuture, DashboardReply, Inquiry, ReplyFuture};
+use tamada_api::server::{
+    AgentHandle, CatalogFuture, CheckFuture, DashboardReply, EventsRequest, Inquiry, ReplyFuture,
+};
 use tamada_clock as clock;
 use tamada_dashboard::Dashboard;
 use tamada_model::{CatalogDepth, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
@@ -14,6 +16,7 @@ use tamada_wire::hba::HbaStatus;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::diagnostics::Collector;
+use crate::events::Events;
 use crate::gather::ProbeRequest;
 use crate::metrics::AgentMetrics;
 use crate::vip::VipStatus;
@@ -28,6 +31,7 @@ pub struct ChannelHandle {
     /// Requests for a new probe of PostgreSQL. Each completes when the report contains the result.
     pub probes: mpsc::Sender<ProbeRequest>,
     pub diagnostics: Arc<Collector>,
+    pub events: Events,
     pub client: Client,
     pub postgres: Postgres,
     pub vip: VipStatus,
@@ -91,6 +95,10 @@ impl AgentHandle for ChannelHandle {
     fn hba(&self, proposed: Option<Vec<String>>) -> Pin<Box<dyn Future<Output = HbaStatus> + Send>> {
         let diagnostics = self.diagnostics.clone();
         Box::pin(async move { diagnostics.hba(proposed).await })
+    }
+
+    fn events(&self, request: EventsRequest) -> Pin<Box<dyn Future<Output = Option<serde_json::Value>> + Send>> {
+        Box::pin(self.events.clone().answer(request))
     }
 
     fn progress(&self) -> Option<Progress> {

@@ -28,6 +28,7 @@ use crate::dcs::{EmbeddedNode, OpenDcs, Opener};
 use crate::dcs_wait::{DcsWait, Joined};
 use crate::diagnostics::{Collector, ProblemSource};
 use crate::drive::Driver;
+use crate::events::Events;
 use crate::execute::Executor;
 use crate::metrics::AgentMetrics;
 use crate::router::MemberRouter;
@@ -212,10 +213,12 @@ fn assemble(
     let mut metrics: Vec<metrics::Source> = vec![vip.metrics(), router.metrics(), pgbouncer::metrics(pgbouncers)];
     metrics.extend(embedded.as_ref().and_then(|node| node.metrics(&checked.dcs)));
     let (postgres, metrics) = (executor.postgres.clone(), metrics.into());
+    let events = Events::start(&executor, configuration.layers(), embedded.as_ref()).map_err(FatalError::new)?;
     let handle = ChannelHandle {
         dashboard: Dashboard::new(configuration.layers(), latest.clone()),
         agent_metrics: executor.metrics.clone(),
         embedded_store: embedded.as_ref().map(EmbeddedNode::client),
+        events,
         reports: latest,
         requests,
         probes,

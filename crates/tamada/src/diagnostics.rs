@@ -25,7 +25,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
-pub use host::archive_backlog;
+pub use host::{archive_backlog, certificates};
 pub use routing::ProblemSource;
 
 /// For each other member, and for PostgreSQL. With the timeout of the host's files, a response takes at most 4 s.

@@ -11,6 +11,7 @@ mod dcs_wait;
 mod detach;
 mod diagnostics;
 mod drive;
+mod events;
 mod execute;
 mod gather;
 mod generate_config;

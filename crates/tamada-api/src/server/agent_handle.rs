@@ -9,7 +9,7 @@ use tamada_model::{Catalog, CatalogDepth, CatalogError, Now, Progress, Reply, Re
 use tamada_wire::hba::HbaStatus;
 use tokio::sync::watch;
 
-use super::DashboardReply;
+use super::{DashboardReply, EventsRequest};
 use crate::client::Client;
 use crate::metrics::Page;
 
@@ -72,6 +72,11 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
     /// The state of `pg_hba.conf`, with a verdict on the proposed rules. Every step has a timeout.
     fn hba(&self, _proposed: Option<Vec<String>>) -> Pin<Box<dyn Future<Output = HbaStatus> + Send>> {
         Box::pin(std::future::ready(HbaStatus::default()))
+    }
+
+    /// `None` if this handle has no events.
+    fn events(&self, _request: EventsRequest) -> Pin<Box<dyn Future<Output = Option<Value>> + Send>> {
+        Box::pin(std::future::ready(None))
     }
 
     /// How far a running clone or restore has come. It changes between HA cycles, so it is not part of the report.

@@ -37,6 +37,7 @@ impl<D: AgentHandle> Server<D> {
                 self.handle_read(endpoint, &request, requested_at)
             }
             Route::Diagnostics => self.inquire(Inquiry::Diagnostics).await,
+            Route::Events => self.events(super::EventsRequest::List).await,
             Route::HealthStatusOnly => {
                 self.refresher.refresh(&self.agent, Freshness::of_health_check).await;
                 ApiResponse::StatusOnly(self.health(&request).0)

@@ -2,6 +2,7 @@
 
 use hyper::Method;
 use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, SETTINGS_PATH};
+use tamada_wire::events::{EVENTS_PATH, NOTIFY_TEST_PATH};
 
 use super::Inquiry;
 
@@ -13,6 +14,7 @@ pub(super) enum Route {
     Backups,
     /// `GET /tamada/diagnostics`, which is not served from the report.
     Diagnostics,
+    Events,
     /// `GET /ui`, and every path below it.
     Dashboard,
     /// HEAD and OPTIONS: only the status code of the health check.
@@ -55,6 +57,8 @@ pub(super) enum Write {
     Inquire(Inquiry),
     Failsafe,
     Pitr,
+    MergeEvents,
+    NotifyTest,
     /// Changes nothing either.
     Hba,
 }
@@ -69,6 +73,7 @@ impl Route {
             ("GET", _) if path == DIAGNOSTICS_PATH => return Route::Diagnostics,
             ("GET", "tamada") if path.trim_matches('/') == "tamada/progress" => return Route::Read(Read::Progress),
             ("GET", "tamada") if path.trim_matches('/') == "tamada/openapi.yaml" => return Route::Read(Read::OpenApi),
+            ("GET", _) if path == EVENTS_PATH => return Route::Events,
             ("GET", "ui") => return Route::Dashboard,
             ("GET", segment) => return Route::Read(Read::of(segment)),
             ("HEAD" | "OPTIONS", _) => return Route::HealthStatusOnly,
@@ -86,6 +91,8 @@ impl Route {
             ("POST", "tamada") if path.trim_matches('/') == "tamada/hba" => Write::Hba,
             ("POST", _) if path == DIAGNOSTICS_PATH => Write::Inquire(Inquiry::FullDiagnostics),
             ("POST", _) if path == SETTINGS_PATH => Write::Inquire(Inquiry::Settings),
+            ("POST", _) if path == EVENTS_PATH => Write::MergeEvents,
+            ("POST", _) if path == NOTIFY_TEST_PATH => Write::NotifyTest,
             _ => return Route::Unsupported,
         };
         Route::Write(write)

@@ -59,6 +59,8 @@ impl<D: AgentHandle> Server<D> {
                 return Ok(self.inquire(Inquiry::FreshDiagnostics).await);
             }
             Write::Inquire(inquiry) => return Ok(self.inquire(inquiry).await),
+            Write::MergeEvents => return Ok(self.merge_events(body::read(request, Presence::Required).await?).await),
+            Write::NotifyTest => return Ok(self.events(super::EventsRequest::NotifyTest).await),
             Write::Hba => return self.hba(&body::read(request, Presence::Optional).await?).await,
             Write::CancelSwitchover => Request::ClearFailover,
             Write::Failsafe if !self.agent.report().failsafe_mode => {

@@ -14,6 +14,7 @@ mod etcd;
 mod kubernetes;
 mod log;
 mod member;
+mod notify;
 mod pgbouncer;
 mod postgres;
 mod raft;
@@ -47,6 +48,7 @@ pub use authentication::credentials;
 pub use ctl::{CtlSettings, check_for_ctl, ctl as ctl_config};
 pub use dcs::dcs_servers;
 pub use dcs_url::{DcsUrlError, dcs_from_url};
+pub use notify::NotifyConfig;
 pub use pgbouncer::PgBouncerConfig;
 pub use required::RESERVED_NAME;
 pub use router::{RouterConfig, RouterSettings, check_for_router};
@@ -68,6 +70,7 @@ pub struct CheckedConfig {
     pub dcs: DcsConfig,
     pub dcs_scope: DcsScope,
     pub watchdog: WatchdogConfig,
+    pub notify: NotifyConfig,
     pub pgbouncer: Option<PgBouncerConfig>,
     pub router: Option<RouterConfig>,
     pub vip: VipConfig,
@@ -118,6 +121,7 @@ fn check_with(
     errors.extend(restapi::problems(local, &effective));
     errors.extend(router::problems(local, &effective));
     errors.extend(authentication::errors(local, &effective));
+    errors.extend(notify::errors(local, &effective));
     errors.extend(secrets::errors(local, &effective));
     errors.extend(pgbouncer::errors(local, &effective));
     errors.extend(vip::errors(local, &effective));
@@ -147,6 +151,7 @@ fn check_with(
         router: router::router(&effective),
         log: log::log(&effective, &mut warnings),
         watchdog: watchdog::watchdog(&effective),
+        notify: notify::notify(&effective),
         pgbouncer: pgbouncer::pgbouncer(&effective, &mut warnings),
         vip: vip::vip(&effective, &postgres, &mut warnings),
         me,

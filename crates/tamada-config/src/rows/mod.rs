@@ -8,6 +8,7 @@
 mod dcs;
 mod dynamic;
 mod local;
+mod notify;
 mod pgbouncer;
 mod postgresql;
 mod raft;
@@ -394,7 +395,7 @@ pub(crate) static TABLES: &[&[Row]] = &[
     dcs::CONSUL, dcs::ETCD, dcs::ETCD3, dcs::EXHIBITOR, dcs::EXHIBITOR_SESSION, dcs::KUBERNETES,
     raft::ROWS, raft::IGNORED, dcs::ZOOKEEPER, dcs::ZOOKEEPER_SESSION, local::CITUS,
     postgresql::CONNECTIONS, postgresql::REPLICATION, postgresql::SUPERUSER, postgresql::REWIND, postgresql::ROWS,
-    secrets::ROWS,
+    secrets::ROWS, notify::ROWS,
     local::BACKUP, vip::ROWS, router::ROWS, pgbouncer::ROWS, local::GUARD, local::WATCHDOG, local::TAGS, dynamic::ROWS,
 ];
 

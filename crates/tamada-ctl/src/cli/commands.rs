@@ -68,7 +68,8 @@ pub const WATCH_TWO: &str = "W";
 
 /// All commands except `store` have the names and options of patronictl's.
 pub fn definition(prog: &str) -> Command {
-    let mut commands = [inspection(), member_actions(prog), cluster_actions(), vec![hba(), pitr(), store()]].concat();
+    let mut commands =
+        [inspection(), member_actions(prog), cluster_actions(), vec![hba(), notify(), pitr(), store()]].concat();
     commands.sort_by(|a, b| a.get_name().cmp(b.get_name()));
     let mut root = group_of("tamadactl", "Inspect and manage PostgreSQL clusters", commands)
         .bin_name(prog)
@@ -102,17 +103,10 @@ fn inspection() -> Vec<Command> {
         command("topology", "List the members as a replication tree", [clusters(), group()]).args(watch()),
         command("backups", "List the pgBackRest backups and what can be restored", [cluster(), group(), format()])
             .arg(option(MEMBER, "NAME", "Ask this member; default: the first that can read the repository").short('m')),
+        command("events", "List failovers, lost members and other events", [cluster(), group(), format(), url()]),
         command("history", "List the past failovers and switchovers", [cluster(), group(), format()]),
-        command("why", "Explain what each member is doing, and what would help", [cluster(), members(), group()]).args(
-            [
-                format().value_parser(Kind::OneOf(&["pretty", "json", "yaml", "yml"])),
-                option(
-                    URL,
-                    "URL",
-                    "If the DCS is down, ask this REST API for the members; default: the configured member's",
-                ),
-            ],
-        ),
+        command("why", "Explain what each member is doing, and what would help", [cluster(), members(), group()])
+            .args([format().value_parser(Kind::OneOf(&["pretty", "json", "yaml", "yml"])), url()]),
         command("show-config", "Print the dynamic configuration", [cluster(), group()]).args([
             option(EFFECTIVE, "MEMBER", "Print each setting of this member (default: the leader) with its origin")
                 .num_args(0..=1)
@@ -245,6 +239,11 @@ fn hba() -> Command {
     group_of("hba", "List and change the cluster's pg_hba.conf rules", commands)
 }
 
+fn notify() -> Command {
+    let commands = vec![command("test", "Make each member send a test notification", [cluster(), group(), url()])];
+    group_of("notify", "Manage the notifications of events", commands)
+}
+
 fn pitr() -> Command {
     let for_new = |arg: Arg| arg.conflicts_with_all([RESUME, ABORT]);
     command("pitr", "Take the cluster back to an earlier point in time", [cluster(), group(), force()])
@@ -312,6 +311,10 @@ fn members() -> Arg {
 
 fn group() -> Arg {
     option(GROUP, "NUMBER", "The Citus group").value_parser(Kind::Integer)
+}
+
+fn url() -> Arg {
+    option(URL, "URL", "If the DCS is down, ask this REST API for the members; default: the configured member's")
 }
 
 fn force() -> Arg {

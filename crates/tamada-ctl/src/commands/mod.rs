@@ -5,6 +5,7 @@ mod cluster_role;
 pub mod doctor;
 mod dsn;
 mod edit_config;
+mod events;
 mod flush;
 pub mod hba;
 mod history;
@@ -35,6 +36,7 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
         "doctor" => doctor::run(ctx, args).await,
         "dsn" => dsn::run(ctx, args).await,
         "edit-config" => edit_config::run(ctx, args).await,
+        "events" => events::list(ctx, args).await,
         "failover" => switchover::run(ctx, args, switchover::Action::Failover).await,
         "flush" => flush::run(ctx, args).await,
         "hba add" => hba::add(ctx, args).await,
@@ -43,6 +45,7 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
         "history" => history::run(ctx, args).await,
         "list" => list::list(ctx, args).await,
         "member remove" => member::remove(ctx, args).await,
+        "notify test" => events::test_notify(ctx, args).await,
         "password rotate" => password::rotate(ctx, args).await,
         "password show" => password::show(ctx, args).await,
         "pause" => pause::run(ctx, args, pause::Action::Pause).await,

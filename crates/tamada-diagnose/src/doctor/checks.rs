@@ -22,6 +22,10 @@ use tamada_wire::diagnostics::{Diagnostics, HbaSource, Host, Restricted, Server,
 use super::finding::{Findings, Outcome};
 use super::observe::{ClusterFacts, DcsNodes, Diagnosed, MemberFacts, Observed, elapsed};
 
+pub use data::MAX_ARCHIVE_DELAY;
+pub use failover::failover_obstacle;
+pub use hosts::CERTIFICATE_WARNING;
+
 /// The thresholds that the operator may choose.
 #[derive(Clone, Copy)]
 pub struct Limits {

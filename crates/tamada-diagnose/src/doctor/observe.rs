@@ -69,6 +69,7 @@ impl DcsNodes {
 
 #[derive(Default)]
 pub struct DcsNode {
+    pub name: Option<String>,
     pub address: String,
     /// Why the node does not count towards the majority.
     pub problem: Option<String>,
@@ -190,6 +191,7 @@ async fn etcd_nodes(config: &Etcd3Config) -> DcsNodes {
                 dcs.alarms.extend(status.alarms.iter().map(|alarm| format!("{address}: {}", alarm.trim())));
                 DcsNode {
                     address,
+                    name: None,
                     problem: None,
                     remedy: None,
                     responds: true,
@@ -213,6 +215,9 @@ fn raft_nodes(statuses: &NodeStatuses, configured: Vec<String>) -> DcsNodes {
     let voters = members.map(|voters| voters.map(|voter| voter.address.clone()).collect());
     let lists_voters = voters.is_some();
     let node = |address: String| DcsNode {
+        name: statuses
+            .of_majority()
+            .and_then(|status| status.members.iter().find(|node| node.address == address)?.name.clone()),
         problem: statuses.problem_of(&address),
         remedy: statuses.remedy_for(&address),
         responds: statuses.responses().any(|status| status.address == address),
@@ -235,31 +240,33 @@ async fn cluster(target: &Target, age: TrialAge) -> Result<ClusterFacts, DcsErro
 }
 
 async fn member(client: &Client, name: &MemberName, key: &Member, age: TrialAge) -> MemberFacts {
-    let request = Request { method: Method::GET, path: "/patroni", body: None, timeout: STATUS_TIMEOUT };
-    let response = client.call_member(key, request).await.map_err(Detail::from);
-    let unreachable_cause = response.as_ref().err().and_then(|error| error.cause);
-    let (status, addresses, diagnostics) = match response {
-        Ok(response) => {
-            (parse_peer_status(&response.body), vip::parse(&response.body), diagnose(client, name, key, age).await)
-        }
-        Err(error) => {
-            (PeerResponse::Unreachable { error: error.text }, None, Err("its REST API does not respond".to_owned()))
-        }
+    let (facts, responds) = member_status(client, name, key).await;
+    let diagnostics = match responds {
+        true => diagnose(client, name, key, age).await,
+        false => Err("its REST API does not respond".to_owned()),
     };
     let (repository, why) = match &diagnostics {
         Ok(diagnosed) => tokio::join!(repository(client, key, diagnosed.facts.sent_at), why(client, key)),
         Err(reason) => (Err(reason.clone()), None),
     };
-    MemberFacts {
-        name: name.clone(),
-        key: key.clone(),
-        status,
-        unreachable_cause,
-        addresses,
-        why,
-        diagnostics,
-        repository,
-    }
+    MemberFacts { why, diagnostics, repository, ..facts }
+}
+
+/// The facts of `GET /patroni` alone, and whether there was a response.
+pub async fn member_status(client: &Client, name: &MemberName, key: &Member) -> (MemberFacts, bool) {
+    const NOT_ASKED: &str = "it was not asked";
+    let request = Request { method: Method::GET, path: "/patroni", body: None, timeout: STATUS_TIMEOUT };
+    let response = client.call_member(key, request).await.map_err(Detail::from);
+    let (status, addresses, unreachable_cause) = match &response {
+        Ok(response) => (parse_peer_status(&response.body), vip::parse(&response.body), None),
+        Err(error) => (PeerResponse::Unreachable { error: error.text.clone() }, None, error.cause),
+    };
+    let (name, key, diagnostics, repository) =
+        (name.clone(), key.clone(), Err(NOT_ASKED.into()), Err(NOT_ASKED.into()));
+    (
+        MemberFacts { name, key, status, unreachable_cause, addresses, why: None, diagnostics, repository },
+        response.is_ok(),
+    )
 }
 
 async fn why(client: &Client, key: &Member) -> Option<MemberWhy> {

@@ -12,6 +12,7 @@ pub(crate) mod pid_file;
 pub(crate) mod postmaster;
 pub(crate) mod primary;
 mod secrets;
+pub(crate) mod shell;
 pub mod table;
 mod tool_output;
 pub(crate) mod tool_run;

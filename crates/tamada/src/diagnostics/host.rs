@@ -69,7 +69,7 @@ fn volumes(config: &CheckedConfig) -> Vec<Volume> {
     volumes
 }
 
-fn certificates(config: &CheckedConfig, postgres_files: Vec<(String, PathBuf)>) -> Vec<Certificate> {
+pub fn certificates(config: &CheckedConfig, postgres_files: Vec<(String, PathBuf)>) -> Vec<Certificate> {
     let [dcs_cert, dcs_ca] = ["cert", "cacert"].map(|key| format!("{}.{key}", config.dcs.section()));
     let dcs_files = config.dcs.tls_files();
     let sections = [

@@ -35,6 +35,7 @@ mod doctor;
 mod drop_in;
 mod duplicate_names;
 mod embedded;
+mod events;
 mod everyday;
 mod failsafe;
 mod faults;

@@ -10,7 +10,7 @@ use crate::doctor::finding::{Code, Findings, Status};
 use crate::doctor::observe::{MemberFacts, Repository};
 
 /// A WAL file that has waited this long is not being archived, whatever `pg_stat_archiver` says.
-const MAX_ARCHIVE_DELAY: Duration = Duration::from_secs(300);
+pub const MAX_ARCHIVE_DELAY: Duration = Duration::from_secs(300);
 
 const ADD_SECTION: &str = "give it the others' backup section and reload; on a cluster from tamada init, sudo tamada init \
                            migrate on each host shares that section";

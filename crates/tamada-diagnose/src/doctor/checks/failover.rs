@@ -7,9 +7,10 @@ use tamada_model::{
     host_and_port,
 };
 
-use super::Input;
+use super::{Input, Limits};
+use crate::doctor::DEFAULT_MAX_BACKUP_AGE;
 use crate::doctor::finding::{Code, Findings, Status};
-use crate::doctor::observe::MemberFacts;
+use crate::doctor::observe::{ClusterFacts, DcsNodes, MemberFacts};
 
 /// Why there would be no failover, and what to do.
 struct Impossible {
@@ -31,6 +32,12 @@ pub fn failover(input: &Input<'_>, findings: &mut Findings) -> String {
             String::new()
         }
     }
+}
+
+/// The reason of the finding `failover-impossible`.
+pub fn failover_obstacle(scope: &str, dcs: &DcsNodes, cluster: &ClusterFacts) -> Option<String> {
+    let input = Input { scope, dcs, cluster, limits: Limits { backup_age: DEFAULT_MAX_BACKUP_AGE } };
+    successors(&input, input.leader()?).err().map(|impossible| impossible.reason)
 }
 
 /// The candidates with the most of the cluster's WAL and, among those, the highest `failover_priority`.

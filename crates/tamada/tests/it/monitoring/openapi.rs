@@ -13,6 +13,7 @@ const METHODS: [&str; 7] = ["GET", "HEAD", "OPTIONS", "POST", "PUT", "PATCH", "D
 /// The files in which the server's paths are written.
 const ROUTES: &str = include_str!("../../../../tamada-api/src/server/route.rs");
 const DIAGNOSTICS: &str = include_str!("../../../../tamada-wire/src/diagnostics.rs");
+const EVENTS: &str = include_str!("../../../../tamada-wire/src/events.rs");
 const HEALTH_CHECKS: &str = include_str!("../../../../tamada-api/src/server/health.rs");
 
 struct Description(Value);
@@ -80,7 +81,7 @@ pub fn check_reads(ports: &[u16]) {
 pub fn check_completeness(ports: &[u16]) {
     let description = Description::served_on(ports[0]);
     let health_checks = paths_in(HEALTH_CHECKS.split_once("fn of_path").expect("the function exists").1, "\n}\n");
-    let others = [ROUTES, DIAGNOSTICS].map(|source| paths_in(source, "#[cfg(test)]"));
+    let others = [ROUTES, DIAGNOSTICS, EVENTS].map(|source| paths_in(source, "#[cfg(test)]"));
     let mut found = BTreeSet::new();
     for path in others.iter().flatten().chain(&health_checks) {
         for method in METHODS {
@@ -136,6 +137,8 @@ pub fn check_writes(leader: u16, replica: u16) {
         (replica, "POST", "/failsafe", claim, 502),
         (leader, "POST", "/tamada/pitr", json!({"action": "start", "target_name": "x", "dry_run": true}), 409),
         (leader, "POST", "/tamada/diagnostics", Value::Null, 200),
+        (leader, "POST", "/tamada/events", get(replica, "/tamada/events").expect("it responds").json(), 200),
+        (leader, "POST", "/tamada/notify-test", Value::Null, 200),
         (leader, "POST", "/tamada/settings", Value::Null, 200),
     ];
     for (port, method, path, body, status) in &calls {

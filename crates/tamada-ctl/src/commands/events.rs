@@ -1,0 +1,110 @@
+//! `events` and `notify test`. Both ask every member, and work without the DCS.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+use tamada_api::client::Client;
+use tamada_api::client::events::EventsError;
+use tamada_api::client::member::endpoint;
+use tamada_config::yaml;
+use tamada_model::MemberName;
+use tamada_wire::events::{Event, EventList, TestResult, one_line, word};
+use tamada_wire::json;
+use tamada_wire::time::ZonedTime;
+use tokio::task::JoinSet;
+
+use crate::cli::{Args, CLUSTER, URL};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::format::{EmptyCells, Format, Sheet};
+
+pub async fn list(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let scope = ctx.scope(args.text(CLUSTER))?;
+    let (mut list, mut failures) = (None::<EventList>, Vec::new());
+    for (name, response) in ask_all(ctx, args, |client, url| async move { client.events(&url, None).await }).await? {
+        match response {
+            Ok(theirs) if theirs.scope == scope => list = Some(list.unwrap_or_default().merged(theirs.events.all())),
+            Ok(theirs) => failures.push(format!("{name}: its address belongs to the cluster {}", theirs.scope)),
+            Err(error) => failures.push(format!("{name}: {error}")),
+        }
+    }
+    let list = list.ok_or_else(|| Failure::Command(format!("No member lists the events\n{}", failures.join("\n"))))?;
+    let is_open = |event: &Event| list.open().any(|open| open.id == event.id);
+    let document = || {
+        let with_state = list.all().iter().map(|event| {
+            let mut fields = json!(event);
+            (fields["severity"], fields["open"]) = (json!(event.kind.severity()), is_open(event).into());
+            fields
+        });
+        with_state.collect::<Value>()
+    };
+    match Format::from_args(args) {
+        Format::Json => ctx.console.print(json::spaced(&document())),
+        Format::Yaml => ctx.console.print(yaml::dump(&document())),
+        format @ (Format::Pretty | Format::Topology | Format::Tsv) => {
+            let rows = list.all().iter().map(|event| {
+                let at = ZonedTime::local(event.at).format("%Y-%m-%d %H:%M:%S%:z");
+                let open = if is_open(event) { "*" } else { "" };
+                vec![at.into(), json!(event.kind), open.into(), event.text.as_str().into()]
+            });
+            let columns = vec!["Time", "Event", "Open", "Text"];
+            Sheet { title: None, columns, rows: rows.collect(), empty: EmptyCells::Kept }
+                .print(&mut ctx.console, format);
+        }
+    }
+    Ok(())
+}
+
+pub async fn test_notify(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let (mut has_sent, mut has_failed) = (false, false);
+    for (name, response) in ask_all(ctx, args, |client, url| async move { client.test_notify(&url).await }).await? {
+        match response {
+            Ok(results) if results.is_empty() => ctx.console.print(format_args!("{name}: notify is not configured")),
+            Ok(results) => {
+                for TestResult { channel, error } in results {
+                    *(if error.is_some() { &mut has_failed } else { &mut has_sent }) = true;
+                    let result = error.map_or("sent".to_owned(), |error| format!("failed: {}", one_line(&error)));
+                    ctx.console.print(format_args!("{name}: {} {result}", word(channel)));
+                }
+            }
+            Err(error) => {
+                has_failed |= !matches!(error, EventsError::Unsupported);
+                ctx.console.print(format_args!("{name}: not tested: {error}"));
+            }
+        }
+    }
+    match (has_failed, has_sent) {
+        (true, _) => Err(Failure::command("Not every member could send the test notification")),
+        (false, false) => Err(Failure::command("No member has notify.webhook or notify.command")),
+        (false, true) => Ok(()),
+    }
+}
+
+async fn ask_all<F>(
+    ctx: &mut Context,
+    args: &Args,
+    ask: fn(Client, String) -> F,
+) -> Result<BTreeMap<MemberName, F::Output>, Failure>
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    if let Some(url) = args.text(URL).filter(|url| endpoint(url, "").is_none()) {
+        return Err(Failure::Command(format!("--url {url} is not a URL such as http://db1:8008")));
+    }
+    let scope = ctx.scope(args.text(CLUSTER))?;
+    let target = ctx.target(&scope, ctx.group_or_own(args))?;
+    let urls = target.api_urls(args.text(URL)).await.map_err(|error| {
+        ctx.record_failure(&error);
+        Failure::Command(format!("Neither the DCS nor an agent lists the members: {error}"))
+            .with_hints(["name the REST API of a running member with --url".to_owned()])
+    })?;
+    if urls.is_empty() {
+        return Err(Failure::Command(format!("The cluster {scope} has no members")));
+    }
+    let mut requests = JoinSet::new();
+    for (name, url) in urls {
+        let response = ask(target.client.clone(), url);
+        requests.spawn(async move { (name, response.await) });
+    }
+    Ok(requests.join_all().await.into_iter().collect())
+}

@@ -1,0 +1,300 @@
+//! The cluster's events, as `/tamada/events` serves them and each member stores them.
+//!
+//! An event never changes, except that `sent` grows. So two lists are merged by ID, in any order.
+//! Inside the agent, `Events::list()` gives a `watch::Receiver<Arc<EventList>>`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::{Value, json};
+use tamada_model::Wall;
+
+use crate::adapters::iso;
+
+pub const EVENTS_PATH: &str = "/tamada/events";
+pub const NOTIFY_TEST_PATH: &str = "/tamada/notify-test";
+
+/// Older events are dropped, unless they are open.
+const MAX_EVENTS: usize = 300;
+/// With this, a list fits into a request, and a text into a pipe.
+const MAX_TEXT_BYTES: usize = 1000;
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Event {
+    /// The same on every member, and in every repetition of a notification.
+    pub id: String,
+    #[serde(with = "iso")]
+    pub at: Wall,
+    pub kind: Kind,
+    /// The member that it is about (after a change of the leader, the new one), or the address of a DCS node.
+    pub subject: Option<String>,
+    /// One line for the operator.
+    pub text: String,
+    /// With `failover`, `failover-loss` and `switchover`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: Option<LeaderChange>,
+    /// The IDs of the events whose condition ends with this one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ends: Vec<String>,
+    pub recorded_by: String,
+    /// The channels on which a member has delivered it.
+    #[serde(default)]
+    pub sent: BTreeSet<Channel>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Kind {
+    Failover,
+    /// The former leader is back, so the loss of a failover is known.
+    FailoverLoss,
+    Switchover,
+    NoLeader,
+    LeaderBack,
+    MemberLost,
+    MemberBack,
+    MemberRemoved,
+    FailoverImpossible,
+    FailoverPossible,
+    Stall,
+    StallEnded,
+    ArchivingFails,
+    ArchivingWorks,
+    CertificateExpiring,
+    CertificateRenewed,
+    DcsLost,
+    DcsBack,
+    DcsNodeLost,
+    DcsNodeBack,
+    RecoveryStarted,
+    RecoveryFailed,
+    RecoveryCompleted,
+    RecoveryAborted,
+    /// It is sent, and never stored.
+    Test,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Severity {
+    Info,
+    Warning,
+    Critical,
+}
+
+impl Kind {
+    /// If this kind begins a condition, the kind that usually ends it.
+    pub fn end(self) -> Option<Kind> {
+        self.properties().1
+    }
+
+    pub fn severity(self) -> Severity {
+        self.properties().0
+    }
+
+    fn properties(self) -> (Severity, Option<Kind>) {
+        use Kind::*;
+        use Severity::*;
+        match self {
+            NoLeader => (Critical, Some(LeaderBack)),
+            DcsLost => (Critical, Some(DcsBack)),
+            Stall => (Critical, Some(StallEnded)),
+            MemberLost => (Warning, Some(MemberBack)),
+            FailoverImpossible => (Warning, Some(FailoverPossible)),
+            ArchivingFails => (Warning, Some(ArchivingWorks)),
+            CertificateExpiring => (Warning, Some(CertificateRenewed)),
+            DcsNodeLost => (Warning, Some(DcsNodeBack)),
+            RecoveryStarted => (Warning, Some(RecoveryCompleted)),
+            Failover | RecoveryFailed => (Critical, None),
+            FailoverLoss => (Warning, None),
+            Switchover | LeaderBack | MemberBack | MemberRemoved | FailoverPossible | StallEnded | ArchivingWorks
+            | CertificateRenewed | DcsBack | DcsNodeBack | RecoveryCompleted | RecoveryAborted | Test => (Info, None),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct LeaderChange {
+    pub from: String,
+    pub to: String,
+    pub cause: Cause,
+    /// An estimate of the time without a primary; `None` if the member did not watch all of it.
+    pub duration_seconds: Option<f64>,
+    pub loss: DataLoss,
+    pub lost_transactions: Option<u64>,
+    /// With a possible loss, a lower bound.
+    pub lost_bytes: Option<u64>,
+    /// The timeline that ended, and where: they identify the entry in `/history`.
+    pub timeline: Option<u32>,
+    pub lsn: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Cause {
+    Requested,
+    /// The former leader's host, agent or network failed.
+    LockExpired,
+    PostgresFailed,
+    Stalled,
+    Shutdown,
+    Unknown,
+}
+
+/// Whether acknowledged commits were lost.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DataLoss {
+    None,
+    Possible,
+    Lost,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Channel {
+    Webhook,
+    Command,
+}
+
+/// A kind, severity, cause or channel as JSON spells it.
+pub fn word(value: impl Serialize) -> String {
+    json!(value).as_str().unwrap_or_default().to_owned()
+}
+
+/// A bounded text without control characters, which a terminal or `mail` would interpret.
+pub fn one_line(text: &str) -> String {
+    let kept = text.char_indices().take_while(|(at, _)| *at < MAX_TEXT_BYTES);
+    kept.map(|(_, c)| if c.is_control() { ' ' } else { c }).collect()
+}
+
+/// The latest events, oldest first.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct EventList {
+    events: Vec<Event>,
+    /// The indices of the open events, which every HA cycle's report is compared with.
+    open: Vec<usize>,
+}
+
+impl EventList {
+    pub fn all(&self) -> &[Event] {
+        &self.events
+    }
+
+    /// The conditions that have begun and not ended.
+    pub fn open(&self) -> impl Iterator<Item = &Event> {
+        self.open.iter().map(|index| &self.events[*index])
+    }
+
+    pub fn get(&self, id: &str) -> Option<&Event> {
+        self.events.iter().find(|event| event.id == id)
+    }
+
+    /// Of two events with one ID, the earlier one is kept.
+    #[must_use]
+    pub fn merged(&self, others: &[Event]) -> Self {
+        let mut sorted: Vec<&Event> = self.events.iter().chain(others).collect();
+        sorted.sort_by_key(|event| (event.at, &event.id, &event.recorded_by));
+        let (mut events, mut indices) = (Vec::<Event>::new(), BTreeMap::new());
+        for event in sorted {
+            let index = *indices.entry(&event.id).or_insert(events.len());
+            match events.get_mut(index) {
+                Some(known) => known.sent.extend(&event.sent),
+                None => events.push(Event { text: one_line(&event.text), ..event.clone() }),
+            }
+        }
+        let ended: BTreeSet<String> = events.iter().flat_map(|event| event.ends.clone()).collect();
+        let is_open = |event: &Event| event.kind.end().is_some() && !ended.contains(&event.id);
+        let latest = events.split_off(events.len().saturating_sub(MAX_EVENTS));
+        let events: Vec<_> = events.into_iter().filter(is_open).take(MAX_EVENTS).chain(latest).collect();
+        Self { open: (0..events.len()).filter(|index| is_open(&events[*index])).collect(), events }
+    }
+}
+
+impl Serialize for EventList {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        self.events.serialize(out)
+    }
+}
+
+/// An event that only a later release understands is skipped.
+impl<'de> Deserialize<'de> for EventList {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        #[derive(Deserialize)]
+        struct Lenient(#[serde(deserialize_with = "crate::adapters::or_absent")] Option<Event>);
+        let events: Vec<_> = Vec::deserialize(from)?.into_iter().filter_map(|Lenient(event)| event).collect();
+        Ok(Self::default().merged(&events))
+    }
+}
+
+/// The response of `/tamada/events`, and the body of a `POST` to it.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct EventsDocument {
+    pub scope: String,
+    pub member: String,
+    /// What that member's `notify` section has.
+    pub channels: BTreeSet<Channel>,
+    pub events: EventList,
+}
+
+/// A member's file of events.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct EventsFile {
+    pub scope: String,
+    /// The last leader that the member saw.
+    pub leader: Option<String>,
+    /// When each channel was turned on, in microseconds since 1970.
+    pub channels: BTreeMap<Channel, i64>,
+    pub events: EventList,
+}
+
+/// An item of the response of `/tamada/notify-test`.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct TestResult {
+    pub channel: Channel,
+    pub error: Option<String>,
+}
+
+impl Event {
+    /// The fields of a notification.
+    pub fn notification(&self, scope: &str) -> tamada_model::Document {
+        let Value::Object(mut fields) = json!(self) else { return Default::default() };
+        fields.shift_remove("sent");
+        fields.insert("cluster".into(), scope.into());
+        fields.insert("severity".into(), json!(self.kind.severity()));
+        fields
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(number: i64, kind: Kind) -> Event {
+        let (id, at) = (number.to_string(), Wall::from_micros(number));
+        let (text, recorded_by, ends, sent) = Default::default();
+        Event { id, at, kind, subject: None, text, change: None, ends, recorded_by, sent }
+    }
+
+    #[test]
+    fn lists_converge_and_keep_what_is_open() {
+        let mut ours = vec![event(1, Kind::MemberLost), event(2, Kind::Stall), event(400, Kind::Switchover)];
+        ours[2].sent.insert(Channel::Command);
+        let mut theirs: Vec<_> = (3..=400).map(|number| event(number, Kind::Switchover)).collect();
+        theirs[200].ends.push("2".into());
+        let list = EventList::default().merged(&ours).merged(&theirs);
+        assert_eq!(list, EventList::default().merged(&theirs).merged(&ours));
+        assert_eq!(list, list.merged(&theirs));
+        assert_eq!((list.all().len(), list.open().collect()), (MAX_EVENTS + 1, vec![&ours[0]]));
+        assert_eq!(list.get("400"), Some(&ours[2]));
+    }
+
+    #[test]
+    fn a_stored_file_opens_without_the_kinds_of_later_releases() {
+        let stored = r#"{"scope":"s","leader":"a","channels":{"webhook":1},"events":[{"id":"1","kind":"new"},
+            {"id":"2","at":"2030-01-01T00:00:00+00:00","kind":"stall","subject":"a","text":"x\n~!y",
+             "recorded_by":"a","sent":["webhook"]}]}"#;
+        let file: EventsFile = serde_json::from_str(stored).unwrap();
+        assert_eq!(file.events.all().iter().map(|event| &event.text).collect::<Vec<_>>(), ["x ~!y"]);
+    }
+}

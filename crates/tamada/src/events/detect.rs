@@ -1,0 +1,154 @@
+//! Derives events from reports, without I/O.
+//!
+//! What is true is compared with the list's open events, and a difference that lasts is recorded. So an agent that
+//! starts, or a new leader, neither repeats nor forgets a condition.
+
+mod conditions;
+mod leader;
+mod operations;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tamada_diagnose::doctor::Redundancy;
+use tamada_model::{Cluster, MemberName, Mono, Now, Report, Wall};
+use tamada_wire::events::{Event, EventList, Kind, one_line, word};
+
+/// A new event follows those that a clock this far ahead has dated.
+const MAX_SKEW_SECONDS: f64 = 600.0;
+
+pub struct Input<'a> {
+    pub report: &'a Report,
+    pub list: &'a EventList,
+    /// The member of rank 0 records the cluster's events. `None`: the list may still lack other members' events.
+    pub rank: Option<usize>,
+    pub now: Now,
+}
+
+/// The facts that no report has. `None` is unknown, which neither begins nor ends a condition.
+#[derive(Default)]
+pub struct Inspected {
+    pub archiving: Option<Check>,
+    pub certificates: Option<Check>,
+    pub redundancy: Option<Redundancy>,
+}
+
+#[derive(PartialEq)]
+pub enum Check {
+    Passed,
+    Failed(String),
+}
+
+/// An event that is due once it has been for `delay`.
+struct Finding {
+    kind: Kind,
+    subject: Option<String>,
+    text: String,
+    ends: Vec<String>,
+    delay: Duration,
+}
+
+/// When a restart of two minutes ends, the shorter delay of an unplanned state starts from there. A member that keeps
+/// restarting is reported all the same, after the longest delay.
+#[derive(Clone, Copy)]
+struct Waiting {
+    first: Mono,
+    longest: Duration,
+    delay: Duration,
+    with_delay: Mono,
+}
+
+impl Waiting {
+    fn continued(before: Option<Self>, delay: Duration, now: Mono) -> Self {
+        match before {
+            Some(before) if before.delay == delay => before,
+            Some(before) => Self { longest: before.longest.max(delay), delay, with_delay: now, ..before },
+            None => Self { first: now, longest: delay, delay, with_delay: now },
+        }
+    }
+
+    fn is_due(self, now: Mono) -> bool {
+        now.since(self.with_delay) >= self.delay || now.since(self.first) >= self.longest
+    }
+}
+
+pub struct Detector {
+    /// Since when each finding has been made, and with its present delay. Every member counts, so that a new leader
+    /// need not start over.
+    since: BTreeMap<(Kind, Option<String>), Waiting>,
+    leaders: leader::Tracker,
+}
+
+impl Detector {
+    pub fn new(last_leader: Option<MemberName>) -> Self {
+        Self { since: BTreeMap::new(), leaders: leader::Tracker::new(last_leader) }
+    }
+
+    pub fn leader(&self) -> Option<&MemberName> {
+        self.leaders.leader.as_ref()
+    }
+
+    /// Whether time alone may bring an event.
+    pub fn is_waiting(&self) -> bool {
+        !self.since.is_empty() || self.leaders.is_waiting()
+    }
+
+    pub fn step(&mut self, input: &Input<'_>, inspected: &Inspected) -> Vec<Event> {
+        let (mut events, mut of_cluster, is_first) = (Vec::new(), Vec::new(), input.rank == Some(0));
+        if let Some(cluster) = input.cluster() {
+            events.extend(self.leaders.step(input, cluster));
+            if is_first {
+                events.extend(leader::actual_loss(input, cluster));
+                events.extend(operations::events(input, cluster));
+            }
+            of_cluster = conditions::of_cluster(input, cluster, inspected.redundancy.as_ref());
+        }
+        let own =
+            conditions::of_this_member(input, inspected).into_iter().map(|finding| (finding, input.rank.is_some()));
+        let before = std::mem::take(&mut self.since);
+        for (finding, may_record) in own.chain(of_cluster.into_iter().map(|finding| (finding, is_first))) {
+            let key = (finding.kind, finding.subject);
+            let since = Waiting::continued(before.get(&key).copied(), finding.delay, input.now.mono);
+            if may_record && since.is_due(input.now.mono) {
+                events.push(Event { ends: finding.ends, ..input.event(key.0, key.1.as_deref(), finding.text) });
+            } else {
+                self.since.insert(key, since);
+            }
+        }
+        events
+    }
+}
+
+impl Input<'_> {
+    /// The keys, unless they are outdated.
+    fn cluster(&self) -> Option<&Cluster> {
+        self.report.cluster.as_deref().filter(|_| self.report.is_fresh(self.now.mono))
+    }
+
+    pub fn event(&self, kind: Kind, subject: Option<&str>, text: String) -> Event {
+        let mut times = self.list.all().iter().rev().map(|event| event.at);
+        let latest = times.find(|at| at.seconds_from(self.now.wall) < MAX_SKEW_SECONDS).unwrap_or_default();
+        let at = self.now.wall.max(Wall::from_micros(latest.micros() + 1));
+        Event {
+            id: id(kind, at.micros(), subject.unwrap_or_default()),
+            at,
+            kind,
+            subject: subject.map(str::to_owned),
+            text: one_line(&text),
+            change: None,
+            ends: Vec::new(),
+            recorded_by: self.report.name.to_string(),
+            sent: Default::default(),
+        }
+    }
+
+    fn open_ids(&self, matches: impl Fn(&Event) -> bool) -> Vec<String> {
+        self.list.open().filter(|event| matches(event)).map(|event| event.id.clone()).collect()
+    }
+}
+
+fn id(kind: Kind, number: impl std::fmt::LowerHex, subject: &str) -> String {
+    format!("{}-{number:x}{:08x}", word(kind), crc32fast::hash(subject.as_bytes()))
+}

@@ -1,0 +1,175 @@
+//! The conditions that begin and end, and how long each must last.
+
+use std::fmt::Arguments;
+use std::time::Duration;
+
+use tamada_diagnose::doctor::Redundancy;
+use tamada_model::{Cluster, Member, State};
+use tamada_wire::events::Kind;
+
+use super::{Check, Finding, Input, Inspected, leader};
+
+/// It follows the `ttl` in which a key expires, and covers a restart of an agent or an election.
+const LOST: Duration = Duration::from_secs(10);
+const DEGRADED: Duration = Duration::from_secs(30);
+/// For a leader that restarts, is promoted or hands over.
+const LEADER_BUSY: Duration = Duration::from_secs(60);
+/// For a pause, or a replica that restarts or is cloned.
+const MAINTENANCE: Duration = Duration::from_secs(600);
+const ENDED: Duration = Duration::from_secs(2);
+/// The time for one member's report of a lost DCS to reach the next.
+const TURN: Duration = Duration::from_secs(5);
+
+/// Collects what differs from the list. This runs for every report, so a text is formatted only then.
+struct Findings<'a>(&'a Input<'a>, Vec<Finding>);
+
+impl Findings<'_> {
+    fn open(&self, kind: Kind, subject: Option<&str>) -> Vec<String> {
+        self.0.open_ids(|event| event.kind == kind && event.subject.as_deref() == subject)
+    }
+
+    fn holds(&mut self, kind: Kind, subject: Option<&str>, delay: Duration, text: Arguments<'_>) {
+        if self.open(kind, subject).is_empty() {
+            let subject = subject.map(str::to_owned);
+            self.1.push(Finding { kind, subject, text: text.to_string(), ends: Vec::new(), delay });
+        }
+    }
+
+    fn is_over(&mut self, kind: Kind, subject: Option<&str>, text: Arguments<'_>) {
+        let ends = self.open(kind, subject);
+        if let Some(kind) = kind.end().filter(|_| !ends.is_empty()) {
+            self.1.push(Finding {
+                kind,
+                subject: subject.map(str::to_owned),
+                text: text.to_string(),
+                ends,
+                delay: ENDED,
+            });
+        }
+    }
+}
+
+pub(super) fn of_this_member(input: &Input<'_>, inspected: &Inspected) -> Vec<Finding> {
+    let (mut found, report) = (Findings(input, Vec::new()), input.report);
+    let name = report.name.as_str();
+    // An outage of the whole DCS is one event, not one for each member.
+    let is_reported = input.list.open().any(|event| event.kind == Kind::DcsLost && event.at >= report.dcs_last_seen);
+    if input.cluster().is_some() {
+        found.is_over(Kind::DcsLost, Some(name), format_args!("{name} can read the DCS again"));
+    } else if !is_reported {
+        let effect = match report.failsafe_mode || report.pause {
+            true => "no failover",
+            false => "no primary",
+        };
+        let delay = LOST + (TURN + report.loop_wait) * input.rank.unwrap_or_default() as u32;
+        let text = format_args!("{name} cannot read the DCS; if no member can, there is {effect}");
+        found.holds(Kind::DcsLost, Some(name), delay, text);
+    }
+    for (kind, check, passed) in [
+        (Kind::ArchivingFails, &inspected.archiving, "has no overdue WAL to archive any more"),
+        (Kind::CertificateExpiring, &inspected.certificates, "has no certificate near its end any more"),
+    ] {
+        match check {
+            Some(Check::Failed(text)) => found.holds(kind, Some(name), Duration::ZERO, format_args!("{text}")),
+            Some(Check::Passed) => found.is_over(kind, Some(name), format_args!("{name} {passed}")),
+            None => {}
+        }
+    }
+    found.1
+}
+
+pub(super) fn of_cluster(input: &Input<'_>, cluster: &Cluster, redundancy: Option<&Redundancy>) -> Vec<Finding> {
+    let mut found = Findings(input, Vec::new());
+    if cluster.is_bootstrapping() || cluster.initialize.is_none() && input.report.system_id.is_none() {
+        return found.1;
+    }
+    for (name, _) in cluster.lost_members() {
+        let text = format_args!("{name} is lost: its host or its agent is down, or cannot reach the DCS");
+        found.holds(Kind::MemberLost, Some(name.as_str()), LOST, text);
+    }
+    for (name, member) in &cluster.members {
+        let subject = Some(name.as_str());
+        found.is_over(Kind::MemberLost, subject, format_args!("{name} is back"));
+        match &member.stalled {
+            Some(cause) => {
+                found.holds(Kind::Stall, subject, Duration::ZERO, format_args!("{name} is stalled: {cause}"))
+            }
+            None => found.is_over(Kind::Stall, subject, format_args!("{name} is no longer stalled")),
+        }
+    }
+    // A recovery stops all members on purpose, and has events of its own.
+    if cluster.active_pitr().is_none() {
+        leadership(&mut found, cluster);
+        redundancy.into_iter().for_each(|redundancy| failover(&mut found, cluster, redundancy));
+    }
+    redundancy.into_iter().for_each(|redundancy| voters(&mut found, cluster, redundancy));
+    found.1
+}
+
+fn leadership(found: &mut Findings<'_>, cluster: &Cluster) {
+    let report = found.0.report;
+    let busy = if report.pause { MAINTENANCE } else { LEADER_BUSY };
+    match cluster.leader_name() {
+        Some(name) if leader::is_serving(cluster) => {
+            found.is_over(Kind::NoLeader, None, format_args!("the cluster has a running leader again: {name}"));
+        }
+        Some(name) => {
+            let text = format_args!("{name} holds the leader lock, but does not run as the primary; see tamadactl why");
+            found.holds(Kind::NoLeader, None, busy, text);
+        }
+        None => {
+            let delay = if report.pause || cluster.failover.is_some() { busy } else { LOST + report.loop_wait };
+            let (name, cause) = (&report.name, report.diagnosis.cause.as_ref().unwrap_or(&report.status_message));
+            found.holds(
+                Kind::NoLeader,
+                None,
+                delay,
+                format_args!("the cluster has no leader; {name} reports: {cause}"),
+            );
+        }
+    }
+}
+
+fn failover(found: &mut Findings<'_>, cluster: &Cluster, redundancy: &Redundancy) {
+    let Some(leader) = cluster.leader_name().filter(|name| Some(*name) == redundancy.leader.as_ref()) else { return };
+    let is_busy = |member: &Member| {
+        let states = [State::CreatingReplica, State::Starting, State::Restarting, State::Stopping];
+        states.iter().any(|state| member.state.as_deref() == Some(state.text()))
+    };
+    match &redundancy.failover_obstacle {
+        None => found.is_over(Kind::FailoverImpossible, None, format_args!("a failover is possible again")),
+        // A cluster of one member is meant to have no failover, or is still being built.
+        Some(_) if cluster.members.len() + cluster.lost_members().count() < 2 => {}
+        Some(reason) => {
+            let is_planned = found.0.report.pause || cluster.members.values().any(|member| is_busy(member));
+            let text = format_args!("if {leader} failed now, no member would be promoted: {reason}");
+            found.holds(Kind::FailoverImpossible, None, if is_planned { MAINTENANCE } else { DEGRADED }, text);
+        }
+    }
+}
+
+fn voters(found: &mut Findings<'_>, cluster: &Cluster, redundancy: &Redundancy) {
+    let (Some(voters), list) = (&redundancy.voters, found.0.list) else { return };
+    for voter in voters {
+        let address = voter.address.as_str();
+        let name = voter.name.as_ref().map_or_else(String::new, |name| format!("{name} at "));
+        match &voter.problem {
+            None => {
+                found.is_over(Kind::DcsNodeLost, Some(address), format_args!("the DCS node {name}{address} is back"))
+            }
+            Some(_) if cluster.lost_members().any(|(lost, _)| voter.name.as_deref() == Some(lost.as_str())) => {}
+            Some(problem) => {
+                let text = format_args!("the DCS node {name}{address} is lost: {problem}");
+                found.holds(Kind::DcsNodeLost, Some(address), DEGRADED, text);
+            }
+        }
+    }
+    let lost = list.open().filter(|event| event.kind == Kind::DcsNodeLost).filter_map(|event| event.subject.as_deref());
+    for address in lost.filter(|address| voters.iter().all(|voter| voter.address != *address)) {
+        found.is_over(
+            Kind::DcsNodeLost,
+            Some(address),
+            format_args!("the lost DCS node {address} is no longer a voter"),
+        );
+    }
+}

@@ -1,0 +1,170 @@
+//! Each test shows a member a series of DCS states, for some seconds each.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use tamada_model::{
+    AgentId, KeyVersion, Pitr, PitrPhase, RecoveryTarget, Removal, RestorePlan, Roster, Timeline, Versioned,
+};
+use tamada_wire::fixture;
+
+use super::*;
+
+/// Member `b` of a cluster that `a` leads.
+struct Watcher {
+    detector: Detector,
+    report: Report,
+    list: EventList,
+    inspected: Inspected,
+    rank: usize,
+    seconds: u64,
+}
+
+impl Watcher {
+    fn new() -> Self {
+        let report = Report { ttl: Duration::from_secs(3), loop_wait: Duration::from_secs(1), ..fixture::standby() };
+        let (list, inspected) = Default::default();
+        let mut watcher = Self { detector: Detector::new(None), report, list, inspected, rank: 0, seconds: 0 };
+        assert_eq!(watcher.sees(100, cluster("a", "a b", &[])), "");
+        watcher
+    }
+
+    /// The kinds of the new events. `None` is a DCS that cannot be read.
+    fn sees(&mut self, seconds: u64, cluster: impl Into<Option<Cluster>>) -> String {
+        let (cluster, mut kinds) = (cluster.into().map(Arc::new), Vec::new());
+        for _ in 0..seconds {
+            self.seconds += 1;
+            let time = Duration::from_secs(self.seconds);
+            let now = Now { mono: Mono::new(time), wall: Wall::from_micros(time.as_micros() as i64) };
+            if cluster.is_some() {
+                self.report.cluster = cluster.clone();
+                (self.report.cluster_seen_at, self.report.dcs_last_seen) = (Some(now.mono), now.wall);
+            }
+            let input = Input { report: &self.report, list: &self.list, rank: Some(self.rank), now };
+            let events = self.detector.step(&input, &self.inspected);
+            kinds.extend(events.iter().map(|event| word(event.kind)));
+            self.list = self.list.merged(&events);
+        }
+        kinds.join(" ")
+    }
+
+    fn last_text(&self) -> &str {
+        &self.list.all().last().unwrap().text
+    }
+}
+
+fn key<T>(value: T) -> Option<Versioned<T>> {
+    Some(Versioned { version: KeyVersion::new("1"), value })
+}
+
+/// A member is `NAME` or `NAME:STATE`.
+fn cluster(leader: &str, members: &str, more: &[(&str, Value)]) -> Cluster {
+    let mut cluster = fixture::cluster(&[&[("leader", json!(leader))], more].concat());
+    for member in members.split(' ') {
+        let (name, state) = member.split_once(':').unwrap_or((member, "running"));
+        let member = tamada_model::Member {
+            state: Some(state.into()),
+            role: tamada_model::Role::parse(if name == leader { "primary" } else { "replica" }),
+            stalled: (state == "stalled").then(|| "its disk hangs".into()),
+            agent: Some(AgentId { instance: 1, process: 1 }),
+            ..Default::default()
+        };
+        cluster.members.insert(name.into(), Arc::new(member));
+    }
+    let members = ["a", "b"].map(|name| (name.into(), Default::default())).into();
+    Cluster { roster: key(Roster { members, ..Roster::default() }), ..cluster }
+}
+
+fn promoted(members: &str, reason: &str) -> Cluster {
+    cluster("b", members, &[("history", json!([[1, 7, reason, "2030-01-01T00:00:00+00:00", "b"]]))])
+}
+
+#[test]
+fn a_failover_has_its_cause_duration_and_loss() {
+    let (mut b, potential) = (Watcher::new(), "r; may have lost what a wrote after 0/7");
+    assert_eq!(b.sees(2, cluster("", "b", &[])) + &b.sees(1, cluster("b", "b", &[])), "");
+    assert_eq!(b.sees(1, promoted("b", potential)), "failover");
+    assert_eq!(
+        b.last_text(),
+        "failover from a to b, because a stopped renewing the leader lock; it took about 5 s and may have lost what a \
+         wrote after 0/7"
+    );
+    assert_eq!(b.sees(100, promoted("b", potential)), "member-lost");
+    b.detector = Detector::new(Some("a".into()));
+    assert_eq!(b.sees(100, promoted("b", potential)), "");
+    let rewound = promoted("a b", "r; lost 3 transactions, 2 bytes of WAL from 0/7 to 0/9");
+    assert_eq!(b.sees(100, rewound), "failover-loss member-back");
+}
+
+#[test]
+fn the_cause_follows_from_the_keys_without_a_leader() {
+    let later = json!({"leader": "a", "scheduled_at": "2030-01-01T00:00:00+00:00"});
+    for (members, key, text) in [
+        ("a:stopped b", ("failover", json!({"leader": "a"})), "switchover from a to b, on request;"),
+        ("b", ("failover", json!({"leader": "a"})), "stopped renewing"),
+        ("b", ("failover", json!({"member": "b"})), "on request; it took about 4 s and may have lost"),
+        ("a:crashed b", ("failover", later), "PostgreSQL was down on a"),
+        ("a:stalled b", ("status", json!({})), "a was stalled"),
+    ] {
+        let mut b = Watcher::new();
+        b.sees(1, cluster("", members, &[key]));
+        b.sees(1, promoted(members, "r"));
+        assert!(b.last_text().contains(text), "{}", b.last_text());
+    }
+}
+
+#[test]
+fn a_member_records_what_the_one_before_it_did_not() {
+    let mut b = Watcher { rank: 1, ..Watcher::new() };
+    assert_eq!(b.sees(60, promoted("b", "r")), "");
+    b.rank = 0;
+    assert_eq!(b.sees(1, promoted("b", "r")), "failover member-lost");
+}
+
+#[test]
+fn restarts_raise_no_alarm_unless_they_go_on() {
+    let mut b = Watcher::new();
+    assert_eq!(b.sees(40, cluster("a", "a:restarting b", &[])) + &b.sees(8, cluster("a", "a", &[])), "");
+    let found = |failover_obstacle| Some(Redundancy { leader: Some("a".into()), failover_obstacle, voters: None });
+    b.inspected.redundancy = found(Some("b is starting".into()));
+    let mut restart = || b.sees(200, cluster("a", "a b:starting", &[])) + &b.sees(10, cluster("a", "a b", &[]));
+    assert_eq!([restart(), restart(), restart()], ["", "", "failover-impossible"]);
+    b.inspected.redundancy = found(None);
+    assert_eq!(b.sees(10, cluster("a", "a b", &[])), "failover-possible");
+    assert_eq!(b.sees(1000, cluster("", "a b", &[("initialize", json!(""))])), "");
+}
+
+#[test]
+fn conditions_begin_and_end_once() {
+    let mut b = Watcher::new();
+    assert_eq!(b.sees(100, cluster("", "a:stalled b", &[])), "stall no-leader");
+    assert_eq!(b.sees(100, None), "dcs-lost");
+    assert_eq!(b.sees(100, cluster("a", "a b", &[])), "dcs-back stall-ended leader-back");
+    for (check, kinds) in
+        [(Some(Check::Failed("x".into())), "archiving-fails"), (None, ""), (Some(Check::Passed), "archiving-works")]
+    {
+        b.inspected.archiving = check;
+        assert_eq!(b.sees(100, cluster("a", "a b", &[])), kinds);
+    }
+    assert_eq!(b.sees(100, promoted("b", "r")), "failover member-lost");
+    let roster = key(Roster { removed: [("a".into(), Removal::default())].into(), ..Roster::default() });
+    assert_eq!(b.sees(100, Cluster { roster, ..promoted("b", "r") }), "member-removed");
+    assert_eq!(b.list.open().count(), 0);
+}
+
+#[test]
+fn a_recovery_is_neither_a_failover_nor_a_lost_leader() {
+    let plan = RestorePlan { target: RecoveryTarget::Name("x".into()), backup: "f".into(), timeline: Timeline::FIRST };
+    let mut b = Watcher::new();
+    for (leader, phase, kinds) in [
+        ("", PitrPhase::Restoring, "recovery-started"),
+        ("", PitrPhase::Failed, "recovery-failed"),
+        ("b", PitrPhase::Promoting, ""),
+        ("b", PitrPhase::Completed, "recovery-completed"),
+    ] {
+        let (overwritten, reached, error, completed) = Default::default();
+        let (member, plan, last_timeline) = ("b".into(), plan.clone(), Timeline::FIRST);
+        let pitr = key(Pitr { id: 1, member, plan, phase, last_timeline, overwritten, reached, error, completed });
+        assert_eq!(b.sees(100, Cluster { pitr, ..cluster(leader, "a b", &[]) }), kinds);
+    }
+}

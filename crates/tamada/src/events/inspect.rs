@@ -1,0 +1,116 @@
+//! Gathers the facts for events that no report has. A cheap check decides when the costly one is made.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_clock as clock;
+use tamada_diagnose::doctor::{CERTIFICATE_WARNING, MAX_ARCHIVE_DELAY, redundancy};
+use tamada_model::{Cluster, Mono};
+use tamada_postgres::Upkeep;
+use tamada_wire::time::ZonedTime;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use super::detect::Check;
+use super::{Shared, replace};
+use crate::diagnostics::{archive_backlog, certificates};
+
+const TIMEOUT: Duration = Duration::from_secs(3);
+const HOST_INTERVAL: Duration = Duration::from_secs(15);
+const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(3600);
+/// PostgreSQL waits a minute after three failed attempts, so one bad moment delays a file that long.
+const ARCHIVE_GRACE_SECONDS: f64 = 75.0;
+const CLUSTER_INTERVAL: Duration = Duration::from_secs(5);
+const SURVEY_INTERVAL: Duration = Duration::from_secs(300);
+/// Shorter than the delay of the events, so that each rests on two surveys.
+const SURVEY_INTERVAL_WITH_PROBLEM: Duration = Duration::from_secs(15);
+
+pub(super) async fn host(shared: Arc<Shared>) {
+    let (mut next_read, mut layers) = (Mono::default(), shared.layers());
+    loop {
+        sleep(HOST_INTERVAL).await;
+        let archiving = archiving(&shared).await;
+        shared.inspected.send_modify(|inspected| inspected.archiving = archiving);
+        let (before, now) = (std::mem::replace(&mut layers, shared.layers()), clock::now().mono);
+        if now >= next_read || !Arc::ptr_eq(&before, &layers) {
+            let check = certificate(&shared).await;
+            next_read = now + if check == Some(Check::Passed) { CERTIFICATE_INTERVAL } else { HOST_INTERVAL * 4 };
+            shared.inspected.send_modify(|inspected| inspected.certificates = check);
+        }
+    }
+}
+
+async fn upkeep(shared: &Shared) -> Option<Upkeep> {
+    shared.report().postgres.as_ref()?.probe.live()?;
+    timeout(TIMEOUT, shared.inputs.postgres.upkeep()).await.ok()?.ok()
+}
+
+async fn archiving(shared: &Shared) -> Option<Check> {
+    let data_dir = shared.layers().checked.postgres.data_dir.clone();
+    let backlog = spawn_blocking(move || archive_backlog(&data_dir)).await.ok()?.ok()?;
+    let waited = backlog.oldest_at.map_or(0.0, |oldest| clock::now().wall.seconds_from(oldest));
+    if waited < ARCHIVE_GRACE_SECONDS {
+        return Some(Check::Passed);
+    }
+    let server = upkeep(shared).await?;
+    let problem = match server.failed_archive {
+        _ if !server.archives => return Some(Check::Passed),
+        Some(file) => format!("cannot archive {file}"),
+        None if waited > MAX_ARCHIVE_DELAY.as_secs_f64() => "does not keep up with archiving".to_owned(),
+        None => return None,
+    };
+    Some(Check::Failed(format!("{} {problem}; WAL files waiting: {}", shared.name, backlog.files)))
+}
+
+/// Any client may read the events, so the text names the setting and not the file.
+async fn certificate(shared: &Shared) -> Option<Check> {
+    let (layers, of_postgres) = (shared.layers(), upkeep(shared).await.map(|server| server.tls_files));
+    let has_all_files = of_postgres.is_some();
+    let all = spawn_blocking(move || certificates(&layers.checked, of_postgres.unwrap_or_default())).await.ok()?;
+    let first = all.iter().filter_map(|file| Some((*file.expires_at.as_ref().ok()?, &file.setting))).min();
+    match first.filter(|(at, _)| at.seconds_from(clock::now().wall) < CERTIFICATE_WARNING.as_secs_f64()) {
+        Some((at, setting)) => {
+            let (name, at) = (&shared.name, ZonedTime::utc(at).format("%Y-%m-%d %H:%M"));
+            Some(Check::Failed(format!("the certificate in {setting} of {name} is valid only until {at} UTC")))
+        }
+        None => has_all_files.then_some(Check::Passed),
+    }
+}
+
+/// Only the member that records the cluster's events asks the others and the DCS nodes.
+pub(super) async fn cluster(shared: Arc<Shared>) {
+    let (mut surveyed, mut next_survey) = (None, Mono::default());
+    loop {
+        sleep(CLUSTER_INTERVAL).await;
+        let (report, now) = (shared.report(), clock::now().mono);
+        let records = shared.peers.borrow().rank(&report) == Some(0) && report.is_fresh(now);
+        let Some(cluster) = report.cluster.as_ref().filter(|_| records) else {
+            surveyed = None;
+            shared.inspected.send_modify(|inspected| inspected.redundancy = None);
+            continue;
+        };
+        let outline = (outline(cluster), voters_in_contact(&shared).await);
+        if replace(&mut surveyed, |_| Some(outline)) || now >= next_survey {
+            let found = Box::pin(redundancy(&shared.inputs.client, &shared.layers().checked, cluster)).await;
+            let has_problem = cluster.members.len() > 1 && found.failover_obstacle.is_some()
+                || found.voters.iter().flatten().any(|voter| voter.problem.is_some());
+            next_survey = now + if has_problem { SURVEY_INTERVAL_WITH_PROBLEM } else { SURVEY_INTERVAL };
+            shared.inspected.send_modify(|inspected| inspected.redundancy = Some(found));
+        }
+    }
+}
+
+/// What a failover depends on in the keys, except for the WAL positions, which change all the time.
+fn outline(cluster: &Cluster) -> impl PartialEq + use<> {
+    let members = cluster.members.iter().map(|(name, key)| {
+        (name.clone(), key.agent, key.state.clone(), key.is_streaming(), key.tags.nofailover(), key.timeline)
+    });
+    let config = cluster.config.as_ref().map(|config| config.version.clone());
+    (cluster.leader_name().cloned(), members.collect::<Vec<_>>(), cluster.trusted_sync().cloned(), config)
+}
+
+async fn voters_in_contact(shared: &Shared) -> Option<Vec<bool>> {
+    let status = shared.inputs.embedded_store.as_ref()?.status(TIMEOUT).await.ok()?;
+    let voters = status.members.iter().filter(|node| node.voter);
+    Some(voters.map(|node| node.last_contact.is_some_and(|ago| ago < TIMEOUT)).collect())
+}
