@@ -10,6 +10,14 @@ use serde_json::{Value, json};
 use crate::member::MemberView;
 use crate::overview::Overview;
 
+/// These take the cluster from the host's configuration, or from the directory of `tamada init`.
+const DAY_TWO: [(&str, &str); 4] = [
+    ("Allow clients", "sudo tamadactl hba add 'hostssl DB USER ADDRESS/BITS scram-sha-256'"),
+    ("Rotate a password", "sudo tamadactl password rotate replication"),
+    ("Add a host, where tamada init ran", "tamada init add DIRECTORY NAME=ADDRESS"),
+    ("Change a host's address, where tamada init ran", "tamada init replace DIRECTORY NAME=ADDRESS"),
+];
+
 pub struct Commands<'a> {
     pub scope: &'a str,
 }
@@ -17,7 +25,10 @@ pub struct Commands<'a> {
 impl Commands<'_> {
     /// `sudo tamadactl VERB SCOPE ARGUMENTS…`. An ordinary user cannot read the installed configuration.
     pub fn line(&self, verb: &str, arguments: &[&str]) -> String {
-        let words = [&[self.scope], arguments].concat();
+        Self::with_words(verb, [&[self.scope], arguments].concat())
+    }
+
+    fn with_words(verb: &str, words: Vec<&str>) -> String {
         let separator = if words.iter().any(|word| word.starts_with('-')) { " --" } else { "" };
         format!("sudo tamadactl {verb}{separator} {}", words.into_iter().map(quoted).collect::<Vec<_>>().join(" "))
     }
@@ -33,27 +44,45 @@ impl Commands<'_> {
                 action("Check the DCS nodes and the members", self.line("doctor", &[])),
             ]);
         }
+        if overview.facts.keys.active_pitr().is_some() {
+            return json!([
+                action("Follow, confirm or retry the recovery", self.line("pitr --resume", &[])),
+                action("Abort the recovery", self.line("pitr --abort", &[])),
+                action("List the backups", self.line("backups", &[])),
+            ]);
+        }
         let pause = match overview.mode.pause {
             true => action("Turn automatic failover on", self.line("resume", &[])),
             false => action("Turn automatic failover off", self.line("pause", &[])),
         };
         let mut actions = vec![
             pause,
-            action("Restart all members, one by one", self.line("restart --rolling", &[])),
+            action("Apply pending restarts or a minor upgrade", self.line("restart --rolling", &[])),
+            action("Restart all members, one by one", self.line("restart --rolling --all", &[])),
             action("Change the configuration", self.line("edit-config", &[])),
             action("List the backups", self.line("backups", &[])),
+            action("List all events", self.line("events", &[])),
+            action("Send a test notification", self.line("notify test", &[])),
+            action("List the rules for clients", self.line("hba list", &[])),
         ];
+        actions.extend(DAY_TWO.map(|(label, command)| action(label, command.to_owned())));
         if has_scheduled_switchover {
             actions.insert(0, action("Cancel the scheduled switchover", self.line("flush", &["switchover"])));
         }
         actions.into()
     }
 
-    /// Every command but `why` needs the DCS, and the member's agent.
+    /// Every command but `why` needs the DCS, and must wait for the end of a recovery.
     pub fn for_member(&self, member: &MemberView, overview: &Overview<'_>) -> Value {
         let name = member.name();
         let mut actions = vec![action("Explain its state", self.line("why", &[name]))];
-        if !member.responds || overview.facts.dcs_error.is_some() {
+        if overview.facts.dcs_error.is_some() || overview.facts.keys.active_pitr().is_some() {
+            return actions.into();
+        }
+        let remove = Self::with_words(&format!("member remove --cluster={}", quoted(self.scope)), vec![name]);
+        let remove = action("Remove it from the cluster", remove);
+        if !member.responds {
+            actions.push(remove);
             return actions.into();
         }
         let has_leader = overview.members.iter().any(|other| other.is_leader && other.responds);
@@ -68,6 +97,7 @@ impl Commands<'_> {
         if has_leader && !member.is_leader {
             actions.push(action("Delete its data and clone it again", self.line("reinit", &[name])));
         }
+        actions.push(remove);
         actions.into()
     }
 }

@@ -17,8 +17,8 @@ use tamada_diagnose::{DcsNodeHealth, Explanation, Inspector};
 use tamada_model::{Cluster, MemberName};
 use tokio::time::{sleep, timeout};
 
-use crate::Dashboard;
 use crate::overview::{self, Checkup, Facts};
+use crate::{Dashboard, cards};
 
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1300);
@@ -51,12 +51,13 @@ pub async fn run(dashboard: &Dashboard) {
     loop {
         let layers = changes.borrow_and_update().clone();
         let scope = dashboard.reports.borrow().scope.clone();
+        let name = dashboard.reports.borrow().name.clone();
         let inspector = || Inspector::new(layers.local.clone(), &scope);
         let (shared, nodes) = (RefCell::default(), RefCell::default());
         tokio::select! {
             () = watch_members(inspector(), dashboard, &layers, &shared, &nodes) => {}
             () = watch_dcs_nodes(inspector(), &nodes) => {}
-            () = run_doctor(inspector(), &shared) => {}
+            () = run_doctor(inspector(), name.as_str(), &layers, &shared) => {}
             reloaded = changes.wait_for(|new| !new.local.has_same_content(&layers.local)) => {
                 if reloaded.is_err() {
                     return;
@@ -99,7 +100,9 @@ async fn watch_members(
                 };
                 let checkup = shared.borrow_mut().update(condition);
                 let (dcs, keys, at) = (layers.checked.dcs.name(), &*keys, clock::now().wall);
-                let facts = Facts { at, keys, dcs, dcs_error, dcs_nodes, problem, members, statuses, checkup };
+                let list = dashboard.events.borrow().clone();
+                let events = list.all();
+                let facts = Facts { at, keys, dcs, dcs_error, dcs_nodes, problem, members, statuses, checkup, events };
                 dashboard.publish(&overview::document(&report, facts));
             }
             Err(error) => dashboard.publish(&json!({"error": error})),
@@ -126,7 +129,8 @@ fn known_names(keys: &Cluster, before: Vec<MemberName>) -> Vec<MemberName> {
     let former_leaders = keys.history.iter().flat_map(|key| &key.value).filter_map(|entry| entry.new_leader.clone());
     let has_slot = |name: &MemberName| keys.status.retain_slots.iter().any(|slot| *slot == name.slot_name());
     let absent = before.into_iter().chain(former_leaders).filter(has_slot);
-    keys.members.keys().cloned().chain(absent).collect::<BTreeSet<_>>().into_iter().collect()
+    let listed = keys.members.keys().chain(keys.roster_entries().map(|(name, _)| name));
+    listed.cloned().chain(absent).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// `GET /patroni` of every member that responds. The positions in the member keys are up to one `loop_wait` old.
@@ -151,7 +155,7 @@ async fn watch_dcs_nodes(mut inspector: Inspector, nodes: &RefCell<Vec<DcsNodeHe
     }
 }
 
-async fn run_doctor(mut inspector: Inspector, shared: &RefCell<Shared>) {
+async fn run_doctor(mut inspector: Inspector, own_name: &str, layers: &Layers, shared: &RefCell<Shared>) {
     let mut checked = Condition::default();
     loop {
         let changed = async {
@@ -161,8 +165,10 @@ async fn run_doctor(mut inspector: Inspector, shared: &RefCell<Shared>) {
         };
         let _ = timeout(DOCTOR_INTERVAL - DOCTOR_MIN_INTERVAL, changed).await;
         checked = shared.borrow().condition.clone();
-        if let Ok(results) = inspector.doctor().await {
-            let checkup = Checkup { at: clock::now().wall, results, is_outdated: false };
+        if let Ok((observed, results)) = inspector.doctor().await {
+            let routers = cards::routers(&observed, own_name, layers.checked.router.as_ref());
+            let backups = cards::backups(&observed, &results);
+            let checkup = Checkup { at: clock::now().wall, results, routers, backups, is_outdated: false };
             shared.borrow_mut().checkup = Some((checked.clone(), checkup));
         }
         sleep(DOCTOR_MIN_INTERVAL).await;

@@ -1,26 +1,32 @@
 //! The promotions in the `history` key, each with what it lost.
 
 use serde_json::{Value, json};
+use tamada_diagnose::promotion::is_recovery;
 use tamada_model::{Cluster, HistoryEntry, Loss, Wall};
+use tamada_wire::events::{Event, Kind};
 use tamada_wire::time;
+
+use crate::incident::{change_of, data_loss};
 
 /// The key is unbounded by default, and the overview is sent every second.
 const MAX_ENTRIES: usize = 50;
 
 /// The newest comes first. A promotion may skip a timeline ID, so the new timeline is taken from what follows.
-pub fn promotions(keys: &Cluster, leader_timeline: Option<u64>) -> Value {
+pub fn promotions(keys: &Cluster, events: &[Event], leader_timeline: Option<u64>) -> Value {
     let entries = keys.history.iter().flat_map(|key| key.value.iter().rev()).take(MAX_ENTRIES);
     let mut next = leader_timeline;
     let promotion = |entry: &HistoryEntry| {
         let from = u64::from(entry.timeline);
         let to = next.replace(from).filter(|to| *to > from).unwrap_or(from + 1);
-        let loss = match entry.loss {
-            Some(Loss::Potential(_)) => "possible",
-            Some(Loss::Nothing) => "none",
-            Some(Loss::Discarded(_)) => "lost",
-            None => "unrecorded",
+        let (kind, loss) = match (change_of(entry, events), &entry.loss) {
+            _ if is_recovery(entry) => ("recovery", json!("discarded")),
+            (Some((event, change)), _) if event.kind == Kind::Switchover => ("switchover", json!(change.loss)),
+            (Some((_, change)), _) => ("failover", json!(change.loss)),
+            (None, Some(loss)) => ("failover", json!(data_loss(loss))),
+            (None, None) => ("promotion", json!("unrecorded")),
         };
         json!({
+            "kind": kind,
             "from": from,
             "to": to,
             "lsn": entry.lsn.to_string(),
@@ -55,7 +61,7 @@ mod tests {
         ];
         let stored = serde_json::to_vec(&entries.map(|(timeline, reason)| (timeline, 1, reason))).unwrap();
         let history = Versioned { version: KeyVersion::new("1"), value: parse_history(&stored).unwrap() };
-        let promotions = promotions(&Cluster { history: Some(history), ..Cluster::default() }, Some(7));
+        let promotions = promotions(&Cluster { history: Some(history), ..Cluster::default() }, &[], Some(7));
         let column =
             |field: &str| promotions.as_array().unwrap().iter().map(|row| row[field].clone()).collect::<Value>();
         assert_eq!(column("to"), json!([7, 5, 4, 2]));

@@ -4,9 +4,12 @@
 //! overviews come from a thread that starts with the first request and ends soon after the last.
 
 mod actions;
+mod cards;
 mod collect;
+mod events;
 mod files;
 mod history;
+mod incident;
 mod member;
 mod overview;
 mod verdict;
@@ -20,6 +23,7 @@ use tamada_api::server::DashboardReply;
 use tamada_clock as clock;
 use tamada_config::Layers;
 use tamada_model::{Mono, Report};
+use tamada_wire::events::EventList;
 use tokio::sync::watch;
 use tracing::subscriber::NoSubscriber;
 
@@ -30,6 +34,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Dashboard {
     layers: watch::Receiver<Arc<Layers>>,
     reports: watch::Receiver<Arc<Report>>,
+    events: watch::Receiver<Arc<EventList>>,
     /// `Some` while the thread runs.
     session: Arc<Mutex<Option<Session>>>,
 }
@@ -40,8 +45,12 @@ struct Session {
 }
 
 impl Dashboard {
-    pub fn new(layers: watch::Receiver<Arc<Layers>>, reports: watch::Receiver<Arc<Report>>) -> Self {
-        Self { layers, reports, session: Arc::default() }
+    pub fn new(
+        layers: watch::Receiver<Arc<Layers>>,
+        reports: watch::Receiver<Arc<Report>>,
+        events: watch::Receiver<Arc<EventList>>,
+    ) -> Self {
+        Self { layers, reports, events, session: Arc::default() }
     }
 
     /// `path` is what follows `/ui/`. Never blocks.

@@ -4,7 +4,8 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 use tamada_api::client::member::endpoint;
 use tamada_config::masked_entry;
-use tamada_model::{Cluster, Code, Lsn, MemberName, Timeline};
+use tamada_diagnose::doctor::elapsed;
+use tamada_model::{Cluster, Code, Lsn, MemberName, RosterEntry, Timeline};
 use tamada_wire::rest::{ClusterMode, MemberWhy};
 
 use crate::overview::Facts;
@@ -23,7 +24,7 @@ pub struct MemberView {
     synchronous: Option<&'static str>,
     /// The member that sends it WAL.
     upstream: Option<String>,
-    address: Option<String>,
+    pub address: Option<String>,
     dashboard_url: Option<String>,
     pub timeline: Option<u64>,
     lsn: Option<String>,
@@ -38,7 +39,28 @@ pub struct MemberView {
 
 pub fn views(facts: &Facts<'_>, mode: ClusterMode) -> Vec<MemberView> {
     let head = head_of_wal(facts);
-    facts.members.iter().map(|why| view(why, facts, mode, head)).collect()
+    let mut members = facts.members.clone();
+    for (name, entry) in facts.keys.lost_members() {
+        members.retain(|why| why.name != name.as_str() || why.code != Code::MemberAbsent.text());
+        if members.iter().all(|why| why.name != name.as_str()) {
+            members.push(lost(name, entry, facts));
+        }
+    }
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    members.iter().map(|why| view(why, facts, mode, head)).collect()
+}
+
+/// A member of the roster without a member key. It is also listed while the DCS cannot be read.
+fn lost(name: &MemberName, entry: &RosterEntry, facts: &Facts<'_>) -> MemberWhy {
+    MemberWhy {
+        name: name.to_string(),
+        code: Code::MemberAbsent.text().to_owned(),
+        severity: Code::MemberAbsent.severity().text().to_owned(),
+        seconds: entry.lost_since.map(|since| elapsed(since, facts.at).as_secs()),
+        cause: Some("its host or its agent is down, or cannot reach the DCS".to_owned()),
+        hint: Some(format!("start {name}; if it will not return, remove it with tamadactl member remove")),
+        ..MemberWhy::default()
+    }
 }
 
 /// What lag is measured against: the position of the last known leader or, if it does not respond, the last that it
@@ -82,10 +104,13 @@ fn view(why: &MemberWhy, facts: &Facts<'_>, mode: ClusterMode, head: Lsn) -> Mem
         pending_restart: status["pending_restart"] == true,
         synchronous: (is_listed && !is_leader).then_some(if mode.quorum { "quorum" } else { "sync" }),
         upstream: upstream(&why.name, facts).or_else(|| intended_upstream(&name, status, keys)),
-        address: key.and_then(|key| key.address()).map(|(host, port)| match host.contains(':') {
-            true => format!("[{host}]:{port}"),
-            false => format!("{host}:{port}"),
-        }),
+        address: key
+            .and_then(|key| key.address())
+            .map(|(host, port)| match host.contains(':') {
+                true => format!("[{host}]:{port}"),
+                false => format!("{host}:{port}"),
+            })
+            .or_else(|| keys.hosts_by_member().remove(&name)),
         dashboard_url: key.and_then(|key| endpoint(key.api_url.as_deref()?, "/ui/")).filter(is_web),
         lsn: newest_position(status).map(|lsn| lsn.to_string()),
         receive_lag: lag(newest_position(status)),
@@ -131,7 +156,7 @@ impl MemberView {
 
 #[cfg(test)]
 mod tests {
-    use tamada_model::{HistoryEntry, KeyVersion, SyncState, Versioned, Wall};
+    use tamada_model::{HistoryEntry, KeyVersion, SyncState, Versioned};
 
     use super::*;
 
@@ -158,15 +183,9 @@ mod tests {
     fn facts<'a>(keys: &'a Cluster, statuses: &Value) -> Facts<'a> {
         let statuses = statuses.as_object().unwrap();
         Facts {
-            at: Wall::default(),
-            keys,
-            dcs: "raft",
-            dcs_error: None,
-            dcs_nodes: Vec::new(),
-            problem: None,
             members: statuses.keys().map(|name| MemberWhy { name: name.clone(), ..MemberWhy::default() }).collect(),
             statuses: statuses.clone().into_iter().collect(),
-            checkup: None,
+            ..Facts::of_keys(keys)
         }
     }
 

@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use tamada_diagnose::{DcsNodeHealth, Problem};
 use tamada_model::{Cluster, Report, Wall};
+use tamada_wire::events::Event;
 use tamada_wire::rest::{ClusterMode, MemberWhy, cluster_document};
 
 use crate::actions::Commands;
+use crate::cards::{self, Row};
 use crate::history::millis;
 use crate::member::{self, MemberView};
-use crate::{history, verdict};
+use crate::{events, history, verdict};
 
 pub struct Facts<'a> {
     pub at: Wall,
@@ -25,14 +27,26 @@ pub struct Facts<'a> {
     /// `GET /patroni` of the members that responded.
     pub statuses: BTreeMap<String, Value>,
     pub checkup: Option<Checkup>,
+    /// The oldest comes first.
+    pub events: &'a [Event],
+}
+
+#[cfg(test)]
+impl<'a> Facts<'a> {
+    pub fn of_keys(keys: &'a Cluster) -> Self {
+        let (at, dcs_error, dcs_nodes, problem, members, statuses, checkup, events) = Default::default();
+        Self { at, keys, dcs: "raft", dcs_error, dcs_nodes, problem, members, statuses, checkup, events }
+    }
 }
 
 /// One run of `doctor`.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Checkup {
     pub at: Wall,
     /// The worst comes first.
     pub results: Vec<Value>,
+    pub routers: Vec<Row>,
+    pub backups: Vec<Row>,
     /// The cluster has changed since.
     pub is_outdated: bool,
 }
@@ -62,7 +76,7 @@ pub fn document(report: &Report, facts: Facts<'_>) -> Value {
     let scheduled_switchover = cluster_document(facts.keys, &report.scope, *mode)["scheduled_switchover"].take();
     let leader_timeline = members.iter().find(|member| member.is_leader).and_then(|leader| leader.timeline);
     let member = |member: &MemberView| member.to_json(commands.for_member(member, &overview));
-    let node = |node: &DcsNodeHealth| json!({"address": node.address, "problem": node.problem});
+    let node = |node: &DcsNodeHealth| json!({"name": node.name, "address": node.address, "problem": node.problem});
     let doctor = |checkup: &Checkup| json!({"checked_at": millis(checkup.at), "outdated": checkup.is_outdated, "results": checkup.results});
     json!({
         "scope": report.scope,
@@ -78,7 +92,11 @@ pub fn document(report: &Report, facts: Facts<'_>) -> Value {
         "ttl": report.ttl.as_secs_f64(),
         "dcs": {"name": facts.dcs, "error": facts.dcs_error, "nodes": facts.dcs_nodes.iter().map(node).collect::<Value>()},
         "members": members.iter().map(member).collect::<Value>(),
-        "history": history::promotions(facts.keys, leader_timeline),
+        "history": history::promotions(facts.keys, facts.events, leader_timeline),
+        "events": events::latest(facts.events),
+        "clients": cards::clients(&overview),
+        "backups": facts.checkup.as_ref().map(|checkup| &checkup.backups),
+        "recovering": facts.keys.active_pitr().map(|key| key.value.member.as_str()),
         "doctor": facts.checkup.as_ref().map(doctor),
         "actions": commands.for_cluster(&overview, !scheduled_switchover.is_null()),
         "scheduled_switchover": scheduled_switchover,

@@ -3,20 +3,24 @@
 //! The rules are tried from the worst state to the best. Causes and hints are those of `why` and `doctor`.
 
 use serde::Serialize;
-use tamada_model::{Code, Severity};
+use tamada_model::{Code, Pitr, PitrPhase, Severity};
 
+use crate::incident::{self, Incident};
 use crate::member::MemberView;
 use crate::overview::Overview;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+/// The worst comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Level {
+pub enum Level {
     /// Clients cannot write, or data is at risk.
     Critical,
     Warning,
     /// A step that ends by itself.
     Info,
     Ok,
+    /// Or not in use.
+    Unknown,
 }
 
 #[derive(Debug, Serialize)]
@@ -26,11 +30,18 @@ pub struct Verdict {
     cause: Option<String>,
     hint: Option<String>,
     command: Option<String>,
+    incident: Option<Incident>,
 }
 
 impl Verdict {
     fn new(level: Level, headline: impl Into<String>) -> Self {
-        Self { level, headline: headline.into(), cause: None, hint: None, command: None }
+        Self { level, headline: headline.into(), cause: None, hint: None, command: None, incident: None }
+    }
+
+    /// Only for a cluster that serves its clients: in an outage, an earlier failover would be taken for its end.
+    fn after(self, incident: Option<Incident>) -> Self {
+        let has_loss = incident.as_ref().is_some_and(|incident| incident.may_have_lost_commits);
+        Self { level: if has_loss { self.level.min(Level::Warning) } else { self.level }, incident, ..self }
     }
 
     fn explained_by(self, member: &MemberView, overview: &Overview<'_>) -> Self {
@@ -58,6 +69,9 @@ pub fn of(overview: &Overview<'_>) -> Verdict {
             ..without_keys(problem.code, primary)
         };
     }
+    if let Some(verdict) = overview.facts.keys.pitr.as_ref().and_then(|key| in_recovery(&key.value, overview)) {
+        return verdict;
+    }
     match overview.members.iter().find(|member| member.is_leader) {
         Some(leader) if !leader.responds => silent_leader(leader, overview),
         Some(leader) if leader.has(Code::Stalled) || leader.has(Code::AgentStalled) && !overview.mode.pause => {
@@ -65,11 +79,51 @@ pub fn of(overview: &Overview<'_>) -> Verdict {
             Verdict::new(Level::Critical, headline).explained_by(leader, overview)
         }
         Some(leader) if leader.is_primary || overview.mode.standby_cluster && leader.has(Code::Leading) => {
-            with_leader(leader, overview)
+            with_leader(leader, overview).after(incident::recent(overview))
         }
         Some(leader) => leader_not_serving(leader, overview),
         None => without_leader(primary, overview),
     }
+}
+
+/// `None` once the recovery has ended.
+fn in_recovery(pitr: &Pitr, overview: &Overview<'_>) -> Option<Verdict> {
+    let Pitr { member: name, plan, .. } = pitr;
+    let follow = "follow it, or go back with --abort";
+    let (level, step, hint) = match pitr.phase {
+        PitrPhase::Completed | PitrPhase::Aborted => return None,
+        PitrPhase::Archiving => (Level::Warning, "the primary archives its last WAL".to_owned(), follow),
+        PitrPhase::Stopping => (Level::Warning, "the members are stopping".to_owned(), follow),
+        PitrPhase::Restoring => (Level::Warning, format!("{name} is being restored"), follow),
+        PitrPhase::AtTarget => (
+            Level::Warning,
+            format!("{name} is at the target, and waits for your confirmation"),
+            "check the restored data; then confirm, or go back with --abort",
+        ),
+        PitrPhase::Confirmed | PitrPhase::Promoting => {
+            (Level::Warning, format!("{name} is being promoted"), "follow it")
+        }
+        PitrPhase::Failed => (
+            Level::Critical,
+            format!("the restore of {name} has failed"),
+            "try again, choose another target, or go back with --abort",
+        ),
+    };
+    let member = overview.members.iter().find(|member| member.name() == name.as_str() && member.responds);
+    let (level, step, hint) = match member {
+        Some(_) => (level, step, hint),
+        None => (Level::Critical, format!("{name} does not respond"), "start that member, or go back with --abort"),
+    };
+    let obstacle = member.filter(|member| member.has(Code::PitrWaiting)).and_then(|member| member.why.cause.clone());
+    let cause = pitr.error.clone().or(obstacle).unwrap_or_else(|| {
+        format!("the target is {}, from backup {}; writes stop until {name} is promoted", plan.target, plan.backup)
+    });
+    Some(Verdict {
+        cause: Some(cause),
+        hint: Some(hint.to_owned()),
+        command: Some(overview.commands.line("pitr --resume", &[])),
+        ..Verdict::new(level, format!("Point-in-time recovery: {step}"))
+    })
 }
 
 fn without_keys(code: Code, primary: Option<&MemberView>) -> Verdict {
@@ -157,8 +211,23 @@ fn with_leader(leader: &MemberView, overview: &Overview<'_>) -> Verdict {
         |member: &&MemberView| !is(member, Severity::Info) && (!is(member, Severity::Ok) || member.why.hint.is_some());
     let troubled: Vec<&MemberView> = overview.members.iter().filter(needs_attention).collect();
     if let Some(first) = troubled.first() {
-        let verb = if troubled.len() == 1 { "needs" } else { "need" };
-        return state(Level::Warning, &format!("{} {verb} attention", names(&troubled))).explained_by(first, overview);
+        let what = match (troubled.iter().all(|member| member.has(Code::MemberAbsent)), troubled.len()) {
+            (true, 1) => "is down",
+            (true, _) => "are down",
+            (false, 1) => "needs attention",
+            (false, _) => "need attention",
+        };
+        return state(Level::Warning, &format!("{} {what}", names(&troubled))).explained_by(first, overview);
+    }
+    if let Some(node) = overview.facts.dcs_nodes.iter().find(|node| node.problem.is_some()) {
+        return Verdict {
+            cause: node.problem.as_ref().map(|problem| format!("{}: {problem}", node.address)),
+            command: Some(overview.commands.line("doctor", &[])),
+            ..state(
+                Level::Warning,
+                &format!("the DCS node {} needs attention", node.name.as_ref().unwrap_or(&node.address)),
+            )
+        };
     }
     if let Some(busy) = overview.members.iter().find(|member| is(member, Severity::Info)) {
         return state(Level::Info, &format!("{} is busy", busy.name())).explained_by(busy, overview);
@@ -188,33 +257,53 @@ fn names(members: &[&MemberView]) -> String {
 mod tests {
     use serde_json::json;
     use tamada_diagnose::Problem;
-    use tamada_model::{Cluster, KeyVersion, Versioned, Wall};
+    use tamada_model::{Cluster, KeyVersion, RecoveryTarget, RestorePlan, Roster, Timeline, Versioned};
     use tamada_wire::rest::{ClusterMode, MemberWhy};
 
     use super::*;
     use crate::overview::{Checkup, Facts};
 
-    /// Members are `name:code`, with `*` for a running primary. Other words: `lock=NAME`, `paused`, `no-dcs`, and
-    /// `doctor=STATUS` or `old-doctor=STATUS`.
+    fn key<T>(value: T) -> Versioned<T> {
+        Versioned { version: KeyVersion::new("1"), value }
+    }
+
+    fn recovery_of_a(phase: PitrPhase) -> Pitr {
+        let (id, backup, overwritten, reached, error, completed) = Default::default();
+        let plan = RestorePlan { target: RecoveryTarget::Name("x".into()), backup, timeline: Timeline::FIRST };
+        Pitr {
+            id,
+            member: "a".into(),
+            plan,
+            phase,
+            last_timeline: Timeline::FIRST,
+            overwritten,
+            reached,
+            error,
+            completed,
+        }
+    }
+
+    /// Members are `name:code`, with `*` for a running primary. Other words: `lock=NAME`, `paused`, `no-dcs`,
+    /// `lost=NAME`, `pitr=PHASE`, and `doctor=STATUS` or `old-doctor=STATUS`.
     fn verdict(words: &str) -> (Level, String) {
         let value = |prefix: &str| words.split(' ').find_map(|word| word.strip_prefix(prefix));
-        let leader = value("lock=").map(|name| Versioned { version: KeyVersion::new("1"), value: name.into() });
-        let keys = Cluster { leader, ..Cluster::default() };
+        let roster = |name: &str| Roster { members: [(name.into(), Default::default())].into(), ..Roster::default() };
+        let keys = Cluster {
+            leader: value("lock=").map(|name| key(name.into())),
+            roster: value("lost=").map(roster).map(key),
+            pitr: value("pitr=").and_then(PitrPhase::parse).map(recovery_of_a).map(key),
+            ..Cluster::default()
+        };
         let checkup = |prefix, is_outdated| {
             let results = vec![json!({"status": value(prefix)?, "code": "disk-space-low"})];
-            Some(Checkup { at: Wall::default(), results, is_outdated })
+            Some(Checkup { results, is_outdated, ..Checkup::default() })
         };
         let problem = Problem { code: Code::DcsUnreachable, cause: String::new(), hint: String::new() };
         let mut facts = Facts {
-            at: Wall::default(),
-            keys: &keys,
-            dcs: "raft",
             dcs_error: value("no-dcs").map(str::to_owned),
-            dcs_nodes: Vec::new(),
             problem: value("no-dcs").map(|_| problem),
-            members: Vec::new(),
-            statuses: Default::default(),
             checkup: checkup("doctor=", false).or_else(|| checkup("old-doctor=", true)),
+            ..Facts::of_keys(&keys)
         };
         for (name, state) in words.split(' ').filter_map(|word| word.split_once(':')) {
             let code = Code::ALL.iter().find(|code| code.text() == state.trim_end_matches('*')).unwrap();
@@ -229,7 +318,7 @@ mod tests {
 
     #[test]
     fn the_page_gets_every_field() {
-        let expected = r#"{"level":"ok","headline":"h","cause":null,"hint":null,"command":null}"#;
+        let expected = r#"{"level":"ok","headline":"h","cause":null,"hint":null,"command":null,"incident":null}"#;
         assert_eq!(json!(Verdict::new(Level::Ok, "h")).to_string(), expected);
         assert_eq!(json!([Level::Critical, Level::Warning, Level::Info]), json!(["critical", "warning", "info"]));
     }
@@ -248,7 +337,12 @@ mod tests {
             ("lock=a a:leading* b:stalled doctor=ok", Warning, "a is the primary; b needs attention"),
             ("lock=a a:leading* b:cloning doctor=warning", Info, "a is the primary; b is busy"),
             ("lock=a a:leading* doctor=warning", Warning, "a is the primary; doctor reports disk-space-low"),
-            ("lock=a a:leading* b:cloning c:member-absent", Warning, "a is the primary; c needs attention"),
+            ("lock=a a:leading* b:cloning c:member-absent", Warning, "a is the primary; c is down"),
+            ("lock=a a:leading* lost=b doctor=ok", Warning, "a is the primary; b is down"),
+            ("lock=a a:leading* pitr=completed doctor=ok", Ok, "a is the primary; it has no replica"),
+            ("a:pitr pitr=restoring", Warning, "Point-in-time recovery: a is being restored"),
+            ("a:pitr-failed pitr=failed", Critical, "Point-in-time recovery: the restore of a has failed"),
+            ("b:pitr-waiting pitr=restoring", Critical, "Point-in-time recovery: a does not respond"),
             ("lock=a a:leading* b:following paused", Warning, "a is the primary; automatic failover is paused"),
             ("lock=a a:leading* paused doctor=critical", Critical, "a is the primary; doctor reports disk-space-low"),
             ("lock=a a:starting b:following", Critical, "The leader a is not ready for clients"),

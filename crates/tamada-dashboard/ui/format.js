@@ -38,6 +38,7 @@ export function role(member, state) {
   if (member.primary) return "Primary";
   if (member.leader) return state.standby_cluster ? "Standby leader" : "Leader";
   if (!member.responds) return "Unreachable";
+  if (state.recovering) return state.recovering === member.name ? "Recovering" : "Replica";
   if (member.synchronous) return member.synchronous === "sync" ? "Sync standby" : "Quorum standby";
   return "Replica";
 }

@@ -65,6 +65,9 @@ function draw() {
   render("announcement", state.verdict.headline);
   render("topology", topology(state, byId("topology").clientWidth));
   render("dcs", panels.dcsNodes(state));
+  render("clients", panels.rows(state.clients));
+  render("backups", panels.rows(state.backups));
+  render("events", panels.events(state));
   render("lag", lagCharts(state, byId("lag").clientWidth));
   render("members", panels.members(state));
   render("doctor", panels.doctor(state));

@@ -3,7 +3,7 @@
 import { fill, html } from "./dom.js";
 import { bytes, dateAndTime, duration, level, role, time } from "./format.js";
 
-/** @import { Action, Finding, Level, Member, Promotion, State } from "./types.js" */
+/** @import { Action, Finding, Level, Member, Promotion, Row, State } from "./types.js" */
 
 /** @type {(level: Level, text: string) => Element} */
 const badge = (level, text) => html(`span.badge.${level}`, text);
@@ -36,28 +36,54 @@ export function modes(state) {
 
 /** @param {State} state */
 export function verdict({ verdict }) {
+  const { incident } = verdict;
   const symbol = { ok: "✓", info: "i", warning: "!", critical: "✕", unknown: "?" }[verdict.level];
   return html(
     `section.verdict.${verdict.level}`,
     fill(html("span.symbol", symbol), { role: "img", "aria-label": verdict.level }),
     html(
       "div",
-      html("h2", verdict.headline),
-      labelled(verdict.level === "ok" ? "Failover" : "Why", verdict.cause),
+      html("h2", incident && [html("span", `${incident.summary}.`), " "], html("span", verdict.headline)),
+      incident && labelled("When", `${dateAndTime(incident.at)} · ${incident.detail}`),
+      labelled(verdict.command ? "Why" : "Now", verdict.cause),
       labelled("Next", verdict.hint),
       verdict.command && command(verdict.command),
     ),
   );
 }
 
-/** @param {State} state */
-export function dcsNodes({ dcs }) {
+/** @param {?Row[]} list `null` until `doctor` has run. */
+export function rows(list) {
+  if (!list?.length) return html("p.muted", "The checks are running…");
   return html(
-    "ul.nodes",
-    dcs.nodes.map(({ address, problem }) =>
-      html(problem ? "li.critical" : "li.ok", html("code", address), problem ? ` ${problem}` : ""),
+    "dl.rows",
+    list.flatMap(({ label, level, text }) => [html(`dt.${level}`, html("bdi", label)), html("dd", text)]),
+  );
+}
+
+/** @param {State} state */
+export function dcsNodes({ dcs, doctor }) {
+  if (doctor && !dcs.nodes.length) return html("p.muted", `The nodes of ${dcs.name} are not known.`);
+  return rows(
+    dcs.nodes.map(({ name, address, problem }) => ({
+      label: name ?? address,
+      level: problem ? "critical" : "ok",
+      text: [name && address, problem ?? "healthy"].filter(Boolean).join(" · "),
+    })),
+  );
+}
+
+/** @param {State} state */
+export function events({ events }) {
+  if (!events.length) return html("p.muted", "No event is recorded.");
+  const items = events.map(({ at, kind, severity, text, open }) =>
+    html(
+      "li",
+      html("p", badge(severity, kind), html("span.muted", dateAndTime(at)), open && badge("unknown", "ongoing")),
+      html("p", text),
     ),
   );
+  return html("ul.list", items);
 }
 
 /** The leader comes first. @param {State} state */
@@ -78,7 +104,7 @@ function memberRow(member, state) {
     LSN: member.lsn ?? "–",
     "Receive lag": bytes(member.receive_lag),
     "Replay lag": bytes(member.replay_lag),
-    Guard: member.guard ?? "–",
+    Guard: member.guard === "disarmed" && !member.primary ? "standing by" : (member.guard ?? "–"),
   };
   /** @type {(entry: [string, unknown]) => Element} */
   const tag = ([name, value]) =>
@@ -162,7 +188,15 @@ const LOSSES = {
   lost: ["critical", "data lost"],
   possible: ["warning", "possible loss"],
   none: ["ok", "nothing lost"],
+  discarded: ["info", "later commits discarded"],
   unrecorded: ["unknown", "no loss recorded"],
+};
+
+const KINDS = {
+  failover: "Failover to",
+  switchover: "Switchover to",
+  recovery: "Point-in-time recovery of",
+  promotion: "Promotion of",
 };
 
 /** PostgreSQL's reason for an ordinary promotion. */
@@ -170,7 +204,7 @@ const USUAL_REASON = "no recovery target specified";
 
 /** @param {Promotion} entry */
 function promotion(entry) {
-  const who = entry.leader === null ? ["Promotion outside the cluster"] : [html("bdi", entry.leader), " was promoted"];
+  const who = [`${KINDS[entry.kind]} `, html("bdi", entry.leader ?? "an unknown server")];
   return html(
     "li",
     html("p", html("b", `Timeline ${entry.from} → ${entry.to}`), badge(...LOSSES[entry.loss])),
@@ -181,7 +215,7 @@ function promotion(entry) {
       html("code", entry.lsn),
       entry.at !== null && html("span.muted", ` · ${dateAndTime(entry.at)}`),
     ),
-    entry.reason !== USUAL_REASON && labelled("Reason", entry.reason),
+    entry.reason !== USUAL_REASON && labelled(entry.kind === "recovery" ? "Stopped" : "Reason", entry.reason),
     entry.loss !== "none" && labelled("Loss", entry.loss_detail),
   );
 }

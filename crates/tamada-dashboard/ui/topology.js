@@ -99,6 +99,9 @@ function leaderBox(state) {
 function vacancy(state) {
   const title = state.dcs.error ? "Leader unknown" : (state.leader ?? "No leader");
   const edge = { kind: "broken", label: "" };
+  if (state.recovering && !state.dcs.error) {
+    return { title, lines: ["Until the recovery ends"], level: "warning", kind: "vacant", edge, children: [] };
+  }
   return { title, lines: ["No primary responds"], level: "critical", kind: "vacant", edge, children: [] };
 }
 

@@ -5,6 +5,8 @@
 
 /** @typedef {{label: string, command: string}} Action */
 
+/** @typedef {{label: string, level: Level, text: string}} Row */
+
 /**
  * @typedef {object} Verdict
  * @property {Level} level
@@ -12,6 +14,7 @@
  * @property {?string} cause
  * @property {?string} hint
  * @property {?string} command
+ * @property {?{summary: string, at: number, detail: string}} incident A recent failover or recovery.
  */
 
 /**
@@ -51,13 +54,14 @@
 
 /**
  * @typedef {object} Promotion
+ * @property {"failover" | "switchover" | "recovery" | "promotion"} kind
  * @property {number} from The timeline that ended.
  * @property {number} to
  * @property {string} lsn
  * @property {?number} at
  * @property {?string} leader
  * @property {string} reason
- * @property {"lost" | "possible" | "none" | "unrecorded"} loss
+ * @property {"lost" | "possible" | "none" | "discarded" | "unrecorded"} loss
  * @property {?string} loss_detail
  */
 
@@ -76,9 +80,13 @@
  * @property {"off" | "on" | "quorum"} synchronous_mode
  * @property {boolean} failsafe_mode
  * @property {number} ttl In seconds.
- * @property {{name: string, error: ?string, nodes: {address: string, problem: ?string}[]}} dcs
+ * @property {{name: string, error: ?string, nodes: {name: ?string, address: string, problem: ?string}[]}} dcs
  * @property {Member[]} members
  * @property {Promotion[]} history The newest comes first.
+ * @property {{at: number, kind: string, severity: Level, text: string, open: boolean}[]} events The newest comes first.
+ * @property {Row[]} clients
+ * @property {?Row[]} backups
+ * @property {?string} recovering The member that a point-in-time recovery restores.
  * @property {?{checked_at: number, outdated: boolean, results: Finding[]}} doctor
  * @property {Action[]} actions
  * @property {?{at: string, from?: string, to?: string}} scheduled_switchover

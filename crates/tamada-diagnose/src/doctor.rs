@@ -12,7 +12,7 @@ use std::time::Duration;
 pub use checks::{CERTIFICATE_WARNING, Limits, MAX_ARCHIVE_DELAY, run as check};
 pub use finding::{Code, Outcome, Status};
 pub(crate) use observe::dcs_nodes;
-pub use observe::{TrialAge, observe};
+pub use observe::{MemberFacts, Observed, Repository, TrialAge, elapsed, observe};
 pub use redundancy::{Redundancy, redundancy};
 
 pub const DEFAULT_MAX_BACKUP_AGE: Duration = Duration::from_secs(48 * 3600);

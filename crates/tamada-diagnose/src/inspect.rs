@@ -23,6 +23,7 @@ pub struct Inspector {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DcsNodeHealth {
+    pub name: Option<String>,
     pub address: String,
     /// Why the node does not count towards the majority.
     pub problem: Option<String>,
@@ -54,17 +55,20 @@ impl Inspector {
         why::explain(&self.target()?, known).await
     }
 
-    /// The `results` of `doctor --format json`.
-    pub async fn doctor(&mut self) -> Result<Vec<Value>, String> {
+    /// What `doctor` found, and the `results` of `doctor --format json`.
+    pub async fn doctor(&mut self) -> Result<(doctor::Observed, Vec<Value>), String> {
         let observed = doctor::observe(&self.target()?, doctor::TrialAge::Recent).await;
         let mut outcomes = doctor::check(&observed, Limits { backup_age: DEFAULT_MAX_BACKUP_AGE });
         outcomes.sort_by_key(|outcome| outcome.status);
-        Ok(outcomes.iter().flat_map(Outcome::results).collect())
+        Ok((observed, outcomes.iter().flat_map(Outcome::results).collect()))
     }
 
     pub async fn dcs_nodes(&mut self) -> Result<Vec<DcsNodeHealth>, String> {
         let nodes = doctor::dcs_nodes(&self.settings()?.dcs).await.nodes;
-        Ok(nodes.into_iter().map(|node| DcsNodeHealth { address: node.address, problem: node.problem }).collect())
+        Ok(nodes
+            .into_iter()
+            .map(|node| DcsNodeHealth { name: node.name, address: node.address, problem: node.problem })
+            .collect())
     }
 }
 

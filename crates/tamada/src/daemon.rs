@@ -215,7 +215,7 @@ fn assemble(
     let (postgres, metrics) = (executor.postgres.clone(), metrics.into());
     let events = Events::start(&executor, configuration.layers(), embedded.as_ref()).map_err(FatalError::new)?;
     let handle = ChannelHandle {
-        dashboard: Dashboard::new(configuration.layers(), latest.clone()),
+        dashboard: Dashboard::new(configuration.layers(), latest.clone(), events.list()),
         agent_metrics: executor.metrics.clone(),
         embedded_store: embedded.as_ref().map(EmbeddedNode::client),
         events,

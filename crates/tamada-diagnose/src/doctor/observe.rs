@@ -69,6 +69,7 @@ impl DcsNodes {
 
 #[derive(Default)]
 pub struct DcsNode {
+    /// The member or witness that runs this node of the embedded store.
     pub name: Option<String>,
     pub address: String,
     /// Why the node does not count towards the majority.
@@ -214,10 +215,9 @@ fn raft_nodes(statuses: &NodeStatuses, configured: Vec<String>) -> DcsNodes {
     let members = statuses.of_majority().map(|status| status.members.iter().filter(|member| member.voter));
     let voters = members.map(|voters| voters.map(|voter| voter.address.clone()).collect());
     let lists_voters = voters.is_some();
+    let listed = || statuses.responses().flat_map(|status| &status.members);
     let node = |address: String| DcsNode {
-        name: statuses
-            .of_majority()
-            .and_then(|status| status.members.iter().find(|node| node.address == address)?.name.clone()),
+        name: listed().filter(|node| node.address == address).find_map(|node| node.name.clone()),
         problem: statuses.problem_of(&address),
         remedy: statuses.remedy_for(&address),
         responds: statuses.responses().any(|status| status.address == address),

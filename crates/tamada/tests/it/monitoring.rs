@@ -2,6 +2,7 @@
 
 mod browser;
 mod http;
+mod lost_primary;
 mod openapi;
 mod prometheus;
 mod schema;

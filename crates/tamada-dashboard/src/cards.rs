@@ -1,0 +1,149 @@
+//! The small cards: how clients reach the cluster, and its backups.
+//!
+//! Virtual IPs come from the members' statuses of this second. The other rows come from the last run of `doctor`.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde_json::Value;
+use tamada_config::RouterConfig;
+use tamada_diagnose::doctor::{MemberFacts, Observed, Repository};
+use tamada_model::rough_duration;
+
+use crate::overview::Overview;
+use crate::verdict::Level;
+
+#[derive(Clone, Debug, Serialize)]
+pub struct Row {
+    label: &'static str,
+    level: Level,
+    text: String,
+}
+
+fn row(label: &'static str, level: Level, text: impl Into<String>) -> Row {
+    Row { label, level, text: text.into() }
+}
+
+pub fn clients(overview: &Overview<'_>) -> Vec<Row> {
+    let primaries = overview.members.iter().filter(|member| member.is_primary);
+    let mut rows: Vec<Row> =
+        primaries.filter_map(|member| Some(row("Primary", Level::Ok, member.address.as_ref()?))).collect();
+    rows.extend(virtual_ips(&overview.facts.statuses));
+    rows.extend(overview.facts.checkup.iter().flat_map(|checkup| checkup.routers.clone()));
+    rows
+}
+
+fn virtual_ips(statuses: &BTreeMap<String, Value>) -> Vec<Row> {
+    let mut holders: BTreeMap<(bool, &str), Vec<&str>> = BTreeMap::new();
+    for (name, status) in statuses {
+        for entry in status["vip"].as_array().into_iter().flatten() {
+            let Some(ip) = entry["address"].as_str().and_then(|address| address.split('/').next()) else { continue };
+            holders
+                .entry((entry["role"] != "primary", ip))
+                .or_default()
+                .extend((entry["up"] == true).then_some(&**name));
+        }
+    }
+    if holders.is_empty() && !statuses.is_empty() {
+        return vec![row("Virtual IP", Level::Unknown, "not configured")];
+    }
+    let rows = holders.into_iter().map(|((is_for_replicas, ip), names)| {
+        let label = if is_for_replicas { "Replica IP" } else { "Virtual IP" };
+        match names[..] {
+            [] => row(label, Level::Critical, format!("{ip} on no member that responds")),
+            [name] => row(label, Level::Ok, format!("{ip} on {name}")),
+            _ => row(label, Level::Critical, format!("{ip} on {} at once", names.join(" and "))),
+        }
+    });
+    rows.collect()
+}
+
+fn members(observed: &Observed) -> &[MemberFacts] {
+    observed.cluster.as_ref().ok().or(observed.without_dcs.as_ref()).map_or(&[], |cluster| &cluster.members)
+}
+
+/// Only the serving member's addresses are known.
+pub fn routers(observed: &Observed, own_name: &str, own: Option<&RouterConfig>) -> Vec<Row> {
+    let router = |member: &MemberFacts| {
+        let routing = member.diagnostics.as_ref().ok()?.facts.routing.as_ref().filter(|routing| routing.has_router)?;
+        let name = member.name.as_str();
+        if let Some(problem) = routing.problems.iter().find(|problem| problem.code == "router-failed") {
+            return Some(row("Router", Level::Critical, format!("{name}: {}", problem.message)));
+        }
+        let own = own.filter(|_| name == own_name).into_iter();
+        let ports = own.flat_map(|own| [("writes", &own.read_write), ("reads", &own.read_only)]);
+        let ports: String = ports.filter_map(|(what, at)| Some(format!(", {what} at {}", at.as_ref()?))).collect();
+        Some(row("Router", Level::Ok, format!("on {name}{ports}")))
+    };
+    let rows: Vec<Row> = members(observed).iter().filter_map(router).collect();
+    if rows.is_empty() { vec![row("Router", Level::Unknown, "no member runs one")] } else { rows }
+}
+
+/// `results` are those of `doctor`, the worst first.
+pub fn backups(observed: &Observed, results: &[Value]) -> Vec<Row> {
+    let members = members(observed);
+    let finding = |label, check: &str| {
+        let worst = results.iter().find(|result| result["check"] == check)?;
+        let levels = [("critical", Level::Critical), ("warning", Level::Warning)];
+        let (_, level) = levels.into_iter().find(|(status, _)| worst["status"] == *status)?;
+        Some(row(label, level, worst["message"].as_str()?))
+    };
+    let repository = members.iter().find_map(|member| match &member.repository {
+        Ok(Repository::Read { stanza, last_backup_age, .. }) => Some((stanza, *last_backup_age)),
+        Ok(Repository::NotConfigured | Repository::Unreadable(_)) | Err(_) => None,
+    });
+    let problem = finding("Repository", "backups");
+    let lacks_section = members.iter().any(|member| matches!(member.repository, Ok(Repository::NotConfigured)));
+    let (level, last) = match repository {
+        Some((_, Some(age))) => {
+            (problem.as_ref().map_or(Level::Ok, |problem| problem.level), format!("{} ago", rough_duration(age)))
+        }
+        Some((_, None)) => (Level::Warning, "none".to_owned()),
+        None if lacks_section && problem.is_none() => (Level::Unknown, "not configured".to_owned()),
+        None => (Level::Unknown, "unknown".to_owned()),
+    };
+    let mut rows = vec![row("Last backup", level, last)];
+    rows.push(
+        finding("Archiving", "archiving")
+            .or_else(|| archiving(observed))
+            .unwrap_or_else(|| row("Archiving", Level::Unknown, "no leader reports it")),
+    );
+    rows.extend(
+        problem.or_else(|| Some(row("Repository", Level::Ok, format!("pgBackRest, stanza {}", repository?.0)))),
+    );
+    rows
+}
+
+fn archiving(observed: &Observed) -> Option<Row> {
+    let name = observed.cluster.as_ref().ok()?.keys.leader_name()?;
+    let facts = &members(observed).iter().find(|member| member.name == *name)?.diagnostics.as_ref().ok()?.facts;
+    if !facts.server.as_ref().ok()?.archives {
+        return Some(row("Archiving", Level::Unknown, "off"));
+    }
+    let waiting = match facts.host.as_ref().ok()?.archive_backlog.as_ref().ok()?.files {
+        0 => "no WAL file waits".to_owned(),
+        1 => "1 WAL file waits".to_owned(),
+        files => format!("{files} WAL files wait"),
+    };
+    Some(row("Archiving", Level::Ok, format!("{waiting} on {name}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_virtual_ip_is_green_only_on_exactly_one_member() {
+        let status = |up: bool| json!({"vip": [{"address": "10.0.0.9/24", "role": "primary", "up": up}]});
+        for (a, b, level, text) in [
+            (false, true, Level::Ok, "10.0.0.9 on b"),
+            (false, false, Level::Critical, "10.0.0.9 on no member that responds"),
+            (true, true, Level::Critical, "10.0.0.9 on a and b at once"),
+        ] {
+            let rows = virtual_ips(&[("a".to_owned(), status(a)), ("b".to_owned(), status(b))].into());
+            assert_eq!((rows.len(), rows[0].level, &*rows[0].text), (1, level, text));
+        }
+    }
+}

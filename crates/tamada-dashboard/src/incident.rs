@@ -1,0 +1,162 @@
+//! The recent failover or recovery that the headline names.
+//!
+//! The events know whether lost WAL held acknowledged commits. `/history` has the failovers that no event covers, such as
+//! those of an older release.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use tamada_diagnose::doctor::elapsed;
+use tamada_diagnose::promotion::is_recovery;
+use tamada_model::{HistoryEntry, Loss, Wall, rough_duration};
+use tamada_wire::events::{DataLoss, Event, Kind, LeaderChange};
+use tamada_wire::time;
+
+use crate::history::millis;
+use crate::overview::{Facts, Overview};
+
+/// A failover stays for longer while its former leader is down.
+const RECENT: Duration = Duration::from_secs(24 * 3600);
+
+#[derive(Debug, Serialize)]
+pub struct Incident {
+    /// The first sentence of the headline.
+    pub summary: String,
+    at: i64,
+    detail: String,
+    #[serde(skip)]
+    pub may_have_lost_commits: bool,
+}
+
+struct Failover<'a> {
+    at: Wall,
+    from: Option<&'a str>,
+    loss: DataLoss,
+    detail: String,
+}
+
+pub fn recent(overview: &Overview<'_>) -> Option<Incident> {
+    let facts = &overview.facts;
+    let ago = |at| rough_duration(elapsed(at, facts.at));
+    let recovery =
+        entries(facts).rev().find(|entry| is_recovery(entry)).and_then(|entry| Some((time_of(entry)?, entry)));
+    let is_down_since = |failover: &Failover<'_>| {
+        let mut lost = facts.keys.lost_members().filter(|(name, _)| Some(name.as_str()) == failover.from);
+        lost.any(|(_, entry)| entry.lost_since.is_some_and(|since| elapsed(failover.at, since) < RECENT))
+    };
+    let mut failovers = failovers(facts);
+    failovers.retain(|failover| elapsed(failover.at, facts.at) < RECENT || is_down_since(failover));
+    failovers.retain(|failover| recovery.is_none_or(|(at, _)| at < failover.at));
+    let Some(last) = failovers.iter().max_by_key(|failover| failover.at) else {
+        let (at, entry) = recovery.filter(|(at, _)| elapsed(*at, facts.at) < RECENT)?;
+        return Some(Incident {
+            summary: format!("Point-in-time recovery {} ago, later commits discarded", ago(at)),
+            at: millis(at),
+            detail: format!("replay stopped {}", entry.reason),
+            may_have_lost_commits: false,
+        });
+    };
+    // A harmless failover must not hide the loss of the one before it.
+    let has = |loss| failovers.iter().any(|failover| failover.loss == loss);
+    let (is_lost, is_possible) = (has(DataLoss::Lost), has(DataLoss::Possible));
+    let loss = match (is_lost, is_possible) {
+        (true, _) => "commits were lost",
+        (false, true) => "commits may be lost",
+        (false, false) => "no acknowledged commit lost",
+    };
+    let what = match failovers.len() {
+        1 => "Failover".to_owned(),
+        count => format!("{count} failovers, the last"),
+    };
+    Some(Incident {
+        summary: format!("{what} {} ago, {loss}", ago(last.at)),
+        at: millis(last.at),
+        detail: last.detail.clone(),
+        may_have_lost_commits: is_lost || is_possible,
+    })
+}
+
+fn failovers<'a>(facts: &Facts<'a>) -> Vec<Failover<'a>> {
+    let of_events = changes(facts.events).filter(|(event, _)| event.kind == Kind::Failover).map(|(event, change)| {
+        let settles = |(later, known): &(&Event, &LeaderChange)| {
+            later.kind == Kind::FailoverLoss && (known.timeline, &known.lsn) == (change.timeline, &change.lsn)
+        };
+        let (last, known) = changes(facts.events).rfind(settles).unwrap_or((event, change));
+        Failover { at: event.at, from: Some(&change.from), loss: known.loss, detail: last.text.clone() }
+    });
+    let uncovered = entries(facts).filter(|entry| !is_recovery(entry) && change_of(entry, facts.events).is_none());
+    let of_history = uncovered.filter_map(|entry| {
+        let (loss, leader) = (entry.loss.as_ref()?, entry.new_leader.as_ref()?);
+        let detail = format!("{leader} was promoted, and the cluster {loss}");
+        Some(Failover { at: time_of(entry)?, from: None, loss: data_loss(loss), detail })
+    });
+    of_events.chain(of_history).collect()
+}
+
+/// The latest event about this promotion.
+pub fn change_of<'a>(entry: &HistoryEntry, events: &'a [Event]) -> Option<(&'a Event, &'a LeaderChange)> {
+    let place = (Some(entry.timeline), &Some(entry.lsn.to_string()));
+    changes(events).rfind(|(_, change)| (change.timeline, &change.lsn) == place)
+}
+
+pub fn data_loss(loss: &Loss) -> DataLoss {
+    match loss {
+        Loss::Potential(_) => DataLoss::Possible,
+        Loss::Nothing => DataLoss::None,
+        Loss::Discarded(_) => DataLoss::Lost,
+    }
+}
+
+fn changes(events: &[Event]) -> impl DoubleEndedIterator<Item = (&Event, &LeaderChange)> {
+    events.iter().filter_map(|event| Some((event, event.change.as_ref()?)))
+}
+
+fn entries<'a>(facts: &Facts<'a>) -> impl DoubleEndedIterator<Item = &'a HistoryEntry> {
+    facts.keys.history.iter().flat_map(|key| &key.value)
+}
+
+fn time_of(entry: &HistoryEntry) -> Option<Wall> {
+    time::instant(entry.at.as_deref()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tamada_model::{Cluster, KeyVersion, Versioned};
+    use tamada_wire::keys::parse_history;
+
+    use super::*;
+
+    /// Timeline N ended at N o'clock. An event has its kind, its timeline and its loss.
+    fn summary(reasons: &[&str], events: &[(&str, u32, &str)], hour: i64) -> String {
+        let at = |timeline: u32| format!("1970-01-01T0{timeline}:00:00+00:00");
+        let rows: Vec<_> =
+            (1..).zip(reasons).map(|(timeline, reason)| (timeline, 1, reason, at(timeline), "b")).collect();
+        let value = parse_history(&serde_json::to_vec(&rows).unwrap()).unwrap();
+        let keys = Cluster { history: Some(Versioned { version: KeyVersion::new("1"), value }), ..Cluster::default() };
+        let event = |&(kind, timeline, loss): &(&str, u32, &str)| {
+            let change =
+                json!({"from": "a", "to": "b", "cause": "unknown", "loss": loss, "timeline": timeline, "lsn": "0/1"});
+            json!({"id": "", "at": at(timeline), "kind": kind, "text": "", "recorded_by": "b", "change": change})
+        };
+        let events: Vec<Event> = serde_json::from_value(events.iter().map(event).collect()).unwrap();
+        let facts = Facts { at: Wall::from_micros(hour * 3_600_000_000), events: &events, ..Facts::of_keys(&keys) };
+        recent(&Overview::new("main", Default::default(), facts)).map(|incident| incident.summary).unwrap_or_default()
+    }
+
+    #[test]
+    fn the_headline_has_the_worst_loss_of_a_day() {
+        let possible = "r; may have lost what a wrote after 0/1";
+        assert_eq!(summary(&["r"], &[("switchover", 1, "none")], 5), "");
+        assert_eq!(summary(&[possible], &[], 5), "Failover 4 h ago, commits may be lost");
+        assert_eq!(summary(&[possible], &[], 26), "");
+        assert_eq!(
+            summary(&[possible, "r"], &[("failover", 1, "none")], 5),
+            "Failover 4 h ago, no acknowledged commit lost"
+        );
+        let events = [("failover", 1, "possible"), ("failover-loss", 1, "lost"), ("failover", 2, "none")];
+        assert_eq!(summary(&[possible, "r"], &events, 5), "2 failovers, the last 3 h ago, commits were lost");
+        let recovered = summary(&[possible, "r", "after LSN 0/1"], &events, 5);
+        assert_eq!(recovered, "Point-in-time recovery 2 h ago, later commits discarded");
+    }
+}
