@@ -62,6 +62,7 @@ struct View {
     layers: Arc<Layers>,
     cluster: Arc<Cluster>,
     server: Server,
+    failsafe_mode: bool,
 }
 
 impl View {
@@ -138,7 +139,7 @@ impl SecretsKeeper {
             }
             Some(_) | None => Server::Other,
         };
-        Some(View { layers, cluster: report.cluster.clone()?, server })
+        Some(View { layers, cluster: report.cluster.clone()?, server, failsafe_mode: report.failsafe_mode })
     }
 
     async fn round(&self, view: &View, status: &watch::Sender<SecretsStatus>) -> Vec<Pending> {
@@ -191,6 +192,11 @@ impl SecretsKeeper {
     async fn next_rest_stage(&self, view: &View) -> Result<Option<Entry>, Pending> {
         let Some(entry) = view.secrets().get(Name::RestApi) else { return Ok(None) };
         let Some(next) = entry.in_next_stage() else { return Ok(None) };
+        // A primary that is cut off from the DCS has no member key, and depends on its failsafe requests.
+        let in_failsafe = view.cluster.failsafe.as_ref().filter(|_| view.failsafe_mode);
+        if let Some(name) = in_failsafe.and_then(|all| all.keys().find(|name| view.cluster.member(name).is_none())) {
+            return Err(Pending::MemberBehind(name.clone()));
+        }
         let mut checks = Vec::new();
         for (name, member) in view.cluster.members.iter().filter(|(name, _)| **name != view.layers.checked.me.name) {
             checks.push(async move {
