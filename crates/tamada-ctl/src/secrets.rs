@@ -38,6 +38,11 @@ enum Obstacle {
     },
 }
 
+/// The keys belong to the configured cluster, so no other can be named.
+pub fn scope(ctx: &mut Context) -> Result<String, Failure> {
+    ctx.default_scope()?.ok_or_else(|| Failure::command("The configuration has no scope. Name a member's file with -c"))
+}
+
 /// An empty `value` returns to that in the hosts' files.
 pub async fn change(
     ctx: &mut Context,
@@ -48,7 +53,9 @@ pub async fn change(
 ) -> Result<(), Failure> {
     let keys = Keys::of(ctx.local_config().document());
     if keys.id(name).is_none() {
-        return Err(Failure::command("This host's configuration has no secrets.key").with_hints([KEY_HINT.to_owned()]));
+        let is_witness = keys.id(Name::RestApi).is_some();
+        let hint = if is_witness { "run this on a database host" } else { KEY_HINT };
+        return Err(Failure::command("This host's configuration has no secrets.key").with_hints([hint.to_owned()]));
     }
     let verifier = name.is_role().then(|| tamada_postgres::password_verifier(value));
     let stored = store(ctx, named, name, Entry { verifier, ..Entry::new(name, 0, user, value) }, &keys).await?;

@@ -7,6 +7,7 @@ use tamada_model::{BasicAuth, Credentials, CtlConfig, Document, Secret};
 use super::{Entry, Name, Secrets, Stage};
 use crate::check::{credentials, ctl_config};
 use crate::path::text;
+use crate::rows::key;
 use crate::{CheckedConfig, LocalConfig, legacy};
 
 pub fn apply(mut checked: CheckedConfig, secrets: &Secrets) -> CheckedConfig {
@@ -16,6 +17,7 @@ pub fn apply(mut checked: CheckedConfig, secrets: &Secrets) -> CheckedConfig {
     }
     checked.restapi.second_password = rest(&mut checked.restapi.authentication, secrets);
     checked.ctl = secrets.applied_to(checked.ctl);
+    checked.notify.webhook = webhook(secrets).or(checked.notify.webhook);
     checked
 }
 
@@ -41,12 +43,19 @@ pub fn login(local: &LocalConfig, name: Name) -> (Option<String>, Option<Secret>
 
 /// Whether the value of this key comes from the cluster's secrets.
 pub fn overrides(secrets: &Secrets, effective: &Document, path: &str) -> bool {
+    if path == key!("notify.webhook") {
+        return webhook(secrets).is_some();
+    }
     let Some(section) = path.strip_suffix(".password") else { return false };
     let Some(user) = text(effective, &format!("{section}.username")) else { return false };
     match section {
         "restapi.authentication" | "ctl.authentication" => of_rest_user(secrets, &user).is_some(),
         _ => section.starts_with("postgresql.authentication.") && secrets.of_role(&user).is_some(),
     }
+}
+
+fn webhook(secrets: &Secrets) -> Option<Secret> {
+    Some(Secret::new(&secrets.get(Name::Webhook)?.value)).filter(|url| !url.is_empty())
 }
 
 fn role(credentials: &mut Credentials, secrets: &Secrets) {

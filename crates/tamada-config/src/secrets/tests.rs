@@ -10,7 +10,8 @@ fn local(keys: &str) -> LocalConfig {
     let text = format!(
         "{{scope: main, name: a, etcd3: {{host: 'h:1'}}, secrets: {{{keys}}}, \
          restapi: {{listen: 'h:2', authentication: {{username: admin, password: file}}}}, \
-         postgresql: {{listen: 'h:3', data_dir: /d, authentication: {{superuser: {{username: su, password: file}}, \
+         postgresql: {{listen: 'h:3', data_dir: /d, pgpass: /p, \
+         authentication: {{superuser: {{username: su, password: file}}, \
          rewind: {{username: su, password: file}}, replication: {{username: repl, password: file}}}}}}}}"
     );
     load(None, Environment::new([("PATRONI_CONFIGURATION".to_owned(), text)])).ok().unwrap()

@@ -44,6 +44,7 @@ pub const PG_VERSION: &str = "pg-version";
 pub const PORT: &str = "port";
 pub const PRIMARY_SLOT_NAME: &str = "primary-slot-name";
 pub const QUIET: &str = "quiet";
+pub const REMOVE: &str = "remove";
 pub const REPLACE: &str = "replace";
 pub const RESTORE_COMMAND: &str = "restore-command";
 pub const RESUME: &str = "resume";
@@ -65,6 +66,7 @@ pub const USERNAME: &str = "username";
 pub const WAIT: &str = "wait";
 pub const WATCH: &str = "watch";
 pub const WATCH_TWO: &str = "W";
+pub const WEBHOOK: &str = "URL";
 
 /// All commands except `store` have the names and options of patronictl's.
 pub fn definition(prog: &str) -> Command {
@@ -240,7 +242,12 @@ fn hba() -> Command {
 }
 
 fn notify() -> Command {
-    let commands = vec![command("test", "Make each member send a test notification", [cluster(), group(), url()])];
+    let webhook = Arg::new(WEBHOOK).value_parser(Kind::Text).required_unless_present(REMOVE).help("Where events go");
+    let remove = flag(REMOVE, "Remove the cluster's webhook").conflicts_with(WEBHOOK);
+    let commands = vec![
+        command("test", "Make each member send a test notification", [cluster(), group(), url()]),
+        command("webhook", "Set the webhook of all members", [webhook, remove]),
+    ];
     group_of("notify", "Manage the notifications of events", commands)
 }
 

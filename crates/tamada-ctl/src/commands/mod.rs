@@ -23,6 +23,7 @@ mod show_config;
 mod store;
 mod switchover;
 mod version;
+mod webhook;
 pub mod why;
 
 use crate::cli::Args;
@@ -46,6 +47,7 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
         "list" => list::list(ctx, args).await,
         "member remove" => member::remove(ctx, args).await,
         "notify test" => events::test_notify(ctx, args).await,
+        "notify webhook" => webhook::run(ctx, args).await,
         "password rotate" => password::rotate(ctx, args).await,
         "password show" => password::show(ctx, args).await,
         "pause" => pause::run(ctx, args, pause::Action::Pause).await,

@@ -6,7 +6,7 @@ use tamada_diagnose::secrets::{in_dcs, on_this_host};
 use crate::cli::{Args, PASSWORD_NAME, STDIN};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::secrets;
+use crate::secrets::{self, scope};
 
 /// Former passwords are part of every read of the cluster.
 const MAX_LENGTH: usize = 200;
@@ -51,10 +51,6 @@ pub async fn show(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let password = login(&local, name).1.ok_or_else(|| Failure::Command(format!("No password is set for {user}")))?;
     ctx.console.print(password.expose());
     Ok(())
-}
-
-fn scope(ctx: &mut Context) -> Result<String, Failure> {
-    ctx.default_scope()?.ok_or_else(|| Failure::command("The configuration has no scope. Name a member's file with -c"))
 }
 
 fn name(args: &Args) -> Result<Name, Failure> {

@@ -71,6 +71,19 @@ fn rotate_everything(hosts: &Hosts) {
     refused(hosts, leader, "printf 'a\\nb' | tamadactl password rotate rewind --stdin", "must be one line");
 }
 
+/// Nothing listens on the spare host, so an attempt shows as a failure.
+fn set_and_remove_the_webhook(hosts: &Hosts) {
+    let set = "tamadactl notify webhook http://10.0.0.4:8065/t0ken";
+    refused(hosts, 0, "tamadactl notify webhook chat", "is not an http or https URL");
+    refused(hosts, WITNESS, set, "run this on a database host");
+    hosts.succeeds(0, set);
+    refused(hosts, WITNESS, "tamadactl notify test", "db2: webhook failed");
+    let settings = hosts.succeeds(0, "tamadactl show-config --effective");
+    assert!(settings.contains("notify.webhook") && !settings.contains("t0ken"), "{settings}");
+    hosts.succeeds(1, "tamadactl notify webhook --remove");
+    refused(hosts, WITNESS, "tamadactl notify test", "db1: notify is not configured");
+}
+
 /// The primary dies with rotations that its standby has not received, and misses further ones.
 fn lose_rotations_in_a_failover(hosts: &mut Hosts) {
     let (leader, replica) = leader_and_replica(hosts);
@@ -96,6 +109,7 @@ fn rotations_interrupt_nothing_and_survive_a_failover() {
     Hosts::with_a_past(|mut hosts| {
         rotate_everything(&hosts);
         lose_rotations_in_a_failover(&mut hosts);
+        set_and_remove_the_webhook(&hosts);
     });
 }
 
