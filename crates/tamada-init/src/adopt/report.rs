@@ -58,7 +58,8 @@ fn requirements(server: &Server, changes: &Changes) -> Vec<String> {
     needed.extend(locales.map(|name| format!("the locale {name}")));
     needed.extend(server.facts.tablespaces.iter().map(|path| format!("the empty directory {path}, for a tablespace")));
     for (name, value) in changes.parameters.iter().chain(&changes.base).filter(|(_, value)| !value.is_empty()) {
-        if name.ends_with("_command") || name.ends_with("_libraries") || value.starts_with('/') {
+        let is_own_path = value.starts_with('/') && !value.contains("/run/postgresql");
+        if name.ends_with("_command") || name.ends_with("_libraries") || is_own_path {
             needed.push(format!("what {name} names"));
         }
     }

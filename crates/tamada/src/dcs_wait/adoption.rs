@@ -49,10 +49,12 @@ impl DcsWait<'_> {
         let mut dcs = self.open().await?;
         while is_due && let Err(obstacle) = self.adopt(&dcs).await {
             let message = obstacle.to_string();
-            if !self.was_just_logged(&message) {
+            // The reads fail on each missing voter in turn.
+            let subject = if matches!(obstacle, Obstacle::NoDcs(_)) { String::new() } else { message.clone() };
+            process::notify_status(&message.replace('\n', " "));
+            if !self.was_just_logged(&subject) {
                 tracing::warn!("{message}");
-                process::notify_status(&message.replace('\n', " "));
-                self.logged = Some((message, clock::now().mono));
+                self.logged = Some((subject, clock::now().mono));
             }
             let pause = match obstacle {
                 Obstacle::NoDcs(_) => RETRY_INTERVAL,
