@@ -24,6 +24,7 @@ say "rpmlint"
 rpmlint --rpmlintrc packaging/rpm/rpmlintrc "$dist"/*.rpm
 
 as_root scripts/package-test/containers.sh "$dist"
+as_root env SCENARIOS=day_two scripts/package-test/containers.sh "$dist"
 
 if conda_program >/dev/null; then
   conda_install docker-compose-5 docker-compose=5
