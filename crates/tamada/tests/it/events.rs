@@ -137,7 +137,8 @@ fn the_witness_archiving_and_certificates_are_watched() {
         hosts.succeeds(0, "tamadactl restart main --rolling --force");
         let (leader, _) = leader_and_replica(&hosts);
         hosts.succeeds(leader, "psql -U postgres -c 'create table t ()' -c 'select pg_switch_wal()'");
-        let shorten = "openssl x509 -in old.crt -CA main/ca/ca.crt -CAkey main/ca/ca.key -days 2 -out etc/host.crt";
+        let shorten = "openssl x509 -in old.crt -x509toreq -key etc/host.key -copy_extensions copy -ext subjectAltName | \
+            openssl x509 -req -copy_extensions copy -CA main/ca/ca.crt -CAkey main/ca/ca.key -days 2 -out etc/host.crt";
         hosts.succeeds(
             0,
             &format!("cp etc/host.crt old.crt && {shorten} && tamadactl edit-config --force -p work_mem=8MB"),
