@@ -27,7 +27,7 @@ export function time(at) {
 export function dateAndTime(at) {
   // Swedish has the order of ISO 8601.
   const day = new Date(at).toLocaleDateString("sv-SE");
-  return `${day} ${new Date(at).toLocaleTimeString("en-GB", { timeZoneName: "short" })}`;
+  return `${day} ${new Date(at).toLocaleTimeString("en-GB", { timeStyle: "long" })}`;
 }
 
 /**

@@ -77,7 +77,10 @@ function leaderBox(state) {
   /** @type {(member: Member) => Box} */
   const subtree = (member) => {
     unplaced.delete(member);
-    const followers = [...unplaced].filter((other) => other.upstream === member.name);
+    // The WAL sender for a dead host lasts until `wal_sender_timeout`.
+    const followers = [...unplaced].filter(
+      ({ upstream, why }) => upstream === member.name && why.code !== "member-absent",
+    );
     return { ...memberBox(member, state), children: followers.map(subtree) };
   };
   /** @type {Box} */
