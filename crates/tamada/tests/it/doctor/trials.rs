@@ -41,7 +41,7 @@ fn finds(cluster: &TestCluster, expected: &[&[&str]]) {
 }
 
 #[test]
-fn wrong_credentials_expired_certificates_and_a_lost_member_are_found() {
+fn wrong_credentials_and_a_lost_member_are_found() {
     Hosts::with_a_past(|mut hosts| {
         hosts.wait_until_healthy(2);
         let leader = usize::from(hosts.wait_for_replicas(0, 1) == "db2");
@@ -51,7 +51,6 @@ fn wrong_credentials_expired_certificates_and_a_lost_member_are_found() {
         sql("revoke execute on function pg_read_binary_file(text) from rewinder");
         finds(&[&["login-fails", "permission denied for function pg_read_binary_file", "GRANT EXECUTE"]]);
         sql("grant execute on function pg_read_binary_file(text) to rewinder");
-        certificates_expire(&hosts);
 
         sql("alter user replicator password 'x'; alter user rewinder password 'x'");
         let cure = "tamadactl password rotate replication; tamadactl password rotate rewind";
@@ -66,8 +65,17 @@ fn wrong_credentials_expired_certificates_and_a_lost_member_are_found() {
         let expected: [&[&str]; 3] = [&["member-absent", &cure], &["dcs-node-down"], &["failover-impossible"]];
         wait_for_only(|| doctor_on(&hosts, 2), &expected);
         hosts.succeeds(leader, &format!("{cure} --force"));
-        wait_for_only(|| doctor_on(&hosts, 2), &[&["dcs-not-redundant"], &["failover-impossible"]]);
+        wait_for_only(
+            || doctor_on(&hosts, 2),
+            &[&["dcs-alarm", "2 voters"], &["dcs-not-redundant"], &["failover-impossible"]],
+        );
     });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn expired_certificates_are_named_with_and_without_the_dcs() {
+    Hosts::with_a_past(|hosts| certificates_expire(&hosts));
 }
 
 fn certificates_expire(hosts: &Hosts) {
