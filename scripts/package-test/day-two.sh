@@ -36,10 +36,11 @@ sql() { on "$1" "cd /; sudo -u postgres psql -Atc \"$2\""; }
 commits() { on app 'wc -l <acknowledged'; }
 has_committed_since() { [ "$(commits)" -gt "$1" ]; }
 
-task() { # HEADING REPLICAS
+task() { # HEADING REPLICAS [PATTERN FOR THE LIST]
   local first pause
   first=$(commits)
   run_as_printed "$1"
+  await "the list shows the change" on db1 "tamadactl list | grep '${3:-}'"
   settle db1 "$2"
   await "the client commits" has_committed_since "$(commits)"
   pause=$(on app "tail -n +$first acknowledged" | awk 'NR > 1 && $2 - last > most { most = $2 - last } { last = $2 } END { printf "%.1f", most }')
@@ -74,6 +75,7 @@ make_a_cluster_with_a_past() {
   create db4 4
   create app 5
   for host in db4 app; do boot "$host"; done
+  on db4 'echo 127.0.1.1 db4 >>/etc/hosts'
   for host in "${hosts[@]}" db4 app; do quietly "$host" 'apt install ./tamada_*.deb postgresql'; done
   run_as_printed 'Day two'
   for host in db1 db2 witness; do
@@ -116,8 +118,7 @@ day_two() {
   if [ "$leader" = db2 ]; then await "the switchover succeeds" on db1 'tamadactl switchover --force | grep Successfully'; fi
   settle db1 2
   quietly db2 'ip address delete 10.0.0.2/24 dev ens3; ip address add 10.0.0.12/24 dev ens3'
-  task 'Change an address' 2
-  expect db1 'tamadactl list' 10.0.0.12
+  task 'Change an address' 2 '10.0.0.12 .*streaming'
   [ "$(on db2 "stat -c %w $data/PG_VERSION")" = "$before" ] || fail "db2 was cloned again."
 
   # In place of a newer version.
@@ -131,4 +132,14 @@ day_two() {
   sql "${container[$leader]}" 'select id from beat' >"$work/rows"
   if on app 'cut -d " " -f 1 acknowledged' | grep -vxFf "$work/rows"; then fail "These commits are lost."; fi
   say "  all $(commits) acknowledged commits are there"
+
+  # A host that was removed while it was off stays out, and systemd does not restart its agent.
+  power_off db4
+  ip -n db4 address flush to 10.0.0.10
+  await "db3 is no longer listed" on db1 '! tamadactl list | grep db3'
+  settle db1 1
+  quietly db1 'tamadactl member remove db3 --force'
+  boot db4
+  await "the removed agent has exited" on db4 'journalctl -u tamada -n 10 | grep "removed from" && systemctl show tamada | grep -x SubState=dead'
+  quietly db4 '! pgrep -x postgres'
 }
