@@ -12,7 +12,7 @@ use crate::files::{Batch, PRIVATE, PUBLIC};
 use crate::host::Address;
 use crate::install::is_own_address;
 use crate::record::{AUTHORITY_DIR, Record};
-use crate::render::{self, CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE, REST_PORT};
+use crate::render::{self, CA_CERTIFICATE, CERTIFICATE, KEY, REST_PORT};
 
 pub fn create(options: Options, output: Option<PathBuf>) -> Result<String, Error> {
     check_equals_signs(&options.members)?;

@@ -22,7 +22,7 @@ fn wait_for_nodes(hosts: &Hosts, host: usize, expected: &str) {
 
 /// The host loses its address before its processes die, so their connections stay open at the other end.
 fn change_address(hosts: &mut Hosts, host: usize, address: &str) {
-    hosts.cluster.testbed.machine(host).ip("-4 address flush dev net");
+    hosts.cluster.testbed.machine(host).ip("address flush dev net");
     hosts.cluster.kill_host(host);
     hosts.cluster.testbed.machine(host).ip(format!("address add {address}/24 dev net"));
 }
