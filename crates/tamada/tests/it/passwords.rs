@@ -89,7 +89,16 @@ fn lose_rotations_in_a_failover(hosts: &mut Hosts) {
     let (leader, replica) = leader_and_replica(hosts);
     signal(sql(hosts, leader, "select pid from pg_stat_replication").parse().unwrap(), Signal::STOP);
     let lost = ROLES.map(|(name, user)| (user, rotate(hosts, leader, name)));
+    // A standby that confirms nothing leaves the quorum, and is then only promoted by hand.
+    wait("commits wait for no standby", || {
+        sql(hosts, leader, "show synchronous_standby_names").is_empty().then_some(())
+    });
     hosts.cluster.kill_host(leader);
+    let failover = format!("tamadactl failover --force --candidate db{}", replica + 1);
+    wait("the standby is promoted", || {
+        eprintln!("{:?}", hosts.run(replica, &failover));
+        (sql(hosts, replica, "select pg_is_in_recovery()") == "f").then_some(())
+    });
     for (user, [_, new]) in lost {
         wait("the new primary has the password", || logs_in(hosts, replica, user, &new).then_some(()));
     }
