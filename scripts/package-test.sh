@@ -24,7 +24,8 @@ say "rpmlint"
 rpmlint --rpmlintrc packaging/rpm/rpmlintrc "$dist"/*.rpm
 
 as_root scripts/package-test/containers.sh "$dist"
-as_root env SCENARIOS=day_two scripts/package-test/containers.sh "$dist"
+# Each of these begins with new hosts.
+for scenario in day_two adopt_a_server; do as_root env SCENARIOS=$scenario scripts/package-test/containers.sh "$dist"; done
 
 if conda_program >/dev/null; then
   conda_install docker-compose-5 docker-compose=5
