@@ -17,6 +17,8 @@ pub(crate) struct SenderNames {
     ttl: Duration,
     /// By the pid of the walsender; dropped with it.
     connections: BTreeMap<i32, Connection>,
+    /// The host that the member of each walsender published first. Unlike a connection, it outlasts the member key.
+    first_hosts: BTreeMap<i32, String>,
 }
 
 struct Published {
@@ -28,8 +30,6 @@ struct Published {
 
 struct Connection {
     member: MemberName,
-    /// The host that the member published when this connection was first seen.
-    host: Option<String>,
     /// It has passed for the member. It may lack the slot now, because it is exiting or `use_slots` has changed.
     accepted: bool,
     /// When another connection last had the same name.
@@ -111,7 +111,6 @@ impl SenderNames {
             let Some(name) = self.member_of(sender).cloned() else { continue };
             let new = Connection {
                 member: name.clone(),
-                host: self.host_of(&name).cloned(),
                 accepted: false,
                 shared_at: None,
                 shared_with: None,
@@ -145,12 +144,14 @@ impl SenderNames {
 
     /// The walsenders that hold the slot of a member that has changed its address since. Such a connection cannot be
     /// closed from the old address, and would keep the member waiting for `wal_sender_timeout`.
-    pub fn left_behind(&self, senders: &[WalSender]) -> Vec<(i32, MemberName)> {
+    pub fn left_behind(&mut self, senders: &[WalSender]) -> Vec<(i32, MemberName)> {
+        self.first_hosts.retain(|pid, _| senders.iter().any(|sender| sender.pid == *pid));
         let left_behind = |sender: &WalSender| {
-            let Connection { member, host, .. } = self.connections.get(&sender.pid)?;
-            let present = self.host_of(member)?;
-            let has_moved = host.as_ref()? != present && sender.client_addr.as_ref() != Some(present);
-            (has_moved && sender.slot == Some(member.slot_name())).then(|| (sender.pid, member.clone()))
+            let member = self.member_of(sender)?.clone();
+            let present = self.host_of(&member)?.clone();
+            let first = self.first_hosts.entry(sender.pid).or_insert_with(|| present.clone());
+            let has_moved = *first != present && sender.client_addr != Some(present);
+            (has_moved && sender.slot == Some(member.slot_name())).then_some((sender.pid, member))
         };
         senders.iter().filter_map(left_behind).collect()
     }
@@ -238,6 +239,18 @@ mod tests {
     fn sender(pid: i32, name: &str, slot: Option<&str>) -> WalSender {
         let (application_name, slot) = (name.to_owned(), slot.map(str::to_owned));
         WalSender { pid, application_name, slot, state: "streaming".into(), ..WalSender::default() }
+    }
+
+    #[test]
+    fn a_connection_is_left_behind_also_if_the_member_key_expired_during_the_move() {
+        let (mut names, mut moved) = (SenderNames::default(), cluster(None));
+        let b = Member { conn_url: Some("postgres://10.0.0.9:5432/postgres".into()), ..Member::default() };
+        moved.members.insert("b".into(), Arc::new(b));
+        for (cluster, expected) in [(cluster(None), 0), (Cluster::default(), 0), (moved, 1)] {
+            names.record(&cluster, TTL, at(0));
+            assert_eq!(names.left_behind(&[sender(1, "b", Some("b"))]).len(), expected);
+        }
+        assert!(names.left_behind(&[sender(2, "b", Some("b"))]).is_empty());
     }
 
     /// The pids of the connections with a conflict.
