@@ -3,6 +3,7 @@
 //! The exception is [`with_rustls`], which the embedded store uses. Both kinds are reloaded by [`Reloading`].
 
 mod cert_reload;
+mod certificate;
 mod client;
 mod context;
 mod error;
@@ -14,6 +15,7 @@ mod stream;
 pub mod with_rustls;
 
 pub use cert_reload::{FromFiles, Reloading};
+pub use certificate::Certificate;
 pub use client::{ClientOptions, Roots, TlsClient, Verify};
 pub use context::{Identity, PemIdentity, TlsVersion};
 pub use error::{HandshakeError, LoadError, PeerAlert};

@@ -5,8 +5,7 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use openssl::pkey::PKey;
-use openssl::x509::X509;
+use tamada_net::tls::Certificate;
 
 use super::addresses::{self, own_host};
 use super::service::Service;
@@ -23,12 +22,12 @@ const RESTART_PENDING: &str = "restart-pending";
 #[derive(Debug, thiserror::Error)]
 pub enum UpdateError {
     #[error(
-        "{} is not from the CA that is installed here, or is for another host\n\
+        "{} {cause}\n\
          Hint: install this host's own directory. To give the machine a new identity, stop its service, and move its data \
          and the files in {config_dir} away.",
         path.display()
     )]
-    OtherHost { path: PathBuf, config_dir: String },
+    OtherHost { path: PathBuf, cause: String, config_dir: String },
     #[error("{} is older than the installed certificate\nHint: copy this host's latest directory here.", .0.display())]
     Outdated(PathBuf),
     #[error(
@@ -70,7 +69,7 @@ pub fn run(options: &InstallOptions) -> Result<Option<String>, Error> {
         // The disk with the data may be new.
         plan_state_directories(old, &User::find(options.user.as_deref().unwrap_or(user))?, &mut batch)?;
         let text = addresses::with_addresses(&old_text, old, new)?;
-        let was_recorded = |ip: IpAddr| covers(&old_certificate, &ip.to_string());
+        let was_recorded = |ip: IpAddr| old_certificate.covers(&ip.to_string());
         let (text, missing) = addresses::with_vips(&text, old, new, was_recorded, options.interface.as_deref());
         notes.extend(
             missing.iter().map(|vip| format!("\nNOTE: the installed `vip` section lacks {vip}, and is left so.")),
@@ -80,7 +79,7 @@ pub fn run(options: &InstallOptions) -> Result<Option<String>, Error> {
             // It precedes the certificate, from which a repeated command learns the former virtual IPs.
             batch.file(target.join(file), text, PRIVATE);
         }
-    } else if let Some(host) = own_host(installed.document()).filter(|host| !covers(&new_certificate, host)) {
+    } else if let Some(host) = own_host(installed.document()).filter(|host| !new_certificate.covers(host)) {
         return Err(UpdateError::NotCovered(host).into());
     }
     read(&target.join(KEY))?;
@@ -117,34 +116,31 @@ fn apply(options: &InstallOptions, service: Service) -> Result<String, Error> {
 }
 
 /// Returns the installed certificate and the new one.
-fn check_identity(options: &InstallOptions) -> Result<(X509, X509), Error> {
+fn check_identity(options: &InstallOptions) -> Result<(Certificate, Certificate), Error> {
     let (path, target) = (options.source.join(CERTIFICATE), Path::new(&options.config_dir));
     let (old, new) = (certificates(&target.join(CERTIFICATE))?.remove(0), certificates(&path)?.remove(0));
-    let has_signed = |ca: &X509| ca.public_key().and_then(|key| new.verify(&key)).unwrap_or(false);
-    let is_same_host = old.subject_name().try_cmp(new.subject_name()).is_ok_and(|order| order.is_eq());
-    if !is_same_host || !certificates(&target.join(CA_CERTIFICATE))?.iter().any(has_signed) {
-        return Err(UpdateError::OtherHost { path, config_dir: options.config_dir.clone() }.into());
+    let config_dir = options.config_dir.clone();
+    if !certificates(&target.join(CA_CERTIFICATE))?.iter().any(|authority| new.is_signed_by(authority)) {
+        let cause = "is not from the CA that is installed here".to_owned();
+        return Err(UpdateError::OtherHost { path, cause, config_dir }.into());
     }
-    if new.not_before() < old.not_before() {
+    if old.common_name() != new.common_name() {
+        let cause = format!("is for another host, {}; this is {}", new.common_name(), old.common_name());
+        return Err(UpdateError::OtherHost { path, cause, config_dir }.into());
+    }
+    if new.is_older_than(&old) {
         return Err(UpdateError::Outdated(path).into());
     }
     let path = options.source.join(KEY);
-    match (PKey::private_key_from_pem_passphrase(read(&path)?.as_bytes(), b""), new.public_key()) {
-        (Ok(key), Ok(public)) if key.public_eq(&public) => Ok((old, new)),
-        _ => {
-            Err(Error::Unexpected { path, expected: "the key of the certificate beside it; copy the directory again" })
-        }
+    if !new.has_private_key(&read(&path)?) {
+        let expected = "the key of the certificate beside it; copy the directory again";
+        return Err(Error::Unexpected { path, expected });
     }
+    Ok((old, new))
 }
 
 /// At least one.
-fn certificates(path: &Path) -> Result<Vec<X509>, Error> {
-    let found = X509::stack_from_pem(read(path)?.as_bytes()).ok().filter(|found| !found.is_empty());
+fn certificates(path: &Path) -> Result<Vec<Certificate>, Error> {
+    let found = Some(Certificate::all_in(&read(path)?)).filter(|found| !found.is_empty());
     found.ok_or_else(|| Error::Unexpected { path: path.to_owned(), expected: "a certificate" })
-}
-
-/// The certificates of `tamada init` have each IP address as a DNS name too.
-fn covers(certificate: &X509, host: &str) -> bool {
-    let mut names = certificate.subject_alt_names().into_iter().flatten();
-    names.any(|name| name.dnsname().is_some_and(|name| name.eq_ignore_ascii_case(host)))
 }

@@ -37,7 +37,7 @@ fn alternative_names(certificate: &X509Ref) -> (Vec<String>, Vec<IpAddr>) {
     )
 }
 
-fn common_name(certificate: &X509Ref) -> Option<String> {
+pub(super) fn common_name(certificate: &X509Ref) -> Option<String> {
     certificate.subject_name().entries_by_nid(Nid::COMMONNAME).next()?.data().to_string().ok()
 }
 

@@ -1,0 +1,36 @@
+//! Compares certificates outside a handshake.
+
+use openssl::pkey::PKey;
+use openssl::x509::X509;
+
+use super::host_name;
+
+pub struct Certificate(X509);
+
+impl Certificate {
+    /// Empty if the text is malformed.
+    pub fn all_in(pem: &str) -> Vec<Self> {
+        X509::stack_from_pem(pem.as_bytes()).into_iter().flatten().map(Self).collect()
+    }
+
+    pub fn common_name(&self) -> String {
+        host_name::common_name(&self.0).unwrap_or_default()
+    }
+
+    pub fn is_signed_by(&self, authority: &Self) -> bool {
+        authority.0.public_key().and_then(|key| self.0.verify(&key)).unwrap_or(false)
+    }
+
+    pub fn is_older_than(&self, other: &Self) -> bool {
+        self.0.not_before() < other.0.not_before()
+    }
+
+    pub fn has_private_key(&self, pem: &str) -> bool {
+        let keys = (PKey::private_key_from_pem_passphrase(pem.as_bytes(), b""), self.0.public_key());
+        matches!(keys, (Ok(private), Ok(public)) if private.public_eq(&public))
+    }
+
+    pub fn covers(&self, host: &str) -> bool {
+        host_name::check(Some(&self.0), host).is_ok()
+    }
+}
