@@ -27,7 +27,8 @@ pub fn raft(effective: &Document) -> RaftConfig {
             data_dir: row!("raft.data_dir").text(effective).into(),
         }),
         partners: partners(effective),
-        address_dir: file(effective, key!("raft.data_dir")),
+        // The agent and `tamadactl` would resolve a relative path differently.
+        address_dir: file(effective, key!("raft.data_dir")).filter(|path| path.is_absolute()),
         password: secret(effective, key!("raft.password")),
         tls: section(effective, key!("raft")).map(tls_files).unwrap_or_default(),
         etcd_addr: listen_address(effective, key!("raft.etcd_addr")),
