@@ -118,8 +118,10 @@ impl Node {
         if !self.is_empty() {
             let mut addresses = self.config.partner_addrs.clone();
             addresses.extend(self.unlisted(self.member_addresses()));
-            self.request_join(&addresses).await?;
-            return self.check_non_members().await;
+            return match self.request_join(&addresses).await {
+                blocked @ Err(JoinError::Blocked(_)) => blocked,
+                result => self.check_non_members().await.and(result),
+            };
         }
         let partners = self.query(self.config.partner_addrs.clone()).await;
         let callers = self.query(self.unlisted(self.callers.addresses())).await;
@@ -274,6 +276,8 @@ impl Node {
                         Err(failure) => refusal = join_result(Err(failure)).err().unwrap_or(blocked),
                     },
                 },
+                // `check_non_members` judges these.
+                Err(CallError::Refused(_)) if !self.is_empty() && self.member_at(address).is_none() => {}
                 Err(CallError::Refused(reason)) => refusal = JoinError::Blocked(reason),
                 Err(CallError::NotSent(_) | CallError::Lost(_)) => {}
             }

@@ -1,7 +1,9 @@
 //! Nodes that join and are promoted by themselves, their names, and a store that all its seeds have left.
 
+use std::time::Duration;
+
 use tamada_raft::transport::Security;
-use tamada_raft::{Client, MemberChange, StoreStatus, remembered_addresses};
+use tamada_raft::{Client, Consistency, MemberChange, StoreError, StoreStatus, remembered_addresses};
 
 use crate::voters::{TIMEOUT, Voters, done, put, value};
 
@@ -93,4 +95,19 @@ async fn an_added_node_never_bootstraps() {
     let mut voters = Voters::prepared(0);
     let alone = add(&mut voters, "db3");
     voters.warning(alone, "waiting for a store to join").await;
+}
+
+/// A starting agent exits if it is refused, and takes its voter with it.
+#[tokio::test]
+async fn a_seed_that_serves_another_store_does_not_refuse_a_node_that_waits_for_its_majority() {
+    let (mut voters, other) = tokio::join!(Voters::new(3), Voters::new(1));
+    let follower = (voters.leader(0).await + 1) % 3;
+    (0..3).for_each(|step| voters.stop((follower + step) % 3));
+    voters.each[follower].config.partner_addrs.push(other.address(0));
+    voters.start(follower);
+    voters.until(follower, "it has read its log", |status| status.members.len() == 3).await;
+    for _ in 0..3 {
+        let read = voters.client(follower).read(vec![], Consistency::Linearizable, Duration::from_millis(300)).await;
+        assert!(matches!(read, Err(StoreError::Unreachable(_))), "{:?}", read.err());
+    }
 }
