@@ -231,8 +231,8 @@ fn assemble(
     serve_rest(listener, restapi_config, handle)?;
     process::notify_ready();
     let roster = crate::roster::maintain(executor.dcs.clone(), configuration.layers());
-    let driver =
-        Driver { agent, executor, events: event_inbox, requests: request_inbox, configuration, restapi, roster, log };
+    let (events, requests, joined_at) = (event_inbox, request_inbox, Default::default());
+    let driver = Driver { agent, executor, events, requests, configuration, restapi, roster, joined_at, log };
     Ok((driver, embedded))
 }
 

@@ -29,6 +29,7 @@ pub struct Driver {
     pub restapi: watch::Sender<Arc<RestApiConfig>>,
     /// For the task that keeps the roster.
     pub roster: watch::Sender<Arc<Cluster>>,
+    pub joined_at: removal::JoinedAt,
     pub log: log::Handle,
 }
 
@@ -133,7 +134,7 @@ impl Driver {
 
     /// In a pause the agent would leave PostgreSQL running, so it waits for the end of the pause.
     fn leave_if_removed(&mut self) -> Option<Exit> {
-        let removal = removal::due(&self.executor.cluster, &self.executor.name)?;
+        let removal = self.joined_at.due(&self.executor.cluster, &self.executor.name)?;
         if self.executor.paused || *self.executor.shutdown.borrow() {
             return None;
         }

@@ -17,9 +17,6 @@ use tokio::sync::watch;
 /// A write wakes every agent, so two agents that disagree would otherwise write without a pause.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
-const VOTER_HINT: &str = "Hint: to vote again, it also needs a new configuration from `tamada init replace`, or `tamadactl \
-                          store add` and `store promote`";
-
 /// Starts the task that writes the key. Send it each cluster that was read; a failed write is repeated after the next.
 pub fn maintain(dcs: Arc<dyn Dcs>, layers: watch::Receiver<Arc<Layers>>) -> watch::Sender<Arc<Cluster>> {
     let (sender, mut clusters) = watch::channel(Arc::<Cluster>::default());
@@ -49,4 +46,13 @@ async fn write(dcs: &dyn Dcs, cluster: &Cluster, mut roster: Roster, timeout: Du
     roster.generation = roster.generation.saturating_add(1);
     let version = cluster.roster.as_ref().map(|key| &key.version);
     dcs.set_auxiliary(AuxiliaryKey::Roster, roster_json(&roster), version, timeout).await
+}
+
+/// The configuration changes before the start: an empty node whose partners are all empty bootstraps a second store.
+fn log_voter_hint(directories: impl std::fmt::Display) {
+    tracing::warn!(
+        "Hint: disable the service; or, to join again, move {directories} away, and install a new configuration from \
+         `tamada init replace` before you start it (by hand: set raft.bootstrap to false, a new raft.join, and the \
+         present nodes in raft.partner_addrs)"
+    );
 }

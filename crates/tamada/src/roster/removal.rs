@@ -7,7 +7,7 @@ use tamada_clock as clock;
 use tamada_config::CheckedConfig;
 use tamada_core::{Command, DcsWrite, Effect};
 use tamada_dcs::{DcsError, WriteResult};
-use tamada_model::{CheckpointFirst, Cluster, Job, MemberName, Removal, SlotConsumer, State, Stop, StopMode};
+use tamada_model::{CheckpointFirst, Cluster, Job, MemberName, Removal, SlotConsumer, State, Stop, StopMode, Wall};
 use tamada_postgres::{JobHandle, Postgres, ProbeOptions, RunningServer};
 
 use crate::dcs::OpenDcs;
@@ -22,6 +22,19 @@ pub fn due<'c>(cluster: &'c Cluster, me: &MemberName) -> Option<&'c Removal> {
     let removal = cluster.removal(me)?;
     let is_needed = cluster.leader_name() == Some(me) || cluster.trusted_sync().is_ok_and(|sync| sync.includes(me));
     (!is_needed).then_some(removal)
+}
+
+/// When this member last joined. A DCS that is restored from a backup may bring back an earlier removal of its name.
+#[derive(Default)]
+pub struct JoinedAt(Option<Wall>);
+
+impl JoinedAt {
+    /// Like [`due`], for a running agent. Call it with each cluster that is read.
+    pub fn due<'c>(&mut self, cluster: &'c Cluster, me: &MemberName) -> Option<&'c Removal> {
+        let entry = cluster.roster.as_ref().and_then(|roster| roster.value.members.get(me));
+        self.0 = self.0.max(entry.map(|entry| entry.joined_at));
+        due(cluster, me).filter(|removal| Some(removal.at) > self.0)
+    }
 }
 
 /// The core does not know the roster. A removed member publishes `nosync`, so that the leader stops waiting for it
@@ -44,14 +57,13 @@ pub fn apply_to(effect: &mut Effect, cluster: &Cluster, me: &MemberName) {
 pub fn log(removal: &Removal, checked: &CheckedConfig) {
     let (name, scope, data_dir) = (&checked.me.name, &checked.me.scope, checked.postgres.data_dir.display());
     let voter = checked.dcs.raft().and_then(|raft| raft.voter.as_ref());
-    let store_dir = voter.map(|voter| format!(" and {}", voter.data_dir.display())).unwrap_or_default();
     tracing::warn!(
         "{name} was removed from the cluster {scope} at {}; the agent exits, and keeps the data in {data_dir}",
         removal.at.utc()
     );
-    tracing::warn!("Hint: disable the service; or, to join again, move {data_dir}{store_dir} away and start it");
-    if voter.is_some() {
-        tracing::warn!("{}", super::VOTER_HINT);
+    match voter {
+        Some(voter) => super::log_voter_hint(format_args!("{data_dir} and {}", voter.data_dir.display())),
+        None => tracing::warn!("Hint: disable the service; or, to join again, move {data_dir} away and start it"),
     }
 }
 
@@ -108,4 +120,32 @@ pub async fn stop_left_over(postgres: &Postgres, checked: &CheckedConfig) -> Res
         postgres.run(Job::Stop(stop), JobHandle::new(State::Stopping)).await;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+    use tamada_wire::fixture;
+
+    use super::*;
+
+    fn removed_in(year: u32) -> (&'static str, Value) {
+        ("roster", json!({"removed": {"b": {"at": format!("{year}-01-01T00:00:00Z")}}}))
+    }
+
+    #[test]
+    fn a_removal_from_before_the_member_joined_is_ignored() {
+        let joined = ("roster", json!({"members": {"b": {"joined_at": "2031-01-01T00:00:00Z"}}}));
+        let mut joined_at = JoinedAt::default();
+        let is_due = |key| joined_at.due(&fixture::cluster(&[key]), &"b".into()).is_some();
+        assert_eq!([joined, removed_in(2030), removed_in(2032)].map(is_due), [false, false, true]);
+    }
+
+    #[test]
+    fn a_member_that_may_have_the_only_copy_of_a_commit_runs_on() {
+        let sync = |leader, standby| ("sync", json!({"leader": leader, "sync_standby": standby}));
+        let is_due = |key| due(&fixture::cluster(&[removed_in(2030), key]), &"b".into()).is_some();
+        let keys = [("leader", json!("b")), sync("a", "b"), sync("b", "a"), sync("a", "c")];
+        assert_eq!(keys.map(is_due), [false, false, false, true]);
+    }
 }

@@ -22,11 +22,7 @@ pub async fn removed(client: Client, data_dir: &Path) {
             && let Some(removal) = own_removal(&client).await
         {
             tracing::warn!("this witness was removed from the cluster at {}, and exits", removal.at.utc());
-            tracing::warn!(
-                "Hint: disable the service; or, to join again, move {} away and start it",
-                data_dir.display()
-            );
-            tracing::warn!("{}", super::VOTER_HINT);
+            super::log_voter_hint(data_dir.display());
             return;
         }
         was_excluded = is_excluded;
@@ -36,7 +32,8 @@ pub async fn removed(client: Client, data_dir: &Path) {
 
 /// A witness need not know the name of the cluster, so it looks at every roster in the store.
 async fn own_removal(client: &Client) -> Option<Removal> {
-    let own = client.status(TIMEOUT).await.ok().filter(|own| own.cluster != 0)?;
+    // A full or hung disk also excludes a node. It may be a voter with a record, if it was added again with its data.
+    let own = client.status(TIMEOUT).await.ok().filter(|own| own.cluster != 0 && own.disk_problem.is_none())?;
     let all = Range::of(Keys::prefix(b"/"));
     let keys = client.read(vec![all], Consistency::Linearizable, TIMEOUT).await.ok()?.ranges.pop()?.ok()?.kvs;
     let rosters = keys.iter().filter(|key| key.key.ends_with(ROSTER.as_bytes()));
