@@ -47,7 +47,8 @@ impl Node {
         let mut members = cluster.hosts_by_member();
         members.retain(|_, host| host.eq_ignore_ascii_case(self.host()));
         let is_unique = members.len() == 1 && nodes.iter().filter(|node| node.host() == self.host()).count() == 1;
-        let may_be_older = |name: &MemberName| cluster.member(name).is_none_or(|member| member.agent.is_none());
+        // A node that runs while the member is lost is a witness on the same host.
+        let may_be_older = |name: &MemberName| cluster.member(name).map_or(!self.is_healthy, |key| key.agent.is_none());
         let by_host = members.into_keys().find(|name| is_unique && may_be_older(name));
         self.name.as_ref().map(MemberName::new).or(by_host).unwrap_or_else(|| MemberName::new(&self.address))
     }
@@ -130,7 +131,11 @@ pub fn check(named: &NamedCluster, nodes: &[Node], target: &Target) -> Result<()
     let down = voters.iter().filter(|node| !node.is_healthy);
     let down: Vec<_> = down.map(|node| node.member(&named.cluster, nodes).to_string()).collect();
     if voters.is_empty() {
-        return Err(target.refusal("it is the last voter of the embedded store", "add another voter first"));
+        let hint = match nodes.iter().find(|node| !node.is_voter && node.is_healthy) {
+            Some(learner) => format!("first give the learner a vote, with: store promote {}", learner.address),
+            None => "add another voter first".to_owned(),
+        };
+        return Err(target.refusal("it is the last voter of the embedded store", &hint));
     }
     if down.len() * 2 >= voters.len() {
         let cause = format!("the embedded store would lose its majority; not available: {}", down.join(", "));
@@ -292,6 +297,15 @@ mod tests {
             "{:?}",
             found.map(|target| (target.name.to_string(), target.node.map(|node| node.id), target.is_database))
         )
+    }
+
+    #[test]
+    fn a_running_node_is_not_that_of_a_lost_member() {
+        let owner = |is_healthy| {
+            let nodes = [Node { id: 0, address: "h3:1".into(), name: None, is_voter: true, is_healthy }];
+            nodes[0].member(&cluster(json!({})).cluster, &nodes).to_string()
+        };
+        assert_eq!([false, true].map(owner), ["c", "h3:1"]);
     }
 
     #[test]
