@@ -58,8 +58,19 @@ pub fn add(directory: &Path, addition: &Addition) -> Result<String, Error> {
         select(&mut host)?;
         hosts.push(host);
     }
+    let warning = second_cluster_warning(&record.cluster()?, directory);
     let (names, steps) = write(&record, record.options.clone(), hosts, directory)?;
-    Ok(format!("Added {names} to {}.{note}\n{steps}", directory.display()))
+    Ok(format!("Added {names} to {}.{note}\n{steps}{warning}", directory.display()))
+}
+
+/// The only voter of a cluster has no partners, so it bootstraps a store whenever its disk is empty.
+fn second_cluster_warning(before: &Cluster, directory: &Path) -> String {
+    let [Host { name, is_added: false, .. }] = before.voters().collect::<Vec<_>>()[..] else { return String::new() };
+    format!(
+        "\n\nWARNING: the file of {name} lists no other host, so after losing its disk it would start a second cluster.\n\
+         Once the new hosts run, install the directory from `tamada init replace {} {name}` on it. That restarts it.",
+        directory.display()
+    )
 }
 
 pub fn replace(directory: &Path, replacement: &Replacement) -> Result<String, Error> {
