@@ -35,8 +35,9 @@ fn members(nodes: &NodeStatuses, status: &StoreStatus, format: Format) -> Sheet 
     if !format.is_table() {
         columns.extend(["Store", "Term", "Revision"]);
     }
-    // Scripts read the other columns by position, so this one comes last.
-    if status.members.iter().any(|member| member.name.is_some()) {
+    // Scripts read the other columns by position, so this one comes last. In TSV, a shell's `read` would append it to
+    // the revision.
+    if format != Format::Tsv && status.members.iter().any(|member| member.name.is_some()) {
         for (address, row) in &mut rows {
             let member = status.members.iter().find(|member| member.address == **address);
             row.truncate(columns.len());

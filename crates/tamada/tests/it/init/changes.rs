@@ -11,13 +11,16 @@ const NAMES: [&str; 3] = ["db1", "db2", "witness"];
 /// `expected` has `NAME@HOST` for each node by address, and a `?` after a learner.
 fn wait_for_nodes(hosts: &Hosts, host: usize, expected: &str) {
     wait(&format!("the store has the nodes {expected}, and no warning"), || {
-        let table = hosts.run(host, "tamadactl store status -f tsv 2>&1").ok()?;
-        let node = |line: &str| {
-            let [address, role, .., name] = line.split('\t').collect::<Vec<_>>()[..] else { return None };
-            Some(format!("{name}@{}{}", address.trim_end_matches(":2222"), if role == "Copy" { "?" } else { "" }))
+        let output = hosts.run(host, "tamadactl store status -f json 2>&1").ok()?;
+        let rows: Vec<serde_json::Value> = serde_json::from_str(&output).ok()?;
+        let node = |row: &serde_json::Value| {
+            let (name, address) = (row["Name"].as_str()?, row["Address"].as_str()?.trim_end_matches(":2222"));
+            Some(format!("{name}@{address}{}", if row["Role"] == "Copy" { "?" } else { "" }))
         };
-        (table.lines().skip(1).map(node).collect::<Option<Vec<_>>>()?.join(" ") == expected).then_some(())
+        (rows.iter().map(node).collect::<Option<Vec<_>>>()?.join(" ") == expected).then_some(())
     });
+    let table = wait("the status as TSV", || hosts.run(host, "tamadactl store status -f tsv").ok());
+    assert!(table.contains("Address\tRole\tHeard\tBehind\tSize\tStore\tTerm\tRevision\n"), "{table}");
 }
 
 /// The host loses its address before its processes die, so their connections stay open at the other end.
@@ -124,5 +127,8 @@ fn an_update_changes_only_addresses_and_certificates() {
 
         hosts.succeeds(0, "tamada init add main db3=10.0.0.3 --forget witness && tamada init add main db3=10.0.0.3");
         hosts.succeeds(0, "grep 'bootstrap: false' main/db3/tamada.yml && grep 10.9.0.1:2222 main/db3/tamada.yml");
+
+        let grow = "tamada init --name one db1=10.0.0.1 && tamada init add one db2=10.0.0.2";
+        assert!(hosts.succeeds(0, grow).contains("`tamada init replace one db1`"));
     });
 }
