@@ -19,7 +19,6 @@ use crate::error::Error;
 use crate::files::{Access, Batch, PRIVATE, read};
 use crate::generate::load;
 use crate::install::HostError;
-use crate::record::Secrets;
 use crate::render::{MEMBER_FILE, WITNESS_FILE, rule_for_source};
 use crate::secrets_key;
 
@@ -106,15 +105,15 @@ impl HostFile {
             let password = self.settings.pointer(&format!("/{section}/password")).map(scalar_text);
             password.ok_or_else(|| Error::Unexpected { path: self.path.clone(), expected })
         };
-        let section = match is_witness {
-            true => secrets_key::witness_section(&password("raft")?, &password("ctl/authentication")?),
-            false => secrets_key::member_section(&Secrets {
-                raft: password("raft")?,
-                rest: password("restapi/authentication")?,
-                superuser: password("postgresql/authentication/superuser")?,
-                replication: password("postgresql/authentication/replication")?,
-                rewind: password("postgresql/authentication/rewind")?,
-            }),
+        let raft = password("raft")?;
+        let rest = password(if is_witness { "ctl/authentication" } else { "restapi/authentication" })?;
+        let restapi_key = secrets_key::derived_restapi_key(&raft, &rest);
+        let section = if is_witness {
+            secrets_key::witness_section(&restapi_key)
+        } else {
+            let of = |purpose: &str| password(&format!("postgresql/authentication/{purpose}"));
+            let key = secrets_key::derived_key(&raft, &rest, &of("superuser")?, &of("replication")?, &of("rewind")?);
+            secrets_key::member_section(&restapi_key, &key)
         };
         self.text = format!("{}\n\n{section}", self.text.trim_end());
         self.changes.push("Add the section secrets, for `tamadactl password rotate`.".to_owned());

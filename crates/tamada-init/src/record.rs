@@ -12,6 +12,7 @@ use crate::error::Error;
 use crate::files::{Batch, PRIVATE, PUBLIC, read};
 use crate::host::{self, HostArgument};
 use crate::render::CA_CERTIFICATE;
+use crate::secrets_key::{derived_key, derived_restapi_key};
 use crate::system::random_text;
 
 pub const AUTHORITY_DIR: &str = "ca";
@@ -31,6 +32,8 @@ pub struct Secrets {
     pub superuser: String,
     pub replication: String,
     pub rewind: String,
+    pub key: String,
+    pub restapi_key: String,
 }
 
 impl Secrets {
@@ -45,12 +48,28 @@ impl Secrets {
             superuser: secret("superuser")?,
             replication: secret("replication")?,
             rewind: secret("rewind")?,
+            key: secret("key")?,
+            restapi_key: secret("restapi_key")?,
+        })
+    }
+
+    /// Release 0.2.0 stored no keys.
+    fn from_json(stored: &Value) -> Option<Self> {
+        let text = |name: &str| stored.get(name)?.as_str();
+        let (raft, rest) = (text("raft")?, text("rest")?);
+        Self::from_fn(|name| match (name, stored.get(name)) {
+            ("key", None) => Some(derived_key(raft, rest, text("superuser")?, text("replication")?, text("rewind")?)),
+            ("restapi_key", None) => Some(derived_restapi_key(raft, rest)),
+            _ => text(name).map(str::to_owned),
         })
     }
 
     fn to_json(&self) -> Value {
-        let Self { raft, rest, superuser, replication, rewind } = self;
-        json!({"raft": raft, "rest": rest, "superuser": superuser, "replication": replication, "rewind": rewind})
+        let Self { raft, rest, superuser, replication, rewind, key, restapi_key } = self;
+        json!({
+            "raft": raft, "rest": rest, "superuser": superuser, "replication": replication, "rewind": rewind,
+            "key": key, "restapi_key": restapi_key,
+        })
     }
 }
 
@@ -164,7 +183,7 @@ fn parse(text: &str) -> Option<(Options, Secrets)> {
     let description: Value = serde_json::from_str(text).ok()?;
     let arguments: Vec<String> = serde_json::from_value(description.get("arguments")?.clone()).ok()?;
     let matches = cli::definition().no_binary_name(true).try_get_matches_from(arguments).ok()?;
-    let secrets = Secrets::from_fn(|name| Some(description.get("secrets")?.get(name)?.as_str()?.to_owned()))?;
+    let secrets = Secrets::from_json(description.get("secrets")?)?;
     let is_synchronous = description.get("synchronous").map_or(Some(false), Value::as_bool)?;
     let adopted = serde_json::from_value(description["adopted"].clone()).ok()?;
     Some((Options { is_synchronous, adopted, ..cli::options(&matches) }, secrets))
@@ -199,6 +218,22 @@ mod tests {
             let (options, secrets) = (cluster(&line).unwrap().options, Secrets::generate().unwrap());
             assert_eq!(parse(&describe(&options, &secrets).to_string()), Some((options, secrets)));
         }
+    }
+
+    #[test]
+    fn only_the_cluster_of_an_earlier_release_has_derived_keys() {
+        let new = Secrets::generate().unwrap();
+        let key = derived_key(&new.raft, &new.rest, &new.superuser, &new.replication, &new.rewind);
+        let restapi_key = derived_restapi_key(&new.raft, &new.rest);
+        let cluster = cluster("a b --witness w").unwrap();
+        for host in &cluster.hosts {
+            let text = crate::render::configuration(&cluster, host, &new);
+            let found = [&new.restapi_key, &new.key, &restapi_key, &key].map(|key| text.contains(key));
+            assert_eq!(found, [true, host.role != Role::Witness, false, false], "{text}");
+        }
+        let mut stored = new.to_json();
+        stored.as_object_mut().unwrap().retain(|name, _| !name.ends_with("key"));
+        assert_eq!(Secrets::from_json(&stored), Some(Secrets { key, restapi_key, ..new }));
     }
 
     #[test]

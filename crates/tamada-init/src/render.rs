@@ -47,7 +47,7 @@ pub fn configuration(cluster: &Cluster, host: &Host, secrets: &Secrets) -> Strin
             head,
             raft(cluster, host, secrets),
             witness_ctl(secrets),
-            secrets_key::witness_section(&secrets.raft, &secrets.rest),
+            secrets_key::witness_section(&secrets.restapi_key),
         ]
         .join("\n"),
         Role::VotingMember | Role::Member => {
@@ -55,7 +55,7 @@ pub fn configuration(cluster: &Cluster, host: &Host, secrets: &Secrets) -> Strin
                 head,
                 raft(cluster, host, secrets),
                 restapi(host, secrets),
-                secrets_key::member_section(secrets),
+                secrets_key::member_section(&secrets.restapi_key, &secrets.key),
                 if cluster.options.adopted.is_some() { NO_BOOTSTRAP.to_owned() } else { bootstrap(cluster) },
                 postgresql(cluster, host, secrets),
             ];
