@@ -23,6 +23,7 @@ pub fn review_change(before: &Document, after: &Document, dcs: &str) -> Resolved
     let known = other_warnings(&previous, dcs);
     let others = other_warnings(&resolved.in_force, dcs);
     resolved.warnings.extend(others.into_iter().filter(|warning| !known.contains(warning)));
+    resolved.warnings.extend(check::lost_member_rule(&previous, &resolved.in_force));
     resolved
 }
 
