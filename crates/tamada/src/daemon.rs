@@ -85,17 +85,18 @@ async fn start(mut configuration: Configuration, log: log::Handle) -> Result<Exi
     let prepared = prepare(&mut configuration, &log, &mut signals).await;
     process::notify_status("");
     let paused = configuration.checked().settings.pause;
+    let postgres = configuration.checked().postgres.clone();
     let built = prepared.and_then(|prepared| prepared.map(|parts| assemble(configuration, log, parts)).transpose());
     let (driver, embedded) = match built {
         Ok(Some(built)) => built,
         Ok(None) => {
             process::notify_stopping();
-            unsupervised::secure_primary(&data_dir, paused, StartupExit::Requested).await;
+            unsupervised::secure_primary(postgres, paused, StartupExit::Requested).await;
             return Ok(Exit::Requested);
         }
         Err(error) => {
             tracing::error!(critical = true, "{error}");
-            unsupervised::secure_primary(&data_dir, paused, StartupExit::Failure).await;
+            unsupervised::secure_primary(postgres, paused, StartupExit::Failure).await;
             return Ok(Exit::Failure);
         }
     };

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use tamada_fence::guard;
 use tamada_fence::real_path;
+use tamada_init::Takeover;
+use tamada_model::PostgresConfig;
 use tamada_model::document::boolean;
 use tamada_postgres::RunningPrimary;
 
@@ -32,6 +34,7 @@ enum Exemption {
     Paused,
     Patroni(i32),
     Guarded,
+    AwaitsAdoption,
     /// It may be a standalone server that the operator is about to put under an agent.
     NotStartedByAnAgent,
     /// The agent never acts on PostgreSQL as root.
@@ -40,31 +43,34 @@ enum Exemption {
     NotConfigured,
 }
 
-/// For an agent that holds the lock on `data_dir`.
-pub async fn secure_primary(data_dir: &Path, paused: bool, exit: StartupExit) {
-    secure(data_dir, paused.then_some(Exemption::Paused), exit).await;
+/// For an agent that holds the lock on the data directory.
+pub async fn secure_primary(config: PostgresConfig, paused: bool, exit: StartupExit) {
+    let (data_dir, takeover) = (config.data_dir.clone(), Takeover::new(config));
+    secure(&data_dir, paused.then_some(Exemption::Paused), Some(takeover), exit).await;
 }
 
 /// For an agent that has no usable configuration. `data_dirs` is what could still be read from it.
 pub async fn secure_without_configuration(data_dirs: Vec<PathBuf>) {
     if data_dirs.is_empty() {
         for data_dir in data_dirs::of_postmasters().into_iter().filter(|data_dir| !data_dir_lock::is_held(data_dir)) {
-            secure(&data_dir, Some(Exemption::NotConfigured), StartupExit::Failure).await;
+            secure(&data_dir, Some(Exemption::NotConfigured), None, StartupExit::Failure).await;
         }
     }
     for data_dir in data_dirs {
         // If the lock is taken, a running agent supervises the directory.
         if let Ok(_claim) = data_dir_lock::acquire(&data_dir) {
             let paused = configuration::read_cache(&data_dir).and_then(|dynamic| boolean(dynamic.get("pause")?));
-            secure_primary(&data_dir, paused == Some(true), StartupExit::Failure).await;
+            secure(&data_dir, (paused == Some(true)).then_some(Exemption::Paused), None, StartupExit::Failure).await;
         }
     }
 }
 
-async fn secure(data_dir: &Path, known: Option<Exemption>, exit: StartupExit) {
+async fn secure(data_dir: &Path, known: Option<Exemption>, takeover: Option<Takeover>, exit: StartupExit) {
     let configured = data_dir.to_owned();
     let inspecting = tokio::task::spawn_blocking(move || {
         let primary = RunningPrimary::find(&configured)?;
+        let is_pending = !primary.was_started_by_an_agent() && takeover.is_some_and(|it| it.is_pending());
+        let known = is_pending.then_some(Exemption::AwaitsAdoption).or(known);
         Some((exemption(&primary, &real_path::resolve(&configured), known, exit), primary))
     });
     let data_dir = data_dir.display();
@@ -85,6 +91,7 @@ async fn secure(data_dir: &Path, known: Option<Exemption>, exit: StartupExit) {
             tracing::warn!("{server} is left running and writable, because the cluster is paused")
         }
         Some(Exemption::Patroni(pid)) => tracing::warn!("{server} is left running: Patroni (pid {pid}) manages it"),
+        Some(Exemption::AwaitsAdoption) => tracing::info!("{server} is left running: it has not been adopted yet"),
         Some(Exemption::Guarded) => tracing::warn!(
             "{server} is still running; the guard stops it before the leader lock expires, unless an agent starts by then"
         ),

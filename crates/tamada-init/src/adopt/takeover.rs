@@ -1,4 +1,4 @@
-//! The agent's part of an adoption: takes the server from its old service. All functions block.
+//! The agent's part of an adoption: takes the server from its old service. Its steps block.
 //!
 //! | File beside `postgresql.pgpass` | Meaning |
 //! |---|---|
@@ -57,6 +57,16 @@ pub struct Takeover(PostgresConfig);
 impl Takeover {
     pub fn new(config: PostgresConfig) -> Self {
         Self(config)
+    }
+
+    /// Whether the configuration is that of an adopted cluster. This does not block.
+    pub fn is_possible(&self) -> bool {
+        self.0.superuser.username.as_deref() == Some(roles::ROLES[0])
+    }
+
+    /// Whether the old service still has the server.
+    pub fn is_pending(&self) -> bool {
+        self.is_possible() && self.path(PENDING).exists()
     }
 
     pub fn is_due(&self) -> bool {

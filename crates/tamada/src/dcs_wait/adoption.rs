@@ -18,6 +18,7 @@ use crate::signals::{Signal, Signals};
 
 /// An attempt that failed runs statements again, so it is repeated less often than a read of the DCS.
 const PREPARE_INTERVAL: Duration = Duration::from_secs(5);
+const DISK_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
 enum Obstacle {
@@ -42,9 +43,7 @@ enum Obstacle {
 impl DcsWait<'_> {
     /// Returns at once unless an adoption is due. `None` if a signal asked the agent to exit.
     pub(super) async fn open_and_adopt(&mut self, signals: &mut Signals) -> Result<Option<OpenDcs>, FatalError> {
-        // A disk that hangs must not delay the stop of a primary whose lease ends.
-        let is_due = self.step(|takeover| Ok(takeover.is_due()));
-        let is_due = tokio::time::timeout(self.limit(FIRST_READ_TIMEOUT), is_due).await == Ok(Ok(true));
+        let is_due = self.is_adoption_due().await?;
         self.spares_primary = is_due;
         let mut dcs = self.open().await?;
         while is_due && let Err(obstacle) = self.adopt(&dcs).await {
@@ -74,6 +73,19 @@ impl DcsWait<'_> {
             }
         }
         Ok(Some(dcs))
+    }
+
+    /// Without an answer the agent must not join: it would manage the server without its settings and the new roles.
+    /// Nor may the disk delay the stop of a primary whose lease ends.
+    async fn is_adoption_due(&self) -> Result<bool, FatalError> {
+        let config = &self.checked().postgres;
+        if !Takeover::new(config.clone()).is_possible() {
+            return Ok(false);
+        }
+        match tokio::time::timeout(self.limit(DISK_TIMEOUT), self.step(|takeover| Ok(takeover.is_due()))).await {
+            Ok(is_due) => is_due.map_err(FatalError),
+            Err(_) => Err(self.fail(format!("the directory of {} does not respond", config.pgpass.display())).await),
+        }
     }
 
     async fn adopt(&mut self, dcs: &OpenDcs) -> Result<(), Obstacle> {
