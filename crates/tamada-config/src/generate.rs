@@ -151,7 +151,7 @@ fn set_files(document: &mut Document, server: &RunningServer) {
 }
 
 /// The records of pg_hba.conf or pg_ident.conf, with continuation lines joined and without comment lines.
-pub fn records(content: &str) -> Vec<String> {
+fn records(content: &str) -> Vec<String> {
     let joined = content.replace("\r\n", "\n").replace("\\\n", "");
     let lines = joined.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     lines.map(str::to_owned).collect()

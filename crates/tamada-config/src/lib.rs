@@ -42,7 +42,7 @@ pub use check::{
 pub use check::{RouterConfig, RouterSettings, check_for_router};
 pub use environment::Environment;
 pub use error::{LoadError, Location, ValidationError, format_errors};
-pub use generate::{Generated, RunningServer, generate, records as access_records};
+pub use generate::{Generated, RunningServer, generate};
 pub use keys::{in_local as ignored_keys, is_misplaced_setting, misspelt_dcs_keys};
 pub use layers::{Layers, Origin, Setting};
 pub use local::{LocalConfig, Source, load};

@@ -26,11 +26,10 @@ use std::net::ToSocketAddrs as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use crate::cluster::{Cluster, Host, Options, check_equals_signs};
 use crate::error::Error;
-use crate::files::{Batch, PRIVATE};
+use crate::files::Batch;
 use crate::generate::{next_steps, write_host};
 use crate::install::is_own_address;
 use crate::record::{AUTHORITY_DIR, Record};
@@ -57,6 +56,9 @@ pub struct AdoptOptions {
 pub struct Adopted {
     pub member: String,
     pub data_dir: String,
+    major: u32,
+    bin_dir: PathBuf,
+    replaces_certificate: bool,
 }
 
 pub fn run(mut options: Options, adopt: &AdoptOptions, output: Option<PathBuf>) -> Result<String, Error> {
@@ -71,7 +73,13 @@ pub fn run(mut options: Options, adopt: &AdoptOptions, output: Option<PathBuf>) 
     let data_dir =
         data_dir.map_err(|expected| AdoptError::DataDirName(server.postmaster.data_dir.clone(), expected))?;
     options.port = server.postmaster.port;
-    options.adopted = Some(Adopted { member: first.name, data_dir });
+    options.adopted = Some(Adopted {
+        member: first.name,
+        data_dir,
+        major: server.facts.major,
+        bin_dir: server.postmaster.bin_dir.clone(),
+        replaces_certificate: adopt.replaces_certificate,
+    });
     let cluster = Cluster::new(options, &[])?;
     let plan = Plan::new(&cluster, adopt.replaces_certificate);
     let changes = report::describe(&server, &plan, &Changes::new(&server, &plan)?);
@@ -83,7 +91,7 @@ pub fn run(mut options: Options, adopt: &AdoptOptions, output: Option<PathBuf>) 
         return Ok(format!("{changes}\nThis was a dry run: nothing was written or changed."));
     }
     if !is_written {
-        write(&cluster, &server, &plan, &directory)?;
+        write(&cluster, &directory)?;
     }
     Ok(format!(
         "{changes}\nThe cluster's files are in {}, and the server is unchanged. Install the hosts in any order.\n{}\n\
@@ -100,7 +108,7 @@ fn is_this_host(host: &Host) -> bool {
 }
 
 /// The directory gets its name last, so that a command that is killed leaves nothing in the way of the next.
-fn write(cluster: &Cluster, server: &Server, plan: &Plan, directory: &Path) -> Result<(), Error> {
+fn write(cluster: &Cluster, directory: &Path) -> Result<(), Error> {
     let directory = &std::path::absolute(directory).map_err(Error::io("create the directory", directory))?;
     let staging = directory.with_extension("tamada-unfinished");
     // The batch reports a file that could not be removed.
@@ -111,11 +119,6 @@ fn write(cluster: &Cluster, server: &Server, plan: &Plan, directory: &Path) -> R
     record.write(&mut batch);
     for host in &cluster.hosts {
         write_host(cluster, host, &record, &staging, &mut batch)?;
-    }
-    for (index, host) in cluster.members().enumerate() {
-        let (bin_dir, plan) = (server.postmaster.bin_dir.clone(), (index == 0).then(|| plan.clone()));
-        let text = format!("{:#}\n", json!(Installation { major: server.facts.major, bin_dir, plan }));
-        batch.file(staging.join(&host.name).join(installation::FILE), text, PRIVATE);
     }
     batch.create(EXISTS_HINT)?;
     // The operator copies the directories with scp, and without sudo.

@@ -1,10 +1,10 @@
 //! Creates a batch of files and directories: all of them or none, and without losing an existing file.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, OpenOptions, Permissions};
+use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, Mode, OFlags, fchmod, mkdirat, open, openat, unlinkat};
@@ -32,6 +32,7 @@ pub fn read(path: &Path) -> Result<String, Error> {
 pub struct Batch {
     directories: Vec<(PathBuf, Access)>,
     files: Vec<(PathBuf, String, Access)>,
+    in_users_directory: Vec<PathBuf>,
 }
 
 impl Batch {
@@ -46,6 +47,12 @@ impl Batch {
 
     pub fn file(&mut self, path: PathBuf, text: String, access: Access) {
         self.files.push((path, text, access));
+    }
+
+    /// The file's owner could replace its directory with a link, and so get a file in a directory of root.
+    pub fn file_in_users_directory(&mut self, path: PathBuf, text: String, access: Access) {
+        self.in_users_directory.push(path.clone());
+        self.file(path, text, access);
     }
 
     /// Leaves out the files that exist with the planned content. Returns whether any file remains.
@@ -81,7 +88,7 @@ impl Batch {
     pub fn replace(self) -> Result<(), Error> {
         let suffixed =
             |path: &Path, suffix: &str| PathBuf::from([path.as_os_str(), OsStr::new(suffix)].join(OsStr::new(".")));
-        let (mut staged, mut renames) = (Self { directories: self.directories, files: Vec::new() }, Vec::new());
+        let (mut staged, mut renames) = (Self { directories: self.directories, ..Self::default() }, Vec::new());
         let is_free =
             |suffix: &String| self.files.iter().all(|(path, ..)| suffixed(path, suffix).symlink_metadata().is_err());
         let old_suffix = (1..u32::MAX).map(|number| format!("old.{number}")).find(is_free).unwrap_or_default();
@@ -110,7 +117,8 @@ impl Batch {
             create_directory(path, *access, created).map_err(Error::io("create the directory", path))?;
         }
         for (path, text, access) in &self.files {
-            create_file(path, text, *access, created).map_err(Error::io("write", path))?;
+            let directory_owner = access.uid.filter(|_| self.in_users_directory.contains(path));
+            create_file(path, text, *access, directory_owner, created).map_err(Error::io("write", path))?;
         }
         Ok(())
     }
@@ -159,8 +167,26 @@ fn set_directory_access(parent: &OwnedFd, name: &OsStr, access: Access) -> io::R
 }
 
 /// The file is private until it has its owner. The mode is set explicitly, so the umask has no effect.
-fn create_file(path: &Path, text: &str, access: Access, created: &mut Created) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(PRIVATE.mode).open(path)?;
+fn create_file(
+    path: &Path,
+    text: &str,
+    access: Access,
+    directory_owner: Option<u32>,
+    created: &mut Created,
+) -> io::Result<()> {
+    let directory = open(path.with_file_name("."), OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    if let Some(uid) = directory_owner
+        && rustix::fs::fstat(&directory)?.st_uid != uid
+    {
+        return Err(io::Error::other("its directory belongs to another user"));
+    }
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    let mut file = fs::File::from(openat(
+        &directory,
+        path.file_name().unwrap_or_default(),
+        flags,
+        Mode::from_raw_mode(PRIVATE.mode),
+    )?);
     created.files.push(path.to_owned());
     fchown(&file, access.uid, access.gid)?;
     file.set_permissions(Permissions::from_mode(access.mode))?;
@@ -182,6 +208,15 @@ mod tests {
         assert!(set_directory_access(&parent, OsStr::new("new"), PUBLIC_DIRECTORY).is_err());
         assert_eq!(fs::metadata(base.join("other")).unwrap().permissions().mode() & 0o777, 0o700);
         fs::remove_dir_all(&base).unwrap();
+    }
+
+    #[test]
+    fn a_user_gets_no_file_in_the_directory_of_another() {
+        let base = std::env::temp_dir().join(format!("tamada-owner-{}", std::process::id()));
+        let (mut batch, uid) = (Batch::default(), Some(rustix::process::geteuid().as_raw() + 1));
+        batch.private_directory(&base);
+        batch.file_in_users_directory(base.join("file"), String::new(), Access { uid, ..PRIVATE });
+        assert!(batch.create("").unwrap_err().to_string().contains("belongs to another user"));
     }
 
     #[test]

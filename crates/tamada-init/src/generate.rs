@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use tamada_config::{Environment, LocalConfig, format_errors};
 
+use crate::adopt::Installation;
 use crate::authority::HOST_YEARS;
 use crate::cluster::{Cluster, ClusterError, Host, Options, Role, check_equals_signs};
 use crate::error::Error;
@@ -82,6 +83,7 @@ pub fn write_host(
     check(host, &text).map_err(|errors| ClusterError::Invalid { host: host.name.clone(), errors })?;
     write_identity(cluster, host, record, &directory, batch)?;
     batch.file(directory.join(CA_CERTIFICATE), record.authority.certificate.clone(), PUBLIC);
+    Installation::write(cluster, host, &directory, batch);
     batch.file(directory.join(render::file_name(host)), text, PRIVATE);
     Ok(())
 }

@@ -11,8 +11,10 @@ use super::{AdoptError, ROLES};
 use crate::cluster::Cluster;
 use crate::render;
 
-/// Each host's file or the agent sets these, or they belong to the old service or to an earlier recovery.
-const DROPPED: [&str; 21] = [
+/// Each host's file or the agent sets these, or they belong to the old service or to an earlier recovery. A primary
+/// ignores the latter, but on a replica `archive_cleanup_command` would remove WAL that backups need.
+const DROPPED: [&str; 24] = [
+    "archive_cleanup_command",
     "cluster_name",
     "config_file",
     "data_directory",
@@ -24,7 +26,9 @@ const DROPPED: [&str; 21] = [
     "primary_conninfo",
     "primary_slot_name",
     "promote_trigger_file",
+    "recovery_end_command",
     "recovery_min_apply_delay",
+    "restore_command",
     "ssl",
     "ssl_ca_file",
     "ssl_cert_file",
@@ -68,6 +72,10 @@ impl Plan {
         }
     }
 
+    pub fn admits_clients(&self) -> bool {
+        !self.client_rules.is_empty()
+    }
+
     pub fn is_synchronous(&self) -> bool {
         self.defaults.get("synchronous_mode").is_some()
     }
@@ -92,7 +100,11 @@ impl Changes {
         if let Some(file) = own_certificate(server).filter(|_| !plan.replaces_certificate) {
             return Err(AdoptError::OwnCertificate(file.to_owned()));
         }
+        check_dormant_rules(server)?;
         let member_slots: Vec<_> = plan.members.iter().map(|name| MemberName::new(name.clone()).slot_name()).collect();
+        if let Some(slot) = server.facts.logical_slots.iter().find(|slot| member_slots.contains(slot)) {
+            return Err(AdoptError::SlotName(slot.clone()));
+        }
         let mut changes = Self {
             pg_hba: [&plan.member_rules[..], &server.pg_hba, &plan.client_rules].concat(),
             pg_ident: server.pg_ident.clone(),
@@ -139,6 +151,20 @@ impl Changes {
         self.base.iter().for_each(|(name, value)| tamada_postgres::append_setting(&mut text, name, value));
         text
     }
+}
+
+/// The members listen on all addresses and offer TLS, which must not let in a client that has no password.
+fn check_dormant_rules(server: &Server) -> Result<(), AdoptError> {
+    let has_tls = server.setting("ssl").and_then(units::boolean) == Some(true);
+    for rule in server.rules_for_other_hosts().filter(|rule| rule.is_open) {
+        if server.setting("listen_addresses") != Some("*") {
+            return Err(AdoptError::DormantRule { line: rule.line, setting: "listen_addresses = '*'" });
+        }
+        if rule.needs_tls && !has_tls {
+            return Err(AdoptError::DormantRule { line: rule.line, setting: "ssl = on" });
+        }
+    }
+    Ok(())
 }
 
 /// The value that the agent uses instead of one with which replication would not work.

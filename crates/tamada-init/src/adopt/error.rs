@@ -70,7 +70,7 @@ pub enum AdoptError {
     RuleHasSecret { file: PathBuf, rule: usize },
     #[error(
         "the adopted server is PostgreSQL {0}, and that version's programs were not found\n\
-         Hint: install its server package, or name its programs with --bin-dir."
+         Hint: install its server package, or name the programs of the cluster's version with --bin-dir."
     )]
     NoPrograms(u32),
     #[error("the server does not run as {0}\nHint: name its user with --user.")]
@@ -80,4 +80,18 @@ pub enum AdoptError {
         .0.display()
     )]
     HasData(PathBuf),
+    #[error(
+        "{} has a database that no agent has managed, and this directory is for joining the running cluster\n\
+         Hint: if that is the server to adopt, run `tamada init --adopt` again, with another --output. Otherwise stop \
+         it, disable its service, and move its data away.",
+        .0.display()
+    )]
+    UnmanagedData(PathBuf),
+    #[error(
+        "line {line} of pg_hba.conf admits other hosts without a password, and the cluster's {setting} can expose it\n\
+         Hint: change or remove the rule. If it is intended, set {setting} yourself; no restart is needed."
+    )]
+    DormantRule { line: u32, setting: &'static str },
+    #[error("the logical replication slot {0} has the name of a member's slot\nHint: give that host another name.")]
+    SlotName(String),
 }

@@ -1,4 +1,4 @@
-//! What `tamada init install` does besides for a database host from `tamada init --adopt`.
+//! What `tamada init install` does besides for a database host of an adopted cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -8,41 +8,57 @@ use tamada_model::Document;
 
 use super::changes::{Changes, Plan};
 use super::postmaster::Postmaster;
-use super::server::Server;
+use super::server::{DYNAMIC_FILE, Server};
 use super::takeover::{PENDING, read_json};
 use super::{AdoptError, old_service, program};
+use crate::cluster::{Cluster, Host, Role};
 use crate::error::Error;
-use crate::files::{Access, Batch, PRIVATE, read};
-use crate::generate::load;
+use crate::files::{Access, Batch, PRIVATE};
 use crate::install::{HostError, InstallOptions, bin_dirs, setting};
 use crate::render::MEMBER_FILE;
 use crate::system::Account;
 
 /// In the host's directory.
-pub const FILE: &str = "adoption.json";
+const FILE: &str = "adoption.json";
 
 #[derive(Serialize, Deserialize)]
 pub struct Installation {
-    pub(super) major: u32,
+    major: u32,
     /// On the server's host.
-    pub(super) bin_dir: PathBuf,
-    /// Only the server's host has one.
-    pub(super) plan: Option<Plan>,
+    bin_dir: PathBuf,
+    kind: Kind,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Kind {
+    Server(Plan),
+    FirstReplica,
+    /// From `tamada init add` or `replace`, for the running cluster.
+    Joining,
 }
 
 impl Installation {
+    pub fn write(cluster: &Cluster, host: &Host, directory: &Path, batch: &mut Batch) {
+        let Some(adopted) = cluster.options.adopted.as_ref().filter(|_| host.role != Role::Witness) else { return };
+        let kind = match host.join_id {
+            Some(_) => Kind::Joining,
+            None if host.name == adopted.member => Kind::Server(Plan::new(cluster, adopted.replaces_certificate)),
+            None => Kind::FirstReplica,
+        };
+        let installation = Self { major: adopted.major, bin_dir: adopted.bin_dir.clone(), kind };
+        batch.file(directory.join(FILE), format!("{:#}\n", json!(installation)), PRIVATE);
+    }
+
     pub fn read(options: &InstallOptions) -> Result<Option<Self>, Error> {
-        let Some(installation) = read_json::<Self>(&options.source.join(FILE))? else { return Ok(None) };
-        // `tamada init replace` writes over a host's directory, for a host that joins the running cluster.
-        let local = load(&read(&options.source.join(MEMBER_FILE))?);
-        let joins = local.is_ok_and(|local| setting(local.document(), "raft.join").is_some());
-        Ok((!joins).then_some(installation))
+        read_json(&options.source.join(FILE))
     }
 
     /// The options with the programs of the server's major version, which need not be the newest.
     pub fn with_programs(&self, options: &InstallOptions) -> Result<InstallOptions, Error> {
         let (_, account) = user(options)?;
         let candidates = match &options.bin_dir {
+            // The cluster may have been upgraded since.
+            Some(_) if matches!(self.kind, Kind::Joining) => return Ok(options.clone()),
             Some(given) => vec![PathBuf::from(given)],
             None => [vec![self.bin_dir.clone()], bin_dirs()].concat(),
         };
@@ -52,7 +68,7 @@ impl Installation {
     }
 
     pub fn has_server(&self) -> bool {
-        self.plan.is_some()
+        matches!(self.kind, Kind::Server(_))
     }
 
     /// Must precede the configuration file in the batch: once that exists, the takeover may be over, and the old
@@ -63,9 +79,14 @@ impl Installation {
         }
         let path = |key: &str| Path::new(setting(document, key).unwrap_or_default());
         let (data_dir, pending) = (path("postgresql.data_dir"), path("postgresql.pgpass").with_file_name(PENDING));
-        let Some(plan) = &self.plan else {
-            let has_data = data_dir.join("PG_VERSION").exists();
-            return if has_data { Err(AdoptError::HasData(data_dir.to_owned()).into()) } else { Ok(()) };
+        let has = |file: &str| data_dir.join(file).exists();
+        let plan = match &self.kind {
+            Kind::Server(plan) => plan,
+            Kind::FirstReplica if has("PG_VERSION") => return Err(AdoptError::HasData(data_dir.to_owned()).into()),
+            Kind::Joining if has("PG_VERSION") && !has(DYNAMIC_FILE) => {
+                return Err(AdoptError::UnmanagedData(data_dir.to_owned()).into());
+            }
+            Kind::FirstReplica | Kind::Joining => return Ok(()),
         };
         let (server, (name, account)) = (Server::read(Postmaster::in_directory(data_dir)?)?, user(options)?);
         if server.postmaster.owner.uid != account.uid {
@@ -73,7 +94,7 @@ impl Installation {
         }
         Changes::new(&server, plan)?;
         let access = Access { uid: Some(account.uid), gid: Some(account.gid), ..PRIVATE };
-        batch.file(pending.clone(), format!("{:#}\n", json!(plan)), access);
+        batch.file_in_users_directory(pending.clone(), format!("{:#}\n", json!(plan)), access);
         if let Some(unit) = old_service::unit(&server) {
             old_service::plan_drop_ins(&unit, &pending, batch);
         }
@@ -82,11 +103,14 @@ impl Installation {
 
     /// Returns the last line of the report.
     pub fn finish(&self) -> Result<&'static str, Error> {
-        if !self.has_server() {
-            return Ok("This member clones the adopted server when all voters run.");
+        match self.kind {
+            Kind::Server(_) => {
+                old_service::load_drop_ins()?;
+                Ok("The server stays under its old service until all voters run; the agent then restarts it once.")
+            }
+            Kind::FirstReplica => Ok("This member clones the adopted server when all voters run."),
+            Kind::Joining => Ok("This member needs the extensions, locales and tablespace directories of the others."),
         }
-        old_service::load_drop_ins()?;
-        Ok("The server stays under its old service until all voters run; the agent then restarts it once.")
     }
 }
 

@@ -30,6 +30,10 @@ pub fn describe(server: &Server, plan: &Plan, changes: &Changes) -> String {
     if old_service::unit(server).is_none() && old_service::start_conf(server).is_none() {
         text += "\nWarning: no systemd service runs the server. Disable whatever starts it at boot.\n";
     }
+    if server.rules_for_other_hosts().next().is_none() && !plan.admits_clients() {
+        text += "\nWarning: pg_hba.conf admits no other host, so applications lose the primary at the first failover.\n\
+                 Hint: name their network with --clients, or later with `tamadactl hba add`.\n";
+    }
     text
 }
 
@@ -56,12 +60,21 @@ fn requirements(server: &Server, changes: &Changes) -> Vec<String> {
     let mut needed = vec![format!("PostgreSQL {}, with the same extensions", server.facts.major)];
     let locales = server.facts.locales.iter().filter(|name| !["C", "POSIX"].contains(&name.as_str()));
     needed.extend(locales.map(|name| format!("the locale {name}")));
-    needed.extend(server.facts.tablespaces.iter().map(|path| format!("the empty directory {path}, for a tablespace")));
+    needed.extend(
+        server
+            .facts
+            .tablespaces
+            .iter()
+            .map(|path| format!("the empty directory {path} for a tablespace, owned by the server's user")),
+    );
     for (name, value) in changes.parameters.iter().chain(&changes.base).filter(|(_, value)| !value.is_empty()) {
         let is_own_path = value.starts_with('/') && !value.contains("/run/postgresql");
         if name.ends_with("_command") || name.ends_with("_libraries") || is_own_path {
             needed.push(format!("what {name} names"));
         }
+    }
+    if server.setting("archive_command").is_some_and(|command| command.contains("pgbackrest")) {
+        needed.push("their own data directory as pg1-path in pgbackrest.conf".to_owned());
     }
     needed
 }

@@ -1,14 +1,16 @@
 //! Reads the running server's settings and rules, and refuses a server that cannot be adopted.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use tamada_postgres::hba::line;
 
 use super::postmaster::Postmaster;
-use super::{AdoptError, roles};
+use super::{AdoptError, program, roles};
 use crate::error::Error;
+use crate::system::Account;
 
 /// Every agent keeps the dynamic configuration in this file of the data directory, and starts from it.
 pub const DYNAMIC_FILE: &str = "patroni.dynamic.json";
@@ -35,8 +37,12 @@ const QUERY: &str = "SELECT json_build_object(
   'roles', (SELECT coalesce(json_object_agg(rolname, shobj_description(oid, 'pg_authid')), '{}')
       FROM pg_roles WHERE rolname LIKE 'tamada%'),
   'slots', ARRAY(SELECT slot_name FROM pg_replication_slots WHERE NOT temporary ORDER BY 1),
+  'logical_slots', ARRAY(SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'),
+  'network_rules', ARRAY(SELECT json_build_object('line', line_number, 'needs_tls', type = 'hostssl',
+        'address', coalesce(address, ''), 'netmask', netmask, 'is_open', auth_method IN ('trust', 'ident'))
+      FROM pg_hba_file_rules WHERE type <> 'local' AND auth_method <> 'reject'),
   'senders', (SELECT count(*) FROM pg_stat_replication),
-  'tablespaces', ARRAY(SELECT pg_tablespace_location(oid) FROM pg_tablespace WHERE pg_tablespace_location(oid) <> ''),
+  'tablespaces', ARRAY(SELECT pg_tablespace_location(oid) FROM pg_tablespace WHERE pg_tablespace_location(oid) ~ '^/'),
   'locales', ARRAY(SELECT datcollate::text FROM pg_database UNION SELECT datctype::text FROM pg_database))";
 
 #[derive(Deserialize)]
@@ -52,9 +58,30 @@ pub struct Facts {
     /// Each with its comment.
     pub roles: BTreeMap<String, Option<String>>,
     pub slots: Vec<String>,
+    pub logical_slots: Vec<String>,
+    network_rules: Vec<NetworkRule>,
     pub senders: usize,
     pub tablespaces: Vec<String>,
     pub locales: Vec<String>,
+}
+
+/// A rule of `pg_hba.conf` that admits TCP connections.
+#[derive(Deserialize)]
+pub struct NetworkRule {
+    pub line: u32,
+    pub needs_tls: bool,
+    /// It asks for no password or certificate.
+    pub is_open: bool,
+    address: String,
+    netmask: Option<String>,
+}
+
+impl NetworkRule {
+    fn is_for_this_host(&self) -> bool {
+        let is_narrow = self.netmask.as_ref().is_some_and(|mask| mask.starts_with("255.") || mask.starts_with("ffff:"));
+        matches!(self.address.as_str(), "samehost" | "localhost")
+            || is_narrow && self.address.parse().is_ok_and(|address: IpAddr| address.is_loopback())
+    }
 }
 
 pub struct Server {
@@ -72,14 +99,18 @@ impl Server {
         }
         let reply = postmaster.sql(QUERY).map_err(|error| AdoptError::Query(error.to_string()))?;
         let facts: Facts = serde_json::from_str(&reply).map_err(|error| AdoptError::Query(error.to_string()))?;
-        let pg_ident = if facts.ident_file.exists() { rules(&facts.ident_file)? } else { Vec::new() };
-        let server = Self { pg_hba: rules(&facts.hba_file)?, pg_ident, postmaster, facts };
+        let pg_ident = if facts.ident_file.exists() { rules(&facts.ident_file, postmaster.owner)? } else { Vec::new() };
+        let server = Self { pg_hba: rules(&facts.hba_file, postmaster.owner)?, pg_ident, postmaster, facts };
         server.check()?;
         Ok(server)
     }
 
     pub fn setting(&self, name: &str) -> Option<&str> {
         self.facts.settings.get(name).map(String::as_str).filter(|value| !value.is_empty())
+    }
+
+    pub fn rules_for_other_hosts(&self) -> impl Iterator<Item = &NetworkRule> {
+        self.facts.network_rules.iter().filter(|rule| !rule.is_for_this_host())
     }
 
     fn check(&self) -> Result<(), AdoptError> {
@@ -98,40 +129,18 @@ impl Server {
     }
 }
 
-fn rules(file: &Path) -> Result<Vec<String>, Error> {
-    let text = fs::read(file).map_err(Error::io("read", file))?;
-    let rules = tamada_config::access_records(&String::from_utf8_lossy(&text));
-    let rules: Vec<String> = rules.iter().map(|rule| compact(rule)).collect();
+/// The server names the file, so root reads it with the server's permissions only.
+fn rules(file: &Path, owner: Account) -> Result<Vec<String>, Error> {
+    let text = program::output(program::as_user(Path::new("cat"), owner).arg("--").arg(file), "")?;
+    let rules: Vec<String> = line::rules(&[text]).iter().map(|rule| line::normalized(rule)).collect();
     for (text, rule) in rules.iter().zip(1..) {
         let is_include = matches!(text.split(' ').next(), Some("include" | "include_dir" | "include_if_exists"));
         if is_include || text.split([' ', ',']).any(|word| word.starts_with('@')) {
             return Err(AdoptError::RuleReadsFile { file: file.to_owned(), rule }.into());
         }
-        if ["ldapbindpasswd=", "radiussecrets="].iter().any(|option| text.contains(option)) {
+        if line::has_secret(text) {
             return Err(AdoptError::RuleHasSecret { file: file.to_owned(), rule }.into());
         }
     }
     Ok(rules)
-}
-
-/// Without its comment, and with one space between the fields.
-fn compact(rule: &str) -> String {
-    let (mut compacted, mut is_quoted) = (String::new(), false);
-    for character in rule.chars() {
-        is_quoted ^= character == '"';
-        match character {
-            '#' if !is_quoted => break,
-            ' ' | '\t' if !is_quoted => compacted.extend((!compacted.ends_with(' ')).then_some(' ')),
-            other => compacted.push(other),
-        }
-    }
-    compacted.trim_end().to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn quoted_text_in_a_rule_stays_as_it_is() {
-        assert_eq!(super::compact("host\t \"a  #b\"   all ::1/128 md5  # old"), "host \"a  #b\" all ::1/128 md5");
-    }
 }

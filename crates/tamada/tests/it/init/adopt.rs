@@ -1,9 +1,11 @@
 //! `tamada init --adopt` on servers that are laid out as Debian's and RHEL's. `scripts/package-test/adopt.sh` has the
 //! part of systemd, and the virtual IP.
 
+use rustix::process::Signal;
+
 use super::hosts::Hosts;
 use super::{on_hosts, refused};
-use crate::cluster::wait;
+use crate::cluster::{signal, wait};
 
 const ADOPT: &str = "tamada init --adopt --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3";
 /// The state directory under a host's home.
@@ -27,6 +29,7 @@ END
 cat >conf/conf.d/own.conf <<END
 port = 5433
 work_mem = 9MB
+archive_cleanup_command = 'false'
 app.token = 'it''s secret'
 END
 printf 'local  all  all  peer\nhost  all  all  10.0.0.0/24  scram-sha-256  # office\n' >conf/pg_hba.conf
@@ -79,6 +82,8 @@ fn a_debian_server_waits_for_the_voters_restarts_once_and_can_be_rewound() {
 
         set_up_first(&mut hosts);
         wait_for_log(&hosts, "PostgreSQL is left as it is");
+        signal(hosts.cluster.members[0].agent_pid().unwrap(), Signal::TERM);
+        wait_for_log(&hosts, "it has not been adopted yet");
         hosts.cluster.kill_agent(0);
         set_up_first(&mut hosts);
         hosts.set_up(1, "db2");
@@ -93,6 +98,7 @@ fn a_debian_server_waits_for_the_voters_restarts_once_and_can_be_rewound() {
         for (name, value) in [("work_mem", "9MB"), ("max_connections", "77"), ("app.token", "it's secret")] {
             assert_eq!([0, 1].map(|host| sql(&hosts, host, &format!("show {name}"))), [value; 2]);
         }
+        assert_eq!(sql(&hosts, 1, "show archive_cleanup_command"), "");
         assert!(!hosts.succeeds(0, "tamadactl show-config").contains("s secret"));
         refused(&hosts, ADOPT, "already managed");
         hosts.succeeds(0, &hosts.install_command(0, "main/db1"));
@@ -164,11 +170,19 @@ fn a_server_that_cannot_be_adopted_is_refused_before_any_change() {
             ("postgresql.conf", "shared_preload_libraries = repmgr", "managed by repmgr"),
             ("pg_hba.conf", "local all @start.conf peer", "reads another file"),
             ("pg_hba.conf", "local all all ldap ldapserver=localhost ldapbindpasswd=x", "has a password"),
+            ("pg_hba.conf", "host all all 10.0.1.0/24 trust", "line 3 of pg_hba.conf admits other hosts"),
+            ("pg_hba.conf", "host all all 127.0.0.1/0 ident", "without a password"),
             ("pg_hba.conf", "local all all pear", "pg_hba.conf:3"),
         ] {
             refused(&hosts, &format!("echo '{line}' >>conf/{file}; {ADOPT}"), expected);
             hosts.succeeds(0, &format!("sed -i '$d' conf/{file}"));
         }
+        let warns = |before: &str, options: &str| {
+            hosts.succeeds(0, &format!("{before}; {ADOPT} --dry-run {options}")).contains("admits no other host")
+        };
+        assert!(warns("sed -i '$d' conf/pg_hba.conf", "") && !warns(":", "--clients 10.0.0.0/24"));
+        sql(&hosts, 0, "alter system set listen_addresses = '*'");
+        assert!(!warns("echo 'host all all 10.0.1.0/24 trust' >>conf/pg_hba.conf", ""));
         sql(&hosts, 0, "create role tamada_rewinder");
         refused(&hosts, ADOPT, "the role tamada_rewinder exists");
         sql(&hosts, 0, "drop role tamada_rewinder");
@@ -189,7 +203,11 @@ fn a_server_that_cannot_be_adopted_is_refused_before_any_change() {
         refused(&hosts, &install, "that version's programs were not found");
         refused(&hosts, &hosts.install_command(0, "main/db1"), "does not run in");
         assert!(!hosts.home(0).join("etc").exists());
-        hosts.succeeds(0, "rm -r data/* && tamada init replace main db1");
+        hosts.succeeds(0, "sed -i 's/\"major\": /&1/' main/ca/cluster.json && tamada init replace main db1");
+        let install = hosts.install_command(0, "main/db1");
+        refused(&hosts, &install, "if that is the server to adopt");
+        hosts.succeeds(0, "rm -r data/*");
+        refused(&hosts, install.split(" --bin-dir").next().unwrap(), "that version's programs were not found");
         hosts.succeeds(0, &hosts.install_command(0, "main/db1"));
     });
 }
