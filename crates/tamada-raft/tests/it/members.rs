@@ -58,7 +58,7 @@ async fn new_node_joins_as_learner_and_is_promoted() {
     assert_eq!(value(&voters.client(new), "a").await.as_deref(), Some("1"));
     let promote = MemberChange::Promote { address: address.clone() };
     let message = voters.client(1).change(promote, TIMEOUT).await.expect("it votes");
-    assert!(message.contains("4 voters survive"), "{message}");
+    assert!(message.contains("loses 2 of its 4 voters"), "{message}");
     voters.until(new, "it votes", |status| status.members.iter().filter(|member| member.voter).count() == 4).await;
 }
 
