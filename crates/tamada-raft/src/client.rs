@@ -210,6 +210,14 @@ impl Client {
         }
     }
 
+    /// Whether the node in this process is outside the store, and cannot join without an operator. Sends no request.
+    pub fn is_refused(&self) -> bool {
+        match &self.0 {
+            Backend::Local(node, _) => node.is_refused(),
+            Backend::Remote(_) => false,
+        }
+    }
+
     /// Why the node in this process does not take part in the store now. Sends no request.
     pub fn local_problem(&self) -> Option<String> {
         match &self.0 {

@@ -95,6 +95,10 @@ impl LocalNode {
         self.node.local_status()
     }
 
+    pub fn is_refused(&self) -> bool {
+        self.node.is_excluded() && self.node.join_error().is_some()
+    }
+
     pub fn problem(&self) -> Option<String> {
         if !self.is_running() {
             return Some(self.ended.borrow().clone().unwrap_or_else(|| STOPPED.to_owned()));

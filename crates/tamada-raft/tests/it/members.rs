@@ -50,6 +50,7 @@ async fn new_node_joins_as_learner_and_is_promoted() {
     let address = voters.address(new);
     voters.start(new);
     voters.warning(new, "store add").await;
+    assert!(voters.client(new).is_refused() && !voters.client(0).is_refused());
     voters.client(0).change(MemberChange::Add { address: address.clone() }, TIMEOUT).await.expect("it may come");
     let is_learner = |status: &StoreStatus| {
         status.members.iter().any(|member| member.address == address && !member.voter && member.behind == Some(0))

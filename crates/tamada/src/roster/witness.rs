@@ -16,7 +16,8 @@ pub async fn removed(client: Client, data_dir: &Path) {
     let mut was_excluded = false;
     loop {
         // A Raft leader that removes itself is excluded before the others have the change, so one check is not enough.
-        let is_excluded = client.local_status().is_none();
+        // A witness that was added again has the record too, and is excluded but not refused while it joins.
+        let is_excluded = client.is_refused();
         if is_excluded
             && was_excluded
             && let Some(removal) = own_removal(&client).await
