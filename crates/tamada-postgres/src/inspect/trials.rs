@@ -1,5 +1,6 @@
 //! Tries what this member will need after a failover, for `tamadactl doctor`: its logins and its `archive_command`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -88,12 +89,13 @@ impl Postgres {
         };
         let mut shell = child::shell_in(&self.data_dir(), &line);
         // A variable, because pgBackRest refuses an option that the command has already.
-        shell.env("PGBACKREST_LOG_LEVEL_CONSOLE", "error").kill_on_drop(true);
+        shell.env("PGBACKREST_LOG_LEVEL_CONSOLE", "info").kill_on_drop(true);
         let output = child::output(shell, timeout).await?;
-        let text = output.stdout + &output.stderr;
+        let log = output.stdout + &output.stderr;
+        let text = log.lines().filter(|line| !line.contains(" INFO: ")).collect::<Vec<_>>().join("\n");
         let error = text.split_once("ERROR: ").map_or(text.as_str(), |(_, error)| error);
         Ok(match output.code {
-            FILE_MISSING if error.contains(NO_SEGMENT) => ArchiveTrial::Passed,
+            FILE_MISSING if error.contains(NO_SEGMENT) => self.check_write_access(&log, timeout).await?,
             FILE_MISSING if error.is_empty() => ArchiveTrial::Unsupported("archive_command turns off pgBackRest's log"),
             0 => ArchiveTrial::Unsupported("pgBackRest skipped the file, as it does beyond archive-push-queue-max"),
             code => {
@@ -101,6 +103,20 @@ impl Postgres {
                 ArchiveTrial::Failed(format!("archive_command exited with code {code}: {quote}"))
             }
         })
+    }
+
+    /// A shell asks, so that a mount that hangs keeps no thread of the agent.
+    async fn check_write_access(&self, log: &str, timeout: Duration) -> Result<ArchiveTrial, PgError> {
+        for archive in local_archives(log).unwrap_or_default() {
+            let line =
+                format!("for each in {}/[0-9]*-*/; do test -w \"$each\" || exit; done", pasteable::quote(&archive));
+            let mut shell = child::shell_in(&self.data_dir(), &line);
+            shell.kill_on_drop(true);
+            if !child::output(shell, timeout).await?.ok() {
+                return Ok(ArchiveTrial::Failed(format!("the archive in {archive} is not writable")));
+            }
+        }
+        Ok(ArchiveTrial::Passed)
     }
 
     async fn find_program(&self, command: &str, timeout: Duration) -> Result<ArchiveTrial, PgError> {
@@ -117,6 +133,25 @@ impl Postgres {
     }
 }
 
+/// The stanza's archive in each repository that is a directory of this host. pgBackRest's first log line has the
+/// options that are set, whether by a file, a variable or the command.
+fn local_archives(log: &str) -> Option<Vec<String>> {
+    let line = log.lines().find(|line| line.contains("archive-push command begin"))?;
+    let options: BTreeMap<_, _> = line.split(" --").filter_map(|option| option.split_once('=')).collect();
+    let mut numbers: BTreeSet<u32> =
+        options.keys().filter_map(|name| name.strip_prefix("repo")?.split_once('-')?.0.parse().ok()).collect();
+    if numbers.is_empty() {
+        numbers.insert(1);
+    }
+    let archive = |number| {
+        let option = |name| options.get(format!("repo{number}-{name}").as_str()).map(|value| value.trim_matches('"'));
+        let is_local = option("host").is_none() && matches!(option("type"), None | Some("posix" | "cifs"));
+        let (path, stanza) = (option("path").unwrap_or("/var/lib/pgbackrest"), options.get("stanza")?);
+        is_local.then(|| format!("{path}/archive/{stanza}"))
+    };
+    Some(numbers.into_iter().filter_map(archive).collect())
+}
+
 /// The trial's command line, if the command is one call of `pgbackrest archive-push`. It is made synchronous, because
 /// the asynchronous process would push the files that are ready.
 fn pgbackrest_line(command: &str) -> Option<String> {
@@ -128,7 +163,8 @@ fn pgbackrest_line(command: &str) -> Option<String> {
     let is_push = Path::new(program).ends_with("pgbackrest")
         && words.iter().any(|word| word == "archive-push")
         && words.iter().any(|word| Path::new(word).ends_with(NO_SEGMENT));
-    words.retain(|word| !word.starts_with("--archive-async") && word != "--no-archive-async");
+    let overridden = ["--archive-async", "--no-archive-async", "--log-level-console="];
+    words.retain(|word| !overridden.iter().any(|option| word.starts_with(option)));
     let words: Vec<_> = words.iter().map(|word| pasteable::quote(word)).collect();
     is_push.then(|| format!("exec {} --no-archive-async", words.join(" ")))
 }
@@ -136,6 +172,15 @@ fn pgbackrest_line(command: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_repositories_on_this_host_are_checked_for_write_access() {
+        let of = |options: &str| {
+            local_archives(&format!("P00   INFO: archive-push command begin 2.45: [x] {options} --stanza=m\n")).unwrap()
+        };
+        assert_eq!(of("--no-archive-async"), ["/var/lib/pgbackrest/archive/m"]);
+        assert_eq!(of(r#"--repo2-host=h --repo2-path=/r --repo3-path="/a b" --repo4-type=s3"#), ["/a b/archive/m"]);
+    }
 
     #[test]
     fn only_a_single_call_of_pgbackrest_is_run() {

@@ -45,7 +45,9 @@ pub fn archiving(input: &Input<'_>, findings: &mut Findings) -> String {
     }
     let tried = match after_promotion(input, findings).join(", ") {
         names if names.is_empty() => names,
-        names => format!("; archive_command reaches the repository from {names} (writing to it is not checked)"),
+        names => format!(
+            "; archive_command reaches the repository from {names} (write access is checked only for a directory)"
+        ),
     };
     match archivers.is_empty() {
         true => "no member is expected to archive WAL".to_owned(),
@@ -99,8 +101,8 @@ fn after_promotion<'a>(input: &Input<'a>, findings: &mut Findings) -> Vec<&'a st
                         format!("set archive_mode for {name} too, then: tamadactl restart {} --rolling", input.scope)
                     }
                     false => format!(
-                        "install and configure the program on {name}; pgBackRest needs the cluster's repository, and \
-                         the member's postgresql.data_dir as pg1-path"
+                        "install and configure the program on {name}; pgBackRest needs write access to the cluster's \
+                         repository, and the member's postgresql.data_dir as pg1-path"
                     ),
                 };
                 if lacks_section(input, member) {

@@ -127,6 +127,16 @@ fn a_replica_that_could_not_archive_or_admits_other_clients_is_found() {
     fs::write(&path, good.replace(&format!("/pg-{name}"), "/pg-wrong")).unwrap();
     finds(&cluster, &[&[&cannot, "pg-wrong", "pg1-path"]]);
 
+    let repository = pgbackrest::repository(&cluster).display().to_string();
+    let (archive, copy) = (format!("archive/{}", pgbackrest::STANZA), format!("{repository}-read-only"));
+    let script = format!(
+        "mkdir -p {copy}/{archive} && cd {copy} && ln -s {repository}/backup . && cd {archive} && \
+         cp {repository}/{archive}/archive.info . && mkdir -m 555 $(basename {repository}/{archive}/*-1)"
+    );
+    assert!(cluster.command("sh".as_ref()).args(["-c", &script]).status().unwrap().success());
+    fs::write(&path, good.replace(&repository, &copy)).unwrap();
+    finds(&cluster, &[&[&cannot, "is not writable", "write access"]]);
+
     fs::remove_file(&path).unwrap();
     edit(replica, "\nbackup:", "\n#backup:");
     finds(&cluster, &[&[&cannot, "sudo tamada init migrate"]]);
