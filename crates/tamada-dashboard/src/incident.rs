@@ -77,13 +77,21 @@ pub fn recent(overview: &Overview<'_>) -> Option<Incident> {
 }
 
 fn failovers<'a>(facts: &Facts<'a>) -> Vec<Failover<'a>> {
-    let of_events = changes(facts.events).filter(|(event, _)| event.kind == Kind::Failover).map(|(event, change)| {
-        let settles = |(later, known): &(&Event, &LeaderChange)| {
-            later.kind == Kind::FailoverLoss && (known.timeline, &known.lsn) == (change.timeline, &change.lsn)
-        };
-        let (last, known) = changes(facts.events).rfind(settles).unwrap_or((event, change));
-        Failover { at: event.at, from: Some(&change.from), loss: known.loss, detail: last.text.clone() }
-    });
+    let of_events =
+        changes(facts.events).filter(|(event, _)| event.kind != Kind::FailoverLoss).filter_map(|(event, change)| {
+            let settles = |(later, known): &(&Event, &LeaderChange)| {
+                later.kind == Kind::FailoverLoss && (known.timeline, &known.lsn) == (change.timeline, &change.lsn)
+            };
+            let (last, known) = changes(facts.events).rfind(settles).unwrap_or((event, change));
+            // A switchover for which `/history` has a loss was a failover.
+            let counts = event.kind == Kind::Failover || known.loss != DataLoss::None && known.lost_bytes.is_some();
+            counts.then(|| Failover {
+                at: event.at,
+                from: Some(&change.from),
+                loss: known.loss,
+                detail: last.text.clone(),
+            })
+        });
     let uncovered = entries(facts).filter(|entry| !is_recovery(entry) && change_of(entry, facts.events).is_none());
     let of_history = uncovered.filter_map(|entry| {
         let (loss, leader) = (entry.loss.as_ref()?, entry.new_leader.as_ref()?);
@@ -135,8 +143,9 @@ mod tests {
         let value = parse_history(&serde_json::to_vec(&rows).unwrap()).unwrap();
         let keys = Cluster { history: Some(Versioned { version: KeyVersion::new("1"), value }), ..Cluster::default() };
         let event = |&(kind, timeline, loss): &(&str, u32, &str)| {
-            let change =
-                json!({"from": "a", "to": "b", "cause": "unknown", "loss": loss, "timeline": timeline, "lsn": "0/1"});
+            let bytes = (loss == "lost").then_some(1);
+            let change = json!({"lost_bytes": bytes,
+                "from": "a", "to": "b", "cause": "unknown", "loss": loss, "timeline": timeline, "lsn": "0/1"});
             json!({"id": "", "at": at(timeline), "kind": kind, "text": "", "recorded_by": "b", "change": change})
         };
         let events: Vec<Event> = serde_json::from_value(events.iter().map(event).collect()).unwrap();
@@ -148,6 +157,8 @@ mod tests {
     fn the_headline_has_the_worst_loss_of_a_day() {
         let possible = "r; may have lost what a wrote after 0/1";
         assert_eq!(summary(&["r"], &[("switchover", 1, "none")], 5), "");
+        let failed = [("switchover", 1, "possible"), ("failover-loss", 1, "lost")];
+        assert_eq!(summary(&["r"], &failed, 5), "Failover 4 h ago, commits were lost");
         assert_eq!(summary(&[possible], &[], 5), "Failover 4 h ago, commits may be lost");
         assert_eq!(summary(&[possible], &[], 26), "");
         assert_eq!(

@@ -87,7 +87,7 @@ impl Detector {
     }
 
     pub fn leader(&self) -> Option<&MemberName> {
-        self.leaders.leader.as_ref()
+        self.leaders.leader()
     }
 
     /// Whether time alone may bring an event.

@@ -69,6 +69,7 @@ fn a_failover_is_sent_and_the_events_outlive_the_leader_and_the_dcs() {
     Hosts::with_a_past(|mut hosts| {
         let ((old, new), posted) = (leader_and_replica(&hosts), webhook(&hosts));
         let switchover = sent(&hosts, new, "switchover", 0);
+        assert_eq!(switchover["change"]["loss"], "none", "{switchover}");
         assert!(hosts.run(0, "tamadactl notify test").unwrap_err().contains("No member has notify"));
         (0..2).for_each(|host| configure(&hosts, host, &format!("{WEBHOOK}, {COMMAND}")));
         let tested = hosts.succeeds(0, "tamadactl notify test");
@@ -96,6 +97,35 @@ fn a_failover_is_sent_and_the_events_outlive_the_leader_and_the_dcs() {
         let listed = events(&hosts, new);
         assert!(listed.contains(&switchover) && listed.contains(&failover), "{listed:?}");
         assert_eq!(count(&failover), 1);
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_failover_right_after_a_switchover_leaves_both_events() {
+    Hosts::with_a_past(|mut hosts| {
+        let (first, second) = leader_and_replica(&hosts);
+        let changes = |hosts: &Hosts| -> Vec<Value> {
+            events(hosts, first).into_iter().filter(|event| event["change"].is_object()).collect()
+        };
+        let wait_for = |hosts: &Hosts, count: usize| {
+            wait("the changes are recorded", || Some(changes(hosts)).filter(|all| all.len() >= count))
+        };
+        let before = changes(&hosts).len();
+        hosts.switch_over(0);
+        hosts.wait_for_replicas(0, 1);
+        hosts.cluster.kill_host(second);
+        wait_for(&hosts, before + 2);
+        hosts.start(second);
+        hosts.wait_for_replicas(0, 1);
+        // Without a synchronous standby, the proof is the clean shutdown.
+        hosts.succeeds(0, "tamadactl edit-config --force -s synchronous_mode=false");
+        wait("no standby is synchronous", || (!hosts.succeeds(0, "tamadactl list").contains("Standby")).then_some(()));
+        hosts.succeeds(0, &format!("tamadactl switchover main --force --candidate db{}", second + 1));
+        let all = wait_for(&hosts, before + 3).split_off(before);
+        let kinds: Vec<_> = all.iter().map(|event| &event["kind"]).collect();
+        assert_eq!(kinds, ["switchover", "failover", "switchover"], "{all:?}");
+        assert!(all.iter().all(|event| event["change"]["loss"] == "none"), "{all:?}");
     });
 }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tamada_model::{Cluster, FailoverKind, HistoryEntry, Loss, Lsn, MemberName, Mono, Role};
-use tamada_wire::events::{Cause, DataLoss, Event, Kind, LeaderChange};
+use tamada_model::{Cluster, FailoverKind, HistoryEntry, Loss, Lsn, MemberName, Mono, Now, Role, Wall};
+use tamada_wire::events::{Cause, DataLoss, Event, EventList, Kind, LeaderChange, word};
 
 use super::Input;
 
@@ -11,15 +11,25 @@ use super::Input;
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a gap of `ttl` and this between two reads, a member may have missed a part of the change.
 const MAX_GAP: Duration = Duration::from_secs(10);
-/// How long a member keeps an event that the new leader should record, in case that leader fails too.
-const KEEP: Duration = Duration::from_secs(600);
+/// How long each member has to record a change, before the next one does.
+const TURN: Duration = Duration::from_secs(90);
+
+/// A timeline, and a position on it.
+type Place = (u32, Lsn);
 
 #[derive(Default)]
 pub struct Tracker {
-    pub leader: Option<MemberName>,
+    leader: Option<MemberName>,
     last_read: Option<Mono>,
     handover: Handover,
-    unrecorded: Vec<(Mono, Event)>,
+    unrecorded: Vec<Unrecorded>,
+}
+
+struct Unrecorded {
+    from: MemberName,
+    began: Wall,
+    ended: Mono,
+    event: Event,
 }
 
 /// What has been seen since the leader last served.
@@ -27,16 +37,22 @@ pub struct Tracker {
 struct Handover {
     is_watched: bool,
     /// The last entry of `/history` before.
-    history: Option<(u32, Lsn)>,
-    down_since: Option<Mono>,
+    history: Option<Place>,
+    down_since: Option<Now>,
+    /// The member that has taken the lock since.
+    successor: Option<MemberName>,
     /// When the new leader began to serve.
     up_since: Option<Mono>,
     request: Option<FailoverKind>,
     /// What the leader's key last said while it had the lock.
     symptom: Option<Cause>,
     cause: Option<Cause>,
-    /// The standbys that had every commit.
+    /// The standbys in the `/sync` that the leader left behind.
     synchronous: Vec<MemberName>,
+    /// The clean shutdown that `/status` showed.
+    shutdown: Option<Place>,
+    /// One from before the leader served, which stays in `/status` until the leader publishes a position.
+    earlier_shutdown: Option<Place>,
 }
 
 pub fn is_serving(cluster: &Cluster) -> bool {
@@ -48,62 +64,118 @@ fn last_promotion(cluster: &Cluster) -> Option<&HistoryEntry> {
     cluster.history.as_ref()?.value.last()
 }
 
+fn place(entry: &HistoryEntry) -> Place {
+    (entry.timeline, entry.lsn)
+}
+
+/// The events whose subject became the leader, newest first.
+fn changes(list: &EventList) -> impl Iterator<Item = &Event> {
+    list.all()
+        .iter()
+        .rev()
+        .filter(|event| matches!(event.kind, Kind::Failover | Kind::Switchover | Kind::RecoveryCompleted))
+}
+
+impl Unrecorded {
+    fn is_in(&self, list: &EventList) -> bool {
+        let place = |event: &Event| event.change.as_ref().and_then(|change| change.timeline.zip(change.lsn.clone()));
+        let mut to_same_leader = changes(list).enumerate().filter(|(_, other)| other.subject == self.event.subject);
+        to_same_leader.any(|(age, other)| match place(other).zip(place(&self.event)) {
+            Some((theirs, ours)) => theirs == ours,
+            None => age == 0 || other.at >= self.began,
+        })
+    }
+}
+
 impl Tracker {
     pub fn new(leader: Option<MemberName>) -> Self {
         Self { leader, ..Self::default() }
+    }
+
+    /// The last leader whose election is recorded. The next agent goes on from there.
+    pub fn leader(&self) -> Option<&MemberName> {
+        self.unrecorded.first().map(|change| &change.from).or(self.leader.as_ref())
     }
 
     pub fn is_waiting(&self) -> bool {
         self.handover.up_since.is_some() || !self.unrecorded.is_empty()
     }
 
-    pub fn step(&mut self, input: &Input<'_>, cluster: &Cluster) -> Vec<Event> {
+    /// Changes are settled in their order: the return to a leader would otherwise pass for its earlier election.
+    pub fn step(&mut self, input: &Input<'_>, cluster: &Cluster) -> Option<Event> {
         self.follow(input, cluster);
-        if self.unrecorded.is_empty() {
-            return Vec::new();
+        while self.unrecorded.first()?.is_in(input.list) {
+            self.unrecorded.remove(0);
         }
-        let names_leader =
-            |event: &&Event| matches!(event.kind, Kind::Failover | Kind::Switchover | Kind::RecoveryCompleted);
-        let recorded = input.list.all().iter().rfind(names_leader).map(|event| &event.subject);
-        if let Some(last) = self.unrecorded.iter().rposition(|(_, event)| Some(&event.subject) == recorded) {
-            self.unrecorded.drain(..=last);
-        }
-        self.unrecorded.retain(|(seen, _)| input.now.mono.since(*seen) < KEEP);
-        if input.rank == Some(0) { self.unrecorded.drain(..).map(|(_, event)| event).collect() } else { Vec::new() }
+        let is_due = input.now.mono.since(self.unrecorded.first()?.ended) >= TURN * input.rank? as u32;
+        is_due.then(|| self.unrecorded.remove(0).event)
     }
 
     fn follow(&mut self, input: &Input<'_>, cluster: &Cluster) {
-        let (now, report, handover) = (input.now.mono, input.report, &mut self.handover);
-        handover.is_watched &= self.last_read.replace(now).is_some_and(|last| now.since(last) < report.ttl + MAX_GAP);
+        let (now, ttl) = (input.now.mono, input.report.ttl);
+        self.handover.is_watched &= self.last_read.replace(now).is_some_and(|last| now.since(last) < ttl + MAX_GAP);
+        let serving = cluster.leader_name().filter(|_| is_serving(cluster));
         // The leader after a bootstrap or a recovery succeeds no other.
-        if cluster.is_bootstrapping() || cluster.active_pitr().is_some() {
-            self.leader = None;
+        let starts_anew = cluster.is_bootstrapping() || cluster.active_pitr().is_some();
+        if let Some(to) = self.handover.successor.clone() {
+            // A member that died with the lock may have been promoted without saying so.
+            let has_led =
+                self.handover.up_since.is_some() || cluster.leader_name() != Some(&to) && cluster.member(&to).is_none();
+            if has_led && (starts_anew || serving != Some(&to)) {
+                self.complete(input, cluster, &to);
+            }
+        }
+        if starts_anew {
+            (self.leader, self.handover) = Default::default();
             return;
         }
-        let serving = cluster.leader_name().filter(|_| is_serving(cluster));
+        if let Some(missed) = self.missed_leader(input, cluster) {
+            self.handover.is_watched = false;
+            self.complete(input, cluster, missed);
+        }
         if let Some(from) = self.leader.as_ref().filter(|from| Some(*from) != serving) {
-            handover.request = request(input, cluster, from).or(handover.request);
-            handover.observe(cluster, from, now);
+            if self.handover.up_since.is_none() {
+                self.handover.observe(input, cluster, from);
+            }
             let Some(to) = serving else { return };
-            let entry = last_promotion(cluster).filter(|entry| {
-                entry.new_leader.as_ref() == Some(to) && handover.history != Some((entry.timeline, entry.lsn))
-            });
-            let waited = now.since(*handover.up_since.get_or_insert(now));
-            if entry.is_none() && !report.is_standby_cluster && waited < report.loop_wait + HISTORY_TIMEOUT {
+            let waited = now.since(*self.handover.up_since.get_or_insert(now));
+            let may_come = !input.report.is_standby_cluster && waited < input.report.loop_wait + HISTORY_TIMEOUT;
+            if may_come && self.handover.entry(cluster, to).is_none() {
                 return;
             }
-            self.unrecorded.push((now, handover.event(input, cluster, [from, to], entry)));
+            self.complete(input, cluster, to);
         }
         if let Some(leader) = serving {
             self.leader = Some(leader.clone());
-            *handover = Handover {
-                is_watched: true,
-                history: last_promotion(cluster).map(|entry| (entry.timeline, entry.lsn)),
-                request: request(input, cluster, leader),
-                synchronous: cluster.trusted_sync().map(|sync| sync.standbys.clone()).unwrap_or_default(),
-                ..Handover::default()
-            };
+            let (history, request) = (last_promotion(cluster).map(place), request(input, cluster, leader));
+            self.handover = Handover { is_watched: true, history, request, ..self.handover.next() };
         }
+    }
+
+    /// A member that has come and gone as the leader, as only `/history` shows.
+    fn missed_leader<'c>(&self, input: &Input<'_>, cluster: &'c Cluster) -> Option<&'c MemberName> {
+        let entry = last_promotion(cluster).filter(|entry| Some(place(entry)) > self.handover.history)?;
+        let (known, name) = (self.leader.as_ref()?, entry.new_leader.as_ref()?);
+        let at = tamada_wire::time::instant(entry.at.as_deref()?)?;
+        // The known leader may have failed before it wrote its own entry.
+        let is_outdated =
+            changes(input.list).any(|event| event.subject.as_deref() == Some(known.as_str()) && event.at > at);
+        let has_gone = cluster.leader_name().is_none_or(|holder| holder != name && holder != known);
+        (name != known && has_gone && !is_outdated && !input.report.is_standby_cluster).then_some(name)
+    }
+
+    /// Makes `to` the leader, with an event from what is known by now.
+    fn complete(&mut self, input: &Input<'_>, cluster: &Cluster, to: &MemberName) {
+        let (handover, entry) = (&self.handover, self.handover.entry(cluster, to));
+        if let Some(from) = self.leader.replace(to.clone()) {
+            let mut event = handover.event(input, cluster, [&from, to], entry);
+            if let Some(before) = self.unrecorded.last() {
+                event.at = event.at.max(Wall::from_micros(before.event.at.micros() + 1));
+            }
+            let began = handover.down_since.unwrap_or(input.now).wall;
+            self.unrecorded.push(Unrecorded { from, began, ended: input.now.mono, event });
+        }
+        self.handover = Handover { history: entry.map(place).or(handover.history), ..handover.next() };
     }
 }
 
@@ -120,25 +192,75 @@ fn request(input: &Input<'_>, cluster: &Cluster, leader: &MemberName) -> Option<
 }
 
 impl Handover {
-    fn observe(&mut self, cluster: &Cluster, from: &MemberName, now: Mono) {
-        self.down_since.get_or_insert(now);
+    fn next(&self) -> Self {
+        Self {
+            is_watched: self.is_watched,
+            earlier_shutdown: self.shutdown.or(self.earlier_shutdown),
+            ..Self::default()
+        }
+    }
+
+    fn entry<'c>(&self, cluster: &'c Cluster, to: &MemberName) -> Option<&'c HistoryEntry> {
+        last_promotion(cluster)
+            .filter(|entry| entry.new_leader.as_ref() == Some(to) && self.history != Some(place(entry)))
+    }
+
+    fn own_shutdown(&self) -> Option<Place> {
+        self.shutdown.filter(|_| self.shutdown != self.earlier_shutdown)
+    }
+
+    fn observe(&mut self, input: &Input<'_>, cluster: &Cluster, from: &MemberName) {
+        self.down_since.get_or_insert(input.now);
+        self.request = request(input, cluster, from).or(self.request);
+        let (holder, status) = (cluster.leader_name(), &cluster.status);
+        let shutdown = status.timeline.filter(|_| status.ended).map(|timeline| (timeline.number(), status.optime));
+        let sync =
+            cluster.trusted_sync().ok().filter(|sync| sync.leader.as_ref() == Some(from) && holder != Some(from));
+        // A successor overwrites both keys.
+        let successor = holder.filter(|holder| *holder != from);
+        if successor.is_none() || shutdown.is_some() {
+            self.shutdown = shutdown;
+        }
+        if successor.is_none() || sync.is_some() {
+            self.synchronous = sync.map(|sync| sync.standbys.clone()).unwrap_or_default();
+        }
+        if holder.is_some() {
+            self.successor = successor.cloned();
+        }
         let key = cluster.member(from);
         self.symptom = match key {
             Some(key) if key.stalled.is_some() || self.symptom == Some(Cause::Stalled) => Some(Cause::Stalled),
             Some(key) if !key.is_running() => Some(Cause::PostgresFailed),
             Some(_) | None => None,
         };
-        if cluster.leader_name() == Some(from) {
+        if holder == Some(from) {
             self.cause = None;
             return;
         }
+        let was_shut_down = self.own_shutdown().is_some();
         self.cause.get_or_insert(match self.symptom {
             Some(Cause::Stalled) => Cause::Stalled,
-            _ if cluster.status.ended => Cause::Shutdown,
+            _ if was_shut_down => Cause::Shutdown,
             _ if !self.is_watched => Cause::Unknown,
             Some(symptom) => symptom,
             None => Cause::LockExpired,
         });
+    }
+
+    /// Whether it is proven that `to` has every acknowledged commit. A request for a switchover proves nothing, because
+    /// the leader may fail meanwhile.
+    fn has_all_commits(&self, input: &Input<'_>, to: &MemberName, entry: Option<&HistoryEntry>) -> bool {
+        let report = input.report;
+        let has_all_wal = self
+            .own_shutdown()
+            .zip(entry)
+            .is_some_and(|((timeline, end), entry)| entry.timeline == timeline && entry.lsn >= end);
+        // An operator's choice overrides the comparison of the candidates.
+        let was_elected = self.is_watched && !report.pause && self.request != Some(FailoverKind::ManualFailover);
+        // Only the process that won the election knows a potential loss. It sees none after a request or a shutdown.
+        let would_record_loss =
+            *to == report.name && entry.is_some() && self.request.is_none() && self.shutdown.is_none();
+        report.is_standby_cluster || has_all_wal || was_elected && (self.synchronous.contains(to) || would_record_loss)
     }
 
     fn event(
@@ -158,20 +280,10 @@ impl Handover {
         };
         // A dead leader looks healthy until its lock expires.
         let unnoticed = if seen == Cause::LockExpired && kind == Kind::Failover { report.ttl } else { Duration::ZERO };
-        let duration = self.up_since.zip(self.down_since).map(|(up, down)| up.since(down) + unnoticed);
+        let duration = self.up_since.zip(self.down_since).map(|(up, down)| up.since(down.mono) + unnoticed);
         let duration_seconds =
             duration.filter(|_| self.is_watched).map(|time| (time.as_secs_f64() * 10.0).ceil() / 10.0);
-        // Patroni records no loss, and Tamada none that an operator has chosen.
-        let would_record = entry.is_some()
-            && self.request.is_none()
-            && !report.pause
-            && cluster.leader_member().is_some_and(|key| key.agent.is_some());
-        let has_all = kind == Kind::Switchover
-            || report.is_standby_cluster
-            || would_record
-            || self.is_watched
-                && self.synchronous.contains(to)
-                && (self.request.is_none() || self.synchronous.len() == 1);
+        let has_all = self.has_all_commits(input, to, entry);
         let mut change = LeaderChange {
             from: from.to_string(),
             to: to.to_string(),
@@ -189,7 +301,7 @@ impl Handover {
             None => format!("may have lost the last commits on {from}"),
         };
         let took = duration_seconds.map_or_else(String::new, |seconds| format!("took about {seconds} s and "));
-        let what = if kind == Kind::Switchover { "switchover" } else { "failover" };
+        let what = word(kind);
         let text = format!("{what} from {from} to {to}{}; it {took}{loss}", because(cause, from));
         Event { change: Some(change), ..input.event(kind, Some(to.as_str()), text) }
     }
@@ -216,10 +328,12 @@ fn set_loss(change: &mut LeaderChange, loss: &Loss) -> String {
     loss.to_string()
 }
 
-/// The next failover with a possible loss for which `/history` now has the actual one.
+/// The next change of the leader with a possible loss for which `/history` now has the actual one.
 pub fn actual_loss(input: &Input<'_>, cluster: &Cluster) -> Option<Event> {
     let (history, all) = (&cluster.history.as_ref()?.value, input.list.all());
-    all.iter().enumerate().filter(|(_, event)| event.kind == Kind::Failover).find_map(|(index, failover)| {
+    let mut promotions =
+        all.iter().enumerate().filter(|(_, event)| matches!(event.kind, Kind::Failover | Kind::Switchover));
+    promotions.find_map(|(index, failover)| {
         let change = failover.change.as_ref().filter(|change| change.loss == DataLoss::Possible)?;
         if all[index..].iter().any(|later| later.ends.contains(&failover.id)) {
             return None;
@@ -228,7 +342,7 @@ pub fn actual_loss(input: &Input<'_>, cluster: &Cluster) -> Option<Event> {
         let loss = history.iter().rfind(|entry| (entry.timeline, entry.lsn) == place)?.loss.as_ref();
         let (loss, mut change) = (loss.filter(|loss| !matches!(loss, Loss::Potential(_)))?, change.clone());
         let loss = set_loss(&mut change, loss);
-        let text = format!("the failover from {} to {} {loss}", change.from, change.to);
+        let text = format!("the {} from {} to {} {loss}", word(failover.kind), change.from, change.to);
         let event = input.event(Kind::FailoverLoss, Some(&change.to), text);
         Some(Event {
             id: format!("{}-loss", failover.id),

@@ -122,6 +122,63 @@ fn a_member_records_what_the_one_before_it_did_not() {
 }
 
 #[test]
+fn a_leader_that_fails_before_its_entry_in_the_history_makes_two_events() {
+    let shutdown = ("status", json!({"optime": 8, "timeline": 2, "ended": true}));
+    for (rank, state) in [(0, "a b"), (1, "a b"), (0, "a:starting b")] {
+        let mut b = Watcher::new();
+        assert_eq!(b.sees(1, promoted("a b", "r")), "failover");
+        b.rank = rank;
+        let states = [
+            cluster("", "a b:stopped", &[("failover", json!({"leader": "b"})), shutdown.clone()]),
+            cluster("a", state, &[]),
+            cluster("", "b", std::slice::from_ref(&shutdown)),
+        ];
+        states.into_iter().for_each(|state| drop(b.sees(2, state)));
+        b.sees(200, cluster("b", "a b", &[("history", json!([[2, 9, "r", "2030-01-01T00:00:00+00:00", "b"]]))]));
+        let [_, there, back] = b.list.all() else { panic!("{:?}", b.list) };
+        assert!(there.text.starts_with("switchover from b to a"), "{there:?}");
+        assert!(back.text.starts_with("failover from a to b, because a stopped renewing"), "{back:?}");
+        assert!(back.text.ends_with("may have lost the last commits on a"), "{back:?}");
+    }
+}
+
+#[test]
+fn a_leader_that_came_and_went_while_the_agent_was_down_is_recorded() {
+    let mut b = Watcher { detector: Detector::new(Some("b".into())), ..Watcher::new() };
+    let history = ("history", json!([[1, 5, "r", "1970-01-01T00:00:01+00:00", "a"]]));
+    assert_eq!(b.sees(2, cluster("", "b", std::slice::from_ref(&history))), "failover");
+    assert_eq!(b.sees(9, cluster("b", "a b", std::slice::from_ref(&history))), "failover");
+    assert_eq!(b.last_text(), "failover from a to b; it may have lost the last commits on a");
+    b.detector = Detector::new(Some("b".into()));
+    assert_eq!(b.sees(2, cluster("", "a b", &[history])), "");
+}
+
+#[test]
+fn no_loss_is_claimed_only_with_proof() {
+    let (switchover, manual) = (json!({"leader": "a"}), json!({"member": "b"}));
+    let shutdown = |at: u64| ("status", json!({"optime": at, "timeline": 1, "ended": true}));
+    let sync = |leader: &str| ("sync", json!({"leader": leader, "sync_standby": "b"}));
+    for (request, key, is_proven) in [
+        (&switchover, shutdown(7), true),
+        (&switchover, shutdown(8), false),
+        (&switchover, ("status", json!({"optime": 7, "timeline": 1})), false),
+        (&switchover, sync("a"), true),
+        (&switchover, sync("c"), false),
+        (&manual, shutdown(7), true),
+        (&manual, sync("a"), false),
+    ] {
+        let (mut b, keys) = (Watcher::new(), [("failover", request.clone()), key]);
+        b.sees(1, cluster("a", "a b", &[sync("a")]));
+        b.sees(1, cluster("", "a:stopped b", &keys));
+        b.sees(1, promoted("a b", "r"));
+        assert_eq!(b.last_text().ends_with("lost no acknowledged commit"), is_proven, "{keys:?}");
+    }
+    let mut restarted = Watcher { detector: Detector::new(Some("a".into())), ..Watcher::new() };
+    restarted.sees(1, promoted("b", "r"));
+    assert!(restarted.last_text().contains("may have lost"));
+}
+
+#[test]
 fn restarts_raise_no_alarm_unless_they_go_on() {
     let mut b = Watcher::new();
     assert_eq!(b.sees(40, cluster("a", "a:restarting b", &[])) + &b.sees(8, cluster("a", "a", &[])), "");
