@@ -50,7 +50,7 @@ fn two_values(row: &Row) -> [Value; 2] {
         }
         Kind::Anything if row.key() == "retriable_http_codes" => [json!([401]), json!([402])],
         Kind::Secret if row.section() == "secrets" => ["a", "b"].map(|letter| json!(letter.repeat(32))),
-        Kind::Text if row.key() == "namespace" => [json!("one"), json!("two")],
+        Kind::Text if ["namespace", "stanza"].contains(&row.key()) => [json!("one"), json!("two")],
         Kind::Text | Kind::Secret | Kind::Scalar | Kind::DataDir | Kind::BinDir | Kind::Binary | Kind::LogFormat => {
             [json!("%(one)s"), json!("%(two)s")]
         }
