@@ -56,7 +56,7 @@ mod tests {
                 "scope": "main", "name": "a", "etcd3": {"host": "h:1"}, "restapi": {"listen": "h:2"},
                 "bootstrap": {"dcs": {"postgresql": {"pg_hba": [shared]}}},
                 "postgresql": {
-                    "listen": "h:3", "data_dir": "/d", "pg_hba": [own],
+                    "listen": "h:3", "data_dir": "/d", "pgpass": "/p", "pg_hba": [own],
                     "authentication": {"superuser": {"username": "s"}, "replication": {"username": "u"}},
                 },
             });
