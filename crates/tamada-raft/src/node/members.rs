@@ -53,6 +53,10 @@ impl Node {
             return self.disinvite(address).await;
         };
         let mut voters = self.voters();
+        // An interrupted join leaves its invitation, with which the node would return.
+        if self.is_invited(address) {
+            self.disinvite(address).await?;
+        }
         if !voters.remove(&node) {
             self.change_to(ChangeMembers::RemoveNodes([node].into()), Retain::No).await?;
             return Ok(format!("{address} was removed from the store."));
