@@ -224,6 +224,13 @@ mod tests {
     }
 
     #[test]
+    fn a_removed_node_is_told_from_one_that_has_not_joined() {
+        let nodes = nodes(vec![node_status("c:1", Some("c:1"), 4, true)], &[]);
+        let was_removed = |(cluster, node)| nodes.was_removed(&StoreStatus { cluster, node, ..StoreStatus::default() });
+        assert_eq!([(0xc0ffee, 1), (0xc0ffee, 2), (0, 2)].map(was_removed), [false, true, false]);
+    }
+
+    #[test]
     fn json_has_plain_numbers() {
         let nodes = nodes(vec![node_status("c:1", Some("c:1"), 4, true)], &[]);
         let first = sheet(&nodes, Format::Json).text(Format::Json);

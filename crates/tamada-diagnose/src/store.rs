@@ -99,6 +99,13 @@ impl NodeStatuses {
         follows.max_by_key(|status| (status.term, status.leader.as_ref() == Some(&status.address)))
     }
 
+    /// Whether this node has the store's data, and is no longer one of its members.
+    pub fn was_removed(&self, node: &StoreStatus) -> bool {
+        self.of_majority().is_some_and(|store| {
+            store.cluster == node.cluster && store.members.iter().all(|member| member.node != node.node)
+        })
+    }
+
     /// A client for the nodes that responded, the leader first.
     pub fn client(&self) -> Option<Client> {
         let leader = &self.of_majority()?.leader;
@@ -186,7 +193,7 @@ impl NodeStatuses {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings: Vec<String> =
             self.unreachable().into_iter().map(|reason| format!("no answer: {reason}")).collect();
-        for status in self.responses() {
+        for status in self.responses().filter(|status| !self.was_removed(status)) {
             for warning in &status.warnings {
                 let line = format!("{}: {warning}", status.address);
                 // Several nodes may report the same warning; it is printed once.

@@ -225,7 +225,11 @@ fn raft_nodes(statuses: &NodeStatuses, configured: Vec<String>) -> DcsNodes {
         ..DcsNode::default()
     };
     let nodes = voters.unwrap_or(configured).into_iter().map(node).collect();
-    let mut alarms: Vec<String> = statuses.responses().flat_map(|status| status.warnings.clone()).collect();
+    let mut alarms: Vec<String> = statuses
+        .responses()
+        .filter(|status| !statuses.was_removed(status))
+        .flat_map(|status| status.warnings.clone())
+        .collect();
     alarms.sort();
     alarms.dedup();
     DcsNodes { kind: DcsKind::Embedded, lists_voters, nodes, alarms, outage: statuses.outage() }
