@@ -55,6 +55,9 @@ pub fn add(directory: &Path, addition: &Addition) -> Result<String, Error> {
             (hosts.iter().filter(|host| is_of_kind(host)).count() + 1..).map(|number| default_name(role, number));
         let name = names.find(|name| hosts.iter().all(|host| host.name != *name)).unwrap_or_default();
         let mut host = Host { is_added: true, ..cluster::host(argument, name, role) };
+        if addition.forgotten.contains(&host.name) {
+            note += &format!("\nIf {} still has the data from before its removal, move that away first.", host.name);
+        }
         select(&mut host)?;
         hosts.push(host);
     }
@@ -95,7 +98,7 @@ pub fn replace(directory: &Path, replacement: &Replacement) -> Result<String, Er
     let (names, steps) = write(&record, options, hosts, directory)?;
     Ok(format!(
         "Wrote {names} to {}.\nA host that is installed already keeps its data and the edits of its file, and its service \
-         restarts.\n{steps}",
+         restarts.\nIf it is the leader, run `tamadactl switchover` first.\n{steps}",
         directory.display()
     ))
 }
@@ -149,7 +152,10 @@ fn write(record: &Record, options: Options, hosts: Vec<Host>, directory: &Path) 
 }
 
 fn suggest_forgetting(error: ClusterError, hosts: &[Host]) -> ClusterError {
-    let (ClusterError::SameName(first, second) | ClusterError::SameAddress(first, second, _)) = &error else {
+    let (ClusterError::NameTaken(first @ second)
+    | ClusterError::SameName(first, second)
+    | ClusterError::SameAddress(first, second, _)) = &error
+    else {
         return error;
     };
     match hosts.iter().find(|host| !is_selected(host) && [first, second].contains(&&host.name)) {

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use ipnet::IpNet;
@@ -188,7 +189,12 @@ fn directory_argument(help: &'static str) -> Arg {
 }
 
 fn cluster_directory() -> Arg {
+    let not_a_host = |path: PathBuf| match path.to_string_lossy().contains('=') && !path.exists() {
+        true => Err("the cluster's directory, as `tamada init` wrote it, comes before the hosts"),
+        false => Ok(path),
+    };
     directory_argument("The cluster's directory, as `tamada init` wrote it")
+        .value_parser(PathBufValueParser::new().try_map(not_a_host))
 }
 
 fn output_option(help: &'static str) -> Arg {

@@ -76,6 +76,8 @@ pub enum ClusterError {
     SameAddress(String, String, Address),
     #[error("the names {0} and {1} are the same, ignoring case and the difference between `-` and `_`; change one")]
     SameName(String, String),
+    #[error("there is already a host named {0}")]
+    NameTaken(String),
     #[error("the name {AUTHORITY_DIR} is used for the directory of the certificate authority; choose another")]
     ReservedName,
     #[error("the address {0} is a loopback address, which the other hosts cannot reach")]
@@ -154,6 +156,9 @@ impl Cluster {
                 let (first, second) = (earlier.name.clone(), host.name.clone());
                 if earlier.address == host.address {
                     return Err(ClusterError::SameAddress(first, second, host.address.clone()));
+                }
+                if first == second {
+                    return Err(ClusterError::NameTaken(first));
                 }
                 if slot(earlier) == slot(host) {
                     return Err(ClusterError::SameName(first, second));

@@ -19,8 +19,8 @@ pub(super) fn parse(info: &Value, stanza: &str) -> Result<(Catalog, String), PgE
     let parsed = match status["code"].as_u64() {
         Some(OK | NO_BACKUP) => catalog(info, stanza).ok_or_else(unexpected),
         Some(NO_STANZA_PATH | NO_STANZA_DATA) => Err(format!(
-            "it has no stanza {stanza}: correct backup.pgbackrest.stanza, or run `pgbackrest --stanza={stanza} \
-             stanza-create`"
+            "it has no stanza {stanza}: check this host's pgbackrest.conf and backup.pgbackrest.stanza; for a new \
+             repository, run `pgbackrest --stanza={stanza} stanza-create`"
         )),
         Some(_) => Err(one_line(status["message"].as_str().unwrap_or_default())),
         None => Err(unexpected()),

@@ -264,7 +264,8 @@ impl Node {
 /// The advice for a cluster with an even number of voters.
 pub(super) fn even_count_advice(voters: usize) -> String {
     format!(
-        "the store stops if it loses {} of its {voters} voters: add one (for instance with `tamada voter`), or remove one",
+        "the store stops if it loses {} of its {voters} voters: add one (with `tamada init add`, or `tamada voter`), or \
+         remove one",
         voters / 2,
     )
 }

@@ -54,7 +54,8 @@ fn nothing_is_overwritten_or_left_half_written() {
         }
         assert_eq!(hosts.succeeds(0, "ls main/db1"), "ca.crt\nhost.crt\nhost.key\ntamada.yml\n");
         hosts.succeeds(0, "openssl verify -x509_strict -CAfile main/ca/ca.crt -verify_ip 10.0.0.10 main/db2/host.crt");
-        refused(&hosts, "tamada init add main db2=10.0.0.4", "the names db2 and db2 are the same");
+        refused(&hosts, "tamada init add main db2=10.0.0.4", "there is already a host named db2");
+        refused(&hosts, "tamada init add db3=10.0.0.4", "comes before the hosts");
         refused(&hosts, "tamada init replace main db4", "its hosts are db1, db2, db3");
         hosts.succeeds(
             0,

@@ -169,7 +169,7 @@ fn voters(found: &mut Findings<'_>, cluster: &Cluster, redundancy: &Redundancy) 
         found.is_over(
             Kind::DcsNodeLost,
             Some(address),
-            format_args!("the lost DCS node {address} is no longer a voter"),
+            format_args!("the lost DCS node {address} was removed, or has another address"),
         );
     }
 }
