@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use crate::cli::{Args, GROUP};
 use crate::console::Console;
 use crate::env::Env;
-use crate::failure::Failure;
+use crate::failure::{Failure, OTHER_HOST_HINT};
 use crate::members::NamedCluster;
 use crate::setup::Setup;
 use crate::store;
@@ -95,6 +95,7 @@ impl Context {
         };
         scope.ok_or_else(|| {
             Failure::command("No cluster name was provided, and the configuration has no scope. Name the cluster")
+                .with_hints((!self.setup.names_dcs()).then(|| OTHER_HOST_HINT.to_owned()))
         })
     }
 

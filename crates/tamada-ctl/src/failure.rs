@@ -1,5 +1,7 @@
 //! How a command fails: the message and the exit code.
 
+pub const OTHER_HOST_HINT: &str = "run this on a database host of the cluster, or name a member's file with -c";
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Failure {
     /// The command line is invalid. The text is printed unchanged.

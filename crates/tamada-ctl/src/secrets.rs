@@ -13,7 +13,7 @@ use tamada_net::clock::Deadline;
 use tokio::time::sleep;
 
 use crate::context::{Context, require_done};
-use crate::failure::Failure;
+use crate::failure::{Failure, OTHER_HOST_HINT};
 use crate::members::NamedCluster;
 
 /// Covers a failover with a short `ttl`, and the end of an earlier change.
@@ -39,8 +39,13 @@ enum Obstacle {
 }
 
 /// The keys belong to the configured cluster, so no other can be named.
-pub fn scope(ctx: &mut Context) -> Result<String, Failure> {
-    ctx.default_scope()?.ok_or_else(|| Failure::command("The configuration has no scope. Name a member's file with -c"))
+pub fn scope(ctx: &mut Context, named: Option<&str>) -> Result<String, Failure> {
+    let message = match (ctx.default_scope()?, named) {
+        (Some(own), Some(named)) if own != named => format!("This configuration is for the cluster {own}, not {named}"),
+        (Some(own), _) => return Ok(own),
+        (None, _) => "The configuration has no scope".to_owned(),
+    };
+    Err(Failure::Command(message).with_hints([OTHER_HOST_HINT.to_owned()]))
 }
 
 /// An empty `value` returns to that in the hosts' files.

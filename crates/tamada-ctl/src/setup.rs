@@ -93,7 +93,7 @@ impl Setup {
         }
     }
 
-    fn names_dcs(&self) -> bool {
+    pub fn names_dcs(&self) -> bool {
         self.dcs_url.is_some() || rows::DCS_SECTIONS.iter().any(|store| self.local.document().contains_key(*store))
     }
 

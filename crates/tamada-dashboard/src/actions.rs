@@ -25,10 +25,7 @@ pub struct Commands<'a> {
 impl Commands<'_> {
     /// `sudo tamadactl VERB SCOPE ARGUMENTS…`. An ordinary user cannot read the installed configuration.
     pub fn line(&self, verb: &str, arguments: &[&str]) -> String {
-        Self::with_words(verb, [&[self.scope], arguments].concat())
-    }
-
-    fn with_words(verb: &str, words: Vec<&str>) -> String {
+        let words = [&[self.scope], arguments].concat();
         let separator = if words.iter().any(|word| word.starts_with('-')) { " --" } else { "" };
         format!("sudo tamadactl {verb}{separator} {}", words.into_iter().map(quoted).collect::<Vec<_>>().join(" "))
     }
@@ -79,8 +76,7 @@ impl Commands<'_> {
         if overview.facts.dcs_error.is_some() || overview.facts.keys.active_pitr().is_some() {
             return actions.into();
         }
-        let remove = Self::with_words(&format!("member remove --cluster={}", quoted(self.scope)), vec![name]);
-        let remove = action("Remove it from the cluster", remove);
+        let remove = action("Remove it from the cluster", self.line("member remove", &[name]));
         if !member.responds {
             actions.push(remove);
             return actions.into();

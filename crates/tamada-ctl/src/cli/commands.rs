@@ -37,7 +37,6 @@ pub const LEADER: &str = "leader";
 pub const MAX_BACKUP_AGE: &str = "max-backup-age";
 pub const MEMBER: &str = "member";
 pub const PASSWORD: &str = "password";
-pub const PASSWORD_NAME: &str = "NAME";
 pub const PENDING: &str = "pending";
 pub const PG: &str = "pg";
 pub const PG_VERSION: &str = "pg-version";
@@ -51,7 +50,6 @@ pub const RESUME: &str = "resume";
 pub const ROLE: &str = "role";
 pub const ROLLING: &str = "rolling";
 pub const SCHEDULED: &str = "scheduled";
-pub const SCOPE: &str = "cluster";
 pub const SET: &str = "set";
 pub const SKIP_ARCHIVING: &str = "skip-archiving";
 pub const STDIN: &str = "stdin";
@@ -68,10 +66,18 @@ pub const WATCH: &str = "watch";
 pub const WATCH_TWO: &str = "W";
 pub const WEBHOOK: &str = "URL";
 
+/// The required arguments that follow an optional cluster name.
+pub const OPERANDS: [&str; 3] = [NAME, RULE, WEBHOOK];
+
 /// All commands except `store` have the names and options of patronictl's.
 pub fn definition(prog: &str) -> Command {
-    let mut commands =
-        [inspection(), member_actions(prog), cluster_actions(), vec![hba(), notify(), pitr(), store()]].concat();
+    let mut commands = [
+        inspection(),
+        member_actions(prog),
+        cluster_actions(),
+        vec![hba(prog), member(prog), notify(prog), password(prog), pitr(), store()],
+    ]
+    .concat();
     commands.sort_by(|a, b| a.get_name().cmp(b.get_name()));
     let mut root = group_of("tamadactl", "Inspect and manage PostgreSQL clusters", commands)
         .bin_name(prog)
@@ -141,7 +147,6 @@ fn inspection() -> Vec<Command> {
 fn member_actions(prog: &str) -> Vec<Command> {
     let selection = || [required_cluster(), members(), group(), force()];
     vec![
-        member(),
         command("reload", "Make members read their configuration again", selection()).arg(role()),
         command("restart", "Restart PostgreSQL on members, now or at a scheduled time", selection())
             .mut_arg(CLUSTER, |_| {
@@ -175,12 +180,11 @@ fn member_actions(prog: &str) -> Vec<Command> {
     ]
 }
 
-fn member() -> Command {
-    let name =
-        Arg::new(NAME).value_parser(Kind::Text).required(true).help("The member or witness, or its raft.self_addr");
-    let scope = option(SCOPE, "CLUSTER_NAME", "The cluster; default: the configured scope");
+fn member(prog: &str) -> Command {
+    let name = operand(NAME, "The member or witness, or its raft.self_addr");
     let remove =
-        command("remove", "Remove a database host or a witness, running or not", [name, scope, group(), force()]);
+        command("remove", "Remove a database host or a witness, running or not", [cluster(), name, group(), force()])
+            .override_usage(usage(prog, "member remove", NAME));
     group_of("member", "Change the members of a cluster", vec![remove])
 }
 
@@ -196,7 +200,6 @@ fn cluster_actions() -> Vec<Command> {
         ]),
         command("failover", "Promote a replica, even if there is no leader", [cluster(), group(), force()])
             .arg(candidate()),
-        password(),
         command("pause", "Turn automatic failover off (maintenance mode)", [cluster(), group(), wait()]),
         command("resume", "Turn automatic failover on again", [cluster(), group(), wait()]),
         command("edit-config", "Change the dynamic configuration", [cluster(), group(), force()]).args([
@@ -217,36 +220,52 @@ fn cluster_actions() -> Vec<Command> {
     ]
 }
 
-fn password() -> Command {
+fn password(prog: &str) -> Command {
     let names = Kind::OneOf(&["replication", "rewind", "superuser", "restapi"]);
-    let name = || Arg::new(PASSWORD_NAME).value_parser(names).required(true).help("Which password");
+    let name = || operand(NAME, "Which password").value_parser(names);
     let given = flag(STDIN, "Read the new password from standard input; default: a random one");
     let commands = vec![
-        command("rotate", "Change a password on all members", [name(), given]),
-        command("show", "Print the password in force", [name()]),
+        command("rotate", "Change a password on all members", [cluster(), name(), given]).override_usage(usage(
+            prog,
+            "password rotate",
+            NAME,
+        )),
+        command("show", "Print the password in force", [cluster(), name()]).override_usage(usage(
+            prog,
+            "password show",
+            NAME,
+        )),
     ];
     group_of("password", "Change or print the cluster's own passwords", commands)
 }
 
-fn hba() -> Command {
-    let line =
-        || Arg::new(RULE).index(1).value_parser(Kind::Text).required(true).help("A line of pg_hba.conf, in quotes");
+fn hba(prog: &str) -> Command {
+    let line = || operand(RULE, "A line of pg_hba.conf, in quotes");
     let before = option(BEFORE, "NUMBER", "Put it before this rule of `hba list`; default: where it has its effect");
     let commands = vec![
-        command("add", "Check a rule, and add it on every member", [line(), cluster().index(2), group()])
+        command("add", "Check a rule, and add it on every member", [cluster(), line(), group()])
+            .override_usage(usage(prog, "hba add", RULE))
             .arg(before.value_parser(Kind::Integer)),
         command("list", "List the rules in the order in which they apply", [cluster(), group(), format()]),
-        command("remove", "Remove a rule on every member", [line(), cluster().index(2), group()]),
+        command("remove", "Remove a rule on every member", [cluster(), line(), group()]).override_usage(usage(
+            prog,
+            "hba remove",
+            RULE,
+        )),
     ];
     group_of("hba", "List and change the cluster's pg_hba.conf rules", commands)
 }
 
-fn notify() -> Command {
-    let webhook = Arg::new(WEBHOOK).value_parser(Kind::Text).required_unless_present(REMOVE).help("Where events go");
+fn notify(prog: &str) -> Command {
+    let webhook = operand(WEBHOOK, "Where events go");
     let remove = flag(REMOVE, "Remove the cluster's webhook").conflicts_with(WEBHOOK);
     let commands = vec![
         command("test", "Make each member send a test notification", [cluster(), group(), url()]),
-        command("webhook", "Set the webhook of all members", [webhook, remove]),
+        command("webhook", "Set the webhook of all members", [cluster(), webhook, remove]).override_usage(usage(
+            prog,
+            "notify webhook",
+            "URL|--remove",
+        )),
     ];
     group_of("notify", "Manage the notifications of events", commands)
 }
@@ -306,6 +325,16 @@ fn option(id: &'static str, value: &'static str, help: &'static str) -> Arg {
 
 fn cluster() -> Arg {
     Arg::new(CLUSTER).index(1).value_parser(Kind::Text).help("The cluster; default: the configured scope")
+}
+
+/// One of [`OPERANDS`]. clap's `allow_missing_positional` fails if an option or `--` comes between the words, so clap
+/// takes both as optional, and `parse` requires this one.
+fn operand(id: &'static str, help: &'static str) -> Arg {
+    Arg::new(id).index(2).value_parser(Kind::Text).help(help)
+}
+
+fn usage(prog: &str, command: &str, operand: &str) -> String {
+    format!("{prog} {command} [OPTIONS] [{CLUSTER}] <{operand}>")
 }
 
 fn required_cluster() -> Arg {

@@ -52,7 +52,9 @@ impl Args {
 pub fn parse(prog: &str, words: &[String]) -> Result<Invocation, clap::Error> {
     let mut command = &mut definition(prog);
     let words = without_separator_before_command(command, words);
-    let matches = command.try_get_matches_from_mut(words).map_err(|error| suggest::safely(error, prog))?;
+    let matches = command
+        .try_get_matches_from_mut(&words)
+        .map_err(|error| suggest::for_mistake(suggest::safely(error, prog), &words))?;
     let (mut matches, mut path, mut args) = (&matches, Vec::new(), Args::default());
     loop {
         for arg in command.clone().get_arguments() {
@@ -79,7 +81,27 @@ pub fn parse(prog: &str, words: &[String]) -> Result<Invocation, clap::Error> {
         let missing = || command.error(ErrorKind::InvalidValue, "the last argument must be 'restart' or 'switchover'");
         args.0.insert(FLUSH_TARGET.to_owned(), vec![target.ok_or_else(missing)?]);
     }
+    require_operand(command, &mut args)?;
     Ok(Invocation { command: path.join(" "), args })
+}
+
+/// In `[CLUSTER_NAME] <OPERAND>`, a single word is the operand.
+fn require_operand(command: &mut Command, args: &mut Args) -> Result<(), clap::Error> {
+    let operand = command.get_positionals().find(|arg| OPERANDS.contains(&arg.get_id().as_str()));
+    let Some(operand) = operand.filter(|arg| !args.flag(arg.get_id().as_str()) && !args.flag(REMOVE)) else {
+        return Ok(());
+    };
+    let (id, choices) = (operand.get_id().to_string(), operand.get_possible_values());
+    let choices: Vec<_> = choices.iter().map(PossibleValue::get_name).collect();
+    let Some(word) = args.0.remove(CLUSTER).and_then(|mut words| words.pop()) else {
+        return Err(command.error(ErrorKind::MissingRequiredArgument, format!("the argument <{id}> is required")));
+    };
+    if !choices.is_empty() && !choices.contains(&word.as_str()) {
+        let problem = format!("invalid value '{word}' for '<{id}>': expected one of {}", choices.join(", "));
+        return Err(command.error(ErrorKind::InvalidValue, problem));
+    }
+    args.0.insert(id, vec![word]);
+    Ok(())
 }
 
 /// patronictl accepts `-- list`, but clap does not look for a command after `--`.
@@ -135,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_forms_that_patronictl_accepts_are_accepted() {
+    fn patronictls_forms_and_a_leading_cluster_name_are_accepted() {
         for (line, expected) in [
             ("list a -etfjson b", "list CLUSTER_NAME=a,b extended= format=json timestamp="),
             ("list -f html --format=tsv -e -e", "list extended= format=tsv"),
@@ -147,6 +169,16 @@ mod tests {
             ("edit-config -s a=1 -p b=2 --set c=3", "edit-config pg=b=2 set=a=1,c=3"),
             ("flush demo restart", "flush CLUSTER_NAME=demo MEMBER_NAMES= TARGET=restart"),
             ("flush demo a --force b restart", "flush CLUSTER_NAME=demo MEMBER_NAMES=a,b TARGET=restart force="),
+            ("member remove a --force", "member remove NAME=a force="),
+            ("member remove demo --force a", "member remove CLUSTER_NAME=demo NAME=a force="),
+            ("member remove -- demo -a", "member remove CLUSTER_NAME=demo NAME=-a"),
+            ("hba add demo --before 1 x", "hba add CLUSTER_NAME=demo LINE=x before=1"),
+            ("hba remove x", "hba remove LINE=x"),
+            ("password show rewind", "password show NAME=rewind"),
+            ("password rotate demo rewind", "password rotate CLUSTER_NAME=demo NAME=rewind"),
+            ("notify webhook u", "notify webhook URL=u"),
+            ("notify webhook demo u", "notify webhook CLUSTER_NAME=demo URL=u"),
+            ("notify webhook demo --remove", "notify webhook CLUSTER_NAME=demo remove="),
         ] {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
             let Invocation { command, args } = parse("tamadactl", &words).unwrap_or_else(|error| panic!("{error}"));

@@ -1,6 +1,6 @@
-//! Corrects clap's suggestions for an unknown command, which are loose: it offers `pause` for `status`.
+//! Corrects clap's suggestions, which are loose: it offers `pause` for `status`.
 
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// The commands that are harmless if they were not meant. `store` alone only prints its help.
 const READ_ONLY: [&str; 11] =
@@ -21,6 +21,22 @@ pub fn safely(mut error: clap::Error, prog: &str) -> clap::Error {
             error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(commands));
         }
     }
+    error
+}
+
+/// Adds a tip where clap's message does not show what to do.
+pub fn for_mistake(mut error: clap::Error, words: &[String]) -> clap::Error {
+    let has = |command: [&str; 2]| words.windows(2).any(|pair| pair == command);
+    let is_extra_word = error.kind() == ErrorKind::UnknownArgument
+        && error.get(ContextKind::InvalidArg).is_some_and(|word| !word.to_string().starts_with('-'));
+    let tip = if is_extra_word && (has(["hba", "add"]) || has(["hba", "remove"])) {
+        "put the whole rule in quotes"
+    } else if error.kind() == ErrorKind::InvalidSubcommand && has(["notify", "command"]) {
+        "set notify.command in each member's file, and reload; a program cannot be set through the DCS"
+    } else {
+        return error;
+    };
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     error
 }
 

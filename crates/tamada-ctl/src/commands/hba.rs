@@ -168,7 +168,18 @@ impl Change<'_> {
         };
         let see_list = || ["`tamadactl hba list` shows the rules".to_owned()];
         let (verb, (index, after)) = match (self, lines.iter().position(is_same)) {
-            (Self::Remove(_), None) => return Err(Failure::command("There is no such rule").with_hints(see_list())),
+            (Self::Remove(_), None) => {
+                // A repeated command would remove another rule under the same number.
+                let numbered = rule.parse::<usize>().ok().and_then(|number| lines.get(number.checked_sub(1)?));
+                return Err(match numbered {
+                    Some(text) => {
+                        Failure::command("A rule is removed by its text, because the numbers change").with_hints([
+                            format!("rule {rule} is '{}'", line::masked(text).replace(char::is_control, " ")),
+                        ])
+                    }
+                    None => Failure::command("There is no such rule").with_hints(see_list()),
+                });
+            }
             (Self::Remove(_), Some(at)) => {
                 return Ok((others(lines), vec![format!("Removed rule {}: {}", at + 1, line::masked(&lines[at]))]));
             }

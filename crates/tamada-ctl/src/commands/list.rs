@@ -49,6 +49,11 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
             }
             ctx.console.flush();
             if format.is_table() && ctx.console.is_terminal() {
+                for (name, _) in named.cluster.lost_members() {
+                    ctx.console
+                        .print(format_args!(" Absent: {name} has no member key; see: {} doctor {scope}", ctx.prog));
+                }
+                ctx.console.flush();
                 show_virtual_ips(ctx, &named.cluster).await;
             }
             ctx.print_dcs_advice();

@@ -16,7 +16,7 @@ use tamada_wire::keys::roster_json;
 use tokio::time::sleep;
 
 use super::switchover;
-use crate::cli::{Args, FORCE, NAME, SCOPE};
+use crate::cli::{Args, CLUSTER, FORCE, NAME};
 use crate::context::{Context, Request, require_done};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
@@ -32,10 +32,17 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(45);
 
 pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    let scope = ctx.scope(args.text(SCOPE))?;
+    let scope = ctx.scope(args.text(CLUSTER))?;
     let mut named = ctx.read(&scope, ctx.group_or_own(args)).await?;
+    // In `member remove db1 db2`, the node of db2 would count as a witness of the cluster db1.
+    if named.cluster.config.is_none()
+        && named.cluster.members.is_empty()
+        && ctx.configured_scope()?.as_ref() != Some(&scope)
+    {
+        return Err(Failure::Command(format!("The cluster {scope} does not exist")));
+    }
     let word = args.text(NAME).unwrap_or_default();
-    let (mut target, nodes) = check(ctx, &mut named, word).await?;
+    let (mut target, mut nodes) = check(ctx, &mut named, word).await?;
     if !args.flag(FORCE) {
         plan::steps(&named, &target).iter().for_each(|step| ctx.console.print(step));
         print_warnings(ctx, &named, &plan::nodes_afterwards(&nodes, &target), &target);
@@ -43,12 +50,12 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         selection::confirm(ctx, args, &question, "Aborted removal").await?;
         // The prompt may have been open for long.
         named = ctx.read_again(&named).await?;
-        (target, _) = check(ctx, &mut named, word).await?;
+        (target, nodes) = check(ctx, &mut named, word).await?;
     }
-    let repeat = [format!("to complete the removal, run: {} member remove {}", ctx.prog, target.name)];
+    let repeat = [format!("to complete the removal, run: {} member remove {scope} {}", ctx.prog, target.name)];
     ctx.if_interrupted = Some(Failure::command("Interrupted").with_hints(repeat.clone()));
     perform(ctx, &mut named, &target).await.map_err(|failure| failure.with_hints(repeat))?;
-    let nodes = self::nodes(ctx).await?;
+    let nodes = settled_nodes(ctx, &nodes).await?;
     ctx.console.print(format_args!("Success: {} is removed from cluster {scope}", target.name));
     print_warnings(ctx, &named, &nodes, &target);
     Ok(())
@@ -73,6 +80,10 @@ async fn check(ctx: &mut Context, named: &mut NamedCluster, word: &str) -> Resul
         wait(ctx, named, SETTLE_TIMEOUT, plan::leader_change).await?;
     }
     plan::check(named, &nodes, &target)?;
+    if target.node.is_none() && !target.is_database && !nodes.is_empty() {
+        let statuses = ctx.store_with_majority().await?;
+        statuses.of_majority().map_or(Ok(()), |status| plan::check_not_rejoining(named, status, &target))?;
+    }
     if let Some(leader) = named.cluster.leader_name().filter(|_| target.is_database) {
         if state(ctx, named, leader).await.as_deref() != Some(State::Running.text()) {
             let cause = format!("the leader {leader} does not respond, or its PostgreSQL is not running");
@@ -202,6 +213,18 @@ async fn nodes(ctx: &mut Context) -> Result<Vec<Node>, Failure> {
         return Ok(Vec::new());
     }
     Ok(Node::all(&ctx.store_with_majority().await?))
+}
+
+/// The nodes after the election that the removal of the Raft leader causes. During it, no voter reports a majority.
+async fn settled_nodes(ctx: &mut Context, before: &[Node]) -> Result<Vec<Node>, Failure> {
+    let deadline = Deadline::after(SETTLE_TIMEOUT);
+    loop {
+        let now = nodes(ctx).await;
+        if deadline.has_passed() || now.as_ref().is_ok_and(|now| plan::has_settled(before, now)) {
+            return now;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// A Raft leader that removes itself may not respond, so the membership shows whether the change was made.

@@ -3,7 +3,7 @@
 use tamada_config::secrets::{Keys, Name, Sealed, login, random_password};
 use tamada_diagnose::secrets::{in_dcs, on_this_host};
 
-use crate::cli::{Args, PASSWORD_NAME, STDIN};
+use crate::cli::{Args, CLUSTER, NAME, STDIN};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::secrets::{self, scope};
@@ -12,7 +12,7 @@ use crate::secrets::{self, scope};
 const MAX_LENGTH: usize = 200;
 
 pub async fn rotate(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    let (name, scope) = (name(args)?, scope(ctx)?);
+    let (name, scope) = (name(args)?, scope(ctx, args.text(CLUSTER))?);
     let user = user(ctx, name)?;
     let password = match args.flag(STDIN) {
         true => given_password(ctx).await?,
@@ -36,7 +36,7 @@ pub async fn rotate(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 }
 
 pub async fn show(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    let (name, scope) = (name(args)?, scope(ctx)?);
+    let (name, scope) = (name(args)?, scope(ctx, args.text(CLUSTER))?);
     let user = user(ctx, name)?;
     let mut local = ctx.local_config().with_secrets(on_this_host(ctx.local_config()).await);
     ctx.dcs_config()?;
@@ -54,7 +54,7 @@ pub async fn show(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 }
 
 fn name(args: &Args) -> Result<Name, Failure> {
-    let name = Name::ALL.into_iter().find(|name| Some(name.text()) == args.text(PASSWORD_NAME));
+    let name = Name::ALL.into_iter().find(|name| Some(name.text()) == args.text(NAME));
     name.ok_or_else(|| Failure::command("No password was named"))
 }
 

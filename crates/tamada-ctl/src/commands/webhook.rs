@@ -3,7 +3,7 @@
 use tamada_config::NotifyConfig;
 use tamada_config::secrets::Name;
 
-use crate::cli::{Args, WEBHOOK};
+use crate::cli::{Args, CLUSTER, WEBHOOK};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::secrets;
@@ -13,7 +13,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if let Some(problem) = url.and_then(NotifyConfig::webhook_problem) {
         return Err(Failure::Command(format!("The webhook {problem}")));
     }
-    let scope = secrets::scope(ctx)?;
+    let scope = secrets::scope(ctx, args.text(CLUSTER))?;
     let named = ctx.read(&scope, ctx.group_or_own(args)).await?;
     secrets::change(ctx, &named, Name::Webhook, "", url.unwrap_or_default()).await?;
     ctx.console.print(match url {

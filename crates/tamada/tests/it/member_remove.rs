@@ -55,13 +55,17 @@ fn a_running_leader_and_a_running_witness_are_removed() {
     Hosts::with_a_past(|mut hosts| {
         let [(old, old_name), (new, new_name)] = roles(&hosts);
         assert_refused(&hosts, old, "db9", "the members are: db1, db2, witness");
+        assert_refused(&hosts, old, "db1 db2", "The cluster db1 does not exist");
         let declined = hosts.run(old, &format!("echo n | tamadactl member remove {old_name}")).unwrap_err();
         assert!(declined.contains("switches over first") && declined.contains("tolerates no failure"), "{declined}");
         assert_eq!(voters(&hosts, old), 3);
         sql(&hosts, old, "create table kept as select 1 as n");
 
         let output = remove(&hosts, old, old_name);
-        assert!(output.contains("tolerates no failure") && output.contains("no replica can take over"), "{output}");
+        assert!(
+            output.contains("tolerates no failure (2 of 2") && output.contains("no replica can take over"),
+            "{output}"
+        );
         assert_exits(&mut hosts.cluster, old);
         let data_dir = hosts.cluster.data_dir(old);
         assert!(data_dir.join("PG_VERSION").exists() && !data_dir.join("postmaster.pid").exists());
@@ -72,7 +76,9 @@ fn a_running_leader_and_a_running_witness_are_removed() {
         remove(&hosts, new, old_name);
         assert_refused(&hosts, new, new_name, "the last running database");
 
-        remove(&hosts, new, "witness");
+        assert!(remove(&hosts, new, "main witness").contains("(1 of 1 voters"));
+        let findings = hosts.succeeds(new, "tamadactl doctor || true");
+        assert!(!findings.contains("invite it"), "{findings}");
         assert_exits(&mut hosts.cluster, WITNESS);
         assert_eq!(voters(&hosts, new), 1);
     });

@@ -7,6 +7,7 @@ use tamada_diagnose::store::NodeStatuses;
 use tamada_model::document::{boolean, scalar_text};
 use tamada_model::{Cluster, Member, MemberName, Role, Settings};
 use tamada_net::address::{split, unbracket};
+use tamada_raft::StoreStatus;
 
 use crate::commands::reload::loop_wait;
 use crate::failure::Failure;
@@ -22,17 +23,20 @@ pub struct Node {
     pub address: String,
     name: Option<String>,
     is_voter: bool,
+    is_leader: bool,
     is_healthy: bool,
 }
 
 impl Node {
     pub fn all(statuses: &NodeStatuses) -> Vec<Self> {
         let members = statuses.of_majority().into_iter().flat_map(|status| &status.members);
+        let leader = statuses.of_majority().and_then(|status| status.leader.as_ref());
         let node = |member: &tamada_raft::MemberStatus| Self {
             id: member.node,
             address: member.address.clone(),
             name: member.name.clone(),
             is_voter: member.voter,
+            is_leader: leader == Some(&member.address),
             is_healthy: statuses.problem_of(&member.address).is_none(),
         };
         members.map(node).collect()
@@ -144,6 +148,22 @@ pub fn check(named: &NamedCluster, nodes: &[Node], target: &Target) -> Result<()
     Ok(())
 }
 
+/// The record of an earlier removal does not cover a node that is joining at the same address, and has no name yet.
+pub fn check_not_rejoining(named: &NamedCluster, status: &StoreStatus, target: &Target) -> Result<(), Failure> {
+    let former = named.cluster.removal(&target.name).and_then(|removal| removal.node.as_ref());
+    let unnamed = status.members.iter().filter(|node| node.name.is_none()).map(|node| &node.address);
+    let Some(address) = unnamed.chain(&status.invited).find(|address| Some(*address) == former) else { return Ok(()) };
+    let cause = format!("it was removed before, and its address {address} was added to the embedded store again");
+    Err(target.refusal(&cause, &format!("repeat this once it has joined, or run: store remove {address}")))
+}
+
+/// Whether one of the remaining nodes leads, and those that were healthy before the removal are so again.
+pub fn has_settled(before: &[Node], now: &[Node]) -> bool {
+    let was_healthy = |node: &&Node| before.iter().any(|old| old.id == node.id && old.is_healthy);
+    now.is_empty()
+        || now.iter().any(|node| node.is_leader) && now.iter().filter(was_healthy).all(|node| node.is_healthy)
+}
+
 pub fn check_database(named: &NamedCluster, target: &Target) -> Result<(), Failure> {
     let (cluster, name) = (&named.cluster, Some(&target.name));
     let scheduled = cluster.failover.as_ref().map(|key| &key.value).filter(|request| request.scheduled_at.is_some());
@@ -242,7 +262,7 @@ pub fn remainder(named: &NamedCluster, name: &MemberName) -> Option<String> {
     Some(if cluster.leader_name() == Some(name) {
         format!("{name}, which has become the leader, to be replaced")
     } else if named.mode().synchronous && cluster.sync.as_ref().is_some_and(|sync| sync.value.includes(name)) {
-        format!("{name} to be no synchronous standby")
+        format!("{name} to leave the synchronous standbys")
     } else if cluster.member(name).is_some() {
         format!("{name} to stop")
     } else if leader_knows_roster && cluster.is_removed_slot(&slot) && cluster.status.retain_slots.contains(&slot) {
@@ -289,6 +309,7 @@ mod tests {
             address: address.into(),
             name: name.map(Into::into),
             is_voter: true,
+            is_leader: false,
             is_healthy: id < 3,
         };
         let (named, nodes) = (cluster(config), (0..).zip(nodes).map(node).collect::<Vec<_>>());
@@ -302,10 +323,35 @@ mod tests {
     #[test]
     fn a_running_node_is_not_that_of_a_lost_member() {
         let owner = |is_healthy| {
-            let nodes = [Node { id: 0, address: "h3:1".into(), name: None, is_voter: true, is_healthy }];
+            let nodes =
+                [Node { id: 0, address: "h3:1".into(), name: None, is_voter: true, is_leader: false, is_healthy }];
             nodes[0].member(&cluster(json!({})).cluster, &nodes).to_string()
         };
         assert_eq!([false, true].map(owner), ["c", "h3:1"]);
+    }
+
+    #[test]
+    fn the_election_is_awaited_but_not_a_node_that_was_down() {
+        let nodes = |leader, healthy| {
+            [0, 1, 2].map(|id| Node {
+                id,
+                address: String::new(),
+                name: None,
+                is_voter: true,
+                is_leader: id == leader,
+                is_healthy: id < healthy,
+            })
+        };
+        let states = [nodes(9, 2), nodes(9, 0), nodes(0, 1), nodes(0, 2)];
+        assert_eq!(states.map(|now| has_settled(&nodes(9, 2), &now)), [false, false, false, true]);
+    }
+
+    #[test]
+    fn an_earlier_removal_is_no_success_while_its_address_is_invited() {
+        let named = cluster(json!({}));
+        let target = find(&named, &[], "d").unwrap();
+        let status = |address: &str| StoreStatus { invited: vec![address.to_owned()], ..StoreStatus::default() };
+        assert_eq!(["h5:1", "h6:1"].map(|at| check_not_rejoining(&named, &status(at), &target).is_ok()), [false, true]);
     }
 
     #[test]

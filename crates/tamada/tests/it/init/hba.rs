@@ -42,6 +42,7 @@ fn rules_are_checked_loaded_everywhere_and_follow_the_membership() {
             ("add 'hostssl all rewinder all cert' --before 1", "rewind user rewinder"),
             ("add 'local a a peer' --before 0", "--before must be from 1 to 7"),
             ("remove 'local a a peer'", "no such rule"),
+            ("remove main 1", "Hint: rule 1 is '"),
             (&format!("remove '{}'", member_rule("{members}")), "lock the agents out"),
             (&format!("remove '{}'", member_rule("127.0.0.1/32")), "superuser postgres from 127.0.0.1"),
         ] {
