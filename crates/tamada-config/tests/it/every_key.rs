@@ -24,8 +24,7 @@ enum Source {
 static BASE: LazyLock<CheckedConfig> = LazyLock::new(|| checked(&with("")));
 
 /// Keys whose values have a syntax of their own.
-const SPECIAL_VALUES: [(&str, [&str; 2]); 13] = [
-    ("stanza", ["one", "two"]),
+const SPECIAL_VALUES: [(&str, [&str; 2]); 12] = [
     ("webhook", ["http://a:1", "http://b:2"]),
     ("url", ["http://a:1", "http://b:2"]),
     ("proxy", ["http://a:1", "http://b:2"]),
