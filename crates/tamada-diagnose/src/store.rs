@@ -30,26 +30,16 @@ impl NodeStatuses {
         Self { by_address, security }
     }
 
-    /// Queries these nodes, and then the other members that they list.
-    pub async fn gather(addresses: Vec<String>, security: Security) -> Self {
-        Self::gather_within(addresses, security, STATUS_TIMEOUT).await
-    }
-
-    /// `timeout` is for each of the two rounds.
-    pub async fn gather_within(addresses: Vec<String>, security: Security, timeout: Duration) -> Self {
-        let mut nodes = Self::new(BTreeMap::new(), security);
-        nodes.query(addresses, timeout).await;
-        nodes.query_members(timeout).await;
-        nodes
-    }
-
-    /// Like `gather`, from the configured nodes, or else from those that this host remembers.
+    /// Queries the configured nodes, or else those that this host remembers, and then the other members that they list.
     pub async fn of(raft: &RaftConfig) -> Self {
         Self::of_within(raft, STATUS_TIMEOUT).await
     }
 
+    /// `timeout` is for each round.
     pub async fn of_within(raft: &RaftConfig, timeout: Duration) -> Self {
-        let mut nodes = Self::gather_within(raft.voters(), security(raft), timeout).await;
+        let mut nodes = Self::new(BTreeMap::new(), security(raft));
+        nodes.query(raft.voters(), timeout).await;
+        nodes.query_members(timeout).await;
         if let (None, Some(directory)) = (nodes.of_majority(), &raft.address_dir) {
             let mut remembered = tamada_raft::remembered_addresses(directory).await;
             remembered.retain(|address| !nodes.knows(address));
