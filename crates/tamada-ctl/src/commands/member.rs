@@ -185,9 +185,11 @@ async fn switch_over(ctx: &mut Context, named: &mut NamedCluster, name: &MemberN
 async fn record(ctx: &mut Context, named: &mut NamedCluster, target: &Target) -> Result<(), Failure> {
     let deadline = Deadline::after(CHANGE_TIMEOUT);
     let (node, node_id) = target.node.as_ref().map(|node| (node.address.clone(), node.id)).unzip();
+    // A node that is in the store despite a record may have been added again, so this is another removal.
+    let outdated = named.cluster.removal(&target.name).filter(|_| node.is_some()).map(|old| old.at);
     loop {
         *named = ctx.read_again(named).await?;
-        if named.cluster.removal(&target.name).is_some_and(|old| node_id.is_none() || old.node_id == node_id) {
+        if named.cluster.removal(&target.name).is_some_and(|removal| Some(removal.at) != outdated) {
             return Ok(());
         }
         // Another removal may have been recorded meanwhile.

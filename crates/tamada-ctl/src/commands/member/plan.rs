@@ -104,7 +104,10 @@ pub fn find(named: &NamedCluster, nodes: &[Node], word: &str) -> Result<Target, 
             let known: BTreeSet<_> = nodes.iter().map(|node| node.member(cluster, nodes)).chain(databases).collect();
             let known: Vec<_> = known.iter().map(MemberName::as_str).collect();
             let hint = (!known.is_empty()).then(|| format!("the members are: {}", known.join(", ")));
-            return Err(Failure::Command(format!("Cluster {} has no member {word:?}", named.scope)).with_hints(hint));
+            let has_unnamed = nodes.iter().any(|node| known.contains(&node.address.as_str()));
+            let by_address = has_unnamed.then(|| "for a witness without a name, give its address".to_owned());
+            let failure = Failure::Command(format!("Cluster {} has no member {word:?}", named.scope));
+            return Err(failure.with_hints(hint.into_iter().chain(by_address)));
         }
         (several, _) => {
             let addresses: Vec<_> = several.iter().map(|node| node.address.as_str()).collect();
@@ -364,6 +367,7 @@ mod tests {
             (json!({}), "h2:1", "Cannot remove b: the embedded store would lose its majority; not available: w, c"),
             (json!({}), "h4", "give one of these addresses: h4:1, h4:2"),
             (json!({}), "", "the members are: a, b, c, h4:1, w"),
+            (json!({}), "witness", "without a name, give its address"),
             (json!({"pause": true}), "c", "the cluster is paused"),
             (json!({"pause": true}), "w", r#"Ok(("w", Some(3), false))"#),
             (strict.clone(), "a", "every commit would wait"),
