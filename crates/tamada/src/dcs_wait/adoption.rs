@@ -9,6 +9,7 @@ use tamada_dcs::Freshness;
 use tamada_init::Takeover;
 use tamada_model::{Cluster, Job, JobEnd, State};
 use tamada_postgres::{JobHandle, Postgres};
+use tokio::time::timeout;
 
 use super::{DcsWait, FIRST_READ_TIMEOUT, RETRY_INTERVAL, clock};
 use crate::dcs::OpenDcs;
@@ -28,6 +29,8 @@ enum Obstacle {
     OtherCluster,
     #[error("cannot adopt PostgreSQL yet: {0}")]
     NotPrepared(String),
+    #[error("a signal arrived before the restart, so PostgreSQL is not adopted yet")]
+    Signalled(Signal),
     #[error(
         "the adoption failed, and PostgreSQL runs with its old configuration: {0}\n\
          Hint: correct that, and try again with: sudo systemctl restart --no-block tamada"
@@ -46,7 +49,7 @@ impl DcsWait<'_> {
         let is_due = self.is_adoption_due().await?;
         self.spares_primary = is_due;
         let mut dcs = self.open().await?;
-        while is_due && let Err(obstacle) = self.adopt(&dcs).await {
+        while is_due && let Err(obstacle) = self.adopt(&dcs, signals).await {
             let message = obstacle.to_string();
             // The reads fail on each missing voter in turn.
             let subject = if matches!(obstacle, Obstacle::NoDcs(_)) { String::new() } else { message.clone() };
@@ -55,13 +58,14 @@ impl DcsWait<'_> {
                 tracing::warn!("{message}");
                 self.logged = Some((subject, clock::now().mono));
             }
-            let pause = match obstacle {
-                Obstacle::NoDcs(_) => RETRY_INTERVAL,
-                Obstacle::OtherCluster | Obstacle::NotPrepared(_) => PREPARE_INTERVAL,
+            let signal = match obstacle {
+                Obstacle::Signalled(signal) => Ok(signal),
+                Obstacle::NoDcs(_) => timeout(RETRY_INTERVAL, signals.next()).await,
+                Obstacle::OtherCluster | Obstacle::NotPrepared(_) => timeout(PREPARE_INTERVAL, signals.next()).await,
                 // Each attempt would restart the server.
-                Obstacle::Undone(_) | Obstacle::NotUndone { .. } => Duration::MAX,
+                Obstacle::Undone(_) | Obstacle::NotUndone { .. } => Ok(signals.next().await),
             };
-            match tokio::time::timeout(pause, signals.next()).await {
+            match signal {
                 Err(_) => {}
                 Ok(Signal::Reload) => dcs = self.reload(dcs).await?,
                 Ok(Signal::Stop) => {
@@ -82,19 +86,23 @@ impl DcsWait<'_> {
         if !Takeover::new(config.clone()).is_possible() {
             return Ok(false);
         }
-        match tokio::time::timeout(self.limit(DISK_TIMEOUT), self.step(|takeover| Ok(takeover.is_due()))).await {
+        match timeout(self.limit(DISK_TIMEOUT), self.step(|takeover| Ok(takeover.is_due()))).await {
             Ok(is_due) => is_due.map_err(FatalError),
             Err(_) => Err(self.fail(format!("the directory of {} does not respond", config.pgpass.display())).await),
         }
     }
 
-    async fn adopt(&mut self, dcs: &OpenDcs) -> Result<(), Obstacle> {
+    async fn adopt(&mut self, dcs: &OpenDcs, signals: &mut Signals) -> Result<(), Obstacle> {
         let read = dcs.store.read(Freshness::Linearizable, FIRST_READ_TIMEOUT).await;
         let cluster = read.map_err(|error| Obstacle::NoDcs(error.to_string()))?;
         if cluster.system_id().is_some() || !cluster.is_unlocked() {
             return Err(Obstacle::OtherCluster);
         }
         self.step(Takeover::prepare).await.map_err(Obstacle::NotPrepared)?;
+        // The checkpoint can take minutes. An agent that was stopped meanwhile would leave the server down.
+        if let Ok(signal) = timeout(Duration::ZERO, signals.next()).await {
+            return Err(Obstacle::Signalled(signal));
+        }
         tracing::info!("adopting PostgreSQL: restarting it with the cluster's configuration");
         if let Err(cause) = self.restart(&cluster).await {
             return Err(match self.step(Takeover::undo).await {
