@@ -137,14 +137,17 @@ impl Configuration {
         }
         self.opened_secrets = Some((text.clone(), checked.secrets_keys.clone()));
         let updated = local.with_secrets(Sealed::parse(text).open(&checked.secrets_keys));
+        if updated.secrets() == local.secrets() {
+            return Change::Unchanged;
+        }
         match tamada_config::check_running(&updated, dynamic, &checked.start_values) {
-            Ok(checked) if updated.secrets() != local.secrets() => {
+            Ok(checked) => {
                 let layers = Layers { local: updated, dynamic: dynamic.clone(), checked };
                 self.replace(layers);
                 Change::Changed
             }
             // No check depends on the secrets, and the rest has passed before.
-            Ok(_) | Err(_) => Change::Unchanged,
+            Err(_) => Change::Unchanged,
         }
     }
 
