@@ -83,3 +83,70 @@ find_patroni() {
   fi
   export TAMADA_TEST_PATRONI=$place
 }
+
+# Sets TAMADA_TEST_MAJORS to a directory with 15/bin, 17/bin and 18/bin, or else adds the upgrade's tests to `skipped`.
+find_postgres_majors() {
+  local major place
+  if [ -n "${TAMADA_TEST_MAJORS:-}" ]; then return; fi
+  mkdir -p "$cache/majors"
+  for major in 15 17 18; do
+    place=/usr/lib/postgresql/$major
+    if ! [ -x "$place/bin/postgres" ]; then
+      if ! conda_program >/dev/null; then
+        not_tested "neither PostgreSQL $major nor micromamba is installed" "major upgrades"
+        skipped+=(--skip major_upgrade)
+        return
+      fi
+      conda_install "postgresql-$major" "postgresql=$major"
+      place=$cache/postgresql-$major
+    fi
+    ln -sfn "$place" "$cache/majors/$major"
+  done
+  chmod a+rx "$cache" "$cache/majors"
+  export TAMADA_TEST_MAJORS=$cache/majors
+}
+
+# MinIO, for backups to S3. Sets TAMADA_TEST_S3_BIN, or else adds those tests to `skipped`.
+find_s3_server() {
+  if conda_program >/dev/null; then
+    conda_install minio minio-server
+    export TAMADA_TEST_S3_BIN=$cache/minio/bin
+  else
+    not_tested "micromamba is not installed" "backups to S3"
+    skipped+=(--skip s3)
+  fi
+}
+
+# Unpacks packages of another Debian suite and what they depend on, without adding the suite to apt.
+unpack_debian() { # SUITE DIRECTORY PACKAGE…
+  local work options result=0
+  work=$(mktemp -d)
+  mkdir -p "$work/lists/partial" "$work/archives/partial" "$2"
+  touch "$work/status"
+  say "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian $1 main" >"$work/sources.list"
+  options=(-qq -o "Dir::Etc::SourceList=$work/sources.list" -o Dir::Etc::SourceParts=- -o "Dir::Cache=$work"
+    -o "Dir::State=$work" -o "Dir::State::Status=$work/status" -o APT::Sandbox::User=root)
+  apt-get "${options[@]}" update &&
+    apt-get "${options[@]}" install --download-only --no-install-recommends "${@:3}" &&
+    printf '%s\0' "$work"/archives/*.deb | xargs -0 -I '{}' dpkg -x '{}' "$2" || result=$?
+  rm -rf "$work"
+  return "$result"
+}
+
+# A pgBackRest that knows PostgreSQL 18, which Debian 12's does not. Sets TAMADA_TEST_NEW_PGBACKREST_BIN.
+find_new_pgbackrest() {
+  local place=$cache/pgbackrest-new loader
+  if ! [ -x "$place/bin/pgbackrest" ]; then
+    unpack_debian sid "$place/root" pgbackrest ||
+      fail "Could not download pgBackRest. Name the directory of 2.56 or later in TAMADA_TEST_NEW_PGBACKREST_BIN."
+    loader=$(find "$place/root/usr/lib" -type f -name 'ld-linux-*' -print -quit)
+    mkdir -p "$place/bin"
+    # It needs its own suite's C library, and starts its workers by the name that it was called with.
+    cat >"$place/bin/pgbackrest" <<END
+#!/bin/sh
+exec "$loader" --library-path "${loader%/*}" --argv0 "\$0" "$place/root/usr/bin/pgbackrest" "\$@"
+END
+    chmod a+rx "$place" "$place/bin" "$place/bin/pgbackrest"
+  fi
+  export TAMADA_TEST_NEW_PGBACKREST_BIN=$place/bin
+}

@@ -84,6 +84,7 @@ if [ -z "${TAMADA_TEST_OLD_PG_BIN:-}" ] && [[ $("$TAMADA_TEST_PG_BIN/postgres" -
 fi
 say "etcd:       $(etcd --version | head -n 1)"
 start_installing_dcs_servers
+find_postgres_majors
 ignored=()
 if [ "${1:-}" = --all ]; then
   ignored=(--include-ignored)
@@ -91,6 +92,8 @@ if [ "${1:-}" = --all ]; then
   skipped+=(--skip a_kernel_resets_a_machine --skip vip::chaos:: --skip chaos::random:: --skip pgbouncer::scenario_36)
   if [ -z "${TAMADA_TEST_PATRONI:-}" ]; then find_patroni; fi
   if [ -z "${TAMADA_TEST_HELM_BIN:-}" ]; then find_helm; fi
+  if [ -z "${TAMADA_TEST_S3_BIN:-}" ]; then find_s3_server; fi
+  if [ -z "${TAMADA_TEST_NEW_PGBACKREST_BIN:-}" ]; then find_new_pgbackrest; fi
 fi
 step cargo fmt --all --check
 step cargo xtask tidy
