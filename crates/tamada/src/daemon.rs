@@ -12,17 +12,17 @@ use tamada_api::metrics;
 use tamada_api::server::{self, Listener};
 use tamada_clock as clock;
 use tamada_config::CheckedConfig;
-use tamada_core::{Agent, Exit};
+use tamada_core::{Agent, Event, Exit};
 use tamada_dashboard::Dashboard;
 use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
 use tamada_log as log;
-use tamada_model::{Cluster, LogConfig, Mono, RestApiConfig};
+use tamada_model::{Cluster, LogConfig, Mono, Report, RestApiConfig};
 use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::Postgres;
 use tokio::sync::{mpsc, watch};
 
-use crate::agent_handle::ChannelHandle;
+use crate::agent_handle::{ChannelHandle, PendingRequest};
 use crate::configuration::Configuration;
 use crate::dcs::{EmbeddedNode, OpenDcs, Opener};
 use crate::dcs_wait::{DcsWait, Joined};
@@ -31,6 +31,7 @@ use crate::drive::Driver;
 use crate::events::Events;
 use crate::execute::Executor;
 use crate::metrics::AgentMetrics;
+use crate::name::Name;
 use crate::router::MemberRouter;
 use crate::runtime::{self, FatalError};
 use crate::secrets::SecretsKeeper;
@@ -146,21 +147,40 @@ fn assemble(
     log: log::Handle,
     parts: Prepared,
 ) -> Result<(Driver, Option<EmbeddedNode>), FatalError> {
-    let Prepared { joined: Joined { dcs: OpenDcs { store, embedded }, cluster, name, listener }, postgres } = parts;
-    let client = Client::for_agent(&configuration.checked().ctl);
+    let Prepared { joined: Joined { dcs, cluster, name, listener }, postgres } = parts;
     let is_consul = matches!(configuration.checked().dcs, tamada_model::DcsConfig::Consul(_));
     let agent = Agent::new(configuration.setup()).with_early_session_ends(is_consul);
     let agent = agent.with_outdated_data(name.may_be_outdated());
     let (events, event_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     let (requests, request_inbox) = mpsc::channel(CHANNEL_CAPACITY);
-    let (reports, latest) = watch::channel(Arc::new(agent.report(clock::now())));
+    let (restapi, restapi_config) = watch::channel(Arc::new(configuration.checked().restapi.clone()));
+    let executor = start_executor(&configuration, &dcs, &cluster, name, postgres, events, agent.report(clock::now()))?;
+    let handle = start_services(&configuration, &executor, dcs.embedded.as_ref(), requests)?;
+    serve_rest(listener, restapi_config, handle)?;
+    process::notify_ready();
+    let roster = crate::roster::maintain(executor.dcs.clone(), configuration.layers());
+    let (events, requests, joined_at) = (event_inbox, request_inbox, Default::default());
+    let driver = Driver { agent, executor, events, requests, configuration, restapi, roster, joined_at, log };
+    Ok((driver, dcs.embedded))
+}
+
+/// Starts the components that perform the core's effects.
+fn start_executor(
+    configuration: &Configuration,
+    OpenDcs { store, embedded }: &OpenDcs,
+    cluster: &Cluster,
+    name: Name,
+    postgres: Postgres,
+    events: mpsc::Sender<Event>,
+    first_report: Report,
+) -> Result<Executor, FatalError> {
+    let reports = watch::Sender::new(Arc::new(first_report));
     let (slots, plans) = watch::channel(None);
     tokio::spawn(execute::maintain_logical_slots(postgres.clone(), plans.clone(), events.clone()));
     tokio::spawn(execute::maintain_slots(postgres.clone(), plans, events.clone()));
     let checked = configuration.checked();
-    let (restapi, restapi_config) = watch::channel(Arc::new(checked.restapi.clone()));
     let mut guard =
-        GuardController::new(postgres.clone(), &checked.postgres, obsolete_before(&cluster, checked), events.clone());
+        GuardController::new(postgres.clone(), &checked.postgres, obsolete_before(cluster, checked), events.clone());
     guard.set_mode(checked.settings.guard);
     let watchdog = Watchdog::start(events.clone(), &checked.watchdog, &checked.settings).map_err(FatalError::new)?;
     let vips = Vips::new(checked, postgres.clone(), guard.addresses(), Opener::new(&checked.dcs, embedded.as_ref()));
@@ -168,25 +188,25 @@ fn assemble(
         name: checked.me.name.clone(),
         dcs: store.clone(),
         configuration: configuration.layers(),
-        reports: latest.clone(),
+        reports: reports.subscribe(),
         has_addresses: vips.status().has_primary_addresses(),
     });
-    let executor = Executor {
+    Ok(Executor {
         name: checked.me.name.clone(),
         claim: name,
         duplicates: Default::default(),
-        dcs: store,
+        dcs: store.clone(),
         postgres,
         recovery_changes: Default::default(),
         slow_comparisons: Default::default(),
-        client: client.clone(),
+        client: Client::for_agent(&checked.ctl),
         events,
         panicked: Default::default(),
         reports,
         guard,
         watchdog,
         vips,
-        pgbouncers: pgbouncers.clone(),
+        pgbouncers,
         running: Default::default(),
         replies: Default::default(),
         cluster: Arc::default(),
@@ -197,7 +217,18 @@ fn assemble(
         last_status: None,
         slots,
         metrics: AgentMetrics::new(checked.postgres.data_dir.clone()),
-    };
+    })
+}
+
+/// Starts the components that run outside the HA cycle, and returns the REST API's access to them.
+fn start_services(
+    configuration: &Configuration,
+    executor: &Executor,
+    embedded: Option<&EmbeddedNode>,
+    requests: mpsc::Sender<PendingRequest>,
+) -> Result<ChannelHandle, FatalError> {
+    let (checked, latest) = (configuration.checked(), executor.reports.subscribe());
+    let (client, pgbouncers) = (executor.client.clone(), executor.pgbouncers.clone());
     let (probes, probe_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::spawn(gather::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
     let vip = executor.vips.status();
@@ -208,17 +239,17 @@ fn assemble(
         client.clone(),
         configuration.layers(),
         configuration.rejected_reload(),
-        SecretsKeeper::start(&executor, configuration.layers()),
+        SecretsKeeper::start(executor, configuration.layers()),
         problems,
     ));
     let mut metrics: Vec<metrics::Source> = vec![vip.metrics(), router.metrics(), pgbouncer::metrics(pgbouncers)];
-    metrics.extend(embedded.as_ref().and_then(|node| node.metrics(&checked.dcs)));
+    metrics.extend(embedded.and_then(|node| node.metrics(&checked.dcs)));
     let (postgres, metrics) = (executor.postgres.clone(), metrics.into());
-    let events = Events::start(&executor, configuration.layers(), embedded.as_ref()).map_err(FatalError::new)?;
-    let handle = ChannelHandle {
+    let events = Events::start(executor, configuration.layers(), embedded).map_err(FatalError::new)?;
+    Ok(ChannelHandle {
         dashboard: Dashboard::new(configuration.layers(), latest.clone(), events.list()),
         agent_metrics: executor.metrics.clone(),
-        embedded_store: embedded.as_ref().map(EmbeddedNode::client),
+        embedded_store: embedded.map(EmbeddedNode::client),
         events,
         reports: latest,
         requests,
@@ -228,13 +259,7 @@ fn assemble(
         postgres,
         vip,
         metrics,
-    };
-    serve_rest(listener, restapi_config, handle)?;
-    process::notify_ready();
-    let roster = crate::roster::maintain(executor.dcs.clone(), configuration.layers());
-    let (events, requests, joined_at) = (event_inbox, request_inbox, Default::default());
-    let driver = Driver { agent, executor, events, requests, configuration, restapi, roster, joined_at, log };
-    Ok((driver, embedded))
+    })
 }
 
 /// A deadline that is left in the guard's shared file must not stop a primary that has been supervised since, for example
