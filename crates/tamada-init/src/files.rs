@@ -8,6 +8,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, Mode, OFlags, fchmod, mkdirat, open, openat, unlinkat};
+use tamada_net::file::{Replacement, Staged};
 
 use crate::error::Error;
 
@@ -17,6 +18,17 @@ pub struct Access {
     pub mode: u32,
     pub uid: Option<u32>,
     pub gid: Option<u32>,
+}
+
+impl Access {
+    pub fn of(file: &fs::Metadata) -> Self {
+        Self { mode: file.mode() & 0o777, uid: Some(file.uid()), gid: Some(file.gid()) }
+    }
+
+    pub fn stage(self, path: &Path, text: &str) -> Result<Staged, Error> {
+        let replacement = Replacement { mode: Some(self.mode), uid: self.uid, gid: self.gid, ..Replacement::default() };
+        replacement.stage(path, text.as_bytes()).map_err(Error::io("write", path))
+    }
 }
 
 pub const PRIVATE: Access = Access { mode: 0o600, uid: None, gid: None };
@@ -85,29 +97,24 @@ impl Batch {
 
     /// Like [`Batch::create`], but an existing file passes its owner and mode on, and is kept as `NAME.old.N`. All is
     /// written before the files are renamed, in their order.
-    pub fn replace(self) -> Result<(), Error> {
-        let suffixed =
-            |path: &Path, suffix: &str| PathBuf::from([path.as_os_str(), OsStr::new(suffix)].join(OsStr::new(".")));
-        let (mut staged, mut renames) = (Self { directories: self.directories, ..Self::default() }, Vec::new());
-        let is_free =
-            |suffix: &String| self.files.iter().all(|(path, ..)| suffixed(path, suffix).symlink_metadata().is_err());
+    pub fn replace(mut self) -> Result<(), Error> {
+        let mut copies = Self { directories: self.directories, ..Self::default() };
+        let is_free = |suffix: &String| {
+            self.files.iter().all(|(path, ..)| path.with_added_extension(suffix).symlink_metadata().is_err())
+        };
         let old_suffix = (1..u32::MAX).map(|number| format!("old.{number}")).find(is_free).unwrap_or_default();
-        for (path, text, mut access) in self.files {
-            if let Ok(old) = fs::metadata(&path) {
-                access = Access { mode: old.mode() & 0o777, uid: Some(old.uid()), gid: Some(old.gid()) };
-                staged.file(suffixed(&path, &old_suffix), read(&path)?, access);
+        for (path, _, access) in &mut self.files {
+            if let Ok(old) = path.metadata() {
+                *access = Access::of(&old);
+                copies.file(path.with_added_extension(&old_suffix), read(path)?, *access);
             }
-            let temporary = suffixed(&path, "tamada-unfinished");
-            // It is left from an interrupted command. `create` reports it if it cannot be removed.
-            let _ = fs::remove_file(&temporary);
-            staged.file(temporary.clone(), text, access);
-            renames.push((temporary, path));
         }
-        staged.create("move it away.")?;
-        for (temporary, path) in renames {
-            let renamed =
-                fs::rename(temporary, &path).and_then(|()| fs::File::open(path.with_file_name("."))?.sync_all());
-            renamed.map_err(Error::io("replace", &path))?;
+        let mut created = Created::default();
+        let staged: Result<Vec<_>, _> = copies
+            .create_each(&mut created)
+            .and_then(|()| self.files.iter().map(|(path, text, access)| access.stage(path, text)).collect());
+        for (new, (path, ..)) in staged.inspect_err(|_| created.remove())?.into_iter().zip(&self.files) {
+            new.commit().map_err(Error::io("replace", path))?;
         }
         Ok(())
     }

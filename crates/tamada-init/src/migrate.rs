@@ -6,7 +6,6 @@
 mod text;
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
@@ -198,17 +197,13 @@ impl HostFile {
             });
         }
         let old = fs::metadata(path).map_err(Error::io("read", path))?;
-        let access = Access { mode: old.mode() & 0o777, uid: Some(old.uid()), gid: Some(old.gid()) };
+        let new = Access::of(&old).stage(path, &self.text)?;
         let mut copies = (1_u64..).map(|number| path.with_extension(format!("yml.before-migrate.{number}")));
         let copy = copies.find(|copy| !copy.exists()).expect("the numbers do not end");
-        let new = path.with_extension("yml.migrating");
-        // An interrupted run may have left it. If it cannot be removed, the batch says so.
-        let _ = fs::remove_file(&new);
         let mut batch = Batch::default();
         batch.file(copy.clone(), self.original.clone(), PRIVATE);
-        batch.file(new.clone(), self.text.clone(), access);
         batch.create("remove it, and repeat the command.")?;
-        fs::rename(&new, path).map_err(Error::io("replace", path))?;
+        new.commit().map_err(Error::io("replace", path))?;
         Ok(copy)
     }
 }

@@ -1,4 +1,4 @@
-//! Networking that several crates share: TLS, certificate reload, addresses, DNS and the HTTP(S) client.
+//! I/O that several crates share: TLS, certificate reload, addresses, DNS, the HTTP(S) client, and replacing a file.
 
 pub mod address;
 pub mod clock;
@@ -6,6 +6,7 @@ pub mod connections;
 mod detail;
 pub mod dns;
 pub mod error_chain;
+pub mod file;
 pub mod http;
 pub mod resolver;
 pub mod tls;

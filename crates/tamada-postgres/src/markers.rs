@@ -113,8 +113,8 @@ impl Markers {
     pub fn write_text(&self, marker: Marker, text: &str) -> io::Result<()> {
         let mut result = Err(io::Error::other("there is no directory for the marker file"));
         for path in self.files(marker) {
-            result =
-                fs::create_dir_all(path.parent().unwrap_or(Path::new("/"))).and_then(|()| write_durably(&path, text));
+            result = fs::create_dir_all(path.parent().unwrap_or(Path::new("/")))
+                .and_then(|()| tamada_net::file::replace(&path, text, 0o600));
             if result.is_ok() {
                 break;
             }
@@ -215,17 +215,6 @@ pub(crate) fn unmark_inside(data_dir: &Path) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),
     }
-}
-
-fn write_durably(path: &Path, text: &str) -> io::Result<()> {
-    use std::io::Write as _;
-    use std::os::unix::fs::OpenOptionsExt as _;
-    let new = path.with_added_extension("new");
-    let mut file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(new, path)?;
-    fs::File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 //! never on a command line or in a log.
 
 use std::fs;
-use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use tamada_model::{Credentials, Secret};
@@ -38,14 +38,7 @@ pub(crate) fn write(path: &Path, lines: &[String]) -> io::Result<bool> {
     if is_private(path) && fs::read_to_string(path).is_ok_and(|old| old == text) {
         return Ok(true);
     }
-    let mut new = path.as_os_str().to_owned();
-    new.push(".new");
-    let new = Path::new(&new);
-    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(new)?;
-    // A leftover file keeps its mode when it is opened.
-    file.set_permissions(fs::Permissions::from_mode(0o600))?;
-    file.write_all(text.as_bytes())?;
-    fs::rename(new, path)?;
+    tamada_net::file::Replacement { mode: Some(0o600), skips_fsync: true, ..Default::default() }.write(path, text)?;
     Ok(true)
 }
 

@@ -4,7 +4,7 @@
 //! only a hint, and its disk may hang, so it is read only when no other address answers, and never on the caller's thread.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -137,10 +137,6 @@ fn save(directory: &Path, nodes: &[String]) -> io::Result<()> {
     if fs::metadata(directory)?.uid() != user.as_raw() || load(directory) == nodes {
         return Ok(());
     }
-    let temporary = directory.join(format!("{FILE}.{:08x}", fastrand::u32(..)));
-    let mut file = File::create_new(&temporary)?;
-    let written = writeln!(file, "{}", nodes.join("\n")).and_then(|()| file.sync_all());
-    written
-        .and_then(|()| fs::rename(&temporary, directory.join(FILE)))
-        .inspect_err(|_| drop(fs::remove_file(&temporary)))
+    let replacement = tamada_net::file::Replacement { has_concurrent_writers: true, ..Default::default() };
+    replacement.write(&directory.join(FILE), nodes.join("\n") + "\n")
 }

@@ -298,7 +298,7 @@ pub fn read_cache(data_dir: &Path) -> Option<Document> {
 
 /// Replaces the cache file atomically. Does nothing while the data directory has no `PG_VERSION`.
 fn write_cache(file: &Path, text: &str) -> std::io::Result<()> {
-    use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+    use std::os::unix::fs::PermissionsExt as _;
     let Some(directory) = file.parent() else {
         return Ok(());
     };
@@ -307,8 +307,5 @@ fn write_cache(file: &Path, text: &str) -> std::io::Result<()> {
     }
     let group_may_read = std::fs::metadata(directory)?.permissions().mode() & 0o050 == 0o050;
     let mode = if group_may_read { 0o640 } else { 0o600 };
-    let temporary = file.with_extension(format!("json{}", std::process::id()));
-    let mut writer = std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
-    std::io::Write::write_all(&mut writer, text.as_bytes())?;
-    std::fs::rename(&temporary, file)
+    tamada_net::file::Replacement { mode: Some(mode), skips_fsync: true, ..Default::default() }.write(file, text)
 }

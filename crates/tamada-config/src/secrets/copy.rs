@@ -1,9 +1,7 @@
 //! A member's encrypted copy of the secrets. Every function here can block on the disk.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use super::{Sealed, Secrets};
 use crate::{CheckedConfig, LocalConfig, check};
@@ -34,22 +32,11 @@ pub fn save(checked: &CheckedConfig, secrets: &Secrets) -> io::Result<()> {
         for (name, entry) in secrets.entries().filter(|(name, _)| keys.id(*name).is_some()) {
             has_changed |= sealed.add(name, entry, keys).map_err(io::Error::other)?;
         }
-        if has_changed { write_durably(path, &sealed.text()) } else { Ok(()) }
+        if has_changed { tamada_net::file::replace(path, sealed.text(), 0o600) } else { Ok(()) }
     };
     paths(checked).iter().map(update).reduce(Result::or).unwrap_or(Ok(()))
 }
 
 fn read(path: &Path) -> Sealed {
     Sealed::parse(&fs::read_to_string(path).unwrap_or_default())
-}
-
-fn write_durably(path: &Path, text: &str) -> io::Result<()> {
-    let new = path.with_added_extension("new");
-    // The password file may be in `/tmp`, so a leftover is not trusted. If it stays, the next line fails.
-    let _ = fs::remove_file(&new);
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(new, path)?;
-    File::open(path.parent().unwrap_or(Path::new("/")))?.sync_all()
 }

@@ -7,9 +7,9 @@
 //!
 //! Every step can be repeated, so an agent that was killed continues with the file that it finds.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::fs;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -17,6 +17,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tamada_model::{Document, PostgresConfig};
+use tamada_net::file;
 use tamada_postgres::RunningServer;
 
 use super::changes::{Changes, Plan};
@@ -182,22 +183,15 @@ fn replace(path: &Path, content: impl AsRef<[u8]>) -> Result<(), Error> {
     if read(path)?.as_deref() == Some(content.as_ref()) {
         return Ok(());
     }
-    in_directory(path, "write", |directory| {
-        let (new, mode) = (path.with_extension("tamada-new"), directory.metadata()?.mode() & 0o644);
-        let mut file = File::options().write(true).create(true).truncate(true).mode(mode).open(&new)?;
-        file.write_all(content.as_ref())?;
-        file.sync_all()?;
-        fs::rename(&new, path)
-    })
+    let directory = fs::metadata(path.with_file_name("."));
+    directory
+        .and_then(|directory| file::replace(path, content, directory.mode() & 0o644))
+        .map_err(Error::io("write", path))
 }
 
 fn remove(path: &Path) -> Result<(), Error> {
-    if path.exists() { in_directory(path, "remove", |_| fs::remove_file(path)) } else { Ok(()) }
-}
-
-/// Makes a change to the directory of `path`, and flushes that directory.
-fn in_directory(path: &Path, action: &'static str, change: impl FnOnce(&File) -> io::Result<()>) -> Result<(), Error> {
-    let directory = File::open(path.parent().unwrap_or(path));
-    let changed = directory.and_then(|directory| change(&directory).and_then(|()| directory.sync_all()));
-    changed.map_err(Error::io(action, path))
+    if !path.exists() {
+        return Ok(());
+    }
+    fs::remove_file(path).and_then(|()| file::sync_parent(path)).map_err(Error::io("remove", path))
 }

@@ -5,9 +5,9 @@
 //! blocking threads.
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::net::{IpAddr, ToSocketAddrs as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use tamada_model::PostgresConfig;
@@ -345,22 +345,10 @@ pub(crate) fn write_changed(config: &PostgresConfig, path: &Path, text: &str) ->
 }
 
 fn write_new(config: &PostgresConfig, path: &Path, text: &str) -> io::Result<()> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".new");
-    let new = path.with_file_name(name);
-    let inside = is_inside(path, &config.data_dir);
-    let mode = if inside { file_mode(&config.data_dir) } else { 0o666 };
-    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&new)?;
+    let mode = is_inside(path, &config.data_dir).then(|| file_mode(&config.data_dir));
     // Without fsync the file may be empty after a power failure. The agent rewrites all other files at the next start.
     let needs_fsync = path.ends_with("postgresql.auto.conf") || path.ends_with("tamada.bootstrap");
-    let written = file.write_all(text.as_bytes()).and_then(|()| if needs_fsync { file.sync_all() } else { Ok(()) });
-    let written = written.and_then(|()| fs::rename(&new, path));
-    if written.is_err() {
-        // Do not leave a partial file behind.
-        let _ = fs::remove_file(&new);
-    }
-    written?;
-    if inside { fs::set_permissions(path, fs::Permissions::from_mode(mode)) } else { Ok(()) }
+    tamada_net::file::Replacement { mode, skips_fsync: !needs_fsync, ..Default::default() }.write(path, text)
 }
 
 /// Readable by the group if the data directory is.

@@ -58,6 +58,11 @@ fn sql(hosts: &Hosts, host: usize, statement: &str) -> String {
     hosts.succeeds(host, &psql(statement)).trim().to_owned()
 }
 
+fn process(hosts: &Hosts, kind: &str) -> String {
+    let query = format!("select pid from pg_stat_activity where backend_type = '{kind}'");
+    wait(kind, || Some(sql(hosts, 0, &query)).filter(|pid| !pid.is_empty()))
+}
+
 /// `Hosts::set_up` expects a free port.
 fn set_up_first(hosts: &mut Hosts) {
     hosts.succeeds(0, &hosts.install_command(0, "main/db1"));
@@ -138,12 +143,16 @@ fn a_rhel_server_keeps_its_logins_through_a_failed_and_an_interrupted_takeover()
         assert!(!hosts.cluster.data_dir(1).join("PG_VERSION").exists());
         hosts.cluster.kill_agent(0);
 
-        // The agent blocks on this pipe, after it has stopped the server and replaced half of the files.
-        hosts.succeeds(0, "mkfifo data/pg_ident.tamada-new");
+        // A frozen process holds up the server's shutdown, until the pipe is in place.
+        let launcher = process(&hosts, "logical replication launcher");
+        hosts.succeeds(0, &format!("kill -STOP {launcher}"));
         hosts.start(0);
+        wait("the old files are saved", || hosts.run(0, &format!("test -e {STATE}/adoption.underway")).ok());
+        // The agent blocks on this pipe, after it has stopped the server and replaced half of the files.
+        hosts.succeeds(0, &format!("mv data/pg_ident.conf . && mkfifo data/pg_ident.conf && kill -CONT {launcher}"));
         wait("pg_hba.conf is replaced", || hosts.run(0, "test ! -s data/pg_hba.conf").ok());
         hosts.cluster.kill_agent(0);
-        hosts.succeeds(0, "rm data/pg_ident.tamada-new");
+        hosts.succeeds(0, "mv pg_ident.conf data/");
         hosts.start(0);
 
         assert_eq!(hosts.wait_for_replicas(0, 1), "db1");
