@@ -50,6 +50,7 @@ pub fn check_value(kind: Kind, value: &Value) -> Result<(), String> {
         Kind::WatchdogMode => watchdog_mode(value),
         Kind::SynchronousMode => bool_or_quorum(value, "is not one of off, on, quorum"),
         Kind::FailsafeMode => bool_or_quorum(value, "is not a boolean (true or false) or quorum"),
+        Kind::Cron => crate::schedule::Cron::parse(value).map(drop).map_err(|error| error.to_string()),
         Kind::TagBool | Kind::TagPriority | Kind::Anything => Ok(()),
     }
 }

@@ -251,6 +251,7 @@ impl Syntax {
             | Kind::WatchdogMode
             | Kind::SynchronousMode
             | Kind::FailsafeMode
+            | Kind::Cron
             | Kind::Anything => Syntax::Text,
         }
     }

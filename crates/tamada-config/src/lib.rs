@@ -27,6 +27,7 @@ mod reference;
 mod restart_only;
 pub mod rows;
 mod sample;
+pub mod schedule;
 pub mod secrets;
 pub mod timing;
 mod validate;

@@ -108,6 +108,7 @@ fn type_name(kind: Kind) -> String {
         Kind::WatchdogMode => "off, automatic, required",
         Kind::SynchronousMode => "off, on, quorum",
         Kind::FailsafeMode => "boolean, or quorum",
+        Kind::Cron => "cron expression, or off",
         Kind::Anything => "any",
     };
     name.to_owned()

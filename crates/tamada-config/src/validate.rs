@@ -175,6 +175,7 @@ impl Validator<'_> {
             Kind::Peer => reachable(value),
             Kind::DataDir => self.data_dir(value),
             Kind::Binary => self.binary(value),
+            Kind::Cron => check_value(kind, value),
             Kind::LogFormat => log_format(value),
             Kind::WatchdogMode => watchdog_mode(value),
             Kind::SynchronousMode => check_value(kind, value).map_err(|_| failed("invalid value for synchronous_mode")),

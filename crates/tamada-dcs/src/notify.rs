@@ -101,7 +101,7 @@ impl ChangeSender {
 fn is_relevant(local: &LocalState, key: &str, event: KeyEvent) -> bool {
     match key {
         LEADER | CONFIG | FAILOVER | SYNC | INITIALIZE | PITR | ROSTER | SECRETS => true,
-        key if key == AuxiliaryKey::PgBouncer.name() => true,
+        key if key == AuxiliaryKey::PgBouncer.name() || key == AuxiliaryKey::Backups.name() => true,
         STATUS => !local.is_leading(),
         // Only a member that joins or leaves wakes the agent. Updates of a member key are read in the next HA cycle.
         key => key.starts_with(MEMBERS) && event != KeyEvent::Changed,

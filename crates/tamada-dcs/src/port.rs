@@ -134,6 +134,7 @@ pub enum AuxiliaryKey {
     Duplicates,
     Roster,
     Secrets,
+    Backups,
 }
 
 impl AuxiliaryKey {
@@ -143,6 +144,7 @@ impl AuxiliaryKey {
             AuxiliaryKey::Duplicates => tamada_wire::keys::DUPLICATES,
             AuxiliaryKey::Roster => tamada_wire::keys::ROSTER,
             AuxiliaryKey::Secrets => tamada_wire::keys::SECRETS,
+            AuxiliaryKey::Backups => tamada_wire::keys::BACKUPS,
         }
     }
 }

@@ -57,6 +57,8 @@ pub struct Cluster {
     pub roster: Option<Versioned<Roster>>,
     /// The rotated passwords, sealed.
     pub secrets: Option<Versioned<String>>,
+    /// The backup tasks. No HA cycle needs them, so their readers parse them.
+    pub backups: Option<Versioned<String>>,
     /// Not a key: what the reader knows about a lock that is free.
     pub lost_lock: Option<LostLock>,
     /// Not a key: the reader's own [`Member::outdated_sync`].

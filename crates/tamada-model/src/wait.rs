@@ -104,6 +104,8 @@ waits! {
         "it is terminated, and the bootstrap has failed";
     KeptWal: "archiving of kept WAL", "`archive_command`", WORK, 10, Limit::Setting(1),
         "the command is terminated, and tried again";
+    Backup: "the backup", "pgBackRest, also when it expires backups", WORK, 30, Limit::Setting(10),
+        "it is terminated, and the attempt has failed";
     Callback: "a callback", "its program", WORK, 30, Limit::None, "the next event kills it; no step waits for it";
     Files: "a file operation", "the disk, for example to remove the data directory", "its thread runs", 30,
         Limit::Seconds(600), "the job has failed";

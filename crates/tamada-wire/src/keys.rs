@@ -45,6 +45,7 @@ pub const DUPLICATES: &str = "duplicates";
 pub const RENEWAL: &str = "renewal";
 pub const ROSTER: &str = "roster";
 pub const SECRETS: &str = "secrets";
+pub const BACKUPS: &str = "backups";
 
 /// `members/<name>`
 pub fn member_key(name: &MemberName) -> String {
@@ -92,6 +93,7 @@ pub fn parse_cluster<'a>(entries: impl IntoIterator<Item = Entry<'a>>) -> Cluste
             DUPLICATES => cluster.duplicates = parse_duplicates(entry.value),
             ROSTER => cluster.roster = Some(entry.versioned(parse_roster(entry.value))),
             SECRETS => cluster.secrets = Some(entry.versioned(String::from_utf8_lossy(entry.value).into_owned())),
+            BACKUPS => cluster.backups = Some(entry.versioned(String::from_utf8_lossy(entry.value).into_owned())),
             other => {
                 if let Some(name) = other.strip_prefix(MEMBERS).filter(|name| !name.is_empty()) {
                     let mut member = parse_member(entry.value);

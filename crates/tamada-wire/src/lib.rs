@@ -4,6 +4,7 @@
 //! samples in `samples/`. The crate does no network I/O and reads no clock.
 
 pub mod adapters;
+pub mod backup_tasks;
 pub mod backups;
 pub mod diagnostics;
 pub mod events;

@@ -42,6 +42,7 @@ use crate::local::LocalConfig;
 use crate::path::at;
 use crate::restart_only::StartValues;
 use crate::rows::key;
+use crate::schedule::{BackupSchedule, backup_schedule};
 use crate::secrets::{Keys, overlay};
 use crate::{effective, keys, last_valid, rows, timing};
 
@@ -73,6 +74,7 @@ pub struct CheckedConfig {
     pub dcs_scope: DcsScope,
     pub watchdog: WatchdogConfig,
     pub notify: NotifyConfig,
+    pub backup_schedule: BackupSchedule,
     pub pgbouncer: Option<PgBouncerConfig>,
     pub router: Option<RouterConfig>,
     pub vip: VipConfig,
@@ -155,6 +157,7 @@ fn check_with(
         log: log::log(&effective, &mut warnings),
         watchdog: watchdog::watchdog(&effective),
         notify: notify::notify(&effective),
+        backup_schedule: backup_schedule(&dynamic_in_force),
         pgbouncer: pgbouncer::pgbouncer(&effective, &mut warnings),
         vip: vip::vip(&effective, &postgres, &mut warnings),
         me,

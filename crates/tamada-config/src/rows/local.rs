@@ -2,7 +2,7 @@
 
 use tamada_model::{LogConfig, Settings, WatchdogConfig};
 
-use super::{Case, Kind, Range, Row, both, local, table};
+use super::{Case, Kind, Range, Row, both, dynamic, local, table};
 
 const LEVELS: Kind = Kind::Choice(&["DEBUG", "INFO", "WARN", "WARNING", "ERROR", "FATAL", "CRITICAL"], Case::Exact);
 const THREADS: Kind = Kind::Integer(Range::from(5).typed());
@@ -189,6 +189,16 @@ pub(super) const CITUS: &[Row] = table![
 pub(super) const BACKUP: &[Row] = table![
     /// The backup tool behind `tamadactl backups` and `tamadactl pitr`.
     both("backup", Kind::Section),
+    /// When the agents take and verify backups, in UTC.
+    dynamic("backup.schedule", Kind::Section),
+    /// When to take a full backup, for example `0 2 * * sun`.
+    dynamic("backup.schedule.full", Kind::Cron).default("off"),
+    /// When to take a differential backup, which has the changes since the last full one.
+    dynamic("backup.schedule.diff", Kind::Cron).default("off"),
+    /// When to take an incremental backup, which has the changes since the last one of any type.
+    dynamic("backup.schedule.incr", Kind::Cron).default("off"),
+    /// When to restore the latest backup into a temporary copy, and check it.
+    dynamic("backup.schedule.verify", Kind::Cron).default("off"),
     /// pgBackRest, which runs as the agent's user.
     both("backup.pgbackrest", Kind::Section),
     /// The stanza of this cluster; without one, the section has no effect.

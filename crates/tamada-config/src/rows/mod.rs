@@ -128,6 +128,7 @@ pub enum Kind {
     WatchdogMode,
     SynchronousMode,
     FailsafeMode,
+    Cron,
     /// Tags accept any value: a boolean tag counts by truthiness, and an invalid priority counts as 1.
     TagBool,
     TagPriority,

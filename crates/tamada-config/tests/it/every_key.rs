@@ -66,6 +66,7 @@ fn two_values(row: &Row) -> [Value; 2] {
         Kind::Listen { .. } | Kind::ConnectAddress { .. } | Kind::Peer => [json!("a:1"), json!("b:2")],
         Kind::Peers { .. } | Kind::ZooKeeperHosts => [json!(["a:1"]), json!(["b:2"])],
         Kind::WatchdogMode => [json!("off"), json!("required")],
+        Kind::Cron => [json!("0 1 * * *"), json!("0 2 * * *")],
     }
 }
 

@@ -13,7 +13,7 @@ use tamada_model::document::scalar_text;
 use tamada_model::{Document, KeyVersion};
 use tamada_wire::json;
 use tamada_wire::keys::{
-    CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, PITR, RENEWAL, ROSTER, SECRETS, STATUS, SYNC,
+    BACKUPS, CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, PITR, RENEWAL, ROSTER, SECRETS, STATUS, SYNC,
     parse_status, status_json,
 };
 
@@ -21,7 +21,7 @@ use crate::kubernetes::names::Place;
 use crate::kubernetes::object::Object;
 
 /// All keys except the lock and the member keys.
-pub const KEYS: [&str; 13] = [
+pub const KEYS: [&str; 14] = [
     INITIALIZE,
     CONFIG,
     HISTORY,
@@ -30,6 +30,7 @@ pub const KEYS: [&str; 13] = [
     DUPLICATES,
     ROSTER,
     SECRETS,
+    BACKUPS,
     STATUS,
     FAILSAFE,
     RENEWAL,

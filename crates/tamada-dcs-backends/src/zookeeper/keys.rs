@@ -6,8 +6,8 @@ use tamada_dcs::{DcsError, Freshness, WriteResult};
 use tamada_net::clock::Deadline;
 use tamada_net::locked;
 use tamada_wire::keys::{
-    CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, LEADER_OPTIME, MEMBERS, PITR, RENEWAL, ROSTER,
-    SECRETS, STATUS, SYNC,
+    BACKUPS, CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, LEADER_OPTIME, MEMBERS, PITR,
+    RENEWAL, ROSTER, SECRETS, STATUS, SYNC,
 };
 
 use crate::zookeeper::backend::ZooKeeper;
@@ -17,7 +17,7 @@ use crate::zookeeper::session::Via;
 use crate::zookeeper::txn::{Txn, item, key_version};
 
 /// The keys of a cluster, besides those of its members.
-const KEYS: [&str; 14] = [
+const KEYS: [&str; 15] = [
     LEADER,
     INITIALIZE,
     CONFIG,
@@ -32,6 +32,7 @@ const KEYS: [&str; 14] = [
     RENEWAL,
     ROSTER,
     SECRETS,
+    BACKUPS,
 ];
 
 impl KeyOps for ZooKeeper {

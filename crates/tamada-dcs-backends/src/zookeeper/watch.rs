@@ -9,7 +9,9 @@ use tamada_dcs::backend::WatchOps;
 use tamada_dcs::notify::{ChangeSender, KeyEvent};
 use tamada_dcs::{AuxiliaryKey, DcsError};
 use tamada_net::clock::Deadline;
-use tamada_wire::keys::{CONFIG, FAILOVER, INITIALIZE, LEADER, MEMBERS, PITR, RENEWAL, ROSTER, SECRETS, STATUS, SYNC};
+use tamada_wire::keys::{
+    BACKUPS, CONFIG, FAILOVER, INITIALIZE, LEADER, MEMBERS, PITR, RENEWAL, ROSTER, SECRETS, STATUS, SYNC,
+};
 use tracing::debug;
 
 use crate::zookeeper::backend::ZooKeeper;
@@ -17,7 +19,7 @@ use crate::zookeeper::call::Call;
 use crate::zookeeper::protocol::{Request, Watch};
 use crate::zookeeper::session::Via;
 
-const WATCHED: [&str; 12] = [
+const WATCHED: [&str; 13] = [
     LEADER,
     CONFIG,
     FAILOVER,
@@ -29,6 +31,7 @@ const WATCHED: [&str; 12] = [
     AuxiliaryKey::PgBouncer.name(),
     ROSTER,
     SECRETS,
+    BACKUPS,
     MEMBERS,
 ];
 
