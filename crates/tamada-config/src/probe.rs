@@ -13,9 +13,11 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use tamada_model::{PgMajor, PgVersion};
+use tamada_model::{Document, PgMajor, PgVersion, bin_dir};
 
 use crate::address::{hosts_and_port, listen_candidates};
+use crate::path::{file, integer, text};
+use crate::rows::key;
 
 /// Short, because an operator waits for the result.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -70,9 +72,9 @@ pub struct Programs {
 }
 
 impl Programs {
-    pub fn new(bin_dir: Option<&str>, path: Option<&str>) -> Self {
-        match bin_dir.filter(|directory| !directory.is_empty()) {
-            Some(directory) => Self { directories: vec![PathBuf::from(directory)], description: directory.to_owned() },
+    pub fn new(document: &Document, path: Option<&str>) -> Self {
+        match filled_bin_dir(document) {
+            Some(directory) => Self { description: directory.display().to_string(), directories: vec![directory] },
             None => {
                 let directories = path.unwrap_or_default().split(':').filter(|part| !part.is_empty());
                 Self { directories: directories.map(PathBuf::from).collect(), description: "$PATH".to_owned() }
@@ -83,6 +85,25 @@ impl Programs {
     pub fn find(&self, program: &str) -> Option<PathBuf> {
         self.directories.iter().map(|directory| directory.join(program)).find(|file| is_executable(file))
     }
+}
+
+pub fn bootstrap_major(document: &Document) -> Option<PgMajor> {
+    let major = u8::try_from(integer(document, key!("bootstrap.major_version"), None)?).ok()?;
+    Some(PgMajor::of(major.into()))
+}
+
+/// The directory that the agent would use.
+fn filled_bin_dir(document: &Document) -> Option<PathBuf> {
+    let directory = PathBuf::from(text(document, key!("postgresql.bin_dir")).filter(|text| !text.is_empty())?);
+    if !bin_dir::has_placeholder(&directory) {
+        return Some(directory);
+    }
+    let postgres = text(document, key!("postgresql.bin_name.postgres")).unwrap_or_else(|| "postgres".to_owned());
+    let has_server = |directory: &Path| is_executable(&directory.join(&postgres));
+    let major = file(document, key!("postgresql.data_dir"))
+        .and_then(|data_dir| PgMajor::parse(&fs::read_to_string(data_dir.join("PG_VERSION")).ok()?))
+        .or_else(|| bin_dir::installed(&directory, bootstrap_major(document), has_server));
+    Some(major.map(|major| bin_dir::fill(&directory, major)).unwrap_or(directory))
 }
 
 fn is_executable(file: &Path) -> bool {

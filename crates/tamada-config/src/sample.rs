@@ -92,8 +92,7 @@ pub(crate) fn template(host: &str, address: &str) -> Document {
 }
 
 fn installed_major(document: &Document, environment: &Environment) -> Option<PgMajor> {
-    let bin_dir = text(document, key!("postgresql.bin_dir"));
-    let programs = Programs::new(bin_dir.as_deref(), environment.get("PATH"));
+    let programs = Programs::new(document, environment.get("PATH"));
     let postgres = text(document, key!("postgresql.bin_name.postgres")).unwrap_or_else(|| "postgres".to_owned());
     probe::postgres_version(&programs.find(&postgres)?).map(PgVersion::major)
 }

@@ -15,7 +15,7 @@ use crate::local::LocalConfig;
 use crate::path::{at, text};
 use crate::probe::{self, ListenPorts, Programs};
 use crate::redact::{self, shown};
-use crate::rows::{self, Case, Kind, Layer, Range, Requirement, Row, key};
+use crate::rows::{self, Case, Kind, Layer, Range, Requirement, Row};
 
 /// One problem line.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,8 +28,7 @@ pub struct Problem {
 /// Returns all problems found.
 pub fn validate(local: &LocalConfig, ports: ListenPorts) -> Vec<Problem> {
     let document = local.document();
-    let bin_dir = text(document, key!("postgresql.bin_dir"));
-    let programs = Programs::new(bin_dir.as_deref(), local.environment().get("PATH"));
+    let programs = Programs::new(document, local.environment().get("PATH"));
     let mut validator = Validator { document, ports, programs, problems: Vec::new() };
     validator.section(&Walk { root: document, layer: Layer::Local, shown: "" }, "");
     validator.problems
@@ -224,7 +223,7 @@ impl Validator<'_> {
         match value.as_str() {
             Some(_) if walk.layer != Layer::Local => {}
             Some("") => self.binaries(path),
-            Some(directory) => match probe::bin_dir(directory) {
+            Some(_) => match probe::bin_dir(&self.programs.description) {
                 Ok(()) => self.binaries(path),
                 Err(problem) => self.report(path, "", &problem),
             },

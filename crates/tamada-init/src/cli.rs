@@ -203,7 +203,9 @@ fn output_option(help: &'static str) -> Arg {
 
 fn bin_dir_option() -> Arg {
     option(BIN_DIR, "DIR", "The directory of PostgreSQL's programs; default: the newest version on the host")
-        .value_parser(absolute_path)
+        .value_parser(|text: &str| {
+            absolute_path(&text.replace("{major}", "0")).map(|_| text.trim_end_matches('/').to_owned())
+        })
 }
 
 fn interface_option() -> Arg {

@@ -22,7 +22,7 @@ use crate::files::{Access, Batch, PUBLIC, PUBLIC_DIRECTORY, read};
 use crate::generate::load;
 use crate::render::{CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE, SET_BY_INSTALL, WITNESS_FILE, quoted};
 pub use network::is_own_address;
-pub use programs::{bin_dirs, newest_bin_dir};
+pub use programs::{bin_dirs, newest_bin_dir, with_placeholder};
 use service::Service;
 pub use update::UpdateError;
 use user::User;
@@ -129,6 +129,10 @@ fn install_files(options: &InstallOptions, service: Service, adoption: Option<&I
         network::check_address(parse(&generated)?.document())?;
     }
     let text = complete(&generated, options)?;
+    let bin_dir = setting(parse(&text)?.document(), "postgresql.bin_dir").map(str::to_owned);
+    // The file of an earlier release stays as that release has installed it, until `tamada init migrate`.
+    let is_current = parse(&generated)?.document().contains_key("secrets");
+    let text = with_placeholder(&text, options.bin_dir.is_some()).filter(|_| is_current).unwrap_or(text);
     let local = parse(&text)?;
     let document = local.document();
     let user = User::find(options.user.as_deref().unwrap_or(default_user))?;
@@ -159,7 +163,7 @@ fn install_files(options: &InstallOptions, service: Service, adoption: Option<&I
     }
     batch.create(EXISTS_HINT)?;
     complete_mounts()?;
-    let bin_dir = setting(document, "postgresql.bin_dir");
+    let bin_dir = bin_dir.as_deref();
     let programs = bin_dir.map(|directory| format!(", with PostgreSQL in {directory}"));
     Ok(format!(
         "Installed {}{}.\nThe copy in {} contains passwords and is no longer needed.{}",

@@ -3,7 +3,7 @@
 //! `/config` is written first, then the file, and then the agent reloads. The rules in force are the same after each step,
 //! so the command can be interrupted and repeated.
 
-mod text;
+pub mod text;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use tamada_model::{Document, MemberName};
 use crate::error::Error;
 use crate::files::{Access, Batch, PRIVATE, read};
 use crate::generate::load;
-use crate::install::HostError;
+use crate::install::{HostError, with_placeholder};
 use crate::render::{MEMBER_FILE, WITNESS_FILE, rule_for_source};
 use crate::secrets_key;
 
@@ -43,6 +43,7 @@ pub fn run(options: &MigrateOptions) -> Result<String, Error> {
     let mut file = HostFile::open(if is_witness { &witness } else { &member })?;
     file.add_secrets(is_witness)?;
     file.add_store_settings()?;
+    file.generalize_bin_dir();
     let (path, local) = (file.path.clone(), file.settings.as_object().cloned().unwrap_or_default());
     let migration = (!is_witness).then(|| Migration {
         file: &path,
@@ -135,6 +136,15 @@ impl HostFile {
                 .push("Add raft.data_dir, for the voters' addresses. It applies at the agent's next start.".to_owned());
         }
         Ok(())
+    }
+
+    fn generalize_bin_dir(&mut self) {
+        if let Some(text) = with_placeholder(&self.text, true) {
+            self.text = text;
+            let change =
+                "Put {major} into postgresql.bin_dir, for `tamadactl upgrade`. It applies at the agent's next start.";
+            self.changes.push(change.to_owned());
+        }
     }
 
     fn move_rules(&mut self, rules: &[String]) -> Result<(), Error> {

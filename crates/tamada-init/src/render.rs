@@ -1,6 +1,7 @@
 //! The text of a host's configuration file. It is written by hand, and not dumped, because it has comments.
 
 use ipnet::IpNet;
+use tamada_model::bin_dir;
 
 use crate::cluster::{Cluster, Host, Role};
 use crate::host::Address;
@@ -149,6 +150,8 @@ pub fn bootstrap(cluster: &Cluster) -> String {
         false => "    # Do not promote a member that has missed the last failover.\n    check_timeline: true\n",
     };
     let pg_hba = pg_hba(cluster);
+    let major = cluster.options.bin_dir.as_deref().and_then(bin_dir::generalize);
+    let major = major.map(|(_, major)| format!("  major_version: {major}\n")).unwrap_or_default();
     format!(
         "# Used once, when the cluster is created. Later, change `dcs` with `tamadactl edit-config` and `tamadactl hba`.
 bootstrap:
@@ -162,7 +165,7 @@ bootstrap:
       use_pg_rewind: true
       parameters: {{password_encryption: scram-sha-256}}
 {pg_hba}{synchronous}  initdb: [{{encoding: UTF8}}, data-checksums]
-"
+{major}"
     )
 }
 
@@ -173,7 +176,7 @@ fn postgresql(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
     let data_dir = adopted.filter(|it| it.member == host.name).map_or(data_dir, |it| it.data_dir.clone());
     let names = if adopted.is_some() { crate::adopt::ROLES } else { ["postgres", "replicator", "rewinder"] };
     let bin_dir = match &options.bin_dir {
-        Some(directory) => directory.clone(),
+        Some(directory) => bin_dir::generalize(directory).map_or_else(|| directory.clone(), |(general, _)| general),
         None => format!("''  {SET_BY_INSTALL}"),
     };
     format!(

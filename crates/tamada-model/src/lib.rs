@@ -2,6 +2,7 @@
 //! settings. This crate has no I/O, no clock and no wire formats (those are in `tamada-wire`).
 
 pub mod backup;
+pub mod bin_dir;
 pub mod candidate;
 pub mod cluster;
 pub mod controlled;

@@ -173,6 +173,7 @@ pub struct PostgresConfig {
     pub config_base_name: String,
     pub custom_conf: Option<PathBuf>,
     /// Empty: search `PATH`.
+    /// It may contain `{major}`: see [`crate::bin_dir`].
     pub bin_dir: PathBuf,
     /// The `bin_name` section: tool → executable name.
     pub bin_names: BTreeMap<String, String>,
@@ -246,6 +247,8 @@ pub struct BootstrapConfig {
     /// Name of a custom method whose section has a `command`; `None`: initdb.
     pub method: Option<(String, Document)>,
     pub initdb: serde_json::Value,
+    /// The version of initdb, if `bin_dir` has `{major}`; `None`: the newest.
+    pub major: Option<crate::PgMajor>,
     pub pg_hba: Vec<String>,
     pub post_bootstrap: Option<String>,
     /// The unsupported `users` key is present, which is logged as an error.

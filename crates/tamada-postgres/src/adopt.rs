@@ -33,7 +33,7 @@ impl Postgres {
         };
         match self.0.disk.probes.run(TIMEOUT, scan).await {
             Ok(Files::Present(contents)) => {
-                self.shared().major = contents.major;
+                self.set_data_major(contents.major);
                 self.warn_of_fixed_target();
                 let unfinished = self.files_quick(|config| Ok(bootstrap_record::unfinished(config))).await;
                 self.shared().adopted_unfinished_bootstrap = matches!(unfinished, Ok(Some(_)));

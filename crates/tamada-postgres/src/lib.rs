@@ -39,6 +39,7 @@ mod pgbackrest;
 mod pgpass;
 mod probe;
 mod process;
+mod programs;
 mod running;
 mod session_settings;
 mod setup;

@@ -142,7 +142,7 @@ impl Postgres {
         bootstrap_method: Option<BootstrapMethod>,
         deadline: Deadline,
     ) -> (DataDir, Process, Status) {
-        self.shared().major = contents.major;
+        self.set_data_major(contents.major);
         let postmaster = self.track_postmaster(contents.pid_file.as_ref());
         let fresh = postmaster.is_none();
         if fresh || self.shared().control.is_none() {

@@ -11,7 +11,7 @@ use crate::process::child;
 use crate::tools::{Tool, Tools};
 use crate::{Postgres, SetupError};
 
-const OLDEST: PgMajor = PgMajor::of(13);
+pub(crate) const OLDEST: PgMajor = PgMajor::of(13);
 /// For `postgres --version`. If it takes longer, the disk that holds the program hangs.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -27,7 +27,7 @@ impl Postgres {
 
     /// Checks the programs and the data directory, and changes nothing. Root may call it for another user.
     pub async fn check_setup(config: &PostgresConfig) -> Result<PgVersion, SetupError> {
-        let tools = Tools::new(config);
+        let tools = find_programs(config).await;
         check_programs(&tools)?;
         let version = program_version(&tools).await?;
         if version.major() < OLDEST {
@@ -43,7 +43,16 @@ impl Postgres {
     }
 }
 
-fn check_programs(tools: &Tools) -> Result<(), SetupError> {
+/// If the data directory hangs, any installed version serves until a probe has read it.
+pub(crate) async fn find_programs(config: &PostgresConfig) -> Tools {
+    let (tools, own) = (Tools::new(config), config.clone());
+    match tokio::time::timeout(TIMEOUT, tokio::task::spawn_blocking(move || Tools::find(&own))).await {
+        Ok(Ok(found)) => found,
+        Ok(Err(_)) | Err(_) => tools.of(tools.installed(config)),
+    }
+}
+
+pub(crate) fn check_programs(tools: &Tools) -> Result<(), SetupError> {
     let missing: Vec<&str> =
         Tool::NEEDED.into_iter().filter(|tool| !tools.has(*tool)).map(|tool| tools.file_name(tool)).collect();
     if missing.is_empty() {
@@ -57,7 +66,7 @@ pub(crate) fn parse_version(output: &str) -> Option<PgVersion> {
     PgVersion::parse(output.split_once(") ")?.1)
 }
 
-async fn program_version(tools: &Tools) -> Result<PgVersion, SetupError> {
+pub(crate) async fn program_version(tools: &Tools) -> Result<PgVersion, SetupError> {
     let program = tools.path(Tool::Postgres);
     let broken = |answer: String| SetupError::ProgramBroken { program: program.display().to_string(), answer };
     let result = child::output(child::with_args(child::command(&program), ["--version"]), TIMEOUT).await;

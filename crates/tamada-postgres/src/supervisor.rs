@@ -22,7 +22,6 @@ use crate::configure::pending::Pending;
 use crate::configure::reload::ReloadState;
 use crate::configure::source_name::SourceName;
 use crate::configure::upstream::RecoveryCache;
-use crate::configure::validate::Validator;
 use crate::disk::Disk;
 use crate::inspect::catch_up::StandstillWatch;
 use crate::inspect::local_wal::ReplayProgress;
@@ -43,14 +42,12 @@ pub struct Postgres(pub(crate) Arc<Inner>);
 
 pub(crate) struct Inner {
     pub tools: Tools,
-    pub program_version: PgVersion,
     pub markers: Markers,
     pub disk: Disk,
     pub stall: crate::stall::Checks,
     pub callbacks: Callbacks,
     pub watches: crate::watch::Watches,
     pub kept_wal: crate::kept_wal::KeptWal,
-    pub validator: Validator,
     /// The running postmaster, if one is known.
     pub postmaster: watch::Sender<Option<Arc<Postmaster>>>,
     /// The kept connection of the monitoring query, with the pid of its postmaster. `None` while it is in use or
@@ -205,7 +202,7 @@ pub(crate) struct SharedState {
     pub query_failure_logged: bool,
     /// By user; updated by each local login. A stale value costs one failed login.
     pub former_logins: BTreeMap<String, crate::passwords::FormerLogin>,
-    /// Whether `pg_rewind --help` succeeds; checked once.
+    /// Whether `pg_rewind --help` succeeds; checked once for each major version.
     pub rewind_works: Option<bool>,
     /// The version that the running server reports.
     pub server_version: Option<PgVersion>,
@@ -304,15 +301,13 @@ impl Postgres {
             major: None,
         };
         Self(Arc::new(Inner {
-            tools: Tools::new(&config),
-            program_version,
+            tools: Tools::new(&config).of(program_version.major()),
             markers: Markers::new(&config.data_dir, &config.pgpass),
             disk: Disk::default(),
             stall: Default::default(),
             callbacks: Callbacks::default(),
             watches: Default::default(),
             kept_wal: Default::default(),
-            validator: Validator::default(),
             postmaster: watch::Sender::new(None),
             heartbeat: Mutex::new(None),
             monitoring: tokio::sync::Mutex::new(()),
@@ -347,7 +342,7 @@ impl Postgres {
 
     /// The major version of the data directory, or else that of the programs.
     pub(crate) fn major(&self) -> PgMajor {
-        self.shared().major.unwrap_or_else(|| self.0.program_version.major())
+        self.shared().major.unwrap_or_else(|| self.tools().major())
     }
 
     /// The known postmaster, if it is still running.

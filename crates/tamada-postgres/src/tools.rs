@@ -2,8 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tamada_model::PostgresConfig;
+use tamada_model::{PgMajor, PostgresConfig, bin_dir};
+
+use crate::configure::validate::Validator;
+use crate::inspect::data_dir;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Tool {
@@ -33,15 +37,72 @@ impl Tool {
     }
 }
 
-#[derive(Clone, Debug)]
+/// Clones share the selected version.
+#[derive(Clone)]
 pub(crate) struct Tools {
     bin_dir: PathBuf,
     names: BTreeMap<String, String>,
+    selected: Arc<Mutex<Selected>>,
+}
+
+/// A major version, and what is cached about its programs.
+#[derive(Default)]
+struct Selected {
+    /// Always known in a running agent.
+    major: Option<PgMajor>,
+    validator: Arc<Validator>,
 }
 
 impl Tools {
     pub fn new(config: &PostgresConfig) -> Self {
-        Self { bin_dir: config.bin_dir.clone(), names: config.bin_names.clone() }
+        Self { bin_dir: config.bin_dir.clone(), names: config.bin_names.clone(), selected: Arc::default() }
+    }
+
+    /// The programs that an agent would start with. It may read the data directory.
+    pub fn find(config: &PostgresConfig) -> Self {
+        let tools = Self::new(config);
+        let of_data = tools.follows_data().then(|| data_dir::major(&config.data_dir)).flatten();
+        tools.of(of_data.or_else(|| tools.installed(config)))
+    }
+
+    /// The version to use while there is no data.
+    pub fn installed(&self, config: &PostgresConfig) -> Option<PgMajor> {
+        let has_server = |directory: &Path| can_run(&directory.join(self.file_name(Tool::Postgres)));
+        self.follows_data().then(|| bin_dir::installed(&self.bin_dir, config.bootstrap.major, has_server))?
+    }
+
+    /// The programs of one version, whatever is selected here later.
+    pub fn of(&self, major: impl Into<Option<PgMajor>>) -> Self {
+        Self { selected: Arc::new(Mutex::new(Selected { major: major.into(), ..Selected::default() })), ..self.clone() }
+    }
+
+    pub fn follows_data(&self) -> bool {
+        bin_dir::has_placeholder(&self.bin_dir)
+    }
+
+    /// Returns whether the programs have changed.
+    pub fn select(&self, major: PgMajor) -> bool {
+        let changes = self.follows_data() && self.major() != major;
+        if changes {
+            *self.selected() = Selected { major: Some(major), ..Selected::default() };
+        }
+        changes
+    }
+
+    pub fn major(&self) -> PgMajor {
+        self.selected().major.unwrap_or(crate::setup::OLDEST)
+    }
+
+    pub fn validator(&self) -> Arc<Validator> {
+        Arc::clone(&self.selected().validator)
+    }
+
+    fn selected(&self) -> MutexGuard<'_, Selected> {
+        self.selected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn directory(&self) -> PathBuf {
+        self.selected().major.map_or_else(|| self.bin_dir.clone(), |major| bin_dir::fill(&self.bin_dir, major))
     }
 
     pub fn file_name(&self, tool: Tool) -> &str {
@@ -50,12 +111,12 @@ impl Tools {
 
     /// What to execute; a bare name is looked for in `PATH`.
     pub fn path(&self, tool: Tool) -> PathBuf {
-        self.bin_dir.join(self.file_name(tool))
+        self.directory().join(self.file_name(tool))
     }
 
     /// The directory, or `PATH`, for messages.
     pub fn location(&self) -> String {
-        if self.bin_dir.as_os_str().is_empty() { "PATH".to_owned() } else { self.bin_dir.display().to_string() }
+        if self.bin_dir.as_os_str().is_empty() { "PATH".to_owned() } else { self.directory().display().to_string() }
     }
 
     /// Whether the program is there and may be executed.
@@ -66,7 +127,7 @@ impl Tools {
 
 /// Fedora and its derivatives have pg_waldump in another package than the server.
 pub fn has_waldump(config: &PostgresConfig) -> bool {
-    Tools::new(config).has(Tool::PgWaldump)
+    Tools::find(config).has(Tool::PgWaldump)
 }
 
 /// Whether a program exists and may be executed; a bare name is looked for in `PATH`.

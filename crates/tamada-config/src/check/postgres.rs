@@ -167,6 +167,7 @@ fn bootstrap(effective: &Document) -> BootstrapConfig {
     BootstrapConfig {
         method,
         initdb: at(effective, key!("bootstrap.initdb")).cloned().unwrap_or(Value::Null),
+        major: crate::probe::bootstrap_major(effective),
         pg_hba: file_lines(effective, key!("bootstrap.pg_hba")).unwrap_or_default(),
         post_bootstrap: text(effective, key!("bootstrap.post_bootstrap")),
         has_users: at(effective, key!("bootstrap.users")).is_some(),

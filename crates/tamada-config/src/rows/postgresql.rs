@@ -50,7 +50,7 @@ pub(super) const ROWS: &[Row] = table![
     both("postgresql.bin_name.pg_isready", Kind::Binary).ignored().env("PATRONI_POSTGRESQL_BIN_PG_ISREADY"),
     /// Name of pg_rewind.
     both("postgresql.bin_name.pg_rewind", Kind::Binary).restart().env("PATRONI_POSTGRESQL_BIN_PG_REWIND"),
-    /// Directory of PostgreSQL's programs; empty: search `PATH`.
+    /// Directory of PostgreSQL's programs; empty: search `PATH`. `{major}` stands for the data's major version.
     both("postgresql.bin_dir", Kind::BinDir).restart().env("PATRONI_POSTGRESQL_BIN_DIR"),
     /// Configuration file to include instead of `postgresql.base.conf`.
     both("postgresql.custom_conf", Kind::Scalar),

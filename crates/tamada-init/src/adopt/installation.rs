@@ -59,7 +59,7 @@ impl Installation {
         let candidates = match &options.bin_dir {
             // The cluster may have been upgraded since.
             Some(_) if matches!(self.kind, Kind::Joining) => return Ok(options.clone()),
-            Some(given) => vec![PathBuf::from(given)],
+            Some(given) => vec![tamada_model::bin_dir::fill(given.as_ref(), tamada_model::PgMajor::of(self.major))],
             None => [vec![self.bin_dir.clone()], bin_dirs()].concat(),
         };
         let found = candidates.iter().find(|directory| major(directory, account) == Some(self.major));

@@ -1,25 +1,53 @@
 //! Finds PostgreSQL's server programs on this host.
 //!
-//! The directory is written into the configuration, so that installing another major version later changes nothing.
+//! The directory is written into the configuration with `{major}`, so that the programs follow the data through an
+//! upgrade.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use tamada_config::yaml;
+use tamada_model::{PgMajor, bin_dir};
+
 use super::HostError;
+use crate::migrate::text;
 
 /// Where packages put each major version: a directory, and what precedes the number in the name of its entry.
 const PACKAGED: [(&str, &str); 3] = [("/usr/lib/postgresql", ""), ("/usr", "pgsql-"), ("/usr/lib", "postgresql")];
 
 pub fn bin_dir(given: Option<&str>) -> Result<String, HostError> {
     if let Some(given) = given {
-        return has_server(Path::new(given)).then(|| given.to_owned()).ok_or(HostError::NotBinDir(given.to_owned()));
+        return has_server(&newest_in(given)).then(|| given.to_owned()).ok_or(HostError::NotBinDir(given.to_owned()));
     }
     newest_bin_dir().map(|directory| directory.display().to_string()).ok_or(HostError::NoPostgres)
 }
 
+fn newest_in(directory: &str) -> PathBuf {
+    let directory = Path::new(directory);
+    bin_dir::installed(directory, None, has_server).map_or(directory.into(), |major| bin_dir::fill(directory, major))
+}
+
+/// A member's file with `{major}` in `bin_dir`; `None` if that names no version. With `keeps_version`, a new cluster still
+/// gets the version that it named.
+pub fn with_placeholder(file: &str, keeps_version: bool) -> Option<String> {
+    let settings = yaml::parse(file).ok()?;
+    let (general, major) = bin_dir::generalize(settings["postgresql"]["bin_dir"].as_str()?)?;
+    // The number in the directory's name may be no version, and then the programs of the data would not be found.
+    let of_data = fs::read_to_string(Path::new(settings["postgresql"]["data_dir"].as_str()?).join("PG_VERSION"));
+    let of_data = of_data.ok().as_deref().and_then(PgMajor::parse);
+    if of_data.is_some_and(|major| !has_server(&bin_dir::fill(general.as_ref(), major))) {
+        return None;
+    }
+    let file = text::set(file, &["postgresql", "bin_dir"], &general.into())?;
+    match keeps_version && settings.get("bootstrap").is_some() {
+        true => text::set(&file, &["bootstrap", "major_version"], &major.into()),
+        false => Some(file),
+    }
+}
+
 /// A line for the report of the installation, if the directory lacks pg_waldump.
 pub fn warning(bin_dir: &str) -> Option<String> {
-    (!Path::new(bin_dir).join("pg_waldump").is_file()).then(|| {
+    (!newest_in(bin_dir).join("pg_waldump").is_file()).then(|| {
         format!(
             "\nWarning: {bin_dir} has no pg_waldump, which the agent needs to compare timelines and to count lost \
              transactions.\nHint: on RHEL and Fedora, install postgresql-contrib."
@@ -58,6 +86,15 @@ fn has_server(directory: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_version_moves_from_the_directory_to_the_bootstrap_section() {
+        let file = "bootstrap:\n  dcs: {}\npostgresql:\n  data_dir: /none\n  bin_dir: '/usr/pgsql-15/bin' # mine\n";
+        let general = file.replace("'/usr/pgsql-15/bin'", "/usr/pgsql-{major}/bin");
+        assert_eq!(with_placeholder(file, true).unwrap(), general.replace("{}\n", "{}\n  major_version: 15\n"));
+        assert_eq!(with_placeholder(file, false).unwrap(), general);
+        assert_eq!(with_placeholder(&general, true), None);
+    }
 
     #[test]
     fn a_missing_pg_waldump_is_named_with_its_package() {

@@ -30,6 +30,17 @@ pub fn insert(text: &str, path: &[&str], value: &Value) -> Option<String> {
     verified(text, &lines, parent, |section| drop(section.insert((*key).to_owned(), value.clone())))
 }
 
+/// Replaces the value of a key, or adds the key.
+pub fn set(text: &str, path: &[&str], value: &Value) -> Option<String> {
+    let (mut lines, (key, parent)) = (lines(text), path.split_last()?);
+    let Some(block) = block(&lines, path) else { return insert(text, path, value) };
+    let old = &lines[block.start];
+    let (margin, comment) = (" ".repeat(indent(old)), old.find(" #").map_or("", |at| &old[at..]));
+    let new = format!("{margin}{}{comment}", yaml::dump(&json!({*key: value})).trim_end());
+    lines.splice(block, [new]);
+    verified(text, &lines, parent, |section| drop(section.insert((*key).to_owned(), value.clone())))
+}
+
 fn verified(
     before: &str,
     after: &[String],

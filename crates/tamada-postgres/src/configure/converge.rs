@@ -72,7 +72,7 @@ impl Postgres {
         async move {
             let _round = round;
             if force {
-                postgres.0.validator.forget_rejections();
+                postgres.validator().forget_rejections();
                 postgres.shared().last_good.unblock();
             }
             if postgres.shared().custom_bootstrap.is_some() {

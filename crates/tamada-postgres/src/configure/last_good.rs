@@ -119,7 +119,7 @@ impl Postgres {
         let saved =
             self.files_quick(move |config| files::write(config, &config.data_dir.join(FILE), &text(config, &record)));
         if let Err(error) = saved.await {
-            self.0.validator.warn(vec![format!("cannot save the last good configuration: {}", error.with_causes())]);
+            self.validator().warn(vec![format!("cannot save the last good configuration: {}", error.with_causes())]);
         }
     }
 }

@@ -22,7 +22,8 @@ impl Postgres {
         if lists.is_empty() {
             return lists;
         }
-        let Some(libdir) = self.0.validator.libdir.get_or_init(|| self.find_libdir()).await else {
+        let validator = self.validator();
+        let Some(libdir) = validator.libdir.get_or_init(|| self.find_libdir()).await else {
             return Parameters::new();
         };
         let configured = parameters.get(SEARCH_PATH);
@@ -60,7 +61,7 @@ impl Postgres {
         let output = output.await.ok()?.stdout;
         let (libdir, version) = output.split_once("\nPostgreSQL ")?;
         let major = tamada_model::PgVersion::parse(version)?.major();
-        (major == self.0.program_version.major()).then(|| libdir.to_owned())
+        (major == self.tools().major()).then(|| libdir.to_owned())
     }
 }
 

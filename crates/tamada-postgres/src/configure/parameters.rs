@@ -13,7 +13,6 @@ use super::pending::Step;
 use super::validate::Validator;
 use super::{controlled, files, recovery};
 use crate::inspect::control;
-use crate::tools::Tools;
 use crate::{PgError, Postgres};
 
 pub(crate) type Parameters = BTreeMap<String, String>;
@@ -55,14 +54,14 @@ impl Postgres {
         let (mut parameters, mut warnings) = controlled::values(config);
         parameters.extend(configured(config, role, &mut warnings));
         make_absolute(config, &mut parameters);
-        self.0.validator.warn(warnings);
-        let refused = self.0.validator.remove_invalid(self.tools(), &mut parameters).await;
+        self.validator().warn(warnings);
+        let refused = self.validator().remove_invalid(self.tools(), &mut parameters).await;
         (parameters, refused)
     }
 
     /// The warnings of a start, in any role, about names and values that PostgreSQL refuses. Needs no data directory.
     pub async fn check_parameters(config: &PostgresConfig) -> BTreeSet<String> {
-        let (tools, knowledge) = (Tools::new(config), Validator::default());
+        let (tools, knowledge) = (crate::setup::find_programs(config).await, Validator::default());
         let mut warnings = BTreeSet::new();
         for role in [Role::Primary, Role::Replica, Role::StandbyLeader] {
             let mut parameters = configured(config, role, &mut Vec::new());
@@ -93,7 +92,7 @@ impl Postgres {
         let mut previous: Parameters = self.shared().parameters.clone();
         previous.retain(|name, _| was_refused(name));
         // An older release may have written the refused value itself.
-        self.0.validator.remove_invalid(self.tools(), &mut previous).await;
+        self.validator().remove_invalid(self.tools(), &mut previous).await;
         for (name, value) in previous {
             problems.entry(name.clone()).or_default().push_str(&format!("; keeping '{value}'"));
             parameters.insert(name, value);

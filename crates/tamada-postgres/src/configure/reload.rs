@@ -212,7 +212,7 @@ impl Postgres {
         let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
         for name in names.into_iter().filter(|name| !before.is_empty() && before.get(*name) != after.get(*name)) {
             let [old, new] = [before, after].map(|values| values.get(name).map_or("None", String::as_str));
-            let restart = if self.0.validator.needs_restart(name) { " (restart might be required)" } else { "" };
+            let restart = if self.validator().needs_restart(name) { " (restart might be required)" } else { "" };
             tracing::info!("Changed {name} from '{old}' to '{new}'{restart}");
         }
     }

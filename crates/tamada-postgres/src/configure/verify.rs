@@ -102,7 +102,7 @@ impl Postgres {
             log_pending_restart(&shared.pending_restart, &pending, view);
             shared.pending_restart = pending;
         }
-        self.0.validator.warn(view.ignored_alter_system(&shared.parameters));
+        self.validator().warn(view.ignored_alter_system(&shared.parameters));
         let problems = view.problems(&shared.parameters);
         shared.pending.report(Step::Verify, problems);
         let included = view.entries.iter().map(|entry| PathBuf::from(&entry.file));

@@ -20,7 +20,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 impl Postgres {
     /// Makes two attempts.
     pub(super) async fn basebackup(&self, source: &Source, handle: &JobHandle) -> Result<(), PgError> {
-        let options = options(&self.config().basebackup, Program::BaseBackup(self.0.program_version.major()));
+        let options = options(&self.config().basebackup, Program::BaseBackup(self.tools().major()));
         options.errors.iter().for_each(|error| tracing::error!("{error}"));
         if self.try_basebackup(source, &options, handle).await?.is_success() {
             return Ok(());

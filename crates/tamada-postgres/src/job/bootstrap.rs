@@ -37,6 +37,7 @@ impl Postgres {
         })
         .await?;
         self.check_empty(handle).await?;
+        self.use_bootstrap_programs().await?;
         self.enter_state(State::InitDb, handle);
         self.run_initdb(handle).await.inspect_err(|_| self.enter_state(State::InitDbFailed, handle))?;
         self.reread_version().await?;
@@ -104,7 +105,7 @@ impl Postgres {
     pub(super) async fn reread_version(&self) -> Result<(), PgError> {
         self.forget_data();
         let major = self.files(|config| Ok(data_dir::major(&config.data_dir))).await?;
-        self.shared().major = major;
+        self.set_data_major(major);
         Ok(())
     }
 }

@@ -42,6 +42,7 @@ impl Postgres {
         if let CloneSource::Member { member, .. } = source {
             self.await_admission(&member.host, member.port, &handle.cancel).await;
         }
+        self.use_programs(self.source_major(source).await?);
         self.clone_by(&methods, source, Replaces::Nothing, handle).await?;
         self.start_copy(source, upstream, handle).await
     }
@@ -85,10 +86,22 @@ impl Postgres {
         let checks = async {
             // The copy checks this too, but only after the server has been stopped.
             self.files(|config| fstab::check_mounted(&config.data_dir)).await?;
-            self.has_unarchived_wal().await
+            self.has_unarchived_wal().await?;
+            self.source_major(source).await
         };
-        if let Err(error) = checks.await {
-            return Ok(JobEnd::Deferred(format!("not reinitialized, and nothing removed: {}", error.with_causes())));
+        let other_major = match checks.await {
+            Ok(major) => major.filter(|major| *major != self.major()),
+            Err(error) => {
+                let why = error.with_causes();
+                return Ok(JobEnd::Deferred(format!("not reinitialized, and nothing removed: {why}")));
+            }
+        };
+        if other_major.is_some() {
+            // No method can reuse data of another version, and the newest backup may be of that version too.
+            self.remove_data(handle).await?;
+            self.use_programs(other_major);
+            self.clone_by(&["basebackup".to_owned()], source, Replaces::Nothing, handle).await?;
+            return self.start_copy(source, upstream, handle).await;
         }
         let discarded = self.discarded_for(source).await;
         self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::Yes, handle).await?;
@@ -278,7 +291,7 @@ impl Postgres {
         if dsn.get("dbname").is_none() {
             dsn.set("dbname", self.config().database.as_str());
         }
-        dsn.text(self.0.program_version.major())
+        dsn.text(self.tools().major())
     }
 
     /// Restores the configuration files that the copy lacks, and removes a trigger file that it brought along.

@@ -94,9 +94,11 @@ impl Postgres {
         let method = MethodCommand::for_bootstrap(name, section, standard)?;
         let keeps_data = bootstrap_record::keeps_data(section);
         let filler = if keeps_data { CopyMethod::ScriptKeepingData } else { CopyMethod::Script };
-        let (name, section, major) = (name.to_owned(), section.clone(), self.0.program_version.major());
+        let (name, section, major) = (name.to_owned(), section.clone(), self.tools().major());
         let command = |_: &Targets| method.command();
-        let finish = move |config: &PostgresConfig| prepare_recovery(config, &name, &section, major);
+        let finish = move |config: &PostgresConfig| {
+            prepare_recovery(config, &name, &section, data_dir::major(&config.data_dir).unwrap_or(major))
+        };
         let label = "Running custom bootstrap script";
         self.forget_data();
         self.set_role(Role::Uninitialized);

@@ -108,7 +108,7 @@ impl Postgres {
             Ok::<_, PgError>((exit, layout, targets))
         };
         let ended = run.await;
-        let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
+        let (markers, major) = (self.0.markers.clone(), self.tools().major());
         let destinations = destinations.clone();
         self.files(move |config| {
             if !ended.as_ref().is_ok_and(|(exit, ..)| exit.is_success()) {
@@ -130,6 +130,7 @@ impl Postgres {
                 layout.unstage(&targets)?;
                 layout.complete()?;
                 if filler != CopyMethod::Tool {
+                    let major = data_dir::major(&config.data_dir).unwrap_or(major);
                     layout.clear_leftovers(&destinations, major, &markers)?;
                 }
                 markers.erase(Marker::RestoreCommand);
@@ -145,7 +146,7 @@ impl Postgres {
 
     /// Fails if other data has taken the place to which the staged files are about to move.
     async fn end_staging(&self, mut layout: Layout) -> Result<Layout, PgError> {
-        let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
+        let (markers, major) = (self.0.markers.clone(), self.tools().major());
         let layout = self.files(move |_| layout.begin_writing(false, major, &markers).map(|()| layout)).await?;
         self.shared().copy_layout = Some(layout.clone());
         Ok(layout)
@@ -181,7 +182,7 @@ impl Postgres {
 
     /// Records the layout and writes the markers. Nothing is removed yet.
     async fn begin_copy(&self, filler: CopyMethod, destinations: Destinations) -> Result<Layout, PgError> {
-        let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
+        let (markers, major) = (self.0.markers.clone(), self.tools().major());
         let layout = self.files(move |config| {
             markers.kill_leftover_processes(Marker::Copy);
             preserve::restore_interrupted(&markers)?;
@@ -215,7 +216,7 @@ impl Postgres {
         filler: CopyMethod,
         destinations: Destinations,
     ) -> Result<(Layout, Targets), PgError> {
-        let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
+        let (markers, major) = (self.0.markers.clone(), self.tools().major());
         self.files(move |config| {
             let in_place = Targets { data_dir: config.data_dir.clone(), wal_dir: None, mapping: Default::default() };
             let targets = match filler {
@@ -249,7 +250,7 @@ impl Postgres {
     /// changed is usable again, and changed data waits for the next attempt.
     pub(super) async fn clean_up_copy(&self, filler: CopyMethod) -> Result<(), PgError> {
         let Some(mut layout) = self.shared().copy_layout.take() else { return Ok(()) };
-        let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
+        let (markers, major) = (self.0.markers.clone(), self.tools().major());
         self.files(move |config| {
             if layout.has_other_data() {
                 return layout.leave_other_data(&markers);

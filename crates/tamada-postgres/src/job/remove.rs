@@ -15,7 +15,7 @@ impl Postgres {
     /// Keeps the files of a failed bootstrap for diagnosis.
     pub(super) async fn abandon_bootstrap(&self, handle: &JobHandle) -> Outcome {
         self.stop(&immediately(None), RunCallback::No, handle).await?;
-        let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
+        let (markers, major) = (self.0.markers.clone(), self.tools().major());
         let wrote_trust = self.shared().custom_bootstrap.is_some();
         // Without a layout the data stays: the bootstrap never began to write, has `keep_data`, or can be continued.
         let layout = self.shared().copy_layout.take();
@@ -44,7 +44,7 @@ impl Postgres {
     pub(super) async fn remove_data(&self, handle: &JobHandle) -> Outcome {
         self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::No, handle).await?;
         self.save_unarchived_wal(handle).await?;
-        let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
+        let (markers, major) = (self.0.markers.clone(), self.tools().major());
         self.set_role(Role::Uninitialized);
         self.files(move |config| {
             let mut layout = Layout::survey(config, &markers)?;

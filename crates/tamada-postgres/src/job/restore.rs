@@ -152,7 +152,7 @@ impl Postgres {
         PreparedRestore { placement, missing_history }: PreparedRestore,
         handle: &JobHandle,
     ) -> Result<(), PgError> {
-        let (mut clean, major) = (placement.clean.clone(), self.0.program_version.major());
+        let (mut clean, major) = (placement.clean.clone(), self.tools().major());
         let mut created = BTreeSet::new();
         loop {
             self.restore(tool, plan, &placement, handle).await?;

@@ -43,6 +43,8 @@ impl Postgres {
         of_primary: Vec<(String, PathBuf)>,
     ) -> Result<PreparedRestore, PgError> {
         let (manifest, archived) = self.read_backup(plan).await?;
+        let of_data = self.shared().major;
+        self.use_programs(of_data.or(manifest.major));
         let is_ancestor = self.descends_from(manifest.start.into()).await;
         let timeline = plan.timeline;
         let missing_history = match archived {
@@ -56,7 +58,7 @@ impl Postgres {
                 Some(local.filter(|_| is_ancestor == Some(true)).unwrap_or_else(unknown))
             }
         };
-        let (markers, major) = (self.0.markers.clone(), self.0.program_version.major());
+        let (markers, major) = (self.0.markers.clone(), self.tools().major());
         let mapping = options(&self.config().basebackup, Program::BaseBackup(major)).tablespace_mapping();
         // An interrupted restore has no `pg_control`, and its links are those that it has chosen.
         let source = RestoreSource { manifest, is_ancestor: is_ancestor.unwrap_or(true), mapping, of_primary };

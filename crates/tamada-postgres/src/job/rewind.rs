@@ -354,7 +354,7 @@ impl Postgres {
         let mut dsn = dsn::to_server(&from.host, from.port, credentials);
         dsn.set("dbname", &config.database);
         dsn.set("target_session_attrs", "read-write");
-        let major = self.0.program_version.major();
+        let major = self.tools().major();
         tracing::info!("running pg_rewind from {}", dsn.redacted().text(major));
         let dsn = dsn.text(major);
         let mut command = child::command(&self.tools().path(Tool::PgRewind));

@@ -104,7 +104,7 @@ impl Postgres {
 
     /// Detects what would make a start fail or do harm, before anything is written.
     async fn check_startable(&self) -> Result<(), PgError> {
-        let (markers, programs) = (self.0.markers.clone(), self.0.program_version.major());
+        let markers = self.0.markers.clone();
         let major = self.files(move |config| {
             if markers.find(Marker::Rewind).is_some() {
                 return Err(PgError::Misconfigured(format!(
@@ -119,7 +119,8 @@ impl Postgres {
         let major = major.await?.ok_or_else(|| {
             PgError::Misconfigured("the data directory has no readable PG_VERSION: reinitialize this member".to_owned())
         })?;
-        self.shared().major = Some(major);
+        self.set_data_major(Some(major));
+        let programs = self.tools().major();
         if major != programs {
             return Err(PgError::Misconfigured(format!(
                 "the data directory was created by PostgreSQL {major}, but the programs in {} are version {programs}: set \

@@ -146,7 +146,7 @@ impl Postgres {
         let is_read_at_start = name.starts_with("ssl")
             || ["log_directory", "log_filename", "dynamic_library_path", "min_wal_size", "max_wal_size"]
                 .contains(&name);
-        (is_read_at_start || self.0.validator.needs_restart(name)) && !["listen_addresses", "port"].contains(&name)
+        (is_read_at_start || self.validator().needs_restart(name)) && !["listen_addresses", "port"].contains(&name)
     }
 
     fn block(&self, changes: Vec<Change>, quote: Option<&str>) {

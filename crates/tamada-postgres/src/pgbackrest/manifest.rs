@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use tamada_model::{Lsn, Timeline};
+use tamada_model::{Lsn, PgMajor, Timeline};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Manifest {
     /// In seconds since 1970.
     pub started: u64,
     pub start: (Timeline, Lsn),
+    pub major: Option<PgMajor>,
     /// The OID and the location of each tablespace.
     pub tablespaces: Vec<(String, PathBuf)>,
     /// The names at the top of the data directory.
@@ -28,7 +29,7 @@ pub(super) fn parse(text: &str, data_dir: &Path) -> Option<Manifest> {
         }
         let Some((key, value)) = line.split_once('=') else { continue };
         match section {
-            "[backup]" => drop(backup.insert(key.to_owned(), serde_json::from_str(value).ok()?)),
+            "[backup]" | "[backup:db]" => drop(backup.insert(key.to_owned(), serde_json::from_str(value).ok()?)),
             "[backup:target]" => {
                 let Some(oid) = key.strip_prefix("pg_tblspc/") else { continue };
                 let target: Value = serde_json::from_str(value).ok()?;
@@ -42,5 +43,6 @@ pub(super) fn parse(text: &str, data_dir: &Path) -> Option<Manifest> {
     }
     let timeline = u32::from_str_radix(backup.get("backup-archive-start")?.as_str()?.get(..8)?, 16).ok()?;
     let start = (Timeline::new(timeline)?, Lsn::parse(backup.get("backup-lsn-start")?.as_str()?)?);
-    Some(Manifest { started: backup.get("backup-timestamp-start")?.as_u64()?, start, tablespaces, entries })
+    let major = backup.get("db-version").and_then(Value::as_str).and_then(PgMajor::parse);
+    Some(Manifest { started: backup.get("backup-timestamp-start")?.as_u64()?, start, major, tablespaces, entries })
 }

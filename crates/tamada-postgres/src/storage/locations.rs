@@ -41,7 +41,7 @@ impl Postgres {
         if self.shared().recorded_tablespaces.replace(linked.clone()).as_ref() == Some(&linked) {
             return;
         }
-        let (postgres, markers, major) = (self.clone(), self.0.markers.clone(), self.0.program_version.major());
+        let (postgres, markers, major) = (self.clone(), self.0.markers.clone(), self.tools().major());
         tokio::spawn(async move {
             let update = move || Locations::update(&linked, major, &markers);
             let written = postgres.0.disk.records.run(WRITE_TIMEOUT, update).await;

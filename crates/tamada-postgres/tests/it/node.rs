@@ -119,6 +119,7 @@ pub fn config(name: &str) -> (PostgresConfig, PathBuf) {
         pgbackrest: None,
         bootstrap: BootstrapConfig {
             method: None,
+            major: None,
             initdb: json!([{"encoding": "UTF8"}, {"auth": "scram-sha-256"}, "no-sync"]),
             pg_hba: vec![
                 "host all all 127.0.0.1/32 scram-sha-256".into(),

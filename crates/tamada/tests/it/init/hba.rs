@@ -151,6 +151,9 @@ fn a_released_cluster_is_migrated_while_it_serves_and_then_extended() {
             prints(&hosts, host, MIGRATE, "is up to date");
         }
         hosts.succeeds(0, "cmp old etc/tamada.yml.before-migrate.1 && grep 'by hand' etc/tamada.yml");
+        if let Some((general, _)) = tamada_model::bin_dir::generalize(&crate::cluster::pg_bin().to_string_lossy()) {
+            prints(&hosts, 0, "grep bin_dir etc/tamada.yml", &general);
+        }
         prints(&hosts, 0, "tamadactl show-config --effective db1", "backup.pgbackrest.config = /dev/null");
         assert!(!hosts.succeeds(0, "tamadactl hba list").contains("10.0.0.1"));
         assert_eq!([0, 1].map(|host| pid(&hosts, host)), pids);
