@@ -675,6 +675,6 @@ fn log_before_write(write: &DcsWrite, essential: bool) -> Option<Note> {
         | DcsWrite::SetHistory(_)
         | DcsWrite::SetSync { .. }
         | DcsWrite::DeleteSync(_)
-        | DcsWrite::SetPitr { .. } => None,
+        | DcsWrite::SetOperation { .. } => None,
     }
 }

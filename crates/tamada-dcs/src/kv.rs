@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tamada_model::{
     AgentId, Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, LostLock, Member,
-    Pitr, ShutdownPosition, Status, SyncState, SystemId, Versioned,
+    Operation, ShutdownPosition, Status, SyncState, SystemId, Versioned,
 };
 use tamada_net::clock::{Deadline, mono};
 use tamada_net::locked;
@@ -247,14 +247,14 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
         self.put("write_status", (keys::STATUS, keys::status_json(status)), Precondition::None, timeout)
     }
 
-    fn set_pitr(
+    fn set_operation(
         &self,
-        pitr: &Pitr,
+        operation: &Operation,
         expected_version: Option<&KeyVersion>,
         timeout: Duration,
     ) -> BoxFuture<'_, WriteResult> {
         let precondition = version_or(Precondition::Absent, expected_version);
-        self.put("set_pitr", (keys::PITR, keys::pitr_json(pitr)), precondition, timeout)
+        self.put("set_operation", keys::operation_entry(operation), precondition, timeout)
     }
 
     fn read_auxiliary(

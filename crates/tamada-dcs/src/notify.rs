@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_net::clock::mono;
-use tamada_wire::keys::{CONFIG, FAILOVER, INITIALIZE, LEADER, MEMBERS, PITR, ROSTER, SECRETS, STATUS, SYNC};
+use tamada_wire::keys::{CONFIG, FAILOVER, INITIALIZE, LEADER, MEMBERS, PITR, UPGRADE, ROSTER, SECRETS, STATUS, SYNC};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -100,7 +100,7 @@ impl ChangeSender {
 
 fn is_relevant(local: &LocalState, key: &str, event: KeyEvent) -> bool {
     match key {
-        LEADER | CONFIG | FAILOVER | SYNC | INITIALIZE | PITR | ROSTER | SECRETS => true,
+        LEADER | CONFIG | FAILOVER | SYNC | INITIALIZE | PITR | UPGRADE | ROSTER | SECRETS => true,
         key if key == AuxiliaryKey::PgBouncer.name() || key == AuxiliaryKey::Backups.name() => true,
         STATUS => !local.is_leading(),
         // Only a member that joins or leaves wakes the agent. Updates of a member key are read in the next HA cycle.

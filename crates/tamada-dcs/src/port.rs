@@ -38,7 +38,7 @@ use std::time::Duration;
 
 use tamada_model::{
     AgentId, Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, LostLock, Member,
-    Pitr, ShutdownPosition, Status, SyncState, SystemId, Versioned,
+    Operation, ShutdownPosition, Status, SyncState, SystemId, Versioned,
 };
 use tamada_net::Detail;
 
@@ -220,10 +220,10 @@ pub trait Dcs: Send + Sync {
     fn delete_sync(&self, expected_version: &KeyVersion, timeout: Duration) -> BoxFuture<'_, WriteResult>;
     fn set_history(&self, history: &[HistoryEntry], timeout: Duration) -> BoxFuture<'_, WriteResult>;
     fn set_status(&self, status: &Status, timeout: Duration) -> BoxFuture<'_, WriteResult>;
-    /// Writes `/pitr` if it has `expected_version`. With `None`, the key must be absent.
-    fn set_pitr(
+    /// Writes `/pitr` or `/upgrade` if it has `expected_version`. With `None`, the key must be absent.
+    fn set_operation(
         &self,
-        pitr: &Pitr,
+        operation: &Operation,
         expected_version: Option<&KeyVersion>,
         timeout: Duration,
     ) -> BoxFuture<'_, WriteResult>;
@@ -252,7 +252,8 @@ pub trait Dcs: Send + Sync {
     /// Deletes all keys of this cluster (`tamadactl remove`).
     fn delete_cluster(&self, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 
-    /// Notifies when `/leader`, `/config`, `/failover`, `/sync`, `/initialize`, `/pitr` or `/pgbouncer` changes, when
+    /// Notifies when `/leader`, `/config`, `/failover`, `/sync`, `/initialize`, `/pitr`, `/upgrade` or `/pgbouncer`
+    /// changes, when
     /// a member key is created or deleted, when `/status` changes (except on the leader), and when the watch is
     /// restarted. The notification carries no data; the receiver reads the cluster.
     ///

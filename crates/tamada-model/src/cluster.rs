@@ -51,6 +51,8 @@ pub struct Cluster {
     pub failsafe: Option<BTreeMap<MemberName, String>>,
     /// The latest point-in-time recovery.
     pub pitr: Option<Versioned<Pitr>>,
+    /// The latest major upgrade.
+    pub upgrade: Option<Versioned<crate::Upgrade>>,
     /// See [`Self::duplicate_names`].
     pub duplicates: Vec<Duplicate>,
     /// See [`Self::member_hosts`] and [`Self::lost_members`].

@@ -188,6 +188,12 @@ codes! {
     UnfinishedRestore "unfinished-restore" Warning,
     PredatesPitr "predates-pitr" Warning,
 
+    // Major upgrade.
+    Upgrade "upgrade" Info,
+    UpgradeReserve "upgrade-reserve" Info,
+    UpgradeBlocked "upgrade-blocked" Warning,
+    MissedUpgrade "missed-upgrade" Warning,
+
     // What an agent cannot say about itself.
     AgentStalled "agent-stalled" Warning,
     AgentUnreachable "agent-unreachable" Warning,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::{LogicalSlot, Lsn, MemberName, PitrJob, Role, Timeline};
+use crate::{LogicalSlot, Lsn, MemberName, PitrJob, Role, Timeline, UpgradeJob};
 
 /// The server from which a standby receives WAL.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -90,6 +90,8 @@ pub enum Job {
     RemoveData,
     /// A step of a point-in-time recovery.
     Pitr(Box<PitrJob>),
+    /// A step of a major upgrade.
+    Upgrade(Box<UpgradeJob>),
 }
 
 impl Job {
@@ -119,7 +121,8 @@ impl Job {
             | Job::Rewind { .. }
             | Job::AbandonBootstrap
             | Job::RemoveData
-            | Job::Pitr(_) => EndsWith::Other,
+            | Job::Pitr(_)
+            | Job::Upgrade(_) => EndsWith::Other,
         }
     }
 
@@ -148,6 +151,7 @@ impl Job {
             Job::AbandonBootstrap => "abandoning failed bootstrap".into(),
             Job::RemoveData => "removing data directory".into(),
             Job::Pitr(job) => job.text(),
+            Job::Upgrade(job) => job.text(),
         }
     }
 }

@@ -49,6 +49,8 @@ pub struct Member {
     pub supports_pitr: bool,
     /// The point-in-time recovery for which the member has stopped PostgreSQL.
     pub stopped_for_pitr: Option<u64>,
+    /// The member knows the `upgrade` key.
+    pub supports_upgrade: bool,
     /// The [`crate::Cluster::sync_version`] that this member found after the DCS had lost data. It informs the members
     /// that could not notice the loss.
     pub outdated_sync: Option<crate::KeyVersion>,

@@ -41,6 +41,8 @@ pub struct PostgresFacts {
     pub copied_slots: Option<CopiedSlots>,
     /// The name under which the running primary has led, if the member was renamed since.
     pub former_name: Option<MemberName>,
+    /// What a major upgrade has left on this host.
+    pub upgrade: Option<crate::LocalUpgrade>,
 }
 
 /// The potential data loss of a failover: whatever the former leader wrote after `from`.

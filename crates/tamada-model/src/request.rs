@@ -2,7 +2,9 @@
 
 use serde_json::Value;
 
-use crate::{Document, FailoverRequest, FailsafeRequest, Lsn, PitrRequest, RestartConditions, Schedule};
+use crate::{
+    Document, FailoverRequest, FailsafeRequest, Lsn, PitrRequest, RestartConditions, Schedule, UpgradeRequest,
+};
 
 /// A request that needs the agent; health checks read the [`crate::Report`] instead. The REST server has already
 /// checked its syntax.
@@ -24,6 +26,8 @@ pub enum Request {
     Failsafe(FailsafeRequest),
     /// Write the `pitr` key.
     Pitr(PitrRequest),
+    /// Write the `upgrade` key.
+    Upgrade(UpgradeRequest),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

@@ -132,7 +132,9 @@ impl Job {
     /// The wait that covers a program of this job, unless the step names another. So no program runs without one.
     pub fn program_wait(&self) -> Wait {
         match self {
-            Job::Bootstrap | Job::Clone { .. } | Job::Reinitialize { .. } | Job::Pitr(_) => Wait::Copy,
+            Job::Bootstrap | Job::Clone { .. } | Job::Reinitialize { .. } | Job::Pitr(_) | Job::Upgrade(_) => {
+                Wait::Copy
+            }
             Job::PostBootstrap => Wait::PostBootstrap,
             Job::Promote { .. } => Wait::PrePromote,
             Job::CrashRecovery => Wait::CrashRecovery,

@@ -95,6 +95,7 @@ impl Postgres {
             discarded: shared.discarded,
             copied_slots: shared.slot_copies.proofs.found().cloned(),
             former_name,
+            upgrade: None,
         }
     }
 

@@ -81,6 +81,7 @@ fn facts(live: Live, role: Role) -> PostgresFacts {
         standstill: None,
         copied_slots: None,
         former_name: None,
+        upgrade: None,
     }
 }
 

@@ -10,11 +10,12 @@ mod renewal;
 mod roster;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 mod values;
 
 use std::sync::Arc;
 
-use tamada_model::{Cluster, Document, Initialize, KeyVersion, MemberName, SystemId, Versioned};
+use tamada_model::{Cluster, Document, Initialize, KeyVersion, MemberName, Operation, SystemId, Versioned};
 
 pub use duplicates::{duplicates_json, parse_duplicates};
 pub(crate) use member::{discarded_object, reasons_object};
@@ -22,6 +23,7 @@ pub use member::{member_json, parse_member, parse_reasons, scheduled_restart_obj
 pub use pitr::{parse_pitr, pitr_json, pitr_object};
 pub use renewal::{RenewalRecord, parse_renewal, renewal_json};
 pub use roster::{parse_roster, roster_json};
+pub use upgrade::{parse_upgrade, upgrade_object};
 pub use values::{
     config_json, failover_json, failsafe_document, history_json, parse_failover, parse_history, parse_status,
     parse_sync, status_json, sync_json,
@@ -41,6 +43,7 @@ pub const SYNC: &str = "sync";
 pub const HISTORY: &str = "history";
 pub const FAILSAFE: &str = "failsafe";
 pub const PITR: &str = "pitr";
+pub const UPGRADE: &str = "upgrade";
 pub const DUPLICATES: &str = "duplicates";
 pub const RENEWAL: &str = "renewal";
 pub const ROSTER: &str = "roster";
@@ -90,6 +93,7 @@ pub fn parse_cluster<'a>(entries: impl IntoIterator<Item = Entry<'a>>) -> Cluste
             HISTORY => cluster.history = parse_history(entry.value).map(|history| entry.versioned(history)),
             FAILSAFE => cluster.failsafe = parse_failsafe(entry.value),
             PITR => cluster.pitr = parse_pitr(entry.value).map(|pitr| entry.versioned(pitr)),
+            UPGRADE => cluster.upgrade = parse_upgrade(entry.value).map(|upgrade| entry.versioned(upgrade)),
             DUPLICATES => cluster.duplicates = parse_duplicates(entry.value),
             ROSTER => cluster.roster = Some(entry.versioned(parse_roster(entry.value))),
             SECRETS => cluster.secrets = Some(entry.versioned(String::from_utf8_lossy(entry.value).into_owned())),
@@ -124,4 +128,12 @@ fn parse_failsafe(value: &[u8]) -> Option<std::collections::BTreeMap<MemberName,
     let text = |url: &serde_json::Value| url.as_str().map(str::to_owned);
     let map: Document = json::object(value)?;
     Some(map.iter().filter_map(|(name, url)| Some((MemberName::new(name), text(url)?))).collect())
+}
+
+/// The name and the value of an operation's key.
+pub fn operation_entry(operation: &Operation) -> (&'static str, String) {
+    match operation {
+        Operation::Pitr(pitr) => (PITR, pitr_json(pitr)),
+        Operation::Upgrade(upgrade) => (UPGRADE, crate::json::compact(&upgrade_object(upgrade))),
+    }
 }

@@ -21,7 +21,8 @@ pub async fn write(store: &dyn Dcs, dcs: &str, request: &Request, timeout: Durat
         | Request::Reinitialize(_)
         | Request::Reload
         | Request::Failsafe(_)
-        | Request::Pitr(_) => return None,
+        | Request::Pitr(_)
+        | Request::Upgrade(_) => return None,
     })
 }
 

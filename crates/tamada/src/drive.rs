@@ -269,6 +269,7 @@ impl Driver {
             | Request::ScheduleRestart(..)
             | Request::CancelScheduledRestart
             | Request::Reinitialize(_)
+            | Request::Upgrade(_)
             | Request::Failsafe(_) => {
                 self.executor.replies.insert(id, reply_to);
                 self.handle(Event::Request(id, request))

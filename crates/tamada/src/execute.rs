@@ -370,7 +370,8 @@ fn initial_state(job: &Job, current: State) -> State {
         | Job::Rewind { .. }
         | Job::AbandonBootstrap
         | Job::RemoveData
-        | Job::Pitr(_) => current,
+        | Job::Pitr(_)
+        | Job::Upgrade(_) => current,
     }
 }
 
@@ -436,7 +437,9 @@ async fn write_to_dcs(
         }
         DcsWrite::SetSync { sync, expected_version } => dcs.set_sync(&sync, expected_version.as_ref(), timeout).await,
         DcsWrite::DeleteSync(expected_version) => dcs.delete_sync(&expected_version, timeout).await,
-        DcsWrite::SetPitr { pitr, expected_version } => dcs.set_pitr(&pitr, Some(&expected_version), timeout).await,
+        DcsWrite::SetOperation { operation, expected_version } => {
+            dcs.set_operation(&operation, Some(&expected_version), timeout).await
+        }
         DcsWrite::SetHistory(history) => dcs.set_history(&history, timeout).await,
     };
     timer.write_ended(&result);

@@ -22,7 +22,14 @@ pub async fn write(store: &dyn Dcs, request: &PitrRequest, settings: &Settings) 
         if matches!(request, PitrRequest::Start(start) if start.dry_run) {
             return Reply::json(200, pitr_object(&pitr));
         }
-        match store.set_pitr(&pitr, cluster.pitr.as_ref().map(|key| &key.version), timeout).await {
+        match store
+            .set_operation(
+                &tamada_model::Operation::Pitr(Box::new(pitr.clone())),
+                cluster.pitr.as_ref().map(|key| &key.version),
+                timeout,
+            )
+            .await
+        {
             WriteResult::Done(_) => {
                 tracing::warn!(
                     "point-in-time recovery of {} to {}: a request has set the phase \"{}\"",

@@ -83,7 +83,7 @@ pub fn plan(decision: &Decision, view: &View<'_>) -> Plan {
         | Verdict::Run(_)
         | Verdict::Repoint { .. }
         | Verdict::Exit(_)
-        | Verdict::SetPitr { .. }
+        | Verdict::SetOperation { .. }
         | Verdict::Cancel => {}
     }
     // A divergence check is pointless if the member may neither rewind nor be cloned again.
@@ -110,7 +110,7 @@ fn then(decision: &Decision) -> Then {
         | Verdict::Release(_)
         | Verdict::FinishBootstrap(_)
         | Verdict::ClearInitialize
-        | Verdict::SetPitr { .. }
+        | Verdict::SetOperation { .. }
         | Verdict::ClaimInitialize(_) => Then::ObserveAgain,
         Verdict::Stay if ends_a_stage(&decision.reason) || decision.housekeeping.iter().any(needs_immediate_cycle) => Then::ObserveAgain,
         Verdict::Stay
@@ -193,8 +193,11 @@ fn actions(verdict: &Verdict, view: &View<'_>) -> Vec<Action> {
             vec![Action::Command(Command::Repoint { upstream: upstream.clone(), role: *role })]
         }
         Verdict::Exit(how) => vec![Action::Exit(*how)],
-        Verdict::SetPitr { pitr, expected_version } => {
-            vec![Action::Dcs(DcsWrite::SetPitr { pitr: pitr.clone(), expected_version: expected_version.clone() })]
+        Verdict::SetOperation { operation, expected_version } => {
+            vec![Action::Dcs(DcsWrite::SetOperation {
+                operation: operation.clone(),
+                expected_version: expected_version.clone(),
+            })]
         }
         Verdict::Cancel => vec![Action::Cancel],
     }

@@ -204,6 +204,7 @@ impl Agent {
             | Job::CopySlots { .. }
             | Job::Promote { .. }
             | Job::CrashRecovery
+            | Job::Upgrade(_)
             | Job::Stop(_)
             | Job::RemoveData => 1,
         };

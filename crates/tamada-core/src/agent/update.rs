@@ -231,8 +231,8 @@ impl Agent {
             | DcsWrite::ClearFailover(_)
             | DcsWrite::SetFailover { .. }
             | DcsWrite::SetHistory(_) => {}
-            DcsWrite::SetPitr { .. } if done => effects.push(Effect::LogStatus(self.status.message.clone())),
-            DcsWrite::SetPitr { .. } => {}
+            DcsWrite::SetOperation { .. } if done => effects.push(Effect::LogStatus(self.status.message.clone())),
+            DcsWrite::SetOperation { .. } => {}
             DcsWrite::SetSync { .. } | DcsWrite::DeleteSync(_) => {
                 self.state.sync.key_indeterminate = match outcome {
                     WriteOutcome::Done | WriteOutcome::Conflict => false,
@@ -457,7 +457,7 @@ impl Agent {
                 }
             }
             Job::Promote { .. } => self.state.leader.pre_promote_refused = *end == JobEnd::PrePromoteRefused,
-            Job::Rewind { .. } | Job::CrashRecovery => {}
+            Job::Rewind { .. } | Job::CrashRecovery | Job::Upgrade(_) => {}
             Job::Pitr(job) => self.update_from_pitr_job(job, end),
             // A standby cluster skips `post_bootstrap`: its users come from the source.
             Job::Clone { source: CloneSource::Remote(_), .. } if self.state.bootstrap.stage.is_some() => {

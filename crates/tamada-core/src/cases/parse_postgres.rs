@@ -360,6 +360,7 @@ impl LocalPostgres {
             standstill: self.live.standstill.clone(),
             copied_slots: self.copied_slots.clone(),
             former_name: self.former_name.clone(),
+            upgrade: None,
             data: self.data(),
         }
     }

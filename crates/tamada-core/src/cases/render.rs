@@ -1,7 +1,7 @@
 //! Renders decisions and effects as the output lines of a text case.
 
 use tamada_model::{
-    CheckpointFirst, CloneSource, Code, ConsumerHistory, Job, LeaderTimeline, Member, MemberName, Severity,
+    CheckpointFirst, CloneSource, Code, ConsumerHistory, Job, LeaderTimeline, Member, MemberName, Operation, Severity,
     SlotConsumer, SlotPlan, SlotServerRole, Status, Stop, StopMode, Upstream,
 };
 
@@ -45,7 +45,7 @@ fn verdict(verdict: &Verdict) -> String {
         Verdict::Promote(_) => "Promote".into(),
         Verdict::Run(_) => "Run".into(),
         Verdict::Repoint { .. } => "Repoint".into(),
-        Verdict::SetPitr { .. } => "SetPitr".into(),
+        Verdict::SetOperation { .. } => "SetOperation".into(),
         Verdict::Stay
         | Verdict::Renew
         | Verdict::Acquire
@@ -160,7 +160,12 @@ pub fn write(write: &DcsWrite) -> String {
             format!("write the sync key {read}: {leader} with [{}]{quorum}{course}", standbys.join(", "))
         }
         DcsWrite::DeleteSync(expected_version) => format!("delete the sync key read as {}", expected_version.as_str()),
-        DcsWrite::SetPitr { pitr, .. } => format!("write the pitr key: {}", super::pitr::render(pitr)),
+        DcsWrite::SetOperation { operation: Operation::Upgrade(upgrade), .. } => {
+            format!("write the upgrade key: {}", upgrade.phase.text())
+        }
+        DcsWrite::SetOperation { operation: Operation::Pitr(pitr), .. } => {
+            format!("write the pitr key: {}", super::pitr::render(pitr))
+        }
         DcsWrite::SetHistory(entries) => {
             let each: Vec<String> = entries
                 .iter()
@@ -285,6 +290,7 @@ pub fn job(job: &Job) -> String {
         Job::AbandonBootstrap => "stop PostgreSQL and move its data aside".into(),
         Job::RemoveData => "remove the data directory".into(),
         Job::Pitr(job) => job.text(),
+        Job::Upgrade(job) => job.text(),
     }
 }
 

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    ConfiguredUpstream, Initialize, Job, JobEnd, Mono, RecoveryMatch, Reinitialize, ReplyBody, Request, State, Upstream,
+    ConfiguredUpstream, Initialize, Job, JobEnd, Mono, Operation, RecoveryMatch, Reinitialize, ReplyBody, Request,
+    State, Upstream,
 };
 
 use super::fixture::{Fixture, start_time, versioned};
@@ -491,8 +492,8 @@ impl Scenario {
             DcsWrite::DeleteSync(expected_version) => {
                 cluster.sync.as_ref().is_some_and(|sync| sync.version == *expected_version)
             }
-            DcsWrite::SetPitr { expected_version, .. } => {
-                cluster.pitr.as_ref().is_some_and(|key| key.version == *expected_version)
+            DcsWrite::SetOperation { operation, expected_version } => {
+                operation.version_in(cluster) == Some(expected_version)
             }
             DcsWrite::Take | DcsWrite::SetConfig(_) | DcsWrite::SetHistory(_) => true,
         };
@@ -520,7 +521,12 @@ impl Scenario {
             DcsWrite::SetFailover { request, .. } => cluster.failover = Some(versioned(request.clone())),
             DcsWrite::SetSync { sync, .. } => cluster.sync = Some(versioned(sync.clone())),
             DcsWrite::DeleteSync(_) => cluster.sync = None,
-            DcsWrite::SetPitr { pitr, .. } => cluster.pitr = Some(versioned((**pitr).clone())),
+            DcsWrite::SetOperation { operation: Operation::Upgrade(upgrade), .. } => {
+                cluster.upgrade = Some(versioned((**upgrade).clone()))
+            }
+            DcsWrite::SetOperation { operation: Operation::Pitr(pitr), .. } => {
+                cluster.pitr = Some(versioned((**pitr).clone()))
+            }
             DcsWrite::SetHistory(entries) => cluster.history = Some(versioned(entries.clone())),
         }
         WriteOutcome::Done

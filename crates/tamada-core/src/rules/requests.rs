@@ -51,7 +51,8 @@ pub fn serve(view: &View<'_>, request: &Request, busy: Option<&str>) -> Response
         | Request::PutConfig(_)
         | Request::Reload
         | Request::Failsafe(_)
-        | Request::Pitr(_) => Response::Reply(Reply::page(501)),
+        | Request::Pitr(_)
+        | Request::Upgrade(_) => Response::Reply(Reply::page(501)),
     }
 }
 

@@ -109,7 +109,7 @@ fn without_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step
     match work.job {
         Job::Promote { .. } => Decision::new(demotion, Reason::LostLeaderBeforePromote).into(),
         Job::Pitr(_) if work.job.makes_primary() => Decision::new(demotion, Reason::LostLockDuring { action }).into(),
-        Job::Pitr(_) => super::pitr::cancel_obsolete_job(view, cluster, work)
+        Job::Pitr(_) | Job::Upgrade(_) => super::pitr::cancel_obsolete_job(view, cluster, work)
             .unwrap_or_else(|| Decision::stay(Reason::ActionInProgress { action }).into()),
         Job::StartPrimary { .. } | Job::Restart { .. } if view.role().is_primary() => {
             let note = Note::info(format!("Demoting primary during {action}"));

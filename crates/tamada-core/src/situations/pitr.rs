@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use tamada_model::{
-    CheckpointFirst, Cluster, CompletedPitr, Job, JobEnd, Live, MemberName, Pitr, PitrJob, PitrPhase, RecoveryPoint,
-    Role, Stop, StopMode, Versioned,
+    CheckpointFirst, Cluster, CompletedPitr, Job, JobEnd, Live, MemberName, Operation, Pitr, PitrJob, PitrPhase,
+    RecoveryPoint, Role, Stop, StopMode, Versioned,
 };
 
 use crate::rules::race::{self, Candidacy};
@@ -273,7 +273,10 @@ fn run(key: &Key, job: PitrJob, status: PitrStatus) -> Step {
 
 fn enter(key: &Key, next: Pitr) -> Decision {
     let status = PitrStatus::Entering(next.phase);
-    decision(Verdict::SetPitr { pitr: Box::new(next), expected_version: key.version.clone() }, status)
+    decision(
+        Verdict::SetOperation { operation: Operation::Pitr(Box::new(next)), expected_version: key.version.clone() },
+        status,
+    )
 }
 
 fn stay(status: PitrStatus) -> Step {

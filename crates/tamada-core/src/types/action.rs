@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tamada_model::{
-    Document, FailoverRequest, HistoryEntry, KeyVersion, MemberName, Pitr, Role, ShutdownPosition, SlotPlan, Status,
-    SyncNames, SyncState, SystemId, Upstream,
+    Document, FailoverRequest, HistoryEntry, KeyVersion, MemberName, Operation, Role, ShutdownPosition, SlotPlan,
+    Status, SyncNames, SyncState, SystemId, Upstream,
 };
 
 /// A write to the DCS.
@@ -39,8 +39,8 @@ pub enum DcsWrite {
         expected_version: Option<KeyVersion>,
     },
     DeleteSync(KeyVersion),
-    SetPitr {
-        pitr: Box<Pitr>,
+    SetOperation {
+        operation: Operation,
         expected_version: KeyVersion,
     },
 }
@@ -60,7 +60,7 @@ impl DcsWrite {
             | DcsWrite::SetHistory(_)
             | DcsWrite::SetSync { .. }
             | DcsWrite::DeleteSync(_)
-            | DcsWrite::SetPitr { .. } => false,
+            | DcsWrite::SetOperation { .. } => false,
         }
     }
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    Document, FailoverKind, HistoryEntry, Job, KeyVersion, Lsn, MemberName, Pitr, Role, ShutdownPosition, SlotPlan,
-    SyncNames, SyncState, SystemId, Timeline, Upstream, WalBytes,
+    Document, FailoverKind, HistoryEntry, Job, KeyVersion, Lsn, MemberName, Operation, Role, ShutdownPosition,
+    SlotPlan, SyncNames, SyncState, SystemId, Timeline, Upstream, WalBytes,
 };
 
 use crate::types::failsafe::FailsafeQuery;
@@ -164,9 +164,9 @@ pub enum Verdict {
         role: Role,
     },
     Exit(Exit),
-    /// Move a point-in-time recovery to its next phase.
-    SetPitr {
-        pitr: Box<Pitr>,
+    /// Write the key of a point-in-time recovery or a major upgrade.
+    SetOperation {
+        operation: Operation,
         expected_version: KeyVersion,
     },
     /// Cancel the running job, and leave PostgreSQL as it is.

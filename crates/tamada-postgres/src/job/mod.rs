@@ -91,6 +91,7 @@ impl Postgres {
             Job::AbandonBootstrap => self.abandon_bootstrap(handle).await,
             Job::RemoveData => self.remove_data(handle).await,
             Job::Pitr(job) => self.run_pitr_job(&job, handle).await,
+            Job::Upgrade(job) => Ok(JobEnd::Failed(format!("{} is not supported", job.text()))),
         }
     }
 

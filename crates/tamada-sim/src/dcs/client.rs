@@ -144,8 +144,9 @@ impl Client {
                 self.compare_and_swap(SYNC, &keys::sync_json(sync), expected_version.as_ref(), now)
             }
             DcsWrite::DeleteSync(expected_version) => self.delete(SYNC, expected_version, now),
-            DcsWrite::SetPitr { pitr, expected_version } => {
-                self.compare_and_swap(keys::PITR, &keys::pitr_json(pitr), Some(expected_version), now)
+            DcsWrite::SetOperation { operation, expected_version } => {
+                let (key, value) = keys::operation_entry(operation);
+                self.compare_and_swap(key, &value, Some(expected_version), now)
             }
             DcsWrite::SetHistory(history) => self.put(HISTORY, &keys::history_json(history), None, now),
         }

@@ -78,6 +78,7 @@ impl PgModel {
             state: supervisor.state,
             role: supervisor.role,
             former_name: None,
+            upgrade: None,
             pending_restart: PendingRestart::new(),
             pending_configuration: Default::default(),
             waits: waits(node, self.now),

@@ -230,6 +230,7 @@ impl PgModel {
                 vec![Task::Stop(immediate_stop(), Callbacks::Skip), Task::Remove(RemovedBy::AbandonBootstrap)]
             }
             Job::RemoveData => vec![Task::Stop(immediate_stop(), Callbacks::Skip), Task::Remove(RemovedBy::RemoveData)],
+            Job::Upgrade(_) => unreachable!("no simulated operator requests a major upgrade"),
             Job::Pitr(_) => unreachable!("no simulated operator requests a point-in-time recovery"),
         }
     }

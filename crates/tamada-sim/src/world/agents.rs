@@ -476,7 +476,8 @@ fn cue_of(host: Host, job: &Job) -> Cue {
         | Job::Rewind { .. }
         | Job::AbandonBootstrap
         | Job::RemoveData
-        | Job::Pitr(_) => Cue::StartsJob(host),
+        | Job::Pitr(_)
+        | Job::Upgrade(_) => Cue::StartsJob(host),
     }
 }
 

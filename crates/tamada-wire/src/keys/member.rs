@@ -42,6 +42,7 @@ fn read_field(member: &mut Member, key: &str, value: Value) {
         "origin" => member.fingerprint = parse_fingerprint(&value),
         "pitr" => member.supports_pitr = truthy(&value),
         "stopped_for_pitr" => member.stopped_for_pitr = value.as_u64(),
+        "upgrade" => member.supports_upgrade = truthy(&value),
         "outdated_sync" => member.outdated_sync = value.as_str().map(tamada_model::KeyVersion::new),
         "agent" => member.agent = value.as_str().and_then(AgentId::parse),
         _ => {}
@@ -126,6 +127,7 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_some("origin", member.fingerprint.map(fingerprint_object));
     fields.put_flag("pitr", member.supports_pitr);
     fields.put_some("stopped_for_pitr", member.stopped_for_pitr);
+    fields.put_flag("upgrade", member.supports_upgrade);
     fields.put_some("outdated_sync", member.outdated_sync.as_ref().map(tamada_model::KeyVersion::as_str));
     fields.put_some("agent", member.agent.map(|agent| agent.to_string()).as_deref());
 }

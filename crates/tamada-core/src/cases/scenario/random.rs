@@ -167,7 +167,7 @@ impl Scenario {
                 ("down shut down", JobEnd::Stopped(Some(position)))
             }
             Job::Stop(_) => ("down shut down in recovery", JobEnd::Stopped(None)),
-            Job::Pitr(_) => unreachable!("random scenarios request no point-in-time recovery"),
+            Job::Pitr(_) | Job::Upgrade(_) => unreachable!("random scenarios request no operation of the cluster"),
             Job::AbandonBootstrap | Job::RemoveData => ("no data role uninitialized", JobEnd::Done),
         };
         if *job != Job::PostBootstrap || !self.is_down() {

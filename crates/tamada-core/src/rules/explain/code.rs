@@ -192,6 +192,7 @@ fn running_job(view: &View<'_>) -> Option<Code> {
         Job::Rewind { .. } => Code::Rewinding,
         Job::Stop(_) => stopping(view),
         Job::Pitr(_) => Code::Pitr,
+        Job::Upgrade(_) => Code::Upgrade,
         Job::AbandonBootstrap => return None,
     })
 }

@@ -240,14 +240,14 @@ impl Dcs for Member {
         self.write(|client, now| client.put(STATUS, &status_json(status), None, now))
     }
 
-    fn set_pitr(
+    fn set_operation(
         &self,
-        pitr: &tamada_model::Pitr,
+        operation: &tamada_model::Operation,
         expected_version: Option<&KeyVersion>,
         _timeout: Duration,
     ) -> BoxFuture<'_, WriteResult> {
-        let value = tamada_wire::keys::pitr_json(pitr);
-        self.write(|client, now| client.compare_and_swap(tamada_wire::keys::PITR, &value, expected_version, now))
+        let (key, value) = tamada_wire::keys::operation_entry(operation);
+        self.write(|client, now| client.compare_and_swap(key, &value, expected_version, now))
     }
 
     fn read_auxiliary(
