@@ -493,6 +493,17 @@ impl AgentState {
         self.demotion.as_ref().is_some_and(|demotion| demotion.released_at.is_some())
     }
 
+    fn begin_demotion(&mut self, mode: DemotionMode) {
+        self.demotion = Some(Demotion::new(mode));
+        if matches!(mode, DemotionMode::Offline | DemotionMode::ImmediateNoLock) {
+            self.abandoned_lease = self.lease.map(|lease| lease.requested_at);
+        }
+        // This stop is deliberate, so it is neither a failed start nor a crash.
+        self.start.outcome_pending = false;
+        self.postgres.crashed = false;
+        self.race.won = false;
+    }
+
     pub fn apply(&mut self, update: &StateUpdate, now: Now) {
         match update {
             StateUpdate::SuspectDivergence => {
@@ -514,16 +525,7 @@ impl AgentState {
             StateUpdate::ClusterInitialized => self.bootstrap.stage = None,
             StateUpdate::RequestingLock(lease) => self.bootstrap.requested_lease = Some(*lease),
             StateUpdate::PotentialLoss(potential_loss) => self.leader.potential_loss.clone_from(potential_loss),
-            StateUpdate::Demoting(mode) => {
-                self.demotion = Some(Demotion::new(*mode));
-                if matches!(mode, DemotionMode::Offline | DemotionMode::ImmediateNoLock) {
-                    self.abandoned_lease = self.lease.map(|lease| lease.requested_at);
-                }
-                // This stop is deliberate, so it is neither a failed start nor a crash.
-                self.start.outcome_pending = false;
-                self.postgres.crashed = false;
-                self.race.won = false;
-            }
+            StateUpdate::Demoting(mode) => self.begin_demotion(*mode),
             StateUpdate::AwaitSuccessor(timeout) => {
                 if let Some(demotion) = &mut self.demotion {
                     demotion.successor_until.get_or_insert(now.mono + *timeout);
