@@ -13,6 +13,7 @@ pub(crate) mod postmaster;
 pub(crate) mod primary;
 mod secrets;
 pub(crate) mod shell;
+pub(crate) mod sockets;
 pub mod table;
 mod tool_output;
 pub(crate) mod tool_run;

@@ -17,6 +17,7 @@ use crate::Postgres;
 use crate::inspect::control;
 use crate::process::activity::{Activity, Work};
 use crate::process::postmaster::Postmaster;
+use crate::process::sockets;
 
 /// The processes that outlast the backends.
 const LATE: [&str; 6] = ["checkpointer", "walsender", "archiver", "logger", "stats collector", "io worker"];
@@ -82,6 +83,18 @@ impl Postgres {
         }
     }
 
+    /// A walsender whose local address the host has lost will get no confirmation, so its deadline is not awaited.
+    async fn terminate_cut_off_walsenders(&self, server: &[Activity]) {
+        let files: Vec<PathBuf> = server.iter().flat_map(|process| process.open_files.clone()).collect();
+        let lost = self.0.disk.samples.run(SAMPLE_TIMEOUT, move || sockets::without_address(&files)).await;
+        for (socket, ip) in lost.unwrap_or_default() {
+            for walsender in server.iter().filter(|process| process.open_files.contains(&socket)) {
+                tracing::warn!("terminating walsender {}: this host no longer has the address {ip}", walsender.pid);
+                walsender.signal(Signal::TERM);
+            }
+        }
+    }
+
     async fn check_shutdown(&self, stage: &mut Option<Stage>) {
         let data_dir = self.data_dir();
         let state = self.0.disk.polls.run(SAMPLE_TIMEOUT, move || control::read_state(&data_dir)).await;
@@ -104,9 +117,12 @@ impl Postgres {
         if reads.observe(&obstacle.processes) {
             watch.record_progress();
         }
+        let is_walsender = matches!(obstacle.wait, Wait::Consumers | Wait::Standbys);
+        if is_walsender {
+            self.terminate_cut_off_walsenders(&server).await;
+        }
         let advancing = obstacle.processes.iter().filter(|process| !reads.is_rereading(process, segment_size));
         // The walsenders are told to finish only when a checkpoint that was already running has ended.
-        let is_walsender = matches!(obstacle.wait, Wait::Consumers | Wait::Standbys);
         let checkpointer = server.iter().filter(|process| is_walsender && process.is("checkpointer"));
         watch.observe(&advancing.chain(checkpointer).cloned().collect::<Vec<_>>(), work);
         if let Some(text) = describe(&obstacle.processes) {
