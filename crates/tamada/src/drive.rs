@@ -328,9 +328,11 @@ impl Driver {
 
     /// Writes PostgreSQL's final state to the member key, which then expires with this member's lease. A removed
     /// member deletes its key.
-    async fn publish_final_state(&self) {
+    async fn publish_final_state(&mut self) {
         process::notify_stopping();
-        if removal::due(&self.executor.cluster, &self.executor.name).is_some() && self.executor.claim.loss().is_none() {
+        if self.joined_at.due(&self.executor.cluster, &self.executor.name).is_some()
+            && self.executor.claim.loss().is_none()
+        {
             self.executor.dcs.delete_member(self.agent.settings().retry_timeout).await;
             return;
         }

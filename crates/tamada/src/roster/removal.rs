@@ -18,7 +18,7 @@ use crate::vip;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// This member's removal, once it may stop. The leader and the members in `/sync` may have the only copy of a commit.
-pub fn due<'c>(cluster: &'c Cluster, me: &MemberName) -> Option<&'c Removal> {
+fn due<'c>(cluster: &'c Cluster, me: &MemberName) -> Option<&'c Removal> {
     let removal = cluster.removal(me)?;
     let is_needed = cluster.leader_name() == Some(me) || cluster.trusted_sync().is_ok_and(|sync| sync.includes(me));
     (!is_needed).then_some(removal)
