@@ -44,9 +44,13 @@ impl Name {
         matches!(self, Name::Replication | Name::Rewind | Name::Superuser)
     }
 
+    fn is_for_witnesses(self) -> bool {
+        matches!(self, Name::RestApi | Name::Webhook)
+    }
+
     /// The setting whose key encrypts it.
     pub fn key_setting(self) -> &'static str {
-        if self == Name::RestApi { "secrets.restapi_key" } else { "secrets.key" }
+        if self.is_for_witnesses() { "secrets.restapi_key" } else { "secrets.key" }
     }
 
     /// How many former values are kept. The data of a member that was down, or of a backup, knows only an old password.

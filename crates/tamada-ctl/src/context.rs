@@ -119,6 +119,11 @@ impl Context {
         self.setup.dcs_config()
     }
 
+    /// Where a cluster's keys are, such as `/service/main`.
+    pub fn key_prefix(&mut self, cluster: &str) -> Result<String, Failure> {
+        self.setup.key_prefix(cluster)
+    }
+
     /// The `raft` section, and the credentials for connecting to its nodes.
     pub fn embedded_store(&mut self) -> Result<(RaftConfig, Security), Failure> {
         self.setup.embedded_store()

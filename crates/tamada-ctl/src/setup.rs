@@ -122,6 +122,10 @@ impl Setup {
         self.checked().ok()?.member.clone()
     }
 
+    pub fn key_prefix(&mut self, cluster: &str) -> Result<String, Failure> {
+        Ok(self.checked()?.dcs_scope(cluster).base)
+    }
+
     /// A DCS client for one cluster, or for one of its Citus groups.
     pub fn open(&mut self, cluster: &str, group: Option<i64>) -> Result<Arc<dyn Dcs>, Failure> {
         tamada_diagnose::open_dcs(self.checked()?, cluster, group).map_err(Failure::Command)

@@ -134,7 +134,15 @@ mod tests {
     use super::*;
 
     fn member(address: &str, voter: bool, response: Option<Duration>, behind: Option<u64>) -> MemberStatus {
-        MemberStatus { name: None, address: address.to_owned(), node: 1, voter, last_contact: response, behind }
+        MemberStatus {
+            name: None,
+            key_prefix: None,
+            address: address.to_owned(),
+            node: 1,
+            voter,
+            last_contact: response,
+            behind,
+        }
     }
 
     fn node_status(address: &str, leader: Option<&str>, term: u64, quorum: bool) -> StoreStatus {

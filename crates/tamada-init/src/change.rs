@@ -8,11 +8,11 @@ use ipnet::IpNet;
 
 use crate::cluster::{self, Cluster, ClusterError, Host, Options, Role, check_equals_signs, default_name};
 use crate::error::Error;
-use crate::files::Batch;
+use crate::files::{Batch, PRIVATE, read};
 use crate::generate::{next_steps, write_host};
 use crate::host::{Address, HostArgument};
 use crate::record::Record;
-use crate::render::{self, CONFIG_DIR, MEMBER_FILE, WITNESS_FILE};
+use crate::render::{self, BOOTSTRAP_ONCE, CONFIG_DIR, MEMBER_FILE, WITNESS_FILE};
 use crate::system::random_text;
 
 const JOIN_ID_LENGTH: usize = 16;
@@ -47,7 +47,7 @@ pub fn add(directory: &Path, addition: &Addition) -> Result<String, Error> {
                 && argument.name.as_ref().is_none_or(|name| *name == host.name)
         };
         if let Some(host) = hosts.iter_mut().find(|host| is_same(host)) {
-            note += &format!("\n{} was recorded already. If it was removed, move its old data away first.", host.name);
+            note += &format!("\n{} was recorded already.{}", host.name, rejoin_note(&host.name));
             select(host)?;
             continue;
         }
@@ -56,24 +56,17 @@ pub fn add(directory: &Path, addition: &Addition) -> Result<String, Error> {
         let name = names.find(|name| hosts.iter().all(|host| host.name != *name)).unwrap_or_default();
         let mut host = Host { is_added: true, ..cluster::host(argument, name, role) };
         if addition.forgotten.contains(&host.name) {
-            note += &format!("\nIf {} still has the data from before its removal, move that away first.", host.name);
+            note += &rejoin_note(&host.name);
         }
         select(&mut host)?;
         hosts.push(host);
     }
-    let warning = second_cluster_warning(&record.cluster()?, directory);
     let (names, steps) = write(&record, record.options.clone(), hosts, directory)?;
-    Ok(format!("Added {names} to {}.{note}\n{steps}{warning}", directory.display()))
+    Ok(format!("Added {names} to {}.{note}\n{steps}", directory.display()))
 }
 
-/// The only voter of a cluster has no partners, so it bootstraps a store whenever its disk is empty.
-fn second_cluster_warning(before: &Cluster, directory: &Path) -> String {
-    let [Host { name, is_added: false, .. }] = before.voters().collect::<Vec<_>>()[..] else { return String::new() };
-    format!(
-        "\n\nWARNING: the file of {name} lists no other host, so after losing its disk it would start a second cluster.\n\
-         Once the new hosts run, install the directory from `tamada init replace {} {name}` on it. That restarts it.",
-        directory.display()
-    )
+fn rejoin_note(name: &str) -> String {
+    format!("\nIf {name} was removed from the cluster, first move its data directories away.")
 }
 
 pub fn replace(directory: &Path, replacement: &Replacement) -> Result<String, Error> {
@@ -98,8 +91,9 @@ pub fn replace(directory: &Path, replacement: &Replacement) -> Result<String, Er
     let (names, steps) = write(&record, options, hosts, directory)?;
     Ok(format!(
         "Wrote {names} to {}.\nA host that is installed already keeps its data and the edits of its file, and its service \
-         restarts.\nIf it is the leader, run `tamadactl switchover` first.\n{steps}",
-        directory.display()
+         restarts.\nIf it is the leader, run `tamadactl switchover` first.{}\n{steps}",
+        directory.display(),
+        rejoin_note("it")
     ))
 }
 
@@ -144,11 +138,35 @@ fn write(record: &Record, options: Options, hosts: Vec<Host>, directory: &Path) 
         }
         write_host(&cluster, host, record, directory, &mut batch)?;
     }
+    let note = update_first_host(&cluster, directory, &mut batch)?;
     record.write_change(&cluster, &mut batch)?;
-    let steps = admission_step(record, &cluster)? + next_steps(selected(), directory).trim_end();
+    let steps = admission_step(record, &cluster)? + next_steps(selected(), directory).trim_end() + &note;
     batch.skip_identical()?;
     batch.replace()?;
     Ok((names(selected()), steps))
+}
+
+/// The directory of the host from which a cluster has grown must list the others. A new installation from it would
+/// otherwise bootstrap a second store. Its other lines stay, because it may not have been installed yet.
+fn update_first_host(cluster: &Cluster, directory: &Path, batch: &mut Batch) -> Result<String, Error> {
+    const PARTNERS: &str = "  partner_addrs: [";
+    let [first] = cluster.voters().filter(|host| !host.is_added).collect::<Vec<_>>()[..] else {
+        return Ok(String::new());
+    };
+    let (own, partners) = (directory.join(&first.name), render::partners(cluster, first));
+    if is_selected(first) || partners.is_empty() {
+        return Ok(String::new());
+    }
+    let path = own.join(render::file_name(first));
+    if path.exists() {
+        let update = |line: &str| match line.starts_with(PARTNERS) && line.contains(']') {
+            true => format!("{PARTNERS}{partners}]\n"),
+            false => format!("{line}\n"),
+        };
+        let text = read(&path)?.lines().filter(|line| *line != BOOTSTRAP_ONCE).map(update).collect();
+        batch.file(path, text, PRIVATE);
+    }
+    Ok(format!("\n\nDelete any earlier copy of {}: it does not list the present hosts.", own.display()))
 }
 
 fn suggest_forgetting(error: ClusterError, hosts: &[Host]) -> ClusterError {

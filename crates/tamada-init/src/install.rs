@@ -13,14 +13,16 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use tamada_model::Document;
+use tamada_model::{Document, RaftVoter};
 use tamada_net::address::hosts_and_port;
 
 use crate::adopt::Installation;
 use crate::error::Error;
 use crate::files::{Access, Batch, PUBLIC, PUBLIC_DIRECTORY, read};
 use crate::generate::load;
-use crate::render::{CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE, SET_BY_INSTALL, WITNESS_FILE, quoted};
+use crate::render::{
+    BOOTSTRAP_ONCE, CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE, SET_BY_INSTALL, WITNESS_FILE, quoted,
+};
 pub use network::is_own_address;
 pub use programs::{bin_dirs, newest_bin_dir, with_placeholder};
 use service::Service;
@@ -141,6 +143,12 @@ fn install_files(options: &InstallOptions, service: Service, adoption: Option<&I
     let mut batch = Batch::default();
     batch.directory(target, PUBLIC_DIRECTORY);
     plan_state_directories(document, &user, &mut batch)?;
+    // A host that is configured already may have lost its data disk, while its store runs on other hosts.
+    let is_first = generated.contains(BOOTSTRAP_ONCE) && !target.join(file_name).exists();
+    if let Some(store) = setting(document, "raft.data_dir").map(Path::new).filter(|_| is_first) {
+        batch.directory(store, user.owns(0o700));
+        batch.file_in_users_directory(store.join(RaftVoter::BOOTSTRAP_PERMIT), String::new(), user.owns(0o600));
+    }
     adoption.map_or(Ok(()), |adoption| adoption.plan(options, document, &mut batch))?;
     // PostgreSQL's programs accept a key only if no other user can read it.
     batch.file(target.join(KEY), read(&options.source.join(KEY))?, user.owns(0o600));
@@ -192,6 +200,7 @@ fn complete(text: &str, options: &InstallOptions) -> Result<String, HostError> {
         };
         completed += &match replacement {
             Some(value) => format!("{key}: {}\n", quoted(&value)),
+            None if line == BOOTSTRAP_ONCE => "  bootstrap: false\n".to_owned(),
             None => line.replace(&format!(": {CONFIG_DIR}/"), &format!(": {}/", options.config_dir)) + "\n",
         };
     }

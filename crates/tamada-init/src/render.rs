@@ -27,6 +27,8 @@ pub const KEY: &str = "host.key";
 
 /// Ends the lines that `tamada init install` completes on the host.
 pub const SET_BY_INSTALL: &str = "# set by `tamada init install`";
+/// For a cluster's only voter. `install` enables the line, and creates the file that lets the node bootstrap once.
+pub const BOOTSTRAP_ONCE: &str = "  # bootstrap: false  # enabled by `tamada init install`";
 const NO_BOOTSTRAP: &str =
     "# The cluster has an adopted server's data. Without a `bootstrap` section, no member runs initdb.\n";
 pub const DEFAULT_INTERFACE: &str = "eth0";
@@ -77,9 +79,15 @@ fn state_dir(cluster: &Cluster, host: &Host) -> String {
     format!("{base}/{}", cluster.options.name)
 }
 
-fn raft(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
+/// The items of `raft.partner_addrs`.
+pub fn partners(cluster: &Cluster, host: &Host) -> String {
     let partners = cluster.voters().filter(|voter| *voter != host);
     let partners: Vec<_> = partners.map(|voter| format!("'{}'", voter.address.with_port(RAFT_PORT))).collect();
+    partners.join(", ")
+}
+
+fn raft(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
+    let partners = partners(cluster, host);
     let mut voter = match host.role {
         Role::Member => format!("  data_dir: {}/raft\n", state_dir(cluster, host)),
         Role::VotingMember | Role::Witness => format!(
@@ -92,17 +100,18 @@ fn raft(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
     voter.extend(host.join_id.iter().map(|id| format!("  join: '{id}'\n")));
     if host.is_added {
         voter += "  bootstrap: false\n";
+    } else if partners.is_empty() {
+        voter.extend([BOOTSTRAP_ONCE, "\n"]);
     }
     format!(
         "# The embedded store, which holds the leader lock.
 raft:
-{voter}  partner_addrs: [{}]
+{voter}  partner_addrs: [{partners}]
   password: '{}'
   cacert: {CONFIG_DIR}/{CA_CERTIFICATE}
   cert: {CONFIG_DIR}/{CERTIFICATE}
   key: {CONFIG_DIR}/{KEY}
 ",
-        partners.join(", "),
         secrets.raft
     )
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 
 use crate::{
-    Document, Duplicate, Loss, Lsn, Member, MemberName, Mono, Pitr, ReferenceHistory, ReportedWal, Roster,
+    Document, Duplicate, Loss, Lsn, Member, MemberName, Mono, Pitr, ReferenceHistory, ReportedWal, Role, Roster,
     ShutdownPosition, SystemId, Timeline, Wall,
 };
 
@@ -143,6 +143,12 @@ impl Cluster {
     /// The member record of the lock's holder; `None` when unlocked and when the holder has no member key.
     pub fn leader_member(&self) -> Option<&Member> {
         self.leader_name().and_then(|name| self.member(name))
+    }
+
+    /// The lock's holder, if its key says that it runs as the primary or the standby leader.
+    pub fn running_leader(&self) -> Option<&MemberName> {
+        let key = self.leader_member().filter(|key| key.is_running())?;
+        self.leader_name().filter(|_| matches!(key.role, Some(Role::Primary | Role::StandbyLeader)))
     }
 
     /// The slot names of the members whose keys have expired, and whose slots the last leader retained.

@@ -312,6 +312,8 @@ pub struct RaftConfig {
 pub struct RaftVoter {
     /// The member's or the witness's `name`.
     pub name: Option<String>,
+    /// The [`DcsScope::base`] of its cluster, if the file has a `scope`.
+    pub key_prefix: Option<String>,
     /// `raft.join`: admits the node once without an invitation.
     pub join_id: Option<String>,
     /// `raft.bootstrap` is off.
@@ -321,6 +323,11 @@ pub struct RaftVoter {
     /// Where it listens, if that differs; `*` for all addresses of this host.
     pub bind_addr: Option<String>,
     pub data_dir: PathBuf,
+}
+
+impl RaftVoter {
+    /// A file in `data_dir` that lets a node without partners bootstrap one store, although `raft.bootstrap` is off.
+    pub const BOOTSTRAP_PERMIT: &str = "bootstrap-once";
 }
 
 impl RaftConfig {

@@ -14,7 +14,7 @@ use crate::node::LocalNode;
 use crate::remote::{Discovery, RemoteClient};
 use crate::request::{Failure, Reply, Request};
 use crate::transport::Security;
-use crate::{Change, Command, Keys, LeaseId, LeaseView, Outcome, Range, RangeReply, Refusal, Revision, Txn};
+use crate::{Change, Command, KeyValue, Keys, LeaseId, LeaseView, Outcome, Range, RangeReply, Refusal, Revision, Txn};
 
 /// A handle to the store. Clones share its connections, and it can be used from any runtime.
 #[derive(Clone)]
@@ -128,6 +128,8 @@ pub struct StoreStatus {
 pub struct MemberStatus {
     /// The `name` in the node's configuration, also while it is down. `None` if it has none, or runs an older release.
     pub name: Option<String>,
+    /// Where the keys of its cluster are, if it has said so.
+    pub key_prefix: Option<String>,
     pub address: String,
     pub node: u64,
     pub voter: bool,
@@ -207,6 +209,14 @@ impl Client {
         match &self.0 {
             Backend::Local(node, _) if node.is_running() => node.local_status(),
             Backend::Local(..) | Backend::Remote(_) => None,
+        }
+    }
+
+    /// The keys as the node in this process has them, however outdated. Needs no majority, and sends no request.
+    pub fn local_copy(&self, keys: Keys) -> Vec<KeyValue> {
+        match &self.0 {
+            Backend::Local(node, _) => node.stored(keys),
+            Backend::Remote(_) => Vec::new(),
         }
     }
 

@@ -6,8 +6,10 @@
 mod event_log;
 mod join;
 mod lease_expiry;
+mod lone_node;
 mod members;
 mod network;
+mod predecessor;
 mod promotion;
 mod registry;
 mod relocate;
@@ -33,8 +35,9 @@ use crate::disk::Disk;
 use crate::keyspace::validate_txn;
 use crate::peers::Peers;
 use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope};
-use crate::{Command, Keys, Outcome, Range, Revision};
+use crate::{Command, KeyValue, Keys, Outcome, Range, Revision};
 
+pub use status::even_count_advice;
 pub use voter::{StartError, Voter, VoterConfig};
 
 use status::{Contacts, Leader};
@@ -63,6 +66,8 @@ pub(crate) struct Node {
     has_joined: AtomicBool,
     /// Why this node cannot join the cluster. Set and cleared by `join`.
     join_error: Mutex<Option<String>>,
+    seed_warning: Mutex<Option<String>>,
+    predecessor: Mutex<Option<predecessor::Predecessor>>,
 }
 
 /// A handle to the node in this process. Requests run on the node's own runtime.
@@ -93,6 +98,10 @@ impl LocalNode {
 
     pub fn local_status(&self) -> Option<LocalStatus> {
         self.node.local_status()
+    }
+
+    pub fn stored(&self, keys: Keys) -> Vec<KeyValue> {
+        self.node.stored(keys)
     }
 
     pub fn is_refused(&self) -> bool {

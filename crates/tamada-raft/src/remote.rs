@@ -86,22 +86,21 @@ impl RemoteClient {
 
     /// Tries each voter in turn, until one answers or a write may have been sent.
     pub async fn request(&self, request: Request, timeout: Duration) -> Result<Reply, Failure> {
-        let (mut attempts, mut refusal) = (self.attempts(timeout), None);
+        let (mut attempts, mut refusals) = (self.attempts(timeout), Vec::new());
         let mut last = NO_ADDRESS.to_owned();
         while let Some((address, timeout)) = attempts.next().await {
             let envelope = RequestEnvelope { request: request.clone(), timeout, hop: Hop::First };
             match self.try_at(&address, &envelope).await {
                 Ok(Err(Failure::Store(StoreError::Unreachable(reason)))) => last = reason,
                 Ok(response) => return response,
-                // The address of a seed may belong to something else by now.
-                Err(CallError::Refused(reason)) if !self.0.book.has_left(&address) => {
-                    refusal = refusal.or(Some(reason))
-                }
+                Err(CallError::Refused(reason)) => refusals.push((address, reason)),
                 Err(CallError::Lost(reason)) if request.is_write() => return Err(Failure::Indeterminate(reason)),
                 Err(error) => last = error.to_string(),
             }
         }
-        Err(Failure::Store(refusal.map_or(StoreError::Unreachable(last), StoreError::Refused)))
+        // The address of a seed may belong to something else. The file that shows it has been read by now.
+        let refusal = refusals.into_iter().find(|(address, _)| !self.0.book.has_left(address));
+        Err(Failure::Store(refusal.map_or(StoreError::Unreachable(last), |(_, reason)| StoreError::Refused(reason))))
     }
 
     async fn try_at(&self, address: &str, envelope: &RequestEnvelope) -> Result<Result<Reply, Failure>, CallError> {

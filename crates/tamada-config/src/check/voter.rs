@@ -1,13 +1,16 @@
-//! The settings of `tamada voter`: only `name`, and the `raft` and `log` sections. Other sections are ignored, so a member's
-//! complete file works too.
+//! The settings of `tamada voter`: its names, and the `raft`, `log`, `notify` and `secrets` sections. Other sections are
+//! ignored, so a member's complete file works too.
 
 use serde_json::Value;
 use tamada_model::{LogConfig, RaftConfig, RaftVoter};
 
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
+use crate::path::text;
+use crate::rows::key;
+use crate::secrets::{Keys, Sealed, overlay};
 
-use super::{log, raft, required};
+use super::{NotifyConfig, log, notify, raft, required};
 
 /// The part of the configuration that a voter uses.
 #[derive(Clone, PartialEq, Debug)]
@@ -16,8 +19,19 @@ pub struct VoterSettings {
     /// The same as `raft.voter`, which is known to be set.
     pub voter: RaftVoter,
     pub log: LogConfig,
+    pub scope: Option<String>,
+    notify: NotifyConfig,
+    secrets_keys: Keys,
     /// Values that were adjusted or ignored, as lines for the log.
     pub warnings: Vec<String>,
+}
+
+impl VoterSettings {
+    /// The `notify` section, with the webhook from the cluster's secrets.
+    pub fn notify(&self, sealed: &Sealed) -> NotifyConfig {
+        let NotifyConfig { webhook, command } = self.notify.clone();
+        NotifyConfig { webhook: overlay::webhook(&sealed.open(&self.secrets_keys)).or(webhook), command }
+    }
 }
 
 pub fn check_for_voter(local: &LocalConfig) -> Result<VoterSettings, Vec<ValidationError>> {
@@ -28,6 +42,7 @@ pub fn check_for_voter(local: &LocalConfig) -> Result<VoterSettings, Vec<Validat
     if document.get("raft").is_some_and(Value::is_object) {
         errors.extend(raft::problems(document).into_iter().map(to_error));
     }
+    errors.extend(notify::errors(local, document));
     let raft = raft::raft(document);
     let Some(voter) = raft.voter.clone().filter(|_| errors.is_empty()) else {
         if errors.is_empty() {
@@ -39,11 +54,19 @@ pub fn check_for_voter(local: &LocalConfig) -> Result<VoterSettings, Vec<Validat
         return Err(errors);
     };
     let mut warnings = local.warnings().to_vec();
-    warnings.extend(crate::keys::in_sections(local, &["raft", "log"]));
+    warnings.extend(crate::keys::in_sections(local, &["raft", "log", "notify"]));
     warnings.extend(raft::warnings(&raft, document));
     if document.get("router").is_some_and(Value::is_object) {
         let problem = "is ignored by a voter: to route clients on this host, also run `tamada router` with this file";
         warnings.push(to_error(("router", problem.to_owned())).to_string());
     }
-    Ok(VoterSettings { log: log::log(document, &mut warnings), raft, voter, warnings })
+    Ok(VoterSettings {
+        log: log::log(document, &mut warnings),
+        scope: text(document, key!("scope")),
+        notify: notify::notify(document),
+        secrets_keys: Keys::of(document),
+        raft,
+        voter,
+        warnings,
+    })
 }

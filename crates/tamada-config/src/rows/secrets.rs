@@ -7,6 +7,6 @@ pub(super) const ROWS: &[Row] = table![
     local("secrets", Kind::Section),
     /// At least 32 random characters, the same on all members.
     local("secrets.key", Kind::Secret),
-    /// Replaces `key` for the REST API's password, so that a host can know that password alone.
+    /// Replaces `key` for the REST API's password and the webhook, so that a witness can know those alone.
     local("secrets.restapi_key", Kind::Secret),
 ];

@@ -54,7 +54,7 @@ pub fn overrides(secrets: &Secrets, effective: &Document, path: &str) -> bool {
     }
 }
 
-fn webhook(secrets: &Secrets) -> Option<Secret> {
+pub fn webhook(secrets: &Secrets) -> Option<Secret> {
     Some(Secret::new(&secrets.get(Name::Webhook)?.value)).filter(|url| !url.is_empty())
 }
 

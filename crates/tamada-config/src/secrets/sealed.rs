@@ -29,7 +29,7 @@ pub enum SealError {
     TooLong,
 }
 
-/// The `secrets` section. The REST API's password has its own key, which a witness may know.
+/// The `secrets` section. The REST API's password and the webhook have their own key, which a witness may know.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Keys {
     key: Option<Secret>,
@@ -51,7 +51,7 @@ impl Keys {
     }
 
     fn derive(&self, name: Name, purpose: &str) -> Option<hmac::Tag> {
-        let key = self.restapi_key.as_ref().filter(|_| name == Name::RestApi).or(self.key.as_ref())?;
+        let key = self.restapi_key.as_ref().filter(|_| name.is_for_witnesses()).or(self.key.as_ref())?;
         Some(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.expose().as_bytes()), purpose.as_bytes()))
     }
 }

@@ -1,6 +1,6 @@
 //! Converts the `raft` section into the configuration types of `tamada-raft`.
 
-use tamada_model::RaftConfig;
+use tamada_model::{RaftConfig, RaftVoter};
 use tamada_raft::transport::{Password, Security, TlsFiles};
 use tamada_raft::{Client, VoterConfig};
 
@@ -25,8 +25,10 @@ pub fn voter_config(config: &RaftConfig) -> Option<VoterConfig> {
     let voter = config.voter.clone()?;
     Some(VoterConfig {
         name: voter.name,
+        key_prefix: voter.key_prefix,
         join_id: voter.join_id,
         never_bootstraps: voter.never_bootstraps,
+        bootstrap_permit: Some(voter.data_dir.join(RaftVoter::BOOTSTRAP_PERMIT)),
         data_dir: voter.data_dir,
         self_addr: voter.self_addr,
         bind_addr: voter.bind_addr,

@@ -230,6 +230,8 @@ fn raft_nodes(statuses: &NodeStatuses, configured: Vec<String>) -> DcsNodes {
         .filter(|status| !statuses.was_removed(status))
         .flat_map(|status| status.warnings.clone())
         .collect();
+    // `dcs-not-redundant` reports two voters.
+    alarms.retain(|alarm| *alarm != tamada_raft::even_count_advice(2));
     alarms.sort();
     alarms.dedup();
     DcsNodes { kind: DcsKind::Embedded, lists_voters, nodes, alarms, outage: statuses.outage() }

@@ -100,6 +100,7 @@ mod tests {
         let nodes = || ('a'..).map(|host| format!("{host}:1")).zip(states.chars());
         let member = |(address, state)| MemberStatus {
             name: None,
+            key_prefix: None,
             address,
             node: 1,
             voter: state != 'L',

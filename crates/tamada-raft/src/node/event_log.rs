@@ -1,8 +1,9 @@
-//! Logs changes of the Raft leader, of the quorum, and of the members that the leader can reach. An outage is logged
-//! only if it lasts, so an ordinary election causes no warning.
+//! Logs changes of this node's vote, the Raft leader, the quorum, and the members that the leader can reach. An outage
+//! is logged only if it lasts, so an ordinary election causes no warning.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Node;
@@ -16,6 +17,7 @@ const WARN_AFTER: Duration = Duration::from_secs(3);
 
 /// The state that was last logged.
 struct Logged {
+    is_voter: Option<bool>,
     leader: Leader,
     /// When this leader was first seen. A new leader must not report members that it has not had time to contact.
     leader_since: Duration,
@@ -29,6 +31,7 @@ struct Logged {
 pub(super) async fn log_changes(node: Arc<Node>) {
     let now = clock::boottime();
     let mut logged = Logged {
+        is_voter: None,
         leader: Leader::Unknown,
         leader_since: now,
         majority_at: now,
@@ -38,6 +41,7 @@ pub(super) async fn log_changes(node: Arc<Node>) {
     let mut metrics = node.raft.server_metrics();
     loop {
         if node.machine.cluster().is_some() {
+            node.log_vote(&mut logged);
             node.log_leader(&mut logged);
             node.log_quorum(&mut logged);
             node.log_unreachable(&mut logged);
@@ -51,6 +55,17 @@ pub(super) async fn log_changes(node: Arc<Node>) {
 }
 
 impl Node {
+    fn log_vote(&self, logged: &mut Logged) {
+        let is_member = self.has_joined.load(Ordering::Relaxed) && self.is_member();
+        let (own, is_voter) = (&self.config.self_addr, is_member.then(|| self.voters().contains(&self.me)));
+        match is_voter.filter(|_| is_voter != logged.is_voter) {
+            Some(true) => tracing::info!("voting in the embedded store as {own}"),
+            Some(false) => tracing::info!("{own} is a learner of the embedded store: it has a copy, and no vote"),
+            None => {}
+        }
+        logged.is_voter = is_voter;
+    }
+
     fn log_leader(&self, logged: &mut Logged) {
         let leader = self.leader();
         if leader == logged.leader {

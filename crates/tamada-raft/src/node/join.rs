@@ -23,6 +23,7 @@ use crate::Command;
 use crate::check_timer::next_check;
 use crate::client::StoreError;
 use crate::consensus::NodeAddr;
+use crate::disk::locked;
 use crate::peers::Introduction;
 use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope};
 use crate::transport::CallError;
@@ -39,7 +40,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 type Introductions = Vec<(String, Result<Introduction, CallError>)>;
 
 /// Why the node is not a member yet.
-enum JoinError {
+pub(super) enum JoinError {
     /// No definite answer yet.
     Retry,
     /// An operator must act, or a missing partner must start.
@@ -48,14 +49,16 @@ enum JoinError {
 
 pub(super) async fn stay_joined(node: Arc<Node>) {
     let mut logged = None;
+    node.wait_to_be_dialed().await;
     loop {
         match node.try_join().await {
             Ok(()) => {
                 node.has_joined.store(true, Ordering::Relaxed);
                 node.set_join_error(None);
                 logged = None;
+                node.delete_permit().await;
                 next_check(CHECK_INTERVAL).await;
-                while node.is_member() && node.has_live_leader() {
+                while node.is_member() && node.has_live_leader() && locked(&node.seed_warning).is_none() {
                     next_check(CHECK_INTERVAL).await;
                 }
             }
@@ -118,10 +121,7 @@ impl Node {
         if !self.is_empty() {
             let mut addresses = self.config.partner_addrs.clone();
             addresses.extend(self.unlisted(self.member_addresses()));
-            return match self.request_join(&addresses).await {
-                blocked @ Err(JoinError::Blocked(_)) => blocked,
-                result => self.check_non_members().await.and(result),
-            };
+            return tokio::join!(self.request_join(&addresses), self.check_non_members()).0;
         }
         let partners = self.query(self.config.partner_addrs.clone()).await;
         let callers = self.query(self.unlisted(self.callers.addresses())).await;
@@ -132,6 +132,7 @@ impl Node {
         match (members.is_empty(), self.config.never_bootstraps) {
             (false, _) => self.request_join(&members).await,
             (true, false) => self.bootstrap(partners).await,
+            (true, true) if self.has_permit().await? => self.bootstrap(partners).await,
             (true, true) => {
                 let errors = partners.iter().filter_map(|(_, introduction)| introduction.as_ref().err());
                 Err(JoinError::Blocked(format!(
@@ -189,16 +190,23 @@ impl Node {
         }
     }
 
-    /// Fails if half of the configured nodes are not members and refuse this node, because they may be another Raft
-    /// cluster. Fewer are taken for former members whose addresses have another use by now.
-    async fn check_non_members(&self) -> Result<(), JoinError> {
+    /// Warns if most partners are not members and refuse this node, because it may have another store's data. They may
+    /// also be former members whose addresses have another use by now, so only a member's refusal excludes it.
+    async fn check_non_members(&self) {
         let mut addresses = self.config.partner_addrs.clone();
         addresses.retain(|address| self.member_at(address).is_none());
         let errors = self.query(addresses).await.into_iter().filter_map(|(_, introduction)| introduction.err());
         let refusals: Vec<CallError> = errors.filter(|error| matches!(error, CallError::Refused(_))).collect();
-        match refusals.first().filter(|_| refusals.len() * 2 > self.config.partner_addrs.len()) {
-            Some(refusal) => Err(JoinError::Blocked(refusal.to_string())),
-            None => Ok(()),
+        let refusal = refusals.first().filter(|_| refusals.len() * 2 > self.config.partner_addrs.len());
+        let warning = refusal.map(|refusal| {
+            format!(
+                "most of raft.partner_addrs are outside this node's store: if they have left it, update the list. \
+                 Otherwise: {refusal}"
+            )
+        });
+        let before = std::mem::replace(&mut *locked(&self.seed_warning), warning.clone());
+        if let (None, Some(warning)) = (before, warning) {
+            tracing::warn!("{warning}");
         }
     }
 

@@ -170,6 +170,9 @@ impl Node {
                 tracing::info!("{address} joined the embedded store as a learner");
                 Ok(Reply::Message("a learner".to_owned()))
             }
+            None if self.name_of(node).or(self.key_prefix_of(node)).is_some() => {
+                Err(refused(format!("{address} was removed, and is not a member of this store any more")))
+            }
             None => Err(refused(format!(
                 "{address} is not a member of this store: invite it with `tamadactl store add {address}`"
             ))),
@@ -318,6 +321,6 @@ fn even_count_warning(voters: usize) -> String {
     if voters.is_multiple_of(2) { format!(" Note that {}.", even_count_advice(voters)) } else { String::new() }
 }
 
-fn refused(reason: String) -> Failure {
+pub(super) fn refused(reason: String) -> Failure {
     Failure::Store(StoreError::Refused(reason))
 }

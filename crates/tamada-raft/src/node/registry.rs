@@ -1,4 +1,4 @@
-//! What the store knows about its nodes besides the membership: their names, and the used values of `raft.join`.
+//! What the store knows about its nodes besides the membership: their names and clusters, and the used values of `raft.join`.
 //!
 //! These are ordinary keys, because releases up to 0.2.0 refuse a log entry with a new field. No cluster's keys can
 //! collide with them, since those begin with a slash.
@@ -9,16 +9,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::members::PROBE_TIMEOUT;
+use super::members::refused;
 use super::{Node, unreachable};
 use crate::address_book::AddressBook;
 use crate::check_timer::next_check;
-use crate::client::{Consistency, MemberChange, StoreError};
+use crate::client::{Consistency, MemberChange};
 use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope};
 use crate::{Command, KeyValue, Keys, Op, Previous, Put, Range, Txn, Update};
 
 /// Followed by a node ID. The value is its name.
 const NAMES: &str = "tamada-store/names/";
+/// Followed by a node ID. The value is the prefix of its cluster's keys.
+const KEY_PREFIXES: &str = "tamada-store/key-prefixes/";
 /// Followed by a value of `raft.join`. The value is the node ID. The key outlives the node, and keeps it from returning.
 const JOINS: &str = "tamada-store/joins/";
 
@@ -43,15 +45,22 @@ pub(super) async fn stay_registered(node: Arc<Node>, book: Arc<AddressBook>) {
 
 impl Node {
     pub(super) fn name_of(&self, node: u64) -> Option<String> {
-        let stored = self.stored(Keys::One(name_key(node)));
-        stored.first().map(|name| String::from_utf8_lossy(&name.value).into_owned())
+        self.stored_text(node_key(NAMES, node))
+    }
+
+    pub(super) fn key_prefix_of(&self, node: u64) -> Option<String> {
+        self.stored_text(node_key(KEY_PREFIXES, node))
+    }
+
+    fn stored_text(&self, key: Bytes) -> Option<String> {
+        self.stored(Keys::One(key)).first().map(|found| String::from_utf8_lossy(&found.value).into_owned())
     }
 
     pub(super) fn has_join_id(&self, node: u64) -> bool {
         self.stored(Keys::prefix(JOINS.as_bytes())).iter().any(|join| join.value == id_text(node))
     }
 
-    fn stored(&self, keys: Keys) -> Vec<KeyValue> {
+    pub(super) fn stored(&self, keys: Keys) -> Vec<KeyValue> {
         self.machine.read(&[Range::of(keys)]).1.into_iter().flatten().flat_map(|reply| reply.kvs).collect()
     }
 
@@ -61,27 +70,31 @@ impl Node {
 
     /// Writes the keys that this node's copy of the store lacks.
     async fn register(&self) -> Result<(), Failure> {
-        let name = self.config.name.clone().filter(|name| self.name_of(self.me).as_ref() != Some(name));
+        let is_described = self.description().all(|(key, value)| self.stored_text(key) == Some(value));
         // Two members with the same value must not overwrite each other for ever.
         let is_of_member = |join: &KeyValue| self.membership().nodes().any(|(node, _)| join.value == id_text(*node));
         let join = self.join_key().filter(|key| !self.stored(Keys::One(key.clone())).iter().any(is_of_member));
-        if name.is_none() && join.is_none() {
+        if is_described && join.is_none() {
             return Ok(());
         }
-        self.run_with_retries(self.registration(name, join), REQUEST_TIMEOUT).await.map(drop)
+        self.run_with_retries(self.registration(join), REQUEST_TIMEOUT).await.map(drop)
     }
 
-    fn registration(&self, name: Option<String>, join: Option<Bytes>) -> Request {
-        let put = |key, value: String| {
+    /// The keys and values that say whose node this is.
+    fn description(&self) -> impl Iterator<Item = (Bytes, String)> {
+        let values = [(NAMES, self.config.name.clone()), (KEY_PREFIXES, self.config.key_prefix.clone())];
+        values.map(|(table, value)| Some((node_key(table, self.me), value?))).into_iter().flatten()
+    }
+
+    fn registration(&self, join: Option<Bytes>) -> Request {
+        let put = |(key, value): (Bytes, String)| {
             Op::Put(Put { key, value: Update::Set(value.into()), lease: Update::Set(0), previous: Previous::Omit })
         };
-        let puts = [name.map(|name| put(name_key(self.me), name)), join.map(|key| put(key, id_text(self.me)))];
-        Request::Submit(Command::Txn(Txn { then: puts.into_iter().flatten().collect(), ..Txn::default() }))
+        let puts = self.description().chain(join.map(|key| (key, id_text(self.me))));
+        Request::Submit(Command::Txn(Txn { then: puts.map(put).collect(), ..Txn::default() }))
     }
 
     /// Invites this node through the one at `via`, if its `raft.join` is unused. Returns whether it did.
-    ///
-    /// A member with this node's name that does not answer is its predecessor at another address, and is removed.
     pub(super) async fn invite_self(&self, via: &str) -> Result<bool, Failure> {
         let (Some(key), own) = (self.join_key(), &self.config.self_addr) else { return Ok(false) };
         let send = |request| async move {
@@ -92,26 +105,23 @@ impl Node {
         let read = send(Request::Read { ranges, consistency: Consistency::Linearizable }).await?;
         let (Reply::Read(read), Reply::Status(status)) = (read, send(Request::Status).await?) else { return Ok(false) };
         let is_used = read.ranges.iter().flatten().any(|reply| !reply.kvs.is_empty());
-        if is_used || status.members.iter().any(|member| member.node == self.me || member.address == *own) {
+        if is_used && !self.is_empty()
+            || status.members.iter().any(|member| member.node == self.me || member.address == *own)
+        {
             return Ok(false);
         }
-        let former = status.members.into_iter().find(|member| member.name.is_some() && member.name == self.config.name);
-        if let Some(former) = former {
-            let (name, address) = (former.name.unwrap_or_default(), former.address);
-            let answer = self.peers.at(&address).introduce(&self.introduction(), PROBE_TIMEOUT).await;
-            if answer.is_ok_and(|found| found.node == former.node)
-                || former.last_contact.is_some_and(|ago| ago < PROBE_TIMEOUT)
-            {
-                return Err(Failure::Store(StoreError::Refused(format!(
-                    "{name} is running at {address}: stop it there, or give {own} another name"
-                ))));
-            }
-            tracing::info!("{own} replaces the store member {address}, which has the name {name} and does not answer");
+        if is_used {
+            return Err(refused(format!(
+                "{own} is not a member of this store, and its raft.join has been used: install a new configuration \
+                 from `tamada init replace`, or set a new raft.join"
+            )));
+        }
+        if let Some(address) = self.lost_predecessor(&status.members).await? {
             send(Request::Change(MemberChange::Remove { address })).await?;
         }
         // The invitation lasts until the node has joined, so this order survives a crash between the steps.
         send(Request::Change(MemberChange::Add { address: own.clone() })).await?;
-        send(self.registration(self.config.name.clone(), Some(key))).await.map(|_| true)
+        send(self.registration(Some(key))).await.map(|_| true)
     }
 }
 
@@ -119,6 +129,6 @@ fn id_text(node: u64) -> String {
     format!("{node:016x}")
 }
 
-fn name_key(node: u64) -> Bytes {
-    format!("{NAMES}{}", id_text(node)).into()
+fn node_key(table: &str, node: u64) -> Bytes {
+    format!("{table}{}", id_text(node)).into()
 }

@@ -125,9 +125,14 @@ impl Node {
     async fn relay(&self, request: &Request, to: &str, deadline: Duration, sent: &Sent) -> Result<Reply, Failure> {
         match self.send(request, Hop::Relayed, to, deadline, sent).await {
             Ok(response) => response,
-            Err(CallError::Refused(reason)) => Err(Failure::Store(StoreError::Refused(reason))),
+            // A seed that has left the store may serve another one by now.
+            Err(CallError::Refused(reason)) if self.is_empty() || self.member_at(to).is_some() => {
+                Err(Failure::Store(StoreError::Refused(reason)))
+            }
             Err(CallError::Lost(reason)) if request.is_write() => Err(Failure::Indeterminate(reason)),
-            Err(CallError::Lost(reason) | CallError::NotSent(reason)) => Err(unreachable(reason)),
+            Err(CallError::Lost(reason) | CallError::NotSent(reason) | CallError::Refused(reason)) => {
+                Err(unreachable(reason))
+            }
         }
     }
 

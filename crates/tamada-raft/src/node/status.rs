@@ -10,7 +10,7 @@ use super::Node;
 use crate::client::{LocalStatus, MemberStatus, StoreStatus};
 use crate::clock;
 use crate::consensus::{DISK_TIMEOUT, ELECTION_TIME, Membership, REPLY_PAUSE};
-use crate::disk::Health;
+use crate::disk::{Health, locked};
 use crate::request::{Hop, Reply, Request, RequestEnvelope};
 
 /// The Raft leader, as far as this node knows.
@@ -179,6 +179,7 @@ impl Node {
                 // A leader of an older release sends no names.
                 for member in status.members.iter_mut().filter(|member| member.name.is_none()) {
                     member.name = self.name_of(member.node);
+                    member.key_prefix = self.key_prefix_of(member.node);
                 }
             }
         }
@@ -198,6 +199,7 @@ impl Node {
             let itself = *node == self.me;
             MemberStatus {
                 name: self.name_of(*node),
+                key_prefix: self.key_prefix_of(*node),
                 address: addr.address.clone(),
                 node: *node,
                 voter: voters.contains(node),
@@ -234,6 +236,7 @@ impl Node {
 
     fn warnings(&self, membership: &Membership) -> Vec<String> {
         let mut warnings: Vec<String> = self.join_error().into_iter().collect();
+        warnings.extend(locked(&self.seed_warning).clone());
         warnings.extend(self.disk_problem().or_else(|| self.is_cut_off().then(|| self.unavailable_reason())));
         let voters = membership.voter_ids().count();
         if voters > 0 && voters.is_multiple_of(2) {
@@ -262,7 +265,7 @@ impl Node {
 }
 
 /// The advice for a cluster with an even number of voters.
-pub(super) fn even_count_advice(voters: usize) -> String {
+pub fn even_count_advice(voters: usize) -> String {
     format!(
         "the store stops if it loses {} of its {voters} voters: add one (with `tamada init add`, or `tamada voter`), or \
          remove one",

@@ -31,9 +31,13 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct VoterConfig {
     /// Shown in the status.
     pub name: Option<String>,
+    /// Where the keys of its cluster are. Names are unique only among the nodes with one prefix.
+    pub key_prefix: Option<String>,
     /// Admits the node once without an invitation, and lets the Raft leader promote it.
     pub join_id: Option<String>,
     pub never_bootstraps: bool,
+    /// While this file exists, a node without partners ignores `never_bootstraps`. A node with a store deletes it.
+    pub bootstrap_permit: Option<PathBuf>,
     pub data_dir: PathBuf,
     /// The address at which other nodes reach this one.
     pub self_addr: String,
@@ -199,6 +203,8 @@ async fn begin(config: VoterConfig) -> Result<(Arc<Node>, impl Future<Output = (
         changing: tokio::sync::Mutex::default(),
         has_joined: false.into(),
         join_error: Mutex::default(),
+        seed_warning: Mutex::default(),
+        predecessor: Mutex::default(),
     });
     // This cannot fail, because the slot was created above.
     let _ = node_slot.set(node.clone());

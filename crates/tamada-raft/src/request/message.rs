@@ -185,6 +185,8 @@ struct Member {
     behind: Option<u64>,
     #[prost(string, optional, tag = "6")]
     name: Option<String>,
+    #[prost(string, optional, tag = "7")]
+    key_prefix: Option<String>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -407,6 +409,7 @@ impl From<MemberStatus> for Member {
             member.last_contact.map(|last_contact| u64::try_from(last_contact.as_millis()).unwrap_or(u64::MAX));
         Self {
             name: member.name,
+            key_prefix: member.key_prefix,
             address: member.address,
             node: member.node,
             voter: member.voter,
@@ -421,6 +424,7 @@ impl From<Member> for MemberStatus {
         let last_contact = member.last_contact_ms.map(Duration::from_millis);
         Self {
             name: member.name,
+            key_prefix: member.key_prefix,
             address: member.address,
             node: member.node,
             voter: member.voter,

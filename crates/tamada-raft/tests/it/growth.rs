@@ -38,7 +38,7 @@ async fn a_learner_takes_a_free_vote_and_returns_only_with_a_new_join_id() {
     value(&voters.client(0), "a").await;
     remove(&voters, 0, new).await;
     voters.start(new);
-    voters.warning(new, "not a member").await;
+    voters.warning(new, "was removed, and is not a member").await;
     voters.stop(new);
     voters.each[new].config.join_id = Some("again".to_owned());
     voters.start(new);
@@ -48,7 +48,7 @@ async fn a_learner_takes_a_free_vote_and_returns_only_with_a_new_join_id() {
     voters.stop(new);
     voters.lose_disk(new);
     voters.start(new);
-    voters.warning(new, "not a member").await;
+    voters.warning(new, "not a member of this store, and its raft.join has been used").await;
 }
 
 #[tokio::test]
@@ -87,7 +87,44 @@ async fn nodes_and_clients_outlive_their_seeds() {
     let successor = add(&mut voters, "c");
     voters.warning(successor, "c is running at").await;
     voters.stop(c);
+    voters.stop(successor);
+    voters.start(successor);
+    voters.warning(successor, "does not answer for 60 s").await;
+    tokio::time::sleep(Duration::from_secs(40)).await;
+    voters.until_members(b, &[a, b, c], &[]).await;
     voters.until_members(b, &[a, b, successor], &[]).await;
+}
+
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn a_node_with_the_same_name_costs_no_live_voter() {
+    let mut voters = Voters::new(2).await;
+    let original = add(&mut voters, "c");
+    voters.until_members(original, &[0, 1, original], &[]).await;
+    voters.stop(original);
+    let copy = add(&mut voters, "c");
+    voters.warning(copy, "does not answer for 60 s").await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    voters.start(original);
+    voters.warning(copy, "c is running at").await;
+
+    voters.stop(copy);
+    voters.each[copy].config.key_prefix = Some("/service/other".to_owned());
+    voters.start(copy);
+    let status = voters.until_members(copy, &[0, 1, original], &[copy]).await;
+    assert!(status.members.iter().any(|member| member.key_prefix == voters.each[copy].config.key_prefix));
+}
+
+#[tokio::test]
+async fn a_permit_bootstraps_one_store() {
+    let mut voters = Voters::prepared(1);
+    let config = &mut voters.each[0].config;
+    let permit = config.data_dir.join("permit");
+    (config.never_bootstraps, config.bootstrap_permit) = (true, Some(permit.clone()));
+    voters.start(0);
+    voters.warning(0, "create the file").await;
+    std::fs::write(&permit, "").unwrap();
+    voters.until(0, "the permit is used", |status| status.cluster != 0 && !permit.exists()).await;
 }
 
 #[tokio::test]
@@ -103,9 +140,10 @@ async fn a_seed_that_serves_another_store_does_not_refuse_a_node_that_waits_for_
     let (mut voters, other) = tokio::join!(Voters::new(3), Voters::new(1));
     let follower = (voters.leader(0).await + 1) % 3;
     (0..3).for_each(|step| voters.stop((follower + step) % 3));
-    voters.each[follower].config.partner_addrs.push(other.address(0));
+    voters.each[follower].config.partner_addrs = vec![other.address(0)];
     voters.start(follower);
     voters.until(follower, "it has read its log", |status| status.members.len() == 3).await;
+    voters.warning(follower, "if they have left it, update the list").await;
     for _ in 0..3 {
         let read = voters.client(follower).read(vec![], Consistency::Linearizable, Duration::from_millis(300)).await;
         assert!(matches!(read, Err(StoreError::Unreachable(_))), "{:?}", read.err());

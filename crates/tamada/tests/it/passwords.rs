@@ -75,8 +75,7 @@ fn rotate_everything(hosts: &Hosts) {
 fn set_and_remove_the_webhook(hosts: &Hosts) {
     let set = "tamadactl notify webhook http://10.0.0.4:8065/t0ken";
     refused(hosts, 0, "tamadactl notify webhook chat", "is not an http or https URL");
-    refused(hosts, WITNESS, set, "run this on a database host");
-    hosts.succeeds(0, set);
+    hosts.succeeds(WITNESS, set);
     refused(hosts, WITNESS, "tamadactl notify test", "db2: webhook failed");
     let settings = hosts.succeeds(0, "tamadactl show-config --effective");
     assert!(settings.contains("notify.webhook") && !settings.contains("t0ken"), "{settings}");

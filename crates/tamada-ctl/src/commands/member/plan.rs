@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tamada_diagnose::store::NodeStatuses;
 use tamada_model::document::{boolean, scalar_text};
-use tamada_model::{Cluster, Member, MemberName, Role, Settings};
+use tamada_model::{Cluster, Member, MemberName, Settings};
 use tamada_net::address::{split, unbracket};
 use tamada_raft::StoreStatus;
 
@@ -22,19 +22,22 @@ pub struct Node {
     pub id: u64,
     pub address: String,
     name: Option<String>,
+    /// The key prefix of the cluster that it belongs to, if that is not this one.
+    other_cluster: Option<String>,
     is_voter: bool,
     is_leader: bool,
     is_healthy: bool,
 }
 
 impl Node {
-    pub fn all(statuses: &NodeStatuses) -> Vec<Self> {
+    pub fn all(statuses: &NodeStatuses, key_prefix: &str) -> Vec<Self> {
         let members = statuses.of_majority().into_iter().flat_map(|status| &status.members);
         let leader = statuses.of_majority().and_then(|status| status.leader.as_ref());
         let node = |member: &tamada_raft::MemberStatus| Self {
             id: member.node,
             address: member.address.clone(),
             name: member.name.clone(),
+            other_cluster: member.key_prefix.clone().filter(|prefix| prefix != key_prefix),
             is_voter: member.voter,
             is_leader: leader == Some(&member.address),
             is_healthy: statuses.problem_of(&member.address).is_none(),
@@ -48,6 +51,9 @@ impl Node {
 
     /// A node of an older release has no name. It belongs to the member on its host, if that has only one of each.
     fn member(&self, cluster: &Cluster, nodes: &[Self]) -> MemberName {
+        if self.other_cluster.is_some() {
+            return MemberName::new(&self.address);
+        }
         let mut members = cluster.hosts_by_member();
         members.retain(|_, host| host.eq_ignore_ascii_case(self.host()));
         let is_unique = members.len() == 1 && nodes.iter().filter(|node| node.host() == self.host()).count() == 1;
@@ -97,11 +103,16 @@ pub fn find(named: &NamedCluster, nodes: &[Node], word: &str) -> Result<Target, 
     let mut removals = cluster.roster.iter().flat_map(|roster| &roster.value.removed);
     let removed = removals.find(|(other, removal)| **other == name || removal.node.as_deref().is_some_and(is_at));
     let (name, node) = match (&matching[..], removed) {
+        ([Node { address, other_cluster: Some(other), .. }], _) => {
+            let failure = Failure::Command(format!("The node {address} belongs to another cluster, {other}"));
+            return Err(failure.with_hints(["name that cluster in the command".to_owned()]));
+        }
         ([node], _) => (node.member(cluster, nodes), Some((*node).clone())),
         ([], _) if databases.contains(&name) => (name.clone(), None),
         ([], Some((name, _))) => (name.clone(), None),
         ([], None) => {
-            let known: BTreeSet<_> = nodes.iter().map(|node| node.member(cluster, nodes)).chain(databases).collect();
+            let own = nodes.iter().filter(|node| node.other_cluster.is_none());
+            let known: BTreeSet<_> = own.map(|node| node.member(cluster, nodes)).chain(databases).collect();
             let known: Vec<_> = known.iter().map(MemberName::as_str).collect();
             let hint = (!known.is_empty()).then(|| format!("the members are: {}", known.join(", ")));
             let has_unnamed = nodes.iter().any(|node| known.contains(&node.address.as_str()));
@@ -122,13 +133,9 @@ pub fn find(named: &NamedCluster, nodes: &[Node], word: &str) -> Result<Target, 
 pub fn leader_change(named: &NamedCluster) -> Option<String> {
     let cluster = &named.cluster;
     let is_requested = cluster.failover.as_ref().is_some_and(|request| request.value.scheduled_at.is_none());
-    let is_unsettled = is_requested || !cluster.leader_member().is_some_and(is_running_leader);
+    let is_unsettled = is_requested || cluster.running_leader().is_none();
     (is_unsettled && !named.mode().pause && cluster.active_pitr().is_none())
         .then(|| "a running leader, without which no database is removed".to_owned())
-}
-
-pub fn is_running_leader(member: &Member) -> bool {
-    member.is_running() && matches!(member.role, Some(Role::Primary | Role::StandbyLeader))
 }
 
 pub fn check(named: &NamedCluster, nodes: &[Node], target: &Target) -> Result<(), Failure> {
@@ -311,6 +318,7 @@ mod tests {
             id,
             address: address.into(),
             name: name.map(Into::into),
+            other_cluster: None,
             is_voter: true,
             is_leader: false,
             is_healthy: id < 3,
@@ -324,10 +332,34 @@ mod tests {
     }
 
     #[test]
+    fn a_node_of_another_cluster_is_neither_a_witness_nor_a_member() {
+        let nodes = ["a", "x"].map(|name| Node {
+            id: 0,
+            address: format!("{name}9:1"),
+            name: Some(name.into()),
+            other_cluster: Some("/service/other".into()),
+            is_voter: true,
+            is_leader: false,
+            is_healthy: true,
+        });
+        for (word, expected) in [("a", "Ok(None)"), ("x", "the members are: a, b, c"), ("x9", "another cluster")] {
+            let found = format!("{:?}", find(&cluster(json!({})), &nodes, word).map(|target| target.node));
+            assert!(found.contains(expected), "{word}: {found}");
+        }
+    }
+
+    #[test]
     fn a_running_node_is_not_that_of_a_lost_member() {
         let owner = |is_healthy| {
-            let nodes =
-                [Node { id: 0, address: "h3:1".into(), name: None, is_voter: true, is_leader: false, is_healthy }];
+            let nodes = [Node {
+                id: 0,
+                address: "h3:1".into(),
+                name: None,
+                other_cluster: None,
+                is_voter: true,
+                is_leader: false,
+                is_healthy,
+            }];
             nodes[0].member(&cluster(json!({})).cluster, &nodes).to_string()
         };
         assert_eq!([false, true].map(owner), ["c", "h3:1"]);
@@ -340,6 +372,7 @@ mod tests {
                 id,
                 address: String::new(),
                 name: None,
+                other_cluster: None,
                 is_voter: true,
                 is_leader: id == leader,
                 is_healthy: id < healthy,

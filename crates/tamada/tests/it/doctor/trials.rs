@@ -65,10 +65,7 @@ fn wrong_credentials_and_a_lost_member_are_found() {
         let expected: [&[&str]; 3] = [&["member-absent", &cure], &["dcs-node-down"], &["failover-impossible"]];
         wait_for_only(|| doctor_on(&hosts, 2), &expected);
         hosts.succeeds(leader, &format!("{cure} --force"));
-        wait_for_only(
-            || doctor_on(&hosts, 2),
-            &[&["dcs-alarm", "2 voters"], &["dcs-not-redundant"], &["failover-impossible"]],
-        );
+        wait_for_only(|| doctor_on(&hosts, 2), &[&["dcs-not-redundant", "2 voters"], &["failover-impossible"]]);
     });
 }
 

@@ -9,7 +9,7 @@ use crate::cluster::{clock, wait};
 const NAMES: [&str; 3] = ["db1", "db2", "witness"];
 
 /// `expected` has `NAME@HOST` for each node by address, and a `?` after a learner.
-fn wait_for_nodes(hosts: &Hosts, host: usize, expected: &str) {
+pub fn wait_for_nodes(hosts: &Hosts, host: usize, expected: &str) {
     wait(&format!("the store has the nodes {expected}, and no warning"), || {
         let output = hosts.run(host, "tamadactl store status -f json 2>&1").ok()?;
         let rows: Vec<serde_json::Value> = serde_json::from_str(&output).ok()?;
@@ -129,6 +129,7 @@ fn an_update_changes_only_addresses_and_certificates() {
         hosts.succeeds(0, "grep 'bootstrap: false' main/db3/tamada.yml && grep 10.9.0.1:2222 main/db3/tamada.yml");
 
         let grow = "tamada init --name one db1=10.0.0.1 && tamada init add one db2=10.0.0.2";
-        assert!(hosts.succeeds(0, grow).contains("`tamada init replace one db1`"));
+        assert!(hosts.succeeds(0, grow).contains("any earlier copy of one/db1"));
+        hosts.succeeds(0, "grep 10.0.0.2:2222 one/db1/tamada.yml && ! grep 'bootstrap: false' one/db1/tamada.yml");
     });
 }
