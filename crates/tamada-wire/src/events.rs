@@ -51,6 +51,11 @@ pub enum Kind {
     Switchover,
     NoLeader,
     LeaderBack,
+    /// The same leader runs again, after an outage that was too short for `no-leader`.
+    LeaderInterrupted,
+    /// A witness sends these two, and no member stores them.
+    DatabasesLost,
+    DatabasesBack,
     MemberLost,
     MemberBack,
     MemberRemoved,
@@ -101,6 +106,9 @@ impl Kind {
         use Severity::*;
         match self {
             NoLeader => (Critical, Some(LeaderBack)),
+            LeaderInterrupted => (Warning, None),
+            DatabasesLost => (Critical, Some(DatabasesBack)),
+            DatabasesBack => (Info, None),
             DcsLost => (Critical, Some(DcsBack)),
             Stall => (Critical, Some(StallEnded)),
             MemberLost => (Warning, Some(MemberBack)),

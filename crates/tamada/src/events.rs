@@ -10,6 +10,7 @@ mod exchange;
 mod file;
 mod inspect;
 mod send;
+pub mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -35,8 +35,10 @@ async fn vote(mut config_files: VoterConfig, log: log::Handle) -> Result<Exit, F
     }
     let mut signals = Signals::new().map_err(FatalError::new)?;
     let node = EmbeddedNode::start(&config_files.checked.raft).await.map_err(FatalError)?;
-    tracing::info!("voting in the embedded store as {}", config_files.checked.voter.self_addr);
+    tracing::info!("started the embedded store's node {}", config_files.checked.voter.self_addr);
     process::notify_ready();
+    let settings = tokio::sync::watch::Sender::new(config_files.checked.clone());
+    crate::events::witness::start(node.client(), settings.subscribe());
     let data_dir = config_files.checked.voter.data_dir.clone();
     let mut removed = std::pin::pin!(crate::roster::witness::removed(node.client(), &data_dir));
     loop {
@@ -44,7 +46,7 @@ async fn vote(mut config_files: VoterConfig, log: log::Handle) -> Result<Exit, F
             () = &mut removed => break,
             signal = signals.next() => match signal {
                 Signal::Stop => break,
-                Signal::Reload => config_files.reload(&log),
+                Signal::Reload => { config_files.reload(&log); settings.send_replace(config_files.checked.clone()); }
             },
             reason = node.failure() => return Err(FatalError(reason)),
         }
@@ -65,7 +67,7 @@ impl VoterConfig {
         Ok(Self { local, checked })
     }
 
-    /// Only the log settings can change while the voter runs. An invalid file changes nothing.
+    /// Only `log`, `notify` and `secrets` can change while the voter runs. An invalid file changes nothing.
     fn reload(&mut self, log: &log::Handle) {
         process::notify_reloading();
         let read = self.local.reload().unwrap_or_else(|| Ok(self.local.clone()));

@@ -14,7 +14,7 @@ use super::{Shared, replace, send};
 /// The time that each member has before the next one sends too. It covers an attempt and an exchange.
 const TURN: Duration = send::TIMEOUT.saturating_add(Duration::from_secs(5));
 const LONGEST_RETRY: Duration = Duration::from_secs(3600);
-const MAX_AGE_SECONDS: f64 = 86_400.0;
+pub const MAX_AGE_SECONDS: f64 = 86_400.0;
 
 /// An event that has not been sent.
 struct Unsent {
@@ -27,9 +27,13 @@ impl Unsent {
     fn due_at(&self, senders_before: usize) -> Mono {
         match self.failures {
             0 => self.since + TURN * senders_before as u32,
-            failures => self.since + LONGEST_RETRY.min(Duration::from_secs(2u64.saturating_pow(failures))),
+            failures => self.since + retry_delay(failures),
         }
     }
+}
+
+pub fn retry_delay(failures: u32) -> Duration {
+    LONGEST_RETRY.min(Duration::from_secs(2u64.saturating_pow(failures)))
 }
 
 /// Records when a channel is turned on, so that it gets no earlier events.

@@ -4,6 +4,7 @@
 //! starts, or a new leader, neither repeats nor forgets a condition.
 
 mod conditions;
+mod interruption;
 mod leader;
 mod operations;
 #[cfg(test)]
@@ -79,11 +80,12 @@ pub struct Detector {
     /// need not start over.
     since: BTreeMap<(Kind, Option<String>), Waiting>,
     leaders: leader::Tracker,
+    interruptions: interruption::Tracker,
 }
 
 impl Detector {
     pub fn new(last_leader: Option<MemberName>) -> Self {
-        Self { since: BTreeMap::new(), leaders: leader::Tracker::new(last_leader) }
+        Self { since: BTreeMap::new(), leaders: leader::Tracker::new(last_leader), interruptions: Default::default() }
     }
 
     pub fn leader(&self) -> Option<&MemberName> {
@@ -105,6 +107,7 @@ impl Detector {
             }
             of_cluster = conditions::of_cluster(input, cluster, inspected.redundancy.as_ref());
         }
+        events.extend(self.interruptions.step(input));
         let own =
             conditions::of_this_member(input, inspected).into_iter().map(|finding| (finding, input.rank.is_some()));
         let before = std::mem::take(&mut self.since);
@@ -149,6 +152,6 @@ impl Input<'_> {
     }
 }
 
-fn id(kind: Kind, number: impl std::fmt::LowerHex, subject: &str) -> String {
+pub fn id(kind: Kind, number: impl std::fmt::LowerHex, subject: &str) -> String {
     format!("{}-{number:x}{:08x}", word(kind), crc32fast::hash(subject.as_bytes()))
 }

@@ -37,12 +37,15 @@ pub fn destination(notify: &NotifyConfig, channel: Channel) -> Option<&Secret> {
 }
 
 pub(super) async fn send(shared: &Shared, channel: Channel, event: &Event) -> Result<(), SendError> {
-    let layers = shared.layers();
-    let destination = destination(&layers.checked.notify, channel).ok_or(SendError::TurnedOff)?.expose();
+    send_to(&shared.layers().checked.notify, &shared.scope, channel, event).await
+}
+
+pub async fn send_to(notify: &NotifyConfig, scope: &str, channel: Channel, event: &Event) -> Result<(), SendError> {
+    let destination = destination(notify, channel).ok_or(SendError::TurnedOff)?.expose();
     // A notification may be hours late, so it has the time.
     let at = tamada_wire::time::ZonedTime::utc(event.at).format("%Y-%m-%d %H:%M:%S");
-    let text = one_line(&format!("Cluster {}, {at} UTC: {}", shared.scope, event.text));
-    let mut fields = event.notification(&shared.scope);
+    let text = one_line(&format!("Cluster {scope}, {at} UTC: {}", event.text));
+    let mut fields = event.notification(scope);
     match channel {
         Channel::Command => Ok(run_shell(destination, &(text + "\n"), environment(&fields), TIMEOUT).await?),
         Channel::Webhook => {

@@ -14,7 +14,7 @@ const WEBHOOK: &str = "webhook: 'http://10.0.0.4:8065/hooks/t0ken'";
 const COMMAND: &str = r#"command: 'echo "$TAMADA_EVENT_KIND $TAMADA_EVENT_CAUSE $(cat)" >> ~/mail'"#;
 
 /// A webhook on the spare host. It refuses the first `failover`, and keeps what it accepts.
-fn webhook(hosts: &Hosts) -> Arc<Mutex<Vec<Value>>> {
+pub fn webhook(hosts: &Hosts) -> Arc<Mutex<Vec<Value>>> {
     let (machine, accepted) = (hosts.cluster.testbed.machine(3), Arc::<Mutex<Vec<Value>>>::default());
     let (listener, kept) = (machine.block_on(TcpListener::bind("10.0.0.4:8065")).unwrap(), accepted.clone());
     machine.start(async move {

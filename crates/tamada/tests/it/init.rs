@@ -5,6 +5,7 @@ mod adopt;
 mod changes;
 mod hba;
 pub mod hosts;
+mod store;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -7,7 +7,7 @@ use tamada_diagnose::doctor::Redundancy;
 use tamada_model::{Cluster, Member, State};
 use tamada_wire::events::Kind;
 
-use super::{Check, Finding, Input, Inspected, leader};
+use super::{Check, Finding, Input, Inspected};
 
 /// It follows the `ttl` in which a key expires, and covers a restart of an agent or an election.
 const LOST: Duration = Duration::from_secs(10);
@@ -110,7 +110,7 @@ fn leadership(found: &mut Findings<'_>, cluster: &Cluster) {
     let report = found.0.report;
     let busy = if report.pause { MAINTENANCE } else { LEADER_BUSY };
     match cluster.leader_name() {
-        Some(name) if leader::is_serving(cluster) => {
+        Some(name) if cluster.running_leader().is_some() => {
             found.is_over(Kind::NoLeader, None, format_args!("the cluster has a running leader again: {name}"));
         }
         Some(name) => {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{Cluster, FailoverKind, HistoryEntry, Loss, Lsn, MemberName, Mono, Now, Role, Wall};
+use tamada_model::{Cluster, FailoverKind, HistoryEntry, Loss, Lsn, MemberName, Mono, Now, Wall};
 use tamada_wire::events::{Cause, DataLoss, Event, EventList, Kind, LeaderChange, word};
 
 use super::Input;
@@ -53,11 +53,6 @@ struct Handover {
     shutdown: Option<Place>,
     /// One from before the leader served, which stays in `/status` until the leader publishes a position.
     earlier_shutdown: Option<Place>,
-}
-
-pub fn is_serving(cluster: &Cluster) -> bool {
-    let leader = cluster.leader_member();
-    leader.is_some_and(|key| key.is_running() && matches!(key.role, Some(Role::Primary | Role::StandbyLeader)))
 }
 
 fn last_promotion(cluster: &Cluster) -> Option<&HistoryEntry> {
@@ -114,7 +109,7 @@ impl Tracker {
     fn follow(&mut self, input: &Input<'_>, cluster: &Cluster) {
         let (now, ttl) = (input.now.mono, input.report.ttl);
         self.handover.is_watched &= self.last_read.replace(now).is_some_and(|last| now.since(last) < ttl + MAX_GAP);
-        let serving = cluster.leader_name().filter(|_| is_serving(cluster));
+        let serving = cluster.running_leader();
         // The leader after a bootstrap or a recovery succeeds no other.
         let starts_anew = cluster.is_bootstrapping() || cluster.active_pitr().is_some();
         if let Some(to) = self.handover.successor.clone() {

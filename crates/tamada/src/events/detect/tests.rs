@@ -192,6 +192,14 @@ fn restarts_raise_no_alarm_unless_they_go_on() {
 }
 
 #[test]
+fn an_outage_without_a_failover_is_recorded() {
+    let mut b = Watcher { rank: 1, ..Watcher::new() };
+    assert_eq!(b.sees(15, cluster("a", "a:stopping b", &[])) + &b.sees(7, cluster("", "b", &[])), "");
+    assert_eq!(b.sees(100, cluster("a", "a b", &[])), "leader-interrupted");
+    assert_eq!(b.last_text(), "the leader a was down for about 22 s, and runs again without a failover");
+}
+
+#[test]
 fn conditions_begin_and_end_once() {
     let mut b = Watcher::new();
     assert_eq!(b.sees(100, cluster("", "a:stalled b", &[])), "stall no-leader");

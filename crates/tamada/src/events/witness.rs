@@ -1,0 +1,138 @@
+//! A witness reports the one thing that no member can: that all of them are gone.
+//!
+//! The store has usually lost its majority with them, so the witness reads only its own copy of the keys.
+
+use std::time::Duration;
+
+use tamada_clock as clock;
+use tamada_config::VoterSettings;
+use tamada_config::secrets::Sealed;
+use tamada_raft::{Client, KeyValue, Keys};
+use tamada_wire::events::{Channel, Event, Kind, one_line, word};
+use tamada_wire::keys::{INITIALIZE, MEMBERS, SECRETS};
+use tokio::sync::{broadcast, watch};
+use tokio::time::sleep;
+
+use super::send::{SendError, send_to};
+use super::{deliver, detect};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// So many checks in a row outlast an election, and the restart of an agent.
+const CHECKS_UNTIL_LOST: u32 = 4;
+/// Older unsent events are dropped.
+const QUEUE: usize = 8;
+
+#[derive(Clone)]
+struct Witness {
+    client: Client,
+    settings: watch::Receiver<VoterSettings>,
+    name: String,
+    scope: String,
+    key_prefix: String,
+}
+
+enum Databases {
+    Running,
+    /// With the evidence.
+    Lost(String),
+    Unknown,
+}
+
+/// Does nothing if the file names no cluster.
+pub fn start(client: Client, settings: watch::Receiver<VoterSettings>) {
+    let VoterSettings { scope, voter, .. } = settings.borrow().clone();
+    let Some((scope, key_prefix)) = scope.zip(voter.key_prefix) else { return };
+    let witness = Witness { client, settings, name: voter.name.unwrap_or(voter.self_addr), scope, key_prefix };
+    let events = broadcast::Sender::new(QUEUE);
+    for channel in [Channel::Webhook, Channel::Command] {
+        tokio::spawn(witness.clone().deliver(channel, events.subscribe()));
+    }
+    tokio::spawn(witness.detect(events));
+}
+
+impl Witness {
+    fn keys(&self, name: &str) -> Vec<KeyValue> {
+        self.client.local_copy(Keys::prefix(format!("{}/{name}", self.key_prefix).as_bytes()))
+    }
+
+    async fn databases(&self) -> Databases {
+        if self.keys(INITIALIZE).is_empty() || self.client.is_refused() {
+            return Databases::Unknown;
+        }
+        let Some(problem) = self.client.local_problem() else {
+            return match self.keys(MEMBERS).is_empty() {
+                true => Databases::Lost("all member keys have expired".to_owned()),
+                false => Databases::Running,
+            };
+        };
+        match self.client.status(CHECK_INTERVAL).await {
+            Ok(own) if !own.quorum && !own.is_cut_off && own.disk_problem.is_none() => Databases::Lost(problem),
+            Ok(_) | Err(_) => Databases::Unknown,
+        }
+    }
+
+    async fn detect(self, events: broadcast::Sender<Event>) {
+        let (mut open, mut failed_checks) = (None, 0_u32);
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let databases = self.databases().await;
+            failed_checks = if matches!(databases, Databases::Lost(_)) { failed_checks.saturating_add(1) } else { 0 };
+            let event = match databases {
+                Databases::Lost(evidence) if open.is_none() && failed_checks >= CHECKS_UNTIL_LOST => {
+                    let event = self.event(Kind::DatabasesLost, &format!("sees no working database: {evidence}"));
+                    open = Some(event.id.clone());
+                    event
+                }
+                Databases::Running if open.is_some() => Event {
+                    ends: Vec::from_iter(open.take()),
+                    ..self.event(Kind::DatabasesBack, "sees a member again")
+                },
+                Databases::Lost(_) | Databases::Running | Databases::Unknown => continue,
+            };
+            tracing::info!("recorded the event {}: {}", event.id, event.text);
+            let _ = events.send(event);
+        }
+    }
+
+    fn event(&self, kind: Kind, what: &str) -> Event {
+        let at = clock::now().wall;
+        Event {
+            id: detect::id(kind, at.micros(), &self.name),
+            at,
+            kind,
+            subject: None,
+            text: one_line(&format!("{} {what}", self.name)),
+            change: None,
+            ends: Vec::new(),
+            recorded_by: self.name.clone(),
+            sent: Default::default(),
+        }
+    }
+
+    /// One event at a time, so that an end does not overtake its beginning.
+    async fn deliver(self, channel: Channel, mut events: broadcast::Receiver<Event>) {
+        loop {
+            match events.recv().await {
+                Ok(event) => self.send(channel, &event).await,
+                Err(broadcast::error::RecvError::Lagged(_)) => {}
+                Err(broadcast::error::RecvError::Closed) => return,
+            }
+        }
+    }
+
+    async fn send(&self, channel: Channel, event: &Event) {
+        let mut failures = 0;
+        while clock::now().wall.seconds_from(event.at) < deliver::MAX_AGE_SECONDS {
+            let sealed = self.keys(SECRETS).first().map(|key| Sealed::parse(&String::from_utf8_lossy(&key.value)));
+            let notify = self.settings.borrow().notify(&sealed.unwrap_or_default());
+            match send_to(&notify, &self.scope, channel, event).await {
+                Ok(()) | Err(SendError::TurnedOff) => return,
+                Err(error) => {
+                    tracing::warn!("could not send the event {} with notify.{}: {error}", event.id, word(channel))
+                }
+            }
+            failures += 1;
+            sleep(deliver::retry_delay(failures)).await;
+        }
+    }
+}
