@@ -25,6 +25,8 @@ pub(crate) struct Disk {
     pub records: ThreadLimit,
     /// For the installed programs, whose volume may hang while that of the data does not.
     pub programs: ThreadLimit,
+    /// For the standbys' requests for the manifest of a major upgrade.
+    pub manifest: ThreadLimit,
 }
 
 /// Limits the number of threads, so that work which is repeated while a volume hangs cannot exhaust the host.
@@ -46,6 +48,7 @@ impl Default for Disk {
             cycle_work: limit(4),
             records: limit(1),
             programs: limit(1),
+            manifest: limit(2),
         }
     }
 }

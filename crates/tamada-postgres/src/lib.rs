@@ -52,6 +52,7 @@ mod synchronous;
 #[cfg(test)]
 mod testing;
 mod tools;
+mod upgrade;
 mod wal;
 mod watch;
 
@@ -74,3 +75,4 @@ pub use shell_words::split as split_command;
 pub use storage::DiskSpace;
 pub use supervisor::Postgres;
 pub use tools::has_waldump;
+pub use upgrade::manifest::{FetchError, ManifestSource};

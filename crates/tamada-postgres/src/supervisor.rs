@@ -48,6 +48,7 @@ pub(crate) struct Inner {
     pub callbacks: Callbacks,
     pub watches: crate::watch::Watches,
     pub kept_wal: crate::kept_wal::KeptWal,
+    pub manifest_source: std::sync::OnceLock<crate::ManifestSource>,
     /// The running postmaster, if one is known.
     pub postmaster: watch::Sender<Option<Arc<Postmaster>>>,
     /// The kept connection of the monitoring query, with the pid of its postmaster. `None` while it is in use or
@@ -308,6 +309,7 @@ impl Postgres {
             callbacks: Callbacks::default(),
             watches: Default::default(),
             kept_wal: Default::default(),
+            manifest_source: Default::default(),
             postmaster: watch::Sender::new(None),
             heartbeat: Mutex::new(None),
             monitoring: tokio::sync::Mutex::new(()),

@@ -79,6 +79,11 @@ pub enum Kind {
     RecoveryFailed,
     RecoveryCompleted,
     RecoveryAborted,
+    UpgradeStarted,
+    UpgradeCompleted,
+    UpgradeAborted,
+    UpgradeRolledBack,
+    UpgradeFinalized,
     /// It is sent, and never stored.
     Test,
 }
@@ -120,6 +125,9 @@ impl Kind {
             CertificateExpiring => (Warning, Some(CertificateRenewed)),
             DcsNodeLost => (Warning, Some(DcsNodeBack)),
             RecoveryStarted => (Warning, Some(RecoveryCompleted)),
+            UpgradeStarted => (Warning, Some(UpgradeCompleted)),
+            UpgradeAborted | UpgradeRolledBack => (Warning, None),
+            UpgradeCompleted | UpgradeFinalized => (Info, None),
             Failover | RecoveryFailed => (Critical, None),
             FailoverLoss => (Warning, None),
             Switchover | LeaderBack | MemberBack | MemberRemoved | FailoverPossible | StallEnded | ArchivingWorks

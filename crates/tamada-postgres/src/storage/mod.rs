@@ -28,6 +28,7 @@ use crate::markers::{self, Marker, Markers};
 pub(crate) use appeared::{Baseline, Replaces};
 pub(crate) use fingerprint::{forget_harmless_rewind, rewind_baseline, size_of_cluster};
 pub(crate) use layout::Layout;
+pub(crate) use ownership::{is_cluster_data, is_wal};
 
 /// The space on a file system. Blocks that are reserved for root count as neither used nor free.
 pub struct DiskSpace {

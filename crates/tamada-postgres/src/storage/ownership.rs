@@ -33,7 +33,7 @@ const FILE_PARAMETERS: [(&str, Option<&str>); 8] = [
     ("ident_file", None),
 ];
 
-pub(super) fn is_cluster_data(name: &str) -> bool {
+pub(crate) fn is_cluster_data(name: &str) -> bool {
     DATA.split_whitespace().any(|known| known == name)
 }
 
@@ -45,7 +45,7 @@ pub(super) fn is_managed(name: &str) -> bool {
         || [STAGING, tree::PARTIAL].contains(&name)
 }
 
-pub(super) fn is_wal(name: &str) -> bool {
+pub(crate) fn is_wal(name: &str) -> bool {
     let stem = name.split('.').next().unwrap_or_default();
     let is_hex = stem.bytes().all(|byte| byte.is_ascii_hexdigit());
     (is_hex && (stem.len() == 24 || (stem.len() == 8 && name.contains(".history"))))
