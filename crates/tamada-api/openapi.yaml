@@ -518,6 +518,64 @@ paths:
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}
 
+  /tamada/beside:
+    post:
+      operationId: beside
+      summary: Restore, show or discard a copy on this member's host
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [action]
+              properties:
+                action: {type: string, enum: [start, status, discard, archive]}
+                target_time: {type: string}
+                target_lsn: {type: string}
+                target_name: {type: string}
+                set: {type: string}
+                timeline: {type: integer}
+                port: {type: integer}
+                keep: {type: integer, description: Seconds until a ready copy is removed}
+                dry_run: {type: boolean}
+                archive_wal: {type: boolean, description: Whether a dry run accepts WAL that is not archived yet}
+      responses:
+        "200":
+          description: The copy, if there is one
+          content:
+            application/json:
+              schema:
+                type: object
+                properties:
+                  copy:
+                    type: object
+                    required: [state, target, set, timeline, size, directory, port]
+                    properties:
+                      state: {type: string, enum: [planned, working, ready, failed]}
+                      target: {type: string}
+                      set: {type: string}
+                      timeline: {type: integer}
+                      size: {type: integer}
+                      directory: {type: string}
+                      port: {type: integer}
+                      progress: {type: string}
+                      error: {type: string}
+                      expires_at: {type: string}
+                      last_commit: {type: string}
+                      connect: {type: string}
+                      copy_back: {type: string}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403":
+          description: Access is denied, or the API requires no authentication
+          content: {text/html: {schema: {type: string}}}
+        "409":
+          description: It is refused, with the reason
+          content: {text/html: {schema: {type: string}}}
+        "4XX": {$ref: "#/components/responses/UnreadableBody"}
+
   /tamada/pitr:
     post:
       operationId: pitr

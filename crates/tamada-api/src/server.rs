@@ -6,6 +6,7 @@
 mod access;
 mod agent_handle;
 mod backups;
+mod beside;
 mod body;
 mod connection;
 mod dashboard;
@@ -37,6 +38,7 @@ use tokio::sync::watch;
 use tracing::{error, info, warn};
 
 pub use agent_handle::{AgentHandle, CatalogFuture, CheckFuture, Inquiry, ReplyFuture};
+pub use beside::{BesideRequest, BesideStart};
 pub use dashboard::DashboardReply;
 pub use events::EventsRequest;
 pub use health::is_healthy_replica;

@@ -46,6 +46,12 @@ impl Addresses {
         }
     }
 
+    /// For a server that has nothing but a socket in this directory.
+    pub fn of_socket(directory: &Path, port: u16) -> Self {
+        let socket = Listener::Known(Host::Socket(directory.into()));
+        Self { queries: socket.clone(), replication: socket, port }
+    }
+
     /// The host of a server that runs on `port`.
     pub fn host(&self, protocol: Protocol, port: u16) -> Host {
         let listener = match protocol {

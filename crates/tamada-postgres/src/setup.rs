@@ -22,7 +22,7 @@ impl Postgres {
             return Err(SetupError::RunsAsRoot);
         }
         let version = Self::check_setup(&config).await?;
-        Ok(Self::new(config, version))
+        Ok(Self::new(config, version.major()))
     }
 
     /// Checks the programs and the data directory, and changes nothing. Root may call it for another user.

@@ -60,6 +60,8 @@ pub(crate) struct Inner {
     pub listing_backups: tokio::sync::Mutex<()>,
     /// Held while pgBackRest reads the WAL archive too.
     pub reading_archive: tokio::sync::Mutex<()>,
+    /// Held while the copy of a verification exists.
+    pub verifying: tokio::sync::Mutex<()>,
     /// Held while the flag file of the implied `restore_command` is created or removed.
     pub changing_wal_flag: Arc<tokio::sync::Mutex<()>>,
     /// The number of running jobs. While there is one, probes do not change the role or state.
@@ -242,7 +244,7 @@ impl Postgres {
         config_lock.map(Arc::new).map_err(|_| crate::PgError::TimedOut(CONFIG_LOCK_TIMEOUT))
     }
 
-    pub(crate) fn new(config: PostgresConfig, program_version: PgVersion) -> Self {
+    pub(crate) fn new(config: PostgresConfig, major: PgMajor) -> Self {
         let shared = SharedState {
             role: Role::Uninitialized,
             state: State::Stopped,
@@ -302,7 +304,7 @@ impl Postgres {
             major: None,
         };
         Self(Arc::new(Inner {
-            tools: Tools::new(&config).of(program_version.major()),
+            tools: Tools::new(&config).of(major),
             markers: Markers::new(&config.data_dir, &config.pgpass),
             disk: Disk::default(),
             stall: Default::default(),
@@ -315,6 +317,7 @@ impl Postgres {
             monitoring: tokio::sync::Mutex::new(()),
             listing_backups: tokio::sync::Mutex::new(()),
             reading_archive: tokio::sync::Mutex::new(()),
+            verifying: tokio::sync::Mutex::new(()),
             changing_wal_flag: Arc::default(),
             jobs: Arc::default(),
             config: RwLock::new(Arc::new(config)),

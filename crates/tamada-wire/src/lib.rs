@@ -6,6 +6,7 @@
 pub mod adapters;
 pub mod backup_tasks;
 pub mod backups;
+pub mod beside;
 pub mod diagnostics;
 pub mod events;
 #[cfg(any(test, feature = "fixture"))]

@@ -36,6 +36,7 @@ pub struct ChannelHandle {
     pub postgres: Postgres,
     pub vip: VipStatus,
     pub embedded_store: Option<tamada_raft::Client>,
+    pub beside: crate::beside::Beside,
     pub dashboard: Dashboard,
     pub agent_metrics: AgentMetrics,
     /// What the optional parts add to `GET /metrics`.
@@ -95,6 +96,10 @@ impl AgentHandle for ChannelHandle {
     fn hba(&self, proposed: Option<Vec<String>>) -> Pin<Box<dyn Future<Output = HbaStatus> + Send>> {
         let diagnostics = self.diagnostics.clone();
         Box::pin(async move { diagnostics.hba(proposed).await })
+    }
+
+    fn beside(&self, request: tamada_api::server::BesideRequest) -> ReplyFuture {
+        Box::pin(self.beside.clone().answer(request, self.report()))
     }
 
     fn events(&self, request: EventsRequest) -> Pin<Box<dyn Future<Output = Option<serde_json::Value>> + Send>> {

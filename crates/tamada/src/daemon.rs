@@ -248,6 +248,7 @@ fn start_services(
     let events = Events::start(executor, configuration.layers(), embedded).map_err(FatalError::new)?;
     Ok(ChannelHandle {
         dashboard: Dashboard::new(configuration.layers(), latest.clone(), events.list()),
+        beside: crate::beside::Beside::start(postgres.clone()),
         agent_metrics: executor.metrics.clone(),
         embedded_store: embedded.map(EmbeddedNode::client),
         events,

@@ -74,6 +74,11 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
         Box::pin(std::future::ready(HbaStatus::default()))
     }
 
+    /// Acts on this member's restored copy. Every step has a timeout.
+    fn beside(&self, _request: super::BesideRequest) -> ReplyFuture {
+        Box::pin(std::future::ready(Reply::page(501)))
+    }
+
     /// `None` if this handle has no events.
     fn events(&self, _request: EventsRequest) -> Pin<Box<dyn Future<Output = Option<Value>> + Send>> {
         Box::pin(std::future::ready(None))

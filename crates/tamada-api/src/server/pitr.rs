@@ -6,8 +6,8 @@
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use tamada_model::{
-    CatalogDepth, Cluster, Coverage, Document, Member, PitrRequest, PitrStart, RecoveryTarget, ReplyBody, Request,
-    RestoreRequest, Role, Timeline, Uncovered,
+    Catalog, CatalogDepth, Cluster, Coverage, Document, Member, PitrRequest, PitrStart, RecoveryTarget, ReplyBody,
+    Request, RestoreRequest, Role, Timeline, Uncovered,
 };
 use tamada_wire::backups::{lsn_target, name_target, time_target};
 use tamada_wire::time;
@@ -39,13 +39,12 @@ impl<D: AgentHandle> Server<D> {
         }
     }
 
-    async fn start_pitr(
+    /// With `archive_wal`, the target may be in WAL that the primary has yet to archive.
+    pub(super) async fn cover(
         &self,
         request: &RestoreRequest,
         archive_wal: bool,
-        dry_run: bool,
-    ) -> Result<ApiResponse, ApiResponse> {
-        let refusal = |problem: String| ApiResponse::text(StatusCode::CONFLICT, problem);
+    ) -> Result<(Catalog, Coverage), ApiResponse> {
         let catalog =
             self.agent.backups(CatalogDepth::WithArchive).await.map_err(|error| refusal(error.to_string()))?;
         let report = self.agent.report();
@@ -60,7 +59,18 @@ impl<D: AgentHandle> Server<D> {
             }
             covered => covered.map_err(|uncovered| refusal(uncovered.to_string()))?,
         };
-        let Coverage { plan, backup, caveat } = coverage;
+        Ok((catalog, coverage))
+    }
+
+    async fn start_pitr(
+        &self,
+        request: &RestoreRequest,
+        archive_wal: bool,
+        dry_run: bool,
+    ) -> Result<ApiResponse, ApiResponse> {
+        let (catalog, Coverage { plan, backup, caveat }) = self.cover(request, archive_wal).await?;
+        let report = self.agent.report();
+        let cluster = report.cluster.as_deref();
         let checked = self.agent.check_restore(plan.clone(), cluster.and_then(primary).and_then(Member::address)).await;
         checked.map_err(|why| refusal(format!("{} cannot restore backup {}: {why}", report.name, plan.backup)))?;
         let archived_timeline = catalog.newest_timeline();
@@ -72,6 +82,10 @@ impl<D: AgentHandle> Server<D> {
         }
         Ok(reply.into())
     }
+}
+
+fn refusal(problem: String) -> ApiResponse {
+    ApiResponse::text(StatusCode::CONFLICT, problem)
 }
 
 fn primary(cluster: &Cluster) -> Option<&Member> {
@@ -90,7 +104,11 @@ fn primary_has_wal_for(cluster: &Cluster, target: &RecoveryTarget) -> bool {
 fn parse(fields: &Document) -> Result<Action, String> {
     let id = || field(fields, "id", "a number", Value::as_u64)?.ok_or_else(|| "id is required".to_owned());
     match fields.get("action").and_then(Value::as_str) {
-        Some("start") => parse_start(fields),
+        Some("start") => parse_restore(fields, &[]).map(|(request, archive_wal, dry_run)| Action::Start {
+            request,
+            archive_wal,
+            dry_run,
+        }),
         Some("promote") => Ok(Action::Other(PitrRequest::Promote { id: id()? })),
         Some("retry") => Ok(Action::Other(PitrRequest::Retry { id: id()? })),
         Some("abort") => Ok(Action::Other(PitrRequest::Abort { id: id()? })),
@@ -98,9 +116,11 @@ fn parse(fields: &Document) -> Result<Action, String> {
     }
 }
 
+/// Returns the request, `archive_wal` and `dry_run`. The caller reads the fields in `others`.
+///
 /// An unknown field is refused, because a misspelled `dry_run` would stop the cluster.
-fn parse_start(fields: &Document) -> Result<Action, String> {
-    if let Some(unknown) = fields.keys().find(|key| !START_FIELDS.contains(&key.as_str())) {
+pub(super) fn parse_restore(fields: &Document, others: &[&str]) -> Result<(RestoreRequest, bool, bool), String> {
+    if let Some(unknown) = fields.keys().find(|key| !START_FIELDS.iter().chain(others).any(|known| known == key)) {
         return Err(format!("unknown field {unknown}"));
     }
     let text = |key| field(fields, key, "a string", Value::as_str);
@@ -118,11 +138,11 @@ fn parse_start(fields: &Document) -> Result<Action, String> {
         timeline: field(fields, "timeline", "a positive number", timeline)?,
     };
     let (archive_wal, dry_run) = (flag("archive_wal")?.unwrap_or(true), flag("dry_run")?.unwrap_or(false));
-    Ok(Action::Start { request, archive_wal, dry_run })
+    Ok((request, archive_wal, dry_run))
 }
 
 /// An optional field; `null` counts as absent.
-fn field<'d, T>(
+pub(super) fn field<'d, T>(
     fields: &'d Document,
     key: &str,
     expected: &str,

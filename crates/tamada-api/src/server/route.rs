@@ -52,6 +52,7 @@ pub(super) enum Write {
     Reinitialize,
     Switchover,
     CancelSwitchover,
+    Beside,
     Failover,
     /// Changes nothing, but reveals what only operators should know.
     Inquire(Inquiry),
@@ -86,6 +87,7 @@ impl Route {
             ("POST", "switchover") => Write::Switchover,
             ("DELETE", "switchover") => Write::CancelSwitchover,
             ("POST", "failover") => Write::Failover,
+            ("POST", "tamada") if path.trim_matches('/') == "tamada/beside" => Write::Beside,
             ("POST", "failsafe") => Write::Failsafe,
             ("POST", "tamada") if path.trim_matches('/') == "tamada/pitr" => Write::Pitr,
             ("POST", "tamada") if path.trim_matches('/') == "tamada/hba" => Write::Hba,

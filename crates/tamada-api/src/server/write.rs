@@ -42,6 +42,7 @@ impl<D: AgentHandle> Server<D> {
                 let fields = body::read(request, Presence::Optional).await?;
                 return self.restart(&fields).await;
             }
+            Write::Beside => return self.beside(&body::read(request, Presence::Required).await?).await,
             Write::CancelRestart => Request::CancelScheduledRestart,
             Write::Reinitialize => Request::Reinitialize(reinitialize(&body::read(request, Presence::Optional).await?)),
             Write::Switchover => {

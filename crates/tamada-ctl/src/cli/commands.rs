@@ -16,12 +16,14 @@ pub const ALL: &str = "all";
 pub const ANY: &str = "any";
 pub const APPLY: &str = "apply";
 pub const BEFORE: &str = "before";
+pub const BESIDE: &str = "beside";
 pub const CANDIDATE: &str = "candidate";
 pub const COMMAND: &str = "command";
 pub const CONFIG_FILE: &str = "config-file";
 pub const DBNAME: &str = "dbname";
 pub const DCS_URL: &str = "dcs-url";
 pub const DELIMITER: &str = "delimiter";
+pub const DISCARD: &str = "discard";
 pub const DRY_RUN: &str = "dry-run";
 pub const EFFECTIVE: &str = "effective";
 pub const EXTENDED: &str = "extended";
@@ -33,6 +35,7 @@ pub const GROUP: &str = "group";
 pub const HOST: &str = "host";
 pub const IGNORE: &str = "ignore";
 pub const INSECURE: &str = "insecure";
+pub const KEEP: &str = "keep";
 pub const LEADER: &str = "leader";
 pub const MAX_BACKUP_AGE: &str = "max-backup-age";
 pub const MEMBER: &str = "member";
@@ -271,7 +274,7 @@ fn notify(prog: &str) -> Command {
 }
 
 fn pitr() -> Command {
-    let for_new = |arg: Arg| arg.conflicts_with_all([RESUME, ABORT]);
+    let for_new = |arg: Arg| arg.conflicts_with_all([RESUME, ABORT, DISCARD]);
     command("pitr", "Take the cluster back to an earlier point in time", [cluster(), group(), force()])
         .mut_arg(FORCE, |arg| arg.help("Do not prompt, neither before the restore nor before the promotion"))
         .args([
@@ -280,11 +283,22 @@ fn pitr() -> Command {
             option(TARGET_NAME, "NAME", "Recover up to this restore point"),
             flag(RESUME, "Follow the recovery in progress, and confirm or retry it"),
             flag(ABORT, "End the recovery in progress, and return to the data of the other members"),
+            flag(BESIDE, "Restore a copy on the member's host, and leave the cluster as it is").conflicts_with(ABORT),
+            flag(DISCARD, "Remove the copy of --beside"),
+            option(MEMBER, "NAME", "The member to restore and promote, or to hold the copy; default: the leader")
+                .short('m')
+                .conflicts_with_all([RESUME, ABORT]),
         ])
-        .group(ArgGroup::new("action").args([TARGET_TIME, TARGET_LSN, TARGET_NAME, RESUME, ABORT]).required(true))
+        .group(
+            ArgGroup::new("action").args([TARGET_TIME, TARGET_LSN, TARGET_NAME, RESUME, ABORT, DISCARD]).required(true),
+        )
         .args(
             [
-                option(MEMBER, "NAME", "The member to restore and promote; default: the leader").short('m'),
+                option(PORT, "PORT", "The port of the copy's Unix socket; default: 5433")
+                    .value_parser(Kind::Integer)
+                    .requires(BESIDE),
+                option(KEEP, "DURATION", "Remove the copy after this time, e.g. 30min or 3d; default: 24h")
+                    .requires(BESIDE),
                 option(SET, "BACKUP", "The backup to restore; default: the last one before the target"),
                 option(TARGET_TIMELINE, "NUMBER", "The timeline of the target").value_parser(Kind::Integer),
                 flag(SKIP_ARCHIVING, "Go ahead even if the primary cannot archive its last WAL"),

@@ -3,6 +3,7 @@
 //! The agents do the work, and keep its state in the DCS. This command only requests, watches and confirms, so it may be
 //! interrupted at any time.
 
+mod beside;
 mod follow;
 mod plan;
 
@@ -16,8 +17,8 @@ use tamada_net::Detail;
 use tamada_wire::keys::parse_pitr;
 
 use crate::cli::{
-    ABORT, Args, CLUSTER, DRY_RUN, MEMBER, RESUME, SET, SKIP_ARCHIVING, TARGET_LSN, TARGET_NAME, TARGET_TIME,
-    TARGET_TIMELINE,
+    ABORT, Args, BESIDE, CLUSTER, DISCARD, DRY_RUN, MEMBER, RESUME, SET, SKIP_ARCHIVING, TARGET_LSN, TARGET_NAME,
+    TARGET_TIME, TARGET_TIMELINE,
 };
 use crate::context::{Context, Request};
 use crate::failure::Failure;
@@ -33,6 +34,12 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let group = ctx.group(args)?;
     let scope = ctx.scope(args.text(CLUSTER))?;
     let named = ctx.read(&scope, group).await?;
+    if args.flag(DISCARD) {
+        return beside::discard(ctx, args, &named).await;
+    }
+    if args.flag(BESIDE) {
+        return beside::restore(ctx, args, &named).await;
+    }
     if !args.flag(RESUME) && !args.flag(ABORT) {
         return start(ctx, args, &named).await;
     }
@@ -70,16 +77,7 @@ async fn start(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(
         };
         return Err(Failure::Command(format!("{name} cannot be restored: {cause}")));
     }
-    let mut request = json!({
-        "action": "start",
-        "target_time": args.text(TARGET_TIME),
-        "target_lsn": args.text(TARGET_LSN),
-        "target_name": args.text(TARGET_NAME),
-        "set": args.text(SET),
-        "timeline": args.integer(TARGET_TIMELINE),
-        "archive_wal": !args.flag(SKIP_ARCHIVING),
-        "dry_run": true,
-    });
+    let mut request = start_request(args);
     let (pitr, response) = post(ctx, name, member, &request).await?;
     members::show(&mut ctx.console, named, Format::Pretty, Columns::AsNeeded);
     ctx.console.print(plan::describe(named, &pitr, &response));
@@ -95,6 +93,19 @@ async fn start(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(
     request["dry_run"] = json!(false);
     let (pitr, _) = post(ctx, name, member, &request).await?;
     follow::to_the_end(ctx, args, named, pitr.id).await
+}
+
+fn start_request(args: &Args) -> Value {
+    json!({
+        "action": "start",
+        "target_time": args.text(TARGET_TIME),
+        "target_lsn": args.text(TARGET_LSN),
+        "target_name": args.text(TARGET_NAME),
+        "set": args.text(SET),
+        "timeline": args.integer(TARGET_TIMELINE),
+        "archive_wal": !args.flag(SKIP_ARCHIVING),
+        "dry_run": true,
+    })
 }
 
 /// `--member`; by default the member that is already being restored, or else the leader.

@@ -39,6 +39,7 @@ use tamada_model::{Job, JobEnd, State};
 pub use handle::{CancelToken, Cancellation, JobHandle, JobProgress};
 pub use post_bootstrap::REWIND_FUNCTIONS;
 pub(crate) use post_bootstrap::disable_logging_and_sync_commit;
+pub(crate) use restore::target_parameter;
 
 use crate::supervisor::InProgress;
 use crate::{PgError, Postgres};

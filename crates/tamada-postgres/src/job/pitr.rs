@@ -118,7 +118,7 @@ impl Postgres {
     }
 
     /// Ends the current segment, and waits until the archiver has archived it.
-    async fn archive_current_wal(&self) -> Outcome {
+    pub async fn archive_current_wal(&self) -> Outcome {
         let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
         client.timeout = Some(super::STATEMENT_TIMEOUT);
         let failures = |row: &Row| row.number::<u64>(1).unwrap_or_default();

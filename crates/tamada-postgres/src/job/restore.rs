@@ -56,7 +56,7 @@ impl Postgres {
         if !is_done {
             self.restore_and_pause(plan, handle).await?;
         }
-        if let Some(exact) = self.plan_without_overshoot(plan, handle).await? {
+        if let Some(exact) = self.plan_without_overshoot(plan, self, handle).await? {
             self.restore_and_pause(&exact, handle).await?;
             if let Some(damage) = self.find_damage().await? {
                 tracing::warn!(
@@ -304,7 +304,7 @@ fn restore_command(tool: &PgBackRestConfig, plan: &RestorePlan, data_dir: &Path,
     command
 }
 
-fn target_parameter(target: &RecoveryTarget) -> (&'static str, String) {
+pub(crate) fn target_parameter(target: &RecoveryTarget) -> (&'static str, String) {
     match target {
         RecoveryTarget::Time(time) => ("recovery_target_time", time.utc()),
         RecoveryTarget::Lsn(lsn) => ("recovery_target_lsn", lsn.to_string()),

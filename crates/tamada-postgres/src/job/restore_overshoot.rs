@@ -25,17 +25,18 @@ const CATALOG: &str = "SELECT oid, datname, dattablespace, datconnlimit = -2 FRO
 
 impl Postgres {
     /// For a server that is paused at the plan's target. If it has overshot, returns the plan that stops directly after
-    /// the last transaction before that time.
-    pub(super) async fn plan_without_overshoot(
+    /// the last transaction before that time. `member` reads the repository.
+    pub(crate) async fn plan_without_overshoot(
         &self,
         plan: &RestorePlan,
+        member: &Postgres,
         handle: &JobHandle,
     ) -> Result<Option<RestorePlan>, PgError> {
         let RecoveryTarget::Time(time) = plan.target else { return Ok(None) };
         let Some(damage) = self.find_damage().await? else { return Ok(None) };
         let paused_at = self.recovery_point().await?.lsn;
         let found = tokio::select! {
-            found = self.last_transaction(plan, time, paused_at) => found,
+            found = member.last_transaction(self, plan, time, paused_at) => found,
             () = handle.cancel.cancelled() => return Err(PgError::Cancelled),
         };
         let lsn = found.map_err(|error| {

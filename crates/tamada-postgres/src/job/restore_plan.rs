@@ -47,17 +47,12 @@ impl Postgres {
         self.use_programs(of_data.or(manifest.major));
         let is_ancestor = self.descends_from(manifest.start.into()).await;
         let timeline = plan.timeline;
-        let missing_history = match archived {
-            ArchivedHistory::Complete => None,
-            ArchivedHistory::FromDescendant(text) => Some(text),
-            // No other timeline is known to lead to this one, so the backup is on it, and the replay needs no entry.
-            ArchivedHistory::Missing => {
-                let file = self.data_dir().join("pg_wal").join(history::file_name(timeline));
-                let local = self.files(move |_| Ok(std::fs::read_to_string(file).ok())).await?;
-                let unknown = || format!("# The history file of timeline {timeline} was not archived.\n");
-                Some(local.filter(|_| is_ancestor == Some(true)).unwrap_or_else(unknown))
-            }
-        };
+        let mut local = None;
+        if matches!(archived, ArchivedHistory::Missing) && is_ancestor == Some(true) {
+            let file = self.data_dir().join("pg_wal").join(history::file_name(timeline));
+            local = self.files(move |_| Ok(std::fs::read_to_string(file).ok())).await?;
+        }
+        let missing_history = local.or(archived.substitute(timeline));
         let (markers, major) = (self.0.markers.clone(), self.tools().major());
         let mapping = options(&self.config().basebackup, Program::BaseBackup(major)).tablespace_mapping();
         // An interrupted restore has no `pg_control`, and its links are those that it has chosen.

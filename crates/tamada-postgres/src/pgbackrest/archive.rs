@@ -31,6 +31,18 @@ pub(crate) enum ArchivedHistory {
     Missing,
 }
 
+impl ArchivedHistory {
+    /// The file that a replay needs in `pg_wal`, if the archive lacks it.
+    pub fn substitute(self, timeline: Timeline) -> Option<String> {
+        match self {
+            ArchivedHistory::Complete => None,
+            ArchivedHistory::FromDescendant(text) => Some(text),
+            // No other timeline is known to lead to this one, so the backup is on it, and the replay needs no entry.
+            ArchivedHistory::Missing => Some(format!("# The history file of timeline {timeline} was not archived.\n")),
+        }
+    }
+}
+
 pub(super) async fn history(
     repository: &Repository,
     archive_id: &str,

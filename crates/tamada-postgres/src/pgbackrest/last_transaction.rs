@@ -23,17 +23,24 @@ struct Replayed {
 
 impl Postgres {
     /// The position of the last commit, abort or `PREPARE TRANSACTION` up to `time`, or else the end of the backup.
-    pub(crate) async fn last_transaction(&self, plan: &RestorePlan, time: Wall, end: Lsn) -> Result<Lsn, PgError> {
+    /// `server` has done the replay: it is this instance, or a restored copy.
+    pub(crate) async fn last_transaction(
+        &self,
+        server: &Postgres,
+        plan: &RestorePlan,
+        time: Wall,
+        end: Lsn,
+    ) -> Result<Lsn, PgError> {
         let catalog = self.backup_catalog(CatalogDepth::BackupsOnly).await;
         let catalog = catalog.map_err(|error| PgError::Misconfigured(error.to_string()))?;
         let backup = catalog.backups.iter().find(|backup| backup.label == plan.backup);
         let start = backup.ok_or_else(|| PgError::Misconfigured(format!("{} has expired", plan.backup)))?.stop_lsn;
         let timeline = plan.timeline;
-        let file = self.files(move |config| Ok(history::lineage(&config.data_dir, timeline))).await?;
+        let file = server.files(move |config| Ok(history::lineage(&config.data_dir, timeline))).await?;
         let lineage = file.unwrap_or_else(|| Lineage::new([], timeline));
         let replayed = Replayed { lineage, size: catalog.segment_size, start, end };
 
-        let directory = self.scratch_directory("replayed-wal").await?;
+        let directory = server.scratch_directory("replayed-wal").await?;
         let found = self.search_backwards(&replayed, time, &directory).await;
         self.files(move |_| fs::remove_dir_all(&directory).map_err(PgError::file("removing", &directory))).await?;
         Ok(found?.map_or(start, |lsn| lsn.max(start)))

@@ -15,7 +15,7 @@ const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const KILL_GROUP_AT_EOF: &str = "trap '' HUP INT TERM; read line; kill -s KILL 0";
 
 /// The group is killed when this is dropped.
-pub(super) struct ProcessGroup {
+pub(crate) struct ProcessGroup {
     pub id: i32,
     killer: Option<Child>,
 }

@@ -52,7 +52,7 @@ pub(crate) fn launch(launch: &Launch) -> io::Result<i32> {
 }
 
 /// Removes the agent's own variables, and passes `PG_MALLOC_ARENA_MAX` on as `MALLOC_ARENA_MAX`.
-fn environment(command: &mut Command, ignore_pid: Option<i32>) {
+pub(crate) fn environment(command: &mut Command, ignore_pid: Option<i32>) {
     for (name, value) in std::env::vars_os() {
         let Some(text) = name.to_str() else { continue };
         if text.starts_with("PATRONI_") || text.starts_with("KUBERNETES_") || text == "NOTIFY_SOCKET" {

@@ -4,7 +4,7 @@ pub(crate) mod activity;
 pub(crate) mod binary;
 pub(crate) mod child;
 pub(crate) mod file_limit;
-mod group;
+pub(crate) mod group;
 pub(crate) mod launch;
 pub(crate) mod orphans;
 pub(crate) mod pasteable;

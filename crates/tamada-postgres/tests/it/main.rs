@@ -10,6 +10,7 @@ mod child_environment;
 mod clone;
 mod configuration;
 mod convergence;
+mod copy;
 mod crash;
 mod deadlines;
 mod divergence_errors;

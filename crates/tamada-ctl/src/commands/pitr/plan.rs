@@ -45,6 +45,7 @@ pub fn describe(named: &NamedCluster, pitr: &Pitr, response: &Value) -> String {
         lines.push(format!("WAL that is not archived cannot be replayed, and the restore deletes it on {member}."));
     }
     lines.extend(response["caveat"].as_str().map(str::to_owned));
+    lines.push("To get back only some tables and lose nothing, add --beside: it restores a copy instead.".to_owned());
     lines.join("\n")
 }
 

@@ -123,6 +123,7 @@ pub fn check_writes(leader: u16, replica: u16) {
         (leader, "PATCH", "/config", json!({"no_such_key": null}), 200),
         (leader, "PUT", "/config", get(leader, "/config").expect("it responds").json(), 200),
         (replica, "POST", "/tamada/hba", json!({"rules": ["nonsense"]}), 200),
+        (replica, "POST", "/tamada/beside", json!({"action": "status"}), 200),
         (replica, "POST", "/reload", Value::Null, 202),
         (replica, "POST", "/restart", json!({"schedule": "2001-01-01T00:00:00+00:00"}), 422),
         (replica, "POST", "/restart", json!({"schedule": later, "role": "replica"}), 202),
