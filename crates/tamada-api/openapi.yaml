@@ -464,6 +464,39 @@ paths:
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}
 
+  /tamada/backups/trial:
+    post:
+      operationId: tryBackupRepository
+      summary: Tries a backup repository for `tamadactl backups setup`; changes no configuration
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              properties:
+                repository: {type: string, description: "The proposed backup.repository; without it, the present one is read"}
+                secrets: {type: string, description: "S3 keys, encrypted as in the DCS key secrets"}
+                mark: {type: integer, description: "The directory to leave in the repository; without it, all are removed"}
+      responses:
+        "200":
+          description: The result
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [result]
+                properties:
+                  result: {type: string, enum: [passed, failed]}
+                  reason: {type: string}
+                  marks: {type: array, items: {type: integer}}
+                  config_file: {type: [string, "null"]}
+                  needs_restart: {type: boolean}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+
   /tamada/hba:
     post:
       operationId: checkHba

@@ -24,6 +24,7 @@ pub fn review_change(before: &Document, after: &Document, dcs: &str) -> Resolved
     let others = other_warnings(&resolved.in_force, dcs);
     resolved.warnings.extend(others.into_iter().filter(|warning| !known.contains(warning)));
     resolved.warnings.extend(check::lost_member_rule(&previous, &resolved.in_force));
+    resolved.warnings.extend(crate::backup_repository::lost_settings(&previous, &resolved.in_force));
     resolved
 }
 

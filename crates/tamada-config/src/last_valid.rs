@@ -83,6 +83,9 @@ pub fn resolve(stored: &Document, previous: &Document) -> Resolved {
 /// pgBackRest builds paths from the stanza, so one from the DCS must be a plain name.
 fn check_dynamic(row: &Row, value: &Value) -> Result<(), String> {
     check_value(row.kind, value)?;
+    if row.path == "backup.repository" {
+        return scalar_text(value).parse::<tamada_model::RepositoryUrl>().map(drop).map_err(|error| error.to_string());
+    }
     let is_name = |text: &str| {
         text.starts_with(char::is_alphanumeric) && text.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c))
     };

@@ -231,6 +231,17 @@ impl Walk<'_> {
         ] {
             self.add(format!("{PARAMETERS}.{name}"), value, Origin::Derived(source), None);
         }
+        let archiving = postgres.parameters.iter().filter(|(name, _)| name.starts_with("archive_"));
+        let mut implied: Vec<_> =
+            archiving.map(|(name, value)| (format!("{PARAMETERS}.{name}"), value.clone())).collect();
+        if let Some(repository) = postgres.pgbackrest.as_ref().and_then(|tool| tool.managed.as_ref()) {
+            implied
+                .push(("backup.pgbackrest.config".to_owned(), repository.config_file().display().to_string().into()));
+            implied.retain(|(key, _)| !self.found.contains_key(key));
+            implied
+                .into_iter()
+                .for_each(|(key, value)| self.add(key, value, Origin::Derived("backup.repository"), None));
+        }
         let timers =
             [("ttl", settings.ttl), ("loop_wait", settings.loop_wait), ("retry_timeout", settings.retry_timeout)];
         for (key, time) in timers {

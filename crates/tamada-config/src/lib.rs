@@ -5,6 +5,7 @@
 //! files, only `probe` (for `--validate-config` and the sample), `directory` and `secrets::copy` access the host.
 
 mod accept;
+pub mod backup_repository;
 mod check;
 mod directory;
 pub mod dynamic;

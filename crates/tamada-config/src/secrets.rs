@@ -24,10 +24,13 @@ pub enum Name {
     Superuser,
     RestApi,
     Webhook,
+    /// The access key of the backup repository as the user, and its secret as the value.
+    S3,
 }
 
 impl Name {
-    pub const ALL: [Name; 5] = [Name::Replication, Name::Rewind, Name::Superuser, Name::RestApi, Name::Webhook];
+    pub const ALL: [Name; 6] =
+        [Name::Replication, Name::Rewind, Name::Superuser, Name::RestApi, Name::Webhook, Name::S3];
 
     pub fn text(self) -> &'static str {
         match self {
@@ -36,6 +39,7 @@ impl Name {
             Name::Superuser => "superuser",
             Name::RestApi => "restapi",
             Name::Webhook => "webhook",
+            Name::S3 => "s3",
         }
     }
 
@@ -58,7 +62,7 @@ impl Name {
         match self {
             Name::Replication | Name::Rewind | Name::Superuser => 32,
             Name::RestApi => 1,
-            Name::Webhook => 0,
+            Name::Webhook | Name::S3 => 0,
         }
     }
 }

@@ -22,7 +22,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(10);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-const KEY_HINT: &str = "all database hosts need the same secrets section. For a cluster from `tamada init`, \
+pub const KEY_HINT: &str = "all database hosts need the same secrets section. For a cluster from `tamada init`, \
                         `sudo tamada init migrate` adds it; otherwise set secrets.key to the output of \
                         `openssl rand -hex 32`, and reload";
 

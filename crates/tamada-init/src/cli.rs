@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use tamada_vip::{AddressError, VirtualIp};
 
 use crate::adopt::AdoptOptions;
+use crate::backups::Backups;
 use crate::change::{Addition, Replacement};
 use crate::cluster::Options;
 use crate::host::{self, HostArgument};
@@ -34,6 +35,8 @@ const INTERFACE: &str = "interface";
 const BIN_DIR: &str = "bin-dir";
 const DATA_DIR: &str = "data-dir";
 const ASYNC: &str = "async";
+const BACKUP_REPO: &str = "backup-repo";
+const RESTORE: &str = "restore";
 const ADOPT: &str = "adopt";
 const REPLACE_CERTIFICATE: &str = "replace-certificate";
 const OUTPUT: &str = "output";
@@ -74,6 +77,17 @@ pub fn definition() -> Command {
                 .long(ASYNC)
                 .action(ArgAction::SetTrue)
                 .help("Do not let commits wait for a standby: they are faster, but a failover can lose the last ones"),
+            option(BACKUP_REPO, "REPOSITORY", "Back up to this shared directory, or to s3://BUCKET/PATH?region=NAME")
+                .value_parser(|text: &str| {
+                    text.parse::<tamada_model::RepositoryUrl>().map_err(|why| format!("it {why}"))
+                })
+                .conflicts_with(ADOPT),
+            Arg::new(RESTORE)
+                .long(RESTORE)
+                .action(ArgAction::SetTrue)
+                .requires(BACKUP_REPO)
+                .conflicts_with(ADOPT)
+                .help("Replace a lost cluster of this name: begin with the newest data in --backup-repo"),
             output_option("Where to write; default: ./NAME"),
         ])
         .args(adopt_arguments())
@@ -254,6 +268,7 @@ pub fn options(matches: &ArgMatches) -> Options {
         data_dir: one(matches, DATA_DIR),
         is_synchronous: !matches.get_flag(ASYNC),
         adopted: None,
+        backups: Backups { repository: one(matches, BACKUP_REPO), s3_keys: None, restores: matches.get_flag(RESTORE) },
     }
 }
 
@@ -264,6 +279,8 @@ pub fn arguments(options: &Options) -> Vec<String> {
     words.extend(options.witnesses.iter().map(|host| format!("--{WITNESS}={host}")));
     words.extend(options.vips.iter().map(|net| format!("--{VIP}={net}")));
     words.extend(options.clients.iter().map(|net| format!("--{CLIENTS}={net}")));
+    words.extend(options.backups.repository.iter().map(|url| format!("--{BACKUP_REPO}={url}")));
+    words.extend(options.backups.restores.then(|| format!("--{RESTORE}")));
     for (name, value) in [(INTERFACE, &options.interface), (BIN_DIR, &options.bin_dir), (DATA_DIR, &options.data_dir)] {
         words.extend(value.iter().map(|value| format!("--{name}={value}")));
     }

@@ -28,6 +28,7 @@ pub struct Options {
     pub data_dir: Option<String>,
     pub is_synchronous: bool,
     pub adopted: Option<Adopted>,
+    pub backups: crate::backups::Backups,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -13,6 +13,8 @@ pub enum Error {
     #[error(transparent)]
     Adopt(#[from] AdoptError),
     #[error(transparent)]
+    Backups(#[from] crate::backups::BackupsError),
+    #[error(transparent)]
     Cluster(#[from] ClusterError),
     #[error(transparent)]
     Host(#[from] HostError),

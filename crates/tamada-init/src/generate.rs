@@ -15,8 +15,9 @@ use crate::install::is_own_address;
 use crate::record::{AUTHORITY_DIR, Record};
 use crate::render::{self, CA_CERTIFICATE, CERTIFICATE, KEY, REST_PORT};
 
-pub fn create(options: Options, output: Option<PathBuf>) -> Result<String, Error> {
+pub fn create(mut options: Options, output: Option<PathBuf>) -> Result<String, Error> {
     check_equals_signs(&options.members)?;
+    options.backups.read_keys()?;
     let directory = output.unwrap_or_else(|| PathBuf::from(&options.name));
     let cluster = Cluster::new(options.clone(), &[])?;
     let record = Record::generate(&directory, options)?;
@@ -147,6 +148,7 @@ mod tests {
     fn every_kind_of_cluster_is_valid_without_a_warning() {
         for line in [
             "db1=10.0.0.1",
+            "db1=10.0.0.1 --backup-repo /mnt/backup --restore",
             "db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.10/24 --vip fd00::10",
             "on=fd00::1 123=fd00::2 null=fd00::3 --clients fd01::/64 --port 6000",
             "a.example.com b c d e f --vip 10.0.0.10 --interface bond0.12 --bin-dir /opt/pg --data-dir /srv/pg",

@@ -165,6 +165,7 @@ fn install_files(options: &InstallOptions, service: Service, adoption: Option<&I
         return Ok(format!("{} is already installed in {}.", options.source.display(), target.display()));
     }
     batch.check_absent(EXISTS_HINT)?;
+    crate::backups::check_host(document)?;
     // Where only a drop-in is missing, the service itself may be using the ports.
     if options.checks_network && !target.join(file_name).exists() {
         network::check_ports(document, adoption.is_some_and(Installation::has_server))?;

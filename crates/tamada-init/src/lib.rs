@@ -9,6 +9,7 @@
 
 mod adopt;
 mod authority;
+mod backups;
 mod change;
 mod cli;
 mod cluster;

@@ -147,6 +147,9 @@ impl Record {
     pub fn write(&self, batch: &mut Batch) {
         let mut description = describe(&self.options, &self.secrets);
         description["shared_hba"] = true.into();
+        if let Some(keys) = &self.options.backups.s3_keys {
+            description["s3_keys"] = json!(keys);
+        }
         batch.private_directory(&self.directory);
         batch.file(self.directory.join(KEY), self.authority.key(), PRIVATE);
         batch.file(self.directory.join(CA_CERTIFICATE), self.authority.certificate.clone(), PUBLIC);
@@ -186,7 +189,9 @@ fn parse(text: &str) -> Option<(Options, Secrets)> {
     let secrets = Secrets::from_json(description.get("secrets")?)?;
     let is_synchronous = description.get("synchronous").map_or(Some(false), Value::as_bool)?;
     let adopted = serde_json::from_value(description["adopted"].clone()).ok()?;
-    Some((Options { is_synchronous, adopted, ..cli::options(&matches) }, secrets))
+    let mut options = Options { is_synchronous, adopted, ..cli::options(&matches) };
+    options.backups.s3_keys = serde_json::from_value(description["s3_keys"].clone()).ok()?;
+    Some((options, secrets))
 }
 
 /// The outer `None` means that the text is damaged.

@@ -6,7 +6,7 @@ use tamada_model::bin_dir;
 use crate::cluster::{Cluster, Host, Role};
 use crate::host::Address;
 use crate::record::Secrets;
-use crate::secrets_key;
+use crate::{backups, secrets_key};
 
 /// Seconds until a lost primary is replaced: twice the shortest that caused no false failover in the benchmark, which
 /// has no network delays. `docs/operate/timeouts.md` has the trade-off.
@@ -54,14 +54,16 @@ pub fn configuration(cluster: &Cluster, host: &Host, secrets: &Secrets) -> Strin
         ]
         .join("\n"),
         Role::VotingMember | Role::Member => {
+            let restore = backups::restore_lines(&cluster.options, name, &state_dir(cluster, host));
             let mut sections = vec![
                 head,
                 raft(cluster, host, secrets),
                 restapi(host, secrets),
                 secrets_key::member_section(&secrets.restapi_key, &secrets.key),
-                if cluster.options.adopted.is_some() { NO_BOOTSTRAP.to_owned() } else { bootstrap(cluster) },
+                if cluster.options.adopted.is_some() { NO_BOOTSTRAP.to_owned() } else { bootstrap(cluster) + &restore },
                 postgresql(cluster, host, secrets),
             ];
+            sections.extend(cluster.options.backups.keys_section());
             sections.extend(vip(cluster));
             sections.join("\n")
         }
@@ -158,9 +160,9 @@ pub fn bootstrap(cluster: &Cluster) -> String {
         // Such a member would reuse a timeline ID, which pg_rewind and a WAL archive cannot tell from the first.
         false => "    # Do not promote a member that has missed the last failover.\n    check_timeline: true\n",
     };
-    let pg_hba = pg_hba(cluster);
     let major = cluster.options.bin_dir.as_deref().and_then(bin_dir::generalize);
     let major = major.map(|(_, major)| format!("  major_version: {major}\n")).unwrap_or_default();
+    let (pg_hba, backup) = (pg_hba(cluster), backups::dynamic_lines(&cluster.options));
     format!(
         "# Used once, when the cluster is created. Later, change `dcs` with `tamadactl edit-config` and `tamadactl hba`.
 bootstrap:
@@ -173,7 +175,7 @@ bootstrap:
     postgresql:
       use_pg_rewind: true
       parameters: {{password_encryption: scram-sha-256}}
-{pg_hba}{synchronous}  initdb: [{{encoding: UTF8}}, data-checksums]
+{pg_hba}{synchronous}{backup}  initdb: [{{encoding: UTF8}}, data-checksums]
 {major}"
     )
 }

@@ -1,7 +1,9 @@
 //! The contents of a pgBackRest repository, and the targets to which it can be restored.
 
 mod coverage;
+mod for_clone;
 mod ranges;
+mod repository;
 #[cfg(test)]
 mod tests;
 
@@ -10,7 +12,9 @@ use std::fmt;
 use crate::{Lsn, SystemId, Timeline, Wall};
 
 pub use coverage::{Coverage, Uncovered};
+pub use for_clone::NotForClone;
 pub use ranges::{RestorableRange, WalEnd};
+pub use repository::{ManagedRepository, RepositoryUrl, RepositoryUrlError, S3Bucket};
 
 /// Where a point-in-time recovery stops.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -92,8 +96,8 @@ impl fmt::Display for CatalogError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             CatalogError::NotConfigured => f.write_str(
-                "no pgBackRest stanza is configured: set backup.pgbackrest.stanza in the member's configuration file, \
-                 and reload it",
+                "no pgBackRest stanza is configured: run `tamadactl backups setup --repo DIR`, or set \
+                 backup.pgbackrest.stanza for a pgbackrest.conf of your own",
             ),
             CatalogError::Unreadable(why) => write!(f, "cannot read the pgBackRest repository: {why}"),
         }

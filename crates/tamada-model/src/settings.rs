@@ -221,7 +221,7 @@ pub struct PostgresConfig {
     pub pgbackrest: Option<PgBackRestConfig>,
 }
 
-/// The `backup.pgbackrest` section. It names a program to run, so only the local configuration can set it.
+/// The `backup.pgbackrest` section. Only the local configuration can name the program and its file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PgBackRestConfig {
     pub stanza: String,
@@ -230,6 +230,8 @@ pub struct PgBackRestConfig {
     pub config: Option<PathBuf>,
     /// `None`: the first repository.
     pub repo: Option<u32>,
+    /// Set if the agent writes the file `config`; otherwise that is the operator's.
+    pub managed: Option<Box<crate::ManagedRepository>>,
 }
 
 impl PostgresConfig {

@@ -402,7 +402,7 @@ impl Postgres {
         Ok(self.connect_to(host, port).await?.query_row("SELECT pg_is_in_recovery()").await?.boolean(0))
     }
 
-    async fn leader_history(
+    pub(crate) async fn leader_history(
         &self,
         replication: &mut Client,
         timeline: Timeline,

@@ -68,6 +68,7 @@ pub use inspect::trials::{ArchiveTrial, PrimarySettings};
 pub use inspect::upkeep::{SlotUsage, Upkeep};
 pub use job::{CancelToken, Cancellation, JobHandle, JobProgress, REWIND_FUNCTIONS};
 pub use passwords::password_verifier;
+pub use pgbackrest::{TrialError, TrialResult};
 pub use probe::ProbeOptions;
 pub use process::file_limit::remember_file_limit;
 pub use process::primary::{RunningPrimary, RunningServer};

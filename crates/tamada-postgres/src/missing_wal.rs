@@ -26,6 +26,8 @@ pub(crate) struct MissingWal {
     refused: Option<Follower>,
     /// Whether the flag exists, and under which postmaster that was established.
     flag: Option<(i32, bool)>,
+    /// Set by a clone from the repository, and cleared when the standby streams. Meanwhile no second one is tried.
+    pub has_unproven_clone: bool,
 }
 
 /// A standby cluster gets no command: its own repository may hold the timelines of an earlier promotion, which are not
@@ -66,6 +68,7 @@ impl Postgres {
         let receiver = probe.live().and_then(|live| live.standby()?.receiver.as_ref());
         // A receiver has a timeline only after the first message from the upstream.
         if receiver.is_some_and(|receiver| receiver.timeline.is_some()) && !self.is_stuck() {
+            self.shared().missing_wal.has_unproven_clone = false;
             self.shared().missing_wal.refused = None;
         }
         if self.flag_change().is_some() {

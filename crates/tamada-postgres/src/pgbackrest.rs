@@ -3,10 +3,12 @@
 //! Everything is read through pgBackRest, so remote, compressed and encrypted repositories work as local ones do.
 
 mod archive;
+mod config_file;
 mod info;
 mod last_transaction;
 mod manifest;
 mod tail;
+mod trial;
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,7 +20,9 @@ use tamada_net::clock::Deadline;
 use crate::process::{child, pasteable};
 use crate::{PgError, Postgres};
 pub(crate) use archive::ArchivedHistory;
+pub(crate) use config_file::managed;
 pub(crate) use manifest::Manifest;
+pub use trial::{TrialError, TrialResult};
 
 /// An object store may need this long to list a large archive.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,6 +38,7 @@ impl Postgres {
         };
         let read = async {
             let _turn = tokio::time::timeout(TIMEOUT, lock.lock()).await;
+            self.write_pgbackrest_config().await?;
             self.read_catalog(Repository { config, deadline }, depth).await
         };
         read.await.map_err(|error| match error {
@@ -42,6 +47,15 @@ impl Postgres {
             }
             error => CatalogError::Unreadable(error.with_causes()),
         })
+    }
+
+    /// The backups and the archived segments. Unlike the search for the last commit, this needs no data directory.
+    pub(crate) async fn catalog_without_tails(&self) -> Result<Catalog, PgError> {
+        self.write_pgbackrest_config().await?;
+        let repository = Repository { config: self.pgbackrest()?, deadline: Deadline::after(TIMEOUT) };
+        let (mut catalog, archive_id) = info::parse(&repository.json(&["info"]).await?, &repository.config.stanza)?;
+        archive::read(&repository, &archive_id, &mut catalog).await?;
+        Ok(catalog)
     }
 
     /// The manifest of the plan's backup, and what the archive has of its timeline's history.
@@ -82,6 +96,19 @@ pub(crate) fn options(config: &PgBackRestConfig) -> Vec<String> {
     file.chain([format!("--stanza={}", config.stanza)]).chain(repo).collect()
 }
 
+/// The command line of the pgBackRest command `verb`, to which more options may be added.
+pub(crate) fn command(config: &PgBackRestConfig, verb: &str) -> tokio::process::Command {
+    let mut command = child::command(&config.program);
+    let uses_all_repositories = ["stanza-create", "stanza-upgrade", "check"].contains(&verb);
+    command.args(options(&PgBackRestConfig { repo: config.repo.filter(|_| !uses_all_repositories), ..config.clone() }));
+    if let Some(managed) = config.managed.as_ref().filter(|_| uses_all_repositories || verb == "backup") {
+        command.env("PGSERVICEFILE", config_file::service_file(managed)).env("PGSERVICE", config_file::SERVICE);
+        command.arg("--reset-pg1-socket-path");
+    }
+    command.arg(verb);
+    command
+}
+
 /// A `restore_command` that reads the repository.
 ///
 /// Before pgBackRest 2.59, an asynchronous `archive-get` can time out at a timeline switch, which ends the recovery.
@@ -105,16 +132,17 @@ impl Repository {
         if self.deadline.has_passed() {
             return Err(PgError::TimedOut(TIMEOUT));
         }
-        let mut command = child::command(&self.config.program);
+        let verb = arguments.first().copied().unwrap_or_default();
+        let mut command = command(&self.config, verb);
         // The operator's configuration may send log lines to stdout, where they would mix with the output.
-        command.args(options(&self.config)).args(["--log-level-console=off", "--log-level-stderr=error"]);
-        command.args(arguments);
+        command.args(["--log-level-console=off", "--log-level-stderr=error"]);
+        command.args(arguments.iter().skip(1));
         let output = child::output(command, self.deadline.left()).await?;
         if output.ok() {
             return Ok(output.stdout);
         }
         Err(PgError::Exited {
-            tool: format!("pgbackrest {}", arguments.first().copied().unwrap_or_default()),
+            tool: format!("pgbackrest {verb}"),
             code: output.code.to_string(),
             detail: one_line(if output.stderr.is_empty() { &output.stdout } else { &output.stderr }),
         })

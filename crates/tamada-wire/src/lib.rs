@@ -5,6 +5,7 @@
 
 pub mod adapters;
 pub mod backup_tasks;
+pub mod backup_trial;
 pub mod backups;
 pub mod beside;
 pub mod diagnostics;

@@ -12,6 +12,7 @@ use tamada_clock as clock;
 use tamada_dashboard::Dashboard;
 use tamada_model::{CatalogDepth, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
 use tamada_postgres::Postgres;
+use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
 use tamada_wire::hba::HbaStatus;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -100,6 +101,11 @@ impl AgentHandle for ChannelHandle {
 
     fn beside(&self, request: tamada_api::server::BesideRequest) -> ReplyFuture {
         Box::pin(self.beside.clone().answer(request, self.report()))
+    }
+
+    fn try_repository(&self, request: TrialRequest) -> Pin<Box<dyn Future<Output = TrialResponse> + Send>> {
+        let diagnostics = self.diagnostics.clone();
+        Box::pin(async move { diagnostics.try_repository(request).await })
     }
 
     fn events(&self, request: EventsRequest) -> Pin<Box<dyn Future<Output = Option<serde_json::Value>> + Send>> {

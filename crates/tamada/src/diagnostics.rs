@@ -3,6 +3,7 @@
 //! This runs on the REST thread, and shares no connection or thread with the HA cycle. Any client may request the
 //! diagnostics, so one collection runs at a time, and requests that arrive meanwhile share its result.
 
+mod backup_trial;
 mod exposure;
 mod hba;
 mod host;

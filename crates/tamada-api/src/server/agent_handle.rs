@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tamada_model::{Catalog, CatalogDepth, CatalogError, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
+use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
 use tamada_wire::hba::HbaStatus;
 use tokio::sync::watch;
 
@@ -77,6 +78,11 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
     /// Acts on this member's restored copy. Every step has a timeout.
     fn beside(&self, _request: super::BesideRequest) -> ReplyFuture {
         Box::pin(std::future::ready(Reply::page(501)))
+    }
+
+    /// Tries a backup repository, which takes up to a minute.
+    fn try_repository(&self, _request: TrialRequest) -> Pin<Box<dyn Future<Output = TrialResponse> + Send>> {
+        Box::pin(std::future::ready(TrialResponse::Failed { reason: CatalogError::NotConfigured.to_string() }))
     }
 
     /// `None` if this handle has no events.

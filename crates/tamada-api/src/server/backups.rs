@@ -10,6 +10,15 @@ use super::response::ApiResponse;
 use super::{AgentHandle, Server, access};
 
 impl<D: AgentHandle> Server<D> {
+    pub(super) async fn backup_trial(&self, fields: tamada_model::Document) -> ApiResponse {
+        match serde_json::from_value(fields.into()) {
+            Ok(request) => ApiResponse::json(StatusCode::OK, &json!(self.agent.try_repository(request).await)),
+            Err(_) => {
+                ApiResponse::text(StatusCode::BAD_REQUEST, "repository and secrets must be strings, and mark a number")
+            }
+        }
+    }
+
     /// Reading the archive downloads WAL, and a point-in-time recovery waits for its turn to do that. So it is subject
     /// to access control.
     pub(super) async fn backups(&self, peer: access::Peer, query: Query, headers: &HeaderMap) -> ApiResponse {

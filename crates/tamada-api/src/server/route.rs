@@ -1,6 +1,7 @@
 //! Maps a method and path to an endpoint.
 
 use hyper::Method;
+use tamada_wire::backup_trial::BACKUP_TRIAL_PATH;
 use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, SETTINGS_PATH};
 use tamada_wire::events::{EVENTS_PATH, NOTIFY_TEST_PATH};
 
@@ -62,6 +63,7 @@ pub(super) enum Write {
     NotifyTest,
     /// Changes nothing either.
     Hba,
+    BackupTrial,
 }
 
 impl Route {
@@ -91,6 +93,7 @@ impl Route {
             ("POST", "failsafe") => Write::Failsafe,
             ("POST", "tamada") if path.trim_matches('/') == "tamada/pitr" => Write::Pitr,
             ("POST", "tamada") if path.trim_matches('/') == "tamada/hba" => Write::Hba,
+            ("POST", _) if path == BACKUP_TRIAL_PATH => Write::BackupTrial,
             ("POST", _) if path == DIAGNOSTICS_PATH => Write::Inquire(Inquiry::FullDiagnostics),
             ("POST", _) if path == SETTINGS_PATH => Write::Inquire(Inquiry::Settings),
             ("POST", _) if path == EVENTS_PATH => Write::MergeEvents,

@@ -63,6 +63,7 @@ impl<D: AgentHandle> Server<D> {
             Write::MergeEvents => return Ok(self.merge_events(body::read(request, Presence::Required).await?).await),
             Write::NotifyTest => return Ok(self.events(super::EventsRequest::NotifyTest).await),
             Write::Hba => return self.hba(&body::read(request, Presence::Optional).await?).await,
+            Write::BackupTrial => return Ok(self.backup_trial(body::read(request, Presence::Required).await?).await),
             Write::CancelSwitchover => Request::ClearFailover,
             Write::Failsafe if !self.agent.report().failsafe_mode => {
                 return Err(ApiResponse::ErrorPage(StatusCode::BAD_GATEWAY));

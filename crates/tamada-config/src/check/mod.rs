@@ -141,7 +141,8 @@ fn check_with(
     let settings = settings::settings(&dynamic_in_force, &effective, timing, &mut warnings);
     let restapi = restapi::restapi(&effective);
     warnings.extend(restapi::warnings(&effective));
-    let postgres = postgres::postgres(&effective, &settings, local.environment(), &mut warnings);
+    let mut postgres = postgres::postgres(&effective, &settings, local.environment(), &mut warnings);
+    warnings.extend(crate::backup_repository::apply(&mut postgres, &dynamic_in_force, &effective));
     warnings.extend(authentication::warnings(&effective));
     let me = member::local_member(&effective, &restapi, &postgres);
     warnings.extend(member::tag_conflicts(&me));

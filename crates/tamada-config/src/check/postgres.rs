@@ -102,6 +102,7 @@ fn pgbackrest(effective: &Document) -> Option<PgBackRestConfig> {
         program: if program.components().count() > 1 { absolute(&program) } else { program },
         config: file(effective, key!("backup.pgbackrest.config")).map(|path| absolute(&path)),
         repo: integer(effective, key!("backup.pgbackrest.repo"), None).and_then(|repo| repo.try_into().ok()),
+        managed: None,
     })
 }
 

@@ -201,6 +201,18 @@ pub(super) const BACKUP: &[Row] = table![
     dynamic("backup.schedule.incr", Kind::Cron).default("off"),
     /// When to restore the latest backup into a temporary copy, and check it.
     dynamic("backup.schedule.verify", Kind::Cron).default("off"),
+    /// `/DIR` or `s3://BUCKET/PATH?region=NAME`. Each agent writes a pgBackRest configuration for it, and archives to it.
+    dynamic("backup.repository", Kind::Text),
+    /// How many backups `backup.repository` keeps.
+    dynamic("backup.retention", Kind::Section),
+    /// Full backups, with the WAL and the backups that depend on them.
+    dynamic("backup.retention.full", Kind::Integer(Range::from(1).to(9_999_999).typed())).default("2"),
+    /// Differential backups; by default all that have their full backup.
+    dynamic("backup.retention.diff", Kind::Integer(Range::from(1).to(9_999_999).typed())),
+    /// The access key for `backup.repository`, unless `tamadactl backups setup` has stored one.
+    local("backup.s3_key", Kind::Secret),
+    /// Its secret.
+    local("backup.s3_key_secret", Kind::Secret),
     /// pgBackRest, which runs as the agent's user.
     both("backup.pgbackrest", Kind::Section),
     /// The stanza of this cluster; without one, the section has no effect.
@@ -209,6 +221,8 @@ pub(super) const BACKUP: &[Row] = table![
     local("backup.pgbackrest.program", Kind::Text).default("pgbackrest"),
     /// pgBackRest's configuration file, if it is not the default one.
     local("backup.pgbackrest.config", Kind::Text),
+    /// More options for the configuration file that the agent writes, such as `process-max`.
+    local("backup.pgbackrest.options", Kind::SecretMap),
     /// The number of the repository to list and to restore from; by default the first.
     both("backup.pgbackrest.repo", Kind::Integer(Range::from(1).typed())),
 ];

@@ -15,6 +15,10 @@ pub fn apply(mut checked: CheckedConfig, secrets: &Secrets) -> CheckedConfig {
     for credentials in [&mut postgres.superuser, &mut postgres.replication].into_iter().chain(&mut postgres.rewind) {
         role(credentials, secrets);
     }
+    let repository = postgres.pgbackrest.as_mut().and_then(|tool| tool.managed.as_mut());
+    if let Some((repository, keys)) = repository.zip(secrets.get(Name::S3)) {
+        (repository.s3_key, repository.s3_key_secret) = (Some(Secret::new(&keys.user)), Some(Secret::new(&keys.value)));
+    }
     checked.restapi.second_password = rest(&mut checked.restapi.authentication, secrets);
     checked.ctl = secrets.applied_to(checked.ctl);
     checked.notify.webhook = webhook(secrets).or(checked.notify.webhook);
@@ -45,6 +49,9 @@ pub fn login(local: &LocalConfig, name: Name) -> (Option<String>, Option<Secret>
 pub fn overrides(secrets: &Secrets, effective: &Document, path: &str) -> bool {
     if path == key!("notify.webhook") {
         return webhook(secrets).is_some();
+    }
+    if [key!("backup.s3_key"), key!("backup.s3_key_secret")].contains(&path) {
+        return secrets.get(Name::S3).is_some();
     }
     let Some(section) = path.strip_suffix(".password") else { return false };
     let Some(user) = text(effective, &format!("{section}.username")) else { return false };

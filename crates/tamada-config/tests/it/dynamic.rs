@@ -75,3 +75,13 @@ fn a_shared_parameter_keeps_its_last_valid_value() {
     let never_valid = review_change(&config("work_mem: 1MB"), &config("max_connections: 2OO"), "etcd3").to_store;
     assert_eq!(resolve(&never_valid, &corrected).in_force, in_force(&never_valid));
 }
+
+#[test]
+fn a_backup_setup_keeps_the_operators_choices_and_its_removal_is_named() {
+    let before = document("{backup: {retention: {full: 5}}}");
+    let after = tamada_config::backup_repository::set_up(&before, "main", Some(&"/mnt/b".parse().unwrap()));
+    assert_eq!(after["backup"]["retention"]["full"], 5);
+    assert_eq!(review_change(&before, &after, "etcd3").warnings, [""; 0]);
+    let warnings = review_change(&after, &document("{ttl: 30}"), "etcd3").warnings.concat();
+    assert!(warnings.contains("backup.repository is removed") && warnings.contains("--repo '/mnt/b'"), "{warnings}");
+}

@@ -49,6 +49,7 @@ fn two_values(row: &Row) -> [Value; 2] {
         }
         Kind::Anything if row.key() == "retriable_http_codes" => [json!([401]), json!([402])],
         Kind::Secret if row.section() == "secrets" => ["a", "b"].map(|letter| json!(letter.repeat(32))),
+        Kind::Text if row.path == "backup.repository" => [json!("/one"), json!("/two")],
         Kind::Text if ["namespace", "stanza"].contains(&row.key()) => [json!("one"), json!("two")],
         Kind::Text | Kind::Secret | Kind::Scalar | Kind::DataDir | Kind::BinDir | Kind::Binary | Kind::LogFormat => {
             [json!("%(one)s"), json!("%(two)s")]
@@ -102,6 +103,9 @@ fn fixture(path: &str) -> (Document, Document) {
         _ => "{}".to_owned(),
     };
     patch(&mut local, &document(&more));
+    if path.starts_with("backup.") {
+        patch(&mut dynamic, &document("{backup: {repository: /r}}"));
+    }
     if path.starts_with("standby_cluster.") {
         patch(&mut dynamic, &document("{standby_cluster: {host: h}}"));
     }

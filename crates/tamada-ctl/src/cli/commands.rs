@@ -48,10 +48,12 @@ pub const PRIMARY_SLOT_NAME: &str = "primary-slot-name";
 pub const QUIET: &str = "quiet";
 pub const REMOVE: &str = "remove";
 pub const REPLACE: &str = "replace";
+pub const REPO: &str = "repo";
 pub const RESTORE_COMMAND: &str = "restore-command";
 pub const RESUME: &str = "resume";
 pub const ROLE: &str = "role";
 pub const ROLLING: &str = "rolling";
+pub const S3_KEY: &str = "s3-key";
 pub const SCHEDULED: &str = "scheduled";
 pub const SET: &str = "set";
 pub const SKIP_ARCHIVING: &str = "skip-archiving";
@@ -113,7 +115,9 @@ fn inspection() -> Vec<Command> {
         ]),
         command("topology", "List the members as a replication tree", [clusters(), group()]).args(watch()),
         command("backups", "List the pgBackRest backups and what can be restored", [cluster(), group(), format()])
-            .arg(option(MEMBER, "NAME", "Ask this member; default: the first that can read the repository").short('m')),
+            .arg(option(MEMBER, "NAME", "Ask this member; default: the first that can read the repository").short('m'))
+            .args_conflicts_with_subcommands(true)
+            .subcommands(backups_verbs()),
         command("events", "List failovers, lost members and other events", [cluster(), group(), format(), url()]),
         command("history", "List the past failovers and switchovers", [cluster(), group(), format()]),
         command("why", "Explain what each member is doing, and what would help", [cluster(), members(), group()])
@@ -144,6 +148,21 @@ fn inspection() -> Vec<Command> {
                 option(DELIMITER, "TEXT", "The column separator for tsv; default: a tab"),
             ])
             .args(watch()),
+    ]
+}
+
+/// A cluster with one of these names is listed by `backups -- NAME`.
+fn backups_verbs() -> Vec<Command> {
+    vec![
+        command(
+            "setup",
+            "Set up archiving and a backup schedule, and take the first backup",
+            [cluster(), group(), force()],
+        )
+        .args([
+            option(REPO, "REPOSITORY", "A shared directory, or s3://BUCKET/PATH?region=NAME; default: the present one"),
+            option(S3_KEY, "KEY", "Store this S3 access key; its secret is read from standard input"),
+        ]),
     ]
 }
 

@@ -23,10 +23,16 @@ pub struct Invocation {
 }
 
 /// The arguments and options that were given, global ones included, by ID.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Args(BTreeMap<String, Vec<String>>);
 
 impl Args {
+    /// For a command that runs another one.
+    pub fn with_flag(mut self, id: &str) -> Self {
+        self.0.insert(id.to_owned(), Vec::new());
+        self
+    }
+
     pub fn flag(&self, id: &str) -> bool {
         self.0.contains_key(id)
     }
@@ -173,6 +179,9 @@ mod tests {
             ("member remove demo --force a", "member remove CLUSTER_NAME=demo NAME=a force="),
             ("member remove -- demo -a", "member remove CLUSTER_NAME=demo NAME=-a"),
             ("hba add demo --before 1 x", "hba add CLUSTER_NAME=demo LINE=x before=1"),
+            ("backups demo -f json", "backups CLUSTER_NAME=demo format=json"),
+            ("backups -- setup", "backups CLUSTER_NAME=setup"),
+            ("backups setup demo --repo /r", "backups setup CLUSTER_NAME=demo repo=/r"),
             ("hba remove x", "hba remove LINE=x"),
             ("password show rewind", "password show NAME=rewind"),
             ("password rotate demo rewind", "password rotate CLUSTER_NAME=demo NAME=rewind"),

@@ -142,7 +142,7 @@ fn conflict() -> Failure {
 }
 
 /// Merges `patch` into the version of `/config` that was read. Returns false if there is a newer one.
-async fn write(ctx: &mut Context, named: &NamedCluster, patch: &Value) -> Result<bool, Failure> {
+pub(super) async fn write(ctx: &mut Context, named: &NamedCluster, patch: &Value) -> Result<bool, Failure> {
     let (Some(before), Some(patch)) = (&named.cluster.config, patch.as_object()) else { return Ok(false) };
     let (mut after, version) = ((*before.value).clone(), before.version.clone());
     document::patch(&mut after, patch);

@@ -1,6 +1,7 @@
 //! Dispatches to the commands, each of which has its own file.
 
 mod backups;
+mod backups_setup;
 mod cluster_role;
 pub mod doctor;
 mod dsn;
@@ -33,6 +34,7 @@ use crate::failure::Failure;
 pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Failure> {
     match command {
         "backups" => backups::run(ctx, args).await,
+        "backups setup" => backups_setup::run(ctx, args).await,
         "demote-cluster" => cluster_role::demote(ctx, args).await,
         "doctor" => doctor::run(ctx, args).await,
         "dsn" => dsn::run(ctx, args).await,

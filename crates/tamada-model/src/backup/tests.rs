@@ -221,3 +221,26 @@ fn segment_names_depend_on_the_segment_size() {
     assert_eq!(large.parse_file_name("0000000A0000000200000031.partial"), None);
     assert_eq!(SegmentSize::new(0), None);
 }
+
+#[test]
+fn a_clone_uses_only_the_history_of_the_leader() {
+    let chosen = |catalog: &Catalog, forks: &[(u32, u64)], on, segment| {
+        let forks = forks.iter().map(|(from, at)| (timeline(*from), lsn(*at, 0x500)).into());
+        let leader = crate::Lineage::new(forks, timeline(on));
+        catalog.plan_clone(plain().system_id, &leader, lsn(segment, 0x600)).map(|plan| plan.backup)
+    };
+    assert_eq!(chosen(&plain(), &[], 1, 10), Ok("B".into()));
+    assert_eq!(chosen(&plain(), &[], 1, 19), Err(NotForClone::ArchiveBehind));
+    assert_eq!(chosen(&plain(), &[], 1, 6), Err(NotForClone::ArchiveBehind));
+    // B is on the abandoned part of timeline 1.
+    assert_eq!(chosen(&plain(), &[(1, 3)], 2, 3), Ok("A".into()));
+    assert_eq!(chosen(&plain(), &[(1, 7), (2, 3)], 3, 8), Err(NotForClone::ArchiveBehind));
+    assert_eq!(chosen(&restored(), &[(1, 3)], 3, 7), Ok("C".into()));
+    // The leader's timeline 3 is not the archive's.
+    assert_eq!(chosen(&restored(), &[(1, 4)], 3, 7), Err(NotForClone::ArchiveBehind));
+    let with_wal = |wal| Catalog { wal, ..plain() };
+    assert_eq!(chosen(&with_wal(vec![run(1, 1, 6), run(1, 8, 9)]), &[], 1, 10), Err(NotForClone::NoBackup));
+    assert_eq!(chosen(&with_wal(vec![run(1, 1, 30)]), &[], 1, 31), Err(NotForClone::LongReplay));
+    let other = Catalog { system_id: SystemId::parse("7000000002").unwrap(), ..plain() };
+    assert_eq!(chosen(&other, &[], 1, 10), Err(NotForClone::OtherSystem));
+}

@@ -15,6 +15,7 @@ use tamada_model::{PostgresConfig, Role};
 use tamada_net::clock::Deadline;
 
 use super::parameters::{manages_sync_names, role_class};
+use super::pending::Step;
 use crate::Postgres;
 use crate::supervisor::InProgress;
 
@@ -82,6 +83,7 @@ impl Postgres {
                 return postgres.converge(in_progress).await;
             }
             postgres.shared().schedule.run_within(Duration::ZERO);
+            postgres.converge_pgbackrest().await;
         }
     }
 
@@ -142,6 +144,15 @@ impl Postgres {
             self.shared().schedule.run_within(RETRY);
         }
         drop(changing_sync_names);
+        self.converge_pgbackrest().await;
         self.verify().await;
+    }
+
+    async fn converge_pgbackrest(&self) {
+        let problem = self.write_pgbackrest_config().await.err().map(|error| {
+            self.shared().schedule.run_within(SLOW_RETRY);
+            ("pgbackrest.conf".to_owned(), format!("cannot write pgBackRest's configuration: {}", error.with_causes()))
+        });
+        self.shared().pending.report(Step::PgBackRest, problem.into_iter().collect());
     }
 }

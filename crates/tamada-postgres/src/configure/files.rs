@@ -107,7 +107,12 @@ pub(crate) fn loaded_by_server(config: &PostgresConfig) -> Vec<PathBuf> {
 /// The files whose change calls for a new comparison with the running server.
 pub(crate) fn watched(config: &PostgresConfig) -> Vec<PathBuf> {
     let base = config.config_dir.join(config.custom_conf.clone().unwrap_or_else(|| base_name(config).into()));
-    loaded_by_server(config).into_iter().chain([base, config.data_dir.join("postgresql.auto.conf")]).collect()
+    let pgbackrest = crate::pgbackrest::managed(config).map(|repository| repository.config_file());
+    loaded_by_server(config)
+        .into_iter()
+        .chain([base, config.data_dir.join("postgresql.auto.conf")])
+        .chain(pgbackrest)
+        .collect()
 }
 
 /// PostgreSQL refuses the whole file for a line break between quotes; YAML's `|` leaves one at the end.

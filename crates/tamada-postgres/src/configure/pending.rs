@@ -12,6 +12,7 @@ pub(crate) enum Step {
     Recovery,
     Access,
     Write,
+    PgBackRest,
 }
 
 #[derive(Default)]

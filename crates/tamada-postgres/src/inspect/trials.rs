@@ -28,7 +28,7 @@ const FILE_MISSING: i32 = 55;
 
 /// What the running server would work with as the primary.
 pub struct PrimarySettings {
-    archives: bool,
+    pub(crate) archives: bool,
     archive_command: String,
     archive_library: String,
     /// `pg_hba.conf` was modified after PostgreSQL last loaded it.
@@ -95,7 +95,7 @@ impl Postgres {
         let text = log.lines().filter(|line| !line.contains(" INFO: ")).collect::<Vec<_>>().join("\n");
         let error = text.split_once("ERROR: ").map_or(text.as_str(), |(_, error)| error);
         Ok(match output.code {
-            FILE_MISSING if error.contains(NO_SEGMENT) => self.check_write_access(&log, timeout).await?,
+            FILE_MISSING if error.contains(NO_SEGMENT) => self.check_write_access(&line, &log, timeout).await?,
             FILE_MISSING if error.is_empty() => ArchiveTrial::Unsupported("archive_command turns off pgBackRest's log"),
             0 => ArchiveTrial::Unsupported("pgBackRest skipped the file, as it does beyond archive-push-queue-max"),
             code => {
@@ -106,7 +106,7 @@ impl Postgres {
     }
 
     /// A shell asks, so that a mount that hangs keeps no thread of the agent.
-    async fn check_write_access(&self, log: &str, timeout: Duration) -> Result<ArchiveTrial, PgError> {
+    async fn check_write_access(&self, push: &str, log: &str, timeout: Duration) -> Result<ArchiveTrial, PgError> {
         for archive in local_archives(log).unwrap_or_default() {
             let line =
                 format!("for each in {}/[0-9]*-*/; do test -w \"$each\" || exit; done", pasteable::quote(&archive));
@@ -114,6 +114,15 @@ impl Postgres {
             shell.kill_on_drop(true);
             if !child::output(shell, timeout).await?.ok() {
                 return Ok(ArchiveTrial::Failed(format!("the archive in {archive} is not writable")));
+            }
+        }
+        let name =
+            format!("{}-{}", self.config().scope, self.config().name).replace(|c: char| !c.is_alphanumeric(), "-");
+        if let Some(line) = object_store_line(push, log, &format!("tamada-doctor-{name}")) {
+            let output = child::output(child::shell_in(&self.data_dir(), &line), timeout).await?;
+            if !output.ok() {
+                let quote = pgbackrest::one_line(output.stderr.lines().next().unwrap_or_default());
+                return Ok(ArchiveTrial::Failed(format!("the repository is not writable: {quote}")));
             }
         }
         Ok(ArchiveTrial::Passed)
@@ -133,23 +142,69 @@ impl Postgres {
     }
 }
 
-/// The stanza's archive in each repository that is a directory of this host. pgBackRest's first log line has the
-/// options that are set, whether by a file, a variable or the command.
-fn local_archives(log: &str) -> Option<Vec<String>> {
+struct LoggedRepository<'a> {
+    number: u32,
+    path: &'a str,
+    has_host: bool,
+    is_directory: bool,
+}
+
+/// pgBackRest's first log line has the options that are set, whether by a file, a variable or the command.
+fn logged_options(log: &str) -> Option<BTreeMap<&str, &str>> {
     let line = log.lines().find(|line| line.contains("archive-push command begin"))?;
-    let options: BTreeMap<_, _> = line.split(" --").filter_map(|option| option.split_once('=')).collect();
+    let options = line.split(" --").filter_map(|option| option.split_once('='));
+    Some(options.map(|(name, value)| (name, value.trim_matches('"'))).collect())
+}
+
+fn repositories<'a>(options: &BTreeMap<&str, &'a str>) -> Vec<LoggedRepository<'a>> {
     let mut numbers: BTreeSet<u32> =
         options.keys().filter_map(|name| name.strip_prefix("repo")?.split_once('-')?.0.parse().ok()).collect();
     if numbers.is_empty() {
         numbers.insert(1);
     }
-    let archive = |number| {
-        let option = |name| options.get(format!("repo{number}-{name}").as_str()).map(|value| value.trim_matches('"'));
-        let is_local = option("host").is_none() && matches!(option("type"), None | Some("posix" | "cifs"));
-        let (path, stanza) = (option("path").unwrap_or("/var/lib/pgbackrest"), options.get("stanza")?);
-        is_local.then(|| format!("{path}/archive/{stanza}"))
+    let repository = |number| {
+        let option = |name| options.get(format!("repo{number}-{name}").as_str()).copied();
+        LoggedRepository {
+            number,
+            path: option("path").unwrap_or("/var/lib/pgbackrest").trim_end_matches('/'),
+            has_host: option("host").is_some(),
+            is_directory: matches!(option("type"), None | Some("posix" | "cifs")),
+        }
     };
-    Some(numbers.into_iter().filter_map(archive).collect())
+    numbers.into_iter().map(repository).collect()
+}
+
+/// The stanza's archive in each repository that is a directory of this host.
+fn local_archives(log: &str) -> Option<Vec<String>> {
+    let options = logged_options(log)?;
+    let local = repositories(&options).into_iter().filter(|each| each.is_directory && !each.has_host);
+    local.map(|each| Some(format!("{}/archive/{}", each.path, options.get("stanza")?))).collect()
+}
+
+/// If a repository is an object store: a script that creates the stanza in `directory` of each repository, and removes
+/// that again. It has locks of its own, but on a repository host it would take those of a running backup.
+fn object_store_line(push: &str, log: &str, directory: &str) -> Option<String> {
+    let options = logged_options(log)?;
+    let (all, words) = (repositories(&options), shell_words::split(push)?);
+    // Only options from files and variables apply to the other commands.
+    let is_untried = all.iter().any(|each| each.has_host) || words.iter().any(|word| word.starts_with("--repo"));
+    if is_untried || all.iter().all(|each| each.is_directory) {
+        return None;
+    }
+    let mut tool = format!(
+        "{} --log-level-console=off --log-level-stderr=error --log-level-file=off",
+        pasteable::quote(words.get(1)?)
+    );
+    for (name, value) in options.iter().filter(|(name, _)| name.starts_with("config") || **name == "stanza") {
+        tool += &format!(" --{name}={}", pasteable::quote(value));
+    }
+    let (mut create, mut remove) = (format!("{tool} stanza-create --no-online"), String::new());
+    for LoggedRepository { number, path, .. } in all {
+        create += &format!(" --repo{number}-path={}", pasteable::quote(&format!("{path}/{directory}")));
+        remove += &format!("{tool} --repo={number} repo-rm --recurse {directory} 2>/dev/null; ");
+    }
+    // What an interrupted trial has left would pass without a write.
+    Some(format!(r#"{remove}{create} --pg1-path="$PWD" --lock-path="$PWD/pg_stat_tmp"; code=$?; {remove}exit $code"#))
 }
 
 /// The trial's command line, if the command is one call of `pgbackrest archive-push`. It is made synchronous, because

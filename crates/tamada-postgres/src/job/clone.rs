@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use tamada_model::{CloneSource, Discarded, JobEnd, POSTGRES_PORT, Role, State, Upstream};
 
 use super::remove::immediately;
+use super::repository_clone::RepositoryClone;
 use super::stop::RunCallback;
 use super::{JobHandle, Outcome};
 use crate::configure::files;
@@ -43,14 +44,15 @@ impl Postgres {
             self.await_admission(&member.host, member.port, &handle.cancel).await;
         }
         self.use_programs(self.source_major(source).await?);
-        self.clone_by(&methods, source, Replaces::Nothing, handle).await?;
+        let backup = self.plan_repository_clone(source, handle).await?;
+        self.clone_by(backup, &methods, source, Replaces::Nothing, handle).await?;
         self.start_copy(source, upstream, handle).await
     }
 
     /// A point-in-time restore that was killed or has failed leaves data that counts as none. A replica method would
     /// restore the latest backup, which may belong to the history that the recovery has abandoned.
     fn methods_after_restore(&self, source: &CloneSource, marker: &Path) -> Result<Vec<String>, PgError> {
-        let risk = "a point-in-time restore was interrupted, and a replica method may choose a backup of the \
+        let risk = "a restore was interrupted, and a replica method may choose a backup of the \
                     abandoned history";
         match source {
             CloneSource::Member { .. } => {
@@ -77,6 +79,7 @@ impl Postgres {
         let markers = self.0.markers.clone();
         let replaces = self.files(move |config| Ok(Replaces::current(&config.data_dir, &markers))).await?;
         let methods = if only_basebackup { vec!["basebackup".to_owned()] } else { self.methods(source) };
+        let backup = if only_basebackup { None } else { self.plan_repository_clone(source, handle).await? };
         if let Err(error) = self.check_source_reachable(source, &methods).await {
             let why = error.with_causes();
             return Ok(JobEnd::Deferred(format!(
@@ -107,9 +110,9 @@ impl Postgres {
         self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::Yes, handle).await?;
         self.save_unarchived_wal(handle).await?;
         let role = self.role();
-        let end = match self.clone_by(&methods, source, replaces, handle).await {
+        let end = match self.clone_by(backup, &methods, source, replaces, handle).await {
             Ok(()) => self.start_copy(source, upstream, handle).await,
-            Err(error) if self.has_complete_data().await? => {
+            Err(error) if self.has_complete_data().await? && !self.has_unfinished_restore().await? => {
                 self.reread_version().await?;
                 self.set_role(role);
                 return match error {
@@ -151,8 +154,14 @@ impl Postgres {
         self.files(move |config| Ok(data_dir::is_complete(&config.data_dir, &markers))).await
     }
 
+    pub(super) async fn has_unfinished_restore(&self) -> Result<bool, PgError> {
+        let markers = self.0.markers.clone();
+        self.files(move |_| Ok(markers.find(Marker::UnfinishedRestore).is_some())).await
+    }
+
     async fn clone_by(
         &self,
+        backup: Option<RepositoryClone>,
         methods: &[String],
         source: &CloneSource,
         replaces: Replaces,
@@ -161,7 +170,15 @@ impl Postgres {
         self.enter_state(State::CreatingReplica, handle);
         self.forget_data();
         self.set_role(Role::Uninitialized);
-        let copied = self.copy(methods, source, replaces, handle).await;
+        let remaining = match backup {
+            Some(backup) => Box::pin(self.clone_from_repository(backup, replaces, handle)).await,
+            None => Ok(Some(replaces)),
+        };
+        self.set_role(Role::Uninitialized);
+        let copied = match remaining {
+            Ok(Some(replaces)) => self.copy(methods, source, replaces, handle).await,
+            ended => ended.map(drop),
+        };
         self.enter_state(State::Stopped, handle);
         copied
     }

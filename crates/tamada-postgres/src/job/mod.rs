@@ -22,6 +22,7 @@ mod post_bootstrap;
 mod promote;
 mod recovery_watch;
 mod remove;
+mod repository_clone;
 mod restart;
 mod restore;
 mod restore_overshoot;

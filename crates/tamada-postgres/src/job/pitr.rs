@@ -74,12 +74,12 @@ impl Postgres {
         }
     }
 
-    async fn control_file(&self) -> Result<Option<Vec<u8>>, PgError> {
+    pub(super) async fn control_file(&self) -> Result<Option<Vec<u8>>, PgError> {
         self.files(|config| Ok(fs::read(config.data_dir.join("global/pg_control")).ok())).await
     }
 
     /// Writes the marker. Returns whether the data was unmarked until now.
-    async fn begin_restore(&self) -> Result<bool, PgError> {
+    pub(super) async fn begin_restore(&self) -> Result<bool, PgError> {
         let markers = self.0.markers.clone();
         self.files(move |config| {
             if markers.find(Marker::UnfinishedRestore).is_some() {

@@ -125,7 +125,7 @@ impl Postgres {
         }
     }
 
-    async fn restore_and_replay(
+    pub(super) async fn restore_and_replay(
         &self,
         tool: &PgBackRestConfig,
         plan: &RestorePlan,

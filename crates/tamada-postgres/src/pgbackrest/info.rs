@@ -28,6 +28,10 @@ pub(super) fn parse(info: &Value, stanza: &str) -> Result<(Catalog, String), PgE
     parsed.map_err(PgError::Misconfigured)
 }
 
+pub(super) fn lacks_stanza(info: &Value) -> bool {
+    matches!(info[0]["repo"][0]["status"]["code"].as_u64(), Some(NO_STANZA_PATH | NO_STANZA_DATA))
+}
+
 fn catalog(info: &Value, stanza: &str) -> Option<(Catalog, String)> {
     let repo = info["repo"][0]["key"].as_u64()?;
     let databases = info["db"].as_array()?.iter().filter(|database| database["repo-key"] == repo);

@@ -18,7 +18,8 @@ fn with_repository(config: &mut PostgresConfig, dir: &Path) {
     );
     tamada_testing::write_script(&program, &script);
     fs::create_dir(dir.join("archive")).unwrap();
-    config.pgbackrest = Some(PgBackRestConfig { stanza: "main".into(), program, config: None, repo: None });
+    config.pgbackrest =
+        Some(PgBackRestConfig { stanza: "main".into(), program, config: None, repo: None, managed: None });
     config.parameters.insert("wal_retrieve_retry_interval".into(), json!("500ms"));
     config.use_slots = false;
 }

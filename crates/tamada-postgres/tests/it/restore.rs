@@ -25,8 +25,13 @@ pub fn use_repository(config: &mut PostgresConfig, dir: &Path, repository: &Path
     config.parameters.insert("archive_command".into(), archive_command.into());
     let rules = ["local all all trust", "host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust"];
     config.pg_hba = Some(rules.map(str::to_owned).into());
-    config.pgbackrest =
-        Some(PgBackRestConfig { stanza: "test".into(), program: "pgbackrest".into(), config: Some(file), repo: None });
+    config.pgbackrest = Some(PgBackRestConfig {
+        stanza: "test".into(),
+        program: "pgbackrest".into(),
+        config: Some(file),
+        repo: None,
+        managed: None,
+    });
 }
 
 pub fn pgbackrest(node: &Node, command: &str) {

@@ -2,6 +2,7 @@
 //! The README's example is in `readme.rs`.
 
 mod adopt;
+mod backups_setup;
 mod beside;
 mod changes;
 mod hba;

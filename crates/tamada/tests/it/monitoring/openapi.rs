@@ -122,6 +122,7 @@ pub fn check_writes(leader: u16, replica: u16) {
     let calls = [
         (leader, "PATCH", "/config", json!({"no_such_key": null}), 200),
         (leader, "PUT", "/config", get(leader, "/config").expect("it responds").json(), 200),
+        (replica, "POST", "/tamada/backups/trial", json!({"repository": "nonsense"}), 200),
         (replica, "POST", "/tamada/hba", json!({"rules": ["nonsense"]}), 200),
         (replica, "POST", "/tamada/beside", json!({"action": "status"}), 200),
         (replica, "POST", "/reload", Value::Null, 202),

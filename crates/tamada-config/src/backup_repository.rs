@@ -1,0 +1,106 @@
+//! `backup.repository`: the settings that a set-up stores, and what each member derives from them.
+
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+use tamada_model::{Document, ManagedRepository, PgBackRestConfig, PostgresConfig, RepositoryUrl, Secret};
+
+use crate::path::{at, integer, secret, set, text, text_entries, texts};
+use crate::rows::{key, row};
+
+/// In seconds: how long a commit stays unarchived.
+const ARCHIVE_TIMEOUT: u32 = 60;
+const SCHEDULE: [(&str, &str); 3] = [("full", "0 1 * * sun"), ("diff", "0 1 * * mon-sat"), ("verify", "0 4 * * sun")];
+
+pub fn url(dynamic: &Document) -> Option<RepositoryUrl> {
+    text(dynamic, key!("backup.repository"))?.parse().ok()
+}
+
+/// The dynamic configuration after a set-up. A stanza, a retention and a schedule that it has already stay.
+pub fn set_up(dynamic: &Document, scope: &str, repository: Option<&RepositoryUrl>) -> Document {
+    let mut after = dynamic.clone();
+    let mut defaults = vec![(key!("backup.schedule"), SCHEDULE.into_iter().collect::<Value>())];
+    if let Some(repository) = repository {
+        set(&mut after, key!("backup.repository"), repository.to_string().into());
+        let stanza = plain(scope.trim_start_matches(|c: char| !c.is_alphanumeric()));
+        defaults.push((key!("backup.pgbackrest.stanza"), stanza.into()));
+        defaults.push((key!("backup.retention.full"), row!("backup.retention.full").default_value()));
+    }
+    for (path, value) in defaults.into_iter().filter(|(path, _)| at(dynamic, path).is_none()) {
+        set(&mut after, path, value);
+    }
+    after
+}
+
+/// The directory of a member's pgBackRest configuration. Members on one machine may share the parent.
+pub fn directory(beside: &Path, scope: &str, member: &str) -> PathBuf {
+    beside.with_file_name(plain(&format!("pgbackrest-{scope}-{member}")))
+}
+
+fn plain(name: &str) -> String {
+    name.replace(|c: char| !c.is_alphanumeric() && !"-_.".contains(c), "_")
+}
+
+/// Gives pgBackRest the agent's file, and turns archiving on. What the operator has set wins, with a warning.
+pub(crate) fn apply(postgres: &mut PostgresConfig, dynamic: &Document, effective: &Document) -> Option<String> {
+    let url = url(dynamic)?;
+    let Some(tool) = &mut postgres.pgbackrest else {
+        return Some("backup.repository has no effect until backup.pgbackrest.stanza is set".to_owned());
+    };
+    if tool.config.is_some() {
+        return Some("backup.repository has no effect on this member, which has backup.pgbackrest.config".to_owned());
+    }
+    // The agent can write beside the password file, but not beside a data directory that is a mount point.
+    let beside = if postgres.pgpass.starts_with(&postgres.data_dir) { &postgres.data_dir } else { &postgres.pgpass };
+    let options: Vec<(String, String)> = text_entries(effective, key!("backup.pgbackrest.options"));
+    let mut repository = ManagedRepository {
+        url,
+        directory: directory(beside, &postgres.scope, postgres.name.as_str()),
+        archive_command: String::new(),
+        retention_full: row!("backup.retention.full").integer(dynamic),
+        retention_diff: integer(dynamic, key!("backup.retention.diff"), None).and_then(|count| count.try_into().ok()),
+        s3_key: secret(effective, key!("backup.s3_key")),
+        s3_key_secret: secret(effective, key!("backup.s3_key_secret")),
+        options: options.into_iter().map(|(name, value)| (name, Secret::new(value))).collect(),
+        is_clone_source: texts(effective, key!("postgresql.create_replica_methods")).is_none_or(|all| all.is_empty()),
+    };
+    repository.archive_command = archive_command(tool, &repository.config_file());
+    let command = Value::from(repository.archive_command.as_str());
+    (tool.config, tool.managed) = (Some(repository.config_file()), Some(Box::new(repository)));
+    let implied = [
+        ("archive_mode", "on".into()),
+        ("archive_timeout", ARCHIVE_TIMEOUT.into()),
+        ("archive_command", command.clone()),
+    ];
+    for (name, value) in implied {
+        if !postgres.parameters.iter().any(|(own, value)| own.eq_ignore_ascii_case(name) && !value.is_null()) {
+            postgres.parameters.insert(name.to_owned(), value);
+        }
+    }
+    (postgres.parameters.get("archive_command") != Some(&command))
+        .then(|| "postgresql.parameters.archive_command replaces the command for backup.repository".to_owned())
+}
+
+fn archive_command(tool: &PgBackRestConfig, file: &Path) -> String {
+    let quoted = |word: &str| match word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''").replace('%', "%%")),
+    };
+    let (program, file) = (quoted(&tool.program.to_string_lossy()), quoted(&file.to_string_lossy()));
+    format!("{program} --config={file} --stanza={} archive-push %p", quoted(&tool.stanza))
+}
+
+/// A warning for an edit that ends the backups, as a `PUT /config` without the section does.
+pub(crate) fn lost_settings(before: &Document, after: &Document) -> Option<String> {
+    let paths = [key!("backup.repository"), key!("backup.pgbackrest.stanza"), key!("backup.schedule")];
+    let path = paths.into_iter().find(|path| at(before, path).is_some() && at(after, path).is_none())?;
+    let effect = match url(before) {
+        _ if path == key!("backup.schedule") => "no more backups are scheduled".to_owned(),
+        Some(url) => format!(
+            "backups and archiving end, and WAL accumulates until PostgreSQL restarts; to undo that, run tamadactl \
+             backups setup --repo '{url}'"
+        ),
+        None => "a member without a stanza in its own file can neither take nor restore a backup".to_owned(),
+    };
+    Some(format!("dynamic configuration: {path} is removed, so {effect}"))
+}

@@ -1,0 +1,166 @@
+//! The repository for which the agents write pgBackRest's configuration.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use crate::Secret;
+
+/// What a member makes of `backup.repository` and the keys that go with it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ManagedRepository {
+    pub url: RepositoryUrl,
+    /// The agent's directory for pgBackRest's configuration, locks and spool.
+    pub directory: PathBuf,
+    pub archive_command: String,
+    pub retention_full: u32,
+    pub retention_diff: Option<u32>,
+    pub s3_key: Option<Secret>,
+    pub s3_key_secret: Option<Secret>,
+    /// `backup.pgbackrest.options`, which may hold a passphrase.
+    pub options: BTreeMap<String, Secret>,
+    /// Whether the choice of the replica method is left to the agent.
+    pub is_clone_source: bool,
+}
+
+impl ManagedRepository {
+    pub fn config_file(&self) -> PathBuf {
+        self.directory.join("pgbackrest.conf")
+    }
+}
+
+/// `/DIR` or `s3://BUCKET/PATH?region=…`. It comes from the DCS and goes into a configuration file, so its parts have
+/// only plain characters.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RepositoryUrl {
+    text: String,
+    /// The directory, or the path in the bucket.
+    pub path: String,
+    pub s3: Option<S3Bucket>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct S3Bucket {
+    pub name: String,
+    pub region: String,
+    pub endpoint: String,
+    pub uri_style: String,
+    pub ca_file: Option<String>,
+}
+
+/// The message follows the name of the setting, and does not repeat the value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RepositoryUrlError {
+    Path,
+    Bucket,
+    Parameter,
+    NoServer,
+}
+
+impl fmt::Display for RepositoryUrlError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Path => "is not /DIR or s3://BUCKET/PATH, with a path of letters, digits and `._-+@~`",
+            Self::Bucket => "has no valid bucket name; keys do not belong in the URL",
+            Self::Parameter => {
+                "may have only the parameters region=NAME, endpoint=HOST[:PORT] (always HTTPS), uri-style=host|path and \
+                 ca-file=/FILE, each once"
+            }
+            Self::NoServer => "needs ?region=NAME for Amazon S3, or ?endpoint=HOST[:PORT] for another server",
+        })
+    }
+}
+
+impl std::error::Error for RepositoryUrlError {}
+
+impl fmt::Display for RepositoryUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl FromStr for RepositoryUrl {
+    type Err = RepositoryUrlError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let Some(rest) = text.strip_prefix("s3://") else {
+            let path = Some(text.trim_end_matches('/')).filter(|path| is_path(path)).ok_or(Self::Err::Path)?;
+            return Ok(Self { text: path.to_owned(), path: path.to_owned(), s3: None });
+        };
+        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (bucket, path) = place.split_once('/').unwrap_or((place, ""));
+        let path = format!("/{}", path.trim_end_matches('/'));
+        if !is_word(bucket, "._-") {
+            return Err(Self::Err::Bucket);
+        }
+        if path != "/" && !is_path(&path) {
+            return Err(Self::Err::Path);
+        }
+        Ok(Self { text: text.to_owned(), path, s3: Some(S3Bucket::parse(bucket, query)?) })
+    }
+}
+
+impl S3Bucket {
+    fn parse(name: &str, query: &str) -> Result<Self, RepositoryUrlError> {
+        let mut given = BTreeMap::new();
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+            let (key, value) = pair.split_once('=').unwrap_or_default();
+            let is_valid = match key {
+                "region" => is_word(value, "_-"),
+                "endpoint" => is_word(value.strip_prefix("https://").unwrap_or(value), "._-:[]"),
+                "uri-style" => ["host", "path"].contains(&value),
+                "ca-file" => is_path(value),
+                _ => false,
+            };
+            if !is_valid || given.insert(key, value.to_owned()).is_some() {
+                return Err(RepositoryUrlError::Parameter);
+            }
+        }
+        let (endpoint, usual_style) = match (given.get("endpoint"), given.get("region")) {
+            (Some(endpoint), _) => (endpoint.clone(), "path"),
+            (None, Some(region)) => (format!("s3.{region}.amazonaws.com"), "host"),
+            (None, None) => return Err(RepositoryUrlError::NoServer),
+        };
+        Ok(Self {
+            name: name.to_owned(),
+            region: given.remove("region").unwrap_or_else(|| "us-east-1".to_owned()),
+            endpoint,
+            uri_style: given.remove("uri-style").unwrap_or_else(|| usual_style.to_owned()),
+            ca_file: given.remove("ca-file"),
+        })
+    }
+}
+
+fn is_word(text: &str, punctuation: &str) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
+}
+
+fn is_path(text: &str) -> bool {
+    let is_name = |part: &str| is_word(part, "._-+@~") && part != "." && part != "..";
+    text.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_plain_directories_and_buckets_are_accepted() {
+        assert_eq!("/mnt/backup/".parse::<RepositoryUrl>().unwrap().to_string(), "/mnt/backup");
+        let url: RepositoryUrl = "s3://b?endpoint=h:9000".parse().unwrap();
+        assert_eq!((url.path.as_str(), url.s3.unwrap().uri_style.as_str()), ("/", "path"));
+        for (text, error) in [
+            ("backup", RepositoryUrlError::Path),
+            ("/", RepositoryUrlError::Path),
+            ("/a/../b", RepositoryUrlError::Path),
+            ("/a\nb=c", RepositoryUrlError::Path),
+            ("s3://key:secret@b/p?region=r", RepositoryUrlError::Bucket),
+            ("s3://b/p", RepositoryUrlError::NoServer),
+            ("s3://b/p?endpoint=http://h", RepositoryUrlError::Parameter),
+            ("s3://b/p?region=r&key=k", RepositoryUrlError::Parameter),
+        ] {
+            assert_eq!(text.parse::<RepositoryUrl>(), Err(error), "{text}");
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Writes this member's pgBackRest configuration for `backup.repository`.
+//!
+//! pgBackRest has options only for a login through a Unix socket, which suits an operator's `sudo -u postgres`. The
+//! agent's own runs get its superuser login from a libpq service file instead, so they need no further `pg_hba` rule.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use tamada_model::{ManagedRepository, PostgresConfig};
+use tokio::sync::Mutex;
+
+use crate::address::{self, Protocol};
+use crate::{PgError, Postgres, dsn, pgpass, supervisor};
+
+pub(super) const SERVICE: &str = "pgbackrest";
+const HEADER: &str = "# Written by Tamada, which overwrites any edit. Set backup.pgbackrest.options instead.\n";
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) fn managed(config: &PostgresConfig) -> Option<&ManagedRepository> {
+    config.pgbackrest.as_ref()?.managed.as_deref()
+}
+
+pub(super) fn service_file(repository: &ManagedRepository) -> PathBuf {
+    repository.directory.join("pg_service.conf")
+}
+
+impl Postgres {
+    /// Brings the files up to date. Does nothing with an operator's own configuration.
+    pub(crate) async fn write_pgbackrest_config(&self) -> Result<(), PgError> {
+        if managed(&self.config()).is_none() {
+            return Ok(());
+        }
+        self.write_pgbackrest_files(None).await
+    }
+
+    /// A thread that hangs keeps its turn, and each reads the configuration only when it has the turn.
+    pub(super) async fn write_pgbackrest_files(&self, proposed: Option<PostgresConfig>) -> Result<(), PgError> {
+        static TURN: Mutex<()> = Mutex::const_new(());
+        let turn = tokio::time::timeout(TIMEOUT, TURN.lock()).await.map_err(|_| PgError::TimedOut(TIMEOUT))?;
+        let postgres = self.clone();
+        let write = move || {
+            let (_turn, config) = (turn, proposed.map_or_else(|| postgres.config(), Into::into));
+            let Some((tool, repository)) = config.pgbackrest.as_ref().zip(managed(&config)) else { return Ok(()) };
+            let (host, port) = postgres.local_address(Protocol::Sql);
+            let text = section("global", &global_options(repository))?
+                + &section(&tool.stanza, &stanza_options(&config, port))?;
+            let service = section(SERVICE, &login(&config, &host.to_string(), port))?;
+            create_private(&repository.directory).map_err(PgError::file("creating", &repository.directory))?;
+            write_changed(&service_file(repository), &service)?;
+            write_changed(&repository.config_file(), &text)
+        };
+        self.0.disk.run(TIMEOUT, write).await?
+    }
+}
+
+/// The parent may be `/tmp`, where another user could have prepared the directory.
+fn create_private(directory: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    let found = fs::symlink_metadata(directory)?;
+    match found.is_dir() && found.uid() == rustix::process::geteuid().as_raw() && found.mode() & 0o002 == 0 {
+        true => Ok(()),
+        false => Err(io::Error::other("it is not a private directory of the agent's user")),
+    }
+}
+
+fn write_changed(path: &Path, sections: &str) -> Result<(), PgError> {
+    let text = format!("{HEADER}{sections}");
+    if pgpass::is_private(path) && fs::read_to_string(path).is_ok_and(|old| old == text) {
+        return Ok(());
+    }
+    tamada_net::file::replace(path, text.as_bytes(), 0o600).map_err(PgError::file("writing", path))
+}
+
+type Options = BTreeMap<String, String>;
+
+/// Neither file has a way to quote.
+fn section(name: &str, options: &Options) -> Result<String, PgError> {
+    let mut text = format!("\n[{name}]\n");
+    for (key, value) in options {
+        if key.contains(['\n', '\r']) || value.contains(['\n', '\r']) {
+            return Err(PgError::Misconfigured(format!("the option {key:?} for pgBackRest contains a line break")));
+        }
+        text += &format!("{key}={value}\n");
+    }
+    Ok(text)
+}
+
+fn global_options(repository: &ManagedRepository) -> Options {
+    let mut options = Options::new();
+    let mut set = |name: &str, value: &str| drop(options.insert(name.to_owned(), value.to_owned()));
+    for name in ["lock-path", "log-path", "spool-path"] {
+        set(name, &repository.directory.to_string_lossy());
+    }
+    // The output is in the agent's or PostgreSQL's log, and nothing would rotate these files.
+    set("log-level-file", "off");
+    set("compress-type", "zst");
+    set("start-fast", "y");
+    set("repo1-path", &repository.url.path);
+    set("repo1-retention-full", &repository.retention_full.to_string());
+    // Without the option, pgBackRest keeps them all too, but warns in each differential backup.
+    set("repo1-retention-diff", &repository.retention_diff.unwrap_or(9_999_999).to_string());
+    if let Some(bucket) = &repository.url.s3 {
+        set("repo1-type", "s3");
+        set("repo1-bundle", "y");
+        set("repo1-s3-bucket", &bucket.name);
+        set("repo1-s3-endpoint", &bucket.endpoint);
+        set("repo1-s3-region", &bucket.region);
+        set("repo1-s3-uri-style", &bucket.uri_style);
+        bucket.ca_file.iter().for_each(|file| set("repo1-storage-ca-file", file));
+        repository.s3_key.iter().for_each(|key| set("repo1-s3-key", key.expose()));
+        repository.s3_key_secret.iter().for_each(|key| set("repo1-s3-key-secret", key.expose()));
+    }
+    for (name, value) in &repository.options {
+        // YAML turns `yes` into a boolean.
+        let value = match value.expose() {
+            "True" | "true" => "y",
+            "False" | "false" => "n",
+            other => other,
+        };
+        set(name, value);
+    }
+    options
+}
+
+fn stanza_options(config: &PostgresConfig, port: u16) -> Options {
+    let socket = address::socket(supervisor::sockets(config), port).map(|host| ("pg1-socket-path", host.to_string()));
+    let options = [
+        ("pg1-path", config.data_dir.display().to_string()),
+        ("pg1-port", port.to_string()),
+        ("pg1-database", config.database.clone()),
+    ];
+    options.into_iter().chain(socket).map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// Defaults are left out, because pgBackRest's libpq may be older than the server's.
+fn login(config: &PostgresConfig, host: &str, port: u16) -> Options {
+    let login = dsn::to_server(host, port, &config.superuser);
+    let password = config.superuser.password.as_ref().map(|password| ("password", password.expose()));
+    let pairs = login.iter().filter(|pair| !dsn::DEFAULTS.contains(pair)).chain(password);
+    pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}

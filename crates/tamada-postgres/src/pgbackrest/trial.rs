@@ -1,0 +1,179 @@
+//! Tries a repository for `tamadactl backups setup`, with a configuration that is not in force yet.
+//!
+//! pgBackRest has no command that only writes a file. So a member creates a stanza in a numbered directory below the
+//! repository's, its mark. That also shows that pgBackRest knows this PostgreSQL version, and on the primary that it
+//! can log in. Members that find each other's marks share the repository.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tamada_model::document::{boolean, scalar_text};
+use tamada_model::{CatalogDepth, CatalogError, ManagedRepository, PostgresConfig, Role, SystemId};
+use tamada_net::clock::Deadline;
+use tokio::sync::Mutex;
+
+use super::{Repository, info};
+use crate::connect::StatementTimeout;
+use crate::process::{child, pasteable};
+use crate::{PgError, Postgres};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// pgBackRest retries a connection for this many seconds before it says why that fails.
+const IO_TIMEOUT: &str = "--io-timeout=5";
+
+/// While `archive_mode` is off, only `reset_val` shows the command.
+const ARCHIVING: &str = "SELECT name, reset_val, sourcefile FROM pg_catalog.pg_settings \
+    WHERE name IN ('archive_mode', 'archive_command', 'archive_library')";
+
+#[derive(Debug, thiserror::Error)]
+pub enum TrialError {
+    #[error("pgBackRest is not installed, or not in the agent's PATH\nHint: install the package pgbackrest")]
+    NotInstalled,
+    #[error("{0} is not a directory\nHint: mount the shared storage there, writable for the agent's user")]
+    NoDirectory(String),
+    #[error("{0} is inside the data directory")]
+    InDataDir(String),
+    #[error("it has no S3 keys\nHint: give --s3-key, or set backup.s3_key and backup.s3_key_secret in its file")]
+    NoKeys,
+    #[error(
+        "its backup.pgbackrest.config names a file of your own\nHint: remove that key, or leave --repo out to add only \
+         the schedule"
+    )]
+    OwnConfig,
+    #[error(
+        "{name} is already '{value}' in {place}\nHint: remove that setting. To keep a pgBackRest configuration of your \
+         own and add only the schedule, leave --repo out"
+    )]
+    ForeignArchiving { name: String, value: String, place: String },
+    #[error("archive_mode is off\nHint: turn archiving on for your pgbackrest.conf, or give --repo")]
+    NotArchiving,
+    #[error(
+        "the stanza {stanza} holds the backups of another cluster, with system ID {theirs}\nHint: choose another \
+         repository, or set another backup.pgbackrest.stanza"
+    )]
+    OtherCluster { stanza: String, theirs: SystemId },
+    #[error("the trial did not finish within {} s; the repository may hang", TIMEOUT.as_secs())]
+    TimedOut,
+    #[error(transparent)]
+    Catalog(#[from] CatalogError),
+    #[error("{}", .0.with_causes())]
+    Failed(PgError),
+}
+
+impl From<PgError> for TrialError {
+    fn from(error: PgError) -> Self {
+        match error {
+            PgError::NotRun { source, .. } if source.kind() == std::io::ErrorKind::NotFound => Self::NotInstalled,
+            PgError::TimedOut(_) => Self::TimedOut,
+            error => Self::Failed(error),
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct TrialResult {
+    pub marks: Vec<u64>,
+    pub needs_restart: bool,
+}
+
+impl Postgres {
+    /// Checks the operator's own configuration.
+    pub async fn try_own_repository(&self) -> Result<TrialResult, TrialError> {
+        let catalog = self.backup_catalog(CatalogDepth::BackupsOnly).await?;
+        self.require_own_stanza(catalog.stanza, catalog.system_id)?;
+        if self.primary_settings().await?.archives { Ok(TrialResult::default()) } else { Err(TrialError::NotArchiving) }
+    }
+
+    /// Leaves a mark in the repository of `proposed`. Without `mark`, it removes all marks.
+    pub async fn try_repository(
+        &self,
+        mut proposed: PostgresConfig,
+        mark: Option<u64>,
+    ) -> Result<TrialResult, TrialError> {
+        static TURN: Mutex<()> = Mutex::const_new(());
+        let deadline = Deadline::after(TIMEOUT);
+        let _turn = deadline.limit(TURN.lock()).await.ok_or(TrialError::TimedOut)?;
+        let tool = proposed.pgbackrest.as_mut().ok_or(CatalogError::NotConfigured)?;
+        let managed = tool.managed.as_mut().ok_or(TrialError::OwnConfig)?;
+        managed.directory.as_mut_os_string().push(".trial");
+        let managed = (**managed).clone();
+        (tool.config, tool.repo) = (Some(managed.config_file()), None);
+        let repository = Repository { config: tool.clone(), deadline };
+        let marks = format!("tamada-setup-{}", tool.stanza);
+        let trial = async {
+            self.write_pgbackrest_files(Some(proposed.clone())).await?;
+            let Some(mark) = mark else {
+                repository.run(&["repo-rm", IO_TIMEOUT, "--recurse", &marks]).await?;
+                return Ok(TrialResult::default());
+            };
+            let needs_restart = self.check_archiving(&proposed, &managed.archive_command).await?;
+            check_place(&managed, &proposed.data_dir, deadline).await?;
+            let (listing, stanza) = (repository.json(&["info", IO_TIMEOUT]).await?, &repository.config.stanza);
+            if !info::lacks_stanza(&listing) {
+                self.require_own_stanza(stanza.clone(), info::parse(&listing, stanza)?.0.system_id)?;
+            }
+            let path = format!("--repo1-path={}/{marks}/{mark}", managed.url.path.trim_end_matches('/'));
+            let online = if self.role() == Role::Primary { "--online" } else { "--no-online" };
+            repository.run(&["stanza-create", IO_TIMEOUT, online, &path]).await?;
+            let found = repository.json(&["repo-ls", IO_TIMEOUT, &marks]).await?;
+            let marks = found.as_object().into_iter().flatten().filter_map(|(name, _)| name.parse().ok()).collect();
+            Ok(TrialResult { marks, needs_restart })
+        };
+        let result: Result<TrialResult, TrialError> = trial.await;
+        // The next trial overwrites files that stay.
+        let _ =
+            self.0.disk.records.run(Duration::from_secs(5), move || std::fs::remove_dir_all(managed.directory)).await;
+        result
+    }
+
+    fn require_own_stanza(&self, stanza: String, theirs: SystemId) -> Result<(), TrialError> {
+        let is_foreign = self.shared().system_id.is_some_and(|ours| ours != theirs);
+        if is_foreign { Err(TrialError::OtherCluster { stanza, theirs }) } else { Ok(()) }
+    }
+
+    /// Fails if a setting would override the implied ones, or if they would end another archiving. Returns whether
+    /// `archive_mode` is off.
+    async fn check_archiving(&self, proposed: &PostgresConfig, command: &str) -> Result<bool, TrialError> {
+        let refusal = |name: &str, value: &str, place: &str| {
+            Err(TrialError::ForeignArchiving { name: name.into(), value: pasteable::mask(value), place: place.into() })
+        };
+        let is_conflict = |name: &str, value: &str| match name.to_ascii_lowercase().as_str() {
+            "archive_mode" => boolean(&value.into()) == Some(false),
+            "archive_command" => value != command,
+            "archive_library" => !value.is_empty(),
+            _ => false,
+        };
+        for (name, value) in proposed.role_parameters.values().chain([&proposed.parameters]).flatten() {
+            if !value.is_null() && is_conflict(name, &scalar_text(value)) {
+                return refusal(name, &scalar_text(value), "postgresql.parameters");
+            }
+        }
+        let rows = self.connect_locally("diagnostics", StatementTimeout::Short).await?.query(ARCHIVING).await?;
+        let mut is_off = false;
+        for row in rows.iter().flatten() {
+            let (name, value, file) = (row.text(0), row.text(1), row.text(2));
+            is_off |= name == "archive_mode" && value == "off";
+            // The agent's own file is about to follow the parameters above.
+            let is_in_use = name != "archive_mode" && !value.is_empty() && Path::new(&file) != self.conf_path();
+            if is_conflict(&name, &value) && (is_in_use || file.ends_with("postgresql.auto.conf")) {
+                return refusal(&name, &value, &file);
+            }
+        }
+        Ok(is_off)
+    }
+}
+
+/// pgBackRest would create a missing directory, also where a mount is missing.
+async fn check_place(managed: &ManagedRepository, data_dir: &Path, deadline: Deadline) -> Result<(), TrialError> {
+    let path = &managed.url.path;
+    if managed.url.s3.is_some() {
+        let has_keys = managed.s3_key.is_some() || managed.options.keys().any(|name| name.starts_with("repo1-s3-key"));
+        return if has_keys { Ok(()) } else { Err(TrialError::NoKeys) };
+    }
+    if Path::new(path).starts_with(data_dir) {
+        return Err(TrialError::InDataDir(path.clone()));
+    }
+    // A shell asks, so that a mount that hangs keeps no thread of the agent.
+    let test = child::shell_in(Path::new("/"), &format!("test -d {}", pasteable::quote(path)));
+    if child::output(test, deadline.left()).await?.ok() { Ok(()) } else { Err(TrialError::NoDirectory(path.clone())) }
+}

@@ -1,0 +1,31 @@
+//! `POST /tamada/backups/trial`: a member tries a repository before `tamadactl backups setup` stores it.
+
+use serde::{Deserialize, Serialize};
+
+pub const BACKUP_TRIAL_PATH: &str = "/tamada/backups/trial";
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TrialRequest {
+    /// The proposed `backup.repository`. Without one, the member reads the repository that it has.
+    pub repository: Option<String>,
+    /// Proposed S3 keys, encrypted as in the DCS key `secrets`.
+    pub secrets: Option<String>,
+    /// The number of the directory that the member leaves in the repository. Without one, it removes them all.
+    pub mark: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(tag = "result", rename_all = "snake_case")]
+pub enum TrialResponse {
+    Passed {
+        /// The marks that the member finds in the repository.
+        marks: Vec<u64>,
+        /// pgBackRest's configuration file on the member, unless it is the default one.
+        config_file: Option<String>,
+        /// Whether `archive_mode` is still off.
+        needs_restart: bool,
+    },
+    Failed {
+        reason: String,
+    },
+}

@@ -1,0 +1,47 @@
+//! Answers `POST /tamada/backups/trial`.
+
+use tamada_config::secrets::{Name, Sealed};
+use tamada_config::{Layers, backup_repository, check_running, format_errors};
+use tamada_model::RepositoryUrlError;
+use tamada_postgres::{TrialError, TrialResult};
+use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
+
+use super::Collector;
+
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error("the repository {0}")]
+    Url(#[from] RepositoryUrlError),
+    #[error("it cannot decrypt the S3 keys\nHint: all database hosts need the same secrets.key")]
+    OtherKey,
+    #[error("{0}")]
+    Invalid(String),
+    #[error(transparent)]
+    Trial(#[from] TrialError),
+}
+
+impl Collector {
+    pub async fn try_repository(&self, request: TrialRequest) -> TrialResponse {
+        let layers = self.layers.borrow().clone();
+        self.run_trial(&layers, request).await.unwrap_or_else(|why| TrialResponse::Failed { reason: why.to_string() })
+    }
+
+    async fn run_trial(&self, layers: &Layers, request: TrialRequest) -> Result<TrialResponse, Refusal> {
+        let Layers { local, dynamic, checked } = layers;
+        let url = request.repository.as_deref().map(str::parse).transpose()?;
+        let secrets = Sealed::parse(request.secrets.as_deref().unwrap_or_default()).open(&checked.secrets_keys);
+        if request.secrets.is_some() && secrets.get(Name::S3).is_none() {
+            return Err(Refusal::OtherKey);
+        }
+        let dynamic = backup_repository::set_up(dynamic, &checked.postgres.scope, url.as_ref());
+        let proposed = check_running(&local.with_secrets(secrets), &dynamic, &checked.start_values);
+        let proposed = proposed.map_err(|errors| Refusal::Invalid(format_errors(&errors)))?.postgres;
+        let config_file =
+            proposed.pgbackrest.as_ref().and_then(|tool| Some(tool.config.as_ref()?.display().to_string()));
+        let TrialResult { marks, needs_restart } = match url {
+            Some(_) => Box::pin(self.postgres.try_repository(proposed, request.mark)).await?,
+            None => Box::pin(self.postgres.try_own_repository()).await?,
+        };
+        Ok(TrialResponse::Passed { marks, config_file, needs_restart })
+    }
+}

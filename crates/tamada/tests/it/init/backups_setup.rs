@@ -1,0 +1,212 @@
+//! `tamadactl backups setup`, `tamada init --backup-repo`, and cloning from the repository.
+
+use std::fs;
+use std::path::Path;
+
+use super::hosts::Hosts;
+use super::{on_hosts, refused};
+use crate::cluster::wait;
+
+const FROM_BACKUP: &str = "replica has been created using backup ";
+const FROM_PRIMARY: &str = "replica has been created using basebackup";
+
+fn sql(hosts: &Hosts, host: usize, query: &str) -> String {
+    hosts.succeeds(host, &format!("psql -AtXqc \"{query}\"")).trim().to_owned()
+}
+
+fn directory(hosts: &Hosts, name: &str) -> String {
+    let path = hosts.cluster.base.join(name).display().to_string();
+    hosts.succeeds(0, &format!("mkdir {path}"));
+    path
+}
+
+fn leader(hosts: &Hosts) -> usize {
+    usize::from(hosts.wait_for_replicas(0, 1) == "db2")
+}
+
+fn archive_wal(hosts: &Hosts, host: usize) -> String {
+    let segment = sql(hosts, host, "select pg_walfile_name(pg_switch_wal())");
+    let query = format!("select last_archived_wal >= '{segment}' from pg_stat_archiver");
+    wait("the segment is archived", || (sql(hosts, host, &query) == "t").then_some(()));
+    segment
+}
+
+/// Returns what the member has logged meanwhile.
+fn reinit(hosts: &Hosts, host: usize) -> String {
+    let before = hosts.cluster.log(host).len();
+    hosts.succeeds(0, &format!("tamadactl reinit main db{} --force", host + 1));
+    wait("the new copy", || hosts.cluster.log(host)[before..].contains("replica has been created").then_some(()));
+    hosts.wait_for_replicas(0, 1);
+    hosts.cluster.log(host)[before..].to_owned()
+}
+
+#[test]
+fn one_command_sets_up_backups_and_an_added_host_is_cloned_from_them() {
+    Hosts::with_a_past(|mut hosts| {
+        let (shared, private) = (directory(&hosts, "shared"), directory(&hosts, "private"));
+        hosts.cluster.testbed.machine(1).mount(Path::new(&private), 1 << 20);
+        refused(&hosts, &format!("tamadactl backups setup --repo {private}"), "is not shared: db2");
+        refused(&hosts, &format!("tamadactl backups setup --repo {shared}/absent"), "is not a directory");
+        refused(&hosts, "tamadactl backups setup", "backups setup --repo");
+        assert!(!hosts.succeeds(0, "tamadactl show-config").contains("backup"));
+        assert_eq!(fs::read_dir(&private).unwrap().count(), 0);
+
+        let setup = format!("tamadactl backups setup --repo {shared}");
+        eprintln!("{}", hosts.succeeds(2, &format!("{setup} --force")));
+        let again = hosts.succeeds(0, &setup);
+        let by_hand = again.lines().find_map(|line| line.strip_prefix("By hand on db1: sudo -u postgres ")).unwrap();
+        assert_eq!(hosts.succeeds(0, by_hand).matches("full backup:").count(), 1);
+        hosts.succeeds(0, "rm -r postgresql/main/pgbackrest-main-db1");
+        wait("the file is written again", || hosts.run(0, by_hand).ok());
+
+        let primary = leader(&hosts);
+        sql(&hosts, primary, "create table t as select 1 as n");
+        sql(&hosts, primary, "alter system set temp_buffers = '9MB'");
+        hosts.succeeds(0, "tamada init add main db3=10.0.0.4");
+        hosts.set_up(3, "db3");
+        hosts.wait_for_replicas(3, 2);
+        assert!(hosts.cluster.log(3).contains(FROM_BACKUP));
+        wait("the later table", || hosts.run(3, "psql -Xc 'table t'").ok());
+        assert_eq!(sql(&hosts, 3, "show temp_buffers"), "9MB");
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_killed_setup_is_repeated_and_a_clone_survives_a_bad_repository() {
+    Hosts::with_a_past(|mut hosts| {
+        let (first, shared) = (directory(&hosts, "first"), directory(&hosts, "shared"));
+        let setup = format!("tamadactl backups setup --force --repo {first}");
+        for (change, place) in
+            [("set archive_command = 'true'", "postgresql.auto.conf"), ("reset archive_command", "Aborted")]
+        {
+            sql(&hosts, 1, &format!("alter system {change}"));
+            sql(&hosts, 1, "select pg_reload_conf()");
+            wait(place, || hosts.run(0, &setup.replace("--force", "")).err().filter(|text| text.contains(place)));
+        }
+        // The agent's runs need no rule for the socket, and follow a new password.
+        hosts.succeeds(0, "tamadactl hba remove 'local all all peer'");
+        hosts.succeeds(
+            0,
+            &format!("{setup} >out & until grep -q 'Step 1' out; do kill -0 $! || exit; sleep 0.05; done; kill -9 $!"),
+        );
+        wait("the repeated command succeeds", || hosts.run(0, &setup).inspect_err(|text| eprintln!("{text}")).ok());
+        hosts.succeeds(0, "tamadactl password rotate superuser");
+        hosts.succeeds(0, &format!("tamadactl backups setup --force --repo {shared}"));
+        hosts.succeeds(0, "tamadactl hba add 'local all all peer'");
+        hosts.succeeds(0, "tamadactl edit-config --force -s postgresql.progress_timeout=8");
+
+        leader(&hosts);
+        hosts.switch_over(0);
+        let primary = leader(&hosts);
+        let replica = 1 - primary;
+        assert!(reinit(&hosts, replica).contains(FROM_BACKUP));
+        sql(&hosts, primary, "create table t as select 1 as n");
+        let segment = archive_wal(&hosts, primary);
+        assert!(reinit(&hosts, replica).contains(FROM_BACKUP));
+
+        // The listing hangs, the restore hangs, and the replay fails.
+        let stanza = format!("{shared}/backup/main");
+        let (version, wal) =
+            (format!("{stanza}/latest/pg_data/global/pg_control*"), format!("{shared}/archive/main/*/*/{segment}*"));
+        for (file, damage) in
+            [(format!("{stanza}/backup.info"), "mkfifo"), (version.clone(), "mkfifo"), (wal, "echo x >")]
+        {
+            hosts.succeeds(0, &format!("f=$(echo {file}); mv $f saved && {damage} $f"));
+            let log = reinit(&hosts, replica);
+            assert!(log.contains(FROM_PRIMARY) && !log.contains("the last restore"), "{file}: {log}");
+            hosts.succeeds(0, &format!("mv saved {file}"));
+        }
+        hosts.succeeds(0, &format!("f=$(echo {version}); rm $f && mkfifo $f"));
+        let before = hosts.cluster.log(replica).len();
+        hosts.succeeds(0, &format!("tamadactl reinit main db{} --force", replica + 1));
+        wait("the restore", || hosts.cluster.log(replica)[before..].contains("remove invalid files").then_some(()));
+        hosts.cluster.kill_agent(replica);
+        hosts.start(replica);
+        wait("the table", || hosts.run(replica, "psql -Xc 'table t'").ok());
+        hosts.succeeds(0, "tamadactl edit-config --force -s 'postgresql.create_replica_methods=[basebackup]'");
+        leader(&hosts);
+        assert!(!reinit(&hosts, replica).contains("pgbackrest"));
+    });
+}
+
+/// Installs a cluster of this one host, and returns when it accepts writes.
+fn start_alone(hosts: &mut Hosts, host: usize, environment: &str, options: &str) {
+    hosts.succeeds(host, &format!("{environment} tamada init --name main db1=10.0.0.{} {options}", host + 1));
+    hosts.succeeds(host, &hosts.install_command(host, "main/db1"));
+    hosts.start(host);
+    hosts.wait_for_replicas(host, 0);
+}
+
+fn wait_for_backup(hosts: &Hosts, host: usize) {
+    wait("a backup", || hosts.run(host, "tamadactl backups -f tsv").ok().filter(|table| table.contains("\tfull\t")));
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_lost_cluster_is_restored_and_a_new_one_leaves_its_backups_alone() {
+    on_hosts(3, |mut hosts| {
+        let option = format!("--backup-repo {}", directory(&hosts, "shared"));
+        start_alone(&mut hosts, 0, "", &option);
+        wait_for_backup(&hosts, 0);
+        sql(&hosts, 0, "create table t as select 1 as n");
+        archive_wal(&hosts, 0);
+        hosts.cluster.kill_host(0);
+
+        start_alone(&mut hosts, 1, "", &option);
+        eprintln!("{}", hosts.run(1, "tamadactl backup --type full").unwrap_err());
+        assert!(hosts.run(1, "tamadactl backups setup").unwrap_err().contains("the backups of another cluster"));
+        hosts.cluster.kill_host(1);
+
+        start_alone(&mut hosts, 2, "", &format!("{option} --restore"));
+        assert_eq!(sql(&hosts, 2, "table t"), "1");
+        hosts.succeeds(2, "tamadactl backup --type full");
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn backups_go_to_s3_and_the_keys_stay_secret() {
+    const SECRET: &str = "not/to+be-shown";
+    let Ok(programs) = std::env::var("TAMADA_TEST_S3_BIN") else {
+        return tamada_testing::skip("TAMADA_TEST_S3_BIN is not set");
+    };
+    on_hosts(5, |mut hosts| {
+        hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3");
+        // The S3 server borrows the certificate of a cluster that never runs.
+        hosts.succeeds(3, "tamada init --name s3 s3=10.0.0.4 && mkdir -p certs data/bucket");
+        hosts.succeeds(3, "cp s3/s3/host.crt certs/public.crt && cp s3/s3/host.key certs/private.key");
+        let home = hosts.home(3).display().to_string();
+        let server = format!(
+            "cd {home}; HOME=$PWD MINIO_UPDATE=off MINIO_BROWSER=off MINIO_ROOT_USER=tester MINIO_ROOT_PASSWORD={SECRET} \
+             exec {programs}/minio server --address 10.0.0.4:9000 --certs-dir certs data"
+        );
+        hosts.cluster.start_program(3, Path::new("/bin/sh"), &["-c".as_ref(), server.as_ref()]);
+        for (host, name) in ["db1", "db2", "witness"].into_iter().enumerate() {
+            hosts.set_up(host, name);
+        }
+        leader(&hosts);
+        wait("the S3 server", || hosts.cluster.log(3).contains("API:").then_some(()));
+        let url = |path| format!("'s3://bucket/{path}?endpoint=10.0.0.4:9000&ca-file={home}/s3/ca/ca.crt'");
+        let setup = format!("tamadactl backups setup --force --repo {}", url("one"));
+        refused(&hosts, &setup, "has no S3 keys");
+        refused(&hosts, &format!("echo wrong | {setup} --s3-key tester"), "403");
+        hosts.succeeds(0, &format!("echo {SECRET} | {setup} --s3-key tester"));
+        assert!(reinit(&hosts, 1 - leader(&hosts)).contains(FROM_BACKUP));
+        hosts.wait_until_healthy(0);
+        wait("the trials leave nothing", || {
+            (hosts.succeeds(3, "ls data/bucket/one") == "archive\nbackup\n").then_some(())
+        });
+        let shown = hosts.succeeds(0, "tamadactl show-config; tamadactl show-config --effective");
+        assert!(![shown, hosts.cluster.log(0), hosts.cluster.log(1)].concat().contains(SECRET));
+        hosts.succeeds(3, "chmod a-w data/bucket/one");
+        wait("doctor fails to write", || {
+            hosts.run(0, "tamadactl doctor").err().filter(|text| text.contains("not writable"))
+        });
+        hosts.succeeds(3, "chmod u+w data/bucket/one");
+
+        let keys = format!("AWS_ACCESS_KEY_ID=tester AWS_SECRET_ACCESS_KEY={SECRET}");
+        start_alone(&mut hosts, 4, &keys, &format!("--backup-repo {}", url("two")));
+        wait_for_backup(&hosts, 4);
+    });
+}
