@@ -635,6 +635,42 @@ paths:
           headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
           content: {text/html: {schema: {type: string}}}
 
+  /tamada/upgrade:
+    get:
+      operationId: getUpgrade
+      summary: The latest major upgrade
+      responses:
+        "200":
+          description: The upgrade key
+          content: {application/json: {schema: {$ref: "#/components/schemas/Upgrade"}}}
+        "404":
+          description: There has been none
+          content: {text/html: {schema: {type: string}}}
+    post:
+      operationId: upgrade
+      summary: Start, abort, roll back or finalize a major upgrade
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/UpgradeRequest"}}}
+      responses:
+        "200":
+          description: The new upgrade key
+          content: {application/json: {schema: {$ref: "#/components/schemas/Upgrade"}}}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403":
+          description: Access is denied, or the API requires no authentication
+          content: {text/html: {schema: {type: string}}}
+        "409":
+          description: It is refused, with the reason
+          content: {text/html: {schema: {type: string}}}
+        "4XX": {$ref: "#/components/responses/UnreadableBody"}
+        "503":
+          description: The DCS is unreachable
+          headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
+          content: {text/html: {schema: {type: string}}}
+
   /tamada/openapi.yaml:
     get:
       operationId: getOpenApi
@@ -1127,6 +1163,30 @@ components:
         api_url: {type: string}
         slots: {type: [object, "null"], additionalProperties: {$ref: "#/components/schemas/Position"}}
         ttl: {type: number, description: Tamada. In seconds.}
+    Upgrade:
+      type: object
+      description: docs/reference/dcs-keys.md has all fields.
+      additionalProperties: true
+      properties:
+        id: {type: integer}
+        phase: {type: string}
+        members: {$ref: "#/components/schemas/Object"}
+
+    UpgradeRequest:
+      type: object
+      description: start needs to, and the other actions need id.
+      required: [action]
+      properties:
+        action: {enum: [start, abort, rollback, finalize]}
+        id: {type: integer}
+        to: {type: integer}
+        reserve: {type: [string, boolean], description: A member's name or false}
+        check_only: {type: boolean, default: false}
+        drop_logical_slots: {type: boolean, default: false}
+        update_extensions: {type: boolean, default: false}
+        without_backup: {type: boolean, default: false}
+        dry_run: {type: boolean, default: false}
+
     PitrRequest:
       type: object
       description: start needs exactly one target, and the other actions need id.

@@ -24,6 +24,7 @@ mod response;
 mod route;
 mod switchover;
 mod tls;
+mod upgrade;
 mod why;
 mod write;
 

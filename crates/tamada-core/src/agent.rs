@@ -28,6 +28,7 @@ mod serve;
 mod short_lease;
 mod timing;
 mod update;
+mod upgrade;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -248,6 +249,7 @@ impl Agent {
             Event::MemberPublished => self.on_member_published(),
             Event::JobProgress { id, state, shut_down } => self.job_progress(id, state, shut_down),
             Event::JobEnded { id, end } => self.job_ended(id, end, now, &mut effects),
+            Event::TaskEnded { result, .. } => self.task_ended(result, now, &mut effects),
             Event::Checkpointed(done) => {
                 let checkpoint = if done { CheckpointAfterPromote::Done } else { CheckpointAfterPromote::Missing };
                 if self.state.leader.checkpoint == CheckpointAfterPromote::Requested {
@@ -629,6 +631,7 @@ impl Agent {
         if acting.then == Then::ObserveAgain {
             self.cycle.requested = true;
         }
+        self.converge_task(now, effects);
         self.state.race.repeats_query = self.observed.as_ref().is_some_and(|seen| seen.gathered.peers.is_some());
         self.publish_report(now, effects);
         let dcs_unreachable = self.cluster().is_none();

@@ -30,6 +30,7 @@ mod layers;
 pub use agent::plan::Plan;
 pub use agent::{Agent, Arm, Effect, Event, JobId, REPEAT_EXPLANATION, RequestId, Setup};
 pub use rules::pitr::requests::{PitrRefusal, next_pitr};
+pub use rules::upgrade::requests::{UpgradeRefusal, next_upgrade};
 pub use situations::classify::{Situation, situation};
 pub use types::action::{Command, DcsWrite, WriteOutcome};
 pub use types::decision::{

@@ -18,7 +18,7 @@ use crate::execute::Executor;
 use crate::roster::removal;
 use crate::signals::{Signal, Signals};
 use crate::timer::BootTimer;
-use crate::{dcs_requests, pitr_requests, process};
+use crate::{dcs_requests, operation_requests, process};
 
 pub struct Driver {
     pub agent: Agent,
@@ -100,6 +100,7 @@ impl Driver {
             }
             Event::TtlGranted(ttl) => self.executor.watchdog.set_granted_ttl(*ttl),
             Event::JobEnded { id, .. } => self.executor.job_ended(*id),
+            Event::TaskEnded { id, .. } => drop(self.executor.running.remove(id)),
             Event::Shutdown => drop(self.executor.shutdown.send_replace(true)),
             Event::Wake
             | Event::Tick
@@ -269,15 +270,24 @@ impl Driver {
             | Request::ScheduleRestart(..)
             | Request::CancelScheduledRestart
             | Request::Reinitialize(_)
-            | Request::Upgrade(_)
             | Request::Failsafe(_) => {
                 self.executor.replies.insert(id, reply_to);
                 self.handle(Event::Request(id, request))
             }
+            Request::Upgrade(request) => {
+                let (store, settings) = (self.executor.dcs.clone(), self.agent.settings().clone());
+                let dcs = self.configuration.checked().dcs.clone();
+                tokio::spawn(async move {
+                    reply_to.send(operation_requests::upgrade(&*store, &dcs, &request, &settings).await)
+                });
+                None
+            }
             Request::Pitr(request) => {
                 let (store, settings) = (self.executor.dcs.clone(), self.agent.settings().clone());
                 // The client may have disconnected; the write stands.
-                tokio::spawn(async move { reply_to.send(pitr_requests::write(&*store, &request, &settings).await) });
+                tokio::spawn(
+                    async move { reply_to.send(operation_requests::pitr(&*store, &request, &settings).await) },
+                );
                 None
             }
             Request::SetFailover(_) | Request::ClearFailover | Request::PatchConfig(_) | Request::PutConfig(_) => {

@@ -14,7 +14,8 @@ use tamada_dcs::{Dcs, Grant, Renewal, WriteResult};
 use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
 use tamada_model::{
-    Cluster, FailoverRequest, Job, JobEnd, MemberName, Mono, Reply, Report, Role, Severity, SlotPlan, State, Upstream,
+    Cluster, FailoverRequest, Job, JobEnd, MemberName, Mono, Reply, Report, Role, Severity, SlotPlan, State,
+    UpgradeTask, Upstream,
 };
 use tamada_pgbouncer::{Pause, PgBouncers};
 use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, PgError, Postgres};
@@ -102,6 +103,7 @@ impl Executor {
             Effect::DismissLostLock(lost) => self.dcs.dismiss_lost_lock(&lost),
             Effect::Command(command) => self.command(command),
             Effect::Start(id, job) => self.start(id, job),
+            Effect::StartTask(id, task) => self.start_task(id, task),
             Effect::Cancel(id) => self.cancel(id),
             Effect::Fence => self.postgres.stop_now(),
             Effect::Guard(arm) => {
@@ -180,6 +182,16 @@ impl Executor {
                 None => postgres.run(job, handle).await,
             };
             Event::JobEnded { id, end }
+        });
+    }
+
+    fn start_task(&mut self, id: JobId, task: UpgradeTask) {
+        let (postgres, handle) = (self.postgres.clone(), JobHandle::new(self.postgres.state()));
+        self.running.insert(id, (task.text(), handle.cancel.clone()));
+        self.spawn(async move {
+            drop((postgres, handle));
+            let result = Err(PgError::Cancelled);
+            Event::TaskEnded { id, result: result.map_err(|error| error.with_causes()) }
         });
     }
 

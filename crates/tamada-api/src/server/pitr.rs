@@ -15,9 +15,6 @@ use tamada_wire::time;
 use super::response::ApiResponse;
 use super::{AgentHandle, Server};
 
-const NEEDS_AUTHENTICATION: &str = "a point-in-time recovery discards data, so it is refused while the REST API is \
-    open to everyone; set restapi.authentication or restapi.verify_client, and reload";
-
 const START_FIELDS: [&str; 8] =
     ["action", "target_time", "target_lsn", "target_name", "set", "timeline", "archive_wal", "dry_run"];
 
@@ -28,11 +25,20 @@ enum Action {
 }
 
 impl<D: AgentHandle> Server<D> {
-    pub(super) async fn pitr(&self, fields: &Document) -> Result<ApiResponse, ApiResponse> {
+    pub(super) fn require_authentication(&self, risk: &str) -> Result<(), ApiResponse> {
         let policy = self.policy();
-        if policy.expected_auth.is_none() && !policy.requires_certificate() {
-            return Err(ApiResponse::text(StatusCode::FORBIDDEN, NEEDS_AUTHENTICATION));
+        if policy.expected_auth.is_some() || policy.requires_certificate() {
+            return Ok(());
         }
+        let text = format!(
+            "{risk}, so it is refused while the REST API is open to everyone; set restapi.authentication or \
+             restapi.verify_client, and reload"
+        );
+        Err(ApiResponse::text(StatusCode::FORBIDDEN, text))
+    }
+
+    pub(super) async fn pitr(&self, fields: &Document) -> Result<ApiResponse, ApiResponse> {
+        self.require_authentication("a point-in-time recovery discards data")?;
         match parse(fields).map_err(|problem| ApiResponse::text(StatusCode::BAD_REQUEST, problem))? {
             Action::Start { request, archive_wal, dry_run } => self.start_pitr(&request, archive_wal, dry_run).await,
             Action::Other(request) => Ok(self.submit(Request::Pitr(request)).await),

@@ -32,7 +32,7 @@ impl<D: AgentHandle> Server<D> {
                     }
                     Read::Metrics => self.refresher.refresh_metrics(&self.agent).await,
                     Read::Liveness | Read::Cluster | Read::History | Read::Config | Read::Failsafe | Read::Why => {}
-                    Read::Progress | Read::OpenApi => {}
+                    Read::Progress | Read::OpenApi | Read::Upgrade => {}
                 }
                 self.handle_read(endpoint, &request, requested_at)
             }
@@ -86,6 +86,7 @@ impl<D: AgentHandle> Server<D> {
                 ApiResponse::json(StatusCode::OK, &rest::progress_document(self.agent.progress().as_ref()))
             }
             Read::Cluster => cluster(&report, &view),
+            Read::Upgrade => super::upgrade::show(&report),
             Read::History => history(&report),
             Read::Config => config(&report),
             Read::Failsafe => failsafe(&report),

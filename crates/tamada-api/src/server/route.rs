@@ -39,6 +39,7 @@ pub(super) enum Read {
     Metrics,
     Failsafe,
     Why,
+    Upgrade,
     OpenApi,
 }
 
@@ -59,6 +60,7 @@ pub(super) enum Write {
     Inquire(Inquiry),
     Failsafe,
     Pitr,
+    Upgrade,
     MergeEvents,
     NotifyTest,
     /// Changes nothing either.
@@ -77,6 +79,7 @@ impl Route {
             ("GET", "tamada") if path.trim_matches('/') == "tamada/progress" => return Route::Read(Read::Progress),
             ("GET", "tamada") if path.trim_matches('/') == "tamada/openapi.yaml" => return Route::Read(Read::OpenApi),
             ("GET", _) if path == EVENTS_PATH => return Route::Events,
+            ("GET", "tamada") if path.trim_matches('/') == "tamada/upgrade" => return Route::Read(Read::Upgrade),
             ("GET", "ui") => return Route::Dashboard,
             ("GET", segment) => return Route::Read(Read::of(segment)),
             ("HEAD" | "OPTIONS", _) => return Route::HealthStatusOnly,
@@ -92,6 +95,7 @@ impl Route {
             ("POST", "tamada") if path.trim_matches('/') == "tamada/beside" => Write::Beside,
             ("POST", "failsafe") => Write::Failsafe,
             ("POST", "tamada") if path.trim_matches('/') == "tamada/pitr" => Write::Pitr,
+            ("POST", "tamada") if path.trim_matches('/') == "tamada/upgrade" => Write::Upgrade,
             ("POST", "tamada") if path.trim_matches('/') == "tamada/hba" => Write::Hba,
             ("POST", _) if path == BACKUP_TRIAL_PATH => Write::BackupTrial,
             ("POST", _) if path == DIAGNOSTICS_PATH => Write::Inquire(Inquiry::FullDiagnostics),

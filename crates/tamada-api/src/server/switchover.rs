@@ -50,6 +50,9 @@ impl<D: AgentHandle> Server<D> {
         let cluster = report.cluster.clone().filter(|_| report.is_fresh(self.agent.now().mono));
         // The request cannot be checked without a recent view of the cluster.
         let cluster = cluster.ok_or(ApiResponse::ErrorPage(StatusCode::SERVICE_UNAVAILABLE))?;
+        if kind == FailoverKind::Switchover && cluster.exclusive_upgrade().is_some() {
+            return Err(ApiResponse::text(StatusCode::PRECONDITION_FAILED, "a major upgrade is in progress"));
+        }
         if immediate {
             self.check_feasible(kind, &request, &report, &cluster).await?;
         }

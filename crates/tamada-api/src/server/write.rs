@@ -53,6 +53,7 @@ impl<D: AgentHandle> Server<D> {
                 let fields = body::read(request, Presence::Required).await?;
                 return self.change_leader(FailoverKind::ManualFailover, &fields).await;
             }
+            Write::Upgrade => return self.upgrade(&body::read(request, Presence::Required).await?).await,
             Write::Pitr => return self.pitr(&body::read(request, Presence::Required).await?).await,
             Write::Inquire(Inquiry::FullDiagnostics)
                 if Query::parse(request.uri().query()).get("fresh") == Some("true") =>

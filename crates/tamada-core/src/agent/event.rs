@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tamada_model::{
     Cluster, Document, Job, JobEnd, LostLock, Me, Member, Mono, PostgresFacts, Reply, Report, Request, Settings,
-    Severity, ShutdownPosition, State, Timeline,
+    Severity, ShutdownPosition, State, Timeline, UpgradeCheck, UpgradeTask,
 };
 
 use crate::types::action::{Command, DcsWrite, WriteOutcome};
@@ -61,6 +61,10 @@ pub enum Event {
         id: JobId,
         end: JobEnd,
     },
+    TaskEnded {
+        id: JobId,
+        result: Result<UpgradeCheck, String>,
+    },
     /// The checkpoint after promotion ended; true when pg_control shows the current timeline.
     Checkpointed(bool),
     Request(RequestId, Request),
@@ -112,4 +116,6 @@ pub enum Effect {
     LogExplanation(Severity, String),
     /// The leader race has found that this lease cannot make a second primary, so the DCS client need not wait for it.
     DismissLostLock(LostLock),
+    /// Answered by [`Event::TaskEnded`]. It runs concurrently with jobs, and is cancelled like one.
+    StartTask(JobId, UpgradeTask),
 }

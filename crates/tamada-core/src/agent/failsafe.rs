@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tamada_model::{Cluster, FailsafeMode, FailsafeRequest, MemberName, Mono, Now, Reply};
+use tamada_model::{Cluster, FailsafeMode, FailsafeRequest, MemberName, Mono, Now, Reply, UpgradePhase};
 
 use crate::rules::failsafe::all_support_quorum_failsafe;
 use crate::types::failsafe::FailsafeAcks;
@@ -34,6 +34,8 @@ impl Agent {
             Reply::text(500, "Running as a leader")
         } else if self.state.pitr.stopped_for.is_some() {
             Reply::text(500, "stopped for a point-in-time recovery")
+        } else if self.is_stopped_for_rollback() {
+            Reply::text(500, "stopped for the rollback of a major upgrade")
         } else if let Some(other) = self.other_lock_holder(&claim.name) {
             Reply::text(500, format!("{other} has the lock"))
         } else {
@@ -58,6 +60,11 @@ impl Agent {
         let (_, acked_at) = self.state.failsafe.last_acked.as_ref().filter(|(who, _)| who == claimant)?;
         let reading = self.dcs.last_read.as_ref().filter(|reading| reading.requested_at > *acked_at)?;
         reading.cluster.leader_name().filter(|leader| *leader != claimant && **leader != self.setup.me.name).cloned()
+    }
+
+    fn is_stopped_for_rollback(&self) -> bool {
+        let phases = [UpgradePhase::StoppingForRollback, UpgradePhase::RollingBack];
+        phases.into_iter().any(|phase| self.state.upgrade.is_in(phase))
     }
 
     fn may_be_leader(&self, now: Now) -> bool {

@@ -77,6 +77,9 @@ impl Agent {
             JobEnd::PrePromoteRefused | JobEnd::Cancelled => {}
         }
         self.update_from_job_end(&running.job, &end, effects);
+        if let Job::Upgrade(job) = &running.job {
+            self.upgrade_job_ended(job, &end, running.cancelled);
+        }
         self.repair_job_ended(&running.job, &end, now);
         if matches!(end, JobEnd::Done | JobEnd::StillStarting) {
             self.state.forget_failure();

@@ -84,6 +84,7 @@ pub fn plan(decision: &Decision, view: &View<'_>) -> Plan {
         | Verdict::Repoint { .. }
         | Verdict::Exit(_)
         | Verdict::SetOperation { .. }
+        | Verdict::ResetKeys(_)
         | Verdict::Cancel => {}
     }
     // A divergence check is pointless if the member may neither rewind nor be cloned again.
@@ -111,6 +112,7 @@ fn then(decision: &Decision) -> Then {
         | Verdict::FinishBootstrap(_)
         | Verdict::ClearInitialize
         | Verdict::SetOperation { .. }
+        | Verdict::ResetKeys(_)
         | Verdict::ClaimInitialize(_) => Then::ObserveAgain,
         Verdict::Stay if ends_a_stage(&decision.reason) || decision.housekeeping.iter().any(needs_immediate_cycle) => Then::ObserveAgain,
         Verdict::Stay
@@ -199,6 +201,7 @@ fn actions(verdict: &Verdict, view: &View<'_>) -> Vec<Action> {
                 expected_version: expected_version.clone(),
             })]
         }
+        Verdict::ResetKeys(writes) => writes.iter().cloned().map(Action::Dcs).collect(),
         Verdict::Cancel => vec![Action::Cancel],
     }
 }
@@ -274,7 +277,11 @@ fn cancel(mode: DemotionMode, view: &View<'_>) -> Vec<Action> {
     match mode {
         DemotionMode::ImmediateNoLock | DemotionMode::Immediate if stopping => vec![Action::Fence],
         DemotionMode::ImmediateNoLock | DemotionMode::Immediate => vec![Action::Fence, Action::Cancel],
-        DemotionMode::Offline | DemotionMode::Graceful | DemotionMode::StandbyCluster | DemotionMode::Shutdown => {
+        DemotionMode::Offline
+        | DemotionMode::Graceful
+        | DemotionMode::StandbyCluster
+        | DemotionMode::Upgrade
+        | DemotionMode::Shutdown => {
             if stopping {
                 Vec::new()
             } else {
@@ -290,6 +297,7 @@ fn stop(mode: DemotionMode, view: &View<'_>) -> Stop {
         DemotionMode::Graceful => (StopMode::Fast, CheckpointFirst::Yes, requested_by(view)),
         DemotionMode::Offline => (StopMode::Fast, CheckpointFirst::No, "demotion".into()),
         DemotionMode::StandbyCluster => (StopMode::Fast, CheckpointFirst::No, "demoting to a standby cluster".into()),
+        DemotionMode::Upgrade => (StopMode::Fast, CheckpointFirst::Yes, "stop for a major upgrade".into()),
         DemotionMode::Shutdown => (StopMode::Fast, CheckpointFirst::No, "shutdown".into()),
         DemotionMode::Immediate | DemotionMode::ImmediateNoLock => {
             (StopMode::Immediate, CheckpointFirst::No, "starting after demotion".into())

@@ -178,6 +178,7 @@ impl Setup {
             pause: self.settings.pause,
             supports_quorum_failsafe: self.settings.failsafe_mode == FailsafeMode::Quorum,
             supports_pitr: self.me.has_backups,
+            supports_upgrade: true,
             ..Member::default()
         }
     }

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use tamada_model::{CloneSource, Job, Mono, Now, PitrPhase, Wall};
+use tamada_model::{CloneSource, Job, Mono, Now, PitrPhase, UpgradePhase, Wall};
 
 use crate::rules::stall;
 use crate::rules::synchronous::PREPARE_TIMEOUT;
+use crate::rules::upgrade::STREAMING_TIMEOUT;
 use crate::types::decision::{Ineligible, Reason};
 use crate::types::pitr::PitrStatus;
+use crate::types::upgrade::UpgradeStatus;
 
 use super::Agent;
 
@@ -67,6 +69,11 @@ impl Agent {
         let interval = match &self.status.reason {
             None => Duration::from_millis(100),
             Some(Reason::PreparingSyncReplication) if !self.sync_preparation_is_slow() => Duration::from_millis(20),
+            Some(Reason::Upgrade(UpgradeStatus::Reserve | UpgradeStatus::Missed | UpgradeStatus::Unrecorded)) => {
+                loop_wait
+            }
+            Some(Reason::Upgrade(UpgradeStatus::Replaying)) => Duration::from_millis(100),
+            Some(_) if self.is_starting_after_upgrade() => Duration::from_millis(50),
             Some(
                 Reason::WaitingForSuccessorsWal { .. }
                 | Reason::NotHealthiest { reason: Ineligible::BehindPublishedPosition { .. }, .. },
@@ -113,7 +120,7 @@ impl Agent {
             // No event announces a change of another member's key, or the end of a step of the promotion.
             Some(Reason::Pitr(PitrStatus::WaitingForMembers { .. })) => Duration::from_millis(200),
             Some(_) if self.is_promoting_after_pitr() => Duration::from_millis(200),
-            Some(Reason::Pitr(_)) => Duration::from_secs(1),
+            Some(Reason::Pitr(_) | Reason::Upgrade(_)) => Duration::from_secs(1),
             Some(Reason::LeaderWithLock) if self.has_due_request() => Duration::from_millis(200),
             Some(_) if self.state.sync.proof.awaits() => Duration::from_millis(200),
             Some(Reason::Following { .. }) if self.awaits_slot_copy() => Duration::from_millis(500),
@@ -138,6 +145,14 @@ impl Agent {
             None => request.value.leader.is_some(),
             Some(_) => !is_later && !self.setup.settings.pause,
         })
+    }
+
+    /// Clients wait, and no event announces that a standby has connected or that a member key has changed.
+    fn is_starting_after_upgrade(&self) -> bool {
+        let upgrade = &self.state.upgrade;
+        let is_recent =
+            self.cycle.last_started.is_some_and(|last| upgrade.time_in_phase(last.mono) < STREAMING_TIMEOUT);
+        upgrade.is_in(UpgradePhase::Starting) && is_recent && self.running.is_none() && self.cluster().is_some()
     }
 
     fn is_promoting_after_pitr(&self) -> bool {

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    CloneSource, Cluster, CopiedSlots, Job, JobEnd, Live, Mono, Now, PendingNames, PitrJob, PostgresFacts, Probe,
+    CloneSource, Cluster, CopiedSlots, Job, JobEnd, Live, Mono, Now, Operation, PendingNames, PitrJob, PostgresFacts,
+    Probe,
 };
 
 use crate::rules::{bootstrap, slots, stall, synchronous};
@@ -41,6 +42,7 @@ impl Agent {
         self.state.leader.request_seen = known.or(request.map(|version| (version.clone(), now.mono)));
         self.invalidate_outdated_rewind(cluster, now);
         self.state.pitr.stopped_for.take_if(|_| cluster.active_pitr().is_none());
+        self.state.upgrade.observe(cluster.upgrade.as_ref().map(|key| &key.value), now.mono);
         self.track_bootstrap(cluster, now.mono);
         self.state.divergence.was_standby_cluster |= self.setup.settings.standby_cluster.is_some();
         let abandoned = self.state.bootstrap.stage.is_none() && bootstrap::is_abandoned(cluster);
@@ -232,6 +234,10 @@ impl Agent {
             | DcsWrite::SetFailover { .. }
             | DcsWrite::SetHistory(_) => {}
             DcsWrite::SetOperation { .. } if done => effects.push(Effect::LogStatus(self.status.message.clone())),
+            // The members of an upgrade report at the same time, and clients wait meanwhile.
+            DcsWrite::SetOperation { operation: Operation::Upgrade(_), .. } if *outcome == WriteOutcome::Conflict => {
+                return;
+            }
             DcsWrite::SetOperation { .. } => {}
             DcsWrite::SetSync { .. } | DcsWrite::DeleteSync(_) => {
                 self.state.sync.key_indeterminate = match outcome {
@@ -447,7 +453,7 @@ impl Agent {
                     demotion.failed = false;
                     demotion.stopped = Some(*position);
                     self.state.start.restart_as = match demotion.mode {
-                        DemotionMode::Shutdown => RestartAs::Unspecified,
+                        DemotionMode::Upgrade | DemotionMode::Shutdown => RestartAs::Unspecified,
                         DemotionMode::Offline
                         | DemotionMode::StandbyCluster
                         | DemotionMode::Graceful

@@ -120,8 +120,8 @@ pub fn versioned<T>(value: T) -> Versioned<T> {
 impl Fixture {
     /// Applies one input line.
     pub fn apply(&mut self, line: &str) {
-        let (key, tokens) = line.split_once(':').unwrap_or((line, ""));
-        let mut tokens = Tokens::new(tokens);
+        let (key, rest) = line.split_once(':').unwrap_or((line, ""));
+        let mut tokens = Tokens::new(rest);
         match key.split_once(' ').unwrap_or((key, "")) {
             ("me", name) => self.set_me(name, &mut tokens),
             ("leader", "") => self.set_leader(&mut tokens),
@@ -177,6 +177,8 @@ impl Fixture {
             ("watchdog", "") => self.state.watchdog = parse::watchdog(&mut tokens),
             ("state", "") => parse::state(&mut tokens, &mut self.state, self.now),
             ("pitr", "") => super::pitr::parse(&mut tokens, self),
+            ("upgrade", "") => super::upgrade::parse(rest, self),
+            ("marker", "") => self.facts.upgrade = Some(super::upgrade::marker(rest)),
             ("job", "") => self.job = parse::job(&mut tokens, self.now),
             _ => panic!("do not understand: {line}"),
         }

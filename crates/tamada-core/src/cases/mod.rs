@@ -16,6 +16,7 @@ pub mod pitr;
 mod render;
 mod scenario;
 mod tokens;
+pub mod upgrade;
 
 use std::path::{Path, PathBuf};
 

@@ -45,6 +45,7 @@ fn verdict(verdict: &Verdict) -> String {
         Verdict::Promote(_) => "Promote".into(),
         Verdict::Run(_) => "Run".into(),
         Verdict::Repoint { .. } => "Repoint".into(),
+        Verdict::ResetKeys(_) => "ResetKeys".into(),
         Verdict::SetOperation { .. } => "SetOperation".into(),
         Verdict::Stay
         | Verdict::Renew
@@ -161,7 +162,7 @@ pub fn write(write: &DcsWrite) -> String {
         }
         DcsWrite::DeleteSync(expected_version) => format!("delete the sync key read as {}", expected_version.as_str()),
         DcsWrite::SetOperation { operation: Operation::Upgrade(upgrade), .. } => {
-            format!("write the upgrade key: {}", upgrade.phase.text())
+            format!("write the upgrade key: {}", super::upgrade::render(upgrade))
         }
         DcsWrite::SetOperation { operation: Operation::Pitr(pitr), .. } => {
             format!("write the pitr key: {}", super::pitr::render(pitr))

@@ -367,6 +367,7 @@ impl Scenario {
                 self.emit(format!("the previous agent's guard deadline is capped at {:?}", lease.ttl));
             }
             Effect::GuardAtMost(_) => {}
+            Effect::StartTask(_, task) => self.emit(format!("begins the {}", task.text())),
             Effect::DismissLostLock(_) => self.emit("stops waiting for the vanished lock".to_owned()),
             Effect::Reply(_, reply) => {
                 self.emit(format!("replies {}: {}", reply.status, body(reply.body)));

@@ -18,4 +18,5 @@ pub mod slots;
 pub mod stall;
 pub mod switchover;
 pub mod synchronous;
+pub mod upgrade;
 pub mod upstream;

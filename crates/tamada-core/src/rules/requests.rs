@@ -6,7 +6,7 @@ use tamada_model::{
 };
 
 use crate::rules::restart::{conditions_hold, job};
-use crate::rules::upstream;
+use crate::rules::{upgrade, upstream};
 use crate::types::decision::Note;
 use crate::types::state::Rewind;
 use crate::types::view::View;
@@ -26,6 +26,10 @@ pub enum Response {
 pub fn serve(view: &View<'_>, request: &Request, busy: Option<&str>) -> Response {
     let busy = busy.or(unfinished_operation(view));
     match request {
+        // Not even `force` overrides this.
+        Request::Restart(_) | Request::Reinitialize(_) if is_held_by_upgrade(view) => {
+            Response::Reply(Reply::text(503, "a major upgrade is under way, or keeps this member as its reserve"))
+        }
         Request::Restart(conditions) => restart(view, conditions, busy),
         Request::ScheduleRestart(conditions, schedule) => {
             if view.settings.pause {
@@ -56,6 +60,10 @@ pub fn serve(view: &View<'_>, request: &Request, busy: Option<&str>) -> Response
     }
 }
 
+fn is_held_by_upgrade(view: &View<'_>) -> bool {
+    upgrade::forbids_start(view) || view.cluster().is_some_and(|cluster| cluster.exclusive_upgrade().is_some())
+}
+
 /// An operation that is in progress although no job runs. PostgreSQL must not be started or replaced during it.
 fn unfinished_operation(view: &View<'_>) -> Option<&'static str> {
     if view.state.exit.shutting_down {
@@ -80,6 +88,9 @@ fn restart(view: &View<'_>, conditions: &RestartConditions, busy: Option<&str>) 
     }
     let refused = match () {
         () if view.has_unfinished_restore() => Some("its data is an unfinished restore"),
+        () if view.cluster().is_some_and(|cluster| upgrade::has_retired_data(view, cluster)) => {
+            Some("its data is of another major version; reinitialize this member")
+        }
         () if would_become_a_primary(view) => Some("it would start as primary without the leader lock"),
         () if is_kept_down(view) => Some("its data has diverged from the leader; reinitialize this member"),
         () => None,

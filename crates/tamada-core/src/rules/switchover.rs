@@ -146,10 +146,11 @@ fn streams(live: &Live, cluster: &Cluster, name: &MemberName) -> bool {
     is_sent_wal || cluster.members.get(name).is_some_and(cascades)
 }
 
-/// A standby that is waiting to reconnect does so at once, because the switchover waits for it.
+/// A standby that is waiting to reconnect does so at once, because the switchover or upgrade waits for it.
 pub fn on_standby(view: &View<'_>, cluster: &Cluster) -> Vec<Housekeeping> {
     let is_disconnected = view.live().and_then(Live::standby).is_some_and(|standby| standby.receiver.is_none());
-    (is_disconnected && is_planned(view, cluster)).then_some(Housekeeping::ReconnectNow).into_iter().collect()
+    let is_awaited = is_planned(view, cluster) || view.state.upgrade.is_in(tamada_model::UpgradePhase::Starting);
+    (is_disconnected && is_awaited).then_some(Housekeeping::ReconnectNow).into_iter().collect()
 }
 
 /// The request that applies now. A request scheduled for later is ignored, or an unrelated demotion that is abandoned

@@ -94,10 +94,15 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step {
             Successors::No(_) => {}
         }
     }
-    if let Some(step) = super::pitr::cancel_obsolete_job(view, cluster, work) {
+    if let Some(step) = during_operation(view, cluster, work) {
         return step;
     }
     Decision::stay(Reason::LockRenewedDuring { action: view.state.job_name(work.job) }).into()
+}
+
+fn during_operation(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Option<Step> {
+    super::pitr::cancel_obsolete_job(view, cluster, work)
+        .or_else(|| super::upgrade::during_job(view, cluster, work.job))
 }
 
 fn without_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step {
@@ -109,7 +114,7 @@ fn without_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step
     match work.job {
         Job::Promote { .. } => Decision::new(demotion, Reason::LostLeaderBeforePromote).into(),
         Job::Pitr(_) if work.job.makes_primary() => Decision::new(demotion, Reason::LostLockDuring { action }).into(),
-        Job::Pitr(_) | Job::Upgrade(_) => super::pitr::cancel_obsolete_job(view, cluster, work)
+        Job::Pitr(_) | Job::Upgrade(_) => during_operation(view, cluster, work)
             .unwrap_or_else(|| Decision::stay(Reason::ActionInProgress { action }).into()),
         Job::StartPrimary { .. } | Job::Restart { .. } if view.role().is_primary() => {
             let note = Note::info(format!("Demoting primary during {action}"));
@@ -188,9 +193,11 @@ pub fn escalate_stop(view: &View<'_>, work: Option<ActiveJob<'_>>) -> Option<Ste
     let in_time = match demotion.mode {
         DemotionMode::ImmediateNoLock => return None,
         DemotionMode::Offline => view.now.mono.since(work.since) < GRACE,
-        DemotionMode::Graceful | DemotionMode::StandbyCluster | DemotionMode::Immediate | DemotionMode::Shutdown => {
-            false
-        }
+        DemotionMode::Graceful
+        | DemotionMode::StandbyCluster
+        | DemotionMode::Upgrade
+        | DemotionMode::Immediate
+        | DemotionMode::Shutdown => false,
     };
     let may_stay_writable =
         in_time || demotion.released_at.is_some() || view.state.valid_lease(view.now.mono).is_some();

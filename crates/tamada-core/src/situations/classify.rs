@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use tamada_model::{Cluster, DataDir, DataDirInfo, Overdue, Pitr, Probe, Versioned};
+use tamada_model::{Cluster, DataDir, DataDirInfo, Overdue, Pitr, Probe, UpgradePhase, Versioned};
 
-use crate::rules::{bootstrap, stall};
+use crate::rules::{bootstrap, stall, upgrade};
 use crate::types::state::{Bootstrap, Demotion};
 use crate::types::view::{ActiveJob, DcsRead, JobView, View};
 
@@ -39,6 +39,10 @@ pub enum Situation<'v> {
     Bootstrapping {
         cluster: &'v Arc<Cluster>,
         stage: Bootstrap,
+    },
+    /// A major upgrade is in progress, or has left data that must not be started.
+    Upgrade {
+        cluster: &'v Arc<Cluster>,
     },
     /// A point-in-time recovery of the cluster is in progress.
     Pitr {
@@ -89,11 +93,14 @@ pub enum Identity {
     Foreign { theirs: tamada_model::SystemId, ours: tamada_model::SystemId },
 }
 
-/// A bootstrap and a point-in-time recovery are tied to this member, so no other could take over from it.
+/// A bootstrap and a point-in-time recovery are tied to this member, so no other could take over from it. While
+/// the standbys are stopped for an upgrade, a stalled leader has to abort that first.
 pub fn situation<'v>(view: &View<'v>) -> Situation<'v> {
     let cluster =
         view.cluster().filter(|cluster| view.state.bootstrap.stage.is_none() && cluster.active_pitr().is_none());
-    match cluster.zip(stall::longest_wait(view.postgres())) {
+    let is_upgrading =
+        [UpgradePhase::Upgrading, UpgradePhase::Linking].into_iter().any(|phase| view.state.upgrade.is_in(phase));
+    match cluster.filter(|_| !is_upgrading).zip(stall::longest_wait(view.postgres())) {
         Some((cluster, check)) => Situation::Stalled { cluster, check },
         None => regular_situation(view),
     }
@@ -116,6 +123,9 @@ pub(super) fn regular_situation<'v>(view: &View<'v>) -> Situation<'v> {
     }
     if let Some(stage) = view.state.bootstrap.stage {
         return Situation::Bootstrapping { cluster, stage };
+    }
+    if upgrade::applies(view, cluster) {
+        return Situation::Upgrade { cluster };
     }
     if let Some(key) = cluster.active_pitr() {
         return Situation::Pitr { cluster, key };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, Job, MemberName, Role, Upstream};
 
-use crate::rules::{bootstrap, failsafe, slots};
+use crate::rules::{bootstrap, failsafe, slots, upgrade};
 use crate::types::decision::{Decision, Housekeeping, Note, Reason, Step, Verdict};
 use crate::types::failsafe::FailsafeAcks;
 use crate::types::lease::{Grantor, LeaseState};
@@ -147,6 +147,7 @@ fn during_job(view: &View<'_>, reason: &str, work: ActiveJob<'_>) -> Step {
 /// that still has to release a valid lock waits for the DCS instead.
 fn while_down(view: &View<'_>, unreachable: Reason) -> Step {
     let can_start = view.state.start.restart_as != RestartAs::Unspecified
+        && !upgrade::forbids_start(view)
         && view.present().is_some_and(|present| present.system_id.is_some() && !present.unfinished_restore);
     let to_release = view.state.demotion.as_ref().is_some_and(|demotion| demotion.mode.releases_key());
     if !can_start || (to_release && view.state.valid_lease(view.now.mono).is_some()) {

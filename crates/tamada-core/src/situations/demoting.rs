@@ -120,7 +120,11 @@ fn end(view: &View<'_>) -> Step {
 /// The stop failed, or PostgreSQL is running again. Stops it again, immediately if the lock is lost.
 fn not_stopped(view: &View<'_>, demotion: &Demotion) -> Step {
     let mode = match demotion.mode {
-        DemotionMode::Graceful | DemotionMode::StandbyCluster | DemotionMode::Immediate | DemotionMode::Shutdown
+        DemotionMode::Graceful
+        | DemotionMode::StandbyCluster
+        | DemotionMode::Upgrade
+        | DemotionMode::Immediate
+        | DemotionMode::Shutdown
             if view.has_lock() =>
         {
             demotion.mode
@@ -130,6 +134,7 @@ fn not_stopped(view: &View<'_>, demotion: &Demotion) -> Step {
         | DemotionMode::Immediate
         | DemotionMode::Shutdown
         | DemotionMode::Offline
+        | DemotionMode::Upgrade
         | DemotionMode::ImmediateNoLock => DemotionMode::ImmediateNoLock,
     };
     Decision::new(Verdict::Demote(mode), Reason::Stopping { mode }).into()

@@ -10,6 +10,7 @@ mod following;
 mod leaderless;
 mod leading;
 mod no_data;
+mod operation;
 mod pitr;
 mod shutdown;
 mod stalled;
@@ -17,6 +18,7 @@ mod standby_leader;
 mod starting;
 pub use demoting::SUCCESSOR_TIMEOUT;
 mod system_id_mismatch;
+mod upgrade;
 
 use crate::types::decision::Step;
 use crate::types::view::View;
@@ -36,6 +38,7 @@ fn dispatch(view: &View<'_>, situation: Situation<'_>) -> Step {
         Situation::Busy { cluster, active: work } => busy::decide(view, cluster, work),
         Situation::Demoting { cluster, demotion } => demoting::decide(view, cluster, demotion),
         Situation::Bootstrapping { cluster, stage } => bootstrapping::decide(view, cluster, stage),
+        Situation::Upgrade { cluster } => upgrade::decide(view, cluster),
         Situation::Pitr { cluster, key } => pitr::decide(view, cluster, key),
         Situation::UnfinishedRestore { cluster } => pitr::unfinished_restore(view, cluster),
         Situation::NoData { cluster, unreadable } => no_data::decide(view, cluster, unreadable),

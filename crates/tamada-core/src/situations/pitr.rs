@@ -7,19 +7,16 @@
 use std::sync::Arc;
 
 use tamada_model::{
-    CheckpointFirst, Cluster, CompletedPitr, Job, JobEnd, Live, MemberName, Operation, Pitr, PitrJob, PitrPhase,
-    RecoveryPoint, Role, Stop, StopMode, Versioned,
+    Cluster, CompletedPitr, Job, JobEnd, Live, Operation, Pitr, PitrJob, PitrPhase, RecoveryPoint, Role, Versioned,
 };
 
-use crate::rules::race::{self, Candidacy};
-use crate::rules::{failsafe, pitr};
-use crate::types::decision::{Decision, Housekeeping, Ineligible, Reason, Step, Verdict};
+use crate::rules::pitr;
+use crate::types::decision::{Decision, Housekeeping, Reason, Step, Verdict};
 use crate::types::pitr::PitrStatus;
 use crate::types::state::{CheckpointAfterPromote, DemotionMode, StateUpdate};
 use crate::types::view::{ActiveJob, View};
 
-use super::busy::{Renewal, renew};
-use super::classify::idle_situation;
+use super::operation::{self, as_usual, keep_lock};
 
 type Key = Versioned<Pitr>;
 
@@ -81,8 +78,7 @@ fn archiving(view: &View<'_>, cluster: &Arc<Cluster>, key: &Key) -> Step {
 }
 
 fn stopping(view: &View<'_>, cluster: &Cluster, key: &Key) -> Step {
-    let other_leader = cluster.leader_name().filter(|leader| **leader != view.me.name);
-    if let Some(leader) = other_leader.filter(|_| !view.is_primary() && !view.is_promoting()) {
+    if let Some(leader) = operation::awaited_leader(view, cluster) {
         return stay(PitrStatus::WaitingForLeader { leader: leader.clone() });
     }
     if key.value.member != view.me.name {
@@ -103,43 +99,15 @@ fn stay_stopped(view: &View<'_>, key: &Key) -> Step {
     if let Some(step) = stop(view) {
         return step;
     }
-    // The previous agent process may have acknowledged a primary that does not need every member's acknowledgement.
-    let may_have_granted = view.state.failsafe.inherited_grant_until.is_some_and(|until| view.now.mono < until);
-    let must_wait = may_have_granted && view.cluster().is_some_and(|cluster| absent_quorum_leader(cluster).is_some());
+    let must_wait = operation::may_sustain_a_primary(view);
     decision(Verdict::Stay, PitrStatus::Stopped { member: key.value.member.clone() })
         .update(StateUpdate::StoppedForPitr((!must_wait).then_some(key.value.id)))
         .with_tasks(view.role().is_primary().then_some(Housekeeping::SetRole(Role::Demoted)))
         .into()
 }
 
-/// The next step towards a stopped PostgreSQL and a released lock; `None` when both hold.
 fn stop(view: &View<'_>) -> Option<Step> {
-    let verdict = match (view.is_running(), view.has_lock()) {
-        (false, false) => return None,
-        (false, true) => Verdict::Release(None),
-        (true, true) => match keep_lock(view) {
-            Some(step) => return Some(step),
-            None => Verdict::Demote(DemotionMode::Shutdown),
-        },
-        (true, false) if view.is_primary() || view.is_promoting() => Verdict::Demote(DemotionMode::ImmediateNoLock),
-        (true, false) => Verdict::Run(Job::Stop(Stop {
-            mode: StopMode::Fast,
-            checkpoint: CheckpointFirst::No,
-            timeout: None,
-            report_shutdown: false,
-            purpose: "stop for a point-in-time recovery".into(),
-        })),
-    };
-    Some(decision(verdict, PitrStatus::Stopping).into())
-}
-
-/// Renews the lock if this member holds it and that is due; `None` if nothing else has to be done first.
-fn keep_lock(view: &View<'_>) -> Option<Step> {
-    Some(match renew(view).filter(|_| view.has_lock())? {
-        Renewal::Send(step) => step,
-        Renewal::Indeterminate(reason) => super::dcs_unreachable::decide(view, &reason, None),
-        Renewal::Lost => super::leading::lost(view),
-    })
+    operation::stop(view, "point-in-time recovery", Reason::Pitr(PitrStatus::Stopping))
 }
 
 /// What keeps the chosen member from overwriting its data, or from taking the lock: another member may still be a
@@ -148,31 +116,13 @@ fn obstacle(view: &View<'_>, cluster: &Cluster, pitr: &Pitr) -> Option<Step> {
     if let Some(leader) = cluster.leader_name() {
         return Some(stay(PitrStatus::WaitingForLeader { leader: leader.clone() }));
     }
-    let has_stopped = |name: &MemberName| {
-        *name == view.me.name || cluster.member(name).is_some_and(|member| member.stopped_for_pitr == Some(pitr.id))
-    };
-    // An absent leader may be running on the acknowledgements of its synchronous standbys.
-    let voters = absent_quorum_leader(cluster).into_iter().flatten();
-    let mut members: Vec<_> = cluster.members.keys().chain(voters).filter(|name| !has_stopped(name)).cloned().collect();
-    members.sort();
-    members.dedup();
+    let members = operation::unstopped(view, cluster, |name| {
+        cluster.member(name).is_some_and(|member| member.stopped_for_pitr == Some(pitr.id))
+    });
     if !members.is_empty() {
         return Some(stay(PitrStatus::WaitingForMembers { members }));
     }
-    if let Some(seconds_left) = race::pre_promote_backoff(view) {
-        return Some(stay(PitrStatus::MayNotLead(Ineligible::PrePromoteFailedRecently { seconds_left })));
-    }
-    match race::check_fencing(view).or_else(|| failsafe::check_failsafe_leader(view, cluster))? {
-        Candidacy::Ask(fact) => Some(Step::gather(fact)),
-        Candidacy::Ineligible(cause, _) => Some(stay(PitrStatus::MayNotLead(cause))),
-        Candidacy::Eligible(_) => None,
-    }
-}
-
-/// With `failsafe_mode: quorum`, the synchronous standbys of a last leader that has no member key.
-fn absent_quorum_leader(cluster: &Cluster) -> Option<&[MemberName]> {
-    let sync = &cluster.sync.as_ref()?.value;
-    (sync.binds_voters && cluster.member(sync.leader.as_ref()?).is_none()).then_some(&sync.standbys)
+    operation::unless_eligible(view, cluster, |cause| stay(PitrStatus::MayNotLead(cause)))
 }
 
 fn restoring(view: &View<'_>, cluster: &Cluster, key: &Key) -> Step {
@@ -253,11 +203,6 @@ fn complete(view: &View<'_>, cluster: &Cluster, key: &Key) -> Option<Step> {
         true => run(key, PitrJob::Finish, PitrStatus::Finishing),
         false => enter(key, Pitr { completed, ..key.value.in_phase(PitrPhase::Completed) }).into(),
     }))
-}
-
-/// The decision that this member would make without a recovery.
-fn as_usual(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
-    super::dispatch(view, idle_situation(view, cluster))
 }
 
 /// How the job for this version of the key has ended.

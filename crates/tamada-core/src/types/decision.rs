@@ -10,11 +10,13 @@ use tamada_model::{
     SlotPlan, SyncNames, SyncState, SystemId, Timeline, Upstream, WalBytes,
 };
 
+use crate::types::action::DcsWrite;
 use crate::types::failsafe::FailsafeQuery;
 use crate::types::fencing::FencingDevice;
 use crate::types::lease::HeldLease;
 use crate::types::pitr::PitrStatus;
 use crate::types::state::{DemotionMode, StateUpdate};
+use crate::types::upgrade::UpgradeStatus;
 use crate::types::view::{CompareWith, PeerQuery};
 
 /// The result of evaluating a view: a decision, or the facts that are still needed for one.
@@ -169,6 +171,8 @@ pub enum Verdict {
         operation: Operation,
         expected_version: KeyVersion,
     },
+    /// Rewrite the keys for data of another major version. Each write needs the success of the one before.
+    ResetKeys(Vec<DcsWrite>),
     /// Cancel the running job, and leave PostgreSQL as it is.
     Cancel,
 }
@@ -501,6 +505,7 @@ pub enum Reason {
         cause: tamada_model::Stuck,
     },
     Pitr(PitrStatus),
+    Upgrade(UpgradeStatus),
 }
 
 /// The reasons that are specific to a standby cluster.

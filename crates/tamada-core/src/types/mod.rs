@@ -8,4 +8,5 @@ pub mod lease;
 pub mod pitr;
 pub mod state;
 pub mod status_message;
+pub mod upgrade;
 pub mod view;

@@ -230,6 +230,7 @@ fn in_transition(reason: &Reason) -> Option<String> {
         Reason::ShuttingDownPaused => "Leader key is not deleted and Postgresql is not stopped due paused state".into(),
         Reason::RestartInitiated => "restart initiated".into(),
         Reason::Pitr(status) => status.message(),
+        Reason::Upgrade(status) => status.message(),
         _ => return None,
     };
     Some(text)

@@ -418,6 +418,7 @@ impl World {
                 self.arm_guard(host, arm);
                 self.update_watchdog(host, arm);
             }
+            Effect::StartTask(..) => unreachable!("no simulated operator requests a major upgrade"),
             Effect::DismissLostLock(lost) => {
                 let member = &mut self.members[host.0];
                 member.dcs.dismiss(&lost, member.clock.mono(self.now));

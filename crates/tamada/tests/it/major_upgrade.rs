@@ -2,6 +2,9 @@
 //!
 //! `stanza-upgrade` is not run, because the pgBackRest of Debian 12 does not know PostgreSQL 17.
 
+mod command;
+mod three_members;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Child;

@@ -4,6 +4,7 @@ use tamada_model::{CloneSource, Code, Job, Stuck};
 
 use crate::types::decision::{InStandbyCluster, Ineligible, Missing, Reason};
 use crate::types::pitr::PitrStatus;
+use crate::types::upgrade::UpgradeStatus;
 use crate::types::view::{JobView, View};
 
 /// `None` for an intermediate step.
@@ -82,6 +83,7 @@ pub(super) fn of(reason: &Reason, view: &View<'_>) -> Option<Code> {
         R::SwitchoverAbandoned { .. } => Code::SwitchoverAbandoned,
         R::ShuttingDown | R::ShuttingDownPaused => Code::ShuttingDown,
         R::Pitr(status) => pitr(status),
+        R::Upgrade(status) => upgrade(status),
     })
 }
 
@@ -129,6 +131,17 @@ pub(super) fn ineligible(reason: &Ineligible, view: &View<'_>) -> Code {
         I::SyncKeyOutdated { .. } => Code::SyncKeyOutdated,
         I::QuorumNotReached { .. } => Code::NoQuorum,
         I::PredatesRecovery { .. } => Code::PredatesPitr,
+    }
+}
+
+fn upgrade(status: &UpgradeStatus) -> Code {
+    use UpgradeStatus as U;
+    match status {
+        U::Entering(_) | U::Reporting | U::Stopping | U::Replaying | U::Running(_) | U::Cancelling => Code::Upgrade,
+        U::Waiting(_) | U::WaitingFor(_) | U::TakingLock | U::ReleasingLock | U::WaitingToClone => Code::Upgrade,
+        U::Reserve => Code::UpgradeReserve,
+        U::MayNotLead(_) | U::ClusterPaused | U::Unrecorded => Code::UpgradeBlocked,
+        U::Missed => Code::MissedUpgrade,
     }
 }
 

@@ -14,6 +14,7 @@ mod replica;
 mod stall;
 mod standbys;
 mod standstill;
+mod upgrade;
 mod waits;
 
 use std::time::Duration;
@@ -33,7 +34,15 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
     {
         return Some(Diagnosis { code: Code::Stalled, since: view.now - lasted, cause: Some(cause), hint });
     }
-    let tables = [leader::explain, replica::explain, race::explain, data::explain, postgres::explain, pitr::explain];
+    let tables = [
+        leader::explain,
+        replica::explain,
+        race::explain,
+        data::explain,
+        postgres::explain,
+        pitr::explain,
+        upgrade::explain,
+    ];
     let text = || tables.iter().find_map(|explain| explain(reason, view));
     let hidden_problem = match code.severity() {
         _ if let Some(found) = standstill::of_start(code, view) => Some(found),

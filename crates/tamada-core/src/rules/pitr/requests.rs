@@ -11,6 +11,7 @@ pub enum PitrRefusal {
     Paused,
     StandbyCluster,
     NotInitialized,
+    Upgrade,
     UnknownMember(MemberName),
     NoFailover(MemberName),
     Unsupported(MemberName),
@@ -33,6 +34,9 @@ impl fmt::Display for PitrRefusal {
             Self::StandbyCluster => {
                 f.write_str("this is a standby cluster, whose data comes from its source; restore the source instead")
             }
+            Self::Upgrade => f.write_str(
+                "a major upgrade is in progress or keeps a reserve; finalize, abort or roll back the upgrade first",
+            ),
             Self::NotInitialized => {
                 f.write_str("the cluster is not initialized; create it from a backup with bootstrap.method instead")
             }
@@ -99,6 +103,9 @@ fn start(request: &PitrStart, cluster: &Cluster, settings: &Settings) -> Result<
     }
     if settings.standby_cluster.is_some() {
         return Err(PitrRefusal::StandbyCluster);
+    }
+    if cluster.active_upgrade().is_some() || cluster.upgrade_reserve().is_some() {
+        return Err(PitrRefusal::Upgrade);
     }
     cluster.system_id().ok_or(PitrRefusal::NotInitialized)?;
     let member = cluster.member(&request.member).ok_or_else(|| PitrRefusal::UnknownMember(request.member.clone()))?;

@@ -22,7 +22,7 @@ use tamada_model::{
     SyncState, SynchronousMode, Versioned,
 };
 
-use crate::rules::failsafe;
+use crate::rules::{failsafe, upgrade};
 use crate::types::decision::{Decision, Housekeeping, Note, Reason};
 use crate::types::state::StateUpdate;
 use crate::types::view::View;
@@ -141,6 +141,9 @@ pub fn next_step(view: &View<'_>, cluster: &Cluster) -> SyncStep {
     }
     // Nothing is derived from the parameter until it is in force.
     if !view.state.sync.proof.is_in_force() {
+        return SyncStep::default();
+    }
+    if state.key_is_safe() && !upgrade::awaited_standbys(view, cluster).is_empty() {
         return SyncStep::default();
     }
     state.after_key_is_certain(state.reconcile(way)).rate_limited(view)

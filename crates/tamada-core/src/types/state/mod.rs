@@ -20,6 +20,7 @@ use tamada_model::{
 use crate::types::fencing::{GuardState, WatchdogState};
 use crate::types::lease::{GrantedTtl, Grantor, HeldLease};
 use crate::types::pitr::PitrState;
+use crate::types::upgrade::UpgradeState;
 
 use complete_standbys::CompleteStandbys;
 use copy_backoff::CopyBackoff;
@@ -56,6 +57,7 @@ pub struct AgentState {
     pub failsafe: FailsafeState,
     pub slot_copies: SlotCopies,
     pub pitr: PitrState,
+    pub upgrade: UpgradeState,
     pub exit: ExitState,
     pub guard: GuardState,
     pub watchdog: WatchdogState,
@@ -342,11 +344,13 @@ pub enum DemotionMode {
     Graceful,
     /// The cluster becomes a standby cluster; this member keeps the lock.
     StandbyCluster,
+    /// The primary stops for `pg_upgrade`; this member keeps the lock.
+    Upgrade,
     /// The start or crash recovery takes too long, or PostgreSQL is stalled; the lock is released.
     Immediate,
     /// The lock is already lost.
     ImmediateNoLock,
-    /// The agent is shutting down, or the cluster stops for a point-in-time recovery.
+    /// The agent is shutting down, or the cluster stops for a point-in-time recovery or a rollback.
     Shutdown,
 }
 
@@ -357,6 +361,7 @@ impl DemotionMode {
             DemotionMode::Offline => "offline",
             DemotionMode::Graceful => "graceful",
             DemotionMode::StandbyCluster => "demote-cluster",
+            DemotionMode::Upgrade => "upgrade",
             DemotionMode::Immediate => "immediate",
             DemotionMode::ImmediateNoLock => "immediate-nolock",
             DemotionMode::Shutdown => "shutdown",
@@ -366,7 +371,10 @@ impl DemotionMode {
     pub fn releases_key(self) -> bool {
         match self {
             DemotionMode::Graceful | DemotionMode::Immediate | DemotionMode::Shutdown => true,
-            DemotionMode::Offline | DemotionMode::StandbyCluster | DemotionMode::ImmediateNoLock => false,
+            DemotionMode::Offline
+            | DemotionMode::StandbyCluster
+            | DemotionMode::Upgrade
+            | DemotionMode::ImmediateNoLock => false,
         }
     }
 }

@@ -134,7 +134,7 @@ pub fn leader_change(named: &NamedCluster) -> Option<String> {
     let cluster = &named.cluster;
     let is_requested = cluster.failover.as_ref().is_some_and(|request| request.value.scheduled_at.is_none());
     let is_unsettled = is_requested || cluster.running_leader().is_none();
-    (is_unsettled && !named.mode().pause && cluster.active_pitr().is_none())
+    (is_unsettled && !named.mode().pause && cluster.active_pitr().is_none() && cluster.exclusive_upgrade().is_none())
         .then(|| "a running leader, without which no database is removed".to_owned())
 }
 
@@ -188,6 +188,10 @@ pub fn check_database(named: &NamedCluster, target: &Target) -> Result<(), Failu
         ("the cluster is paused, so no server is stopped and no slot is dropped", "resume the cluster first")
     } else if cluster.active_pitr().is_some() {
         ("a point-in-time recovery is in progress", "finish it with pitr --resume, or end it with pitr --abort")
+    } else if cluster.exclusive_upgrade().is_some() {
+        ("a major upgrade is in progress", "wait for it, or end it with upgrade --abort")
+    } else if cluster.upgrade_reserve().is_some() {
+        ("a major upgrade still keeps a reserve", "end it with upgrade --finalize or upgrade --rollback")
     } else if others(cluster, target).next().is_none() {
         ("it is the last running database of the cluster", "add or start another member first")
     } else if scheduled.is_some_and(|request| request.leader.as_ref() == name || request.candidate.as_ref() == name) {

@@ -138,6 +138,7 @@ pub fn check_writes(leader: u16, replica: u16) {
         (leader, "POST", "/failover", Value::Null, 400),
         (replica, "POST", "/failsafe", claim, 502),
         (leader, "POST", "/tamada/pitr", json!({"action": "start", "target_name": "x", "dry_run": true}), 409),
+        (leader, "POST", "/tamada/upgrade", json!({"action": "abort", "id": 1}), 409),
         (leader, "POST", "/tamada/diagnostics", Value::Null, 200),
         (leader, "POST", "/tamada/events", get(replica, "/tamada/events").expect("it responds").json(), 200),
         (leader, "POST", "/tamada/notify-test", Value::Null, 200),

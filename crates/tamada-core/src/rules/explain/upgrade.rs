@@ -1,0 +1,32 @@
+//! Explanations for a major upgrade.
+
+use crate::types::decision::Reason;
+use crate::types::upgrade::UpgradeStatus as U;
+use crate::types::view::View;
+
+use super::{Text, race, reinitialize, resume, why};
+
+pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
+    let Reason::Upgrade(status) = reason else { return None };
+    let command = format!("tamadactl upgrade {}", view.me.scope);
+    Some(match status {
+        U::Reserve => why("this member keeps the data from before the upgrade, as the way back")
+            .hint(format!("let it join with: {command} --finalize; or go back with: {command} --rollback")),
+        U::MayNotLead(cause) => why(race::cause(cause, view)),
+        U::ClusterPaused => why("the agents neither stop nor start PostgreSQL in pause").hint(resume(view)),
+        U::Unrecorded => why("the upgrade may have been committed, so neither the old nor the new data is started")
+            .hint("start a member that has the cluster's data; this one then follows its version"),
+        U::Missed => why("this member was absent when the cluster changed its major version").hint(reinitialize(view)),
+        U::Entering(_)
+        | U::Reporting
+        | U::Stopping
+        | U::Replaying
+        | U::Running(_)
+        | U::Cancelling
+        | U::Waiting(_)
+        | U::WaitingFor(_)
+        | U::TakingLock
+        | U::ReleasingLock
+        | U::WaitingToClone => return None,
+    })
+}

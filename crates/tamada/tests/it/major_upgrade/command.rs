@@ -1,0 +1,112 @@
+//! `tamadactl upgrade` from PostgreSQL 15 to 18.
+
+use std::os::unix::fs::MetadataExt;
+
+use crate::cluster::wait;
+use crate::init::hosts::Hosts;
+
+use super::three_members::{NAMES, leader, sql, try_sql, wait_for_phase, wait_for_rows, with_a_past};
+
+const UPGRADE: &str = "tamadactl upgrade --to 18 --force";
+
+/// The inode of the table's file, and its number of links.
+fn table_file(hosts: &Hosts, host: usize) -> (u64, u64) {
+    let path = hosts.cluster.data_dir(host).join(sql(hosts, host, "select pg_relation_filepath('t')"));
+    path.metadata().map(|file| (file.ino(), file.nlink())).unwrap()
+}
+
+/// The standby that keeps running, and the reserve.
+fn standbys(primary: usize) -> [usize; 2] {
+    [usize::from(primary == 0), if primary == 2 { 1 } else { 2 }]
+}
+
+#[test]
+fn three_members_are_upgraded_and_finalized_and_fail_over() {
+    with_a_past(|mut hosts, primary| {
+        let [standby, reserve] = standbys(primary);
+        let files = [0, 1, 2].map(|host| table_file(&hosts, host));
+        eprintln!("{}", hosts.succeeds(standby, UPGRADE));
+        sql(&hosts, primary, "insert into t values (0)");
+        wait_for_rows(&hosts, standby, 18, 1001);
+        assert_eq!(hosts.cluster.postmaster(reserve), None);
+
+        hosts.succeeds(primary, "tamadactl upgrade --finalize --force");
+        for (host, before) in files.into_iter().enumerate() {
+            wait_for_rows(&hosts, host, 18, 1001);
+            wait("the file was not copied, and its old link is gone", || {
+                (table_file(&hosts, host) == before).then_some(())
+            });
+        }
+        assert_eq!(leader(&hosts, standby, 2), primary);
+        hosts.cluster.kill_host(primary);
+        let writes = |host: &usize| try_sql(&hosts, *host, "insert into t values (-1)").is_some();
+        wait("a standby takes over", || [standby, reserve].into_iter().find(writes));
+        wait_for_rows(&hosts, reserve, 18, 1002);
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn an_aborted_upgrade_leaves_the_old_version_and_can_be_repeated() {
+    with_a_past(|hosts, primary| {
+        let postmaster = hosts.cluster.postmaster(primary);
+        hosts.succeeds(primary, "tamadactl upgrade --to 18 --check");
+        hosts.run(primary, "tamadactl upgrade --to 99 --force").expect_err("that version is not installed");
+        assert_eq!(hosts.cluster.postmaster(primary), postmaster);
+
+        // These keep pg_upgrade busy until the abort arrives.
+        sql(&hosts, primary, &(0..500).map(|n| format!("create table t{n} (n serial)")).collect::<Vec<_>>().join(";"));
+        hosts.succeeds(primary, &format!("{UPGRADE} >upgrade.log 2>&1 &"));
+        wait_for_phase(&hosts, primary, "upgrading");
+        hosts.succeeds(primary, "tamadactl upgrade --abort --force");
+        sql(&hosts, primary, "insert into t values (0)");
+        (0..3).for_each(|host| wait_for_rows(&hosts, host, 15, 1001));
+
+        leader(&hosts, primary, 2);
+        hosts.succeeds(primary, UPGRADE);
+        wait_for_rows(&hosts, standbys(primary)[0], 18, 1001);
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_rollback_promotes_the_reserve_and_clones_the_others() {
+    with_a_past(|hosts, primary| {
+        let [_, reserve] = standbys(primary);
+        hosts.succeeds(primary, UPGRADE);
+        sql(&hosts, primary, "delete from t");
+        let reinit = hosts.run(primary, &format!("tamadactl reinit main {} --force", NAMES[reserve]));
+        assert!(reinit.unwrap_or_else(|refusal| refusal).contains("reserve"));
+
+        hosts.succeeds(primary, "tamadactl upgrade --rollback --force");
+        sql(&hosts, reserve, "insert into t values (0)");
+        (0..3).for_each(|host| wait_for_rows(&hosts, host, 15, 1001));
+        assert_eq!(leader(&hosts, primary, 2), reserve);
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_standby_that_cannot_link_is_cloned_and_an_absent_one_keeps_its_data() {
+    with_a_past(|mut hosts, primary| {
+        let [standby, absent] = standbys(primary);
+        hosts.cluster.stop(absent);
+        leader(&hosts, primary, 1);
+        assert!(hosts.run(primary, UPGRADE).unwrap_err().contains("no way back"));
+        [primary, standby].into_iter().for_each(|host| drop(sql(&hosts, host, "checkpoint")));
+        std::fs::remove_file(hosts.cluster.data_dir(standby).join(sql(
+            &hosts,
+            standby,
+            "select pg_relation_filepath('t_pkey')",
+        )))
+        .unwrap();
+        hosts.succeeds(primary, &format!("{UPGRADE} --without-backup"));
+        wait_for_rows(&hosts, standby, 18, 1000);
+
+        hosts.start(absent);
+        wait("it asks for a reinit", || hosts.cluster.log(absent).find("this member has to be reinitialized"));
+        assert_eq!(std::fs::read_to_string(hosts.cluster.data_dir(absent).join("PG_VERSION")).unwrap(), "15\n");
+        hosts.succeeds(primary, &format!("tamadactl reinit main {} --force", NAMES[absent]));
+        wait_for_rows(&hosts, absent, 18, 1000);
+    });
+}
