@@ -103,7 +103,7 @@ impl Postgres {
             // No method can reuse data of another version, and the newest backup may be of that version too.
             self.remove_data(handle).await?;
             self.use_programs(other_major);
-            self.clone_by(&["basebackup".to_owned()], source, Replaces::Nothing, handle).await?;
+            self.clone_by(None, &["basebackup".to_owned()], source, Replaces::Nothing, handle).await?;
             return self.start_copy(source, upstream, handle).await;
         }
         let discarded = self.discarded_for(source).await;
