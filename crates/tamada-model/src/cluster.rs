@@ -90,6 +90,16 @@ impl fmt::Display for OutdatedSync {
 pub type Members = BTreeMap<MemberName, Arc<Member>>;
 
 impl Cluster {
+    /// The timeline of the clean shutdown in `/status`, unless another key shows a later promotion. A leader that fails
+    /// before it publishes a position leaves its predecessor's shutdown there.
+    pub fn shutdown_timeline(&self) -> Option<Timeline> {
+        let timeline = self.status.timeline.filter(|_| self.status.ended)?;
+        let promotion = self.history.as_ref().and_then(|history| history.value.last());
+        let is_outdated = promotion.is_some_and(|entry| entry.timeline >= timeline.number())
+            || self.members.values().any(|member| member.timeline > Some(timeline));
+        (!is_outdated).then_some(timeline)
+    }
+
     /// The version of `/sync`, which is empty if there is no such key.
     pub fn sync_version(&self) -> KeyVersion {
         self.sync.as_ref().map_or_else(|| KeyVersion::new(""), |sync| sync.version.clone())

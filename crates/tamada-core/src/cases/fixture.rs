@@ -33,6 +33,8 @@ pub struct Fixture {
     /// The members that existed while the cluster last had a leader.
     pub former: Members,
     pub former_leader: Option<MemberName>,
+    /// `/status` showed a shutdown while the former leader still held the lock.
+    pub ended_earlier: bool,
     /// During a switchover, a peer without a `sender` line streams from the local primary unless it is listed here.
     pub disconnected: Vec<MemberName>,
     pub recovery: Option<RecoveryMatch>,
@@ -83,6 +85,7 @@ impl Default for Fixture {
             answers: BTreeMap::new(),
             former: Members::new(),
             former_leader: None,
+            ended_earlier: false,
             disconnected: Vec::new(),
             recovery: None,
             origin: None,
@@ -143,6 +146,7 @@ impl Fixture {
                     self.cluster.status.timeline = Some(tokens.timeline());
                 }
                 self.cluster.status.ended |= tokens.eat("ended");
+                self.ended_earlier = tokens.eat("earlier");
             }
             ("slots", "") => {
                 while !tokens.is_empty() {
@@ -379,6 +383,7 @@ impl Fixture {
         let mut former = self.cluster.clone();
         if former.is_unlocked() {
             former.members = self.former.clone();
+            former.status.ended &= self.ended_earlier;
             former.leader = Some(versioned(self.former_leader.clone()?));
         }
         Some(Arc::new(former))

@@ -48,12 +48,21 @@ fn potential_loss(view: &View<'_>, cluster: &Cluster) -> Option<PotentialLoss> {
     let leader = view.state.race.cluster_with_leader.as_ref().and_then(|before| before.leader_name()).cloned();
     let asked_for = request_for_now(view, cluster).is_some() || view.settings.pause;
     let has_all = mine >= published
-        && (asked_for || cluster.status.ended || former_leader_has_no_more(view, leader.as_ref(), mine));
+        && (asked_for
+            || former_leader_has_shut_down(view, cluster)
+            || former_leader_has_no_more(view, leader.as_ref(), mine));
     // In a standby cluster the source has all WAL.
     let follows = view.settings.standby_cluster.is_some();
     let is_synchronous = synchronous::active(view.settings, cluster).is_some_and(|sync| sync.includes(&view.me.name));
     let may_lose = !has_all && !follows && !view.is_primary() && !is_synchronous;
     may_lose.then_some(PotentialLoss { leader, from: mine, last_reported: published })
+}
+
+/// A leader publishes its shutdown as it releases the lock, so one that was seen under a lock may be its predecessor's.
+fn former_leader_has_shut_down(view: &View<'_>, cluster: &Cluster) -> bool {
+    let under_lock = view.state.race.cluster_with_leader.as_ref().filter(|before| !before.is_unlocked());
+    under_lock.is_none_or(|before| before.status != cluster.status)
+        && cluster.shutdown_timeline().is_some_and(|timeline| view.timeline() <= Some(timeline))
 }
 
 /// The former leader is this member, or has answered as a standby with no more WAL than this member.

@@ -31,7 +31,7 @@ pub fn describe(named: &NamedCluster, candidate: &MemberName) -> Vec<String> {
         Some(_) if own >= last_known => return Vec::new(),
         Some(leader) => Some(format!("{behind}. If {leader} is down, the commits in that WAL are lost")),
         None if own < last_known => Some(format!("{behind}. The commits in that WAL, and any later ones, are lost")),
-        None if cluster.status.ended => None,
+        None if cluster.shutdown_timeline().is_some() => None,
         None => Some(format!(
             "{candidate} ({own}) has the primary's last known position ({last_known}). Any later commits that it did \
              not receive are lost"
