@@ -63,6 +63,10 @@ fn waiting(missing: &Missing, view: &View<'_>) -> Text {
             "the data directory is empty, and there is no leader to clone from; {member} has data, but has not taken over"
         ))
         .hint(format!("this member clones the next leader. To see why {member} does not lead: {}", ask(member, view))),
+        Missing::Leader if awaits_first_leader(view) => {
+            why("another member has registered its data as this cluster, and has not taken the leader lock yet")
+                .hint("this member clones the first leader. If this lasts, check the agent of the member with the data")
+        }
         Missing::Leader => {
             let id = view.cluster().and_then(|cluster| cluster.system_id());
             let key = id.map_or("is invalid".into(), |id| format!("has system ID {}", with_age(id, view)));
@@ -111,6 +115,12 @@ fn waiting(missing: &Missing, view: &View<'_>) -> Text {
             ))
         }
     }
+}
+
+/// This agent was started before the cluster existed, and has seen no leader since.
+fn awaits_first_leader(view: &View<'_>) -> bool {
+    let first = view.state.race.cluster_with_leader.as_ref().filter(|read| read.is_unlocked());
+    first.is_some_and(|read| read.initialize.is_none()) && view.cluster().is_some_and(|now| now.system_id().is_some())
 }
 
 fn running_member_with_data<'a>(view: &View<'a>) -> Option<&'a MemberName> {
