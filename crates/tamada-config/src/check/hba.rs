@@ -5,10 +5,12 @@ use tamada_model::Document;
 use super::required::error_at;
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
-use crate::path::file_lines;
+use crate::path::{file_lines, text};
 use crate::rows::key;
 
 const LIST: &str = key!("postgresql.pg_hba");
+/// The superuser that `tamada init --adopt` creates.
+pub const ADOPTED_SUPERUSER: &str = "tamada_superuser";
 const MEMBERS: &str = "{members}";
 
 /// Whether the list has one of these words outside its comments. `None` if there is no list.
@@ -18,13 +20,21 @@ fn mentions(document: &Document, words: &[&str]) -> Option<bool> {
     Some(rules.any(|rule| words.iter().any(|word| rule.contains(word))))
 }
 
-/// Refuses a list that only adds clients, in a file whose `bootstrap.dcs` gives the rules to the cluster. `/config` is
-/// not consulted, because no value there may prevent a start.
+/// Whether the file leaves the rules to the cluster. `/config` is not consulted, because no value there may prevent a
+/// start. An adopted cluster has no `bootstrap`, and `secrets` tells its file from an older one with the same user.
+fn has_shared_rules(file: &Document, bootstrap_dcs: &Document) -> bool {
+    let superuser = text(file, key!("postgresql.authentication.superuser.username"));
+    let is_adopted = superuser.as_deref() == Some(ADOPTED_SUPERUSER) && file.contains_key("secrets");
+    mentions(bootstrap_dcs, &[MEMBERS]).unwrap_or(is_adopted)
+}
+
+/// Refuses a list that only adds clients, and would replace the shared rules.
 pub fn partial_list(local: &LocalConfig, bootstrap_dcs: &Document) -> Option<ValidationError> {
     let may_admit_members = mentions(local.document(), &["replication", "include", "@"])?;
     let problem = "replaces all of the cluster's rules and has none for replication, so it would lock the members out; \
                    remove it, and use `tamadactl hba add`";
-    (mentions(bootstrap_dcs, &[MEMBERS])? && !may_admit_members).then(|| error_at(local, LIST, problem.to_owned()))
+    (has_shared_rules(local.document(), bootstrap_dcs) && !may_admit_members)
+        .then(|| error_at(local, LIST, problem.to_owned()))
 }
 
 /// The warning for a change of `/config` after which no rule follows the membership.

@@ -50,7 +50,7 @@ pub use authentication::credentials;
 pub use ctl::{CtlSettings, check_for_ctl, ctl as ctl_config};
 pub use dcs::dcs_servers;
 pub use dcs_url::{DcsUrlError, dcs_from_url};
-pub use hba::lost_member_rule;
+pub use hba::{ADOPTED_SUPERUSER, lost_member_rule};
 pub use notify::NotifyConfig;
 pub use pgbouncer::PgBouncerConfig;
 pub use required::RESERVED_NAME;

@@ -11,7 +11,7 @@ use tamada_postgres::REWIND_FUNCTIONS;
 use super::AdoptError;
 
 /// For `superuser`, `replication` and `rewind` in `postgresql.authentication`.
-pub const ROLES: [&str; 3] = ["tamada_superuser", "tamada_replicator", "tamada_rewinder"];
+pub const ROLES: [&str; 3] = [tamada_config::ADOPTED_SUPERUSER, "tamada_replicator", "tamada_rewinder"];
 /// Marks the roles that a repeated adoption may change.
 const COMMENT: &str = "tamada init --adopt";
 
