@@ -3,11 +3,12 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, Mode, OFlags, fchmod, mkdirat, open, openat, unlinkat};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, fchmod, fstat, mkdirat, open, openat, readlinkat, unlinkat};
 use tamada_net::file::{Replacement, Staged};
 
 use crate::error::Error;
@@ -120,8 +121,9 @@ impl Batch {
     }
 
     fn create_each(&self, created: &mut Created) -> Result<(), Error> {
-        for (path, access) in &self.directories {
-            create_directory(path, *access, created).map_err(Error::io("create the directory", path))?;
+        for (path, access) in self.directories.iter().filter(|(path, _)| !path.is_dir()) {
+            let user = access.uid.filter(|uid| *uid != rustix::process::geteuid().as_raw());
+            create_directory(path, *access, user, created).map_err(Error::io("create the directory", path))?;
         }
         for (path, text, access) in &self.files {
             let directory_owner = access.uid.filter(|_| self.in_users_directory.contains(path));
@@ -152,17 +154,43 @@ impl Created {
 }
 
 /// Root creates directories inside those of `postgres`, and that user could replace a new one with a symbolic link.
-/// So a new directory is used only through its descriptor.
-fn create_directory(path: &Path, access: Access, created: &mut Created) -> io::Result<OwnedFd> {
-    let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+/// So a new directory is used only through its descriptor. `user` is the one for whom it is created.
+fn create_directory(path: &Path, access: Access, user: Option<u32>, created: &mut Created) -> io::Result<OwnedFd> {
     let (Some(parent), Some(name), false) = (path.parent(), path.file_name(), path.is_dir()) else {
-        return Ok(open(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?);
+        return open_directory(CWD, path, user, &mut 0);
     };
-    let parent = create_directory(parent, PUBLIC_DIRECTORY, created)?;
+    let parent = create_directory(parent, PUBLIC_DIRECTORY, user, created)?;
     mkdirat(&parent, name, Mode::RWXU)?;
     let directory = set_directory_access(&parent, name, access);
     created.directories.push((parent, name.to_owned()));
     directory
+}
+
+/// Follows a link of `user` only to a directory of that user, who could otherwise obtain a directory anywhere.
+fn open_directory(from: BorrowedFd<'_>, path: &Path, user: Option<u32>, links: &mut u32) -> io::Result<OwnedFd> {
+    const MAX_LINKS: u32 = 40;
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let start = openat(from, if path.is_absolute() { "/" } else { "." }, flags, Mode::empty())?;
+    path.iter().try_fold(start, |parent, name| {
+        let entry = openat(&parent, name, flags, Mode::empty())?;
+        let status = fstat(&entry)?;
+        if FileType::from_raw_mode(status.st_mode) != FileType::Symlink {
+            return Ok(entry);
+        }
+        *links += 1;
+        if *links > MAX_LINKS {
+            return Err(rustix::io::Errno::LOOP.into());
+        }
+        let target = readlinkat(&entry, "", Vec::new())?;
+        let target = open_directory(parent.as_fd(), Path::new(OsStr::from_bytes(target.as_bytes())), user, links)?;
+        if Some(status.st_uid) == user && fstat(&target)?.st_uid != status.st_uid {
+            return Err(io::Error::other(format!(
+                "the link {name:?} belongs to the service's user, and its target does not; if that is intended, create \
+                 the directory for that user"
+            )));
+        }
+        Ok(target)
+    })
 }
 
 fn set_directory_access(parent: &OwnedFd, name: &OsStr, access: Access) -> io::Result<OwnedFd> {
@@ -183,7 +211,7 @@ fn create_file(
 ) -> io::Result<()> {
     let directory = open(path.with_file_name("."), OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     if let Some(uid) = directory_owner
-        && rustix::fs::fstat(&directory)?.st_uid != uid
+        && fstat(&directory)?.st_uid != uid
     {
         return Err(io::Error::other("its directory belongs to another user"));
     }
@@ -209,11 +237,34 @@ mod tests {
     fn a_link_in_place_of_a_new_directory_is_not_followed() {
         let base = std::env::temp_dir().join(format!("tamada-link-{}", std::process::id()));
         let mut created = Created::default();
-        let parent = create_directory(&base, PRIVATE_DIRECTORY, &mut created).unwrap();
-        create_directory(&base.join("other"), PRIVATE_DIRECTORY, &mut created).unwrap();
+        let parent = create_directory(&base, PRIVATE_DIRECTORY, None, &mut created).unwrap();
+        create_directory(&base.join("other"), PRIVATE_DIRECTORY, None, &mut created).unwrap();
         std::os::unix::fs::symlink("other", base.join("new")).unwrap();
         assert!(set_directory_access(&parent, OsStr::new("new"), PUBLIC_DIRECTORY).is_err());
         assert_eq!(fs::metadata(base.join("other")).unwrap().permissions().mode() & 0o777, 0o700);
+        fs::remove_dir_all(&base).unwrap();
+    }
+
+    #[test]
+    fn a_link_of_the_user_leads_only_to_its_own_directories() {
+        use std::os::unix::fs::{lchown, symlink};
+        let base = std::env::temp_dir().join(format!("tamada-links-{}", std::process::id()));
+        // Root acts for the user 1.
+        let user = Some(rustix::process::geteuid().as_raw().max(1));
+        fs::create_dir_all(base.join("disk")).unwrap();
+        for (link, target) in [("own", "disk"), ("foreign", "/"), ("indirect", "foreign")] {
+            symlink(target, base.join(link)).unwrap();
+        }
+        for name in ["disk", "own", "foreign"] {
+            lchown(base.join(name), user, None).unwrap();
+        }
+        let create = |path: PathBuf| create_directory(&path, PRIVATE_DIRECTORY, user, &mut Created::default());
+        create(base.join("own/a/b")).unwrap();
+        for link in ["foreign", "indirect"] {
+            let error = create(base.join(link).join(base.strip_prefix("/").unwrap()).join("new")).unwrap_err();
+            assert!(error.to_string().contains("the link \"foreign\""), "{error}");
+        }
+        assert!(base.join("disk/a/b").is_dir() && !base.join("new").exists());
         fs::remove_dir_all(&base).unwrap();
     }
 
