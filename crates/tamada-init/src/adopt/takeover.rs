@@ -80,8 +80,12 @@ impl Takeover {
 
     /// Does all that is possible while the server runs. After an error, the server is as usable as before.
     pub fn prepare(&self) -> Result<(), Error> {
-        let plan = read_json::<Plan>(&self.path(PENDING))?;
-        let Some(plan) = plan.filter(|_| !self.path(UNDERWAY).exists()) else { return Ok(()) };
+        // Until `switch` has removed this file, the operator may change the server, so an earlier reading is outdated.
+        let Some(plan) = read_json::<Plan>(&self.path(PENDING))? else { return Ok(()) };
+        let earlier = read_json::<Underway>(&self.path(UNDERWAY))?;
+        if earlier.is_some() && Postmaster::in_directory(&self.0.data_dir).is_err() {
+            return Ok(());
+        }
         let server = Server::read(Postmaster::in_directory(&self.0.data_dir)?)?;
         let changes = Changes::new(&server, &plan)?;
         server.postmaster.sql(&roles::statements(&self.0, &server.facts.roles))?;
@@ -96,8 +100,10 @@ impl Takeover {
         copy_replaced(&self.0.data_dir, &originals)?;
         let start_conf =
             old_service::start_conf(&server).map(|file| crate::files::read(&file).map(|text| (file, text)));
+        // An interrupted `switch` may have replaced it.
+        let start_conf = earlier.and_then(|earlier| earlier.start_conf).or(start_conf.transpose()?);
         let (dynamic, base_conf) = (changes.dynamic(&plan), changes.base_conf());
-        let underway = Underway { plan, dynamic, base_conf, start_conf: start_conf.transpose()? };
+        let underway = Underway { plan, dynamic, base_conf, start_conf };
         replace(&self.path(UNDERWAY), json!(underway).to_string())
     }
 

@@ -161,8 +161,52 @@ fn a_rhel_server_keeps_its_logins_through_a_failed_and_an_interrupted_takeover()
         for target in ["-h 10.0.0.1", "-h 10.0.0.2", "-h 10.0.0.2 -U replicator"] {
             hosts.succeeds(2, &format!("PGSSLMODE=disable PGPASSWORD=old {} {target}", psql("select")));
         }
+        let partial = "sed 's/^postgresql:/&\\n  pg_hba: [host app app all md5]/' etc/tamada.yml >partial.yml";
+        refused(&hosts, &format!("{partial}; tamada --validate-config -i partial.yml"), "would lock the members out");
         let added = hosts.succeeds(0, "tamada init add main db3=10.0.0.4 && cat main/db3/tamada.yml");
         assert!(added.contains("username: tamada_superuser") && !added.contains("\nbootstrap:"), "{added}");
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_stop_during_the_checkpoint_leaves_the_server_and_its_tablespace_is_cloned_later() {
+    on_hosts(3, |mut hosts| {
+        // RHEL's unit runs the server itself, and its data directory ends with a slash.
+        let start = "postgres -D $DATA/ -p 5433 >old.log 2>&1 &\n\
+                     timeout 60 sh -c 'until pg_isready -p 5433; do sleep 0.1; done' #";
+        start_old_server(&hosts, &RHEL.replace("pg_ctl start", start));
+        let space = hosts.cluster.base.join("disk/space");
+        hosts.succeeds(0, "mkdir ../disk");
+        for host in 0..2 {
+            hosts.cluster.testbed.machine(host).mount(space.parent().unwrap(), 16 << 20);
+            hosts.succeeds(host, "mkdir ../disk/space");
+        }
+        sql(&hosts, 0, &format!("create tablespace space location '{}'", space.display()));
+        sql(&hosts, 0, "alter table t set tablespace space");
+        assert!(hosts.succeeds(0, ADOPT).contains("disk/space"));
+        hosts.set_up(2, "witness");
+        hosts.set_up(1, "db2");
+
+        let (old, checkpointer) = (hosts.cluster.postmaster(0), process(&hosts, "checkpointer"));
+        hosts.succeeds(0, &format!("cat data/*.conf >before && kill -STOP {checkpointer}"));
+        set_up_first(&mut hosts);
+        let waiting = "select count(*) from pg_stat_activity where query = 'CHECKPOINT'";
+        wait("the agent waits for the checkpoint", || (sql(&hosts, 0, waiting) == "1").then_some(()));
+        signal(hosts.cluster.members[0].agent_pid().unwrap(), Signal::TERM);
+        hosts.succeeds(0, &format!("kill -CONT {checkpointer}"));
+        wait_for_log(&hosts, "it has not been adopted yet");
+        hosts.cluster.kill_agent(0);
+        assert_eq!(hosts.cluster.postmaster(0), old);
+        hosts.succeeds(0, "cat data/*.conf | cmp before");
+
+        sql(&hosts, 0, "alter system set work_mem = '11MB'");
+        hosts.start(0);
+        assert_eq!(hosts.wait_for_replicas(0, 1), "db1");
+        assert!(!hosts.cluster.log(1).contains("tamadactl remove"));
+        hosts.switch_over(0);
+        assert_eq!(hosts.wait_for_replicas(0, 1), "db2");
+        assert_eq!(sql(&hosts, 1, "update t set n = n + 1 returning n, current_setting('work_mem')"), "2|11MB");
     });
 }
 

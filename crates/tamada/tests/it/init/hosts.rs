@@ -30,6 +30,7 @@ impl Hosts {
         for host in 0..count {
             assert!(hosts.cluster.command(Path::new("mkdir")).arg(hosts.home(host)).status().unwrap().success());
             // A new host has no sockets, and none of the distribution's clusters.
+            hosts.cluster.testbed.machine(host).separate_tmp();
             for directory in ["/var/run/postgresql", "/etc/postgresql"].map(Path::new) {
                 if directory.exists() {
                     hosts.cluster.testbed.machine(host).mount(directory, 1 << 20);

@@ -6,12 +6,13 @@
 use std::fs::File;
 use std::future::Future;
 use std::io::{self, Write as _};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 
-use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
+use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_bind_recursive, mount_change};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use rustix::thread::{UnshareFlags, gettid, unshare_unsafe};
 use tokio::runtime::{Builder, Handle};
@@ -118,6 +119,22 @@ impl Machine {
         self.run(move || {
             let size = std::ffi::CString::new(format!("size={bytes}")).expect("no zero in it");
             mount("tmpfs", &at, "tmpfs", MountFlags::empty(), Some(&*size)).expect("the mount namespace is private");
+        });
+    }
+
+    /// Gives the machine its own `/tmp`, where PostgreSQL's sockets are by default. The directories that are there
+    /// already stay shared, because the test's may be among them.
+    pub fn separate_tmp(&self) {
+        self.run(|| {
+            let shared = File::open("/tmp").expect("/tmp is readable");
+            mount("tmpfs", "/tmp", "tmpfs", MountFlags::empty(), None).expect("the mount namespace is private");
+            let entries = std::fs::read_dir(format!("/proc/self/fd/{}", shared.as_raw_fd())).expect("it is open");
+            for entry in entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
+                let own = Path::new("/tmp").join(entry.file_name());
+                std::fs::create_dir(&own).expect("the file system is new");
+                // Another test may have removed its directory meanwhile.
+                let _ = mount_bind_recursive(entry.path(), own);
+            }
         });
     }
 
