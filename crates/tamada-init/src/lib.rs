@@ -23,6 +23,7 @@ mod record;
 mod render;
 mod secrets_key;
 mod system;
+mod yaml_text;
 
 use std::ffi::OsString;
 use std::io::Write as _;

@@ -3,8 +3,6 @@
 //! `/config` is written first, then the file, and then the agent reloads. The rules in force are the same after each step,
 //! so the command can be interrupted and repeated.
 
-pub mod text;
-
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -19,7 +17,7 @@ use crate::files::{Access, Batch, PRIVATE, read};
 use crate::generate::load;
 use crate::install::{HostError, with_placeholder};
 use crate::render::{MEMBER_FILE, WITNESS_FILE, rule_for_source};
-use crate::secrets_key;
+use crate::{secrets_key, yaml_text};
 
 pub struct MigrateOptions {
     pub config_dir: String,
@@ -89,8 +87,8 @@ impl HostFile {
     fn edit(&mut self, key: &'static str, value: Option<Value>) -> Result<(), Error> {
         let path: Vec<_> = key.split('.').collect();
         let edited = match value {
-            Some(value) => text::insert(&self.text, &path, &value),
-            None => text::comment_out(&self.text, &path),
+            Some(value) => yaml_text::insert(&self.text, &path, &value),
+            None => yaml_text::comment_out(&self.text, &path),
         };
         self.text = edited.ok_or_else(|| Error::Layout { path: self.path.clone(), key })?;
         Ok(())
@@ -116,7 +114,9 @@ impl HostFile {
             secrets_key::member_section(&restapi_key, &key)
         };
         self.text = format!("{}\n\n{section}", self.text.trim_end());
-        self.changes.push("Add the section secrets, for `tamadactl password rotate`.".to_owned());
+        self.changes.push("Add the section secrets, for `tamadactl password rotate`. Its keys are derived from this file's passwords.\n  \
+             If those may have leaked, set random keys: see \"Changing the keys\" in docs/operate/passwords.md."
+.to_owned());
         Ok(())
     }
 

@@ -194,7 +194,7 @@ pub async fn await_loaded(ctx: &mut Context, named: &NamedCluster, only: Option<
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
-        if !loaded.is_empty() {
+        if only.is_none() && !loaded.is_empty() {
             ctx.console.print(format_args!("Loaded on {}", loaded.join(", ")));
         }
         warn(ctx, skipped);

@@ -170,6 +170,37 @@ fn a_released_cluster_is_migrated_while_it_serves_and_then_extended() {
 
 #[test]
 #[ignore = "make test-all"]
+fn a_migrated_cluster_gets_random_keys_as_the_manual_says() {
+    on_hosts(3, |mut hosts| {
+        start_released(&mut hosts);
+        for host in 0..3 {
+            let report = hosts.succeeds(host, MIGRATE);
+            assert!(report.starts_with("Migrated") && report.contains("Changing the keys"), "{report}");
+        }
+        let rotate = |name| wait(name, || hosts.run(0, &format!("tamadactl password rotate {name}")).ok());
+        rotate("restapi");
+        rotate("superuser");
+        hosts.succeeds(2, "cp etc/witness.yml leaked.yml");
+        for key in ["key", "restapi_key"] {
+            let edit = format!("/^secrets:/,\\$s/^  {key}: .*/  {key}: '$(openssl rand -hex 32)'/");
+            hosts.succeeds(0, &format!("sed -i \"{edit}\" ../home-*/etc/*.yml"));
+        }
+        (0..3).for_each(|host| hosts.reload(host));
+        for name in ["restapi", "superuser", "replication", "rewind"] {
+            rotate(name);
+        }
+        let show = "tamadactl password show restapi";
+        assert_eq!(hosts.succeeds(2, show), hosts.succeeds(1, show));
+        let refusal = hosts.run(2, &format!("PATRONICTL_CONFIG_FILE=leaked.yml {show}")).unwrap_err();
+        assert!(refusal.contains("lacks the cluster's secrets.restapi_key"), "{refusal}");
+        hosts.switch_over(2);
+        hosts.wait_for_replicas(2, 1);
+        hosts.wait_until_healthy(0);
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
 fn a_released_cluster_is_extended_before_it_is_migrated() {
     on_hosts(5, |mut hosts| {
         start_released(&mut hosts);

@@ -6,6 +6,8 @@ use std::ops::Range;
 use serde_json::{Value, json};
 use tamada_config::yaml;
 
+use crate::render::quoted;
+
 const NOTE: &str = "# `tamada init migrate` moved these settings to the dynamic configuration:";
 
 /// Turns the key at `path` and its value into a comment.
@@ -22,23 +24,33 @@ pub fn comment_out(text: &str, path: &[&str]) -> Option<String> {
 
 /// Adds a key at the end of its section.
 pub fn insert(text: &str, path: &[&str], value: &Value) -> Option<String> {
+    put(text, path, value, &yaml::dump(&json!({*path.last()?: value})))
+}
+
+/// Adds or replaces a key, on one line.
+pub fn set(text: &str, path: &[&str], value: &Value) -> Option<String> {
+    let lines = lines(text);
+    let old = block(&lines, path).map_or("", |block| lines[block.start].as_str());
+    let comment = old.find(" #").map_or("", |at| &old[at..]);
+    put(text, path, value, &format!("{}: {}{comment}", path.last()?, flow(value)))
+}
+
+fn put(text: &str, path: &[&str], value: &Value, written: &str) -> Option<String> {
     let (mut lines, (key, parent)) = (lines(text), path.split_last()?);
-    let section = children(&lines, parent)?;
-    let margin = " ".repeat(indent(lines[section.clone()].iter().find(|line| is_content(line))?));
-    let added = yaml::dump(&json!({*key: value}));
-    lines.splice(section.end..section.end, added.lines().map(|line| format!("{margin}{line}")));
+    let section = content(&lines, parent);
+    let margin = " ".repeat(indent(&lines[*section.first()?]));
+    let end = children(&lines, parent)?.end;
+    let place = block(&lines, path).unwrap_or(end..end);
+    lines.splice(place, written.lines().map(|line| format!("{margin}{line}")));
     verified(text, &lines, parent, |section| drop(section.insert((*key).to_owned(), value.clone())))
 }
 
-/// Replaces the value of a key, or adds the key.
-pub fn set(text: &str, path: &[&str], value: &Value) -> Option<String> {
-    let (mut lines, (key, parent)) = (lines(text), path.split_last()?);
-    let Some(block) = block(&lines, path) else { return insert(text, path, value) };
-    let old = &lines[block.start];
-    let (margin, comment) = (" ".repeat(indent(old)), old.find(" #").map_or("", |at| &old[at..]));
-    let new = format!("{margin}{}{comment}", yaml::dump(&json!({*key: value})).trim_end());
-    lines.splice(block, [new]);
-    verified(text, &lines, parent, |section| drop(section.insert((*key).to_owned(), value.clone())))
+fn flow(value: &Value) -> String {
+    match value {
+        Value::String(text) => quoted(text),
+        Value::Array(items) => format!("[{}]", items.iter().map(flow).collect::<Vec<_>>().join(", ")),
+        other => other.to_string(),
+    }
 }
 
 fn verified(
@@ -52,16 +64,21 @@ fn verified(
     (yaml::parse(&after).ok()? == expected).then_some(after)
 }
 
-fn lines(text: &str) -> Vec<String> {
+pub fn lines(text: &str) -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
-fn indent(line: &str) -> usize {
+pub fn indent(line: &str) -> usize {
     line.len() - line.trim_start().len()
 }
 
 fn is_content(line: &str) -> bool {
     line.trim_start().starts_with(|first| first != '#')
+}
+
+/// The numbers of the lines under a key, without empty lines and comments.
+pub fn content(lines: &[String], path: &[&str]) -> Vec<usize> {
+    children(lines, path).unwrap_or_default().filter(|at| is_content(&lines[*at])).collect()
 }
 
 fn children(lines: &[String], path: &[&str]) -> Option<Range<usize>> {
@@ -71,7 +88,7 @@ fn children(lines: &[String], path: &[&str]) -> Option<Range<usize>> {
 /// The lines of a key and its value. The items of a list, and a closing bracket, may be at the key's own indentation.
 fn block(lines: &[String], path: &[&str]) -> Option<Range<usize>> {
     let (key, parent) = path.split_last()?;
-    let mut content = children(lines, parent)?.filter(|at| is_content(&lines[*at])).peekable();
+    let mut content = content(lines, parent).into_iter().peekable();
     let depth = indent(&lines[*content.peek()?]);
     let is_key = |line: &str| line.split_once(':').is_some_and(|(name, _)| name.trim_matches([' ', '"', '\'']) == *key);
     let start = content.find(|at| indent(&lines[*at]) == depth && is_key(&lines[*at]))?;
