@@ -497,6 +497,23 @@ paths:
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}
 
+  /tamada/parameters:
+    post:
+      operationId: tryParameters
+      summary: The warnings that PostgreSQL parameters would cause on this member; changes nothing
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        required: true
+        content: {application/json: {schema: {type: object, required: [parameters], properties: {parameters: {type: object}}}}}
+      responses:
+        "200":
+          description: The warnings
+          content: {application/json: {schema: {type: object, properties: {warnings: {type: array, items: {type: string}}}}}}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "503": {description: The check timed out}
+
   /tamada/hba:
     post:
       operationId: checkHba

@@ -10,7 +10,7 @@ use tamada_api::server::{
 };
 use tamada_clock as clock;
 use tamada_dashboard::Dashboard;
-use tamada_model::{CatalogDepth, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
+use tamada_model::{CatalogDepth, Document, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
 use tamada_postgres::Postgres;
 use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
 use tamada_wire::hba::HbaStatus;
@@ -92,6 +92,11 @@ impl AgentHandle for ChannelHandle {
     fn inquire(&self, inquiry: Inquiry) -> Pin<Box<dyn Future<Output = Option<serde_json::Value>> + Send>> {
         let (diagnostics, report) = (self.diagnostics.clone(), self.report());
         Box::pin(async move { Some(diagnostics.answer(inquiry, &report).await) })
+    }
+
+    fn try_parameters(&self, parameters: Document) -> Pin<Box<dyn Future<Output = Vec<String>> + Send>> {
+        let postgres = self.postgres.clone();
+        Box::pin(async move { Vec::from_iter(postgres.try_parameters(parameters).await) })
     }
 
     fn hba(&self, proposed: Option<Vec<String>>) -> Pin<Box<dyn Future<Output = HbaStatus> + Send>> {

@@ -5,8 +5,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use serde_json::Value;
-use tamada_model::{Catalog, CatalogDepth, CatalogError, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
 use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
+use tamada_model::{
+    Catalog, CatalogDepth, CatalogError, Document, Now, Progress, Reply, Report, Request, RestorePlan, Timeline,
+};
 use tamada_wire::hba::HbaStatus;
 use tokio::sync::watch;
 
@@ -68,6 +70,11 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
     fn inquire(&self, inquiry: Inquiry) -> Pin<Box<dyn Future<Output = Option<Value>> + Send>> {
         let _ = inquiry;
         Box::pin(std::future::ready(None))
+    }
+
+    /// The warnings that these PostgreSQL parameters would cause.
+    fn try_parameters(&self, _parameters: Document) -> Pin<Box<dyn Future<Output = Vec<String>> + Send>> {
+        Box::pin(std::future::ready(Vec::new()))
     }
 
     /// The state of `pg_hba.conf`, with a verdict on the proposed rules. Every step has a timeout.

@@ -66,6 +66,7 @@ pub(super) enum Write {
     /// Changes nothing either.
     Hba,
     BackupTrial,
+    TryParameters,
 }
 
 impl Route {
@@ -100,6 +101,7 @@ impl Route {
             ("POST", _) if path == BACKUP_TRIAL_PATH => Write::BackupTrial,
             ("POST", _) if path == DIAGNOSTICS_PATH => Write::Inquire(Inquiry::FullDiagnostics),
             ("POST", _) if path == SETTINGS_PATH => Write::Inquire(Inquiry::Settings),
+            ("POST", _) if path == "/tamada/parameters" => Write::TryParameters,
             ("POST", _) if path == EVENTS_PATH => Write::MergeEvents,
             ("POST", _) if path == NOTIFY_TEST_PATH => Write::NotifyTest,
             _ => return Route::Unsupported,

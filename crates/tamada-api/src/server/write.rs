@@ -65,6 +65,7 @@ impl<D: AgentHandle> Server<D> {
             Write::NotifyTest => return Ok(self.events(super::EventsRequest::NotifyTest).await),
             Write::Hba => return self.hba(&body::read(request, Presence::Optional).await?).await,
             Write::BackupTrial => return Ok(self.backup_trial(body::read(request, Presence::Required).await?).await),
+            Write::TryParameters => return self.try_parameters(&body::read(request, Presence::Required).await?).await,
             Write::CancelSwitchover => Request::ClearFailover,
             Write::Failsafe if !self.agent.report().failsafe_mode => {
                 return Err(ApiResponse::ErrorPage(StatusCode::BAD_GATEWAY));
@@ -75,6 +76,16 @@ impl<D: AgentHandle> Server<D> {
             }
         };
         Ok(self.submit(agent_request).await)
+    }
+
+    async fn try_parameters(&self, fields: &Document) -> Result<ApiResponse, ApiResponse> {
+        let Some(serde_json::Value::Object(parameters)) = fields.get("parameters") else {
+            return Err(ApiResponse::text(StatusCode::BAD_REQUEST, "parameters must be an object"));
+        };
+        match timeout(REPLY_TIMEOUT, self.agent.try_parameters(parameters.clone())).await {
+            Ok(warnings) => Ok(ApiResponse::json(StatusCode::OK, &serde_json::json!({"warnings": warnings}))),
+            Err(_) => Err(ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, "the check timed out")),
+        }
     }
 
     async fn hba(&self, fields: &Document) -> Result<ApiResponse, ApiResponse> {

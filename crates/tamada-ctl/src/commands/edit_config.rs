@@ -6,6 +6,7 @@ mod change;
 pub(super) mod diff;
 mod editor;
 mod pager;
+mod parameters;
 mod restart_hint;
 
 use std::fs::File;
@@ -47,6 +48,8 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         show_difference(ctx, &written, &after).await?;
     }
     warn(ctx, &warnings);
+    let refused = parameters::warnings(ctx, &named.cluster, &written, &after).await;
+    warn(ctx, &refused.unwrap_or_default());
     super::hba::warn_about_edit(ctx, &named, &to_store).await;
     if confirm(ctx, args).await? == Confirmation::No {
         return Ok(());

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 use tamada_model::document::scalar_text;
 use tamada_model::{
-    ChangedValue, Control, PendingConfiguration, PendingRestart, PgMajor, PostgresConfig, Role, SynchronousMode, units,
+    ChangedValue, Control, Document, PendingConfiguration, PendingRestart, PgMajor, PostgresConfig, Role,
+    SynchronousMode, units,
 };
 
 use super::converge::SLOW_RETRY;
@@ -69,6 +70,12 @@ impl Postgres {
         }
         warnings.extend(knowledge.into_warnings());
         warnings
+    }
+
+    /// Like [`Self::check_parameters`], for other parameters than the configured ones.
+    pub async fn try_parameters(&self, parameters: Document) -> BTreeSet<String> {
+        let config = PostgresConfig { parameters, role_parameters: BTreeMap::new(), ..(*self.config()).clone() };
+        Self::check_parameters(&config).await
     }
 
     /// A list that is already in the file stays: a library that is absent during a package upgrade must not be dropped.

@@ -123,6 +123,7 @@ pub fn check_writes(leader: u16, replica: u16) {
         (leader, "PATCH", "/config", json!({"no_such_key": null}), 200),
         (leader, "PUT", "/config", get(leader, "/config").expect("it responds").json(), 200),
         (replica, "POST", "/tamada/backups/trial", json!({"repository": "nonsense"}), 200),
+        (replica, "POST", "/tamada/parameters", json!({"parameters": {"wrok_mem": 1}}), 200),
         (replica, "POST", "/tamada/hba", json!({"rules": ["nonsense"]}), 200),
         (replica, "POST", "/tamada/beside", json!({"action": "status"}), 200),
         (replica, "POST", "/reload", Value::Null, 202),
