@@ -5,10 +5,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use serde_json::Value;
-use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
 use tamada_model::{
     Catalog, CatalogDepth, CatalogError, Document, Now, Progress, Reply, Report, Request, RestorePlan, Timeline,
 };
+use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
 use tamada_wire::hba::HbaStatus;
 use tokio::sync::watch;
 

@@ -10,7 +10,7 @@ use tamada_config::yaml;
 use tamada_model::{PgMajor, bin_dir};
 
 use super::HostError;
-use crate::migrate::text;
+use crate::yaml_text;
 
 /// Where packages put each major version: a directory, and what precedes the number in the name of its entry.
 const PACKAGED: [(&str, &str); 3] = [("/usr/lib/postgresql", ""), ("/usr", "pgsql-"), ("/usr/lib", "postgresql")];
@@ -38,9 +38,9 @@ pub fn with_placeholder(file: &str, keeps_version: bool) -> Option<String> {
     if of_data.is_some_and(|major| !has_server(&bin_dir::fill(general.as_ref(), major))) {
         return None;
     }
-    let file = text::set(file, &["postgresql", "bin_dir"], &general.into())?;
+    let file = yaml_text::set(file, &["postgresql", "bin_dir"], &general.into())?;
     match keeps_version && settings.get("bootstrap").is_some() {
-        true => text::set(&file, &["bootstrap", "major_version"], &major.into()),
+        true => yaml_text::set(&file, &["bootstrap", "major_version"], &major.into()),
         false => Some(file),
     }
 }
@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn the_version_moves_from_the_directory_to_the_bootstrap_section() {
         let file = "bootstrap:\n  dcs: {}\npostgresql:\n  data_dir: /none\n  bin_dir: '/usr/pgsql-15/bin' # mine\n";
-        let general = file.replace("'/usr/pgsql-15/bin'", "/usr/pgsql-{major}/bin");
+        let general = file.replace("pgsql-15", "pgsql-{major}");
         assert_eq!(with_placeholder(file, true).unwrap(), general.replace("{}\n", "{}\n  major_version: 15\n"));
         assert_eq!(with_placeholder(file, false).unwrap(), general);
         assert_eq!(with_placeholder(&general, true), None);
