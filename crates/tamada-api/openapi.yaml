@@ -529,6 +529,33 @@ paths:
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}
 
+  /tamada/upgrade/manifest:
+    post:
+      operationId: getUpgradeManifest
+      summary: Used between members in a major upgrade; changes nothing
+      security: [{password: []}, {certificate: []}]
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [member, offset]
+              properties: {member: {type: string}, offset: {type: integer}}
+      responses:
+        "200":
+          description: Up to 2 MiB of the manifest; empty at its end
+          content: {application/octet-stream: {schema: {type: string}}}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "409":
+          description: This member leads no upgrade in the phase linking
+          content: {text/html: {schema: {type: string}}}
+        "500":
+          description: The manifest cannot be read
+          content: {text/html: {schema: {type: string}}}
+
   /tamada/events:
     get:
       operationId: getEvents

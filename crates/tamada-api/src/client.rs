@@ -1,6 +1,7 @@
 //! The REST client of members and of `tamadactl`: the `ctl` section's credentials and certificates on an HTTP request.
 
 pub mod events;
+mod manifest;
 pub mod member;
 mod peers;
 pub mod secrets;

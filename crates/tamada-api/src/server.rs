@@ -13,6 +13,7 @@ mod dashboard;
 mod events;
 mod health;
 mod listen;
+mod manifest;
 mod net;
 mod pitr;
 mod policy;

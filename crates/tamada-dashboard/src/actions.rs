@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 
 use serde_json::{Value, json};
+use tamada_diagnose::upgrade;
 
 use crate::member::MemberView;
 use crate::overview::Overview;
@@ -48,6 +49,9 @@ impl Commands<'_> {
                 action("List the backups", self.line("backups", &[])),
             ]);
         }
+        if upgrade::interrupting(overview.facts.keys).is_some() {
+            return self.for_upgrade(overview).into();
+        }
         let pause = match overview.mode.pause {
             true => action("Turn automatic failover on", self.line("resume", &[])),
             false => action("Turn automatic failover off", self.line("pause", &[])),
@@ -63,17 +67,35 @@ impl Commands<'_> {
             action("List the rules for clients", self.line("hba list", &[])),
         ];
         actions.extend(DAY_TWO.map(|(label, command)| action(label, command.to_owned())));
+        actions.splice(..0, self.for_upgrade(overview));
         if has_scheduled_switchover {
             actions.insert(0, action("Cancel the scheduled switchover", self.line("flush", &["switchover"])));
         }
         actions.into()
     }
 
-    /// Every command but `why` needs the DCS, and must wait for the end of a recovery.
+    fn for_upgrade(&self, overview: &Overview<'_>) -> Vec<Value> {
+        let Some(upgrade) = upgrade::unfinished(overview.facts.keys) else { return Vec::new() };
+        let actions = [
+            (upgrade.phase.is_active(), "Follow the upgrade", "upgrade"),
+            (upgrade.phase.can_be_aborted(), "Abort the upgrade", "upgrade --abort"),
+            (!upgrade.phase.is_active(), "Finalize the upgrade", "upgrade --finalize"),
+            (upgrade.held_reserve().is_some(), "Roll the upgrade back; later commits are lost", "upgrade --rollback"),
+        ];
+        actions
+            .iter()
+            .filter(|(applies, ..)| *applies)
+            .map(|(_, label, verb)| action(label, self.line(verb, &[])))
+            .collect()
+    }
+
+    /// Every command but `why` needs the DCS, and must wait for the end of a recovery or an upgrade.
     pub fn for_member(&self, member: &MemberView, overview: &Overview<'_>) -> Value {
         let name = member.name();
         let mut actions = vec![action("Explain its state", self.line("why", &[name]))];
-        if overview.facts.dcs_error.is_some() || overview.facts.keys.active_pitr().is_some() {
+        let keys = overview.facts.keys;
+        let is_upgrading = upgrade::interrupting(keys).is_some() || upgrade::is_reserve(keys, name);
+        if overview.facts.dcs_error.is_some() || keys.active_pitr().is_some() || is_upgrading {
             return actions.into();
         }
         let remove = action("Remove it from the cluster", self.line("member remove", &[name]));

@@ -3,6 +3,7 @@
 //! The rules are tried from the worst state to the best. Causes and hints are those of `why` and `doctor`.
 
 use serde::Serialize;
+use tamada_diagnose::upgrade;
 use tamada_model::{Code, Pitr, PitrPhase, Severity};
 
 use crate::incident::{self, Incident};
@@ -71,6 +72,18 @@ pub fn of(overview: &Overview<'_>) -> Verdict {
     }
     if let Some(verdict) = overview.facts.keys.pitr.as_ref().and_then(|key| in_recovery(&key.value, overview)) {
         return verdict;
+    }
+    // A leader that is lost during an upgrade is an outage like any other.
+    if overview.members.iter().any(|member| member.is_leader && member.responds && !member.has(Code::Stalled))
+        && let Some(upgrade) = upgrade::interrupting(overview.facts.keys)
+    {
+        let hint = if upgrade.phase.can_be_aborted() { "follow it, or go back with --abort" } else { "follow it" };
+        return Verdict {
+            cause: Some(format!("writes are paused; this phase began at {}", upgrade.since.utc())),
+            hint: Some(hint.to_owned()),
+            command: Some(overview.commands.line("upgrade", &[])),
+            ..Verdict::new(Level::Warning, upgrade::headline(upgrade))
+        };
     }
     match overview.members.iter().find(|member| member.is_leader) {
         Some(leader) if !leader.responds => silent_leader(leader, overview),
@@ -209,7 +222,9 @@ fn with_leader(leader: &MemberView, overview: &Overview<'_>) -> Verdict {
     // A healthy member has a hint if it lacks its virtual IP, or could not apply a setting.
     let needs_attention =
         |member: &&MemberView| !is(member, Severity::Info) && (!is(member, Severity::Ok) || member.why.hint.is_some());
-    let troubled: Vec<&MemberView> = overview.members.iter().filter(needs_attention).collect();
+    let is_reserve = |member: &&MemberView| member.responds && upgrade::is_reserve(overview.facts.keys, member.name());
+    let troubled: Vec<&MemberView> =
+        overview.members.iter().filter(|member| needs_attention(member) && !is_reserve(member)).collect();
     if let Some(first) = troubled.first() {
         let what = match (troubled.iter().all(|member| member.has(Code::MemberAbsent)), troubled.len()) {
             (true, 1) => "is down",
@@ -227,6 +242,14 @@ fn with_leader(leader: &MemberView, overview: &Overview<'_>) -> Verdict {
                 Level::Warning,
                 &format!("the DCS node {} needs attention", node.name.as_ref().unwrap_or(&node.address)),
             )
+        };
+    }
+    if let Some(reserve) = overview.members.iter().find(is_reserve) {
+        return Verdict {
+            cause: Some("it stays stopped as the way back, and its slot retains WAL".into()),
+            hint: Some("test your application; then finalize the upgrade, or go back with --rollback".into()),
+            command: Some(overview.commands.line("upgrade --finalize", &[])),
+            ..state(Level::Warning, &format!("{} is the reserve of the upgrade", reserve.name()))
         };
     }
     if let Some(busy) = overview.members.iter().find(|member| is(member, Severity::Info)) {

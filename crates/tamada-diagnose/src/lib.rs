@@ -12,6 +12,7 @@ pub mod secrets;
 pub mod store;
 mod target;
 mod tls_hint;
+pub mod upgrade;
 pub mod vip;
 pub mod why;
 

@@ -117,6 +117,11 @@ impl AgentHandle for ChannelHandle {
         Box::pin(self.events.clone().answer(request))
     }
 
+    fn manifest_chunk(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>> {
+        let postgres = self.postgres.clone();
+        Box::pin(async move { postgres.manifest_chunk(offset).await.map_err(|error| error.with_causes()) })
+    }
+
     fn progress(&self) -> Option<Progress> {
         self.postgres.progress()
     }

@@ -231,6 +231,9 @@ fn start_services(
     let (client, pgbouncers) = (executor.client.clone(), executor.pgbouncers.clone());
     let (probes, probe_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     tokio::spawn(gather::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
+    executor
+        .postgres
+        .set_manifest_source(crate::manifest_source::over_rest(executor.client.clone(), executor.reports.subscribe()));
     let vip = executor.vips.status();
     let router = MemberRouter::start(configuration.layers(), latest.borrow().scope.clone(), client.clone());
     let problems: Vec<ProblemSource> = vec![vip.problems(), router.problems(), pgbouncer::problems(pgbouncers.clone())];

@@ -16,6 +16,7 @@ mod events;
 mod execute;
 mod gather;
 mod generate_config;
+mod manifest_source;
 mod metrics;
 mod name;
 mod operation_requests;

@@ -97,6 +97,11 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
         Box::pin(std::future::ready(None))
     }
 
+    /// The part of a major upgrade's manifest that begins at this offset. It is read on another thread, with a timeout.
+    fn manifest_chunk(&self, _offset: u64) -> Pin<Box<dyn Future<Output = Result<Vec<u8>, String>> + Send>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
+    }
+
     /// How far a running clone or restore has come. It changes between HA cycles, so it is not part of the report.
     fn progress(&self) -> Option<Progress> {
         None

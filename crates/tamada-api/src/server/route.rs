@@ -67,6 +67,8 @@ pub(super) enum Write {
     Hba,
     BackupTrial,
     TryParameters,
+    /// A read of database files.
+    Manifest,
 }
 
 impl Route {
@@ -104,6 +106,7 @@ impl Route {
             ("POST", _) if path == "/tamada/parameters" => Write::TryParameters,
             ("POST", _) if path == EVENTS_PATH => Write::MergeEvents,
             ("POST", _) if path == NOTIFY_TEST_PATH => Write::NotifyTest,
+            ("POST", _) if path == "/tamada/upgrade/manifest" => Write::Manifest,
             _ => return Route::Unsupported,
         };
         Route::Write(write)

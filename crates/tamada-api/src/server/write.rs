@@ -66,6 +66,7 @@ impl<D: AgentHandle> Server<D> {
             Write::Hba => return self.hba(&body::read(request, Presence::Optional).await?).await,
             Write::BackupTrial => return Ok(self.backup_trial(body::read(request, Presence::Required).await?).await),
             Write::TryParameters => return self.try_parameters(&body::read(request, Presence::Required).await?).await,
+            Write::Manifest => return Ok(self.manifest(&body::read(request, Presence::Required).await?).await),
             Write::CancelSwitchover => Request::ClearFailover,
             Write::Failsafe if !self.agent.report().failsafe_mode => {
                 return Err(ApiResponse::ErrorPage(StatusCode::BAD_GATEWAY));

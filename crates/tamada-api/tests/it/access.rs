@@ -95,3 +95,32 @@ async fn host_names_in_the_allowlist_are_resolved() {
     let admitted = async { while server.call("POST", "/failsafe", "{}").await != "502 page" {} };
     timeout(TIMEOUT, admitted).await.expect("localhost becomes 127.0.0.1");
 }
+
+#[tokio::test]
+async fn the_manifest_is_served_only_to_an_authenticated_member_while_linking() {
+    const PATH: &str = "/tamada/upgrade/manifest";
+    let report = |phase: &str, leader: &str| {
+        let key = json!({
+            "id": 1, "from": "15", "to": "18", "phase": phase, "since": "2030-01-31 12:00:00+00:00", "leader": leader,
+            "members": {"b": {"step": "stopped"}}, "old_system_id": "7400000000000000001", "retired": [],
+        });
+        Report { name: "a".into(), cluster: Some(Arc::new(fixture::cluster(&[("upgrade", key)]))), ..fixture::leader() }
+    };
+    let valid = r#"{"member": "b", "offset": 0}"#;
+    assert!(start_with(report("linking", "a"), config()).call("POST", PATH, valid).await.starts_with("403"));
+    let authentication = Some(BasicAuth { username: "admin".into(), password: Secret::new("s3:cret") });
+    let server = start_with(report("linking", "a"), tamada_model::RestApiConfig { authentication, ..config() });
+    assert!(server.call("POST", PATH, valid).await.starts_with("401"));
+    for (phase, leader, body, status) in [
+        ("linking", "a", valid, "200"),
+        ("linking", "a", r#"{"member": "x", "offset": 0}"#, "403"),
+        ("linking", "a", r#"{"member": "b", "offset": -1}"#, "400"),
+        ("linking", "c", valid, "409"),
+        ("upgrading", "a", valid, "409"),
+        ("committed", "a", valid, "409"),
+    ] {
+        server.publish(report(phase, leader));
+        let response = server.call_with("POST", PATH, "Authorization: Basic YWRtaW46czM6Y3JldA==\r\n", body).await;
+        assert!(response.starts_with(status), "{phase} {leader} {body}: {response}");
+    }
+}

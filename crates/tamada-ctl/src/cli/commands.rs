@@ -18,16 +18,19 @@ pub const APPLY: &str = "apply";
 pub const BEFORE: &str = "before";
 pub const BESIDE: &str = "beside";
 pub const CANDIDATE: &str = "candidate";
+pub const CHECK: &str = "check";
 pub const COMMAND: &str = "command";
 pub const CONFIG_FILE: &str = "config-file";
 pub const DBNAME: &str = "dbname";
 pub const DCS_URL: &str = "dcs-url";
 pub const DELIMITER: &str = "delimiter";
 pub const DISCARD: &str = "discard";
+pub const DROP_LOGICAL_SLOTS: &str = "drop-logical-slots";
 pub const DRY_RUN: &str = "dry-run";
 pub const EFFECTIVE: &str = "effective";
 pub const EXTENDED: &str = "extended";
 pub const FILE: &str = "file";
+pub const FINALIZE: &str = "finalize";
 pub const FORCE: &str = "force";
 pub const FORMAT: &str = "format";
 pub const FROM_LEADER: &str = "from-leader";
@@ -39,6 +42,7 @@ pub const KEEP: &str = "keep";
 pub const LEADER: &str = "leader";
 pub const MAX_BACKUP_AGE: &str = "max-backup-age";
 pub const MEMBER: &str = "member";
+pub const NO_RESERVE: &str = "no-reserve";
 pub const PASSWORD: &str = "password";
 pub const PENDING: &str = "pending";
 pub const PG: &str = "pg";
@@ -49,9 +53,11 @@ pub const QUIET: &str = "quiet";
 pub const REMOVE: &str = "remove";
 pub const REPLACE: &str = "replace";
 pub const REPO: &str = "repo";
+pub const RESERVE: &str = "reserve";
 pub const RESTORE_COMMAND: &str = "restore-command";
 pub const RESUME: &str = "resume";
 pub const ROLE: &str = "role";
+pub const ROLLBACK: &str = "rollback";
 pub const ROLLING: &str = "rolling";
 pub const S3_KEY: &str = "s3-key";
 pub const SCHEDULED: &str = "scheduled";
@@ -64,11 +70,14 @@ pub const TARGET_TIME: &str = "target-time";
 pub const TARGET_TIMELINE: &str = "target-timeline";
 pub const TIMEOUT: &str = "timeout";
 pub const TIMESTAMP: &str = "timestamp";
+pub const TO: &str = "to";
+pub const UPDATE_EXTENSIONS: &str = "update-extensions";
 pub const URL: &str = "url";
 pub const USERNAME: &str = "username";
 pub const WAIT: &str = "wait";
 pub const WATCH: &str = "watch";
 pub const WATCH_TWO: &str = "W";
+pub const WITHOUT_BACKUP: &str = "without-backup";
 pub const WEBHOOK: &str = "URL";
 
 /// The required arguments that follow an optional cluster name.
@@ -80,7 +89,7 @@ pub fn definition(prog: &str) -> Command {
         inspection(),
         member_actions(prog),
         cluster_actions(),
-        vec![hba(prog), member(prog), notify(prog), password(prog), pitr(), store()],
+        vec![hba(prog), member(prog), notify(prog), password(prog), pitr(), store(), upgrade()],
     ]
     .concat();
     commands.sort_by(|a, b| a.get_name().cmp(b.get_name()));
@@ -325,6 +334,33 @@ fn pitr() -> Command {
             ]
             .map(for_new),
         )
+}
+
+fn upgrade() -> Command {
+    let for_new = |arg: Arg| arg.requires(TO).conflicts_with_all([ABORT, ROLLBACK, FINALIZE]);
+    command(
+        "upgrade",
+        "Upgrade PostgreSQL to a new major version, or show how far that is",
+        [cluster(), group(), force()],
+    )
+    .args([
+        option(TO, "VERSION", "The new major version, e.g. 18").value_parser(Kind::Integer),
+        flag(ABORT, "End the upgrade before the new version starts; no commit is lost"),
+        flag(ROLLBACK, "Return to the reserve's old version; commits since the upgrade are lost"),
+        flag(FINALIZE, "Start the reserve on the new version, and remove the old data"),
+    ])
+    .group(ArgGroup::new("action").args([TO, ABORT, ROLLBACK, FINALIZE]))
+    .args(
+        [
+            flag(CHECK, "Only run the checks, and estimate the pause"),
+            option(RESERVE, "NAME", "The standby that stays stopped as the way back"),
+            flag(NO_RESERVE, "Start all standbys on the new version").conflicts_with(RESERVE),
+            flag(WITHOUT_BACKUP, "Go ahead with neither a reserve nor a recent backup"),
+            flag(DROP_LOGICAL_SLOTS, "Accept the loss of logical slots that pg_upgrade does not carry over"),
+            flag(UPDATE_EXTENSIONS, "Update the extensions afterwards"),
+        ]
+        .map(for_new),
+    )
 }
 
 fn store() -> Command {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tamada_diagnose::upgrade;
 use tamada_diagnose::vip::PrimaryAddresses;
 use tamada_model::{Cluster, Pitr};
 
@@ -42,6 +43,9 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
                 let Pitr { member, plan, phase, .. } = &key.value;
                 let (target, phase) = (&plan.target, phase.text());
                 ctx.console.print(format_args!(" Point-in-time recovery of {member} to {target}: {phase}"));
+            }
+            if let Some(upgrade) = upgrade::unfinished(&named.cluster).filter(|_| format == Format::Pretty) {
+                ctx.console.print(format_args!(" {}", upgrade::headline(upgrade)));
             }
             let now = clock::now();
             for refused in named.cluster.duplicate_names(now).filter(|_| format == Format::Pretty) {

@@ -12,6 +12,7 @@ pub mod hba;
 mod history;
 mod list;
 mod member;
+mod operation;
 mod password;
 mod pause;
 mod pitr;
@@ -23,6 +24,7 @@ mod restart;
 mod show_config;
 mod store;
 mod switchover;
+mod upgrade;
 mod version;
 mod webhook;
 pub mod why;
@@ -69,6 +71,7 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
         "store status" => store::status(ctx, args).await,
         "switchover" => switchover::run(ctx, args, switchover::Action::Switchover).await,
         "topology" => list::topology(ctx, args).await,
+        "upgrade" => upgrade::run(ctx, args).await,
         "version" => version::run(ctx, args).await,
         "why" => why::run(ctx, args).await,
         // Reached only if `cli` defines a command that is missing here.

@@ -7,28 +7,22 @@ mod beside;
 mod follow;
 mod plan;
 
-use std::time::Duration;
-
-use hyper::Method;
 use serde_json::{Value, json};
-use tamada_api::client::CallError;
 use tamada_model::{Member, MemberName, Pitr, PitrPhase};
-use tamada_net::Detail;
 use tamada_wire::keys::parse_pitr;
 
+use super::operation::{Endpoint, until_members_run};
 use crate::cli::{
     ABORT, Args, BESIDE, CLUSTER, DISCARD, DRY_RUN, MEMBER, RESUME, SET, SKIP_ARCHIVING, TARGET_LSN, TARGET_NAME,
     TARGET_TIME, TARGET_TIMELINE,
 };
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::Format;
 use crate::members::{self, Columns, NamedCluster};
-use crate::outcome::describe_call_error;
 use crate::selection::{self, join_names};
 
-/// The member reads the backup repository before it responds.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(180);
+const ENDPOINT: Endpoint<Pitr> = Endpoint { path: "/tamada/pitr", parse: parse_pitr };
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let group = ctx.group(args)?;
@@ -78,7 +72,7 @@ async fn start(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(
         return Err(Failure::Command(format!("{name} cannot be restored: {cause}")));
     }
     let mut request = start_request(args);
-    let (pitr, response) = post(ctx, name, member, &request).await?;
+    let (pitr, response) = ENDPOINT.post(ctx, name, member, &request).await?;
     members::show(&mut ctx.console, named, Format::Pretty, Columns::AsNeeded);
     ctx.console.print(plan::describe(named, &pitr, &response));
     if args.flag(DRY_RUN) {
@@ -91,7 +85,7 @@ async fn start(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(
     request["set"] = json!(pitr.plan.backup);
     request["timeline"] = json!(pitr.plan.timeline.number());
     request["dry_run"] = json!(false);
-    let (pitr, _) = post(ctx, name, member, &request).await?;
+    let (pitr, _) = ENDPOINT.post(ctx, name, member, &request).await?;
     follow::to_the_end(ctx, args, named, pitr.id).await
 }
 
@@ -134,43 +128,9 @@ async fn abort(ctx: &mut Context, args: &Args, named: &NamedCluster, pitr: &Pitr
         ctx.console
             .print(format_args!("The data of {names} was overwritten, and is replaced once there is a primary."));
     }
-    follow::until_members_run(ctx, named).await
+    until_members_run(ctx, named).await
 }
 
-/// Sends the request to the first member that can be reached, because any member can write the key.
 async fn change(ctx: &Context, named: &NamedCluster, pitr: &Pitr, action: &str) -> Result<Pitr, Failure> {
-    let body = json!({"action": action, "id": pitr.id});
-    let mut errors = Vec::new();
-    for (name, member) in named.cluster.members.iter().filter(|(_, member)| member.supports_pitr) {
-        match ctx.call(member, request(&body)).await {
-            Ok(response) => return accepted(name, &response).map(|(pitr, _)| pitr),
-            Err(CallError::Impossible(reason) | CallError::Unreachable(Detail { text: reason, .. })) => {
-                errors.push(format!("; {name}: {reason}"));
-            }
-            Err(error @ CallError::Unanswered(_)) => return Err(no_response(name, error)),
-        }
-    }
-    Err(Failure::Command(format!("No member can be reached; start an agent{}", errors.concat())))
-}
-
-async fn post(ctx: &Context, name: &MemberName, member: &Member, body: &Value) -> Result<(Pitr, Value), Failure> {
-    accepted(name, &ctx.call(member, request(body)).await.map_err(|error| no_response(name, error))?)
-}
-
-fn request(body: &Value) -> Request<'_> {
-    Request { method: Method::POST, path: "/tamada/pitr", body: Some(body), timeout: REQUEST_TIMEOUT }
-}
-
-fn no_response(name: &MemberName, error: CallError) -> Failure {
-    Failure::Command(format!("No response from {name}: {}", describe_call_error(error)))
-}
-
-/// The new value of the `pitr` key, and the whole response.
-fn accepted(name: &MemberName, response: &tamada_api::client::Response) -> Result<(Pitr, Value), Failure> {
-    let parsed = parse_pitr(&response.body).zip(serde_json::from_slice(&response.body).ok());
-    match response.status {
-        200 => parsed.ok_or_else(|| Failure::Command(format!("The response of {name} is not understood"))),
-        401 => Err(Failure::Command(format!("{name} refuses the credentials; set ctl.authentication"))),
-        _ => Err(Failure::Command(response.text().to_string())),
-    }
+    ENDPOINT.post_to_any(ctx, named, |_, member| member.supports_pitr, &json!({"action": action, "id": pitr.id})).await
 }

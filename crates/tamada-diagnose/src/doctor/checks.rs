@@ -13,6 +13,7 @@ mod routing;
 mod secrets;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 use std::time::Duration;
 
@@ -77,7 +78,10 @@ pub fn run(observed: &Observed, limits: Limits) -> Vec<Outcome> {
         let without_dcs = observed.without_dcs.as_ref().filter(|_| WORK_WITHOUT_DCS.contains(name));
         let passed = match observed.cluster.as_ref().ok().or(without_dcs) {
             Some(cluster) => {
-                check(&Input { scope: &observed.scope, dcs: &observed.dcs, cluster, limits }, &mut findings)
+                let input = Input { scope: &observed.scope, dcs: &observed.dcs, cluster, limits };
+                let passed = check(&input, &mut findings);
+                upgrade::excuse_reserve(&input, &mut findings);
+                passed
             }
             None if let ("certificates", Some((file, at))) = (*name, &observed.expired_here) => {
                 hosts::expired_here(file, *at, &mut findings);

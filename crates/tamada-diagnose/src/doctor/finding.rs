@@ -80,6 +80,8 @@ codes! {
     StepStalled = "step-stalled",
     NeedsAttention = "needs-attention",
     Pitr = "pitr",
+    Upgrade = "upgrade",
+    UpgradeReserve = "upgrade-reserve",
     Paused = "paused",
     FailoverImpossible = "failover-impossible",
     PeerUnreachable = "peer-unreachable",
@@ -203,6 +205,10 @@ impl Findings {
     /// For what a valid configuration keeps from being checked, which must not fail the cluster on every run.
     pub fn cannot_be_checked(&mut self, reason: &str) {
         self.add(Status::Note, Code::NotChecked, format!("not checked: {reason}"));
+    }
+
+    pub fn retain(&mut self, keeps: impl FnMut(&Outcome) -> bool) {
+        self.outcomes.retain(keeps);
     }
 
     pub fn has_any_on(&self, member: &str) -> bool {

@@ -10,8 +10,9 @@ use tamada_net::clock::Deadline;
 use tamada_wire::backups::{lsn_target, name_target, time_target};
 use tamada_wire::beside::{BESIDE_PATH, BesideResponse, CopyState, CopyStatus};
 
-use super::{REQUEST_TIMEOUT, chosen_member, start_request};
+use super::{chosen_member, start_request};
 use crate::cli::{Args, DRY_RUN, KEEP, MEMBER, PORT, RESUME, SKIP_ARCHIVING, TARGET_LSN, TARGET_NAME, TARGET_TIME};
+use crate::commands::operation::REQUEST_TIMEOUT;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::members::NamedCluster;

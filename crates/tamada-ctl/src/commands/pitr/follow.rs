@@ -4,25 +4,21 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::Value;
-use tamada_model::{Cluster, Lsn, Member, MemberName, Pitr, PitrPhase, Role};
+use tamada_model::{Cluster, Lsn, Member, MemberName, Pitr, PitrPhase};
 use tamada_net::clock::Deadline;
 use tamada_wire::rest::parse_progress;
-use tokio::time::sleep;
 
 use crate::cli::{Args, FORCE};
+use crate::commands::operation::{Follower, print, until_members_run};
 use crate::console::Confirmation;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
-use crate::format::Format;
-use crate::members::{self, Columns, NamedCluster};
+use crate::members::NamedCluster;
 use crate::selection::join_names;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A restore may take days, so it has no timeout; its progress is printed at this interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// How long the command waits in any other phase, and for the members to run again. The agents carry on regardless.
-const PHASE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Returns when the recovery is complete, or needs a decision that the operator has not made.
 pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id: u64) -> Result<(), Failure> {
@@ -30,17 +26,12 @@ pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id
     let choices = format!("continue with: {command} --resume; or go back with: {command} --abort");
     ctx.if_interrupted =
         Some(Failure::Command(format!("Interrupted, but the agents go on with the recovery\nHint: {choices}")));
-    let mut shown = String::new();
-    let (mut deadline, mut next_progress) = (Deadline::after(PHASE_TIMEOUT), Deadline::after(PROGRESS_INTERVAL));
+    let (mut follower, mut next_progress) = (Follower::new(), Deadline::after(PROGRESS_INTERVAL));
     loop {
-        let named = ctx.read_again(named).await?;
+        let named = follower.poll(ctx, named).await?;
         let pitr = named.cluster.pitr.as_ref().map(|key| &key.value).filter(|pitr| pitr.id == id);
         let pitr = pitr.ok_or_else(|| Failure::command("Another request has replaced this recovery"))?;
-        let step = step(&named.cluster, pitr);
-        if step != shown {
-            print(ctx, &step);
-            (shown, deadline) = (step, Deadline::after(PHASE_TIMEOUT));
-        }
+        follower.show(ctx, step(&named.cluster, pitr));
         let error = pitr.error.as_deref();
         match (pitr.phase, named.cluster.member(&pitr.member)) {
             (PitrPhase::Completed, _) => {
@@ -78,18 +69,9 @@ pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id
                     print(ctx, &format!("  {progress}"));
                 }
             }
-            (phase, Some(_)) if phase != PitrPhase::Restoring && deadline.has_passed() => {
-                return Err(Failure::Command(format!(
-                    "The recovery has been in phase \"{}\" for {} s\nHint: see why with: {} why {}; then {choices}",
-                    phase.text(),
-                    PHASE_TIMEOUT.as_secs(),
-                    ctx.prog,
-                    named.scope
-                )));
-            }
-            (_, Some(_)) => {}
+            (PitrPhase::Restoring, Some(_)) => {}
+            (phase, Some(_)) => follower.check_deadline(ctx, &named, "recovery", phase.text(), &choices)?,
         }
-        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -156,42 +138,4 @@ async fn progress(ctx: &Context, member: &Member) -> Option<String> {
         Some(at) => format!("replayed up to {lsn}, {at}"),
         None => format!("replayed up to {lsn}"),
     })
-}
-
-/// Waits for a primary that all other members follow, and prints the cluster.
-pub async fn until_members_run(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failure> {
-    let deadline = Deadline::after(PHASE_TIMEOUT);
-    let mut shown = String::new();
-    loop {
-        let named = ctx.read_again(named).await?;
-        let awaited = awaited(&named.cluster);
-        let Some(what) = awaited.as_ref().filter(|_| !deadline.has_passed()) else {
-            members::show(&mut ctx.console, &named, Format::Pretty, Columns::AsNeeded);
-            if let Some(what) = awaited {
-                print(ctx, &format!("The agents still wait for {what}; see: {} why {}", ctx.prog, named.scope));
-            }
-            return if named.cluster.is_unlocked() { Err(Failure::Reported) } else { Ok(()) };
-        };
-        if *what != shown {
-            print(ctx, &format!("Waiting for {what}"));
-            shown.clone_from(what);
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn awaited(cluster: &Cluster) -> Option<String> {
-    let primary = cluster.leader_member().filter(|leader| leader.is_running() && leader.role == Some(Role::Primary));
-    let Some((leader, primary)) = cluster.leader_name().zip(primary) else { return Some("a primary".into()) };
-    let follows = |member: &Member| {
-        member.is_running() && member.timeline == primary.timeline && (member.is_streaming() || member.tags.nostream())
-    };
-    let others = cluster.members.iter().filter(|(name, member)| *name != leader && !follows(member));
-    let names: Vec<MemberName> = others.map(|(name, _)| name.clone()).collect();
-    (!names.is_empty()).then(|| format!("{} to follow {leader}", join_names(&names)))
-}
-
-fn print(ctx: &mut Context, line: &str) {
-    ctx.console.print(line);
-    ctx.console.flush();
 }

@@ -8,6 +8,7 @@ use super::{Input, facts};
 use crate::doctor::finding::{Code, Findings, Status};
 use crate::doctor::observe::MemberFacts;
 use crate::tls_hint;
+use crate::upgrade::{interrupting, is_reserve};
 
 pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
     let (scope, keys) = (input.scope, &input.cluster.keys);
@@ -17,6 +18,7 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
             .hint("check the cluster's name and namespace, and start the agents");
         return String::new();
     }
+    super::upgrade::progress(input, findings);
     if let Some(pitr) = keys.active_pitr().map(|key| &key.value) {
         let message = format!("the point-in-time recovery of {} to {} has not finished", pitr.member, pitr.plan.target);
         findings.add(Status::Critical, Code::Pitr, message).hint(format!("tamadactl why {scope}"));
@@ -98,6 +100,7 @@ fn state(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
         {
             findings.add(status, Code::Stalled, format!("the agent of {name} is stalled: {cause}")).on(name).hint(why);
         }
+        PeerResponse::Starting | PeerResponse::WithoutWal { .. } if interrupting(&input.cluster.keys).is_some() => {}
         PeerResponse::Starting | PeerResponse::WithoutWal { .. } => {
             let state = member.key.state.as_deref().filter(|_| !member.key.is_running()).unwrap_or("not responding");
             let message = format!("PostgreSQL on {name} is not running ({state})");
@@ -200,8 +203,9 @@ pub fn network(input: &Input<'_>, findings: &mut Findings) -> String {
                 findings.not_checked_on(name, &format!("it has not seen {other} in the DCS yet"));
                 continue;
             };
-            let ports =
-                [("the REST API", "restapi", &peer.rest_error), ("PostgreSQL", "postgresql", &peer.postgres_error)];
+            let is_stopped = is_reserve(&input.cluster.keys, other) || interrupting(&input.cluster.keys).is_some();
+            let postgres_error = if is_stopped { &None } else { &peer.postgres_error };
+            let ports = [("the REST API", "restapi", &peer.rest_error), ("PostgreSQL", "postgresql", postgres_error)];
             for (service, section, error) in ports {
                 let Some(error) = error else { continue };
                 let message = format!("{name} cannot reach {service} of {other}: {error}");

@@ -572,3 +572,23 @@ fn a_replica_without_any_backup_setup_is_one_finding() {
         assert_eq!(case.findings(), [expected]);
     }
 }
+
+#[test]
+fn the_reserve_of_an_upgrade_is_one_warning_with_its_cure() {
+    let in_phase = |phase: &str| {
+        let key = json!({
+            "id": 1, "from": "15", "to": "18", "phase": phase, "since": "2030-01-31 12:00:00+00:00", "leader": "a",
+            "members": {}, "reserve": "c", "old_system_id": "7400000000000000001", "retired": [],
+        });
+        let mut case = Case::healthy();
+        case.cluster().keys.upgrade = versioned(tamada_wire::keys::parse_upgrade(key.to_string().as_bytes()).unwrap());
+        case.cluster().members[2].status = PeerResponse::Starting;
+        case.diagnosed(2).facts.server = Err("it is not running".to_owned());
+        case.diagnosed(0).facts.peers[2].postgres_error = Some("connection refused".to_owned());
+        case
+    };
+    assert_eq!(in_phase("completed").findings(), ["warning upgrade-reserve"]);
+    assert!(in_phase("completed").text().contains("--finalize"));
+    assert_eq!(in_phase("linking").findings()[0], "critical upgrade");
+    assert_eq!(in_phase("finalized").findings()[0], "warning postgres-not-running");
+}

@@ -4,6 +4,7 @@ use std::fmt::Arguments;
 use std::time::Duration;
 
 use tamada_diagnose::doctor::Redundancy;
+use tamada_diagnose::upgrade::interrupting;
 use tamada_model::{Cluster, Member, State};
 use tamada_wire::events::Kind;
 
@@ -14,7 +15,7 @@ const LOST: Duration = Duration::from_secs(10);
 const DEGRADED: Duration = Duration::from_secs(30);
 /// For a leader that restarts, is promoted or hands over.
 const LEADER_BUSY: Duration = Duration::from_secs(60);
-/// For a pause, or a replica that restarts or is cloned.
+/// For a pause, a major upgrade, or a replica that restarts or is cloned.
 const MAINTENANCE: Duration = Duration::from_secs(600);
 const ENDED: Duration = Duration::from_secs(2);
 /// The time for one member's report of a lost DCS to reach the next.
@@ -108,7 +109,7 @@ pub(super) fn of_cluster(input: &Input<'_>, cluster: &Cluster, redundancy: Optio
 
 fn leadership(found: &mut Findings<'_>, cluster: &Cluster) {
     let report = found.0.report;
-    let busy = if report.pause { MAINTENANCE } else { LEADER_BUSY };
+    let busy = if report.pause || interrupting(cluster).is_some() { MAINTENANCE } else { LEADER_BUSY };
     match cluster.leader_name() {
         Some(name) if cluster.running_leader().is_some() => {
             found.is_over(Kind::NoLeader, None, format_args!("the cluster has a running leader again: {name}"));
@@ -141,7 +142,9 @@ fn failover(found: &mut Findings<'_>, cluster: &Cluster, redundancy: &Redundancy
         // A cluster of one member is meant to have no failover, or is still being built.
         Some(_) if cluster.members.len() + cluster.lost_members().count() < 2 => {}
         Some(reason) => {
-            let is_planned = found.0.report.pause || cluster.members.values().any(|member| is_busy(member));
+            let is_planned = found.0.report.pause
+                || interrupting(cluster).is_some()
+                || cluster.members.values().any(|member| is_busy(member));
             let text = format_args!("if {leader} failed now, no member would be promoted: {reason}");
             found.holds(Kind::FailoverImpossible, None, if is_planned { MAINTENANCE } else { DEGRADED }, text);
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use tamada_diagnose::upgrade::interrupting;
 use tamada_model::{MemberName, Mono, Now, State, Wall};
 use tamada_wire::events::{Event, Kind};
 
@@ -37,7 +38,7 @@ impl Tracker {
 
     fn follow(&mut self, input: &Input<'_>) {
         let cluster = input.cluster().filter(|cluster| !cluster.is_bootstrapping() && cluster.active_pitr().is_none());
-        let Some(cluster) = cluster.filter(|_| !input.report.pause) else {
+        let Some(cluster) = cluster.filter(|cluster| !input.report.pause && interrupting(cluster).is_none()) else {
             self.leader = None;
             return;
         };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{Cluster, FailoverKind, HistoryEntry, Loss, Lsn, MemberName, Mono, Now, Wall};
+use tamada_model::{Cluster, FailoverKind, HistoryEntry, Loss, Lsn, MemberName, Mono, Now, UpgradePhase, Wall};
 use tamada_wire::events::{Cause, DataLoss, Event, EventList, Kind, LeaderChange, word};
 
 use super::Input;
@@ -65,10 +65,9 @@ fn place(entry: &HistoryEntry) -> Place {
 
 /// The events whose subject became the leader, newest first.
 fn changes(list: &EventList) -> impl Iterator<Item = &Event> {
-    list.all()
-        .iter()
-        .rev()
-        .filter(|event| matches!(event.kind, Kind::Failover | Kind::Switchover | Kind::RecoveryCompleted))
+    list.all().iter().rev().filter(|event| {
+        matches!(event.kind, Kind::Failover | Kind::Switchover | Kind::RecoveryCompleted | Kind::UpgradeRolledBack)
+    })
 }
 
 impl Unrecorded {
@@ -110,8 +109,10 @@ impl Tracker {
         let (now, ttl) = (input.now.mono, input.report.ttl);
         self.handover.is_watched &= self.last_read.replace(now).is_some_and(|last| now.since(last) < ttl + MAX_GAP);
         let serving = cluster.running_leader();
-        // The leader after a bootstrap or a recovery succeeds no other.
-        let starts_anew = cluster.is_bootstrapping() || cluster.active_pitr().is_some();
+        // The leader after a bootstrap, a recovery or the rollback of an upgrade succeeds no other.
+        let phase = cluster.upgrade.as_ref().map(|key| key.value.phase);
+        let rolls_back = matches!(phase, Some(UpgradePhase::StoppingForRollback | UpgradePhase::RollingBack));
+        let starts_anew = cluster.is_bootstrapping() || cluster.active_pitr().is_some() || rolls_back;
         if let Some(to) = self.handover.successor.clone() {
             // A member that died with the lock may have been promoted without saying so.
             let has_led =

@@ -1,7 +1,7 @@
-//! The operator's actions that leave a record in the DCS: a removal, and a point-in-time recovery. An event's ID is
-//! derived from that record, so it is recorded once.
+//! The operator's actions that leave a record in the DCS: a removal, a point-in-time recovery, and a major upgrade.
+//! An event's ID is derived from that record, so it is recorded once.
 
-use tamada_model::{Cluster, PitrPhase};
+use tamada_model::{Cluster, PitrPhase, UpgradePhase};
 use tamada_wire::events::{Event, Kind};
 
 use super::{Input, id};
@@ -13,7 +13,7 @@ pub fn events(input: &Input<'_>, cluster: &Cluster) -> Vec<Event> {
     let removals = cluster.removed_members().filter_map(|name| {
         let (removal, name) = (cluster.removal(name)?, name.as_str());
         let ends = input.open_ids(|event| {
-            event.kind != Kind::RecoveryStarted
+            !matches!(event.kind, Kind::RecoveryStarted | Kind::UpgradeStarted)
                 && event
                     .subject
                     .as_deref()
@@ -24,7 +24,11 @@ pub fn events(input: &Input<'_>, cluster: &Cluster) -> Vec<Event> {
             Event { id: id(event.kind, removal.at.micros(), name), ends, ..event }
         })
     });
-    removals.chain(recovery(input, cluster)).filter(|event| input.list.get(&event.id).is_none()).collect()
+    removals
+        .chain(recovery(input, cluster))
+        .chain(upgrade(input, cluster))
+        .filter(|event| input.list.get(&event.id).is_none())
+        .collect()
 }
 
 fn recovery(input: &Input<'_>, cluster: &Cluster) -> Option<Event> {
@@ -46,4 +50,34 @@ fn recovery(input: &Input<'_>, cluster: &Cluster) -> Option<Event> {
     // The count starts again if the DCS loses the key.
     let id = id(kind, pitr.id, &format!("{} {target}", pitr.last_timeline));
     Some(Event { id, ends, ..input.event(kind, Some(member), text) })
+}
+
+/// A check is no event, and neither is an upgrade that ends in its check.
+fn upgrade(input: &Input<'_>, cluster: &Cluster) -> Option<Event> {
+    use UpgradePhase::*;
+    let upgrade = &cluster.upgrade.as_ref()?.value;
+    let open = input.open_ids(|event| event.kind == Kind::UpgradeStarted);
+    let is_recent = input.now.wall.seconds_from(upgrade.since) < RECENT_SECONDS;
+    let (kind, state, ends) = match upgrade.phase {
+        Checking | Checked | StoppingForRollback | RollingBack => return None,
+        Stopping | Upgrading | Linking | Committed | Starting => {
+            (Kind::UpgradeStarted, "has begun, and writes are paused", Vec::new())
+        }
+        _ if open.is_empty() && !(is_recent && upgrade.checkpoint.is_some()) => return None,
+        Finishing | Completed => {
+            (Kind::UpgradeCompleted, "is complete, and waits for tamadactl upgrade --finalize", open)
+        }
+        Finalized => (Kind::UpgradeFinalized, "was finalized", open),
+        Aborted => (Kind::UpgradeAborted, "was aborted", open),
+        RolledBack => (Kind::UpgradeRolledBack, "was rolled back, and the commits since then are discarded", open),
+    };
+    let detail = match (kind, &upgrade.error, &upgrade.reserve) {
+        (Kind::UpgradeAborted, Some(error), _) => format!(": {error}"),
+        (Kind::UpgradeCompleted, _, Some(reserve)) => format!("; until then {reserve} stays stopped as the reserve"),
+        _ => String::new(),
+    };
+    let text = format!("the upgrade from PostgreSQL {} to {} {state}{detail}", upgrade.plan.from, upgrade.plan.to);
+    let leader = upgrade.reserve.as_ref().filter(|_| upgrade.phase == RolledBack).unwrap_or(&upgrade.leader);
+    let id = id(kind, upgrade.plan.id, &upgrade.old_system_id.to_string());
+    Some(Event { id, ends, ..input.event(kind, Some(leader.as_str()), text) })
 }

@@ -233,3 +233,36 @@ fn a_recovery_is_neither_a_failover_nor_a_lost_leader() {
         assert_eq!(b.sees(100, Cluster { pitr, ..cluster(leader, "a b", &[]) }), kinds);
     }
 }
+
+fn upgrading(phase: &str, leader: &str, members: &str) -> Cluster {
+    let upgrade = json!({
+        "id": 1, "from": "15", "to": "18", "phase": phase, "since": "1970-01-01 00:00:00+00:00", "leader": "a",
+        "members": {}, "reserve": "b", "old_system_id": "7400000000000000001", "checkpoint": 7, "retired": [],
+    });
+    cluster(leader, members, &[("upgrade", upgrade)])
+}
+
+#[test]
+fn an_upgrade_and_its_rollback_are_neither_a_failover_nor_a_lost_leader() {
+    let mut b = Watcher::new();
+    for (phase, leader, members, kinds) in [
+        ("checking", "a", "a b", ""),
+        ("upgrading", "a", "a:stopped b:stopped", "upgrade-started"),
+        ("finishing", "a", "a b:stopped", "upgrade-completed"),
+        ("completed", "a", "a b:stopped", ""),
+        ("stopping for rollback", "a", "a:stopped b:stopped", ""),
+        ("rolled back", "b", "a:stopped b", "upgrade-rolled-back"),
+    ] {
+        assert_eq!(b.sees(100, upgrading(phase, leader, members)), kinds, "{phase}");
+    }
+    b.detector = Detector::new(Some("a".into()));
+    assert_eq!(b.sees(100, upgrading("rolled back", "b", "a b")), "");
+}
+
+#[test]
+fn an_outage_during_an_upgrade_is_still_reported() {
+    let mut b = Watcher::new();
+    assert_eq!(b.sees(700, upgrading("upgrading", "a", "a:stopped b:stopped")), "upgrade-started no-leader");
+    assert_eq!(b.sees(2, upgrading("aborted", "", "b")), "upgrade-aborted");
+    assert!(b.sees(100, upgrading("aborted", "b", "b")).contains("failover"));
+}

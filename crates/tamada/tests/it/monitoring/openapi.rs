@@ -144,6 +144,7 @@ pub fn check_writes(leader: u16, replica: u16) {
         (leader, "POST", "/tamada/events", get(replica, "/tamada/events").expect("it responds").json(), 200),
         (leader, "POST", "/tamada/notify-test", Value::Null, 200),
         (leader, "POST", "/tamada/settings", Value::Null, 200),
+        (leader, "POST", "/tamada/upgrade/manifest", json!({"member": "b", "offset": 0}), 409),
     ];
     for (port, method, path, body, status) in &calls {
         let mut text = String::new();

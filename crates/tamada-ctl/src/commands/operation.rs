@@ -1,0 +1,170 @@
+//! Requests and follows an operation that the agents carry out through a DCS key: a recovery or a major upgrade.
+
+use std::time::Duration;
+
+use hyper::Method;
+use serde_json::Value;
+use tamada_api::client::{CallError, Response};
+use tamada_diagnose::upgrade::is_reserve;
+use tamada_model::{Cluster, Member, MemberName, Role};
+use tamada_net::Detail;
+use tamada_net::clock::Deadline;
+use tokio::time::sleep;
+
+use crate::context::{Context, Request};
+use crate::failure::Failure;
+use crate::format::Format;
+use crate::members::{self, Columns, NamedCluster};
+use crate::outcome::describe_call_error;
+use crate::selection::join_names;
+
+/// The member reads the backup repository before it responds.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a command waits in a short phase, and for the members to run again. The agents carry on regardless.
+const PHASE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The route that changes the operation's key, and responds with its new value.
+pub struct Endpoint<K> {
+    pub path: &'static str,
+    pub parse: fn(&[u8]) -> Option<K>,
+}
+
+impl<K> Endpoint<K> {
+    /// Returns the key, and the whole response.
+    pub async fn post(
+        &self,
+        ctx: &Context,
+        name: &MemberName,
+        member: &Member,
+        body: &Value,
+    ) -> Result<(K, Value), Failure> {
+        self.accepted(name, &ctx.call(member, self.request(body)).await.map_err(|error| no_response(name, error))?)
+    }
+
+    /// Sends the request to the first member that can be reached, because any member can write the key.
+    pub async fn post_to_any(
+        &self,
+        ctx: &Context,
+        named: &NamedCluster,
+        takes_part: impl Fn(&MemberName, &Member) -> bool,
+        body: &Value,
+    ) -> Result<K, Failure> {
+        let mut errors = Vec::new();
+        for (name, member) in named.cluster.members.iter().filter(|(name, member)| takes_part(name, member)) {
+            match ctx.call(member, self.request(body)).await {
+                Ok(response) => return self.accepted(name, &response).map(|(key, _)| key),
+                Err(CallError::Impossible(reason) | CallError::Unreachable(Detail { text: reason, .. })) => {
+                    errors.push(format!("; {name}: {reason}"));
+                }
+                Err(error @ CallError::Unanswered(_)) => return Err(no_response(name, error)),
+            }
+        }
+        Err(Failure::Command(format!("No member can be reached; start an agent{}", errors.concat())))
+    }
+
+    fn request<'r>(&self, body: &'r Value) -> Request<'r> {
+        Request { method: Method::POST, path: self.path, body: Some(body), timeout: REQUEST_TIMEOUT }
+    }
+
+    fn accepted(&self, name: &MemberName, response: &Response) -> Result<(K, Value), Failure> {
+        let parsed = (self.parse)(&response.body).zip(serde_json::from_slice(&response.body).ok());
+        match response.status {
+            200 => parsed.ok_or_else(|| Failure::Command(format!("The response of {name} is not understood"))),
+            401 => Err(Failure::Command(format!("{name} refuses the credentials; set ctl.authentication"))),
+            501 => Err(Failure::Command(format!("{name} runs Patroni or an older Tamada; upgrade its agent first"))),
+            _ => Err(Failure::Command(response.text().to_string())),
+        }
+    }
+}
+
+fn no_response(name: &MemberName, error: CallError) -> Failure {
+    Failure::Command(format!("No response from {name}: {}", describe_call_error(error)))
+}
+
+/// Reads the DCS at intervals, prints each new step, and limits the wait for the next one.
+pub struct Follower {
+    shown: String,
+    deadline: Deadline,
+    has_polled: bool,
+}
+
+impl Follower {
+    pub fn new() -> Self {
+        Self { shown: String::new(), deadline: Deadline::after(PHASE_TIMEOUT), has_polled: false }
+    }
+
+    pub async fn poll(&mut self, ctx: &mut Context, named: &NamedCluster) -> Result<NamedCluster, Failure> {
+        if std::mem::replace(&mut self.has_polled, true) {
+            sleep(POLL_INTERVAL).await;
+        }
+        ctx.read_again(named).await
+    }
+
+    pub fn show(&mut self, ctx: &mut Context, step: String) {
+        if step != self.shown {
+            print(ctx, &step);
+            self.shown = step;
+            self.extend();
+        }
+    }
+
+    pub fn extend(&mut self) {
+        self.deadline = Deadline::after(PHASE_TIMEOUT);
+    }
+
+    pub fn check_deadline(
+        &self,
+        ctx: &Context,
+        named: &NamedCluster,
+        operation: &str,
+        phase: &str,
+        choices: &str,
+    ) -> Result<(), Failure> {
+        if !self.deadline.has_passed() {
+            return Ok(());
+        }
+        Err(Failure::Command(format!(
+            "The {operation} has been in phase \"{phase}\" for {} s\nHint: see why with: {} why {}; then {choices}",
+            PHASE_TIMEOUT.as_secs(),
+            ctx.prog,
+            named.scope
+        )))
+    }
+}
+
+/// Waits for a primary that all other members follow, and prints the cluster.
+pub async fn until_members_run(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failure> {
+    let (deadline, mut follower) = (Deadline::after(PHASE_TIMEOUT), Follower::new());
+    loop {
+        let named = follower.poll(ctx, named).await?;
+        let awaited = awaited(&named.cluster);
+        let Some(what) = awaited.as_ref().filter(|_| !deadline.has_passed()) else {
+            members::show(&mut ctx.console, &named, Format::Pretty, Columns::AsNeeded);
+            if let Some(what) = awaited {
+                print(ctx, &format!("The agents still wait for {what}; see: {} why {}", ctx.prog, named.scope));
+            }
+            return if named.cluster.is_unlocked() { Err(Failure::Reported) } else { Ok(()) };
+        };
+        follower.show(ctx, format!("Waiting for {what}"));
+    }
+}
+
+fn awaited(cluster: &Cluster) -> Option<String> {
+    let primary = cluster.leader_member().filter(|leader| leader.is_running() && leader.role == Some(Role::Primary));
+    let Some((leader, primary)) = cluster.leader_name().zip(primary) else { return Some("a primary".into()) };
+    let follows = |member: &Member| {
+        member.is_running() && member.timeline == primary.timeline && (member.is_streaming() || member.tags.nostream())
+    };
+    let others = cluster
+        .members
+        .iter()
+        .filter(|(name, member)| *name != leader && !follows(member) && !is_reserve(cluster, name.as_str()));
+    let names: Vec<MemberName> = others.map(|(name, _)| name.clone()).collect();
+    (!names.is_empty()).then(|| format!("{} to follow {leader}", join_names(&names)))
+}
+
+pub fn print(ctx: &mut Context, line: &str) {
+    ctx.console.print(line);
+    ctx.console.flush();
+}

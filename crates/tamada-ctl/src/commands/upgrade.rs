@@ -1,0 +1,143 @@
+//! `upgrade`: takes the cluster to a new major version of PostgreSQL.
+//!
+//! The agents do the work, and keep its state in the DCS. This command only requests and watches, so it may be
+//! interrupted and repeated at any time.
+
+mod follow;
+mod plan;
+
+use serde_json::{Value, json};
+use tamada_diagnose::upgrade::{headline, unfinished};
+use tamada_model::{Upgrade, UpgradePhase, UpgradePlan};
+use tamada_wire::keys::parse_upgrade;
+
+use super::operation::{Endpoint, until_members_run};
+use crate::cli::{
+    ABORT, Args, CHECK, CLUSTER, DROP_LOGICAL_SLOTS, FINALIZE, FORCE, NO_RESERVE, RESERVE, ROLLBACK, TO,
+    UPDATE_EXTENSIONS, WITHOUT_BACKUP,
+};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::members::NamedCluster;
+use crate::selection;
+
+const ENDPOINT: Endpoint<Upgrade> = Endpoint { path: "/tamada/upgrade", parse: parse_upgrade };
+
+pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    let group = ctx.group(args)?;
+    let scope = ctx.scope(args.text(CLUSTER))?;
+    let named = ctx.read(&scope, group).await?;
+    if let Some(to) = args.integer(TO) {
+        return start(ctx, args, &named, to).await;
+    }
+    let action = [ABORT, ROLLBACK, FINALIZE].into_iter().find(|action| args.flag(action));
+    match (named.cluster.upgrade.as_ref().map(|key| &key.value), action) {
+        (Some(upgrade), Some(action)) => change(ctx, args, &named, upgrade, action).await,
+        (Some(upgrade), None) => show(ctx, &named, upgrade).await,
+        (None, Some(_)) => Err(Failure::command("No upgrade has been requested")),
+        (None, None) => {
+            let command = command(ctx, &named);
+            ctx.console
+                .print(format_args!("No upgrade has been requested; begin with: {command} --to VERSION --check"));
+            Ok(())
+        }
+    }
+}
+
+fn command(ctx: &Context, named: &NamedCluster) -> String {
+    format!("{} upgrade {}", ctx.prog, named.scope)
+}
+
+async fn show(ctx: &mut Context, named: &NamedCluster, upgrade: &Upgrade) -> Result<(), Failure> {
+    let Upgrade { plan: UpgradePlan { from, to, .. }, phase, since, .. } = upgrade;
+    ctx.console.print(format_args!("Upgrade from PostgreSQL {from} to {to}: {} since {}", phase.text(), since.utc()));
+    if phase.is_active() {
+        return follow::to_the_end(ctx, named, upgrade).await;
+    }
+    follow::reports(upgrade).iter().for_each(|line| ctx.console.print(line));
+    follow::conclude(ctx, named, upgrade);
+    Ok(())
+}
+
+async fn start(ctx: &mut Context, args: &Args, named: &NamedCluster, to: i64) -> Result<(), Failure> {
+    let is_same = |upgrade: &&Upgrade| {
+        let is_ahead = !matches!(upgrade.phase, UpgradePhase::StoppingForRollback | UpgradePhase::RollingBack);
+        is_ahead && upgrade.plan.to.to_string() == to.to_string()
+    };
+    match unfinished(&named.cluster).filter(is_same) {
+        Some(same) if same.plan.options.check_only == args.flag(CHECK) => return show(ctx, named, same).await,
+        // This command was interrupted before its prompt.
+        Some(check) if check.plan.options.check_only => drop(follow::phases(ctx, named, check).await?),
+        Some(_) | None => {}
+    }
+    let mut request = json!({
+        "action": "start",
+        "to": to,
+        "reserve": if args.flag(NO_RESERVE) { json!(false) } else { json!(args.text(RESERVE)) },
+        "without_backup": args.flag(WITHOUT_BACKUP),
+        "drop_logical_slots": args.flag(DROP_LOGICAL_SLOTS),
+        "update_extensions": args.flag(UPDATE_EXTENSIONS),
+        "check_only": args.flag(CHECK),
+    });
+    let planned = post(ctx, named, &with(&request, "dry_run")).await?;
+    ctx.console.print(plan::describe(named, &planned));
+    // The plan that was shown is carried out, even if another standby is needed least by then.
+    request["reserve"] = planned.reserve.as_ref().map_or(json!(false), |name| json!(name.as_str()));
+    if !args.flag(CHECK) && !args.flag(FORCE) {
+        // The agents do not wait for a confirmation, so the estimate for the prompt comes from a check of its own.
+        let check = post(ctx, named, &with(&request, "check_only")).await?;
+        follow::phases(ctx, named, &check).await?;
+        let question = format!("Are you sure you want to upgrade cluster {} to PostgreSQL {to} now?", named.scope);
+        selection::confirm(ctx, args, &question, "Aborted upgrade; nothing was changed").await?;
+    }
+    let upgrade = post(ctx, named, &request).await?;
+    follow::to_the_end(ctx, named, &upgrade).await
+}
+
+fn with(request: &Value, flag: &str) -> Value {
+    let mut request = request.clone();
+    request[flag] = json!(true);
+    request
+}
+
+/// The leader may have changed during a check or a prompt.
+async fn post(ctx: &mut Context, named: &NamedCluster, request: &Value) -> Result<Upgrade, Failure> {
+    let NamedCluster { cluster, scope, .. } = &ctx.read_again(named).await?;
+    let Some((name, leader)) = cluster.leader_name().zip(cluster.leader_member()) else {
+        return Err(Failure::Command(format!(
+            "Cluster {scope} has no leader\nHint: see why with: {} why {scope}",
+            ctx.prog
+        )));
+    };
+    Ok(ENDPOINT.post(ctx, name, leader, request).await?.0)
+}
+
+/// There is a prompt only if the request can take effect. Otherwise the agent says why it cannot.
+async fn change(
+    ctx: &mut Context,
+    args: &Args,
+    named: &NamedCluster,
+    upgrade: &Upgrade,
+    action: &str,
+) -> Result<(), Failure> {
+    let UpgradePlan { id, from, to, .. } = upgrade.plan;
+    let question = match action {
+        ABORT => format!("Abort the upgrade, and stay on version {from}?"),
+        ROLLBACK => format!("Return to version {from}, and discard every commit since the upgrade?"),
+        _ => format!("Remove the data of version {from}, and stay on version {to} for good?"),
+    };
+    // While the agents work, the phase may change before the request arrives.
+    let is_open = action == FINALIZE || action == ROLLBACK && upgrade.reserve.is_some();
+    if upgrade.phase.is_active() || upgrade.phase == UpgradePhase::Completed && is_open {
+        ctx.console.print(headline(upgrade));
+        selection::confirm(ctx, args, &question, "Nothing was changed").await?;
+    }
+    let takes_part = |name: &_, _: &_| upgrade.step_of(name).is_some();
+    let upgrade = ENDPOINT.post_to_any(ctx, named, takes_part, &json!({"action": action, "id": id})).await?;
+    if upgrade.phase.is_active() {
+        return follow::to_the_end(ctx, named, &upgrade).await;
+    }
+    until_members_run(ctx, named).await?;
+    follow::conclude(ctx, named, &upgrade);
+    Ok(())
+}

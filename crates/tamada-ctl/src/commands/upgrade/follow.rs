@@ -1,0 +1,99 @@
+//! Follows an upgrade or its rollback through the phases, and measures the pause of writes.
+
+use std::collections::BTreeSet;
+
+use tamada_diagnose::upgrade::{headline, next_step, state};
+use tamada_model::{Upgrade, UpgradePhase, UpgradeStep};
+use tamada_net::clock::mono;
+use tamada_wire::events::one_line;
+
+use super::{command, plan};
+use crate::commands::operation::{Follower, print, until_members_run};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::members::NamedCluster;
+
+pub async fn to_the_end(ctx: &mut Context, named: &NamedCluster, first: &Upgrade) -> Result<(), Failure> {
+    let last = phases(ctx, named, first).await?;
+    if last.phase != UpgradePhase::Checked {
+        until_members_run(ctx, named).await?;
+    }
+    conclude(ctx, named, &last);
+    Ok(())
+}
+
+pub fn conclude(ctx: &mut Context, named: &NamedCluster, upgrade: &Upgrade) {
+    print(ctx, &headline(upgrade));
+    if let Some(error) = &upgrade.error {
+        let label = if upgrade.phase == UpgradePhase::Aborted { "Why" } else { "Warning" };
+        print(ctx, &format!("{label}: {}", one_line(error)));
+    }
+    if let Some(next) = next_step(upgrade, &command(ctx, named)) {
+        print(ctx, &format!("Next: {next}"));
+    }
+}
+
+/// Returns the key when the agents have reached what `first` was heading for.
+pub async fn phases(ctx: &mut Context, named: &NamedCluster, first: &Upgrade) -> Result<Upgrade, Failure> {
+    use UpgradePhase::*;
+    let is_rollback = matches!(first.phase, StoppingForRollback | RollingBack);
+    let max_pause = if first.phase == Checking { plan::max_pause(ctx, named).await } else { None };
+    let (mut follower, mut shown) = (Follower::new(), BTreeSet::new());
+    // When the old version was last seen serving.
+    let mut served_at = (first.phase == Checking).then(mono);
+    let mut upgrade = first.clone();
+    let mut has_leader = true;
+    loop {
+        let phase = upgrade.phase;
+        let estimate = upgrade.members.values().find_map(|report| report.check.estimate);
+        let lines = reports(&upgrade).into_iter().chain(estimate.map(|time| plan::estimate(time, max_pause)));
+        lines.filter(|line| !is_rollback && shown.insert(line.clone())).for_each(|line| print(ctx, &line));
+        if phase == Checking {
+            served_at = Some(mono());
+        } else if let Some(at) = served_at.take_if(|_| matches!(phase, Finishing | Completed | Finalized)) {
+            print(ctx, &format!("  Writes were paused for about {:.1} s", mono().since(at).as_secs_f64()));
+        }
+        if !phase.is_active() {
+            break;
+        }
+        let next = next_step(&upgrade, &command(ctx, named)).unwrap_or_default();
+        ctx.if_interrupted = Some(Failure::Command(format!("Interrupted, but the agents go on\nHint: {next}")));
+        follower.show(ctx, format!("{}: {}", phase.text(), state(&upgrade)));
+        // These take as long as the database needs. The leader's agent ends them if they make no progress.
+        if has_leader && matches!(phase, Checking | Upgrading | Finishing) {
+            follower.extend();
+        }
+        follower.check_deadline(ctx, named, "upgrade", phase.text(), &next)?;
+        let cluster = follower.poll(ctx, named).await?.cluster;
+        has_leader = !cluster.is_unlocked();
+        let key = cluster.upgrade.as_ref().filter(|key| key.value.plan.id == first.plan.id);
+        upgrade = key.ok_or_else(|| Failure::command("Another request has replaced this upgrade"))?.value.clone();
+    }
+    ctx.if_interrupted = None;
+    let what = match upgrade.phase {
+        Aborted if upgrade.plan.options.check_only => "The check has failed, and nothing was changed".to_owned(),
+        Aborted => format!("The upgrade was aborted, and the cluster stays on version {}", upgrade.plan.from),
+        RolledBack if !is_rollback => "The upgrade was rolled back".to_owned(),
+        Completed | Finalized if is_rollback => "The rollback was given up".to_owned(),
+        _ => return Ok(upgrade),
+    };
+    Err(Failure::Command(format!(
+        "{what}: {}",
+        one_line(upgrade.error.as_deref().unwrap_or("an operator asked for that"))
+    )))
+}
+
+/// What the members have found so far.
+pub fn reports(upgrade: &Upgrade) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (name, report) in &upgrade.members {
+        let is_checked = report.step >= UpgradeStep::Checked;
+        lines.extend(is_checked.then(|| format!("  {name}: the checks have passed")));
+        lines.extend(report.check.warnings.iter().map(|warning| format!("  {name}: warning: {warning}")));
+        lines.extend(report.error.iter().map(|error| format!("  {name}: failed: {error}")));
+        if upgrade.phase.is_committed() && report.step != UpgradeStep::Linked {
+            lines.push(format!("  {name}: not upgraded in place, so it clones the primary"));
+        }
+    }
+    lines.iter().map(|line| one_line(line)).collect()
+}

@@ -1,0 +1,63 @@
+//! The words for the state of a major upgrade, which `tamadactl`, `doctor` and the dashboard share.
+
+use tamada_model::{Cluster, Upgrade, UpgradePhase, UpgradePlan};
+
+/// The upgrade that is in progress, or that waits to be finalized.
+pub fn unfinished(cluster: &Cluster) -> Option<&Upgrade> {
+    let upgrade = &cluster.upgrade.as_ref()?.value;
+    (upgrade.phase.is_active() || upgrade.phase == UpgradePhase::Completed).then_some(upgrade)
+}
+
+/// The upgrade for which the cluster has no primary now.
+pub fn interrupting(cluster: &Cluster) -> Option<&Upgrade> {
+    unfinished(cluster).filter(|upgrade| upgrade.phase.interrupts_writes())
+}
+
+/// Whether this member stays stopped as the way back.
+pub fn is_reserve(cluster: &Cluster, name: &str) -> bool {
+    cluster.upgrade_reserve().is_some_and(|reserve| reserve.as_str() == name)
+}
+
+/// `Upgrade from PostgreSQL 15 to 18: db1 runs pg_upgrade`
+pub fn headline(upgrade: &Upgrade) -> String {
+    format!("Upgrade from PostgreSQL {} to {}: {}", upgrade.plan.from, upgrade.plan.to, state(upgrade))
+}
+
+pub fn state(upgrade: &Upgrade) -> String {
+    let Upgrade { leader, plan: UpgradePlan { from, to, .. }, .. } = upgrade;
+    let reserve = upgrade.reserve.as_ref().map(|name| name.as_str());
+    match upgrade.phase {
+        UpgradePhase::Checking => "the members run their checks, and clients are not affected".into(),
+        UpgradePhase::Checked => "the checks have passed, and nothing was changed".into(),
+        UpgradePhase::Stopping => format!("the primary {leader} stops"),
+        UpgradePhase::Upgrading => format!("{leader} runs pg_upgrade"),
+        UpgradePhase::Linking => "the standbys link their data files".into(),
+        UpgradePhase::Committed => "the members switch to the new data directories".into(),
+        UpgradePhase::Starting => format!("version {to} starts"),
+        UpgradePhase::Finishing => format!("version {to} serves clients, and gathers statistics"),
+        UpgradePhase::Completed => match reserve {
+            Some(reserve) => format!("version {to} runs; the reserve {reserve} stays stopped as the way back"),
+            None => format!("version {to} runs, and the old data directories are still there"),
+        },
+        UpgradePhase::Finalized => format!("the cluster stays on version {to}"),
+        UpgradePhase::Aborted => format!("it was given up, and the cluster stays on version {from}"),
+        UpgradePhase::StoppingForRollback => "the members stop for the rollback".into(),
+        UpgradePhase::RollingBack => format!("{} takes over with version {from}", reserve.unwrap_or("the reserve")),
+        UpgradePhase::RolledBack => format!("the cluster has returned to version {from}"),
+    }
+}
+
+/// What the operator can do now. `command` is `tamadactl upgrade SCOPE`.
+pub fn next_step(upgrade: &Upgrade, command: &str) -> Option<String> {
+    Some(match upgrade.phase {
+        phase if phase.can_be_aborted() => format!("follow it with: {command}; or go back with: {command} --abort"),
+        phase if phase.is_active() => format!("follow it with: {command}"),
+        UpgradePhase::Checked => format!("upgrade with: {command} --to {}", upgrade.plan.to),
+        UpgradePhase::Completed if upgrade.reserve.is_some() => format!(
+            "test your application, then run: {command} --finalize; or go back, without the commits since the upgrade: \
+             {command} --rollback"
+        ),
+        UpgradePhase::Completed => format!("remove the old data directories with: {command} --finalize"),
+        _ => return None,
+    })
+}
