@@ -52,7 +52,7 @@ impl RestoredCopy {
     }
 
     fn program(&self, name: &str) -> String {
-        quoted(&self.own.tools().path(crate::tools::Tool::Postgres).with_file_name(name))
+        quoted(&self.own.tools().directory().join(name))
     }
 }
 

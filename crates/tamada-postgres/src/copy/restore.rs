@@ -16,7 +16,6 @@ use crate::configure::files;
 use crate::connect::StatementTimeout;
 use crate::inspect::history;
 use crate::pgbackrest::{self, Manifest};
-use crate::process::child;
 use crate::{CancelToken, PgError};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -66,15 +65,14 @@ impl RestoredCopy {
 
     fn restore_command(&self, plan: &RestorePlan, manifest: &Manifest) -> Result<Command, PgError> {
         let (tool, directory) = (self.member.pgbackrest()?, self.directory.display());
-        let mut command = child::command(&tool.program);
-        command.args(pgbackrest::options(&tool));
+        let mut command = pgbackrest::command(&tool, "restore");
         // A restore empties the spool directory, which the member's archiver may be using.
         let paths = [("pg1", "data"), ("spool", "spool"), ("lock", "lock")];
         command.args(ISOLATION).args(paths.map(|(option, name)| format!("--{option}-path={directory}/{name}")));
         let oids = manifest.tablespaces.iter().map(|(oid, _)| oid);
         command.args(oids.map(|oid| format!("--tablespace-map={oid}={directory}/tablespace-{oid}")));
         command.args(manifest.tablespaces.is_empty().then_some("--reset-tablespace-map"));
-        command.arg(format!("--set={}", plan.backup)).args(["--target-timeline=current", "--type=standby", "restore"]);
+        command.arg(format!("--set={}", plan.backup)).args(["--target-timeline=current", "--type=standby"]);
         Ok(command)
     }
 

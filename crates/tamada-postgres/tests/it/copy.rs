@@ -21,7 +21,8 @@ async fn primary() -> Node {
         let tool = config.pgbackrest.as_mut().unwrap();
         let file = tool.config.clone().unwrap();
         let text = fs::read_to_string(&file).unwrap().replace("lz4", "none");
-        fs::write(file, text.replace("repo1-bundle=y", "link-all=y\njob-retry=0")).unwrap();
+        // A newer pgBackRest would report a corrupt page before pg_amcheck could.
+        fs::write(file, text.replace("repo1-bundle=y", "link-all=y\njob-retry=0\nchecksum-page=n")).unwrap();
         tool.program = dir.join("wrapper");
         let script = "#!/bin/sh\ncase \"$*\" in *.copies/*) for word; do\n  [ -e \"${0%/*}/hang-$word\" ] && exec sleep 300\n\
                       done; esac\nexec pgbackrest \"$@\"\n";
