@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tamada_model::{Document, PostgresConfig};
+use tamada_model::{Document, PgMajor, PostgresConfig, bin_dir};
 use tamada_net::file;
 use tamada_postgres::RunningServer;
 
@@ -145,8 +145,10 @@ impl Takeover {
         }
         replace(&self.path(PENDING), format!("{:#}\n", json!(underway.plan)))?;
         if Postmaster::in_directory(data_dir).is_err() {
+            let major = PgMajor::parse(&crate::files::read(&data_dir.join("PG_VERSION"))?);
+            let programs = major.map_or_else(|| self.0.bin_dir.clone(), |major| bin_dir::fill(&self.0.bin_dir, major));
             // The server inherits the output, so that cannot be a pipe. pg_ctl waits for at most 60 s.
-            let mut pg_ctl = Command::new(self.0.bin_dir.join("pg_ctl"));
+            let mut pg_ctl = Command::new(programs.join("pg_ctl"));
             pg_ctl.args(["restart", "--silent", "-D"]).arg(data_dir).env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
             let status = pg_ctl.status().map_err(|error| program::failure(&pg_ctl, error))?;
             if !status.success() {
