@@ -301,15 +301,16 @@ impl UpgradeStage {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum UpgradeJob {
     /// On the leader, after its check and a clean stop, possibly by an earlier agent process: `Building`,
-    /// `pg_upgrade --link` into the directory that the check left, the configuration files, the manifest, `Built`. The
+    /// `pg_upgrade --link` into the directory that the check left, the manifest, `Built`. The
     /// result must be able to start as a hot standby. It is never repeated: `Undo` follows a failure.
     Run { plan: UpgradePlan },
     /// On a standby that has stopped at the shutdown checkpoint: `Building`, the new directory from the leader's
-    /// manifest, this member's own configuration files, `Built`. The old directory stays usable. A repetition starts
+    /// manifest, `Built`. The old directory stays usable. A repetition starts
     /// afresh. `api_url` is the leader's, as in its member key. `Deferred` asks for another attempt.
     Link { plan: UpgradePlan, api_url: String, new_system_id: SystemId },
-    /// From `Built` or `Exchanging`: disable the old `pg_control`, exchange the directories, `Exchanged`. Whatever the
-    /// agent has cached about the old data is dropped. An ordinary `StartStandby` follows, on the leader too.
+    /// From `Built` or `Exchanging`: disable the old `pg_control`, move the configuration files, exchange the
+    /// directories, `Exchanged`. Whatever the agent has cached about the old data is dropped.
+    /// An ordinary `StartStandby` follows, on the leader too.
     Exchange,
     /// From `Building` or `Built`: end any process that `pg_upgrade` has left, restore `pg_control`, and remove the new
     /// directory, and the marker last. It refuses once an exchange has begun.
@@ -335,7 +336,7 @@ impl UpgradeJob {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum UpgradeTask {
     /// Checks this member's programs, libraries, parameters, directories, space and archiving; any obstacle is an
-    /// error. The leader also runs `initdb`, `pg_upgrade --check` and a trial restore of the schema. Unless the plan is
+    /// error. The leader also runs `pg_upgrade` on a copy of the schema. Unless the plan is
     /// `check_only`, the leader leaves a fresh directory for [`UpgradeJob::Run`], and every member ends with a
     /// `CHECKPOINT`. The marker is absent or `Preparing`, before and afterwards.
     Check { plan: UpgradePlan, is_leader: bool },

@@ -25,7 +25,9 @@ const NOT_A_STANDBY: &str = "55000";
 impl Postgres {
     pub async fn adopt(&self) {
         let (config, markers) = (self.config(), self.0.markers.clone());
+        let upgrade = self.0.upgrade.clone();
         let scan = move || {
+            upgrade.refresh(&config.data_dir);
             if let Err(error) = crate::storage::recover(&config, &markers) {
                 tracing::error!("could not clean up after an interrupted copy or rewind: {}", error.with_causes());
             }
@@ -75,7 +77,7 @@ impl Postgres {
     }
 
     /// A stopped former primary gets the role `demoted`, so that it is not started as a primary automatically.
-    async fn adopt_stopped(&self, recovery_configured: bool) {
+    pub(crate) async fn adopt_stopped(&self, recovery_configured: bool) {
         self.refresh_control(Deadline::after(TIMEOUT)).await;
         let readable = self.shared().control.as_ref().is_some_and(|control| control.state != ControlState::Unknown);
         self.set_state(State::Stopped);

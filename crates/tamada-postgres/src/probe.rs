@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tamada_model::{
     BootstrapMethod, DataDir, DataDirInfo, Lineage, Live, PendingNames, PostgresFacts, Probe, Process, RecoveryStatus,
-    State, Timeline, TimelineFingerprint,
+    State, Timeline, TimelineFingerprint, UpgradeStage,
 };
 use tamada_net::clock::{Deadline, mono};
 
@@ -46,6 +46,7 @@ impl Postgres {
         let deadline = Deadline::after(timeout);
         // The disk gets at most half of the time, so that a hung volume leaves some for the server.
         let (scan, fingerprint) = self.scan(timeout / 2).await;
+        let upgrade = self.0.upgrade.get();
         // After a scan that did not end, no other read is waited for.
         let disk_deadline = if fingerprint.is_some() { deadline } else { Deadline::after(Duration::ZERO) };
         let needs_post_bootstrap = matches!(&scan, Ok(Some((contents, _))) if contents.needs_post_bootstrap);
@@ -95,7 +96,7 @@ impl Postgres {
             discarded: shared.discarded,
             copied_slots: shared.slot_copies.proofs.found().cloned(),
             former_name,
-            upgrade: None,
+            upgrade,
         }
     }
 
@@ -114,7 +115,9 @@ impl Postgres {
     async fn scan(&self, timeout: Duration) -> (Result<Option<Scan>, String>, Option<u64>) {
         let (config, markers) = (self.config(), self.0.markers.clone());
         let watched = self.shared().schedule.watched();
+        let upgrade = self.0.upgrade.clone();
         let read = self.0.stall.timed_scan(&self.data_dir(), move || {
+            upgrade.refresh(&config.data_dir);
             let files = data_dir::scan(&config.data_dir, &markers);
             let tablespaces = crate::storage::locations::linked(&config.data_dir);
             (files, bootstrap_record::method(&config), tablespaces, converge::fingerprint(&watched))
@@ -146,7 +149,9 @@ impl Postgres {
         self.set_data_major(contents.major);
         let postmaster = self.track_postmaster(contents.pid_file.as_ref());
         let fresh = postmaster.is_none();
-        if fresh || self.shared().control.is_none() {
+        // These stages rename `pg_control`.
+        let is_in_flux = self.0.upgrade.is_at(UpgradeStage::Building) || self.0.upgrade.is_at(UpgradeStage::Exchanging);
+        if !is_in_flux && (fresh || self.shared().control.is_none()) {
             self.refresh_control(deadline).await;
         }
         let status = contents.pid_file.as_ref().map_or(Status::Unknown, |file| file.status);

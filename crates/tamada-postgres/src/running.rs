@@ -5,6 +5,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use rustix::process::Signal;
+use tamada_model::UpgradeStage;
 
 use crate::client::Client;
 use crate::process::pid_file::{self, PidFile};
@@ -38,7 +39,9 @@ impl Postgres {
             return Some(self.with_port(known, file));
         }
         let data_dir = self.data_dir();
+        // A server that pg_upgrade has started is not the member's.
         let found = file
+            .filter(|_| !self.0.upgrade.is_at(UpgradeStage::Building))
             .filter(|file| !file.single_user && is_postmaster(file, &data_dir, self.tools().file_name(Tool::Postgres)))
             .and_then(|file| Postmaster::watch(file.pid, file.started, file.port))
             .filter(|postmaster| !self.is_fenced(postmaster.pid))

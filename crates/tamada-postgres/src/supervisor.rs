@@ -43,6 +43,7 @@ pub struct Postgres(pub(crate) Arc<Inner>);
 pub(crate) struct Inner {
     pub tools: Tools,
     pub markers: Markers,
+    pub upgrade: crate::upgrade::LastSeen,
     pub disk: Disk,
     pub stall: crate::stall::Checks,
     pub callbacks: Callbacks,
@@ -306,6 +307,7 @@ impl Postgres {
         Self(Arc::new(Inner {
             tools: Tools::new(&config).of(major),
             markers: Markers::new(&config.data_dir, &config.pgpass),
+            upgrade: Default::default(),
             disk: Disk::default(),
             stall: Default::default(),
             callbacks: Callbacks::default(),

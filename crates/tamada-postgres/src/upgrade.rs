@@ -1,4 +1,19 @@
-//! The steps of a major upgrade on this member.
+//! The steps of a major upgrade on this member. `jobs.rs` has their order.
 
-#[allow(dead_code, reason = "until the jobs call it")]
+mod archive;
+mod check;
+mod directories;
+mod finish;
+mod inventory;
+mod jobs;
 pub(crate) mod manifest;
+mod marker;
+mod pg_upgrade;
+mod programs;
+mod trial;
+
+pub(crate) use marker::LastSeen;
+
+fn refused(why: impl Into<String>) -> crate::PgError {
+    crate::PgError::Misconfigured(why.into())
+}

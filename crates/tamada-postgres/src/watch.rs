@@ -148,7 +148,7 @@ impl Postgres {
         }
     }
 
-    async fn sample(&self, pid: i32) -> Vec<Activity> {
+    pub(crate) async fn sample(&self, pid: i32) -> Vec<Activity> {
         let family = self.0.disk.samples.run(SAMPLE_TIMEOUT, move || Activity::of_family(pid));
         let mut family = family.await.unwrap_or_default();
         if self.0.stall.overdue(None).iter().all(|check| check.waited < DISK_SILENCE) {
@@ -216,7 +216,7 @@ impl Watch {
     }
 
     /// Compares the processes with an earlier sample. PostgreSQL's own never count as a [`Work::Program`].
-    fn observe(&mut self, processes: &[Activity], work: Work) {
+    pub(crate) fn observe(&mut self, processes: &[Activity], work: Work) {
         let now = mono();
         let mut is_adding_up = false;
         if let Some((at, before)) = &self.sample {
@@ -239,14 +239,14 @@ impl Watch {
     }
 
     /// Whether the limit has passed since the last progress, and since it last passed.
-    fn is_overdue(&self) -> bool {
+    pub(crate) fn is_overdue(&self) -> bool {
         let waiting = self.waiting();
         let idle = self.expired_at.map_or(waiting.idle, |at| waiting.idle.min(mono().since(at)));
         Waiting { idle, ..waiting }.is_overdue()
     }
 
     /// The step is about to take its next step. Logs that, and returns what it has waited for.
-    fn expire(&mut self) -> String {
+    pub(crate) fn expire(&mut self) -> String {
         let waiting = self.waiting();
         tracing::warn!("{waiting}: {}", waiting.wait.rule().then.replace('`', ""));
         self.expired_at = Some(mono());

@@ -189,8 +189,7 @@ impl Executor {
         let (postgres, handle) = (self.postgres.clone(), JobHandle::new(self.postgres.state()));
         self.running.insert(id, (task.text(), handle.cancel.clone()));
         self.spawn(async move {
-            drop((postgres, handle));
-            let result = Err(PgError::Cancelled);
+            let result = postgres.run_upgrade_task(&task, &handle).await;
             Event::TaskEnded { id, result: result.map_err(|error| error.with_causes()) }
         });
     }

@@ -53,7 +53,7 @@ impl Postgres {
         }
     }
 
-    async fn archive_all(&self, command: &str, cancel: &CancelToken) -> Result<(), PgError> {
+    pub(crate) async fn archive_all(&self, command: &str, cancel: &CancelToken) -> Result<(), PgError> {
         for segment in self.files(|config| wal::unarchived(&config.data_dir)).await? {
             self.archive(command, &Path::new("pg_wal").join(&segment), cancel).await?;
             // If the status file cannot be renamed, the segment is archived twice, which an archive has to tolerate.

@@ -72,6 +72,9 @@ impl Postgres {
     }
 
     async fn dispatch(&self, job: Job, handle: &JobHandle) -> Outcome {
+        if !matches!(job, Job::Upgrade(_) | Job::Stop(_)) {
+            self.refuse_during_upgrade().await?;
+        }
         match job {
             Job::Bootstrap => self.bootstrap(handle).await,
             Job::PostBootstrap => self.post_bootstrap(handle).await,
@@ -93,7 +96,7 @@ impl Postgres {
             Job::AbandonBootstrap => self.abandon_bootstrap(handle).await,
             Job::RemoveData => self.remove_data(handle).await,
             Job::Pitr(job) => self.run_pitr_job(&job, handle).await,
-            Job::Upgrade(job) => Ok(JobEnd::Failed(format!("{} is not supported", job.text()))),
+            Job::Upgrade(job) => Box::pin(self.run_upgrade_job(&job, handle)).await,
         }
     }
 

@@ -316,6 +316,7 @@ impl Postgres {
         if let Some(callback) = pending {
             self.fire(callback, role);
         }
+        self.remove_old_external_files();
         self.save_backups().await;
         let launched_with = self.shared().launched_with.take();
         if let Some(parameters) = launched_with {

@@ -12,11 +12,11 @@ mod layout;
 pub(crate) mod leftovers;
 pub(crate) mod locations;
 mod other_servers;
-mod ownership;
+pub(crate) mod ownership;
 pub(crate) mod placement;
 pub(crate) mod preserve;
 pub(crate) mod staging;
-mod tree;
+pub(crate) mod tree;
 
 use std::path::Path;
 

@@ -53,11 +53,11 @@ pub(crate) fn is_wal(name: &str) -> bool {
 }
 
 /// A tablespace location has one such subdirectory for each major version that uses it.
-pub(super) fn is_tablespace_data(name: &str, major: PgMajor) -> bool {
+pub(crate) fn is_tablespace_data(name: &str, major: PgMajor) -> bool {
     name.starts_with(&format!("PG_{major}_"))
 }
 
-pub(super) fn tablespace_data(location: &Path, major: PgMajor) -> Result<Vec<PathBuf>, PgError> {
+pub(crate) fn tablespace_data(location: &Path, major: PgMajor) -> Result<Vec<PathBuf>, PgError> {
     tree::entries_named(location, |name| is_tablespace_data(name, major))
 }
 

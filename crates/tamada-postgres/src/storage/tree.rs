@@ -10,55 +10,55 @@ use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
 
 use crate::PgError;
 
-pub(super) const LOST_AND_FOUND: &str = "lost+found";
+pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 
 /// The name of a tree while it is half copied or half removed.
-pub(super) const PARTIAL: &str = ".tamada-partial";
+pub(crate) const PARTIAL: &str = ".tamada-partial";
 
-pub(super) fn name(path: &Path) -> Cow<'_, str> {
+pub(crate) fn name(path: &Path) -> Cow<'_, str> {
     path.file_name().unwrap_or_default().to_string_lossy()
 }
 
 /// Whether the entry exists, even as a dangling link.
-pub(super) fn exists(path: &Path) -> bool {
+pub(crate) fn exists(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok()
 }
 
 /// Whether the entry is a directory, not a link to one.
-pub(super) fn is_directory(path: &Path) -> bool {
+pub(crate) fn is_directory(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
 }
 
 /// The path without symbolic links, if it exists.
-pub(super) fn resolved(path: &Path) -> PathBuf {
+pub(crate) fn resolved(path: &Path) -> PathBuf {
     fs::canonicalize(path).unwrap_or_else(|_| path.to_owned())
 }
 
 /// Whether both paths lead to one entry, also through a bind mount.
-pub(super) fn is_same(one: &Path, other: &Path) -> bool {
+pub(crate) fn is_same(one: &Path, other: &Path) -> bool {
     let identity = |path| fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
     identity(one).is_some_and(|one| Some(one) == identity(other))
 }
 
 /// `/a/b` becomes `/a/b.suffix`.
-pub(super) fn sibling(path: &Path, suffix: &str) -> PathBuf {
+pub(crate) fn sibling(path: &Path, suffix: &str) -> PathBuf {
     path.with_file_name(format!("{}.{suffix}", name(path)))
 }
 
 /// A directory that does not exist has no entries.
-pub(super) fn entries(directory: &Path) -> Result<Vec<PathBuf>, PgError> {
+pub(crate) fn entries(directory: &Path) -> Result<Vec<PathBuf>, PgError> {
     match fs::read_dir(directory).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect()) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries.map_err(PgError::file("reading", directory)),
     }
 }
 
-pub(super) fn entries_named(directory: &Path, matches: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>, PgError> {
+pub(crate) fn entries_named(directory: &Path, matches: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>, PgError> {
     Ok(entries(directory)?.into_iter().filter(|entry| matches(&name(entry))).collect())
 }
 
 /// Linux 5.8 and later also report bind mounts, which have the device number of their parent.
-pub(super) fn is_mount_point(path: &Path) -> bool {
+pub(crate) fn is_mount_point(path: &Path) -> bool {
     let statx = rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
     let device = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.dev());
     statx.is_ok_and(|statx| statx.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
@@ -66,13 +66,13 @@ pub(super) fn is_mount_point(path: &Path) -> bool {
 }
 
 /// Whether the entry is a mount point, or a directory with one below it.
-pub(super) fn contains_mount_point(path: &Path) -> bool {
+pub(crate) fn contains_mount_point(path: &Path) -> bool {
     is_mount_point(path)
         || (is_directory(path) && entries(path).unwrap_or_default().iter().any(|entry| contains_mount_point(entry)))
 }
 
 /// Removes a file, link or directory. A mount point is emptied instead, and keeps its `lost+found`.
-pub(super) fn remove(path: &Path) -> Result<(), PgError> {
+pub(crate) fn remove(path: &Path) -> Result<(), PgError> {
     let removed = if is_directory(path) {
         let keeps_lost_and_found = is_mount_point(path);
         for entry in entries_named(path, |name| !(keeps_lost_and_found && name == LOST_AND_FOUND))? {
@@ -92,7 +92,7 @@ pub(super) fn remove(path: &Path) -> Result<(), PgError> {
 
 /// Renames an entry, or copies it to another file system. After a crash, each of the two names is complete or absent,
 /// and at least one is complete.
-pub(super) fn relocate(from: &Path, to: &Path) -> Result<(), PgError> {
+pub(crate) fn relocate(from: &Path, to: &Path) -> Result<(), PgError> {
     match fs::rename(from, to) {
         Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {}
         renamed => return renamed.map_err(PgError::file("moving", from)),
@@ -111,7 +111,7 @@ pub(super) fn relocate(from: &Path, to: &Path) -> Result<(), PgError> {
 }
 
 /// Copies a tree durably, with its permissions. Sockets and pipes hold no data and are skipped.
-pub(super) fn copy(from: &Path, to: &Path) -> Result<(), PgError> {
+pub(crate) fn copy(from: &Path, to: &Path) -> Result<(), PgError> {
     let failed = || PgError::file("copying", from);
     let metadata = fs::symlink_metadata(from).map_err(failed())?;
     if metadata.is_symlink() {
@@ -133,7 +133,7 @@ pub(super) fn copy(from: &Path, to: &Path) -> Result<(), PgError> {
 }
 
 /// Moves the contents of `from` into `to` and removes `from`. A file that exists in `to` stays as it is.
-pub(super) fn merge(from: &Path, to: &Path) -> Result<(), PgError> {
+pub(crate) fn merge(from: &Path, to: &Path) -> Result<(), PgError> {
     let mut entries = entries(from)?;
     // A data directory counts as complete once it has `global/pg_control`.
     entries.sort_by_key(|entry| name(entry) == "global");
@@ -150,7 +150,7 @@ pub(super) fn merge(from: &Path, to: &Path) -> Result<(), PgError> {
 }
 
 /// Creates or replaces a symbolic link.
-pub(super) fn link(target: &Path, link: &Path) -> Result<(), PgError> {
+pub(crate) fn link(target: &Path, link: &Path) -> Result<(), PgError> {
     if link.is_symlink() {
         remove(link)?;
     }
@@ -159,7 +159,7 @@ pub(super) fn link(target: &Path, link: &Path) -> Result<(), PgError> {
 }
 
 /// The bytes in a tree, without the targets of its links.
-pub(super) fn size(path: &Path) -> u64 {
+pub(crate) fn size(path: &Path) -> u64 {
     match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_dir() => entries(path).unwrap_or_default().iter().map(|entry| size(entry)).sum(),
         Ok(metadata) => metadata.len(),
@@ -167,6 +167,6 @@ pub(super) fn size(path: &Path) -> u64 {
     }
 }
 
-pub(super) fn sync(path: &Path) -> Result<(), PgError> {
+pub(crate) fn sync(path: &Path) -> Result<(), PgError> {
     fs::File::open(path).and_then(|file| file.sync_all()).map_err(PgError::file("syncing", path))
 }

@@ -36,3 +36,4 @@ mod storage_returns;
 mod synchronous;
 mod template;
 mod tls;
+mod upgrade;

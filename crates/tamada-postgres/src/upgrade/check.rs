@@ -1,0 +1,202 @@
+//! The check on each member, while PostgreSQL serves clients. It reads the data directory, and writes only beside it.
+
+use tamada_model::{PgMajor, UpgradeCheck, UpgradePlan, UpgradeStage};
+
+use super::directories::create_private;
+use super::inventory::{Inventory, names};
+use super::marker::Marker;
+use super::programs::{Program, isolated, quote};
+use super::refused;
+use super::trial::Trial;
+use crate::storage::{self, tree};
+use crate::tools::{self, Tool};
+use crate::{CancelToken, PgError, Postgres, setup};
+
+/// Any member may be the primary that gathers the statistics.
+const PROGRAMS: [&str; 7] = ["pg_upgrade", "pg_resetwal", "pg_dump", "pg_dumpall", "pg_restore", "psql", "vacuumdb"];
+const EMPTY_CLUSTER_BYTES: u64 = 32 << 20;
+const SLOTS: &str = "SELECT slot_name FROM pg_replication_slots s WHERE slot_type = 'logical' AND NOT temporary";
+
+impl Postgres {
+    pub(super) async fn check_upgrade(
+        &self,
+        plan: UpgradePlan,
+        is_leader: bool,
+        cancel: &CancelToken,
+    ) -> Result<UpgradeCheck, PgError> {
+        self.remove_upgrade(&[UpgradeStage::Preparing]).await?;
+        let checked = self.run_checks(plan, is_leader, cancel).await;
+        if checked.is_err() || plan.options.check_only || !is_leader {
+            let removed = self.remove_upgrade(&[UpgradeStage::Preparing]).await;
+            if checked.is_ok() {
+                removed?;
+            }
+        }
+        if checked.is_ok() && !plan.options.check_only {
+            let mut client = self.upgrade_session(None).await?;
+            client.timeout = None;
+            tokio::select! {
+                done = self.await_checkpoint(client.query("CHECKPOINT")) => done?,
+                () = cancel.cancelled() => return Err(PgError::Cancelled),
+            };
+        }
+        checked
+    }
+
+    async fn run_checks(
+        &self,
+        plan: UpgradePlan,
+        is_leader: bool,
+        cancel: &CancelToken,
+    ) -> Result<UpgradeCheck, PgError> {
+        let (mut warnings, mut estimate) = (Vec::new(), None);
+        self.check_new_programs(plan.to).await?;
+        self.check_new_parameters(plan.to, cancel).await?;
+        let pgbackrest = self.check_archive_commands(&mut warnings).await?;
+        let inventory = self.inventory().await?;
+        if is_leader {
+            self.check_primary(&plan, &inventory, &mut warnings).await?;
+        }
+        let mut marker = self.files(move |config| Marker::begin(config, &plan)).await?;
+        marker.install_user = Some(inventory.install_user.clone());
+        let (schema, segment) = (inventory.schema_bytes, inventory.segment_bytes);
+        self.with_marker(&marker, move |marker| {
+            check_space(marker, schema, segment, is_leader)?;
+            marker.create_socket_dir()?;
+            create_private(&marker.trial_dir())
+        })
+        .await?;
+        let settings = self.trial_settings(&marker, &inventory).await;
+        let trial = Trial { postgres: self, marker: &marker, inventory: &inventory, settings, cancel };
+        trial.initdb(plan.to, &trial.directory(plan.to)).await?;
+        if let Some(program) = pgbackrest {
+            warnings.extend(trial.try_pgbackrest(program).await?);
+        }
+        let outdated = trial.try_new_version().await?;
+        if is_leader && !outdated.is_empty() && !plan.options.update_extensions {
+            warnings.push(format!("these extensions keep their version until you update them: {}", list(&outdated)));
+        }
+        if is_leader {
+            trial.initdb(plan.from, &trial.directory(plan.from)).await?;
+            estimate = Some(trial.rehearse().await?);
+        }
+        if is_leader && !plan.options.check_only {
+            self.with_marker(&marker, |marker| tree::remove(&marker.trial_dir())).await?;
+            trial.initdb(plan.to, &marker.new_dir()).await?;
+            self.with_marker(&marker, |marker| marker.sync_new().and_then(|()| marker.save())).await?;
+        }
+        Ok(UpgradeCheck { estimate, warnings })
+    }
+
+    async fn check_new_programs(&self, to: PgMajor) -> Result<(), PgError> {
+        if !self.tools().follows_data() {
+            return Err(refused(format!(
+                "postgresql.bin_dir ({}) has no {{major}}: write it like /usr/lib/postgresql/{{major}}/bin, or run \
+                 `tamada init migrate`, and restart the agent",
+                self.tools().location()
+            )));
+        }
+        let (tools, place) = (self.tools().of(to), self.tools().of(to).location());
+        let directory = tools.directory();
+        let mut missing: Vec<&str> = Tool::NEEDED.map(Tool::name).into_iter().chain(PROGRAMS).collect();
+        let find = move |_: &_| {
+            missing.retain(|name| !tools::can_run(&directory.join(name)));
+            Ok(missing.join(", "))
+        };
+        let missing = self.files(find).await?;
+        if !missing.is_empty() {
+            return Err(refused(format!("PostgreSQL {to} is not installed: {missing} not found in {place}")));
+        }
+        match setup::program_version(&tools).await.map_err(|error| refused(error.to_string()))? {
+            version if version.major() == to => Ok(()),
+            version => Err(refused(format!("the programs in {place} are version {version}, not {to}"))),
+        }
+    }
+
+    /// The new version reads the files as they are, with those that they include and `postgresql.auto.conf`.
+    async fn check_new_parameters(&self, to: PgMajor, cancel: &CancelToken) -> Result<(), PgError> {
+        let read = Program("postgres", isolated(&self.tools().of(to).path(Tool::Postgres)))
+            .args(["-C", "port", "--lc_messages=C", "--log_min_messages=warning", "--log_line_prefix=", "-D"])
+            .args([self.data_dir()])
+            .path("--config-file", &self.conf_path());
+        self.run_program(read, None, cancel).await.map_err(|error| match error {
+            PgError::Exited { detail, .. } => {
+                refused(format!("PostgreSQL {to} refuses a parameter; remove or change it first: {detail}"))
+            }
+            other => other,
+        })
+    }
+
+    /// What a copy of the schema does not show.
+    async fn check_primary(
+        &self,
+        plan: &UpgradePlan,
+        inventory: &Inventory,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), PgError> {
+        let mut obstacles = vec![
+            ("SELECT gid FROM pg_prepared_xacts".to_owned(), "commit or roll back the prepared transactions"),
+            (
+                "SELECT datname FROM pg_database WHERE datname = 'template0' AND datallowconn".to_owned(),
+                "pg_upgrade needs ALLOW_CONNECTIONS false for the database",
+            ),
+            (
+                "SELECT last_failed_wal FROM pg_stat_archiver WHERE current_setting('archive_command') \
+                 NOT IN ('', '(disabled)') AND last_failed_time > coalesce(last_archived_time, '-infinity')"
+                    .to_owned(),
+                "repair archiving first; it fails for",
+            ),
+        ];
+        let mut notes = Vec::new();
+        if plan.from >= PgMajor::of(17) {
+            obstacles.push((format!("{SLOTS} AND invalidation_reason IS NOT NULL"), "drop the invalid logical slots"));
+            let idle = "the upgrade is aborted if changes are unread in these logical slots, which have no consumer";
+            notes.push((format!("{SLOTS} AND NOT active"), idle));
+        } else {
+            let lost =
+                "pg_upgrade loses logical slots from versions before 17; drop them, or give --drop-logical-slots";
+            match plan.options.drop_logical_slots {
+                true => notes.push((SLOTS.to_owned(), "these logical slots will be lost")),
+                false => obstacles.push((SLOTS.to_owned(), lost)),
+            }
+            let disabled = "these subscriptions will be disabled, and lose their position and their list of tables";
+            notes.push(("SELECT subname FROM pg_subscription".to_owned(), disabled));
+        }
+        let client = &mut self.upgrade_session(None).await?;
+        for (is_obstacle, queries) in [(true, obstacles), (false, notes)] {
+            for (sql, text) in queries {
+                match &names(client, &sql).await?[..] {
+                    [] => {}
+                    found if is_obstacle => return Err(refused(format!("{text}: {}", list(found)))),
+                    found => warnings.push(format!("{text}: {}", list(found))),
+                }
+            }
+        }
+        if inventory.unlogged_tables > 0 {
+            warnings.push(format!("unlogged tables ({}) are emptied, as in a switchover", inventory.unlogged_tables));
+        }
+        Ok(())
+    }
+}
+
+fn list(names: &[String]) -> String {
+    quote([names.join(", ").as_str()])
+}
+
+/// The leader has the schema three times: in two clusters and a dump, and later in a cluster, a dump and the manifest.
+fn check_space(marker: &Marker, schema: u64, segment: u64, is_leader: bool) -> Result<(), PgError> {
+    let copied: u64 = ["pg_xact", "pg_multixact"].iter().map(|name| tree::size(&marker.data_dir.join(name))).sum();
+    let beside = (EMPTY_CLUSTER_BYTES + schema + copied + 4 * segment) * if is_leader { 3 } else { 1 };
+    let mut needs = vec![(&marker.data_dir, beside)];
+    needs.extend(marker.wal_dir.iter().map(|directory| (directory, 4 * segment)));
+    needs.extend(marker.tablespaces.iter().map(|directory| (directory, schema)));
+    for (directory, needed) in needs {
+        if let Some(free) = storage::free_bytes(directory).filter(|free| *free < needed) {
+            let (directory, free, needed) = (directory.display(), free >> 20, needed >> 20);
+            return Err(refused(format!(
+                "the upgrade needs {needed} MB on the volume of {directory}; {free} MB are free"
+            )));
+        }
+    }
+    Ok(())
+}

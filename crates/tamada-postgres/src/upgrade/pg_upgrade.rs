@@ -1,0 +1,105 @@
+//! Runs `pg_upgrade --link`, on the member's data or on the copy of its schema.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use tamada_model::PgMajor;
+
+use super::directories::create_private;
+use super::marker::Marker;
+use super::programs::{PORT, quote};
+use crate::configure::{controlled, files};
+use crate::storage::tree;
+use crate::{CancelToken, PgError, Postgres};
+
+const MAX_JOBS: usize = 4;
+
+/// For every server of an upgrade. A background worker, such as pg_cron's, could change files that standbys link.
+pub(super) const QUIET: [(&str, &str); 8] = [
+    ("listen_addresses", ""),
+    ("ssl", "off"),
+    ("logging_collector", "off"),
+    ("log_destination", "stderr"),
+    ("synchronous_standby_names", ""),
+    ("max_worker_processes", "0"),
+    ("max_logical_replication_workers", "0"),
+    // 17.0 to 17.5 refuse any other value.
+    ("max_slot_wal_keep_size", "-1"),
+];
+
+impl Marker {
+    /// The servers trust every connection, so their directory must be a new and private one.
+    pub fn create_socket_dir(&self) -> Result<(), PgError> {
+        tree::remove(&self.socket_dir)?;
+        create_private(&self.socket_dir)
+    }
+}
+
+impl Postgres {
+    /// Upgrades the data directory into the fresh one, and leaves neither initdb's configuration nor a log there.
+    pub(super) async fn upgrade_data(&self, marker: &Marker, cancel: &CancelToken) -> Result<(), PgError> {
+        let written = self.files(files::read_agent_conf).await?.map(|conf| conf.parameters).unwrap_or_default();
+        let is_needed = |option: &String| {
+            !["--port=", "--listen_addresses=", "--cluster_name="].iter().any(|it| option.starts_with(it))
+        };
+        let mut options: Vec<String> = controlled::command_line(&written).into_iter().filter(is_needed).collect();
+        options.extend(QUIET.map(|(name, value)| format!("--{name}={value}")));
+        options.push(format!("--config-file='{}'", self.conf_path().display()));
+        options.push(format!("--hba_file='{}'", marker.new_dir().join("pg_hba.conf").display()));
+        // With `archive_mode` off, the WAL that this server writes would be a gap in the archive after an abort.
+        options.push("--archive_command=".to_owned());
+        options.extend((marker.from >= PgMajor::of(15)).then(|| "--archive_library=".to_owned()));
+        self.pg_upgrade(marker, [&marker.data_dir, &marker.new_dir()], &options.join(" "), cancel).await?;
+        self.with_marker(marker, |marker| {
+            let is_temporary = |name: &str| !crate::storage::ownership::is_cluster_data(name) && name != "pg_stat_tmp";
+            tree::entries_named(&marker.new_dir(), is_temporary)?.iter().try_for_each(|path| tree::remove(path))
+        })
+        .await
+    }
+
+    pub(super) async fn pg_upgrade(
+        &self,
+        marker: &Marker,
+        [old, new]: [&Path; 2],
+        old_options: &str,
+        cancel: &CancelToken,
+    ) -> Result<(), PgError> {
+        self.with_marker(marker, Marker::create_socket_dir).await?;
+        let jobs = std::thread::available_parallelism().map_or(1, |count| count.get().min(MAX_JOBS));
+        let program = self
+            .upgrade_program(marker, marker.to, "pg_upgrade")
+            .args(["--link", &format!("--jobs={jobs}"), &format!("--old-port={PORT}"), &format!("--new-port={PORT}")])
+            .args((marker.to >= PgMajor::of(15)).then_some("--no-sync"))
+            .args(["--old-options", old_options])
+            .path("--old-bindir", &self.tools().of(marker.from).directory())
+            .path("--new-bindir", &self.tools().of(marker.to).directory())
+            .path("--old-datadir", old)
+            .path("--new-datadir", new)
+            .path("--socketdir", &marker.socket_dir);
+        let Err(error) = self.run_program(program, Some(marker), cancel).await else { return Ok(()) };
+        self.end_upgrade_processes(marker).await?;
+        let new = new.to_owned();
+        // Before version 15, the reports are in the working directory.
+        self.with_marker(marker, move |marker| {
+            let mut directories = tree::entries(&new.join("pg_upgrade_output.d"))?;
+            directories.extend(directories.clone().into_iter().map(|run| run.join("log")).chain([marker.work_dir()]));
+            Err(with_reports(error, &directories))
+        })
+        .await
+    }
+}
+
+/// Adds the objects and errors that a program has written to files, which are about to be removed.
+pub(super) fn with_reports(error: PgError, directories: &[PathBuf]) -> PgError {
+    let PgError::Exited { tool, code, detail } = error else { return error };
+    let is_report = |name: &str| name.ends_with(".txt") || name.ends_with(".log");
+    let mut lines = Vec::new();
+    for path in directories.iter().flat_map(|directory| tree::entries_named(directory, is_report).unwrap_or_default()) {
+        let Ok(file) = fs::File::open(&path) else { continue };
+        let is_list = tree::name(&path).ends_with(".txt");
+        let all = std::io::BufRead::lines(std::io::BufReader::new(file)).map_while(Result::ok);
+        lines.extend(all.filter(|line| is_list || line.contains("ERROR: ") || line.contains("FATAL: ")).take(20));
+    }
+    let detail = format!("{detail} {}", quote(lines.iter().map(String::as_str))).trim_end().to_owned();
+    PgError::Exited { tool, code, detail }
+}

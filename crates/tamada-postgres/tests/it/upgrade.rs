@@ -1,0 +1,257 @@
+//! The jobs and tasks of a major upgrade, in the order in which the core runs them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde_json::json;
+use tamada_model::*;
+use tamada_postgres::{FetchError, JobHandle};
+
+use crate::node::{Node, TIMEOUT, credentials, fast_stop};
+
+fn plan(from: u32) -> UpgradePlan {
+    let options = UpgradeOptions { update_extensions: true, ..UpgradeOptions::default() };
+    UpgradePlan { id: 1, from: PgMajor::of(from), to: PgMajor::of(18), options }
+}
+
+fn bin_dir() -> Option<PathBuf> {
+    let majors = std::env::var_os("TAMADA_TEST_MAJORS");
+    if majors.is_none() {
+        tamada_testing::skip("set TAMADA_TEST_MAJORS");
+    }
+    Some(Path::new(&majors?).join("{major}/bin"))
+}
+
+/// It has a tablespace and a separate `pg_wal`, and admits no connection by socket.
+async fn leader(plan: UpgradePlan, change: impl FnOnce(&mut PostgresConfig, &Path)) -> Option<Node> {
+    let bin_dir = bin_dir()?;
+    let node = Node::with("a", |config, dir| {
+        (config.bin_dir, config.bootstrap.major) = (bin_dir, Some(plan.from));
+        config.bootstrap.initdb = json!(["no-sync", {"waldir": dir.join("wal")}, {"wal-segsize": "4"}]);
+        config.pg_hba = Some(config.bootstrap.pg_hba.clone());
+        config.parameters.insert("shared_preload_libraries".into(), "pg_stat_statements".into());
+        config.parameters.insert("wal_level".into(), "logical".into());
+        change(config, dir);
+    })
+    .await;
+    node.bootstrap().await;
+    fs::create_dir(node.dir().join("space")).unwrap();
+    node.sql(&format!("CREATE TABLESPACE space LOCATION '{}/space'", node.dir().display())).await;
+    node.sql("ALTER SYSTEM SET work_mem = '5MB'").await;
+    node.sql(
+        "CREATE TABLE t (n int PRIMARY KEY) TABLESPACE space; INSERT INTO t SELECT generate_series(1, 1000);
+         CREATE UNLOGGED TABLE u AS TABLE t; CREATE EXTENSION pg_stat_statements; SELECT lo_create(1)",
+    )
+    .await;
+    Some(node)
+}
+
+/// It has no `bootstrap.major_version`, so it starts with the newest programs.
+async fn standby(leader: &Node, name: &str) -> Node {
+    let node = Node::standby_with(leader, name, |config, dir| {
+        let mapping = format!("{}/space={}/space", leader.dir().display(), dir.display());
+        (config.bin_dir, config.config_dir) = (leader.config.bin_dir.clone(), dir.join("etc"));
+        config.parameters.insert("wal_level".into(), "logical".into());
+        config.basebackup =
+            json!([{"checkpoint": "fast"}, "no-sync", {"tablespace-mapping": mapping}, {"waldir": dir.join("wal")}]);
+    })
+    .await;
+    let source = leader.postgres.clone();
+    node.postgres.set_manifest_source(Box::new(move |offset| {
+        let source = source.clone();
+        Box::pin(async move {
+            source.manifest_chunk(offset).await.map(Into::into).map_err(|error| FetchError::Refused(error.to_string()))
+        })
+    }));
+    node
+}
+
+async fn task(node: &Node, task: UpgradeTask) -> Result<UpgradeCheck, String> {
+    node.postgres.run_upgrade_task(&task, &JobHandle::new(State::Running)).await.map_err(|error| error.with_causes())
+}
+
+async fn check(node: &Node, plan: UpgradePlan) -> Result<UpgradeCheck, String> {
+    task(node, UpgradeTask::Check { plan, is_leader: node.postgres.role().is_primary() }).await
+}
+
+async fn job(node: &Node, job: UpgradeJob) {
+    assert_eq!(Box::pin(node.run(Job::Upgrade(Box::new(job)))).await, JobEnd::Done);
+}
+
+async fn follow(node: &Node, upstream: Upstream) -> JobEnd {
+    Box::pin(node.run(Job::StartStandby { upstream, role: Role::Replica, timeout: None })).await
+}
+
+async fn lead(node: &Node) {
+    assert_eq!(follow(node, Upstream::None).await, JobEnd::Done);
+    assert_eq!(Box::pin(node.run(Job::Promote { wait: TIMEOUT })).await, JobEnd::Done);
+}
+
+async fn stop(node: &Node) {
+    assert!(matches!(Box::pin(node.run(Job::Stop(fast_stop()))).await, JobEnd::Stopped(_)));
+}
+
+/// Takes both members to `Built`.
+async fn build(a: &Node, b: &Node, plan: UpgradePlan) {
+    let (of_leader, of_standby) = tokio::join!(check(a, plan), check(b, plan));
+    assert!(of_leader.unwrap().estimate.is_some() && of_standby.unwrap().warnings.is_empty());
+    stop(a).await;
+    job(a, UpgradeJob::Run { plan }).await;
+    b.until("it has replayed all", |facts| facts.probe.live().is_some_and(|live| !live.has_unreplayed_wal())).await;
+    stop(b).await;
+    let new_system_id = a.probe().await.upgrade.unwrap().new_system_id.unwrap();
+    job(b, UpgradeJob::Link { plan, api_url: String::new(), new_system_id }).await;
+}
+
+/// The member runs this version with all rows and settings, and has nothing of another.
+async fn assert_only(node: &Node, major: PgMajor) {
+    let sql = "SELECT concat_ws(' ', left(current_setting('server_version'), 2), count(*)) FROM t";
+    assert_eq!(node.sql(sql).await, Some(format!("{major} 1000")));
+    assert!(node.read("postgresql.auto.conf").contains("5MB"));
+    assert_eq!(fs::read_link(node.config.data_dir.join("pg_wal")).unwrap(), node.dir().join("wal"));
+    let facts = node.probe().await;
+    assert!(facts.upgrade.is_none() && facts.pending_restart.is_empty(), "{facts:?}");
+    for directory in ["", "wal", "space"] {
+        for entry in fs::read_dir(node.dir().join(directory)).unwrap() {
+            let name = entry.unwrap().file_name().into_string().unwrap();
+            let is_other = name.starts_with("PG_") && !name.starts_with(&format!("PG_{major}_"));
+            assert!(!name.contains("upgrade") && !is_other, "{directory}/{name}");
+        }
+    }
+}
+
+async fn upgrade(a: &Node, plan: UpgradePlan) {
+    let b = &Box::pin(standby(a, "b")).await;
+    Box::pin(build(a, b, plan)).await;
+    assert!(matches!(follow(b, a.upstream()).await, JobEnd::Failed(why) if why.contains("upgrade")));
+    job(a, UpgradeJob::Exchange).await;
+    job(b, UpgradeJob::Exchange).await;
+    lead(a).await;
+    a.make_slot(b).await;
+    assert_eq!(follow(b, a.upstream()).await, JobEnd::Done);
+    task(a, UpgradeTask::Finish { plan }).await.unwrap();
+    a.sql("INSERT INTO u VALUES (1); UPDATE t SET n = -n").await;
+    b.replays_all_of(a).await;
+    assert_eq!(b.sql("SELECT attname FROM pg_stats WHERE tablename = 't'").await.as_deref(), Some("n"));
+    assert_eq!(
+        b.sql("SELECT name FROM pg_available_extensions WHERE installed_version <> default_version").await,
+        None
+    );
+    for node in [a, b] {
+        task(node, UpgradeTask::Clean).await.unwrap();
+        assert_only(node, plan.to).await;
+    }
+}
+
+#[tokio::test]
+async fn a_leader_and_a_linked_standby_go_from_15_to_18() {
+    let Some(a) = Box::pin(leader(plan(15), |_, _| {})).await else { return };
+    Box::pin(upgrade(&a, plan(15))).await;
+}
+
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn an_adopted_server_in_a_long_path_goes_from_17_to_18() {
+    let long = |config: &mut PostgresConfig, dir: &Path| {
+        config.data_dir = dir.join(["long"; 20].join(" "));
+        config.config_dir = config.data_dir.clone();
+    };
+    let Some(mut a) = Box::pin(leader(plan(17), long)).await else { return };
+    a.sql("CREATE USER agent SUPERUSER PASSWORD 'secret of agent'").await;
+    a.sql(r#"CREATE DATABASE "a=b 'c'" OWNER agent TABLESPACE space"#).await;
+    a.sql("SELECT pg_create_logical_replication_slot('kept', 'pgoutput')").await;
+    a.config.superuser = credentials("agent");
+    a.postgres = a.restarted_agent().await;
+    Box::pin(upgrade(&a, plan(17))).await;
+    assert!(a.sql("SELECT 1 FROM pg_replication_slots WHERE slot_name = 'kept'").await.is_some());
+}
+
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn a_reserve_returns_to_the_old_version_and_is_cloned() {
+    let plan = UpgradePlan { to: PgMajor::of(17), ..plan(15) };
+    let Some(mut a) = Box::pin(leader(plan, |_, _| {})).await else { return };
+    let b = Box::pin(standby(&a, "b")).await;
+    Box::pin(build(&a, &b, plan)).await;
+    job(&a, UpgradeJob::Exchange).await;
+    a.config.basebackup = json!([{"checkpoint": "fast"}, "no-sync",
+        {"tablespace-mapping": format!("{}/space={}/space", b.dir().display(), a.dir().display())}]);
+    a.postgres = a.restarted_agent().await;
+    lead(&a).await;
+    task(&a, UpgradeTask::Finish { plan }).await.unwrap();
+    a.sql("DELETE FROM t").await;
+    stop(&a).await;
+    job(&b, UpgradeJob::Undo).await;
+    lead(&b).await;
+    b.make_slot(&a).await;
+    let source = CloneSource::Member { member: b.member(), is_leader: true };
+    let reinitialize = Job::Reinitialize { source, then_follow: b.upstream(), only_basebackup: false };
+    assert_eq!(a.run(reinitialize).await, JobEnd::Done);
+    task(&a, UpgradeTask::Clean).await.unwrap();
+    assert_only(&a, plan.from).await;
+    assert_only(&b, plan.from).await;
+}
+
+/// Dropping the job sends SIGKILL to `pg_upgrade` and leaves its server, as the death of the agent does.
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn a_killed_pg_upgrade_is_undone_by_the_next_agent() {
+    let plan = plan(15);
+    let Some(mut a) = Box::pin(leader(plan, |_, _| {})).await else { return };
+    for sign in ["data/postmaster.pid", "data.upgrade/new/postmaster.pid", "data/global/pg_control.old"] {
+        check(&a, plan).await.unwrap();
+        stop(&a).await;
+        let appears = async {
+            while !a.dir().join(sign).exists() {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        tokio::select! {
+            () = job(&a, UpgradeJob::Run { plan }) => panic!("{sign} did not appear"),
+            () = appears => {}
+        }
+        a.postgres = a.restarted_agent().await;
+        let facts = a.probe().await;
+        assert_eq!((facts.process, facts.upgrade.unwrap().stage), (Process::Absent, UpgradeStage::Building));
+        job(&a, UpgradeJob::Undo).await;
+        let directory = |pid| fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();
+        assert!(!tamada_postgres::process_table::all().iter().any(|it| directory(it.pid).starts_with(a.dir())));
+        assert_eq!(a.run(Job::StartPrimary { timeout: TIMEOUT }).await, JobEnd::Done);
+        assert_only(&a, plan.from).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn a_check_names_the_obstacle_and_leaves_nothing() {
+    let archives =
+        |config: &mut PostgresConfig, _: &Path| drop(config.parameters.insert("archive_mode".into(), "on".into()));
+    let plan = UpgradePlan { options: UpgradeOptions { check_only: true, ..Default::default() }, ..plan(15) };
+    let Some(a) = Box::pin(leader(plan, archives)).await else { return };
+    assert!(check(&a, UpgradePlan { to: PgMajor::of(98), ..plan }).await.unwrap_err().contains("is not installed"));
+    let (reset, drop_slot) = ("ALTER SYSTEM RESET archive_command", "SELECT pg_drop_replication_slot('s')");
+    let mut cases = vec![
+        ("ALTER SYSTEM SET force_parallel_mode = off", "force_parallel_mode", "ALTER SYSTEM RESET force_parallel_mode"),
+        ("ALTER SYSTEM SET archive_command = 'cp %p archive'", "cat PG_VERSION", reset),
+        ("SELECT pg_create_logical_replication_slot('s', 'pgoutput')", "--drop-logical-slots: s", drop_slot),
+        ("CREATE EXTENSION adminpack", "cannot load $libdir/adminpack", "DROP EXTENSION adminpack"),
+        ("CREATE TABLE odd (f regproc)", "public.odd.f", "DROP TABLE odd"),
+        ("CREATE VIEW v AS SELECT buffers_backend FROM pg_stat_bgwriter", "buffers_backend", "DROP VIEW v"),
+    ];
+    let version = std::process::Command::new("pgbackrest").arg("version").output();
+    if version.is_ok_and(|output| output.stdout.starts_with(b"pgBackRest 2.4")) {
+        cases.push(("ALTER SYSTEM SET archive_command = 'true pgbackrest'", "pgBackRest is too old", reset));
+    }
+    for (cause, expected, remedy) in cases {
+        a.sql(cause).await;
+        let error = check(&a, plan).await.unwrap_err();
+        println!("{error}");
+        assert!(error.contains(expected), "{error}");
+        a.sql(remedy).await;
+        assert_only(&a, plan.from).await;
+    }
+    let warnings = check(&a, plan).await.unwrap().warnings.concat();
+    assert!(warnings.contains("unlogged") && warnings.contains("pg_stat_statements"), "{warnings}");
+    assert_only(&a, plan.from).await;
+}
