@@ -195,6 +195,12 @@ fn a_migrated_cluster_gets_random_keys_as_the_manual_says() {
         assert!(refusal.contains("lacks the cluster's secrets.restapi_key"), "{refusal}");
         hosts.switch_over(2);
         hosts.wait_for_replicas(2, 1);
+        // New agents must find the passwords too, and `doctor` asks for them because of the migrated `bin_dir`.
+        for host in 0..2 {
+            hosts.cluster.kill_agent(host);
+            hosts.start(host);
+            hosts.wait_for_replicas(2, 1);
+        }
         hosts.wait_until_healthy(0);
     });
 }
