@@ -233,7 +233,7 @@ fn start_services(
     tokio::spawn(gather::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
     executor
         .postgres
-        .set_manifest_source(crate::manifest_source::over_rest(executor.client.clone(), executor.reports.subscribe()));
+        .set_manifest_source(crate::manifest_source::over_rest(executor.client.clone(), executor.name.clone()));
     let vip = executor.vips.status();
     let router = MemberRouter::start(configuration.layers(), latest.borrow().scope.clone(), client.clone());
     let problems: Vec<ProblemSource> = vec![vip.problems(), router.problems(), pgbouncer::problems(pgbouncers.clone())];

@@ -19,8 +19,8 @@ impl Postgres {
         let (cancel, begin) = (&handle.cancel, mono());
         match job {
             UpgradeJob::Run { plan } => self.build_with_pg_upgrade(*plan, cancel).await?,
-            UpgradeJob::Link { plan, new_system_id, .. } => {
-                self.build_by_linking(*plan, *new_system_id, cancel).await?
+            UpgradeJob::Link { plan, api_url, new_system_id } => {
+                self.build_by_linking(*plan, api_url, *new_system_id, cancel).await?
             }
             UpgradeJob::Exchange => self.exchange().await?,
             UpgradeJob::Undo => {
@@ -131,13 +131,19 @@ impl Postgres {
         self.end_building(marker, None).await
     }
 
-    async fn build_by_linking(&self, plan: UpgradePlan, id: SystemId, cancel: &CancelToken) -> Result<(), PgError> {
+    async fn build_by_linking(
+        &self,
+        plan: UpgradePlan,
+        api_url: &str,
+        id: SystemId,
+        cancel: &CancelToken,
+    ) -> Result<(), PgError> {
         self.remove_upgrade(&[Preparing, Building, Built]).await?;
         self.marker_at(&[]).await?;
         self.require_stopped().await?;
         let mut marker = self.files(move |config| Marker::begin(config, &plan)).await?;
         self.enter_stage(&mut marker, Building).await?;
-        self.link_from_manifest(&marker.data_dir, &marker.new_dir(), cancel).await?;
+        self.link_from_manifest(api_url, &marker.data_dir, &marker.new_dir(), cancel).await?;
         self.end_building(marker, Some(id)).await
     }
 

@@ -27,8 +27,8 @@ const CHUNK_BYTES: usize = 2 << 20;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Requests the chunk at this offset from the leader. The chunk at the end is empty.
-pub type ManifestSource = Box<dyn Fn(u64) -> BoxFuture<'static, Result<Bytes, FetchError>> + Send + Sync>;
+/// Requests the chunk at this offset from the leader at this `api_url`. The chunk at the end is empty.
+pub type ManifestSource = Box<dyn Fn(&str, u64) -> BoxFuture<'static, Result<Bytes, FetchError>> + Send + Sync>;
 
 #[derive(Debug)]
 pub enum FetchError {
@@ -53,7 +53,13 @@ impl Postgres {
     /// `new` may exist, with the member's configuration files, and with `pg_wal` as a link to an empty directory. Each
     /// tablespace gets the new version's subdirectory in this member's own location. After an error, the caller removes
     /// these subdirectories and `new`.
-    pub(crate) async fn link_from_manifest(&self, old: &Path, new: &Path, cancel: &CancelToken) -> Result<(), PgError> {
+    pub(crate) async fn link_from_manifest(
+        &self,
+        api_url: &str,
+        old: &Path,
+        new: &Path,
+        cancel: &CancelToken,
+    ) -> Result<(), PgError> {
         let source = self.0.manifest_source.get().ok_or_else(|| not_fetched("no REST client is set up"))?;
         let (sender, receiver) = mpsc::channel(1);
         let (old, new, token) = (old.to_owned(), new.to_owned(), cancel.clone());
@@ -61,7 +67,7 @@ impl Postgres {
         tokio::pin!(linking);
         let fetched = tokio::select! {
             linked = &mut linking => return linked?,
-            fetched = fetch(source, sender) => fetched,
+            fetched = fetch(source, api_url, sender) => fetched,
             () = cancel.cancelled() => Err(PgError::Cancelled),
         };
         // The thread must have ended before the caller removes what it wrote.
@@ -109,10 +115,10 @@ fn not_fetched(why: &str) -> PgError {
     PgError::Misconfigured(format!("cannot fetch the leader's manifest: {why}"))
 }
 
-async fn fetch(source: &ManifestSource, chunks: mpsc::Sender<Bytes>) -> Result<(), PgError> {
+async fn fetch(source: &ManifestSource, api_url: &str, chunks: mpsc::Sender<Bytes>) -> Result<(), PgError> {
     let mut offset = 0;
     loop {
-        let chunk = fetch_chunk(source, offset).await?;
+        let chunk = fetch_chunk(source, api_url, offset).await?;
         offset += chunk.len() as u64;
         if chunk.is_empty() || chunks.send(chunk).await.is_err() {
             return Ok(());
@@ -120,11 +126,11 @@ async fn fetch(source: &ManifestSource, chunks: mpsc::Sender<Bytes>) -> Result<(
     }
 }
 
-async fn fetch_chunk(source: &ManifestSource, offset: u64) -> Result<Bytes, PgError> {
+async fn fetch_chunk(source: &ManifestSource, api_url: &str, offset: u64) -> Result<Bytes, PgError> {
     let mut last_error = "no response".to_owned();
     let attempts = async {
         loop {
-            match source(offset).await {
+            match source(api_url, offset).await {
                 Ok(chunk) => return Ok(chunk),
                 Err(FetchError::Refused(why)) => return Err(not_fetched(&why)),
                 Err(FetchError::Unavailable(why)) => last_error = why,

@@ -181,7 +181,7 @@ async fn a_transfer_continues_after_failed_requests() {
     let members = Members::new("chunks");
     members.write("a/new/base/5/1259", &pages(&[7; 600]));
     let (manifest, path, fails) = (members.build(), members.path("manifest"), AtomicBool::new(true));
-    let source: ManifestSource = Box::new(move |offset| {
+    let source: ManifestSource = Box::new(move |_, offset| {
         Box::pin(std::future::ready(match fails.fetch_not(Ordering::Relaxed) {
             true => Err(FetchError::Unavailable("connection refused".into())),
             false => Ok(read_chunk(&path, offset).unwrap().into()),
@@ -193,6 +193,6 @@ async fn a_transfer_continues_after_failed_requests() {
         Chunks(Bytes::new(), receiver).read_to_end(&mut all).unwrap();
         all
     });
-    fetch(&source, sender).await.unwrap();
+    fetch(&source, "", sender).await.unwrap();
     assert!(reader.join().unwrap() == manifest);
 }
