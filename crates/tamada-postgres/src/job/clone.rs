@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use tamada_model::{CloneSource, Discarded, JobEnd, POSTGRES_PORT, Role, State, Upstream};
 
 use super::remove::immediately;
-use super::repository_clone::RepositoryClone;
 use super::stop::RunCallback;
 use super::{JobHandle, Outcome};
 use crate::configure::files;
@@ -27,6 +26,13 @@ pub(super) struct Source {
     pub replaces: Replaces,
 }
 
+/// Whether `backup.repository` may be tried before the replica methods.
+#[derive(Clone, Copy)]
+enum UseRepository {
+    Yes,
+    No,
+}
+
 impl Postgres {
     pub(super) async fn clone_and_follow(
         &self,
@@ -44,8 +50,7 @@ impl Postgres {
             self.await_admission(&member.host, member.port, &handle.cancel).await;
         }
         self.use_programs(self.source_major(source).await?);
-        let backup = self.plan_repository_clone(source, handle).await?;
-        self.clone_by(backup, &methods, source, Replaces::Nothing, handle).await?;
+        self.clone_by(UseRepository::Yes, &methods, source, Replaces::Nothing, handle).await?;
         self.start_copy(source, upstream, handle).await
     }
 
@@ -79,7 +84,7 @@ impl Postgres {
         let markers = self.0.markers.clone();
         let replaces = self.files(move |config| Ok(Replaces::current(&config.data_dir, &markers))).await?;
         let methods = if only_basebackup { vec!["basebackup".to_owned()] } else { self.methods(source) };
-        let backup = if only_basebackup { None } else { self.plan_repository_clone(source, handle).await? };
+        let repository = if only_basebackup { UseRepository::No } else { UseRepository::Yes };
         if let Err(error) = self.check_source_reachable(source, &methods).await {
             let why = error.with_causes();
             return Ok(JobEnd::Deferred(format!(
@@ -103,14 +108,14 @@ impl Postgres {
             // No method can reuse data of another version, and the newest backup may be of that version too.
             self.remove_data(handle).await?;
             self.use_programs(other_major);
-            self.clone_by(None, &["basebackup".to_owned()], source, Replaces::Nothing, handle).await?;
+            self.clone_by(UseRepository::No, &["basebackup".to_owned()], source, Replaces::Nothing, handle).await?;
             return self.start_copy(source, upstream, handle).await;
         }
         let discarded = self.discarded_for(source).await;
         self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::Yes, handle).await?;
         self.save_unarchived_wal(handle).await?;
         let role = self.role();
-        let end = match self.clone_by(backup, &methods, source, replaces, handle).await {
+        let end = match self.clone_by(repository, &methods, source, replaces, handle).await {
             Ok(()) => self.start_copy(source, upstream, handle).await,
             Err(error) if self.has_complete_data().await? && !self.has_unfinished_restore().await? => {
                 self.reread_version().await?;
@@ -161,7 +166,7 @@ impl Postgres {
 
     async fn clone_by(
         &self,
-        backup: Option<RepositoryClone>,
+        repository: UseRepository,
         methods: &[String],
         source: &CloneSource,
         replaces: Replaces,
@@ -170,9 +175,9 @@ impl Postgres {
         self.enter_state(State::CreatingReplica, handle);
         self.forget_data();
         self.set_role(Role::Uninitialized);
-        let remaining = match backup {
-            Some(backup) => Box::pin(self.clone_from_repository(backup, replaces, handle)).await,
-            None => Ok(Some(replaces)),
+        let remaining = match repository {
+            UseRepository::Yes => Box::pin(self.clone_from_repository(source, replaces, handle)).await,
+            UseRepository::No => Ok(Some(replaces)),
         };
         self.set_role(Role::Uninitialized);
         let copied = match remaining {

@@ -18,7 +18,7 @@ use crate::{PgError, Postgres, pgbackrest};
 /// For reading the repository, unless `postgresql.progress_timeout` is shorter.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) struct RepositoryClone {
+struct RepositoryClone {
     plan: RestorePlan,
     prepared: PreparedRestore,
     /// The name and the text of the leader's files whose changes are not in the WAL.
@@ -27,7 +27,7 @@ pub(super) struct RepositoryClone {
 
 impl Postgres {
     /// Changes nothing. `None` if the replica methods apply; a replica with `clonefrom` spares the primary already.
-    pub(super) async fn plan_repository_clone(
+    async fn plan_repository_clone(
         &self,
         source: &CloneSource,
         handle: &JobHandle,
@@ -93,13 +93,14 @@ impl Postgres {
         Ok(found)
     }
 
-    /// `None` if the data is ready to start. After a failure, returns the data that pg_basebackup is to replace.
+    /// `None` if the data is ready to start. Otherwise returns the data that the replica methods are to replace.
     pub(super) async fn clone_from_repository(
         &self,
-        clone: RepositoryClone,
+        source: &CloneSource,
         replaces: Replaces,
         handle: &JobHandle,
     ) -> Result<Option<Replaces>, PgError> {
+        let Some(clone) = self.plan_repository_clone(source, handle).await? else { return Ok(Some(replaces)) };
         let RepositoryClone { plan, prepared, leader_files } = clone;
         let (tool, markers) = (self.pgbackrest()?, self.0.markers.clone());
         self.files(move |config| {

@@ -34,8 +34,7 @@ fn archive_wal(hosts: &Hosts, host: usize) -> String {
 /// Returns what the member has logged meanwhile.
 fn reinit(hosts: &Hosts, host: usize) -> String {
     let before = hosts.cluster.log(host).len();
-    hosts.succeeds(0, &format!("tamadactl reinit main db{} --force", host + 1));
-    wait("the new copy", || hosts.cluster.log(host)[before..].contains("replica has been created").then_some(()));
+    hosts.succeeds(0, &format!("tamadactl reinit main db{} --force --wait", host + 1));
     hosts.wait_for_replicas(0, 1);
     hosts.cluster.log(host)[before..].to_owned()
 }

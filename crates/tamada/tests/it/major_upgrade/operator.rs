@@ -39,7 +39,8 @@ fn standbys_link_in_their_own_layout_and_every_command_explains_the_reserve() {
         }
         let data_dir = hosts.cluster.data_dir(standby);
         move_out(&data_dir.join("pg_wal"), &hosts.home(standby).join("wal"));
-        let inode = || data_dir.join(sql(&hosts, standby, "select pg_relation_filepath('t')")).metadata().unwrap().ino();
+        let inode =
+            || data_dir.join(sql(&hosts, standby, "select pg_relation_filepath('t')")).metadata().unwrap().ino();
         let before = inode();
 
         let output = hosts.succeeds(standby, &format!("tamadactl upgrade --to 18 --reserve {reserve} --force"));
