@@ -196,6 +196,17 @@ tests:
         exp_samples:
           - {labels: '{alertname="TamadaBackupTooOld"}', value: 1}
 
+  - name: A verification fails
+    interval: 1m
+    input_series:
+      - {series: 'tamada_backup_task_failed{scope="main",name="a",task="verify"}', values: 1x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 9m, exp_samples: []}
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="TamadaBackupTaskFails"}', value: 1}
+
   - name: No backup was ever taken
     interval: 1m
     input_series:

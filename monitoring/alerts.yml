@@ -140,7 +140,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last backup of cluster {{ $labels.scope }} is {{ $value | humanizeDuration }} old"
-          description: "Check the timer that takes the backups. Run: tamadactl backups {{ $labels.scope }}"
+          description: "Check the backup schedule. Run: tamadactl backups {{ $labels.scope }}"
+
+      - alert: TamadaBackupTaskFails
+        expr: max by (scope, task) (tamada_backup_task_failed) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup task {{ $labels.task }} of cluster {{ $labels.scope }} has failed"
+          description: "Run: tamadactl doctor {{ $labels.scope }}"
 
       - alert: TamadaNoBackup
         expr: max by (scope) (tamada_backup_last_timestamp_seconds) == 0

@@ -1,5 +1,6 @@
 //! The REST client of members and of `tamadactl`: the `ctl` section's credentials and certificates on an HTTP request.
 
+mod beside;
 pub mod events;
 mod manifest;
 pub mod member;

@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::Value;
 use tamada_config::RouterConfig;
+use tamada_diagnose::backups::last_restored;
 use tamada_diagnose::doctor::{MemberFacts, Observed, Repository};
 use tamada_model::rough_duration;
+use tamada_wire::backup_tasks::{BackupTasks, Task};
 
 use crate::overview::Overview;
 use crate::verdict::Level;
@@ -103,6 +105,14 @@ pub fn backups(observed: &Observed, results: &[Value]) -> Vec<Row> {
         None => (Level::Unknown, "unknown".to_owned()),
     };
     let mut rows = vec![row("Last backup", level, last)];
+    if let Some(cluster) = observed.cluster.as_ref().ok().filter(|_| repository.is_some()) {
+        let tasks = BackupTasks::of(&cluster.keys);
+        let level = if tasks[Task::Verify].failure().is_some() { Level::Critical } else { Level::Ok };
+        rows.push(match last_restored(&tasks) {
+            Some(text) => row("Verified", level, text),
+            None => row("Verified", Level::Unknown, "never"),
+        });
+    }
     rows.push(
         finding("Archiving", "archiving")
             .or_else(|| archiving(observed))

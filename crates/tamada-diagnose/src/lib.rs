@@ -2,6 +2,7 @@
 //!
 //! This crate prints nothing, and changes nothing in the cluster.
 
+pub mod backups;
 pub mod dcs_hint;
 pub mod dcs_kind;
 pub mod doctor;

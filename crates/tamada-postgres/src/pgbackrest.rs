@@ -3,6 +3,7 @@
 //! Everything is read through pgBackRest, so remote, compressed and encrypted repositories work as local ones do.
 
 mod archive;
+mod backup;
 mod config_file;
 mod info;
 mod last_transaction;

@@ -111,7 +111,9 @@ impl Postgres {
         self.watch_startup_process(probe);
         self.archive_kept_wal_in_background(probe);
         let state = lock(&self.0.watches.state);
-        state.current.values().filter(|entry| !entry.waits_for.is_empty()).map(Entry::waiting).collect()
+        // A backup holds up nothing on the member, and reports its own failure.
+        let of_member = state.current.values().filter(|entry| entry.wait != Wait::Backup);
+        of_member.filter(|entry| !entry.waits_for.is_empty()).map(Entry::waiting).collect()
     }
 
     /// Evidence of progress that no process shows.

@@ -158,6 +158,7 @@ fn assemble(
     let handle = start_services(&configuration, &executor, dcs.embedded.as_ref(), requests)?;
     serve_rest(listener, restapi_config, handle)?;
     process::notify_ready();
+    crate::backups::start(&executor, configuration.layers());
     let roster = crate::roster::maintain(executor.dcs.clone(), configuration.layers());
     let (events, requests, joined_at) = (event_inbox, request_inbox, Default::default());
     let driver = Driver { agent, executor, events, requests, configuration, restapi, roster, joined_at, log };

@@ -2,6 +2,7 @@
 //! with subcommands), `tamadactl` and `patronictl`, `patroni_raft_controller` (a voter), or `vip-manager`.
 
 mod agent_handle;
+mod backups;
 mod beside;
 mod configuration;
 mod daemon;

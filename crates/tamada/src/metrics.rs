@@ -147,6 +147,7 @@ impl AgentMetrics {
         counters.takeovers.write(page);
         self.archive.write(page, now);
         self.backups.write(page, now.mono);
+        backups::write_tasks(page, report);
         self.certificates.write(page, now.mono);
     }
 }

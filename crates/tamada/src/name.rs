@@ -34,6 +34,10 @@ struct Shared {
 }
 
 impl Name {
+    pub fn agent(&self) -> AgentId {
+        self.0.agent
+    }
+
     /// Whether another agent has lately had this name, and may have confirmed commits that this data lacks.
     pub fn may_be_outdated(&self) -> bool {
         self.0.may_be_outdated

@@ -17,6 +17,7 @@ pub const ANY: &str = "any";
 pub const APPLY: &str = "apply";
 pub const BEFORE: &str = "before";
 pub const BESIDE: &str = "beside";
+pub const CANCEL: &str = "cancel";
 pub const CANDIDATE: &str = "candidate";
 pub const CHECK: &str = "check";
 pub const COMMAND: &str = "command";
@@ -71,6 +72,7 @@ pub const TARGET_TIMELINE: &str = "target-timeline";
 pub const TIMEOUT: &str = "timeout";
 pub const TIMESTAMP: &str = "timestamp";
 pub const TO: &str = "to";
+pub const TYPE: &str = "type";
 pub const UPDATE_EXTENSIONS: &str = "update-extensions";
 pub const URL: &str = "url";
 pub const USERNAME: &str = "username";
@@ -172,6 +174,12 @@ fn backups_verbs() -> Vec<Command> {
             option(REPO, "REPOSITORY", "A shared directory, or s3://BUCKET/PATH?region=NAME; default: the present one"),
             option(S3_KEY, "KEY", "Store this S3 access key; its secret is read from standard input"),
         ]),
+        command("verify", "Restore the latest backup into a temporary copy, and check it", [cluster(), group()]).args(
+            [
+                option(MEMBER, "NAME", "Use this member's host; default: a replica's").short('m'),
+                flag(CANCEL, "End the verification, and dismiss its failure").conflicts_with(MEMBER),
+            ],
+        ),
     ]
 }
 
@@ -224,6 +232,11 @@ fn cluster_actions() -> Vec<Command> {
     let wait = || flag(WAIT, "Wait until all members have applied the change");
     let setting = |id, help| option(id, "KEY=VALUE", help).action(ArgAction::Append);
     vec![
+        command("backup", "Take a backup now", [cluster(), group()]).args([
+            option(TYPE, "TYPE", "The type of backup; default: full")
+                .value_parser(Kind::OneOf(&["full", "diff", "incr"])),
+            flag(CANCEL, "End the requested backups of all types, and dismiss their failures"),
+        ]),
         command("switchover", "Make a replica the leader of a healthy cluster", [cluster(), group(), force()]).args([
             option(LEADER, "NAME", "The current leader").visible_alias("primary"),
             candidate(),

@@ -6,6 +6,7 @@ use hyper::Method;
 use serde_json::Value;
 use tamada_config::yaml;
 use tamada_model::{Backup, Catalog, CatalogDepth, Cluster, Member, MemberName, RestorableRange, Uncovered};
+use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::backups::{catalog_json, parse_catalog};
 use tamada_wire::json;
 
@@ -21,13 +22,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
     let cluster = ctx.read(&scope, ctx.group_or_own(args)).await?.cluster;
-    let catalog = fetch_from_any(ctx, &cluster, args.text(MEMBER)).await?;
+    let (catalog, tasks) = (fetch_from_any(ctx, &cluster, args.text(MEMBER)).await?, BackupTasks::of(&cluster));
+    let mut document = catalog_json(&catalog);
+    document["tasks"] = Task::ALL.into_iter().map(|task| (task.name(), serde_json::json!(tasks[task]))).collect();
     if let Err(error) = catalog.check_system(cluster.system_id()) {
         ctx.console.warn(error);
     }
     match Format::from_args(args) {
-        Format::Json => ctx.console.print(json::spaced(&catalog_json(&catalog))),
-        Format::Yaml => ctx.console.print(yaml::dump(&catalog_json(&catalog))),
+        Format::Json => ctx.console.print(json::spaced(&document)),
+        Format::Yaml => ctx.console.print(yaml::dump(&document)),
         Format::Tsv => backups(&catalog, Format::Tsv).print(&mut ctx.console, Format::Tsv),
         Format::Pretty | Format::Topology if catalog.backups.is_empty() => {
             ctx.console.print(Uncovered::NoBackup { stanza: catalog.stanza });
@@ -36,6 +39,9 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
             backups(&catalog, format).print(&mut ctx.console, format);
             ranges(&catalog).print(&mut ctx.console, format);
         }
+    }
+    if matches!(Format::from_args(args), Format::Pretty | Format::Topology) {
+        super::backup::summary(&tasks).into_iter().for_each(|line| ctx.console.print(line));
     }
     Ok(())
 }

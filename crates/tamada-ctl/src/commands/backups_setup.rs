@@ -67,7 +67,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     }
     let named = ctx.read_again(&named).await?;
     if is_moved || !has_backup(ctx, &named).await {
-        ctx.console.print("The leader takes the first backup.");
+        super::backup::request(ctx, &named, tamada_wire::backup_tasks::Task::Full, None).await?;
     }
     ctx.console.print(format_args!("Backups are set up. To try a restore: {} backups verify", ctx.prog));
     for (name, file) in trials.iter().filter_map(|(name, trial)| Some((name, trial.config_file.as_ref()?))) {

@@ -1,5 +1,6 @@
 //! Dispatches to the commands, each of which has its own file.
 
+mod backup;
 mod backups;
 mod backups_setup;
 mod cluster_role;
@@ -35,8 +36,10 @@ use crate::failure::Failure;
 
 pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Failure> {
     match command {
+        "backup" => backup::run(ctx, args).await,
         "backups" => backups::run(ctx, args).await,
         "backups setup" => backups_setup::run(ctx, args).await,
+        "backups verify" => backup::verify(ctx, args).await,
         "demote-cluster" => cluster_role::demote(ctx, args).await,
         "doctor" => doctor::run(ctx, args).await,
         "dsn" => dsn::run(ctx, args).await,

@@ -1,5 +1,6 @@
 //! The list of checks. Each adds its findings, and returns the message that is shown if there are none.
 
+mod backup_tasks;
 mod clients;
 mod configuration;
 mod connection_names;
@@ -56,7 +57,7 @@ const CLUSTER_CHECKS: &[(&str, Check)] = &[
     ("restarts", configuration::restarts),
     ("settings", configuration::settings),
     ("archiving", data::archiving),
-    ("backups", data::backups),
+    ("backups", backup_tasks::backups),
     ("slots", data::slots),
     ("disks", hosts::disks),
     ("certificates", hosts::certificates),

@@ -8,7 +8,7 @@ pub(super) enum Line<'a> {
         bytes: u64,
         percent: u8,
     },
-    /// pgBackRest has restored one more file.
+    /// pgBackRest has restored or backed up one more file.
     CopiedFile {
         bytes: u64,
         percent: u8,
@@ -21,7 +21,7 @@ pub(super) enum Line<'a> {
 pub(super) fn classify(line: &str) -> Line<'_> {
     let line = without_pgbackrest_prefix(line.trim());
     match line.strip_prefix("DETAIL: ") {
-        Some(detail) => restored_file(detail).unwrap_or(Line::Detail(detail)),
+        Some(detail) => copied_file(detail).unwrap_or(Line::Detail(detail)),
         None => basebackup_progress(line).unwrap_or(Line::Message(line)),
     }
 }
@@ -43,8 +43,9 @@ fn basebackup_progress(line: &str) -> Option<Line<'static>> {
 }
 
 /// `restore file base/5/1255 (768KB, 3.42%) checksum …`. The parentheses may begin with `bundle 1/0, `.
-fn restored_file(detail: &str) -> Option<Line<'static>> {
-    let (numbers, _) = detail.strip_prefix("restore ")?.rsplit_once("%)")?;
+fn copied_file(detail: &str) -> Option<Line<'static>> {
+    let file = ["restore ", "backup ", "match ", "checksum resumed "].iter().find_map(|verb| detail.strip_prefix(verb));
+    let (numbers, _) = file?.rsplit_once("%)")?;
     let (rest, percent) = numbers.rsplit_once(", ")?;
     let size = rest.rsplit(['(', ' ', '/']).next()?;
     let (number, unit) = size.split_at(size.find(char::is_alphabetic)?);

@@ -12,12 +12,14 @@ use tamada_net::clock::mono;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe;
 use tokio::process::Command;
+use tokio::sync::watch;
 
 use super::tool_output::{self, Line};
 use super::{child, pasteable};
 use crate::job::CancelToken;
 use crate::{PgError, Postgres};
 
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 const KEPT_LINES: usize = 20;
 /// A longer line is split.
@@ -95,28 +97,57 @@ impl Postgres {
     pub(crate) async fn run_tool(
         &self,
         label: &str,
+        command: Command,
+        cancel: &CancelToken,
+        started: impl FnOnce(i32),
+    ) -> Result<ToolExit, PgError> {
+        let run = Run::new(&command);
+        self.shared().current_run = CurrentRun(Arc::downgrade(&run.0));
+        let exit = run.execute(label, command, cancel, started).await;
+        self.shared().current_run = CurrentRun::default();
+        exit
+    }
+}
+
+/// Like [`Postgres::run_tool`], for a program that is no part of a job. Its progress is not the member's.
+pub(crate) async fn run_in_background(
+    label: &str,
+    command: Command,
+    cancel: &CancelToken,
+    percent: &watch::Sender<Option<u8>>,
+) -> Result<(), PgError> {
+    let run = Run::new(&command);
+    let mut execution = std::pin::pin!(run.execute(label, command, cancel, |_| {}));
+    loop {
+        if let Ok(exit) = tokio::time::timeout(PROGRESS_INTERVAL, &mut execution).await {
+            return exit?.into_result();
+        }
+        percent.send_replace(run.progress().percent);
+    }
+}
+
+impl Run {
+    async fn execute(
+        &self,
+        label: &str,
         mut command: Command,
         cancel: &CancelToken,
         started: impl FnOnce(i32),
     ) -> Result<ToolExit, PgError> {
         tracing::info!("{label}: {}", pasteable::command_line(&command));
-        let program = Path::new(command.as_std().get_program()).file_name().unwrap_or_default();
-        let program = program.to_string_lossy().into_owned();
+        let program = self.state().program.clone();
         if program == "pgbackrest" && std::env::var_os(PGBACKREST_LEVEL).is_none() {
             command.env(PGBACKREST_LEVEL, "detail");
         }
         let output = capture(&mut command).map_err(|source| PgError::NotRun { tool: program.clone(), source })?;
-        let run = Run::new(program.clone());
-        self.shared().current_run = CurrentRun(Arc::downgrade(&run.0));
         // The task outlives this call if it must, so that a process which the program left behind can still write.
-        let relay = tokio::spawn(run.clone().relay(output));
+        let relay = tokio::spawn(self.clone().relay(output));
         let code = tokio::select! {
             code = child::run_reporting_group(command, cancel, started) => code,
-            never = run.log_progress() => match never {},
+            never = self.log_progress() => match never {},
         };
         let _ = tokio::time::timeout(child::DRAIN_TIMEOUT, relay).await;
-        self.shared().current_run = CurrentRun::default();
-        let mut last_lines: Vec<String> = run.state().last_lines.drain(..).collect();
+        let mut last_lines: Vec<String> = self.state().last_lines.drain(..).collect();
         let code = match code {
             Err(PgError::Stalled(waited)) => {
                 last_lines.push(format!("error: {waited}"));
@@ -126,23 +157,16 @@ impl Postgres {
         };
         let exit = ToolExit { program, code, last_lines };
         if exit.is_success() {
-            tracing::info!("finished {}", run.progress());
+            tracing::info!("finished {}", self.progress());
         } else if !tracing::event_enabled!(tracing::Level::INFO) {
             exit.last_lines.iter().for_each(|line| tracing::error!("{}: {line}", exit.program));
         }
         Ok(exit)
     }
-}
 
-/// Sends stdout and stderr through one pipe, which keeps their order.
-fn capture(command: &mut Command) -> io::Result<pipe::Receiver> {
-    let (reader, writer) = io::pipe()?;
-    command.stdout(writer.try_clone()?).stderr(writer);
-    pipe::Receiver::from_owned_fd(reader.into())
-}
-
-impl Run {
-    fn new(program: String) -> Self {
+    fn new(command: &Command) -> Self {
+        let program = Path::new(command.as_std().get_program()).file_name().unwrap_or_default();
+        let program = program.to_string_lossy().into_owned();
         let state = RunState { program, started: mono(), bytes: None, percent: None, last_lines: VecDeque::new() };
         Self(Arc::new(Mutex::new(state)))
     }
@@ -194,4 +218,11 @@ impl RunState {
             }
         }
     }
+}
+
+/// Sends stdout and stderr through one pipe, which keeps their order.
+fn capture(command: &mut Command) -> io::Result<pipe::Receiver> {
+    let (reader, writer) = io::pipe()?;
+    command.stdout(writer.try_clone()?).stderr(writer);
+    pipe::Receiver::from_owned_fd(reader.into())
 }

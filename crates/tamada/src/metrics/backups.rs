@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use tamada_api::metrics::{Kind, Page};
 use tamada_clock as clock;
-use tamada_model::{Catalog, CatalogDepth, CatalogError, Mono, Wall};
+use tamada_model::{Catalog, CatalogDepth, CatalogError, Mono, Report, Wall};
 use tamada_postgres::Postgres;
+use tamada_wire::backup_tasks::{BackupTasks, Task, TaskState};
 
 use super::sampled::Sampled;
 
@@ -58,4 +59,22 @@ impl Backups {
                 .sample(&[], last_backup.map_or(0, Wall::seconds));
         }
     }
+}
+
+/// The cluster's tasks, from the `backups` key.
+pub fn write_tasks(page: &mut Page, report: &Report) {
+    let Some(key) = report.cluster.as_ref().and_then(|cluster| cluster.backups.as_ref()) else { return };
+    let tasks = BackupTasks::parse(&key.value);
+    let mut write = |name: &str, help: &str, value: fn(&TaskState) -> u64| {
+        let mut family = page.family(name, Kind::Gauge, help);
+        Task::ALL.into_iter().for_each(|task| family.sample(&[("task", task.name())], value(&tasks[task])));
+    };
+    write("tamada_backup_task_running", "Whether the task runs.", |state| state.running.is_some().into());
+    write("tamada_backup_task_failed", "Whether its last attempt failed.", |state| state.failure().is_some().into());
+    write("tamada_backup_task_success_timestamp_seconds", "End of its last success, 0 without one.", |state| {
+        state.last_success.as_ref().map_or(0, |last| last.ended_at.seconds().unsigned_abs())
+    });
+    write("tamada_backup_task_duration_seconds", "Duration of its last success.", |state| {
+        state.last_success.as_ref().map_or(0, |last| last.seconds)
+    });
 }

@@ -257,7 +257,10 @@ impl History {
         let target: Vec<&str> = target.iter().map(String::as_str).collect();
         self.was_restored_to_a_time |= target[0] == "--target-time";
         println!("Recovery of member {chosen} to {target:?}");
+        let backups = |cluster: &TestCluster| cluster.log(chosen).matches("finished the full backup").count();
+        let before = backups(&self.cluster);
         self.lead_with(chosen, &[&["pitr", "test"], &target[..], &["--member"]].concat());
+        wait("the agent has taken a backup", || (backups(&self.cluster) > before).then_some(()));
 
         // Rows from after the point are invisible until their transaction IDs are used again.
         self.sql("postgres", "do 'begin for i in 1..500 loop perform txid_current(); commit; end loop; end'");

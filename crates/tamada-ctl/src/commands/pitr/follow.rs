@@ -37,7 +37,7 @@ pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id
             (PitrPhase::Completed, _) => {
                 ctx.if_interrupted = None;
                 until_members_run(ctx, &named).await?;
-                print(ctx, "The recovery is complete. Take a new backup now.");
+                print(ctx, "The recovery is complete. The leader takes a new backup now.");
                 return Ok(());
             }
             (PitrPhase::Aborted, _) => {

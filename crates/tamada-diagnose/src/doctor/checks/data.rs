@@ -163,7 +163,7 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
     });
     if !ages.is_empty() && newest.is_none_or(|age| *age > input.limits.backup_age) {
         let hint = format!(
-            "run pgbackrest backup and check its schedule; the limit is {}",
+            "run tamadactl backup, and check backup.schedule; the limit is {}",
             rough_duration(input.limits.backup_age)
         );
         findings.add(Status::Warning, Code::BackupTooOld, &message).hint(hint);

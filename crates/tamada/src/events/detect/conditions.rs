@@ -3,9 +3,11 @@
 use std::fmt::Arguments;
 use std::time::Duration;
 
+use tamada_diagnose::backups::failure;
 use tamada_diagnose::doctor::Redundancy;
 use tamada_diagnose::upgrade::interrupting;
 use tamada_model::{Cluster, Member, State};
+use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::events::Kind;
 
 use super::{Check, Finding, Input, Inspected};
@@ -104,7 +106,24 @@ pub(super) fn of_cluster(input: &Input<'_>, cluster: &Cluster, redundancy: Optio
         redundancy.into_iter().for_each(|redundancy| failover(&mut found, cluster, redundancy));
     }
     redundancy.into_iter().for_each(|redundancy| voters(&mut found, cluster, redundancy));
+    backups(&mut found, cluster);
     found.1
+}
+
+fn backups(found: &mut Findings<'_>, cluster: &Cluster) {
+    let Some(key) = &cluster.backups else { return };
+    let tasks = BackupTasks::parse(&key.value);
+    for task in Task::ALL {
+        let kind = if task == Task::Verify { Kind::VerificationFails } else { Kind::BackupFails };
+        let (state, noun) = (&tasks[task], task.noun());
+        // The first retry may still succeed.
+        let delay = if state.request.is_some() { DEGRADED } else { Duration::ZERO };
+        match (failure(&tasks, task), &state.last) {
+            (Some(text), _) => found.holds(kind, Some(noun), delay, format_args!("{text}")),
+            (None, Some(_)) => found.is_over(kind, Some(noun), format_args!("the {noun} no longer fails")),
+            (None, None) => found.is_over(kind, Some(noun), format_args!("the failure of the {noun} was dismissed")),
+        }
+    }
 }
 
 fn leadership(found: &mut Findings<'_>, cluster: &Cluster) {

@@ -1,0 +1,212 @@
+//! `backup` and `backups verify`: put a request into the `backups` key, and follow the agent that claims it.
+
+use std::time::Duration;
+
+use tamada_dcs::{AuxiliaryKey, WriteResult};
+use tamada_diagnose::{NamedCluster, backups as text};
+use tamada_model::{Cluster, MemberName};
+use tamada_net::clock::Deadline;
+use tamada_wire::backup_tasks::{BackupTasks, Outcome, Reason, Request, Task};
+use tokio::time::sleep;
+
+use crate::cli::{Args, CANCEL, CLUSTER, MEMBER, TYPE};
+use crate::clock;
+use crate::context::{Context, require_done};
+use crate::failure::Failure;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the command waits while no task runs, which covers a failover. The agent ends a task that hangs.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    run_or_cancel(ctx, args, args.text(TYPE).and_then(Task::parse).unwrap_or(Task::Full)).await
+}
+
+pub async fn verify(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    run_or_cancel(ctx, args, Task::Verify).await
+}
+
+async fn run_or_cancel(ctx: &mut Context, args: &Args, task: Task) -> Result<(), Failure> {
+    let scope = ctx.scope(args.text(CLUSTER))?;
+    let named = ctx.read(&scope, ctx.group_or_own(args)).await?;
+    match args.flag(CANCEL) {
+        true => cancel(ctx, &named, task).await,
+        false => request(ctx, &named, task, args.text(MEMBER)).await,
+    }
+}
+
+/// Requests the task, or joins the request that exists, and returns when it has ended.
+pub(super) async fn request(
+    ctx: &mut Context,
+    named: &NamedCluster,
+    task: Task,
+    member: Option<&str>,
+) -> Result<(), Failure> {
+    if let Some(obstacle) = obstacle(named, task, member) {
+        return Err(Failure::Command(format!("No {} was requested, because {obstacle}", task.noun())));
+    }
+    let own = Request { member: member.map(str::to_owned), ..Request::new(Reason::Operator, clock::now()) };
+    let last = BackupTasks::of(&named.cluster)[task].last.take();
+    let requested = change(ctx, named, |tasks| {
+        let state = &mut tasks[task];
+        match &mut state.request {
+            // It has ended since the command read the cluster.
+            _ if state.last != last => {}
+            Some(_) if state.running.is_some() => {}
+            Some(Request { reason: Reason::First | Reason::NewHistory, retry_at, .. }) => *retry_at = None,
+            request => *request = Some(own.clone()),
+        }
+    });
+    requested.await?;
+    follow(ctx, named, task, last).await
+}
+
+fn obstacle(named: &NamedCluster, task: Task, member: Option<&str>) -> Option<String> {
+    let cluster = &named.cluster;
+    if cluster.active_pitr().is_some() {
+        return Some("a point-in-time recovery is in progress".to_owned());
+    } else if cluster.active_upgrade().is_some_and(|key| key.value.phase.interrupts_writes()) {
+        return Some("a major upgrade is in progress".to_owned());
+    } else if named.mode().standby_cluster && task != Task::Verify {
+        return Some("a standby cluster has no primary; back up its source".to_owned());
+    }
+    let Some(name) = member.map(MemberName::new).or_else(|| cluster.leader_name().cloned()) else {
+        return Some("the cluster has no leader".to_owned());
+    };
+    match cluster.member(&name) {
+        None => Some(format!("{name} is not a running member")),
+        Some(key) if key.agent.is_none() => Some(format!("{name} runs Patroni or an older Tamada")),
+        Some(key) if !key.supports_pitr => {
+            Some(format!("{name} has no backup repository\nHint: tamadactl backups setup {} --repo DIR", named.scope))
+        }
+        Some(_) => None,
+    }
+}
+
+/// Returns the key as it was before.
+async fn change(
+    ctx: &mut Context,
+    named: &NamedCluster,
+    edit: impl Fn(&mut BackupTasks),
+) -> Result<BackupTasks, Failure> {
+    let deadline = Deadline::after(WRITE_TIMEOUT);
+    loop {
+        let cluster = ctx.read_again(named).await?.cluster;
+        let before = BackupTasks::of(&cluster);
+        let mut tasks = before.clone();
+        edit(&mut tasks);
+        if tasks == before {
+            return Ok(before);
+        }
+        let (value, version) = (tasks.next_value(), cluster.backups.as_ref().map(|key| &key.version));
+        match ctx.write(named, |dcs, timeout| dcs.set_auxiliary(AuxiliaryKey::Backups, value, version, timeout)).await?
+        {
+            WriteResult::Conflict if !deadline.has_passed() => sleep(POLL_INTERVAL).await,
+            result => return require_done(result, "Writing the key backups").map(|()| before),
+        }
+    }
+}
+
+/// Shows the progress until the task has another outcome than `last`.
+async fn follow(ctx: &mut Context, named: &NamedCluster, task: Task, last: Option<Outcome>) -> Result<(), Failure> {
+    let (noun, command) = (task.noun(), format!("{} {}", ctx.prog, text::command(task, &named.scope)));
+    let hint = format!("Hint: follow it with: {command}; or end it with: {command} --cancel");
+    ctx.if_interrupted = Some(Failure::Command(format!("Interrupted, but the agents go on with the {noun}\n{hint}")));
+    let (mut shown, mut deadline) = (None, Deadline::after(IDLE_TIMEOUT));
+    let result = loop {
+        sleep(POLL_INTERVAL).await;
+        let named = match ctx.read_again(named).await {
+            Ok(named) => named,
+            Err(failure) if deadline.has_passed() => break Err(failure),
+            Err(_) => continue,
+        };
+        let tasks = BackupTasks::of(&named.cluster);
+        let is_expiring = task.is_backup() && is_running(&named.cluster, &tasks, Task::Expire);
+        match (tasks[task].last.as_ref().filter(|it| Some(*it) != last.as_ref()), text::failure(&tasks, task)) {
+            (Some(_), Some(failure)) => break Err(Failure::Command(sentence(&failure))),
+            (Some(outcome), None) if !is_expiring => break Ok((outcome.clone(), text::failure(&tasks, Task::Expire))),
+            (None, _) if tasks[task].request.is_none() => {
+                break Err(Failure::Command(format!("The {noun} was cancelled")));
+            }
+            _ => {}
+        }
+        let awaited = [task, Task::Full, Task::Diff, Task::Incr, Task::Expire];
+        let running = awaited.into_iter().find(|task| is_running(&named.cluster, &tasks, *task));
+        if running.is_some() {
+            deadline = Deadline::after(IDLE_TIMEOUT);
+        } else if deadline.has_passed() {
+            let seconds = IDLE_TIMEOUT.as_secs();
+            break Err(Failure::Command(format!("No member has started the {noun} within {seconds} s\n{hint}")));
+        }
+        let line = running.and_then(|task| text::running(&tasks, task));
+        let line = line.or_else(|| Some(format!("the {noun} waits, because {}", delay(&named, task)?)));
+        match line.as_deref().filter(|_| line != shown).map(sentence) {
+            Some(line) if ctx.console.is_terminal() => ctx.console.show_progress(&line),
+            Some(line) => ctx.console.print(line),
+            None => {}
+        }
+        ctx.console.flush();
+        shown = line;
+    };
+    ctx.if_interrupted = None;
+    ctx.console.show_progress("");
+    let (outcome, failed_expiry) = result?;
+    let (label, member, time) =
+        (outcome.backup.as_deref().unwrap_or(task.name()), &outcome.member, text::duration(&outcome));
+    let verb = if task == Task::Verify { "restored and checked" } else { "taken" };
+    outcome.detail.iter().for_each(|detail| ctx.console.print(sentence(detail)));
+    ctx.console.print(format!("The backup {label} was {verb} on {member}, in {time}"));
+    failed_expiry.into_iter().for_each(|failure| ctx.console.warn(failure));
+    Ok(())
+}
+
+/// A claim stays in the key if no agent is left to release it.
+fn is_running(cluster: &Cluster, tasks: &BackupTasks, task: Task) -> bool {
+    tasks[task].running.as_ref().is_some_and(|claim| cluster.member(&MemberName::new(&claim.member)).is_some())
+}
+
+fn delay(named: &NamedCluster, task: Task) -> Option<String> {
+    obstacle(named, task, None).or_else(|| match named.cluster.leader_member()? {
+        leader if !leader.is_running() => Some("PostgreSQL does not run on the leader".to_owned()),
+        leader => (leader.pending_restart_reason.contains_key("archive_mode"))
+            .then(|| format!("archive_mode needs a restart: tamadactl restart {} --rolling", named.scope)),
+    })
+}
+
+/// Also dismisses a failure, for an operator who no longer wants that task.
+async fn cancel(ctx: &mut Context, named: &NamedCluster, task: Task) -> Result<(), Failure> {
+    let affected = Task::ALL.into_iter().filter(|other| (*other == Task::Verify) == (task == Task::Verify));
+    let before = change(ctx, named, |tasks| {
+        for task in affected.clone() {
+            tasks[task].request = None;
+            tasks[task].last.take_if(|last| last.error.is_some());
+        }
+    });
+    let (before, mut lines) = (before.await?, Vec::new());
+    for task in affected {
+        lines.extend(before[task].request.as_ref().map(|_| format!("Cancelled the {}", task.noun())));
+        lines.extend(before[task].failure().map(|_| format!("Dismissed the failure of the {}", task.noun())));
+    }
+    ctx.console.print(if lines.is_empty() { "There is nothing to cancel".to_owned() } else { lines.join("\n") });
+    Ok(())
+}
+
+/// The lines below the tables of `backups`.
+pub(super) fn summary(tasks: &BackupTasks) -> Vec<String> {
+    let mut lines = Vec::from_iter(text::last_restored(tasks));
+    for task in Task::ALL {
+        let (state, noun) = (&tasks[task], task.noun());
+        let retry = state.request.as_ref().and_then(|request| request.retry_at);
+        let retry = retry.map(|at| format!("the {noun} is tried again from {}", text::minute(at)));
+        let next = state.schedule.as_ref().map(|it| format!("next {noun}: {} ({})", text::minute(it.next), it.cron));
+        lines.extend([text::failure(tasks, task), text::running(tasks, task).or(retry), next].into_iter().flatten());
+    }
+    let kept = tasks.keep_until.filter(|until| *until > clock::now()).map(text::minute);
+    lines.extend(kept.map(|until| format!("after the recovery or upgrade, no backup expires before {until}")));
+    lines.iter().map(|line| sentence(line)).collect()
+}
+
+fn sentence(text: &str) -> String {
+    text.chars().take(1).flat_map(char::to_uppercase).chain(text.chars().skip(1)).collect()
+}

@@ -1,0 +1,182 @@
+//! Runs the cluster's backups and verifications. See `docs/operate/backup-schedule.md`.
+//!
+//! After each report, `rules` say what the `backups` key should be. A task runs on this member while the key has this
+//! agent's claim for it, so a write with an unknown result needs no handling of its own.
+
+mod attempt;
+mod rules;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_api::client::Client;
+use tamada_clock as clock;
+use tamada_config::Layers;
+use tamada_dcs::{AuxiliaryKey, Dcs, WriteResult};
+use tamada_model::{AgentId, Cluster, KeyVersion, Mono, Report, Role, State, Versioned};
+use tamada_postgres::Postgres;
+use tamada_wire::backup_tasks::{BackupTasks, Task};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::execute::Executor;
+use attempt::Attempt;
+
+/// How often a running task is checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A write wakes every agent.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+const WRITE_RETRY: Duration = Duration::from_secs(1);
+
+#[derive(Clone)]
+struct Inputs {
+    postgres: Postgres,
+    client: Client,
+    layers: watch::Receiver<Arc<Layers>>,
+    reports: watch::Receiver<Arc<Report>>,
+    shutdown: watch::Receiver<bool>,
+}
+
+struct Runner {
+    inputs: Inputs,
+    dcs: Arc<dyn Dcs>,
+    agent: AgentId,
+    /// The key as last read or written.
+    stored: Option<Versioned<String>>,
+    written_at: Mono,
+    /// The latest value that this agent has seen.
+    known: BackupTasks,
+    /// The DCS has an older value than `known`, or none.
+    is_lost: bool,
+    has_warned: bool,
+    attempts: BTreeMap<Task, Attempt>,
+}
+
+pub fn start(executor: &Executor, layers: watch::Receiver<Arc<Layers>>) {
+    let (postgres, client) = (executor.postgres.clone(), executor.client.clone());
+    let (reports, shutdown) = (executor.reports.subscribe(), executor.shutdown.subscribe());
+    let runner = Runner {
+        inputs: Inputs { postgres, client, layers, reports, shutdown },
+        dcs: executor.dcs.clone(),
+        agent: executor.claim.agent(),
+        stored: None,
+        written_at: Mono::default(),
+        known: BackupTasks::default(),
+        is_lost: false,
+        has_warned: false,
+        attempts: BTreeMap::new(),
+    };
+    tokio::spawn(runner.run());
+}
+
+/// A probe that times out under the load of a backup changes neither the state nor the role.
+fn is_primary(report: &Report) -> bool {
+    report.is_locked(clock::now().mono) && report.state == State::Running && report.role == Role::Primary
+}
+
+impl Runner {
+    async fn run(mut self) {
+        loop {
+            let report = self.inputs.reports.borrow_and_update().clone();
+            if let Some(cluster) = report.cluster.as_ref().filter(|_| report.is_fresh(clock::now().mono)) {
+                self.round(&report, cluster).await;
+            }
+            tokio::select! {
+                changed = self.inputs.reports.changed() => if changed.is_err() { return },
+                () = sleep(POLL_INTERVAL), if !self.attempts.is_empty() => {}
+            }
+        }
+    }
+
+    async fn round(&mut self, report: &Report, cluster: &Arc<Cluster>) {
+        if report.cluster_seen_at > Some(self.written_at) && cluster.backups != self.stored {
+            let read = BackupTasks::of(cluster);
+            (self.stored, self.is_lost) = (cluster.backups.clone(), read.generation < self.known.generation);
+            if !self.is_lost {
+                self.known = read;
+            }
+        }
+        let mut wanted = self.known.clone();
+        match self.is_lost {
+            // It keeps its generation, so that a member that has seen a later one prevails.
+            true => wanted.generation -= 1,
+            false => self.update(&mut wanted, report, cluster),
+        }
+        if wanted != self.known {
+            let value = wanted.next_value();
+            let Some(version) = self.write(value.clone()).await else { return sleep(WRITE_RETRY).await };
+            (self.stored, self.written_at) = (Some(Versioned { version, value }), clock::now().mono);
+            (self.known, self.is_lost) = (wanted, false);
+        }
+        self.follow_claims(cluster);
+    }
+
+    fn update(&mut self, tasks: &mut BackupTasks, report: &Report, cluster: &Cluster) {
+        let (now, layers) = (clock::now(), self.inputs.layers.borrow().clone());
+        for (task, attempt) in &mut self.attempts {
+            let Some(claim) = tasks[*task].running.as_mut().filter(|claim| attempt.serves(claim)) else { continue };
+            if let Some(end) = attempt.end() {
+                rules::finish(tasks, *task, &end, now.wall);
+            } else if now.mono.since(self.written_at) >= PROGRESS_INTERVAL {
+                attempt.show_progress(claim);
+            }
+        }
+        if *self.inputs.shutdown.borrow() {
+            return;
+        }
+        let schedule = &layers.checked.backup_schedule;
+        let repository = layers.checked.postgres.pgbackrest.as_ref().and_then(|config| match &config.managed {
+            Some(managed) => Some(format!("{} {}", config.stanza, managed.url)),
+            None => schedule.keys().any(|name| *name != Task::Verify.name()).then(|| config.stanza.clone()),
+        });
+        let facts = rules::Facts {
+            cluster,
+            name: &report.name,
+            agent: self.agent,
+            is_primary: is_primary(report),
+            awaits_restart: report.postgres.as_ref().is_some_and(|it| it.pending_restart.contains_key("archive_mode")),
+            schedule,
+            repository,
+            now: now.wall,
+        };
+        rules::advance(tasks, &facts);
+    }
+
+    async fn write(&mut self, value: String) -> Option<KeyVersion> {
+        let timeout = self.inputs.layers.borrow().checked.settings.retry_timeout;
+        let version = self.stored.as_ref().map(|key| &key.version);
+        match self.dcs.set_auxiliary(AuxiliaryKey::Backups, value, version, timeout).await {
+            WriteResult::Done(version) => {
+                self.has_warned = false;
+                return Some(version);
+            }
+            WriteResult::Failed(error) if !self.has_warned => {
+                tracing::warn!("could not write the backups key: {error}");
+                self.has_warned = true;
+            }
+            WriteResult::Failed(_) | WriteResult::Conflict | WriteResult::Indeterminate(_) => {}
+        }
+        None
+    }
+
+    /// Cancels what is no longer claimed or requested. Once that has ended, starts what is.
+    fn follow_claims(&mut self, cluster: &Arc<Cluster>) {
+        let (tasks, mut is_cancelling) = (&self.known, false);
+        self.attempts.retain(|task, attempt| {
+            let is_claimed = tasks[*task].running.as_ref().is_some_and(|claim| attempt.serves(claim));
+            if !is_claimed || rules::claimed_request(tasks, *task).is_none() {
+                attempt.cancel();
+            }
+            let is_ending = !is_claimed && attempt.end().is_none();
+            is_cancelling |= is_ending;
+            is_claimed || is_ending
+        });
+        for task in Task::ALL.into_iter().filter(|_| !is_cancelling) {
+            if let Some(claim) = tasks[task].running.as_ref().filter(|it| AgentId::parse(&it.agent) == Some(self.agent))
+            {
+                self.attempts.entry(task).or_insert_with(|| Attempt::start(&self.inputs, cluster, tasks, task, claim));
+            }
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! One attempt at a backup task on this member. Its programs end with the agent's process.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tamada_clock as clock;
+use tamada_model::document::boolean;
+use tamada_model::{Backup, CatalogDepth, Cluster, Mono, SystemId};
+use tamada_postgres::{CancelToken, CopyProgress, PgError};
+use tamada_wire::backup_tasks::{BackupTasks, Claim, Outcome, Reason, Request, Task};
+use tamada_wire::beside::CopyState;
+use tamada_wire::events::one_line;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::rules::{self, End};
+use super::{Inputs, POLL_INTERVAL, is_primary};
+
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+const RELOAD_SECONDS: f64 = 30.0;
+/// A stop of PostgreSQL can break pgBackRest's connection before a report shows the stop.
+const FAILURE_GRACE: Duration = Duration::from_secs(1);
+
+pub struct Attempt {
+    work: Arc<Work>,
+    end: watch::Receiver<Option<End>>,
+}
+
+struct Work {
+    inputs: Inputs,
+    cluster: Arc<Cluster>,
+    task: Task,
+    claim: Claim,
+    request: Option<Request>,
+    restored_timeline: Option<u32>,
+    started: Mono,
+    cancel: CancelToken,
+    copied_percent: watch::Sender<Option<u8>>,
+    verification: watch::Sender<CopyProgress>,
+}
+
+impl Attempt {
+    pub(super) fn start(
+        inputs: &Inputs,
+        cluster: &Arc<Cluster>,
+        tasks: &BackupTasks,
+        task: Task,
+        claim: &Claim,
+    ) -> Self {
+        let work = Arc::new(Work {
+            inputs: inputs.clone(),
+            cluster: cluster.clone(),
+            task,
+            claim: claim.clone(),
+            request: rules::claimed_request(tasks, task).cloned(),
+            restored_timeline: tasks.history.as_ref().and_then(|history| history.restored_timeline),
+            started: clock::now().mono,
+            cancel: CancelToken::default(),
+            copied_percent: Default::default(),
+            verification: Default::default(),
+        });
+        let ((ended, end), own) = (watch::channel(None), work.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                never = own.cancel_when_not_allowed() => match never {},
+                end = own.run() => ended.send_replace(Some(end)),
+            }
+        });
+        Self { work, end }
+    }
+
+    pub fn serves(&self, claim: &Claim) -> bool {
+        (&claim.agent, claim.started_at) == (&self.work.claim.agent, self.work.claim.started_at)
+    }
+
+    pub fn cancel(&self) {
+        self.work.cancel.cancel();
+    }
+
+    /// A panic counts as an interruption.
+    pub fn end(&self) -> Option<End> {
+        let is_gone = self.end.has_changed().is_err();
+        self.end.borrow().clone().or(is_gone.then_some(End::Interrupted))
+    }
+
+    pub fn show_progress(&self, claim: &mut Claim) {
+        claim.percent = *self.work.copied_percent.borrow();
+        claim.step = (self.work.task == Task::Verify).then(|| self.work.verification.borrow().to_string());
+    }
+}
+
+impl Work {
+    /// This does not wait for the runner, which may be waiting for the DCS just when the lease ends.
+    async fn cancel_when_not_allowed(&self) -> Infallible {
+        loop {
+            let report = self.inputs.reports.borrow().clone();
+            let cluster = report.cluster.as_ref().unwrap_or(&self.cluster);
+            if !rules::may_run(self.task, cluster, is_primary(&report)) || *self.inputs.shutdown.borrow() {
+                self.cancel.cancel();
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn run(&self) -> End {
+        let (Some(request), noun) = (&self.request, self.task.noun()) else { return End::Interrupted };
+        tracing::info!("starting the {noun}");
+        let result = match self.task {
+            Task::Full | Task::Diff | Task::Incr => self.back_up(request).await,
+            Task::Expire => self.expire().await,
+            Task::Verify => self.verify().await,
+        };
+        let end = result.unwrap_or_else(|error| End::Finished(self.outcome(Some(error))));
+        let (End::Finished(outcome) | End::NoStanza(outcome)) = &end else { return end };
+        match &outcome.error {
+            None => tracing::info!("finished the {noun} in {} s", outcome.seconds),
+            Some(_) if timeout(FAILURE_GRACE, self.cancel.cancelled()).await.is_ok() => {
+                tracing::info!("the {noun} was interrupted");
+                return End::Interrupted;
+            }
+            Some(error) => tracing::error!("the {noun} failed: {error}"),
+        }
+        end
+    }
+
+    fn outcome(&self, error: Option<PgError>) -> Outcome {
+        let (now, member) = (clock::now(), self.claim.member.clone());
+        let (seconds, error) = (now.mono.since(self.started).as_secs(), error.map(|it| one_line(&it.with_causes())));
+        Outcome { member, ended_at: now.wall, seconds, backup: None, detail: None, error }
+    }
+
+    /// For a step that can be dropped at any point.
+    async fn unless_cancelled<T>(&self, step: impl Future<Output = Result<T, PgError>>) -> Result<T, PgError> {
+        tokio::select! {
+            biased;
+            () = self.cancel.cancelled() => Err(PgError::Cancelled),
+            result = step => result,
+        }
+    }
+
+    async fn back_up(&self, request: &Request) -> Result<End, PgError> {
+        let (postgres, former) = (&self.inputs.postgres, self.former_system_ids());
+        // A stanza that has vanished is more likely on a volume that is not mounted.
+        let may_create = matches!(request.reason, Reason::First | Reason::Operator);
+        let backups = match postgres.prepare_stanza(self.cluster.system_id(), &former, may_create, &self.cancel).await {
+            Ok(backups) => backups,
+            Err(error) => return Ok(End::NoStanza(self.outcome(Some(error)))),
+        };
+        if let Some(found) = backups.iter().rfind(|backup| self.is_satisfied_by(backup, request)) {
+            tracing::info!("the repository already has the backup {}", found.label);
+            let (backup, seconds) = (Some(found.label.clone()), found.stop.seconds_from(found.start) as u64);
+            return Ok(End::Finished(Outcome { backup, ended_at: found.stop, seconds, ..self.outcome(None) }));
+        }
+        // The rules hold the request once a report shows the pending restart. If none ever does, pgBackRest says why.
+        let is_new = request.retry_at.is_none() || clock::now().wall.seconds_from(request.at).abs() < RELOAD_SECONDS;
+        if request.reason == Reason::First && is_new && self.awaits_restart().await {
+            tracing::info!("the first backup waits for the restart that turns archive_mode on");
+            return Ok(End::Postponed { seconds: 1 });
+        }
+        postgres.take_backup(self.task.name(), &self.cancel, &self.copied_percent).await?;
+        let list = async { Ok(postgres.backup_catalog(CatalogDepth::BackupsOnly).await.ok()) };
+        let catalog = self.unless_cancelled(list).await.ok().flatten();
+        let backup = catalog.and_then(|mut catalog| catalog.backups.pop()).map(|backup| backup.label);
+        Ok(End::Finished(Outcome { backup, ..self.outcome(None) }))
+    }
+
+    fn former_system_ids(&self) -> Vec<SystemId> {
+        let upgrades = self.cluster.upgrade.iter().map(|key| &key.value);
+        upgrades.flat_map(|upgrade| upgrade.retired.iter().copied().chain(upgrade.replaced_system_id())).collect()
+    }
+
+    /// An earlier attempt may have finished its backup, and died before it could record that.
+    fn is_satisfied_by(&self, backup: &Backup, request: &Request) -> bool {
+        let is_recent = (request.at.seconds()..=clock::now().wall.seconds()).contains(&backup.start.seconds());
+        Task::parse(&backup.kind).is_some_and(|kind| kind.satisfies(self.task))
+            && Some(backup.timeline.number()) >= self.restored_timeline
+            && (request.reason == Reason::First || request.attempts > 0 && is_recent)
+    }
+
+    async fn awaits_restart(&self) -> bool {
+        let layers = self.inputs.layers.borrow().clone();
+        layers.checked.postgres.parameters.get("archive_mode").is_some_and(|mode| boolean(mode) != Some(false))
+            && matches!(timeout(QUERY_TIMEOUT, self.inputs.postgres.upkeep()).await, Ok(Ok(server)) if !server.archives)
+    }
+
+    async fn expire(&self) -> Result<End, PgError> {
+        if self.is_restoring_a_copy().await {
+            tracing::info!("the expiry waits for the restore of a copy");
+            return Ok(End::Postponed { seconds: 60 });
+        }
+        if self.unless_cancelled(self.inputs.postgres.expires_automatically()).await? {
+            self.inputs.postgres.expire_backups(&self.cancel).await?;
+        }
+        Ok(End::Finished(self.outcome(None)))
+    }
+
+    /// Only its member knows of a `pitr --beside`. A member that does not respond holds nothing up.
+    async fn is_restoring_a_copy(&self) -> bool {
+        let mut requests = Vec::new();
+        for member in self.cluster.members.values().filter(|member| member.agent.is_some()) {
+            requests.push(self.inputs.client.copy_beside(member));
+        }
+        join_all(requests).await.into_iter().flatten().any(|copy| matches!(copy.state, CopyState::Working { .. }))
+    }
+
+    async fn verify(&self) -> Result<End, PgError> {
+        let system_id = self.cluster.system_id();
+        let verified = self.inputs.postgres.verify_backup(system_id, &self.cancel, &self.verification).await?;
+        let detail = Some(one_line(&verified.to_string()));
+        Ok(End::Finished(Outcome { backup: Some(verified.backup), detail, ..self.outcome(None) }))
+    }
+}

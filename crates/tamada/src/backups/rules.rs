@@ -1,0 +1,223 @@
+//! What is due, which member runs it, and what follows from its end. No I/O and no clock.
+//!
+//! A due time becomes a request in the same write that moves the schedule on, and the request stays until it is done.
+//! So no change of the leader repeats or loses one.
+
+#[cfg(test)]
+mod tests;
+
+use tamada_config::schedule::BackupSchedule;
+use tamada_model::{AgentId, Cluster, Member, MemberName, State, Wall};
+use tamada_wire::backup_tasks::{BackupTasks, Claim, History, Outcome, Reason, Request, Scheduled, Task};
+
+const HOUR: i64 = 3600;
+/// The seconds before each further attempt.
+const RETRIES: [i64; 4] = [10, 60, 300, 1800];
+/// A verification is costly, and a damaged backup does not heal.
+const VERIFY_RETRIES: [i64; 1] = [300];
+/// The time to notice that a recovery had the wrong target, over a weekend.
+const KEEP_ABANDONED: i64 = 72 * HOUR;
+/// A clock that is behind by less waits, and so repeats nothing. Beyond this, the stored time is the wrong one.
+const MAX_SKEW: i64 = HOUR;
+
+pub struct Facts<'a> {
+    pub cluster: &'a Cluster,
+    pub name: &'a MemberName,
+    pub agent: AgentId,
+    /// A running primary with the leader lock.
+    pub is_primary: bool,
+    /// `archive_mode` waits for a restart.
+    pub awaits_restart: bool,
+    pub schedule: &'a BackupSchedule,
+    /// Identifies the repository, if the agents are to take its first backup.
+    pub repository: Option<String>,
+    pub now: Wall,
+}
+
+/// How an attempt ended.
+#[derive(Clone, PartialEq, Debug)]
+pub enum End {
+    /// A success or a failure.
+    Finished(Outcome),
+    /// The stanza could not be read, created or upgraded, so archiving fails too.
+    NoStanza(Outcome),
+    Interrupted,
+    /// It could not begin yet, and does not count.
+    Postponed {
+        seconds: i64,
+    },
+}
+
+/// Whether this member may start or continue the task.
+pub fn may_run(task: Task, cluster: &Cluster, is_primary: bool) -> bool {
+    let is_upgrading = cluster.upgrade.as_ref().is_some_and(|key| key.value.phase.interrupts_writes());
+    cluster.active_pitr().is_none() && !is_upgrading && (is_primary || task == Task::Verify)
+}
+
+/// The request that the task's claim serves, unless it was cancelled or replaced.
+pub fn claimed_request(tasks: &BackupTasks, task: Task) -> Option<&Request> {
+    let claim = tasks[task].running.as_ref()?;
+    tasks[task].request.as_ref().filter(|request| request.at == claim.requested_at)
+}
+
+/// Makes the changes to the key that are up to this member.
+pub fn advance(tasks: &mut BackupTasks, facts: &Facts<'_>) {
+    let cluster = facts.cluster;
+    let Some(own) = cluster.member(facts.name).filter(|own| own.agent == Some(facts.agent)) else { return };
+    if !cluster.members.values().any(|member| member.supports_pitr) && facts.is_primary {
+        let generation = std::mem::take(tasks).generation;
+        tasks.generation = generation;
+    }
+    // Any member records where the cluster starts from, because a recovery needs no leader.
+    if tasks.history.is_none() && own.supports_pitr {
+        tasks.history = history(cluster);
+    }
+    let is_alive = |claim: &Claim| {
+        let agent = cluster.member(&MemberName::new(&claim.member)).and_then(|member| member.agent);
+        agent.is_some() && agent == AgentId::parse(&claim.agent)
+    };
+    for task in Task::ALL {
+        if tasks[task].running.as_ref().is_some_and(|claim| !is_alive(claim)) {
+            finish(tasks, task, &End::Interrupted, facts.now);
+        }
+    }
+    if tasks.history.is_some() && may_run(Task::Full, cluster, facts.is_primary) {
+        request_for_history(tasks, facts);
+        Task::ALL.into_iter().for_each(|task| follow_schedule(tasks, task, facts));
+    }
+    for task in Task::ALL {
+        if let Some(request) = tasks[task].request.as_ref().filter(|request| may_claim(tasks, task, request, facts)) {
+            let (member, agent, requested_at) = (facts.name.to_string(), facts.agent.to_string(), request.at);
+            let claim = Claim { member, agent, requested_at, started_at: facts.now, step: None, percent: None };
+            tasks[task].running = Some(claim);
+        }
+    }
+}
+
+fn history(cluster: &Cluster) -> Option<History> {
+    let system_id = cluster.system_id()?;
+    let restored = cluster.pitr.as_ref().and_then(|key| key.value.completed.as_ref());
+    let restored_timeline = restored.filter(|pitr| pitr.system_id == system_id).map(|pitr| pitr.timeline.number());
+    Some(History { system_id: system_id.to_string(), restored_timeline })
+}
+
+/// A history or a repository that may have no backup yet gets a full one.
+fn request_for_history(tasks: &mut BackupTasks, facts: &Facts<'_>) {
+    let (Some(known), Some(present)) = (&tasks.history, history(facts.cluster)) else { return };
+    // A lower timeline means only that the DCS has lost the `pitr` key.
+    if known.system_id != present.system_id || known.restored_timeline < present.restored_timeline {
+        tasks.history = Some(present);
+        tasks.keep_until = Some(after(facts.now, KEEP_ABANDONED));
+        tasks[Task::Full].request = Some(Request::new(Reason::NewHistory, facts.now));
+    }
+    if tasks.keep_until > Some(after(facts.now, KEEP_ABANDONED + MAX_SKEW)) {
+        tasks.keep_until = Some(after(facts.now, KEEP_ABANDONED));
+    }
+    if tasks.repository == facts.repository {
+        return;
+    }
+    match (&facts.repository, &mut tasks[Task::Full].request) {
+        (None, request) => drop(request.take_if(|request| request.reason == Reason::First)),
+        (Some(_), Some(request)) if request.retry_at.is_none() => return,
+        (Some(_), request) => *request = Some(Request::new(Reason::First, facts.now)),
+    }
+    tasks.repository.clone_from(&facts.repository);
+}
+
+/// Due times that pass while the task is requested, or while there is no primary, make one request.
+fn follow_schedule(tasks: &mut BackupTasks, task: Task, facts: &Facts<'_>) {
+    let (state, now) = (&mut tasks[task], facts.now);
+    let Some(cron) = facts.schedule.get(task.name()) else {
+        state.schedule = None;
+        return;
+    };
+    match state.schedule.as_ref().filter(|known| known.cron == cron.text() && known.since <= after(now, MAX_SKEW)) {
+        Some(known) if now < known.next => return,
+        Some(_) => state.request.get_or_insert(Request::new(Reason::Schedule, now)).retry_at = None,
+        None => {}
+    }
+    state.schedule = cron.next_after(now).map(|next| Scheduled { cron: cron.text().to_owned(), since: now, next });
+}
+
+fn may_claim(tasks: &BackupTasks, task: Task, request: &Request, facts: &Facts<'_>) -> bool {
+    let is_running = |task: Task| tasks[task].running.is_some();
+    let lacks_backup = tasks[Task::Full].request.as_ref().is_some_and(needs_stanza);
+    let is_held = match task {
+        Task::Full | Task::Diff | Task::Incr => {
+            facts.awaits_restart && request.reason == Reason::First && request.retry_at.is_some()
+        }
+        Task::Expire => {
+            let mut states = facts.cluster.members.values().map(|member| member.state.as_deref());
+            let is_restoring = states.any(|state| state == Some(State::CreatingReplica.text()));
+            is_restoring || is_running(Task::Verify) || tasks.keep_until > Some(facts.now)
+        }
+        Task::Verify => is_running(Task::Verify) || !is_verifier(request, facts),
+    };
+    let waits_for_full = lacks_backup && task != Task::Full && request.reason == Reason::Schedule;
+    let waits_for_retry = request.retry_at.is_some_and(|at| facts.now < at && at <= after(facts.now, MAX_SKEW));
+    // pgBackRest's own lock covers one host only.
+    let is_repository_busy = Task::ALL.into_iter().any(|other| other != Task::Verify && is_running(other));
+    may_run(task, facts.cluster, facts.is_primary)
+        && !(is_held || waits_for_full || waits_for_retry || is_repository_busy)
+}
+
+/// A streaming replica, and for a retry the next one. The leader verifies only if there is none.
+fn is_verifier(request: &Request, facts: &Facts<'_>) -> bool {
+    let is_able = |member: &Member| member.supports_pitr && member.agent.is_some_and(|agent| agent.process != 0);
+    let able = facts.cluster.members.iter().filter(|(_, member)| is_able(member));
+    let chosen = able.clone().find(|(name, _)| Some(name.as_str()) == request.member.as_deref());
+    let mut replicas = able.filter(|(_, member)| member.is_streaming()).cycle();
+    let verifier = chosen.or_else(|| replicas.nth(RETRIES.len().min(request.attempts as usize)));
+    verifier.map_or(facts.is_primary, |(name, _)| name == facts.name)
+}
+
+fn needs_stanza(request: &Request) -> bool {
+    matches!(request.reason, Reason::First | Reason::NewHistory)
+}
+
+/// Releases the task's claim, and records how the attempt ended.
+pub fn finish(tasks: &mut BackupTasks, task: Task, end: &End, now: Wall) {
+    let request = claimed_request(tasks, task).cloned();
+    let (Some(claim), Some(request)) = (tasks[task].running.take(), request) else { return };
+    let attempts = request.attempts.saturating_add(1);
+    let again = |attempts, seconds| Request { attempts, retry_at: Some(after(now, seconds)), ..request.clone() };
+    let (failure, next) = match end {
+        End::Finished(outcome) if outcome.error.is_none() => return succeed(tasks, task, &request, outcome, now),
+        End::Postponed { seconds } => (None, Some(again(request.attempts, *seconds))),
+        // `pg_wal` grows until this succeeds, and an attempt costs little, so it is never given up.
+        End::NoStanza(outcome) if needs_stanza(&request) => {
+            (Some(outcome.clone()), Some(again(1, RETRIES[usize::from(request.attempts > 0)])))
+        }
+        End::Finished(outcome) | End::NoStanza(outcome) => {
+            let delays: &[i64] = if task == Task::Verify { &VERIFY_RETRIES } else { &RETRIES };
+            let delay = delays.get(request.attempts as usize).filter(|_| request.reason != Reason::Operator);
+            (Some(outcome.clone()), delay.map(|seconds| again(attempts, *seconds)))
+        }
+        End::Interrupted if attempts as usize <= RETRIES.len() => (None, Some(again(attempts, 0))),
+        End::Interrupted => {
+            let error = Some(format!("the last of {attempts} attempts was interrupted"));
+            (Some(Outcome { member: claim.member, ended_at: now, seconds: 0, backup: None, detail: None, error }), None)
+        }
+    };
+    let state = &mut tasks[task];
+    (state.last, state.request) = (failure.or(state.last.take()), next);
+}
+
+fn succeed(tasks: &mut BackupTasks, task: Task, request: &Request, outcome: &Outcome, now: Wall) {
+    tasks[task].last_success = Some(outcome.clone());
+    // An old backup that was found for the first one does nothing for a request of today.
+    let is_new = request.reason != Reason::First || outcome.ended_at >= request.at;
+    for satisfied in Task::ALL.into_iter().filter(|other| task == *other || is_new && task.satisfies(*other)) {
+        let state = &mut tasks[satisfied];
+        if state.request.take().is_some() || state.failure().is_some() {
+            state.last = Some(outcome.clone());
+        }
+    }
+    if task.is_backup() && is_new {
+        tasks[Task::Expire].request.get_or_insert(Request::new(Reason::Schedule, now));
+    }
+}
+
+fn after(at: Wall, seconds: i64) -> Wall {
+    Wall::from_micros(at.micros().saturating_add(seconds * 1_000_000))
+}
