@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tamada_api::metrics::{self, Kind, Page};
-use tamada_model::{CheckpointFirst, Cluster, FailoverKind, Job, JobEnd, MemberName, StopMode};
+use tamada_model::{CheckpointFirst, Cluster, FailoverKind, Job, JobEnd, MemberName, StopMode, UpgradePhase};
 use tamada_pgbouncer::{ConsoleError, Finding, Outcome, Pause, PgBouncers};
 use tamada_postgres::{JobHandle, Postgres};
 use tamada_wire::diagnostics::Problem;
@@ -20,10 +20,11 @@ pub fn is_planned(job: &Job, me: &MemberName, cluster: &Cluster, is_shutting_dow
     // Only a stop that hands the lock over reports its shutdown checkpoint.
     let hands_over = stop.mode == StopMode::Fast && stop.report_shutdown;
     let is_switchover = cluster.failover.as_ref().is_some_and(|key| key.value.kind() == FailoverKind::Switchover);
+    let is_upgrade = cluster.upgrade.as_ref().is_some_and(|key| key.value.phase == UpgradePhase::Stopping);
     let mut others = cluster.members.iter().filter(|(name, _)| *name != me);
     let has_successor = others.any(|(_, member)| member.is_running() && !member.tags.nofailover());
     match stop.checkpoint {
-        CheckpointFirst::Yes => hands_over && is_switchover,
+        CheckpointFirst::Yes => hands_over && is_switchover || is_upgrade,
         CheckpointFirst::No => hands_over && is_shutting_down && has_successor,
     }
 }
