@@ -19,23 +19,8 @@ if [ "$(id -u)" != 0 ]; then
   exit
 fi
 
-# Debian 12 has only vip-manager 1, which cannot use etcd v3. This unpacks a newer suite's without adding it to apt.
-unpack_vip_manager() { # DIRECTORY
-  local work options
-  work=$(mktemp -d)
-  mkdir -p "$work/lists/partial"
-  touch "$work/status"
-  say "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian sid main" >"$work/sources.list"
-  options=(-qq -o "Dir::Etc::SourceList=$work/sources.list" -o Dir::Etc::SourceParts=- -o "Dir::Cache=$work"
-    -o "Dir::State::Lists=$work/lists" -o "Dir::State::Status=$work/status" -o APT::Sandbox::User=root)
-  if ! (cd "$work" && apt-get "${options[@]}" update && apt-get "${options[@]}" download vip-manager2); then
-    fail "Could not download vip-manager from Debian. Install version 2 or later, and name it in VIP_MANAGER."
-  fi
-  dpkg -x "$work"/vip-manager2_*.deb "$1"
-  rm -rf "$work"
-}
-
 start_installing_dcs_servers
+find_postgres_majors
 peers=$cache/bench-patroni-4.1.5
 if ! [ -x "$peers/bin/patroni" ]; then
   /usr/bin/python3 -m venv "$peers"
@@ -44,7 +29,10 @@ if ! [ -x "$peers/bin/patroni" ]; then
 fi
 if [ -z "${VIP_MANAGER:-}" ]; then
   VIP_MANAGER=$cache/vip-manager/usr/bin/vip-manager
-  if ! [ -x "$VIP_MANAGER" ]; then unpack_vip_manager "$cache/vip-manager"; fi
+  # Debian 12 has only vip-manager 1, which cannot use etcd v3.
+  if ! [ -x "$VIP_MANAGER" ] && ! unpack_debian sid "$cache/vip-manager" vip-manager2; then
+    fail "Could not download vip-manager from Debian. Install version 2 or later, and name it in VIP_MANAGER."
+  fi
 fi
 if [ -z "${TAMADA:-}" ]; then
   find_cargo
@@ -56,6 +44,7 @@ wait "$dcs_installation"
 programs=(--tamada "$TAMADA" --patroni "$peers/bin/patroni" --vip-manager "$VIP_MANAGER" --pg-bin "$(pg_bin)")
 if [ -n "${TAMADA_TEST_CONSUL_BIN:-}" ]; then programs+=(--consul "$TAMADA_TEST_CONSUL_BIN/consul"); fi
 if [ -n "${TAMADA_TEST_KUBERNETES_BIN:-}" ]; then programs+=(--kubernetes "$TAMADA_TEST_KUBERNETES_BIN"); fi
+if [ -n "${TAMADA_TEST_MAJORS:-}" ]; then programs+=(--majors "$TAMADA_TEST_MAJORS"); fi
 if [ $# = 0 ]; then set -- --publish docs; fi
 output=${CARGO_TARGET_DIR:-target}/bench/$(date +%Y%m%d-%H%M%S)
 say "Results and logs: $output"

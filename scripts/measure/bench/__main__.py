@@ -66,6 +66,7 @@ def parser() -> argparse.ArgumentParser:
     add("--copy-mib", type=positive, default=512, help="size of each COPY (default: %(default)s)")
     add("--connections", type=positive, default=10_000, help="idle connections (default: %(default)s)")
     add("--pg-bin", type=absolute, default="/usr/lib/postgresql/15/bin", metavar="DIR", help="default: %(default)s")
+    add("--majors", type=absolute, metavar="DIR", help="has 15/bin and 18/bin, for the scenario major-upgrade")
     add("--user", default="postgres", help="the servers' user (default: %(default)s)")
     add("--work", type=absolute, default="/var/tmp", metavar="DIR", help="for the data (default: %(default)s)")
     return result
@@ -87,6 +88,8 @@ def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs]) -> dict
     needed: dict[str, str | Path | None] = {"etcd": "etcd", "postgres": settings.pg_bin / "postgres"}
     if "pgbouncer" in scenarios:
         needed["pgbouncer"] = "pgbouncer"
+    if "major-upgrade" in scenarios:
+        needed |= {"pgbouncer": "pgbouncer", "majors": settings.majors and settings.majors / "18/bin/postgres"}
     if System.TAMADA in settings.systems:
         needed["tamada"] = settings.tamada
     if settings.baseline:
@@ -132,6 +135,7 @@ def main() -> int:
         consul=options.consul,
         kubernetes=options.kubernetes,
         pg_bin=options.pg_bin,
+        majors=options.majors,
         user=options.user,
         systems=(System(options.system),) if options.system else tuple(System),
         runs=options.runs,
@@ -142,7 +146,7 @@ def main() -> int:
         copy_mib=options.copy_mib,
         connections=possible_connections(options.connections) if "idle" in scenarios else options.connections,
     )
-    stages = plan.stages(scenarios, settings.systems, dcses, has_baseline=settings.baseline is not None)
+    stages = plan.stages(scenarios, settings.systems, dcses, has_baseline=bool(settings.baseline), runs=settings.runs)
     if not stages:
         sys.exit("the selected scenario has no peer")
     results = Results(options.output, settings, versions(settings, scenarios, dcses))

@@ -3,6 +3,7 @@
 import json
 import shutil
 import ssl
+from collections.abc import Mapping
 from enum import Enum, auto
 from pathlib import Path
 
@@ -19,7 +20,7 @@ from .dcs import Dcs
 from .disks import Disk
 from .job import Environment
 from .model import BenchError, System
-from .network import Host, as_user
+from .network import Command, Host, as_user
 from .waiting import wait_for
 from .web import request
 
@@ -65,7 +66,8 @@ class InitCluster(Cluster):
     def _wal_options(self, host: Host) -> list[dict[str, str]]:
         return [{"waldir": str(self._disk(host) / "wal")}] if self._on_disk is OnDisk.WAL else []
 
-    def bootstrap(self, synchronous_mode: str = "quorum") -> None:
+    def bootstrap(self, synchronous_mode: str = "quorum", sections: Mapping[str, object] | None = None) -> None:
+        """`sections` are added to the file of each member that runs Tamada."""
         if self.system is System.PEER:
             mode = True if synchronous_mode == "on" else synchronous_mode
             self.start(dynamic={"synchronous_mode": mode}, initdb=self._wal_options(self.members[0].host))
@@ -80,6 +82,7 @@ class InitCluster(Cluster):
             # An earlier release writes no synchronous mode.
             self._is_synchronous = "synchronous_mode: quorum" in text
             text = text.replace("synchronous_mode: quorum", f"synchronous_mode: '{synchronous_mode}'")
+            text += "".join(f"{name}: {json.dumps(section)}\n" for name, section in (sections or {}).items())
             self.env.write(f"{member.host.name}.yml", text)
             self.start_member(member)
         self.sql(self.wait_until_healthy(), "create table probe (number bigint)")
@@ -125,8 +128,11 @@ class InitCluster(Cluster):
         wait_for("both replicas are synchronous", lambda: all(map(self.is_synchronous_standby, self.replicas(primary))))
         return primary
 
+    def ctl_command(self, *words: str) -> Command:
+        return [str(self.env.settings.tamada), "ctl", "-c", self.env.network.directory / "n1.yml", *words]
+
     def _ctl(self, *words: str) -> str:
-        return self.app.run([str(self.env.settings.tamada), "ctl", "-c", self.env.network.directory / "n1.yml", *words])
+        return self.app.run(self.ctl_command(*words))
 
     def raft_leader(self) -> Member:
         def find() -> Member | None:

@@ -28,6 +28,8 @@ class Settings:
     # The directory of kube-apiserver and kubectl.
     kubernetes: Path | None
     pg_bin: Path
+    # The directory with 15/bin and 18/bin.
+    majors: Path | None
     user: str
     systems: tuple[System, ...]
     runs: int

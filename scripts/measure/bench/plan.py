@@ -12,6 +12,7 @@ from .scenarios import (
     failover,
     false_failovers,
     idle,
+    major_upgrade,
     outages,
     pgbouncer,
     resources,
@@ -30,14 +31,14 @@ from .scenarios.write_gap import Route
 ROUTING = ("switchover-vip", "switchover-router", "pgbouncer", "silent-host", "vip-overlap", "throughput", "idle")
 WITH_INIT = ("primary-hangs", "standby-stalls", "minority", "saturated", "idle-agent", "commit-latency")
 FAILURES = ("failover", "commit-stall", "dcs-outage")
-SCENARIOS = (*FAILURES, "dcs", "resources", "false-failovers", "scale", *ROUTING, *WITH_INIT)
+SCENARIOS = (*FAILURES, "dcs", "resources", "false-failovers", "scale", *ROUTING, *WITH_INIT, "major-upgrade")
 
 LOAD_TIMINGS = (Timing(1.5, 0.5, 0.5), Timing(3, 1, 1), SHORT_TIMING)
 SHORTEST_TIMINGS = dict.fromkeys(Dcs, Timing(2, 0.5, 0.75)) | {Dcs.EMBEDDED: LOAD_TIMINGS[0]}
 
 
 def stages(
-    scenarios: Collection[str], systems: Collection[System], dcses: Collection[Dcs], *, has_baseline: bool
+    scenarios: Collection[str], systems: Collection[System], dcses: Collection[Dcs], *, has_baseline: bool, runs: int
 ) -> list[list[Job]]:
     """The stages run one after another, and the jobs of a stage at the same time.
 
@@ -65,6 +66,11 @@ def stages(
             planned.append([Job(f"members-{count}-tamada", partial(scale.members, count), in_memory=True)])
         planned.append([Job("clusters-tamada", scale.clusters, in_memory=True)])
     planned += _routing(scenarios, systems) + _with_init(scenarios, systems, has_baseline)
+    if "major-upgrade" in scenarios and System.TAMADA in systems:
+        # Each run needs a new cluster.
+        cases = {database.name: partial(major_upgrade.upgrade, database) for database in major_upgrade.DATABASES}
+        for name, measure in {**cases, "ways-back": partial(major_upgrade.ways_back)}.items():
+            planned += [[Job(f"upgrade-{name}-{run + 1}-tamada", measure)] for run in range(runs)]
     return [stage for stage in planned if stage]
 
 

@@ -187,6 +187,24 @@ def _latency(title: str, metric: str) -> Row:
     return Row(title, "commit-latency-on", metric, "ms", None, "asynchronous", other_case="commit-latency-local")
 
 
+def _upgrade(title: str, database: str) -> list[Row]:
+    case = f"upgrade-{database}"
+    return [
+        Row(f"**{title}**: longest write pause", case, "gap_s", "s", Target(10), summarize=max),
+        Row("failed transactions, in all", case, "failed_transactions", "", ZERO, summarize=sum),
+        Row("commits lost, in all", case, "lost_commits", "", ZERO, summarize=sum),
+    ]
+
+
+MAJOR_UPGRADE = [
+    *_upgrade("100 tables, 100 MiB", "small"),
+    *_upgrade("100 tables, 2 GiB", "large"),
+    Row("**5,000 tables, 20,000 files**: write pause", "upgrade-many-files", "gap_s", "s"),
+    Row("peak memory of an agent", "upgrade-many-files", "peak_rss_mib", "MiB", Target(100), summarize=max),
+    Row("**`--abort`**: until writable", "upgrade-ways-back", "abort_s", "s", Target(5)),
+    Row("**`--rollback`**: until writable", "upgrade-ways-back", "rollback_s", "s", Target(5)),
+]
+
 SECTIONS = {
     "failover": [
         Row("PostgreSQL killed", "postmaster-killed", "gap_s", "s", None, "Patroni"),
@@ -222,5 +240,6 @@ SECTIONS = {
     ],
     "routing": ROUTING,
     "stalls": STALLS,
+    "major-upgrade": MAJOR_UPGRADE,
     "commit-latency": [_latency("`pgbench -c 1`: latency", "ms_1"), _latency("`pgbench -c 4`: latency", "ms_4")],
 }
