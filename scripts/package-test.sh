@@ -28,8 +28,9 @@ as_root scripts/package-test/containers.sh "$dist"
 for scenario in day_two adopt_a_server; do as_root env SCENARIOS=$scenario scripts/package-test/containers.sh "$dist"; done
 
 if conda_program >/dev/null; then
+  as_root env PATH="$PATH" SCENARIOS=backups_and_a_major_upgrade scripts/package-test/containers.sh "$dist"
   conda_install docker-compose-5 docker-compose=5
   as_root scripts/package-test/compose.sh "$dist" "$cache/docker-compose-5/bin/docker-compose"
 else
-  not_tested "micromamba is not installed" "the container image and the Compose example"
+  not_tested "micromamba is not installed" "backups, a major upgrade, the container image and the Compose example"
 fi

@@ -94,6 +94,13 @@ make_a_cluster_with_a_past() {
   settle db1 1
 }
 
+no_commit_is_lost() {
+  quietly app 'systemctl stop client'
+  sql "${container[$leader]}" 'select id from beat' >"$work/rows"
+  if on app 'cut -d " " -f 1 acknowledged' | grep -vxFf "$work/rows"; then fail "These commits are lost."; fi
+  say "  all $(commits) acknowledged commits are there"
+}
+
 day_two() {
   local host verifier="select rolpassword from pg_authid where rolname = 'replicator'" before
   make_a_cluster_with_a_past
@@ -128,10 +135,8 @@ day_two() {
   task 'Check the result' 2
 
   sed -n '/^```sh/,/^```$/p' $day_two_page | grep -v '^```' | diff - "$work/commands-run" || fail "The page has other commands."
-  quietly app 'systemctl stop client; grep switchover notified'
-  sql "${container[$leader]}" 'select id from beat' >"$work/rows"
-  if on app 'cut -d " " -f 1 acknowledged' | grep -vxFf "$work/rows"; then fail "These commits are lost."; fi
-  say "  all $(commits) acknowledged commits are there"
+  quietly app 'grep switchover notified'
+  no_commit_is_lost
 
   # A host that was removed while it was off stays out, and systemd does not restart its agent.
   power_off db4
