@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use crate::cluster::wait;
 use crate::init::hosts::Hosts;
 
-use super::three_members::{NAMES, leader, sql, try_sql, wait_for_phase, wait_for_rows, with_a_past};
+use super::three_members::{NAMES, leader, sql, try_sql, wait_for_phase, wait_for_rows, with_a_past, with_a_past_on};
 
 const UPGRADE: &str = "tamadactl upgrade --to 18 --force";
 
@@ -22,7 +22,17 @@ fn standbys(primary: usize) -> [usize; 2] {
 
 #[test]
 fn three_members_are_upgraded_and_finalized_and_fail_over() {
-    with_a_past(|mut hosts, primary| {
+    upgrade_finalize_and_fail_over(15);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn three_members_go_from_17_to_18() {
+    upgrade_finalize_and_fail_over(17);
+}
+
+fn upgrade_finalize_and_fail_over(from: u32) {
+    with_a_past_on(from, |mut hosts, primary| {
         let [standby, reserve] = standbys(primary);
         let files = [0, 1, 2].map(|host| table_file(&hosts, host));
         eprintln!("{}", hosts.succeeds(standby, UPGRADE));

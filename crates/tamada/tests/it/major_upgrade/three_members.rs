@@ -9,13 +9,17 @@ pub const NAMES: [&str; 3] = ["db1", "db2", "db3"];
 /// Runs a test on three members that have switched over, lost a member for a while, and changed `work_mem` to 7MB. The
 /// table `t` has 1000 rows. The test is given the leader.
 pub fn with_a_past(test: impl FnOnce(Hosts, usize)) {
+    with_a_past_on(15, test);
+}
+
+pub fn with_a_past_on(major: u32, test: impl FnOnce(Hosts, usize)) {
     let majors = std::env::var("TAMADA_TEST_MAJORS").expect("scripts/test-servers.sh sets TAMADA_TEST_MAJORS");
     on_hosts(3, |mut hosts| {
         hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3");
         for (host, name) in NAMES.into_iter().enumerate() {
             hosts.succeeds(host, &format!("cp -r {}/main/{name} .", hosts.home(0).display()));
             let install = hosts.install_command(host, name);
-            hosts.succeeds(host, &install.replace(pg_bin().to_str().unwrap(), &format!("{majors}/15/bin")));
+            hosts.succeeds(host, &install.replace(pg_bin().to_str().unwrap(), &format!("{majors}/{major}/bin")));
             hosts.start(host);
         }
         let first = leader(&hosts, 0, 2);
@@ -25,7 +29,7 @@ pub fn with_a_past(test: impl FnOnce(Hosts, usize)) {
         hosts.cluster.kill_host(first);
         wait("the setting is changed", || hosts.run(second, "tamadactl edit-config --force -p work_mem=7MB").ok());
         hosts.start(first);
-        wait_for_rows(&hosts, first, 15, 1000);
+        wait_for_rows(&hosts, first, major, 1000);
         let leader = leader(&hosts, first, 2);
         test(hosts, leader);
     });
