@@ -102,7 +102,7 @@ fn a_standby_that_cannot_link_is_cloned_and_an_absent_one_keeps_its_data() {
         let [standby, absent] = standbys(primary);
         hosts.cluster.stop(absent);
         leader(&hosts, primary, 1);
-        assert!(hosts.run(primary, UPGRADE).unwrap_err().contains("no way back"));
+        wait("it is refused for want of a reserve", || hosts.run(primary, UPGRADE).unwrap_err().find("no way back"));
         [primary, standby].into_iter().for_each(|host| drop(sql(&hosts, host, "checkpoint")));
         std::fs::remove_file(hosts.cluster.data_dir(standby).join(sql(
             &hosts,

@@ -5,6 +5,8 @@ use crate::init::hosts::Hosts;
 use crate::init::on_hosts;
 
 pub const NAMES: [&str; 3] = ["db1", "db2", "db3"];
+/// Debian's and conda-forge's servers have different default socket directories.
+pub const SOCKETS: &str = "/var/run/postgresql,/tmp";
 
 /// Runs a test on three members that have switched over, lost a member for a while, and changed `work_mem` to 7MB. The
 /// table `t` has 1000 rows. The test is given the leader.
@@ -42,7 +44,8 @@ pub fn leader(hosts: &Hosts, host: usize, standbys: usize) -> usize {
 }
 
 pub fn try_sql(hosts: &Hosts, host: usize, statement: &str) -> Option<String> {
-    hosts.run(host, &format!("psql -AtXq postgres -c \"{statement}\"")).ok().map(|output| output.trim().to_owned())
+    let psql = format!("psql -h {SOCKETS} -AtXq postgres -c \"{statement}\"");
+    hosts.run(host, &psql).ok().map(|output| output.trim().to_owned())
 }
 
 /// Repeats the statement until it succeeds.
