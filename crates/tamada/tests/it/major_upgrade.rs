@@ -3,6 +3,7 @@
 //! `stanza-upgrade` is not run, because the pgBackRest of Debian 12 does not know PostgreSQL 17.
 
 mod command;
+mod interrupted;
 mod operator;
 mod three_members;
 
