@@ -44,6 +44,7 @@ pub fn parse(line: &str, fixture: &mut Fixture) {
             ("for", seconds) => {
                 state.phase = Some((1, phase, (fixture.now - Duration::from_secs(seconds.parse().unwrap())).mono));
             }
+            ("no", "reserve") => upgrade.reserve = None,
             ("job", "failed") => state.job_error = Some(error()),
             ("check", "done") => {
                 let task = UpgradeTask::Check { plan: plan(), is_leader: false };

@@ -28,6 +28,8 @@ pub enum UpgradeRefusal {
     ReserveConfirmsCommits(MemberName),
     NoWayBack,
     NoReserve,
+    /// The reserve may have the only data that works.
+    NoNewPrimary,
     ReserveAbsent(MemberName),
     WrongPhase(UpgradePhase),
     /// The request names an upgrade that is not the latest one.
@@ -66,6 +68,10 @@ impl fmt::Display for UpgradeRefusal {
                  hours; take one, or accept that with --without-backup",
             ),
             Self::NoReserve => f.write_str("the upgrade has kept no reserve; only a backup leads back"),
+            Self::NoNewPrimary => f.write_str(
+                "no primary runs the new version, and finalizing would remove the way back; repair that first, or use \
+                 upgrade --rollback",
+            ),
             Self::ReserveAbsent(member) => write!(f, "the reserve {member} has no member key; start its agent"),
             Self::WrongPhase(phase) => {
                 let hint = match phase {
@@ -104,9 +110,15 @@ pub fn next_upgrade(
         UpgradeRequest::Abort { id } => advance(*id, UpgradePhase::can_be_aborted, UpgradePhase::Aborted),
         UpgradeRequest::Rollback { id } => roll_back(named(*id)?, cluster, settings, now),
         UpgradeRequest::Finalize { id } => {
-            advance(*id, |phase| phase == UpgradePhase::Completed, UpgradePhase::Finalized)
+            let next = advance(*id, |phase| phase == UpgradePhase::Completed, UpgradePhase::Finalized)?;
+            let is_safe = cluster.upgrade_reserve().is_none() || has_primary(cluster);
+            is_safe.then_some(next).ok_or(UpgradeRefusal::NoNewPrimary)
         }
     }
+}
+
+fn has_primary(cluster: &Cluster) -> bool {
+    cluster.leader_member().is_some_and(|leader| leader.is_running() && leader.role == Some(Role::Primary))
 }
 
 /// What keeps the agents from stopping the cluster. If it comes up before the commit, they abort.
@@ -135,8 +147,7 @@ fn start(request: &UpgradeStart, cluster: &Cluster, settings: &Settings, now: Wa
     obstacle(cluster, settings)
         .or(cluster.failover.as_ref().map(|_| UpgradeRefusal::LeaderChange))
         .map_or(Ok(()), Err)?;
-    let is_primary = |member: &Member| member.is_running() && member.role == Some(Role::Primary);
-    let leads = cluster.leader_name() == Some(leader) && cluster.leader_member().is_some_and(is_primary);
+    let leads = cluster.leader_name() == Some(leader) && has_primary(cluster);
     let old_system_id =
         cluster.system_id().filter(|_| leads).ok_or_else(|| UpgradeRefusal::NotThePrimary(leader.clone()))?;
     if let Some((name, _)) = standbys(cluster).find(|(_, member)| !member.is_streaming() && !member.tags.nostream()) {
@@ -257,6 +268,14 @@ mod tests {
     fn a_start_spares_the_synchronous_standby_and_remembers_retired_data() {
         let upgrade = start(&[THIRD, "sync: a with c", "upgrade: finalized"]).unwrap();
         assert_eq!((upgrade.plan.id, upgrade.reserve, upgrade.retired.len()), (2, Some("b".into()), 1));
+    }
+
+    #[test]
+    fn the_reserve_is_given_up_only_while_the_new_version_serves() {
+        let refusal = |leader, key| request(&UpgradeRequest::Finalize { id: 1 }, &[leader, key]).err();
+        assert_eq!(refusal("member a: primary", "upgrade: completed"), None);
+        assert_eq!(refusal("member a: stopped", "upgrade: completed"), Some(UpgradeRefusal::NoNewPrimary));
+        assert_eq!(refusal("member a: stopped", "upgrade: finalized"), None);
     }
 
     #[test]

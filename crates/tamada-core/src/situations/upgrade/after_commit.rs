@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, Live, MemberName, Operation, Status, SyncState, SynchronousMode, SystemId, UpgradePhase, UpgradeTask,
+    Cluster, Live, MemberName, Operation, Status, SyncState, SynchronousMode, SystemId, UpgradePhase, UpgradeStep,
+    UpgradeTask,
 };
 
 use crate::rules::upgrade::{awaited_standbys, linked_standbys};
@@ -23,16 +24,24 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// All members that have the new data are equal, and none has started it, so any of them may take a free lock. If
-/// none does, the reserve's data still has every commit.
+/// none does, the old data still has every commit.
 pub fn committed(view: &View<'_>, cluster: &Cluster, key: &Key) -> Step {
     let may_lead = view.has_lock() || !view.me.tags.nofailover();
     if let Some(id) = key.value.new_system_id.filter(|id| may_lead && view.system_id() == Some(*id)) {
         return take_over(view, cluster, key, id, UpgradePhase::Starting);
     }
-    stop(view).unwrap_or_else(|| match is_reserve(view, key) && cluster.is_unlocked() && is_overdue(view) {
-        true => enter_with_error(view, key, UpgradePhase::RollingBack, "no member can lead with the new data".into()),
-        false => wait(key),
-    })
+    if let Some(step) = stop(view) {
+        return step;
+    }
+    // A standby that has stopped at the shutdown checkpoint and could not link is as good as a reserve.
+    let mut key = key.clone();
+    if may_lead && key.value.step_of(&view.me.name) == Some(UpgradeStep::Stopped) {
+        key.value.reserve.get_or_insert_with(|| view.me.name.clone());
+    }
+    match is_reserve(view, &key) && cluster.is_unlocked() && is_overdue(view) {
+        true => enter_with_error(view, &key, UpgradePhase::RollingBack, "no member can lead with the new data".into()),
+        false => wait(&key),
+    }
 }
 
 fn is_reserve(view: &View<'_>, key: &Key) -> bool {
@@ -124,9 +133,12 @@ pub fn finishing(view: &View<'_>, key: &Key) -> Option<Step> {
 /// Nothing is changed in this phase, so the new version starts again if the reserve does not take over.
 pub fn stopping_for_rollback(view: &View<'_>, cluster: &Cluster, key: &Key) -> Step {
     let upgrade = &key.value;
-    let is_reserve_absent = upgrade.reserve.as_ref().is_none_or(|reserve| cluster.member(reserve).is_none());
-    if (is_reserve_absent || is_overdue(view)) && (view.has_lock() || !view.is_primary() && !view.is_promoting()) {
-        let cause = if is_reserve_absent { "is absent" } else { "could not take over in time" };
+    let cause = match upgrade.reserve.as_ref().filter(|reserve| cluster.member(reserve).is_some()) {
+        None => Some("is absent"),
+        Some(reserve) if *reserve == view.me.name && !is_reserve(view, key) => Some("cannot read its old data"),
+        Some(_) => is_overdue(view).then_some("could not take over in time"),
+    };
+    if let Some(cause) = cause.filter(|_| view.has_lock() || !view.is_primary() && !view.is_promoting()) {
         let error = format!("the rollback was given up, because the reserve {cause}");
         return enter_with_error(view, key, UpgradePhase::Completed, error);
     }
