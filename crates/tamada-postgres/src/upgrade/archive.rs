@@ -19,6 +19,11 @@ fn separates_versions(command: &str) -> bool {
         || command.contains("cat PG_VERSION")
 }
 
+/// The verb `archive-push` is no sign of it: pg_probackup has the same.
+fn runs_pgbackrest(command: &str) -> bool {
+    command.contains("pgbackrest") || command.contains("--stanza")
+}
+
 impl Postgres {
     /// Returns pgBackRest's program, if the member uses it.
     pub(super) async fn check_archive_commands(&self, warnings: &mut Vec<String>) -> Result<Option<PathBuf>, PgError> {
@@ -35,7 +40,7 @@ impl Postgres {
         }
         let mut program = config.pgbackrest.as_ref().map(|pgbackrest| pgbackrest.program.clone());
         for (name, command) in commands.into_iter().filter_map(|(name, command)| Some((name, command?))) {
-            if !["pgbackrest", "archive-push", "archive-get"].iter().any(|word| command.contains(word)) {
+            if !runs_pgbackrest(&command) {
                 if separates_versions(&command) {
                     continue;
                 }
@@ -72,5 +77,16 @@ impl Trial<'_> {
             ))),
             Err(error) => Ok(Some(format!("pgBackRest may not support PostgreSQL {to}: {}", error.with_causes()))),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_archiver_is_not_taken_for_pgbackrest() {
+        assert!(runs_pgbackrest("/opt/wrapper --stanza=main archive-push %p"));
+        assert!(!runs_pgbackrest("pg_probackup archive-push -B /backups --instance main --wal-file-name=%f"));
     }
 }

@@ -16,6 +16,15 @@ use crate::{CancelToken, PgError, Postgres, setup};
 const PROGRAMS: [&str; 7] = ["pg_upgrade", "pg_resetwal", "pg_dump", "pg_dumpall", "pg_restore", "psql", "vacuumdb"];
 const EMPTY_CLUSTER_BYTES: u64 = 32 << 20;
 const SLOTS: &str = "SELECT slot_name FROM pg_replication_slots s WHERE slot_type = 'logical' AND NOT temporary";
+/// The tables that have pages, and the sequences that belong to no table.
+const UNLOGGED: &str = "SELECT format('%I.%s', current_database(), oid::regclass) FROM pg_class c \
+    WHERE CASE WHEN relpersistence <> 'u' THEN false WHEN relkind = 'r' THEN pg_relation_size(oid) > 0 \
+    ELSE relkind = 'S' AND NOT EXISTS (SELECT FROM pg_depend \
+    WHERE classid = c.tableoid AND objid = c.oid AND deptype IN ('a', 'i')) END ORDER BY relpages DESC, 1";
+const ARCHIVE_BACKLOG: &str = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready' \
+    AND current_setting('archive_command') NOT IN ('', '(disabled)') HAVING count(*) > 16";
+const REPLAY: &str = "SELECT pg_is_wal_replay_paused(), current_setting('recovery_min_apply_delay') <> '0' \
+    OR coalesce(pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn(), 0) > pg_size_bytes('256MB')";
 
 impl Postgres {
     pub(super) async fn check_upgrade(
@@ -56,6 +65,8 @@ impl Postgres {
         let inventory = self.inventory().await?;
         if is_leader {
             self.check_primary(&plan, &inventory, &mut warnings).await?;
+        } else {
+            warnings.extend(self.check_replay().await?);
         }
         let mut marker = self.files(move |config| Marker::begin(config, &plan)).await?;
         marker.install_user = Some(inventory.install_user.clone());
@@ -147,7 +158,8 @@ impl Postgres {
                 "repair archiving first; it fails for",
             ),
         ];
-        let mut notes = Vec::new();
+        let backlog = "the pause lasts longer than estimated, until this many WAL files are archived";
+        let mut notes = vec![(ARCHIVE_BACKLOG.to_owned(), backlog)];
         if plan.from >= PgMajor::of(17) {
             obstacles.push((format!("{SLOTS} AND invalidation_reason IS NOT NULL"), "drop the invalid logical slots"));
             let idle = "the upgrade is aborted if changes are unread in these logical slots, which have no consumer";
@@ -172,10 +184,30 @@ impl Postgres {
                 }
             }
         }
-        if inventory.unlogged_tables > 0 {
-            warnings.push(format!("unlogged tables ({}) are emptied, as in a switchover", inventory.unlogged_tables));
+        // `pg_upgrade` keeps them, but the new primary begins as a standby.
+        let mut unlogged = Vec::new();
+        for database in &inventory.databases {
+            unlogged.extend(names(&mut self.upgrade_session(Some(database)).await?, UNLOGGED).await?);
+        }
+        if !unlogged.is_empty() {
+            warnings.push(format!(
+                "these unlogged relations ({}) lose their contents, unless you first alter them with SET LOGGED: {}",
+                unlogged.len(),
+                list(&unlogged)
+            ));
         }
         Ok(())
+    }
+
+    /// A standby can stream, and yet not reach the shutdown checkpoint. That must not show only after writes have stopped.
+    async fn check_replay(&self) -> Result<Option<String>, PgError> {
+        let replay = self.upgrade_session(None).await?.query_row(REPLAY).await?;
+        if replay.boolean(0) {
+            return Err(refused("replay is paused: resume it with SELECT pg_wal_replay_resume()"));
+        }
+        let late = "replay is delayed or far behind; unless it catches up during the pause, this member's data is \
+                    replaced by a clone, or the upgrade is aborted";
+        Ok(replay.boolean(1).then(|| late.to_owned()))
     }
 }
 

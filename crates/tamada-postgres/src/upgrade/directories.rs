@@ -118,7 +118,9 @@ impl Marker {
             }
             check_absent(&self.aside(directory))?;
         }
-        for directory in self.external().map(PathBuf::as_path).chain(data_dir.parent()) {
+        // A directory that gets another parent must be writable itself, which root's directory of certificates is not.
+        let moved = inside.iter().filter(|path| tree::is_directory(path));
+        for directory in self.external().chain(moved).map(PathBuf::as_path).chain(data_dir.parent()) {
             rustix::fs::access(directory, rustix::fs::Access::WRITE_OK)
                 .map_err(|error| PgError::file("the upgrade needs to write in", directory)(error.into()))?;
         }
@@ -228,6 +230,10 @@ impl Marker {
 
     /// Removes whichever cluster is not the data directory, and the marker last.
     pub fn remove(&self) -> Result<(), PgError> {
+        // A linked data directory may have been pointed at one of the two clusters by hand.
+        if tree::resolved(&self.path.with_extension("")).starts_with(self.work_dir()) {
+            return obstacle(&self.work_dir(), "is not removed, because the data directory lies in it: move that out");
+        }
         match self.local.stage {
             UpgradeStage::Preparing => {}
             // The operator has put the new version in place, so the tablespaces' new files are in use.
@@ -313,6 +319,29 @@ mod tests {
                 ["data real space wal", "PG_VERSION global log pg_wal", "other summaries", "PG_14_1 PG_18_1"];
             assert_eq!(["", "data", "data/pg_wal", "space"].map(names), expected);
         }
+    }
+
+    #[test]
+    fn a_directory_that_cannot_be_moved_is_found_before_the_exchange() {
+        let directory = TempDir::new("unmovable");
+        let config = old_cluster(directory.path());
+        let certificates = config.data_dir.join("ssl");
+        DirBuilder::new().mode(0o500).create(&certificates).unwrap();
+        let begun = Marker::begin(&config, &PLAN());
+        // Only root can move it.
+        assert_eq!(begun.is_ok(), fs::rename(&certificates, directory.path().join("ssl")).is_ok(), "{begun:?}");
+    }
+
+    #[test]
+    fn the_cluster_in_use_is_never_removed() {
+        let directory = TempDir::new("in-use");
+        let config = old_cluster(directory.path());
+        let mut marker = Marker::begin(&config, &PLAN()).unwrap();
+        marker.local.stage = UpgradeStage::Built;
+        write(&marker.new_dir(), "PG_VERSION global/pg_control", "18");
+        fs::remove_file(&config.data_dir).unwrap();
+        tree::link(&marker.new_dir(), &config.data_dir).unwrap();
+        assert!(marker.remove().is_err() && config.data_dir.join(CONTROL).exists());
     }
 
     #[test]

@@ -19,8 +19,7 @@ const CLUSTER: &str = "SELECT to_jsonb(d), pg_encoding_to_char(encoding), pg_get
 const LIBRARIES: &str =
     "SELECT probin FROM pg_proc WHERE prolang = 13 AND oid >= 16384 AND probin IS NOT NULL GROUP BY 1";
 const SIZES: &str = "SELECT (SELECT sum(pg_total_relation_size(oid)) FROM pg_class \
-    WHERE relkind = 'r' AND oid < 16384 AND relname <> 'pg_largeobject') + 8192 * count(*), \
-    count(*) FILTER (WHERE relpersistence = 'u' AND relkind = 'r') FROM pg_class";
+    WHERE relkind = 'r' AND oid < 16384 AND relname <> 'pg_largeobject') + 8192 * count(*) FROM pg_class";
 
 #[derive(Default)]
 pub(super) struct Inventory {
@@ -33,7 +32,6 @@ pub(super) struct Inventory {
     pub extensions: BTreeSet<(String, String)>,
     /// The size of the catalogs, and of the relations when they are empty.
     pub schema_bytes: u64,
-    pub unlogged_tables: u64,
     pub segment_bytes: u64,
     pub hba_file: String,
     template0: Value,
@@ -83,9 +81,7 @@ impl Postgres {
                 .extend(names(client, LIBRARIES).await?.into_iter().map(|name| (name, database.clone())));
             let extensions = rows(client, "SELECT extname, extversion FROM pg_extension").await?;
             inventory.extensions.extend(extensions.iter().map(|row| (row.text(0), row.text(1))));
-            let sizes = client.query_row(SIZES).await?;
-            inventory.schema_bytes += sizes.number(0).unwrap_or(0);
-            inventory.unlogged_tables += sizes.number(1).unwrap_or(0);
+            inventory.schema_bytes += client.query_row(SIZES).await?.number(0).unwrap_or(0);
         }
         Ok(inventory)
     }

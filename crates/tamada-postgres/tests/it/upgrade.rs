@@ -41,7 +41,8 @@ async fn leader(plan: UpgradePlan, change: impl FnOnce(&mut PostgresConfig, &Pat
     node.sql("ALTER SYSTEM SET work_mem = '5MB'").await;
     node.sql(
         "CREATE TABLE t (n int PRIMARY KEY) TABLESPACE space; INSERT INTO t SELECT generate_series(1, 1000);
-         CREATE UNLOGGED TABLE u AS TABLE t; CREATE EXTENSION pg_stat_statements; SELECT lo_create(1)",
+         CREATE UNLOGGED TABLE u AS TABLE t; CREATE EXTENSION pg_stat_statements; SELECT lo_create(1);
+         CREATE UNLOGGED TABLE empty (n serial); CREATE UNLOGGED SEQUENCE v",
     )
     .await;
     Some(node)
@@ -94,8 +95,15 @@ async fn stop(node: &Node) {
 
 /// Takes both members to `Built`.
 async fn build(a: &Node, b: &Node, plan: UpgradePlan) {
+    b.sql("SELECT pg_wal_replay_pause()").await;
+    assert!(Box::pin(check(b, plan)).await.unwrap_err().contains("replay is paused"));
+    b.sql("SELECT pg_wal_replay_resume()").await;
     let (of_leader, of_standby) = tokio::join!(check(a, plan), check(b, plan));
-    assert!(of_leader.unwrap().estimate.is_some() && of_standby.unwrap().warnings.is_empty());
+    let UpgradeCheck { estimate, warnings } = of_leader.unwrap();
+    assert!(estimate.is_some() && of_standby.unwrap().warnings.is_empty());
+    for part in ["unlogged relations (2)", "postgres.public.u", "postgres.public.v"] {
+        assert!(warnings.concat().contains(part), "{warnings:?}");
+    }
     stop(a).await;
     job(a, UpgradeJob::Run { plan }).await;
     b.until("it has replayed all", |facts| facts.probe.live().is_some_and(|live| !live.has_unreplayed_wal())).await;
