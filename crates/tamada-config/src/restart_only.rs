@@ -6,8 +6,8 @@
 use std::fmt;
 
 use serde_json::Value;
-use tamada_model::Document;
 use tamada_model::document::same;
+use tamada_model::{Document, bin_dir};
 
 use crate::path::{at, remove, set};
 use crate::rows::{self, Kind, Layer, Row, TakesEffect};
@@ -55,12 +55,19 @@ impl StartValues {
         !same(value(&self.0), value(effective))
     }
 
+    /// `{major}` in place of the version names the same programs, so a reload applies it.
+    fn only_adds_placeholder(&self, effective: &Document, row: &Row) -> bool {
+        let text = |document| at(document, row.path).and_then(Value::as_str);
+        let general = text(&self.0).filter(|_| row.kind == Kind::BinDir).and_then(bin_dir::generalize);
+        general.is_some_and(|(general, _)| text(effective) == Some(general.as_str()))
+    }
+
     /// Names each setting that differs from its value at start, and puts the local ones back.
     pub(crate) fn restore(&self, effective: &mut Document, warnings: &mut Vec<String>) {
         let changed: Vec<_> = restart_rows().filter(|row| self.differs(effective, row)).collect();
         let reloaded = self.reloadable_dcs_values(effective);
         for row in changed {
-            if row.kind != Kind::Section {
+            if row.kind != Kind::Section && !self.only_adds_placeholder(effective, row) {
                 warnings.push(format!("{} has changed; the change takes effect when the agent is restarted", row.path));
             }
             match at(&self.0, row.path) {

@@ -141,9 +141,7 @@ impl HostFile {
     fn generalize_bin_dir(&mut self) {
         if let Some(text) = with_placeholder(&self.text, true) {
             self.text = text;
-            let change =
-                "Put {major} into postgresql.bin_dir, for `tamadactl upgrade`. It applies at the agent's next start.";
-            self.changes.push(change.to_owned());
+            self.changes.push("Put {major} into postgresql.bin_dir, for `tamadactl upgrade`.".to_owned());
         }
     }
 

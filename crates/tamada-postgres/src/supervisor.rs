@@ -335,6 +335,7 @@ impl Postgres {
     }
 
     pub(crate) fn replace_config(&self, config: PostgresConfig) {
+        self.tools().accept_placeholder(&config.bin_dir);
         *self.0.config.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(config);
     }
 

@@ -42,7 +42,7 @@ impl Tool {
 /// Clones share the selected version.
 #[derive(Clone)]
 pub(crate) struct Tools {
-    bin_dir: PathBuf,
+    bin_dir: Arc<Mutex<PathBuf>>,
     names: BTreeMap<String, String>,
     selected: Arc<Mutex<Selected>>,
 }
@@ -57,7 +57,11 @@ struct Selected {
 
 impl Tools {
     pub fn new(config: &PostgresConfig) -> Self {
-        Self { bin_dir: config.bin_dir.clone(), names: config.bin_names.clone(), selected: Arc::default() }
+        Self {
+            bin_dir: Arc::new(config.bin_dir.clone().into()),
+            names: config.bin_names.clone(),
+            selected: Arc::default(),
+        }
     }
 
     /// The programs that an agent would start with. It may read the data directory.
@@ -70,7 +74,7 @@ impl Tools {
     /// The version to use while there is no data.
     pub fn installed(&self, config: &PostgresConfig) -> Option<PgMajor> {
         let has_server = |directory: &Path| can_run(&directory.join(self.file_name(Tool::Postgres)));
-        self.follows_data().then(|| bin_dir::installed(&self.bin_dir, config.bootstrap.major, has_server))?
+        self.follows_data().then(|| bin_dir::installed(&self.bin_dir(), config.bootstrap.major, has_server))?
     }
 
     /// The programs of one version, whatever is selected here later.
@@ -78,8 +82,20 @@ impl Tools {
         Self { selected: Arc::new(Mutex::new(Selected { major: major.into(), ..Selected::default() })), ..self.clone() }
     }
 
+    fn bin_dir(&self) -> PathBuf {
+        self.bin_dir.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// A running agent accepts one change of `bin_dir`: `{major}` in place of the version, which leaves the programs as
+    /// they are.
+    pub fn accept_placeholder(&self, configured: &Path) {
+        if bin_dir::fill(configured, self.major()) == self.bin_dir() {
+            *self.bin_dir.lock().unwrap_or_else(PoisonError::into_inner) = configured.to_owned();
+        }
+    }
+
     pub fn follows_data(&self) -> bool {
-        bin_dir::has_placeholder(&self.bin_dir)
+        bin_dir::has_placeholder(&self.bin_dir())
     }
 
     /// Returns whether the programs have changed.
@@ -104,7 +120,7 @@ impl Tools {
     }
 
     pub fn directory(&self) -> PathBuf {
-        self.selected().major.map_or_else(|| self.bin_dir.clone(), |major| bin_dir::fill(&self.bin_dir, major))
+        self.selected().major.map_or_else(|| self.bin_dir(), |major| bin_dir::fill(&self.bin_dir(), major))
     }
 
     pub fn file_name(&self, tool: Tool) -> &str {
@@ -118,7 +134,7 @@ impl Tools {
 
     /// The directory, or `PATH`, for messages.
     pub fn location(&self) -> String {
-        if self.bin_dir.as_os_str().is_empty() { "PATH".to_owned() } else { self.directory().display().to_string() }
+        if self.bin_dir().as_os_str().is_empty() { "PATH".to_owned() } else { self.directory().display().to_string() }
     }
 
     /// Whether the program is there and may be executed.
@@ -147,4 +163,21 @@ pub(crate) fn locate(program: &Path) -> Option<PathBuf> {
 
 fn is_executable(path: &Path) -> bool {
     path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reload_can_add_the_placeholder_but_not_change_the_programs() {
+        let config = PostgresConfig { bin_dir: "/pg/15/bin/".into(), ..crate::testing::config() };
+        let tools = Tools::new(&config).of(PgMajor::of(15));
+        for (configured, of_18) in
+            [("/other/{major}/bin", "/pg/15/bin"), ("/pg/{major}/bin", "/pg/18/bin"), ("/pg/15/bin", "/pg/18/bin")]
+        {
+            tools.accept_placeholder(configured.as_ref());
+            assert_eq!(tools.of(PgMajor::of(18)).directory(), Path::new(of_18));
+        }
+    }
 }

@@ -102,8 +102,8 @@ impl Postgres {
     async fn check_new_programs(&self, to: PgMajor) -> Result<(), PgError> {
         if !self.tools().follows_data() {
             return Err(refused(format!(
-                "postgresql.bin_dir ({}) has no {{major}}: write it like /usr/lib/postgresql/{{major}}/bin, or run \
-                 `tamada init migrate`, and restart the agent",
+                "postgresql.bin_dir ({}) has no {{major}}: run `tamada init migrate`, or write it like \
+                 /usr/lib/postgresql/{{major}}/bin and restart the agent",
                 self.tools().location()
             )));
         }

@@ -153,6 +153,9 @@ fn a_released_cluster_is_migrated_while_it_serves_and_then_extended() {
         hosts.succeeds(0, "cmp old etc/tamada.yml.before-migrate.1 && grep 'by hand' etc/tamada.yml");
         if let Some((general, _)) = tamada_model::bin_dir::generalize(&crate::cluster::pg_bin().to_string_lossy()) {
             prints(&hosts, 0, "grep bin_dir etc/tamada.yml", &general);
+            let findings = hosts.run(0, "tamadactl doctor").unwrap_or_else(|findings| findings);
+            assert!(!findings.contains("bin_dir"), "{findings}");
+            refused(&hosts, "tamadactl upgrade --to 99 --check", "99 is not installed");
         }
         prints(&hosts, 0, "tamadactl show-config --effective db1", "backup.pgbackrest.config = /dev/null");
         assert!(!hosts.succeeds(0, "tamadactl hba list").contains("10.0.0.1"));
