@@ -190,6 +190,10 @@ impl Postgres {
         let mut failing: Option<Watch> = None;
         let (mut pause, mut failures) = (FIRST_RETRY, 0_usize);
         loop {
+            let current = self.kept_wal_places();
+            if !current.is_empty() && !current.iter().any(|own| own == place) {
+                return tracing::warn!("the WAL in {} stays unarchived: the system ID has changed", place.display());
+            }
             let directory = place.to_owned();
             let Ok(files) = self.files(move |_| Ok(list_or_remove(&directory))).await else {
                 // The disk hangs. The next probe tries again.
