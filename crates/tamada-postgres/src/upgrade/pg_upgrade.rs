@@ -89,6 +89,12 @@ impl Postgres {
     }
 }
 
+/// pg_restore names the object in a line of its own. Sessions are terminated after every failure.
+fn names_cause(line: &str) -> bool {
+    ["ERROR: ", "FATAL: ", "from TOC entry"].iter().any(|sign| line.contains(sign))
+        && !line.contains("terminating connection")
+}
+
 /// Adds the objects and errors that a program has written to files, which are about to be removed.
 pub(super) fn with_reports(error: PgError, directories: &[PathBuf]) -> PgError {
     let PgError::Exited { tool, code, detail } = error else { return error };
@@ -98,7 +104,7 @@ pub(super) fn with_reports(error: PgError, directories: &[PathBuf]) -> PgError {
         let Ok(file) = fs::File::open(&path) else { continue };
         let is_list = tree::name(&path).ends_with(".txt");
         let all = std::io::BufRead::lines(std::io::BufReader::new(file)).map_while(Result::ok);
-        lines.extend(all.filter(|line| is_list || line.contains("ERROR: ") || line.contains("FATAL: ")).take(20));
+        lines.extend(all.filter(|line| is_list || names_cause(line)).take(20));
     }
     let detail = format!("{detail} {}", quote(lines.iter().map(String::as_str))).trim_end().to_owned();
     PgError::Exited { tool, code, detail }
