@@ -42,7 +42,7 @@ async fn leader(plan: UpgradePlan, change: impl FnOnce(&mut PostgresConfig, &Pat
     node.sql(
         "CREATE TABLE t (n int PRIMARY KEY) TABLESPACE space; INSERT INTO t SELECT generate_series(1, 1000);
          CREATE UNLOGGED TABLE u AS TABLE t; CREATE EXTENSION pg_stat_statements; SELECT lo_create(1);
-         CREATE UNLOGGED TABLE empty (n serial); CREATE UNLOGGED SEQUENCE v",
+         CREATE UNLOGGED TABLE empty (n serial); CREATE UNLOGGED SEQUENCE w",
     )
     .await;
     Some(node)
@@ -101,7 +101,7 @@ async fn build(a: &Node, b: &Node, plan: UpgradePlan) {
     let (of_leader, of_standby) = tokio::join!(check(a, plan), check(b, plan));
     let UpgradeCheck { estimate, warnings } = of_leader.unwrap();
     assert!(estimate.is_some() && of_standby.unwrap().warnings.is_empty());
-    for part in ["unlogged relations (2)", "postgres.public.u", "postgres.public.v"] {
+    for part in ["unlogged relations (2)", "postgres.public.u", "postgres.public.w"] {
         assert!(warnings.concat().contains(part), "{warnings:?}");
     }
     stop(a).await;
