@@ -120,6 +120,8 @@ impl RestoredCopy {
 
     /// Starts the complete copy that an earlier agent has left.
     pub async fn restart(&mut self, cancel: &CancelToken) -> Result<(), PgError> {
+        // The member may have been upgraded since the restore.
+        self.own.reread_version().await?;
         let progress = watch::Sender::default();
         self.space_guard(cancel).run(self.start(ReplayEnd::Target, &progress)).await.map(drop)
     }

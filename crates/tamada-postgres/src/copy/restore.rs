@@ -56,6 +56,8 @@ impl RestoredCopy {
         self.run_restore(self.restore_command(plan, &manifest)?, progress).await?;
         let directory = self.directory.clone();
         self.own.files(move |config| detach(&config.data_dir, &directory)).await?;
+        // The reserve of a major upgrade has another version than the backup.
+        self.own.reread_version().await?;
         if let Some(text) = archived.substitute(plan.timeline) {
             self.write(self.own.data_dir().join("pg_wal").join(history::file_name(plan.timeline)), text).await?;
         }

@@ -102,7 +102,7 @@ impl Postgres {
         self.fill_directory("running", CopyMethod::Tool, &destinations, command, finish, handle).await?.into_result()
     }
 
-    pub(super) async fn reread_version(&self) -> Result<(), PgError> {
+    pub(crate) async fn reread_version(&self) -> Result<(), PgError> {
         self.forget_data();
         let major = self.files(|config| Ok(data_dir::major(&config.data_dir))).await?;
         self.set_data_major(major);
