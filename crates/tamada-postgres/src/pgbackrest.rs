@@ -21,6 +21,7 @@ use tamada_net::clock::Deadline;
 use crate::process::{child, pasteable};
 use crate::{PgError, Postgres};
 pub(crate) use archive::ArchivedHistory;
+pub(crate) use backup::cover_all_wal;
 pub(crate) use config_file::managed;
 pub(crate) use manifest::Manifest;
 pub use trial::{TrialError, TrialResult};
@@ -53,8 +54,9 @@ impl Postgres {
     /// The backups and the archived segments. Unlike the search for the last commit, this needs no data directory.
     pub(crate) async fn catalog_without_tails(&self) -> Result<Catalog, PgError> {
         self.write_pgbackrest_config().await?;
-        let repository = Repository { config: self.pgbackrest()?, deadline: Deadline::after(TIMEOUT) };
+        let mut repository = Repository { config: self.pgbackrest()?, deadline: Deadline::after(TIMEOUT) };
         let (mut catalog, archive_id) = info::parse(&repository.json(&["info"]).await?, &repository.config.stanza)?;
+        repository.config.repo = Some(catalog.repo);
         archive::read(&repository, &archive_id, &mut catalog).await?;
         Ok(catalog)
     }

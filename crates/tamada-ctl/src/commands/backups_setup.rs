@@ -11,6 +11,7 @@ use tamada_config::backup_repository::{set_up, url};
 use tamada_config::secrets::{Entry, Keys, Name, Sealed};
 use tamada_model::{CatalogDepth, Member, MemberName, RepositoryUrl};
 use tamada_net::clock::Deadline;
+use tamada_wire::backup_tasks::{BackupTasks, Reason, Task};
 use tamada_wire::backup_trial::{BACKUP_TRIAL_PATH, TrialRequest, TrialResponse};
 
 use super::{backups, hba, reload, restart};
@@ -43,12 +44,12 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let named = ctx.read(&scope, ctx.group_or_own(args)).await?;
     let before = url(&named.config_in_force());
     let repository = given.or(before.clone());
-    check_cluster(&named, repository != before)?;
+    let is_new = repository != before;
+    check_cluster(&named, is_new)?;
     let keys = s3_keys(ctx, args, repository.as_ref()).await?;
     let trials = try_on_members(ctx, &named, repository.as_ref(), keys.as_ref()).await?;
-    let is_moved = before.is_some() && repository != before;
     let needs_restart = trials.values().any(|trial| trial.needs_restart);
-    if let Some(before) = before.filter(|_| is_moved) {
+    if let Some(before) = before.filter(|_| is_new) {
         let question = format!("The backups in {before} stay there, but will no longer be used. Continue?");
         selection::confirm(ctx, args, &question, "Aborted; nothing was changed").await?;
     }
@@ -60,14 +61,18 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         secrets::change(ctx, &named, Name::S3, &keys.user, &keys.value).await?;
     }
     ctx.if_interrupted = Some(Failure::command("Interrupted").with_hints([REPEAT.to_owned()]));
+    let earlier = BackupTasks::of(&ctx.read_again(&named).await?.cluster)[Task::Full].last_success.take();
     store(ctx, &named, repository.as_ref()).await?;
     if needs_restart {
         await_pending_restarts(ctx, &named, &trials).await?;
         restart::run(ctx, &args.clone().with_flag(ROLLING).with_flag(FORCE)).await?;
     }
     let named = ctx.read_again(&named).await?;
-    if is_moved || !has_backup(ctx, &named).await {
-        super::backup::request(ctx, &named, tamada_wire::backup_tasks::Task::Full, None).await?;
+    // Old backups count only after the leader has checked that their WAL reaches the present.
+    let full = &BackupTasks::of(&named.cluster)[Task::Full];
+    let is_pending = full.request.as_ref().is_some_and(|request| request.reason == Reason::First);
+    if is_pending || is_new && full.last_success == earlier || !has_backup(ctx, &named).await {
+        super::backup::request(ctx, &named, Task::Full, None).await?;
     }
     ctx.console.print(format_args!("Backups are set up. To try a restore: {} backups verify", ctx.prog));
     for (name, file) in trials.iter().filter_map(|(name, trial)| Some((name, trial.config_file.as_ref()?))) {
@@ -86,6 +91,16 @@ fn check_cluster(named: &NamedCluster, is_new_repository: bool) -> Result<(), Fa
     }
     if named.mode().pause {
         return Err(refusal("the cluster is paused"));
+    }
+    if named.cluster.active_pitr().is_some() {
+        return Err(refusal("a point-in-time recovery is in progress"));
+    }
+    if named.cluster.exclusive_upgrade().is_some() {
+        return Err(refusal("a major upgrade is in progress"));
+    }
+    if let Some(name) = named.cluster.upgrade_reserve() {
+        return Err(refusal(format!("the upgrade's reserve {name} is stopped, and cannot try the repository"))
+            .with_hints([format!("first run: tamadactl upgrade {} --finalize", named.scope)]));
     }
     if named.cluster.leader_member().is_none() {
         return Err(refusal("the cluster has no leader"));

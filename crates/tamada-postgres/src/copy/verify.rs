@@ -2,16 +2,14 @@
 
 use std::fmt;
 
-use tamada_model::{
-    CatalogDepth, Coverage, Lsn, PgMajor, RecoveryPoint, RecoveryTarget, RestoreRequest, SystemId, Uncovered, Wall,
-};
+use tamada_model::{CatalogDepth, Coverage, Lsn, PgMajor, RecoveryPoint, SystemId, Wall};
 use tokio::sync::watch;
 
 use super::restore::ReplayEnd;
 use super::{CopyProgress, RestoredCopy};
 use crate::process::child;
 use crate::tools::Tool;
-use crate::{CancelToken, PgError, Postgres, session_settings};
+use crate::{CancelToken, PgError, Postgres, pgbackrest, session_settings};
 
 /// Only a part of the socket's name.
 const PORT: u16 = 5432;
@@ -87,18 +85,7 @@ impl RestoredCopy {
             return Err(failure(format!("pg_amcheck is not in {place}: install PostgreSQL's contrib package")));
         }
         let catalog = self.member.backup_catalog(CatalogDepth::WithArchive).await.map_err(failure)?;
-        // No archive reaches this target, so the refusal says where the WAL after the newest backup ends, and why.
-        let request = RestoreRequest { target: RecoveryTarget::Lsn(Lsn::new(u64::MAX)), set: None, timeline: None };
-        let (Coverage { plan, backup, .. }, end) = match catalog.cover(&request, cluster, Wall::default()) {
-            Err(Uncovered::BeyondArchive { coverage, end, .. }) => (*coverage, end.lsn),
-            Err(Uncovered::Gap { backup, segment, .. }) => {
-                return Err(failure(format!(
-                    "WAL segment {segment} is missing from the archive, after backup {backup}: take a new backup"
-                )));
-            }
-            Err(uncovered) => return Err(failure(uncovered)),
-            Ok(_) => return Err(failure("the archive has an invalid WAL position")),
-        };
+        let (Coverage { plan, backup, .. }, end) = pgbackrest::cover_all_wal(&catalog, cluster)?;
         self.check_space(backup.size).await?;
         let filter = self.restore_and_promote(&plan, ReplayEnd::Archive(end, catalog.segment_size), progress).await?;
         // PostgreSQL takes damaged WAL for the end of the archive, and promotes without an error.

@@ -1,6 +1,8 @@
 //! The commands that change the repository: they prepare the stanza, take a backup, and expire old ones.
 
-use tamada_model::{Backup, SystemId, Wait};
+use tamada_model::{
+    Backup, Catalog, Coverage, JobEnd, Lsn, RecoveryTarget, RestoreRequest, SystemId, Uncovered, Wait, Wall,
+};
 use tamada_net::clock::Deadline;
 use tokio::sync::watch;
 
@@ -48,6 +50,12 @@ impl Postgres {
         repository.run(&[verb]).await.map(|_| Vec::new()).map_err(explain)
     }
 
+    /// Whether unbroken WAL leads from a backup to the running primary. A gap shows only once later WAL is archived.
+    pub async fn is_restorable(&self) -> Result<bool, PgError> {
+        Ok(matches!(self.archive_current_wal().await?, JobEnd::Done)
+            && cover_all_wal(&self.catalog_without_tails().await?, None).is_ok())
+    }
+
     /// Expires nothing. The checkpoint is a fast one, because the wait for a spread one looks like a hung repository.
     pub async fn take_backup(
         &self,
@@ -72,4 +80,18 @@ impl Postgres {
         expire.arg("--log-level-console=detail");
         run_in_background("expiring backups", expire, &cancel.watched_by(self, Wait::Backup), &Default::default()).await
     }
+}
+
+/// The newest backup in the newest timeline's history, and the end of the archive. Fails if WAL is missing between them.
+pub(crate) fn cover_all_wal(catalog: &Catalog, cluster: Option<SystemId>) -> Result<(Coverage, Lsn), PgError> {
+    // No archive reaches this target, so the refusal says where the WAL after the newest backup ends, and why.
+    let request = RestoreRequest { target: RecoveryTarget::Lsn(Lsn::new(u64::MAX)), set: None, timeline: None };
+    Err(PgError::Misconfigured(match catalog.cover(&request, cluster, Wall::default()) {
+        Err(Uncovered::BeyondArchive { coverage, end, .. }) => return Ok((*coverage, end.lsn)),
+        Err(Uncovered::Gap { backup, segment, .. }) => {
+            format!("WAL segment {segment} is missing from the archive, after backup {backup}: take a new backup")
+        }
+        Err(uncovered) => uncovered.to_string(),
+        Ok(_) => "the archive has an invalid WAL position".to_owned(),
+    }))
 }

@@ -149,16 +149,19 @@ impl Work {
             Ok(backups) => backups,
             Err(error) => return Ok(End::NoStanza(self.outcome(Some(error)))),
         };
-        if let Some(found) = backups.iter().rfind(|backup| self.is_satisfied_by(backup, request)) {
-            tracing::info!("the repository already has the backup {}", found.label);
-            let (backup, seconds) = (Some(found.label.clone()), found.stop.seconds_from(found.start) as u64);
-            return Ok(End::Finished(Outcome { backup, ended_at: found.stop, seconds, ..self.outcome(None) }));
-        }
         // The rules hold the request once a report shows the pending restart. If none ever does, pgBackRest says why.
         let is_new = request.retry_at.is_none() || clock::now().wall.seconds_from(request.at).abs() < RELOAD_SECONDS;
         if request.reason == Reason::First && is_new && self.awaits_restart().await {
             tracing::info!("the first backup waits for the restart that turns archive_mode on");
             return Ok(End::Postponed { seconds: 1 });
+        }
+        // A repository that was out of use for a while has backups, but not the WAL of that time.
+        if let Some(found) = backups.iter().rfind(|backup| self.is_satisfied_by(backup, request))
+            && (request.reason != Reason::First || self.unless_cancelled(postgres.is_restorable()).await?)
+        {
+            tracing::info!("the repository already has the backup {}", found.label);
+            let (backup, seconds) = (Some(found.label.clone()), found.stop.seconds_from(found.start) as u64);
+            return Ok(End::Finished(Outcome { backup, ended_at: found.stop, seconds, ..self.outcome(None) }));
         }
         postgres.take_backup(self.task.name(), &self.cancel, &self.copied_percent).await?;
         let list = async { Ok(postgres.backup_catalog(CatalogDepth::BackupsOnly).await.ok()) };

@@ -108,7 +108,9 @@ fn request_for_history(tasks: &mut BackupTasks, facts: &Facts<'_>) {
     if known.system_id != present.system_id || known.restored_timeline < present.restored_timeline {
         tasks.history = Some(present);
         tasks.keep_until = Some(after(facts.now, KEEP_ABANDONED));
-        tasks[Task::Full].request = Some(Request::new(Reason::NewHistory, facts.now));
+        let replaced = tasks[Task::Full].request.replace(Request::new(Reason::NewHistory, facts.now));
+        // The stanza may not exist yet, so the request that may create it must come again.
+        tasks.repository.take_if(|_| replaced.is_some_and(|request| request.reason == Reason::First));
     }
     if tasks.keep_until > Some(after(facts.now, KEEP_ABANDONED + MAX_SKEW)) {
         tasks.keep_until = Some(after(facts.now, KEEP_ABANDONED));
@@ -120,6 +122,10 @@ fn request_for_history(tasks: &mut BackupTasks, facts: &Facts<'_>) {
         (None, request) => drop(request.take_if(|request| request.reason == Reason::First)),
         (Some(_), Some(request)) if request.retry_at.is_none() => return,
         (Some(_), request) => *request = Some(Request::new(Reason::First, facts.now)),
+    }
+    if tasks.repository.is_some() && facts.repository.is_some() {
+        // A verification of the former repository proves nothing about this one.
+        tasks[Task::Verify].last_success = None;
     }
     tasks.repository.clone_from(&facts.repository);
 }

@@ -2,6 +2,7 @@
 //!
 //! `stanza-upgrade` is not run, because the pgBackRest of Debian 12 does not know PostgreSQL 17.
 
+mod backups;
 mod command;
 mod interrupted;
 mod operator;

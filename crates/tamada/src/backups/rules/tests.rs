@@ -174,6 +174,32 @@ fn a_cluster_without_the_key_starts_a_backup_only_if_backups_are_set_up() {
 }
 
 #[test]
+fn a_new_history_does_not_keep_the_stanza_from_being_created() {
+    let mut it = Fixture::new(&[]);
+    it.repository = Some("main".into());
+    for system in [SYSTEM, "7400000000000000002"] {
+        it.set_system(system);
+        assert_eq!(it.at(1), "full a");
+        it.end(Full, End::NoStanza, Some("no stanza"));
+    }
+    it.at(HOUR);
+    assert_eq!(claimed_request(&it.tasks, Full).unwrap().reason, Reason::First);
+}
+
+#[test]
+fn a_verification_does_not_count_for_the_next_repository() {
+    let mut it = Fixture::new(&[(Verify, "0 1 * * *")]);
+    it.at(HOUR);
+    it.succeeds(Verify);
+    for (repository, counts) in [("main /a", true), ("main /b", false)] {
+        it.repository = Some(repository.into());
+        it.at(HOUR);
+        it.succeeds(Full);
+        assert_eq!(it.tasks[Verify].last_success.is_some(), counts);
+    }
+}
+
+#[test]
 fn the_stanza_is_never_given_up_after_an_upgrade_and_a_rollback_needs_its_own_backup() {
     let mut it = Fixture::new(&[(Incr, "* * * * *")]);
     it.set_system("7400000000000000002");

@@ -143,6 +143,25 @@ fn wait_for_backup(hosts: &Hosts, host: usize) {
 
 #[test]
 #[ignore = "make test-all"]
+fn a_repository_that_is_used_again_gets_a_backup_only_if_it_has_missed_wal() {
+    on_hosts(1, |mut hosts| {
+        let (first, second) = (directory(&hosts, "first"), directory(&hosts, "second"));
+        start_alone(&mut hosts, 0, "", &format!("--backup-repo {first}"));
+        let logged = |text| hosts.cluster.log(0).matches(text).count();
+        let finished = |count| wait("the backup", || (logged("finished the full backup") == count).then_some(()));
+        finished(1);
+        hosts.succeeds(0, &format!("ln -s {first} {first}-again"));
+        for (count, (repository, found)) in (2..).zip([(second, 0), (first.clone(), 0), (first + "-again", 1)]) {
+            hosts.succeeds(0, &format!("tamadactl edit-config --force -s backup.repository={repository}"));
+            finished(count);
+            assert_eq!(logged("the repository already has the backup"), found, "{repository}");
+        }
+        hosts.succeeds(0, "tamadactl backups verify");
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
 fn a_lost_cluster_is_restored_and_a_new_one_leaves_its_backups_alone() {
     on_hosts(3, |mut hosts| {
         let option = format!("--backup-repo {}", directory(&hosts, "shared"));
