@@ -63,6 +63,11 @@ impl Postgres {
         cancel: &CancelToken,
         percent: &watch::Sender<Option<u8>>,
     ) -> Result<(), PgError> {
+        // pgBackRest refuses a primary whose pg_control still has the timeline from before the promotion.
+        tokio::select! {
+            done = self.checkpoint_after_promote() => done?,
+            () = cancel.cancelled() => return Err(PgError::Cancelled),
+        };
         let mut backup = command(&self.pgbackrest()?, "backup");
         backup.arg(format!("--type={kind}")).args(["--no-expire-auto", "--start-fast", "--log-level-console=detail"]);
         run_in_background("taking a backup", backup, &cancel.watched_by(self, Wait::Backup), percent).await
