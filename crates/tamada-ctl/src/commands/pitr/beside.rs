@@ -172,6 +172,7 @@ async fn follow(ctx: &mut Context, named: &NamedCluster, host: Host<'_>) -> Resu
                     "The copy is ready at {}{commit}.\n\
                      To connect, run on the host of {name}:\n  {connect}\n\
                      To copy a dropped table back to the primary, fill in DATABASE and TABLE, and run there:\n  {copy_back}\n\
+                     That omits the rows of a partitioned table or a hypertable: select them into a plain table first.\n\
                      The copy is removed at {}, or with: {command} --discard",
                     copy.target,
                     expires_at.utc()

@@ -65,13 +65,15 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         true => ("restarts every member again", "every member was restarted"),
         false => ("continues with what is still pending", "the pending restarts are applied"),
     };
+    let callers_message = ctx.if_interrupted.clone();
     for (number, step) in (1..).zip(&steps) {
         ctx.console.print(format_args!("Step {number} of {}: {}", steps.len(), step.describe(&leader)));
         ctx.console.flush();
-        ctx.if_interrupted = ctx.console.is_terminal().then(|| {
+        let own_message = ctx.console.is_terminal().then(|| {
             Failure::Command(format!("Interrupted at step {number} of {}, which may still complete", steps.len()))
                 .with_hints([format!("run the command again; it {next_run}")])
         });
+        ctx.if_interrupted = own_message.or_else(|| callers_message.clone());
         rolling.perform(ctx, step).await.map_err(|reason| {
             Failure::Command(format!(
                 "Stopped at step {number} of {}: {reason}\nHint: correct the cause and run the command again; it \
@@ -80,7 +82,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
             ))
         })?;
     }
-    ctx.if_interrupted = None;
+    ctx.if_interrupted = callers_message;
     // A package may have been installed on another host meanwhile.
     for name in rolling.before.keys().filter(|name| !pending.contains_key(*name)) {
         if rolling.status(ctx, name).await.is_ok_and(|status| status.pending_restart().is_some()) {

@@ -154,7 +154,7 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
     if members.is_empty() {
         findings.not_checked("the cluster has no members");
     } else if members.iter().all(|member| matches!(member.repository, Ok(Repository::NotConfigured))) {
-        let message = "no member has a backup.pgbackrest section, so the age of the last backup is unknown";
+        let message = "the age of the last backup is unknown; to set backups up, run tamadactl backups setup";
         findings.add(Status::Note, Code::BackupsNotConfigured, message);
     }
     let newest = ages.iter().flatten().min();
