@@ -23,6 +23,7 @@ fn assert_has(output: &str, parts: &[&str]) {
 }
 
 #[test]
+#[ignore = "make test-all"]
 fn standbys_link_in_their_own_layout_and_every_command_explains_the_reserve() {
     with_a_past(|hosts, primary| {
         let (standby, reserve) = ((primary + 1) % 3, NAMES[(primary + 2) % 3]);
