@@ -512,7 +512,7 @@ paths:
         "400": {$ref: "#/components/responses/InvalidBody"}
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}
-        "503": {description: The check timed out}
+        "504": {description: The check timed out}
 
   /tamada/hba:
     post:

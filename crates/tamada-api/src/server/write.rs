@@ -85,7 +85,7 @@ impl<D: AgentHandle> Server<D> {
         };
         match timeout(REPLY_TIMEOUT, self.agent.try_parameters(parameters.clone())).await {
             Ok(warnings) => Ok(ApiResponse::json(StatusCode::OK, &serde_json::json!({"warnings": warnings}))),
-            Err(_) => Err(ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, "the check timed out")),
+            Err(_) => Err(ApiResponse::text(StatusCode::GATEWAY_TIMEOUT, "the check timed out")),
         }
     }
 

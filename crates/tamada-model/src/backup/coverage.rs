@@ -231,7 +231,10 @@ impl fmt::Display for Uncovered {
                 write!(f, "the target {} is in the future: it is now {}", target.utc(), now.utc())
             }
             Uncovered::NoBackup { stanza } => {
-                write!(f, "stanza {stanza} has no backup of the current data. Take or await one with `tamadactl backup`")
+                write!(
+                    f,
+                    "stanza {stanza} has no backup of the current data. Take or await one with `tamadactl backup`"
+                )
             }
             Uncovered::UnknownTimeline { timeline, newest } => {
                 write!(f, "the repository has no timeline {timeline}; its newest is {newest}")
