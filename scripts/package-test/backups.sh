@@ -26,7 +26,7 @@ backups_and_a_major_upgrade() {
   make_a_cluster_with_a_past
   start_client_and_webhook
 
-  quietly db1 "$(manual backups 'setup --repo /')"
+  quietly db1 "$(manual backups 'setup --repo /') --force"
   quietly db1 "$(manual backup-schedule 'backups verify')"
   expect db2 'tamadactl backups' 'restored on'
 
