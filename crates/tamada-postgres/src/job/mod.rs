@@ -58,7 +58,8 @@ impl Postgres {
         let _in_progress = InProgress::begin(&self.0.jobs);
         let text = job.text();
         let handle = handle.waiting_for(self, job.program_wait());
-        let outcome = self.dispatch(job, &handle).await;
+        // This future is as large as that of the largest job, which is too much for the stacks of all callers.
+        let outcome = Box::pin(self.dispatch(job, &handle)).await;
         match outcome {
             Ok(end) => end,
             Err(PgError::Cancelled) => JobEnd::Cancelled,
