@@ -170,9 +170,10 @@ impl Node {
                 tracing::info!("{address} joined the embedded store as a learner");
                 Ok(Reply::Message("a learner".to_owned()))
             }
-            None if self.name_of(node).or(self.key_prefix_of(node)).is_some() => {
-                Err(refused(format!("{address} was removed, and is not a member of this store any more")))
-            }
+            None if self.name_of(node).or(self.key_prefix_of(node)).is_some() => Err(refused(format!(
+                "{address} was removed, and is not a member of this store any more: stop it, or admit it again with \
+                 `tamadactl store add {address}`"
+            ))),
             None => Err(refused(format!(
                 "{address} is not a member of this store: invite it with `tamadactl store add {address}`"
             ))),
