@@ -15,7 +15,7 @@ fn a_rolling_restart_leaves_every_member_on_the_installed_binary() {
     Hosts::with_a_past(|mut hosts| {
         let bin = pg_bin().display().to_string();
         for host in 0..2 {
-            let use_copy = format!("sed -i \"s|{bin}|$PWD/programs|\" /etc/tamada/tamada.yml");
+            let use_copy = "sed -i \"s|bin_dir: .*|bin_dir: $PWD/programs|\" /etc/tamada/tamada.yml";
             hosts.succeeds(host, &format!("cp -rL {bin} programs && ln -s {bin}/../lib . && {use_copy}"));
             hosts.cluster.kill_agent(host);
             hosts.start(host);
