@@ -504,7 +504,7 @@ paths:
       security: [{}, {password: []}, {certificate: []}]
       requestBody:
         required: true
-        content: {application/json: {schema: {type: object, required: [parameters], properties: {parameters: {type: object}}}}}
+        content: {application/json: {schema: {type: object, required: [parameters], properties: {parameters: {$ref: "#/components/schemas/Object"}}}}}
       responses:
         "200":
           description: The warnings
