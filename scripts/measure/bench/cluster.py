@@ -4,6 +4,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from functools import partial
+from pathlib import Path
 
 from . import dcs as servers
 from .dcs import ETCD_PORT, Dcs
@@ -118,6 +119,10 @@ class Cluster:
     def dcs_sections(self, own: Host | None = None) -> dict[str, object]:
         hosts = [member.host for member in self.members]
         return {"scope": SCOPE, self.dcs: servers.section(self.dcs, self.dcs_host, hosts, own)}
+
+    def client_file(self, name: str, sections: Mapping[str, object]) -> Path:
+        """Writes the configuration of a program that reads the DCS and is no member."""
+        return self.env.write_yaml(name, {**self.dcs_sections(), **sections})
 
     def addresses(self) -> str:
         """All members, as a list of hosts for libpq."""

@@ -37,6 +37,10 @@ class OnDisk(Enum):
     DATA_AND_STORE = auto()
 
 
+def _as_yaml(sections: Mapping[str, object]) -> str:
+    return "".join(f"{name}: {json.dumps(section)}\n" for name, section in sections.items())
+
+
 class InitCluster(Cluster):
     def __init__(self, env: Environment, system: System, on_disk: OnDisk = OnDisk.NOTHING) -> None:
         is_tamada = system is System.TAMADA
@@ -82,7 +86,7 @@ class InitCluster(Cluster):
             # An earlier release writes no synchronous mode.
             self._is_synchronous = "synchronous_mode: quorum" in text
             text = text.replace("synchronous_mode: quorum", f"synchronous_mode: '{synchronous_mode}'")
-            text += "".join(f"{name}: {json.dumps(section)}\n" for name, section in (sections or {}).items())
+            text += _as_yaml(sections or {})
             self.env.write(f"{member.host.name}.yml", text)
             self.start_member(member)
         self.sql(self.wait_until_healthy(), "create table probe (number bigint)")
@@ -115,6 +119,9 @@ class InitCluster(Cluster):
         postgresql["data_dir"] = str(self._data_dir(host))
         postgresql["basebackup"] += self._wal_options(host)
         return configuration
+
+    def client_file(self, name: str, sections: Mapping[str, object]) -> Path:
+        return self.env.write(name, (self.env.network.directory / "n1.yml").read_text() + _as_yaml(sections))
 
     def get(self, member: Member, path: str) -> tuple[int, str]:
         return request(self.app, member.host.address, REST_PORT, path, tls=self._tls)

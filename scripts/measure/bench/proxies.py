@@ -42,7 +42,7 @@ def router_section() -> dict[str, object]:
 
 
 def start_router(cluster: Cluster, host: Host) -> Proxy:
-    file = cluster.env.write_yaml("router.yml", cluster.dcs_sections() | router_section())
+    file = cluster.client_file("router.yml", router_section())
     return _start(cluster, host, ROUTER_PORT, "router", [str(cluster.env.settings.tamada), "router", str(file)])
 
 

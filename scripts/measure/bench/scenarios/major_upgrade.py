@@ -1,5 +1,6 @@
 """`tamadactl upgrade` from PostgreSQL 15 to 18, under a client that writes through PgBouncer."""
 
+import os
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -37,17 +38,19 @@ def _start(database: Database, env: Environment) -> InitCluster:
     assert env.settings.majors
     env = replace(env, settings=replace(env.settings, pg_bin=env.settings.majors / f"{OLD}/bin"))
     cluster = InitCluster(env, System.TAMADA)
-    cluster.bootstrap(sections=proxies.pgbouncer_section(cluster.app) | proxies.router_section())
+    cluster.bootstrap(sections=proxies.pgbouncer_section(cluster.app))
     primary = cluster.wait_for_quorum()
     rows = f"select generate_series(1, {database.mib * ROWS_PER_MIB // database.tables}), repeat('x', 970)"
     batch = database.tables // 100
     for first in range(0, database.tables, batch):
         create = "create table t{0} (id int primary key, filler text); insert into t{0} {1};"
         cluster.sql(primary, "".join(create.format(number, rows) for number in range(first, first + batch)))
+        # Three members share the disk. Gigabytes of dirty pages would delay the store's fsync beyond the ttl.
+        os.sync()
     end = cluster.sql(primary, "select pg_current_wal_lsn()").strip()
     replayed = f"select count(*) from pg_stat_replication where replay_lsn >= '{end}'"
     wait_for("the replicas have caught up", lambda: int(cluster.sql(primary, replayed)) == 2)
-    proxies.start_pgbouncer(cluster, cluster.app, primary.host.address, proxies.ROUTER_PORT)
+    proxies.start_pgbouncer(cluster, cluster.app, cluster.app.address, proxies.start_router(cluster, cluster.app).port)
     cluster.wait_for_quorum()
     return cluster
 
