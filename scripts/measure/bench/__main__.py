@@ -52,10 +52,12 @@ def parser() -> argparse.ArgumentParser:
     add("--publish", type=absolute, metavar="DIR", help="the manual, in which the measured figures are replaced")
     add("--dcs", action="append", choices=[dcs.value for dcs in Dcs], help="for the scenario dcs (default: all)")
     add("--load-minutes", type=positive, default=15, help="of false-failovers and saturated (default: %(default)s)")
+    add("--alarm-minutes", type=positive, default=20, help="of each part of false-alarms (default: %(default)s)")
     add("--outage-seconds", type=positive, default=600, help="of dcs-outage (default: %(default)s)")
     add("--scenario", action="append", choices=plan.SCENARIOS, help="may be repeated (default: all)")
     add("--system", choices=[system.value for system in System], help="default: both")
     add("--runs", type=positive, default=3, help="repetitions (default: %(default)s)")
+    add("--failovers", type=positive, default=20, help="of fast-failover (default: %(default)s)")
     add("--switchovers", type=positive, default=20, help="switchovers through PgBouncer (default: %(default)s)")
     add(
         "--seconds",
@@ -96,7 +98,7 @@ def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs]) -> dict
         needed["baseline"] = settings.baseline
     if System.PEER in settings.systems:
         needed["patroni"] = settings.patroni
-        if not set(scenarios).isdisjoint(plan.ROUTING):
+        if not set(scenarios).isdisjoint([*plan.ROUTING, "fast-failover"]):
             needed |= {"vip-manager": settings.vip_manager, "haproxy": "haproxy"}
     if "dcs" in scenarios and Dcs.CONSUL in dcses:
         needed["consul"] = settings.consul
@@ -140,8 +142,10 @@ def main() -> int:
         systems=(System(options.system),) if options.system else tuple(System),
         runs=options.runs,
         switchovers=options.switchovers,
+        failovers=options.failovers,
         seconds=options.seconds,
         load_minutes=options.load_minutes,
+        alarm_minutes=options.alarm_minutes,
         outage_seconds=options.outage_seconds,
         copy_mib=options.copy_mib,
         connections=possible_connections(options.connections) if "idle" in scenarios else options.connections,

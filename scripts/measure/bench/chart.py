@@ -8,6 +8,8 @@ from .report import quantity, values
 
 # Title, case, metric and unit.
 PANELS = [
+    ("Host lost, with fast failover: write gap", "fast-failover", "gap_s", "s"),
+    ("Disk hangs for a minute: write gap", "primary-hangs-data-disk", "gap_s", "s"),
     ("Switchover: write gap", "switchover-etcd3", "gap_s", "s"),
     ("PostgreSQL killed: write gap", "postmaster-killed", "gap_s", "s"),
     ("Host lost at ttl 20: write gap", "host-lost-etcd3", "gap_s", "s"),
@@ -36,4 +38,4 @@ def svg(samples: Sequence[Sample]) -> str | None:
             ]
     size = f'width="{2 * PANEL_WIDTH}" height="{(len(PANELS) + 1) // 2 * PANEL_HEIGHT}"'
     opening = f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" font-size="14" fill="#768390">'
-    return "\n".join([opening, "<title>Tamada and Patroni on etcd; shorter is better</title>", *shapes, "</svg>\n"])
+    return "\n".join([opening, "<title>Tamada and Patroni; shorter is better</title>", *shapes, "</svg>\n"])

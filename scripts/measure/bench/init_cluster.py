@@ -141,6 +141,13 @@ class InitCluster(Cluster):
     def _ctl(self, *words: str) -> str:
         return self.app.run(self.ctl_command(*words))
 
+    def edit_config(self, settings: Mapping[str, object]) -> None:
+        self._ctl("edit-config", "--force", *(f"--set={name}={json.dumps(value)}" for name, value in settings.items()))
+
+    def findings(self) -> str:
+        """The output of `doctor`, whose exit code is not 0 if it finds a problem."""
+        return self.app.run(["sh", "-c", '"$@" || true', "doctor", *self.ctl_command("doctor")])
+
     def raft_leader(self) -> Member:
         def find() -> Member | None:
             lines = [line for line in self._ctl("store", "status").splitlines() if "Leader:" in line]

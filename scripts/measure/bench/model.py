@@ -34,10 +34,12 @@ class Settings:
     systems: tuple[System, ...]
     runs: int
     switchovers: int
+    failovers: int
     seconds: int
     copy_mib: int
     connections: int
     load_minutes: int
+    alarm_minutes: int
     outage_seconds: int
 
 

@@ -11,6 +11,7 @@ from .scenarios import (
     defaults,
     failover,
     false_failovers,
+    fast_failover,
     idle,
     major_upgrade,
     outages,
@@ -30,7 +31,7 @@ from .scenarios.write_gap import Route
 
 ROUTING = ("switchover-vip", "switchover-router", "pgbouncer", "silent-host", "vip-overlap", "throughput", "idle")
 WITH_INIT = ("primary-hangs", "standby-stalls", "minority", "saturated", "idle-agent", "commit-latency")
-FAILURES = ("failover", "commit-stall", "dcs-outage")
+FAILURES = ("failover", "commit-stall", "dcs-outage", "fast-failover", "false-alarms")
 SCENARIOS = (*FAILURES, "dcs", "resources", "false-failovers", "scale", *ROUTING, *WITH_INIT, "major-upgrade")
 
 LOAD_TIMINGS = (Timing(1.5, 0.5, 0.5), Timing(3, 1, 1), SHORT_TIMING)
@@ -53,6 +54,12 @@ def stages(
             planned += [[Job(f"commit-stall-{mode}-{s}", partial(outages.commit_stall, mode, s))] for s in systems]
     if "dcs-outage" in scenarios and System.TAMADA in systems:
         planned.append([Job(f"dcs-outage-failsafe-{f}-tamada", partial(outages.dcs_outage, f)) for f in ("on", "off")])
+    if "fast-failover" in scenarios:
+        planned += [[Job(f"fast-failover-{s}", partial(fast_failover.silent_host, s))] for s in systems]
+    if "fast-failover" in scenarios and System.TAMADA in systems:
+        planned.append([Job("idle-fast-failover-tamada", fast_failover.idle)])
+    if "false-alarms" in scenarios and System.TAMADA in systems:
+        planned += [[Job("overloaded-tamada", fast_failover.overloaded)], [Job("lossy-tamada", fast_failover.lossy)]]
     if "dcs" in scenarios:
         planned += _on_each_dcs(systems, dcses)
     if "resources" in scenarios:

@@ -52,8 +52,10 @@ def _figure(row: Row, values: list[float], expected: int) -> str:
 
 
 def _expected_samples(row: Row, settings: Settings) -> int:
-    if row.case.startswith(("false-failovers", "saturated", "dcs-outage")):
+    if row.case.startswith(("false-failovers", "false-alarms", "saturated", "dcs-outage")):
         return 1
+    if row.case == "fast-failover":
+        return settings.failovers
     return settings.switchovers if row.case.startswith("pgbouncer") else settings.runs
 
 

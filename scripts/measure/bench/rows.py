@@ -42,7 +42,7 @@ WITH_POOLER = "Patroni + vip-manager + PgBouncer"
 def _pooled(title: str, case: str) -> list[Row]:
     return [
         Row(f"{title}: failed transactions, in all", case, "failed_transactions", "", ZERO, WITH_POOLER, sum),
-        Row(f"{title}: longest pause", case, "gap_s", "s", Target(0.5), WITH_POOLER, max),
+        Row(f"{title}: longest pause", case, "gap_s", "s", Target(0.4), WITH_POOLER, max),
         Row(f"{title}: median pause", case, "gap_s", "s", None, WITH_POOLER),
     ]
 
@@ -53,7 +53,7 @@ def _overlap(title: str, fault: str, target: Target | None = ZERO) -> Row:
 
 ROUTING = [
     Row("Switchover, VIP: write gap", "switchover-vip", "gap_s", "s", Target(0.4), WITH_VIP),
-    Row("Switchover, router: write gap", "switchover-router", "gap_s", "s", Target(0.3), WITH_HAPROXY),
+    Row("Switchover, router: write gap", "switchover-router", "gap_s", "s", Target(0.25), WITH_HAPROXY),
     Row(
         "Switchover, router: refused connections, in all",
         "switchover-router",
@@ -205,7 +205,19 @@ MAJOR_UPGRADE = [
     Row("**`--rollback`**: until writable", "upgrade-ways-back", "rollback_s", "s", Target(5)),
 ]
 
+FAST_FAILOVER = [
+    Row("**Silent host**: median write gap", "fast-failover", "gap_s", "s", Target(0.8)),
+    Row("the same, beside Patroni", "fast-failover", "gap_s", "s", Target(None, share=0.05), WITH_HAPROXY),
+    Row("longest write gap", "fast-failover", "gap_s", "s", Target(1.2), WITH_HAPROXY, max),
+    Row("commits lost, in all", "fast-failover", "lost_commits", "", ZERO, "Patroni", sum),
+    Row("from its return until it streams", "fast-failover", "rejoin_s", "s", Target(3), "Patroni"),
+    Row("**CPU overload**: takeovers", "false-alarms-overload", "new_timelines", "", ZERO),
+    Row("**1 % loss and 2 ms of delay**: takeovers", "false-alarms-loss", "new_timelines", "", ZERO),
+    Row("**Idle**: CPU time of the busiest member", "idle-fast-failover", "most_cpu_ms_per_s", "ms/s", Target(4)),
+]
+
 SECTIONS = {
+    "fast-failover": FAST_FAILOVER,
     "failover": [
         Row("PostgreSQL killed", "postmaster-killed", "gap_s", "s", None, "Patroni"),
         *(row for mode in ("off", "on", "quorum") for row in _host_lost_in_mode(mode)),
@@ -230,7 +242,7 @@ SECTIONS = {
     "scale": [
         _scaled("**30 members**: memory of each agent", "members", 3, "pss_mib", "MiB", 10),
         _scaled("CPU time of each agent", "members", 3, "cpu_ms_per_s", "ms/s", 10),
-        _scaled("switchover", "members", 3, "gap_s", "s", 10),
+        _scaled("switchover", "members", 3, "gap_s", "s", 3),
         _scaled("`tamadactl list`", "members", 3, "list_ms", "ms", 10),
         _scaled("**100 clusters**: memory of each agent", "clusters", 10, "pss_mib", "MiB", 1.2),
         _scaled("CPU time of each agent", "clusters", 10, "cpu_ms_per_s", "ms/s", 1.2),

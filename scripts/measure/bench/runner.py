@@ -70,7 +70,8 @@ class Runner:
         ):
             assert worker.stdin and worker.stdout
             self._workers.append(worker)
-            longest_wait = max(60 * self._settings.load_minutes, self._settings.outage_seconds)
+            minutes = max(self._settings.load_minutes, self._settings.alarm_minutes, self._settings.failovers)
+            longest_wait = max(60 * minutes, self._settings.outage_seconds)
             timeout = threading.Timer(JOB_TIMEOUT_SECONDS + longest_wait, worker.kill)
             timeout.daemon = True
             timeout.start()

@@ -1,0 +1,53 @@
+"""A link that loses and delays packets. It relays frames between two TAP devices, because not every kernel has netem."""
+
+import fcntl
+import os
+import random
+import select
+import struct
+import threading
+import time
+from collections import deque
+
+from .network import Host, run
+
+TUNSETIFF = 0x400454CA
+IFF_TAP_NO_PI = 0x1002
+MAX_FRAME = 65536
+
+
+def _tap(name: str, bridge: str) -> int:
+    device = os.open("/dev/net/tun", os.O_RDWR)
+    fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", name.encode(), IFF_TAP_NO_PI))
+    run(["ip", "link", "set", "dev", name, "master", bridge, "up"])
+    return device
+
+
+class LossyLink:
+    """Affects what the host sends, until the job ends."""
+
+    def __init__(self, host: Host, loss: float, delay: float) -> None:
+        self.sent = self.lost = 0
+        self._loss, self._delay = loss, delay
+        bridge = f"{host.name}-link"
+        run(["ip", "link", "add", bridge, "up", "type", "bridge"])
+        self._near, self._far = _tap(f"{host.name}-near", bridge), _tap(f"{host.name}-far", "switch")
+        threading.Thread(target=self._relay, daemon=True).start()
+        run(["ip", "link", "set", "dev", host.name, "master", bridge])
+
+    def _relay(self) -> None:
+        delayed: deque[tuple[float, bytes]] = deque()
+        while True:
+            timeout = max(0, delayed[0][0] - time.monotonic()) if delayed else None
+            readable = select.select([self._near, self._far], [], [], timeout)[0]
+            if self._far in readable:
+                os.write(self._near, os.read(self._far, MAX_FRAME))
+            if self._near in readable:
+                frame = os.read(self._near, MAX_FRAME)
+                self.sent += 1
+                if random.random() < self._loss:
+                    self.lost += 1
+                else:
+                    delayed.append((time.monotonic() + self._delay, frame))
+            while delayed and delayed[0][0] <= time.monotonic():
+                os.write(self._far, delayed.popleft()[1])
