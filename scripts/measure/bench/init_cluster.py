@@ -95,6 +95,9 @@ class InitCluster(Cluster):
         """The hosts share one file system, so the paths change. The benchmark's client needs no password or TLS."""
         state = f"/var/lib/postgresql/{SCOPE}"
         wal = "".join(f"{json.dumps(option)}, " for option in self._wal_options(host))
+        text = (generated / "tamada.yml").read_text()
+        # An earlier release has the rules in its local section.
+        indent = "      " if "\n      pg_hba:\n" in text else "  "
         changes = {
             "/etc/tamada": str(generated),
             f"{state}/data": str(self._data_dir(host)),
@@ -103,9 +106,8 @@ class InitCluster(Cluster):
             "\n  initdb: [": f"\n  initdb: [{wal}",
             "\n  basebackup: [": f"\n  basebackup: [{wal}",
             "\n  parameters:\n": "\n  parameters:\n    unix_socket_directories: ''\n",
-            "\n      pg_hba:\n": f"\n      pg_hba:\n        - host all all {self.app.address}/32 trust\n",
+            f"\n{indent}pg_hba:\n": f"\n{indent}pg_hba:\n{indent}  - host all all {self.app.address}/32 trust\n",
         }
-        text = (generated / "tamada.yml").read_text()
         for old, new in changes.items():
             if old not in text:
                 raise BenchError(f"the file that `tamada init` wrote does not contain {old!r}")
