@@ -3,8 +3,8 @@
 use serde_json::Value;
 use tamada_model::secret_names::{mentions_secret, names_secret};
 
-use crate::python;
 use crate::rows::Kind;
+use crate::{python, schedule};
 
 const HIDDEN: &str = "…";
 const MAX_QUOTED_LENGTH: usize = 200;
@@ -15,6 +15,7 @@ pub fn shown(kind: Kind, value: &Value) -> String {
     let is_safe = match value {
         _ if kind == Kind::Secret => false,
         Value::Null | Value::Bool(_) | Value::Number(_) => true,
+        Value::String(text) if kind == Kind::Cron && schedule::may_be_quoted(text) => text.len() <= MAX_QUOTED_LENGTH,
         Value::String(text) => !kind.is_collection() && is_single_word(text),
         Value::Array(items) => items.is_empty(),
         Value::Object(entries) => entries.is_empty(),

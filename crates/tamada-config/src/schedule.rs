@@ -9,7 +9,16 @@ use serde_json::Value;
 use tamada_model::document::boolean;
 use tamada_model::{Document, Wall};
 
-use crate::{path, rows};
+use crate::{path, rows, yaml};
+
+/// The name and the values of each field.
+const FIELDS: [(&str, &str); 5] = [
+    ("minute", "0-59"),
+    ("hour", "0-23"),
+    ("day", "1-31"),
+    ("month", "1-12 or jan-dec"),
+    ("weekday", "0-7 or sun-sat"),
+];
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Cron {
@@ -21,6 +30,8 @@ pub struct Cron {
 pub enum InvalidCron {
     #[error("is neither off nor a cron expression of five fields, such as `0 2 * * sun`")]
     Syntax,
+    #[error("has the invalid {name} `{text}` (expected {values}, with `*`, `,`, `-` or `/`)")]
+    Field { name: &'static str, text: String, values: &'static str },
     #[error("names a day that never comes")]
     Never,
 }
@@ -35,7 +46,7 @@ impl Cron {
         let text = value.as_str().filter(|text| text.is_ascii()).ok_or(InvalidCron::Syntax)?;
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
-        let times = parser.parse(&text).map_err(|_| InvalidCron::Syntax)?;
+        let times = parser.parse(&text).map_err(|_| invalid_field(&parser, &text).unwrap_or(InvalidCron::Syntax))?;
         // A search that finds nothing runs up to the library's last year, so this one starts shortly before it.
         let late = civil::date(croner::YEAR_UPPER_LIMIT as i16 - 50, 1, 1).at(0, 0, 0, 0);
         times.find_next_occurrence(&late, true).map_err(|_| InvalidCron::Never)?;
@@ -51,6 +62,30 @@ impl Cron {
         let next = self.times.find_next_occurrence(&from, false).ok()?;
         Some(Wall::from_micros(TimeZone::UTC.to_timestamp(next).ok()?.as_microsecond()))
     }
+}
+
+/// The library's errors do not name the field, so each is tried alone.
+fn invalid_field(parser: &CronParser, text: &str) -> Option<InvalidCron> {
+    let fields: [&str; 5] = text.split(' ').collect::<Vec<_>>().try_into().ok().filter(|_| may_be_quoted(text))?;
+    let index = (0..FIELDS.len()).find(|index| {
+        let mut alone = ["*"; 5];
+        alone[*index] = fields[*index];
+        parser.parse(&alone.join(" ")).is_err()
+    })?;
+    let (name, values) = FIELDS[index];
+    Some(InvalidCron::Field { name, text: fields[index].to_owned(), values })
+}
+
+/// Whether the text has only cron's punctuation between short words, and so is no misplaced password.
+pub(crate) fn may_be_quoted(text: &str) -> bool {
+    let is_word = |word: &str| word.len() <= 3 && word.chars().all(|c| c.is_ascii_alphanumeric());
+    text.split([' ', '*', ',', '-', '/']).all(is_word)
+}
+
+/// The value of `edit-config -s`. It need not be YAML, which reads a leading `*` as an alias.
+pub fn typed(text: &str) -> Result<Value, InvalidCron> {
+    let value = yaml::parse(text).unwrap_or_else(|_| text.into());
+    if value.is_null() || value == "" { Ok(value) } else { Cron::parse(&value).map(|_| value) }
 }
 
 /// By the name of the task.
@@ -76,8 +111,21 @@ mod tests {
             assert_eq!(hours(text), Ok(Some(hour)), "{text}");
         }
         assert_eq!((hours("off"), hours("0 0 30 2 *")), (Ok(None), Err(InvalidCron::Never)));
-        for text in ["daily", "0 2 * *", "0 2 * * * *", "60 * * * *", "*/0 * * * *", "é * * * *", "@reboot"] {
+        for text in ["daily", "0 2 * *", "0 2 * * * *", "é * * * *", "@reboot"] {
             assert_eq!(hours(text), Err(InvalidCron::Syntax), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_typed_value_needs_no_quotes_and_its_error_names_the_field() {
+        for text in ["*/15 * * * *", "'*/15 * * * *'", "@daily", "* * * * *"] {
+            assert_eq!(typed(text), Ok(text.trim_matches('\'').into()));
+        }
+        assert_eq!((typed("null"), typed("off")), (Ok(Value::Null), Ok(false.into())));
+        for (text, field) in
+            [("60 * * * *", "minute `60`"), ("*/0 * * * *", "minute `*/0`"), ("0 25 * * *", "hour `25`")]
+        {
+            assert!(typed(text).unwrap_err().to_string().contains(field), "{text}");
         }
     }
 }

@@ -45,6 +45,9 @@ impl<'t> Yaml11<'t> {
         let next_byte = self.text.as_bytes().get(parser.problem_mark.index as usize);
         let message = match context {
             _ if next_byte == Some(&b'\t') => "found a tab; indent with spaces".to_owned(),
+            Some(context) if context == "while scanning an alias" => {
+                format!("{problem} {context}; put a value that begins with * in quotes")
+            }
             Some(context) if parser.context_mark.line != parser.problem_mark.line => {
                 format!("{problem} {context} that starts on line {}", parser.context_mark.line + 1)
             }

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use serde_json::Value;
-use tamada_config::yaml;
+use tamada_config::{schedule, yaml};
 use tamada_model::Document;
 
 use crate::failure::Failure;
@@ -30,7 +30,10 @@ impl Setting {
         // The value is not quoted in the message: it may be a password.
         let invalid_value =
             |error: &dyn Display| Failure::Command(format!("Invalid parameter setting {path}: {error}"));
-        let value = yaml::parse(value).map_err(|error| invalid_value(&error))?;
+        let value = match path.starts_with("backup.schedule.") {
+            true => schedule::typed(value).map_err(|error| invalid_value(&format!("the value {error}")))?,
+            false => yaml::parse(value).map_err(|error| invalid_value(&error))?,
+        };
         if path.split('.').count() + depth(&value) > yaml::MAX_DEPTH {
             return Err(invalid_value(&yaml::Limit::Depth));
         }
