@@ -106,6 +106,15 @@ impl CancelToken {
         }
     }
 
+    /// Runs a step that can be dropped at any point.
+    pub async fn unless_cancelled<T>(&self, step: impl Future<Output = Result<T, PgError>>) -> Result<T, PgError> {
+        tokio::select! {
+            biased;
+            () = self.cancelled() => Err(PgError::Cancelled),
+            result = step => result,
+        }
+    }
+
     pub(crate) fn watched_by(&self, postgres: &Postgres, wait: Wait) -> Self {
         Self(Arc::clone(&self.0), Some((postgres.clone(), wait)))
     }

@@ -33,7 +33,7 @@ const ARCHIVER: &str = "SELECT archived_count, failed_count, last_failed_wal FRO
 impl Postgres {
     pub(super) async fn run_pitr_job(&self, job: &PitrJob, handle: &JobHandle) -> Outcome {
         match job {
-            PitrJob::ArchiveWal { plan } => until_cancelled(self.archive_and_check(plan), handle).await,
+            PitrJob::ArchiveWal { plan } => handle.cancel.unless_cancelled(self.archive_and_check(plan)).await,
             PitrJob::Restore { plan, last_timeline } => {
                 let control = self.control_file().await?;
                 let was_unmarked = self.begin_restore().await?;
@@ -57,7 +57,7 @@ impl Postgres {
             }
             PitrJob::Finish => {
                 // The replicas are restored through the archive, and need the start of the new timeline.
-                if let JobEnd::Failed(why) = until_cancelled(self.archive_current_wal(), handle).await? {
+                if let JobEnd::Failed(why) = handle.cancel.unless_cancelled(self.archive_current_wal()).await? {
                     tracing::warn!("the new timeline is not archived, so the replicas will use pg_basebackup: {why}");
                 }
                 self.end_restore().await?;
@@ -148,13 +148,6 @@ impl Postgres {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-    }
-}
-
-async fn until_cancelled(work: impl Future<Output = Outcome>, handle: &JobHandle) -> Outcome {
-    tokio::select! {
-        outcome = work => outcome,
-        () = handle.cancel.cancelled() => Err(PgError::Cancelled),
     }
 }
 

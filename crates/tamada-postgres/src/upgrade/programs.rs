@@ -17,14 +17,13 @@ use tokio::process::Command;
 use super::marker::Marker;
 use super::refused;
 use crate::address::Protocol;
-use crate::process::activity::Work;
+use crate::process::activity::Activity;
 use crate::process::{child, pasteable, table};
 use crate::{CancelToken, PgError, Postgres, dsn, pgpass, session_settings};
 
 const VARIABLE: &str = "TAMADA_UPGRADE";
 /// Only a part of the socket's name: these servers do not listen on TCP.
 pub(super) const PORT: u16 = 50432;
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// For each of SIGINT, SIGQUIT and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -105,28 +104,12 @@ impl Postgres {
     ) -> Result<(), PgError> {
         tracing::debug!("running: {}", pasteable::command_line(&command));
         let (group, unwatched) = (std::sync::OnceLock::new(), CancelToken::default());
-        let stalled = async {
-            let mut watch = self.watch(Wait::Upgrade);
-            while !watch.is_overdue() {
-                tokio::time::sleep(SAMPLE_INTERVAL).await;
-                let mut roots: Vec<i32> = group.get().copied().into_iter().collect();
-                match marker {
-                    Some(marker) => roots.extend(self.upgrade_processes(marker).await?.servers),
-                    None => roots.extend(self.postmaster().map(|postmaster| postmaster.pid)),
-                }
-                let mut processes = Vec::new();
-                for pid in roots {
-                    processes.extend(self.sample(pid).await);
-                }
-                watch.observe(&processes, Work::Server);
-            }
-            Err(PgError::Stalled(watch.expire()))
-        };
+        let stalled = self.processes_stall(Wait::Upgrade, || self.sample_with_servers(group.get().copied(), marker));
         let output = tokio::select! {
             biased;
             () = cancel.cancelled() => return Err(PgError::Cancelled),
             output = child::run_collecting(command, &unwatched, |id| { group.get_or_init(|| id); }) => output?,
-            stalled = stalled => return stalled,
+            waited = stalled => return Err(PgError::Stalled(waited)),
         };
         if output.ok() {
             return Ok(());
@@ -137,6 +120,18 @@ impl Postgres {
         // A failed statement may contain a password.
         let lines = text.lines().take_while(|line| !line.starts_with("Command was:"));
         Err(PgError::Exited { tool: name.to_owned(), code: output.code.to_string(), detail: quote(lines) })
+    }
+
+    async fn sample_with_servers(&self, program: Option<i32>, marker: Option<&Marker>) -> Vec<Activity> {
+        let servers = match marker {
+            Some(marker) => self.upgrade_processes(marker).await.unwrap_or_default().servers,
+            None => Vec::from_iter(self.postmaster().map(|postmaster| postmaster.pid)),
+        };
+        let mut processes = Vec::new();
+        for pid in program.into_iter().chain(servers) {
+            processes.extend(self.sample(pid).await);
+        }
+        processes
     }
 
     async fn upgrade_processes(&self, marker: &Marker) -> Result<Processes, PgError> {

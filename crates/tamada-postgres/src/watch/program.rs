@@ -15,16 +15,29 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 impl Postgres {
     /// Returns when the program and its descendants have made no progress within the limit, with what was waited for.
     pub(crate) async fn program_stalls(&self, pid: i32, wait: Wait) -> String {
-        let mut watch = self.watch(wait);
-        // A command that handles one WAL file and keeps printing is retrying.
-        let work = if matches!(wait, Wait::Archiver | Wait::KeptWal) { Work::Server } else { Work::Program };
-        while !watch.is_overdue() {
-            tokio::time::sleep(if wait == Wait::Callback { REPORT_INTERVAL } else { INTERVAL }).await;
+        self.processes_stall(wait, || async {
             let mut processes = without_wal_streamer(&self.sample(pid).await);
             if wait == Wait::PostBootstrap {
                 processes.extend(self.sample_server().await.into_iter().filter(|process| process.purpose().is_some()));
             }
-            watch.observe(&processes, work);
+            processes
+        })
+        .await
+    }
+
+    /// The same for any processes that do a program's work.
+    pub(crate) async fn processes_stall<S: Future<Output = Vec<Activity>>>(
+        &self,
+        wait: Wait,
+        sample: impl Fn() -> S,
+    ) -> String {
+        let mut watch = self.watch(wait);
+        // A command that handles one WAL file and keeps printing is retrying, and an upgrade's programs poll servers.
+        let work =
+            if matches!(wait, Wait::Archiver | Wait::KeptWal | Wait::Upgrade) { Work::Server } else { Work::Program };
+        while !watch.is_overdue() {
+            tokio::time::sleep(if wait == Wait::Callback { REPORT_INTERVAL } else { INTERVAL }).await;
+            watch.observe(&sample().await, work);
             if wait == Wait::SourceCheckpoint && self.progress().is_some_and(|progress| progress.bytes.is_some()) {
                 watch.set_wait(Wait::Copy);
             }
