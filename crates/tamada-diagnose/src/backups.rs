@@ -7,6 +7,9 @@ use tamada_wire::backup_tasks::{BackupTasks, Outcome, Task};
 use tamada_wire::events::one_line;
 use tamada_wire::time::ZonedTime;
 
+pub const EXPIRY_WAITS: &str =
+    "no backup expires until a verification succeeds, or `backups verify --cancel` dismisses the failure";
+
 pub fn minute(at: Wall) -> String {
     format!("{} UTC", ZonedTime::utc(at).format("%Y-%m-%d %H:%M"))
 }

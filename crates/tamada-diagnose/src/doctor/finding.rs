@@ -110,6 +110,7 @@ codes! {
     BackupFails = "backup-fails",
     VerificationFails = "verification-fails",
     BackupTaskOverdue = "backup-task-overdue",
+    RestoredCopy = "restored-copy",
     SlotRetainsWal = "slot-retains-wal",
     SlotLost = "slot-lost",
     SlotNotCopied = "slot-not-copied",
@@ -219,10 +220,22 @@ impl Findings {
     }
 
     /// A check has passed only if it has no finding. A part that could not be checked is a finding.
-    pub fn or_passed(self, message: String) -> Vec<Outcome> {
-        if !self.outcomes.is_empty() {
-            return self.outcomes;
+    pub fn or_passed(mut self, message: String) -> Vec<Outcome> {
+        self.pass_if_empty(message);
+        self.outcomes
+    }
+
+    /// For a check whose later notes are not to hide that it has passed.
+    pub fn pass_if_empty(&mut self, message: String) {
+        if self.outcomes.is_empty() {
+            self.outcomes.push(Outcome {
+                check: self.check,
+                status: Status::Ok,
+                code: None,
+                members: Vec::new(),
+                message,
+                hint: None,
+            });
         }
-        vec![Outcome { check: self.check, status: Status::Ok, code: None, members: Vec::new(), message, hint: None }]
     }
 }

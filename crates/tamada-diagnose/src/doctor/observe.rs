@@ -15,6 +15,7 @@ use tamada_model::{Cluster, DcsConfig, Etcd3Config, Member, MemberName, PeerResp
 use tamada_net::tls::expiry_times;
 use tamada_net::{Cause, Detail};
 use tamada_wire::backups::parse_catalog;
+use tamada_wire::beside::CopyStatus;
 use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics};
 use tamada_wire::rest::{MemberWhy, WhyDocument, parse_peer_status};
 use tokio::net::TcpStream;
@@ -104,6 +105,8 @@ pub struct MemberFacts {
     pub why: Option<MemberWhy>,
     pub diagnostics: Result<Diagnosed, String>,
     pub repository: Result<Repository, String>,
+    /// Its copy of `pitr --beside`. Only a caller that may write and wants fresh trials asks for it.
+    pub copy: Option<CopyStatus>,
 }
 
 /// What a member finds in its pgBackRest repository.
@@ -251,11 +254,14 @@ async fn member(client: &Client, name: &MemberName, key: &Member, age: TrialAge)
         true => diagnose(client, name, key, age).await,
         false => Err("its REST API does not respond".to_owned()),
     };
-    let (repository, why) = match &diagnostics {
-        Ok(diagnosed) => tokio::join!(repository(client, key, diagnosed.facts.sent_at), why(client, key)),
-        Err(reason) => (Err(reason.clone()), None),
+    let may_write = diagnostics.as_ref().is_ok_and(|diagnosed| diagnosed.facts.restricted.is_some());
+    let asks_for_copy = may_write && key.supports_pitr && age == TrialAge::Fresh;
+    let copy = async { if asks_for_copy { client.copy_beside(key).await } else { None } };
+    let (repository, why, copy) = match &diagnostics {
+        Ok(diagnosed) => tokio::join!(repository(client, key, diagnosed.facts.sent_at), why(client, key), copy),
+        Err(reason) => (Err(reason.clone()), None, None),
     };
-    MemberFacts { why, diagnostics, repository, ..facts }
+    MemberFacts { why, diagnostics, repository, copy, ..facts }
 }
 
 /// The facts of `GET /patroni` alone, and whether there was a response.
@@ -270,7 +276,7 @@ pub async fn member_status(client: &Client, name: &MemberName, key: &Member) -> 
     let (name, key, diagnostics, repository) =
         (name.clone(), key.clone(), Err(NOT_ASKED.into()), Err(NOT_ASKED.into()));
     (
-        MemberFacts { name, key, status, unreachable_cause, addresses, why: None, diagnostics, repository },
+        MemberFacts { name, key, status, unreachable_cause, addresses, why: None, diagnostics, repository, copy: None },
         response.is_ok(),
     )
 }

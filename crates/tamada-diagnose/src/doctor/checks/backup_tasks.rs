@@ -1,16 +1,19 @@
-//! The check of the backups and verifications that the agents run.
+//! The check of the backups and verifications that the agents run, and of restored copies.
 
 use tamada_wire::backup_tasks::{BackupTasks, Task};
+use tamada_wire::beside::CopyState;
 
 use super::{Input, data};
-use crate::backups::{command, failure, last_restored, minute};
+use crate::backups::{EXPIRY_WAITS, command, failure, last_restored, minute, running};
 use crate::doctor::finding::{Code, Findings, Status};
 
 /// A task may wait for others that take hours.
 const OVERDUE_SECONDS: f64 = 24.0 * 3600.0;
 
 pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
-    let (age, tasks) = (data::backups(input, findings), BackupTasks::of(&input.cluster.keys));
+    let tasks = BackupTasks::of(&input.cluster.keys);
+    let running = Task::ALL.into_iter().filter(|task| task.is_backup()).find_map(|task| running(&tasks, task));
+    let age = data::backups(input, running, findings);
     let now = tamada_clock::now().wall;
     for task in Task::ALL {
         let (state, command) = (&tasks[task], command(task, input.scope));
@@ -25,6 +28,7 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
             findings.add(status, code, message).hint(format!("{remedy}; then: tamadactl {command}"));
         } else if let Some(due) = due.filter(|due| is_waiting && now.seconds_from(*due) > OVERDUE_SECONDS) {
             let hint = match task == Task::Expire {
+                true if tasks[Task::Verify].failure().is_some() => EXPIRY_WAITS.to_owned(),
                 true => "it waits for restores, clones and verifications; see tamadactl list and backups".to_owned(),
                 false => format!("tamadactl {command} shows what it waits for"),
             };
@@ -32,5 +36,23 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
             findings.add(Status::Warning, Code::BackupTaskOverdue, message).hint(hint);
         }
     }
-    [age].into_iter().chain(last_restored(&tasks)).collect::<Vec<_>>().join("; ")
+    let passed = [age].into_iter().chain(last_restored(&tasks)).collect::<Vec<_>>().join("; ");
+    findings.pass_if_empty(passed.clone());
+    copies(input, findings);
+    passed
+}
+
+/// A copy takes as much space as the database, and is easily forgotten.
+fn copies(input: &Input<'_>, findings: &mut Findings) {
+    for member in &input.cluster.members {
+        let (name, Some(copy)) = (member.name.as_str(), &member.copy) else { continue };
+        let state = match &copy.state {
+            CopyState::Working { progress } => progress.clone(),
+            CopyState::Ready { expires_at, .. } => format!("kept until {}", minute(*expires_at)),
+            CopyState::Planned | CopyState::Failed { .. } => continue,
+        };
+        let message = format!("{name} has a copy with the target {} in {}: {state}", copy.target, copy.directory);
+        let hint = format!("to remove it now: tamadactl pitr {} --discard", input.scope);
+        findings.add(Status::Note, Code::RestoredCopy, message).on(name).hint(hint);
+    }
 }

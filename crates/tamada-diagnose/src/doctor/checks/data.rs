@@ -117,7 +117,8 @@ fn after_promotion<'a>(input: &Input<'a>, findings: &mut Findings) -> Vec<&'a st
 }
 
 /// The newest backup that any member finds counts.
-pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
+/// `running` describes the backup that is being taken.
+pub fn backups(input: &Input<'_>, running: Option<String>, findings: &mut Findings) -> String {
     let members = &input.cluster.members;
     let mut ages = Vec::new();
     for member in members {
@@ -158,14 +159,18 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
         findings.add(Status::Note, Code::BackupsNotConfigured, message);
     }
     let newest = ages.iter().flatten().min();
-    let message = newest.map_or("the repository holds no backup".to_owned(), |age| {
-        format!("the last backup ended {} ago", rough_duration(*age))
-    });
+    let message = match (newest.map(|age| format!("the last backup ended {} ago", rough_duration(*age))), &running) {
+        (Some(last), Some(running)) => format!("{last}; {running}"),
+        (Some(last), None) => last,
+        (None, Some(running)) => format!("the first backup of this data has not ended yet; {running}"),
+        (None, None) => "the repository holds no backup of the current data".to_owned(),
+    };
     if !ages.is_empty() && newest.is_none_or(|age| *age > input.limits.backup_age) {
-        let hint = format!(
-            "run tamadactl backup, and check backup.schedule; the limit is {}",
-            rough_duration(input.limits.backup_age)
-        );
+        let limit = rough_duration(input.limits.backup_age);
+        let hint = match running {
+            Some(_) => "wait for it; tamadactl backups shows the progress".to_owned(),
+            None => format!("run tamadactl backup, and check backup.schedule; the limit is {limit}"),
+        };
         findings.add(Status::Warning, Code::BackupTooOld, &message).hint(hint);
     }
     message

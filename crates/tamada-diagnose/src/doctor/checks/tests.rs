@@ -80,6 +80,7 @@ fn member(name: &str) -> MemberFacts {
         why: None,
         diagnostics: Ok(Diagnosed { facts, requested_at: at(0), answered_at: at(0) }),
         repository: repository("7000000001", Some(1)),
+        copy: None,
     }
 }
 
@@ -407,6 +408,16 @@ fn the_newest_backup_of_this_cluster_counts() {
         with([ours(Some(0)), ours(Some(0)), repository("7000000002", Some(0))]),
         ["critical backup-repository-unusable"]
     );
+}
+
+#[test]
+fn a_first_backup_that_runs_is_shown() {
+    let (mut case, at) = (Case::healthy(), "2030-01-01T02:00:00+00:00");
+    case.cluster().members.iter_mut().for_each(|member| member.repository = repository("7000000001", None));
+    let claim = json!({"member": "a", "agent": "1-2", "requested_at": at, "started_at": at, "percent": 4});
+    let value = json!({"full": {"running": claim}}).to_string();
+    case.cluster().keys.backups = Some(Versioned { version: KeyVersion::new("1"), value });
+    assert!(case.message("backups").ends_with("has not ended yet; the full backup runs on a: 4%"));
 }
 
 #[test]

@@ -86,6 +86,8 @@ fn a_copy_goes_when_it_is_incomplete_expired_or_in_the_way() {
 
         let output = hosts.succeeds(0, &restore);
         assert_eq!(hosts.succeeds(0, &restore), output, "a repetition finds the same copy");
+        let doctor = hosts.run(0, "tamadactl doctor").unwrap_or_else(|output| output);
+        assert!(doctor.contains("restored-copy") && doctor.contains("the last backup ended"), "{doctor}");
         hosts.cluster.kill_host(host);
         hosts.start(host);
         roles(&hosts);
