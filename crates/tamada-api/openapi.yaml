@@ -1101,6 +1101,7 @@ components:
         system_id: {type: string}
         wal_segment_size: {type: integer}
         backups: {type: array, items: {$ref: "#/components/schemas/Object"}}
+        former_backups: {type: array, items: {$ref: "#/components/schemas/Object"}}
         ranges: {type: array, items: {$ref: "#/components/schemas/Object"}}
         timelines: {type: array, items: {$ref: "#/components/schemas/Object"}}
         wal: {type: array, items: {$ref: "#/components/schemas/Object"}}

@@ -58,6 +58,10 @@ fn name_in_hints(prog: &str) -> &str {
     if prog.ends_with(" ctl") { "tamadactl" } else { prog }
 }
 
+fn is_unknown(cluster: &Cluster) -> bool {
+    cluster.members.is_empty() && cluster.initialize.is_none() && cluster.config.is_none()
+}
+
 impl Context {
     pub fn new(prog: &str, console: Console, env: Env, setup: Setup, child_has_terminal: ChildHasTerminal) -> Self {
         Self {
@@ -185,10 +189,18 @@ impl Context {
         Ok(NamedCluster { scope: scope.to_owned(), group, cluster })
     }
 
+    /// Whether this is the configured cluster, or one that the DCS shows. An error is left to the command's own read.
+    pub async fn has_cluster(&mut self, scope: &str, group: Option<i64>) -> bool {
+        if self.setup.scope().as_deref() == Some(scope) {
+            return true;
+        }
+        let Ok(dcs) = self.dcs(scope, group) else { return false };
+        dcs.read(Freshness::Linearizable, DCS_TIMEOUT).await.is_ok_and(|cluster| !is_unknown(&cluster))
+    }
+
     /// A misspelt name reads as an empty cluster, which is not an error for patronictl.
     pub fn check_cluster_name(&mut self, scope: &str, cluster: &Cluster) {
-        let is_unknown = cluster.members.is_empty() && cluster.initialize.is_none() && cluster.config.is_none();
-        if let Some(own) = self.setup.scope().filter(|own| is_unknown && own != scope) {
+        if let Some(own) = self.setup.scope().filter(|own| is_unknown(cluster) && own != scope) {
             self.unknown_cluster_hint =
                 Some(format!("Hint: the DCS has no cluster '{scope}'; the configured one is '{own}'"));
         }

@@ -61,7 +61,7 @@ pub struct RecoveryPoint {
     pub last_commit: Option<Wall>,
 }
 
-/// What one repository holds of a stanza's current database. Backups from before a `stanza-upgrade` are left out.
+/// What one repository holds of a stanza's current system ID, also from before an upgrade that was rolled back.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Catalog {
     pub stanza: String,
@@ -71,6 +71,8 @@ pub struct Catalog {
     pub segment_size: SegmentSize,
     /// The oldest first.
     pub backups: Vec<Backup>,
+    /// The oldest first.
+    pub former_backups: Vec<FormerBackup>,
     /// In the order of their timelines.
     pub branches: Vec<Branch>,
     /// In the order of timeline and position.
@@ -119,6 +121,19 @@ pub struct Backup {
     pub timeline: Timeline,
     /// The size of the restored database, in bytes.
     pub size: u64,
+}
+
+/// A backup of a system ID that a major upgrade or its rollback has replaced.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FormerBackup {
+    pub label: String,
+    pub stop: Wall,
+    /// PostgreSQL's major version.
+    pub version: String,
+}
+
+impl FormerBackup {
+    pub const RECIPE: &str = "docs/operate/restore-recipes.md#restore-another-major-version";
 }
 
 /// The beginning of a timeline, from its history file.

@@ -21,7 +21,6 @@ use tamada_net::clock::Deadline;
 use crate::process::{child, pasteable};
 use crate::{PgError, Postgres};
 pub(crate) use archive::ArchivedHistory;
-pub(crate) use backup::cover_all_wal;
 pub(crate) use config_file::managed;
 pub(crate) use manifest::Manifest;
 pub use trial::{TrialError, TrialResult};
@@ -54,18 +53,15 @@ impl Postgres {
     /// The backups and the archived segments. Unlike the search for the last commit, this needs no data directory.
     pub(crate) async fn catalog_without_tails(&self) -> Result<Catalog, PgError> {
         self.write_pgbackrest_config().await?;
-        let mut repository = Repository { config: self.pgbackrest()?, deadline: Deadline::after(TIMEOUT) };
-        let (mut catalog, archive_id) = info::parse(&repository.json(&["info"]).await?, &repository.config.stanza)?;
-        repository.config.repo = Some(catalog.repo);
-        archive::read(&repository, &archive_id, &mut catalog).await?;
-        Ok(catalog)
+        let mut repository = self.repository()?;
+        let stanza = repository.read_stanza().await?;
+        archive::read(&repository, stanza).await
     }
 
     /// The manifest of the plan's backup, and what the archive has of its timeline's history.
     pub(crate) async fn read_backup(&self, plan: &RestorePlan) -> Result<(Manifest, ArchivedHistory), PgError> {
-        let mut repository = Repository { config: self.pgbackrest()?, deadline: Deadline::after(TIMEOUT) };
-        let (catalog, archive_id) = info::parse(&repository.json(&["info"]).await?, &repository.config.stanza)?;
-        repository.config.repo = Some(catalog.repo);
+        let mut repository = self.repository()?;
+        let info::Stanza { catalog, archives, .. } = repository.read_stanza().await?;
         let path = format!("backup/{}/{}/backup.manifest", catalog.stanza, plan.backup);
         let (text, data_dir) = (repository.run(&["repo-get", &path]).await?, self.data_dir());
         // The manifest lists every file of the backup, so parsing it must not hold up the HA loop.
@@ -73,7 +69,7 @@ impl Postgres {
         let manifest = manifest.ok_or_else(|| {
             PgError::Misconfigured(format!("{path} in the repository is damaged: choose another backup with --set"))
         })?;
-        Ok((manifest, archive::history(&repository, &archive_id, plan.timeline).await?))
+        Ok((manifest, archive::history(&repository, &archives, plan.timeline).await?))
     }
 
     pub(crate) fn pgbackrest(&self) -> Result<PgBackRestConfig, PgError> {
@@ -81,13 +77,17 @@ impl Postgres {
         configured.ok_or_else(|| PgError::Misconfigured(CatalogError::NotConfigured.to_string()))
     }
 
+    fn repository(&self) -> Result<Repository, PgError> {
+        Ok(Repository { config: self.pgbackrest()?, deadline: Deadline::after(TIMEOUT) })
+    }
+
     async fn read_catalog(&self, mut repository: Repository, depth: CatalogDepth) -> Result<Catalog, PgError> {
-        let (mut catalog, archive_id) = info::parse(&repository.json(&["info"]).await?, &repository.config.stanza)?;
-        if depth == CatalogDepth::WithArchive {
-            repository.config.repo = Some(catalog.repo);
-            archive::read(&repository, &archive_id, &mut catalog).await?;
-            self.read_tails(&repository, &mut catalog).await;
+        let stanza = repository.read_stanza().await?;
+        if depth == CatalogDepth::BackupsOnly {
+            return Ok(stanza.catalog);
         }
+        let mut catalog = archive::read(&repository, stanza).await?;
+        self.read_tails(&repository, &mut catalog).await;
         Ok(catalog)
     }
 }
@@ -130,6 +130,13 @@ struct Repository {
 }
 
 impl Repository {
+    /// The later commands use the repository that was read.
+    async fn read_stanza(&mut self) -> Result<info::Stanza, PgError> {
+        let stanza = info::parse(&self.json(&["info"]).await?, &self.config.stanza)?;
+        self.config.repo = Some(stanza.catalog.repo);
+        Ok(stanza)
+    }
+
     /// Returns the output of a command, which is the first argument.
     async fn run(&self, arguments: &[&str]) -> Result<String, PgError> {
         if self.deadline.has_passed() {

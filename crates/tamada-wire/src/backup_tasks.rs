@@ -1,7 +1,7 @@
 //! The `backups` key: which backup tasks are requested or running, and how the last ones ended. It is changed only by
 //! compare-and-swap. Patroni ignores it.
 
-use std::ops::{Index, IndexMut};
+use std::ops::{Index, IndexMut, Not};
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -116,11 +116,28 @@ pub struct Request {
     pub attempts: u32,
     #[serde(default, with = "optional_iso")]
     pub retry_at: Option<Wall>,
+    /// The backup was cancelled, but archiving still needs the stanza to be created or upgraded.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub stanza_only: bool,
 }
 
 impl Request {
     pub fn new(reason: Reason, at: Wall) -> Self {
-        Self { reason, at, member: None, attempts: 0, retry_at: None }
+        Self { reason, at, member: None, attempts: 0, retry_at: None, stanza_only: false }
+    }
+
+    pub fn needs_stanza(&self) -> bool {
+        matches!(self.reason, Reason::First | Reason::NewHistory)
+    }
+
+    /// The task is wanted now, even if it was cancelled or waits for a retry.
+    pub fn renew(&mut self) {
+        (self.retry_at, self.stanza_only) = (None, false);
+    }
+
+    /// What remains of a cancelled request. Its new time ends the attempt that is running.
+    pub fn cancelled(self, at: Wall) -> Option<Self> {
+        self.needs_stanza().then(|| Self { stanza_only: true, ..Self::new(self.reason, at) })
     }
 }
 
@@ -133,6 +150,8 @@ pub enum Reason {
     First,
     /// A point-in-time recovery, a major upgrade or its rollback.
     NewHistory,
+    /// No backup leads to the primary's present WAL.
+    Gap,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -150,7 +169,7 @@ pub struct Claim {
     pub percent: Option<u8>,
 }
 
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Outcome {
     pub member: String,
     #[serde(with = "iso")]
@@ -158,12 +177,19 @@ pub struct Outcome {
     pub seconds: u64,
     /// The label of the backup that was taken or restored.
     pub backup: Option<String>,
+    /// The repository had this backup before it was requested.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub existed: bool,
     /// What a verification has checked, for the operator.
     pub detail: Option<String>,
     pub error: Option<String>,
 }
 
 impl TaskState {
+    pub fn is_requested(&self) -> bool {
+        self.request.as_ref().is_some_and(|request| !request.stanza_only)
+    }
+
     /// The last outcome with its error, if it is a failure.
     pub fn failure(&self) -> Option<(&Outcome, &str)> {
         let last = self.last.as_ref()?;

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use tamada_model::{
-    Backup, Branch, Catalog, Lsn, RecoveryTarget, RestorableRange, RestorePlan, SegmentSize, SystemId, Timeline,
-    WalRun, WalTail, Wall,
+    Backup, Branch, Catalog, FormerBackup, Lsn, RecoveryTarget, RestorableRange, RestorePlan, SegmentSize, SystemId,
+    Timeline, WalRun, WalTail, Wall,
 };
 
 use crate::time::{self, Parsed, ZonedTime};
@@ -74,6 +74,7 @@ pub fn catalog_json(catalog: &Catalog) -> Value {
         "wal_segment_size": catalog.segment_size.bytes(),
         "timelines": catalog.branches.iter().map(branch_json).collect::<Value>(),
         "wal": catalog.wal.iter().map(run_json).collect::<Value>(),
+        "former_backups": catalog.former_backups.iter().map(former_json).collect::<Value>(),
     })
 }
 
@@ -84,6 +85,8 @@ pub fn parse_catalog(value: &Value) -> Option<Catalog> {
         system_id: SystemId::parse(value["system_id"].as_str()?)?,
         segment_size: SegmentSize::new(value["wal_segment_size"].as_u64()?)?,
         backups: list(&value["backups"], parse_backup)?,
+        // Release 0.2.0 does not send them.
+        former_backups: list(&value["former_backups"], parse_former).unwrap_or_default(),
         branches: list(&value["timelines"], parse_branch)?,
         wal: list(&value["wal"], parse_run)?,
     })
@@ -112,6 +115,18 @@ fn parse_backup(value: &Value) -> Option<Backup> {
         stop_lsn: lsn(&value["stop_lsn"])?,
         timeline: timeline(&value["timeline"])?,
         size: value["size"].as_u64()?,
+    })
+}
+
+fn former_json(backup: &FormerBackup) -> Value {
+    json!({"label": backup.label, "stop": iso(backup.stop), "version": backup.version})
+}
+
+fn parse_former(value: &Value) -> Option<FormerBackup> {
+    Some(FormerBackup {
+        label: text(&value["label"])?,
+        stop: instant(&value["stop"])?,
+        version: text(&value["version"])?,
     })
 }
 

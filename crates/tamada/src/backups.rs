@@ -4,6 +4,7 @@
 //! agent's claim for it, so a write with an unknown result needs no handling of its own.
 
 mod attempt;
+mod gap;
 mod rules;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ use tokio::time::sleep;
 
 use crate::execute::Executor;
 use attempt::Attempt;
+use gap::{Cause, GapSearch};
 
 /// How often a running task is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -51,6 +53,7 @@ struct Runner {
     is_lost: bool,
     has_warned: bool,
     attempts: BTreeMap<Task, Attempt>,
+    gap_search: Option<GapSearch>,
 }
 
 pub fn start(executor: &Executor, layers: watch::Receiver<Arc<Layers>>) {
@@ -66,6 +69,7 @@ pub fn start(executor: &Executor, layers: watch::Receiver<Arc<Layers>>) {
         is_lost: false,
         has_warned: false,
         attempts: BTreeMap::new(),
+        gap_search: None,
     };
     tokio::spawn(runner.run());
 }
@@ -97,6 +101,10 @@ impl Runner {
                 self.known = read;
             }
         }
+        let has_backups = self.known.history.is_some() || cluster.members.values().any(|member| member.supports_pitr);
+        if !has_backups && self.attempts.is_empty() {
+            return;
+        }
         let mut wanted = self.known.clone();
         match self.is_lost {
             // It keeps its generation, so that a member that has seen a later one prevails.
@@ -110,6 +118,24 @@ impl Runner {
             (self.known, self.is_lost) = (wanted, false);
         }
         self.follow_claims(cluster);
+        self.search_for_gap(report, cluster);
+    }
+
+    /// Only where the agents take the backups.
+    fn search_for_gap(&mut self, report: &Report, cluster: &Cluster) {
+        if self.known.repository.is_none() || !rules::may_run(Task::Incr, cluster, is_primary(report)) {
+            self.gap_search = None;
+            return;
+        }
+        if let Some(search) = self.gap_search.as_mut().filter(|search| search.needs_backup()) {
+            search.is_backup_requested = self.known[Task::Incr].is_requested();
+        }
+        let Some(timeline) = cluster.member(&report.name).and_then(|own| own.timeline) else { return };
+        let verification_failed_at = self.known[Task::Verify].failure().map(|(last, _)| last.ended_at);
+        let cause = Cause { timeline, verification_failed_at };
+        if self.gap_search.as_ref().is_none_or(|search| search.cause != cause) {
+            self.gap_search = Some(GapSearch::start(self.inputs.postgres.clone(), cause));
+        }
     }
 
     fn update(&mut self, tasks: &mut BackupTasks, report: &Report, cluster: &Cluster) {
@@ -138,6 +164,7 @@ impl Runner {
             awaits_restart: report.postgres.as_ref().is_some_and(|it| it.pending_restart.contains_key("archive_mode")),
             schedule,
             repository,
+            has_gap: self.gap_search.as_ref().is_some_and(GapSearch::needs_backup),
             now: now.wall,
         };
         rules::advance(tasks, &facts);

@@ -162,7 +162,8 @@ fn inspection() -> Vec<Command> {
     ]
 }
 
-/// A cluster with one of these names is listed by `backups -- NAME`.
+pub const BACKUPS_VERBS: [&str; 2] = ["setup", "verify"];
+
 fn backups_verbs() -> Vec<Command> {
     vec![
         command(

@@ -60,6 +60,11 @@ pub fn parse(prog: &str, words: &[String]) -> Result<Invocation, clap::Error> {
     let words = without_separator_before_command(command, words);
     let matches = command
         .try_get_matches_from_mut(&words)
+        .or_else(|error| {
+            with_verb_as_cluster(&words)
+                .and_then(|words| definition(prog).try_get_matches_from(words).ok())
+                .ok_or(error)
+        })
         .map_err(|error| suggest::for_mistake(suggest::safely(error, prog), &words))?;
     let (mut matches, mut path, mut args) = (&matches, Vec::new(), Args::default());
     loop {
@@ -108,6 +113,12 @@ fn require_operand(command: &mut Command, args: &mut Args) -> Result<(), clap::E
     }
     args.0.insert(id, vec![word]);
     Ok(())
+}
+
+/// `backups setup -f json` lists the cluster named `setup`, because only the listing has that option.
+fn with_verb_as_cluster(words: &[String]) -> Option<Vec<String>> {
+    let at = words.windows(2).position(|pair| pair[0] == "backups" && BACKUPS_VERBS.contains(&pair[1].as_str()))? + 1;
+    Some([&words[..at], &words[at + 1..], &["--".to_owned(), words[at].clone()]].concat())
 }
 
 /// patronictl accepts `-- list`, but clap does not look for a command after `--`.
@@ -180,6 +191,10 @@ mod tests {
             ("member remove -- demo -a", "member remove CLUSTER_NAME=demo NAME=-a"),
             ("hba add demo --before 1 x", "hba add CLUSTER_NAME=demo LINE=x before=1"),
             ("backups demo -f json", "backups CLUSTER_NAME=demo format=json"),
+            ("backups setup -m a", "backups CLUSTER_NAME=setup member=a"),
+            ("backups verify -f json", "backups CLUSTER_NAME=verify format=json"),
+            ("backups -f json verify", "backups CLUSTER_NAME=verify format=json"),
+            ("backups verify verify", "backups verify CLUSTER_NAME=verify"),
             ("backups -- setup", "backups CLUSTER_NAME=setup"),
             ("backups setup demo --repo /r", "backups setup CLUSTER_NAME=demo repo=/r"),
             ("hba remove x", "hba remove LINE=x"),

@@ -31,6 +31,8 @@ pub fn for_mistake(mut error: clap::Error, words: &[String]) -> clap::Error {
         && error.get(ContextKind::InvalidArg).is_some_and(|word| !word.to_string().starts_with('-'));
     let tip = if is_extra_word && (has(["hba", "add"]) || has(["hba", "remove"])) {
         "put the whole rule in quotes"
+    } else if super::BACKUPS_VERBS.into_iter().any(|verb| has(["backup", verb])) {
+        "the commands are 'backups setup' and 'backups verify'; 'backup' takes a backup"
     } else if error.kind() == ErrorKind::InvalidSubcommand && has(["notify", "command"]) {
         "set notify.command in each member's file, and reload; a program cannot be set through the DCS"
     } else {
@@ -57,6 +59,7 @@ mod tests {
             ("init", "'reinit'", false),
             ("promote", "'promote-cluster'", false),
             ("store restore", "'remove'", false),
+            ("backup setup --repo /r", "'backups setup'", true),
             ("puase", "'pause'", true),
             ("swichover", "'switchover'", true),
             ("hist", "'history'", true),

@@ -9,7 +9,7 @@ use tamada_net::clock::Deadline;
 use tamada_wire::backup_tasks::{BackupTasks, Outcome, Reason, Request, Task};
 use tokio::time::sleep;
 
-use crate::cli::{Args, CANCEL, CLUSTER, MEMBER, TYPE};
+use crate::cli::{Args, BACKUPS_VERBS, CANCEL, CLUSTER, MEMBER, TYPE};
 use crate::clock;
 use crate::context::{Context, require_done};
 use crate::failure::Failure;
@@ -20,6 +20,12 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    if let Some(verb) = args.text(CLUSTER).filter(|name| BACKUPS_VERBS.contains(name))
+        && !ctx.has_cluster(verb, ctx.group_or_own(args)).await
+    {
+        return Err(Failure::Command(format!("No cluster named {verb} was found"))
+            .with_hints([format!("did you mean: {} backups {verb}", ctx.prog)]));
+    }
     run_or_cancel(ctx, args, args.text(TYPE).and_then(Task::parse).unwrap_or(Task::Full)).await
 }
 
@@ -30,10 +36,15 @@ pub async fn verify(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 async fn run_or_cancel(ctx: &mut Context, args: &Args, task: Task) -> Result<(), Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
     let named = ctx.read(&scope, ctx.group_or_own(args)).await?;
-    match args.flag(CANCEL) {
-        true => cancel(ctx, &named, task).await,
-        false => request(ctx, &named, task, args.text(MEMBER)).await,
+    if args.flag(CANCEL) {
+        return cancel(ctx, &named, task).await;
     }
+    // The command may join the request for a repository's first backup, which an old one satisfies.
+    if request(ctx, &named, task, args.text(MEMBER)).await?.existed {
+        let named = ctx.read_again(&named).await?;
+        request(ctx, &named, task, None).await?;
+    }
+    Ok(())
 }
 
 /// Requests the task, or joins the request that exists, and returns when it has ended.
@@ -42,7 +53,7 @@ pub(super) async fn request(
     named: &NamedCluster,
     task: Task,
     member: Option<&str>,
-) -> Result<(), Failure> {
+) -> Result<Outcome, Failure> {
     if let Some(obstacle) = obstacle(named, task, member) {
         return Err(Failure::Command(format!("No {} was requested, because {obstacle}", task.noun())));
     }
@@ -52,9 +63,9 @@ pub(super) async fn request(
         let state = &mut tasks[task];
         match &mut state.request {
             // It has ended since the command read the cluster.
-            _ if state.last != last => {}
-            Some(_) if state.running.is_some() => {}
-            Some(Request { reason: Reason::First | Reason::NewHistory, retry_at, .. }) => *retry_at = None,
+            _ if state.last.is_some() && state.last != last => {}
+            Some(request) if state.running.is_some() => request.stanza_only = false,
+            Some(request) if request.needs_stanza() => request.renew(),
             request => *request = Some(own.clone()),
         }
     });
@@ -109,7 +120,12 @@ async fn change(
 }
 
 /// Shows the progress until the task has another outcome than `last`.
-async fn follow(ctx: &mut Context, named: &NamedCluster, task: Task, last: Option<Outcome>) -> Result<(), Failure> {
+async fn follow(
+    ctx: &mut Context,
+    named: &NamedCluster,
+    task: Task,
+    last: Option<Outcome>,
+) -> Result<Outcome, Failure> {
     let (noun, command) = (task.noun(), format!("{} {}", ctx.prog, text::command(task, &named.scope)));
     let hint = format!("Hint: follow it with: {command}; or end it with: {command} --cancel");
     ctx.if_interrupted = Some(Failure::Command(format!("Interrupted, but the agents go on with the {noun}\n{hint}")));
@@ -126,7 +142,7 @@ async fn follow(ctx: &mut Context, named: &NamedCluster, task: Task, last: Optio
         match (tasks[task].last.as_ref().filter(|it| Some(*it) != last.as_ref()), text::failure(&tasks, task)) {
             (Some(_), Some(failure)) => break Err(Failure::Command(sentence(&failure))),
             (Some(outcome), None) if !is_expiring => break Ok((outcome.clone(), text::failure(&tasks, Task::Expire))),
-            (None, _) if tasks[task].request.is_none() => {
+            (None, _) if !tasks[task].is_requested() => {
                 break Err(Failure::Command(format!("The {noun} was cancelled")));
             }
             _ => {}
@@ -156,9 +172,12 @@ async fn follow(ctx: &mut Context, named: &NamedCluster, task: Task, last: Optio
         (outcome.backup.as_deref().unwrap_or(task.name()), &outcome.member, text::duration(&outcome));
     let verb = if task == Task::Verify { "restored and checked" } else { "taken" };
     outcome.detail.iter().for_each(|detail| ctx.console.print(sentence(detail)));
-    ctx.console.print(format!("The backup {label} was {verb} on {member}, in {time}"));
+    ctx.console.print(match outcome.existed {
+        true => format!("The repository already has the backup {label}"),
+        false => format!("The backup {label} was {verb} on {member}, in {time}"),
+    });
     failed_expiry.into_iter().for_each(|failure| ctx.console.warn(failure));
-    Ok(())
+    Ok(outcome)
 }
 
 /// A claim stays in the key if no agent is left to release it.
@@ -179,13 +198,16 @@ async fn cancel(ctx: &mut Context, named: &NamedCluster, task: Task) -> Result<(
     let affected = Task::ALL.into_iter().filter(|other| (*other == Task::Verify) == (task == Task::Verify));
     let before = change(ctx, named, |tasks| {
         for task in affected.clone() {
-            tasks[task].request = None;
+            tasks[task].request = tasks[task].request.take().and_then(|request| request.cancelled(clock::now()));
             tasks[task].last.take_if(|last| last.error.is_some());
         }
     });
     let (before, mut lines) = (before.await?, Vec::new());
     for task in affected {
-        lines.extend(before[task].request.as_ref().map(|_| format!("Cancelled the {}", task.noun())));
+        lines.extend(before[task].is_requested().then(|| format!("Cancelled the {}", task.noun())));
+        if before[task].request.as_ref().is_some_and(Request::needs_stanza) {
+            lines.push("The leader still creates or upgrades the stanza if archiving needs that".to_owned());
+        }
         lines.extend(before[task].failure().map(|_| format!("Dismissed the failure of the {}", task.noun())));
     }
     ctx.console.print(if lines.is_empty() { "There is nothing to cancel".to_owned() } else { lines.join("\n") });
@@ -204,6 +226,7 @@ pub(super) fn summary(tasks: &BackupTasks) -> Vec<String> {
     }
     let kept = tasks.keep_until.filter(|until| *until > clock::now()).map(text::minute);
     lines.extend(kept.map(|until| format!("after the recovery or upgrade, no backup expires before {until}")));
+    lines.extend(tasks[Task::Verify].failure().map(|_| text::EXPIRY_WAITS.to_owned()));
     lines.iter().map(|line| sentence(line)).collect()
 }
 

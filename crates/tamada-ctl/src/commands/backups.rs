@@ -5,12 +5,14 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::Value;
 use tamada_config::yaml;
-use tamada_model::{Backup, Catalog, CatalogDepth, Cluster, Member, MemberName, RestorableRange, Uncovered};
+use tamada_model::{
+    Backup, Catalog, CatalogDepth, Cluster, FormerBackup, Member, MemberName, RestorableRange, Uncovered,
+};
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::backups::{catalog_json, parse_catalog};
 use tamada_wire::json;
 
-use crate::cli::{Args, CLUSTER, MEMBER};
+use crate::cli::{Args, CANCEL, CLUSTER, FORCE, MEMBER, REPO, S3_KEY};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::format::{EmptyCells, Format, Sheet};
@@ -21,7 +23,17 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
-    let cluster = ctx.read(&scope, ctx.group_or_own(args)).await?.cluster;
+    list(ctx, args, &scope).await
+}
+
+/// In release 0.2.0 the word after `backups` was always a cluster's name, and it still is if that cluster exists.
+pub async fn verb_is_cluster(ctx: &mut Context, args: &Args, verb: &str) -> bool {
+    ![CLUSTER, REPO, S3_KEY, FORCE, CANCEL].iter().any(|id| args.flag(id))
+        && ctx.has_cluster(verb, ctx.group_or_own(args)).await
+}
+
+pub async fn list(ctx: &mut Context, args: &Args, scope: &str) -> Result<(), Failure> {
+    let cluster = ctx.read(scope, ctx.group_or_own(args)).await?.cluster;
     let (catalog, tasks) = (fetch_from_any(ctx, &cluster, args.text(MEMBER)).await?, BackupTasks::of(&cluster));
     let mut document = catalog_json(&catalog);
     document["tasks"] = Task::ALL.into_iter().map(|task| (task.name(), serde_json::json!(tasks[task]))).collect();
@@ -41,6 +53,13 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         }
     }
     if matches!(Format::from_args(args), Format::Pretty | Format::Topology) {
+        if let Some(FormerBackup { label, version, .. }) = catalog.former_backups.last() {
+            ctx.console.print(format_args!(
+                "Backups from before an upgrade or rollback: {}; the last is {label} of PostgreSQL {version}. See {}",
+                catalog.former_backups.len(),
+                FormerBackup::RECIPE
+            ));
+        }
         super::backup::summary(&tasks).into_iter().for_each(|line| ctx.console.print(line));
     }
     Ok(())
@@ -120,7 +139,7 @@ fn ranges(catalog: &Catalog) -> Sheet {
             gap,
             (timeline != catalog.newest_timeline()).then(|| "abandoned by a restore".to_owned()),
             last_commit.is_none().then(|| "last commit unknown".to_owned()),
-            last_commit.is_some_and(|at| at <= from).then(|| "no commit since the backup".to_owned()),
+            last_commit.is_some_and(|at| at <= from).then(|| "no commit since the backup is archived".to_owned()),
         ];
         vec![
             timeline.number().into(),

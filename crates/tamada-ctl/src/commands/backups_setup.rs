@@ -74,7 +74,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if is_pending || is_new && full.last_success == earlier || !has_backup(ctx, &named).await {
         super::backup::request(ctx, &named, Task::Full, None).await?;
     }
-    ctx.console.print(format_args!("Backups are set up. To try a restore: {} backups verify", ctx.prog));
+    ctx.console.print(format_args!("Backups are set up. To try a restore: {} backups verify {scope}", ctx.prog));
     for (name, file) in trials.iter().filter_map(|(name, trial)| Some((name, trial.config_file.as_ref()?))) {
         ctx.console.print(format_args!("By hand on {name}: sudo -u postgres pgbackrest --config={file} info"));
     }

@@ -35,6 +35,11 @@ use crate::context::Context;
 use crate::failure::Failure;
 
 pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Failure> {
+    if let Some(verb) = command.strip_prefix("backups ")
+        && backups::verb_is_cluster(ctx, args, verb).await
+    {
+        return backups::list(ctx, args, verb).await;
+    }
     match command {
         "backup" => backup::run(ctx, args).await,
         "backups" => backups::run(ctx, args).await,

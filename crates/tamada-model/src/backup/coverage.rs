@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::ranges::Stretch;
-use super::{Backup, Catalog, RecoveryTarget, RestorePlan, RestoreRequest, WalEnd};
+use super::{Backup, Catalog, FormerBackup, RecoveryTarget, RestorePlan, RestoreRequest, WalEnd};
 use crate::{Lineage, Lsn, SystemId, Timeline, Wall};
 
 /// How a target is reached.
@@ -36,6 +36,7 @@ pub enum Uncovered {
     },
     NoBackupOnTimeline(Timeline),
     UnknownSet(String),
+    OtherVersion(FormerBackup),
     SetOnOtherBranch {
         backup: Box<Backup>,
         timeline: Timeline,
@@ -55,6 +56,11 @@ pub enum Uncovered {
     },
     Gap {
         target: RecoveryTarget,
+        backup: String,
+        segment: String,
+    },
+    /// No backup leads to the end of the archive.
+    GapAfterLastBackup {
         backup: String,
         segment: String,
     },
@@ -78,20 +84,19 @@ impl Catalog {
         {
             return Err(Uncovered::InTheFuture { target, now });
         }
+        if let Some(former) = self.former_backup_for(request) {
+            return Err(Uncovered::OtherVersion(former.clone()));
+        }
         if self.backups.is_empty() {
             return Err(Uncovered::NoBackup { stanza: self.stanza.clone() });
         }
         let timeline = self.choose_timeline(request)?;
         let lineage = self.lineage(timeline);
-        let stretches = self.stretches(&lineage);
         let backup = match &request.set {
             Some(label) => self.check_set(label, target, timeline, &lineage)?,
-            None => self.choose_backup(target, timeline, &lineage, &stretches)?,
+            None => self.choose_backup(target, timeline, &lineage, &self.stretches(&lineage))?,
         };
-        let Some(Stretch { end, .. }) = stretches.iter().find(|stretch| stretch.includes(backup)) else {
-            let segment = lineage.segment_name(self.segment_size, backup.start_lsn);
-            return Err(Uncovered::BackupLacksWal { backup: backup.label.clone(), segment });
-        };
+        let end = &self.end_after(backup, &lineage)?;
         let plan = RestorePlan { target: target.clone(), backup: backup.label.clone(), timeline };
         let coverage = Coverage { plan, backup: backup.clone(), caveat: caveat(target, backup, end) };
         match &end.gap {
@@ -106,6 +111,47 @@ impl Catalog {
                 newest_segment: self.segment_size.file_name(end.timeline, Lsn::new(end.lsn.bytes().saturating_sub(1))),
                 missing_segment: lineage.segment_name(self.segment_size, end.lsn),
             }),
+        }
+    }
+
+    /// The newest backup in the timeline's history, and the end of the archive, if no WAL is missing between them.
+    pub fn cover_all_wal(&self, timeline: Timeline) -> Result<(Coverage, Lsn), Uncovered> {
+        if self.backups.is_empty() {
+            return Err(Uncovered::NoBackup { stanza: self.stanza.clone() });
+        }
+        let lineage = self.lineage(timeline);
+        let backup = self.backups.iter().rfind(|backup| backup.is_in(&lineage));
+        let backup = backup.ok_or(Uncovered::NoBackupOnTimeline(timeline))?.clone();
+        let end = self.end_after(&backup, &lineage)?;
+        if let Some(segment) = end.gap {
+            return Err(Uncovered::GapAfterLastBackup { backup: backup.label, segment });
+        }
+        let plan = RestorePlan { target: RecoveryTarget::Lsn(end.last_lsn()), backup: backup.label.clone(), timeline };
+        Ok((Coverage { plan, backup, caveat: None }, end.lsn))
+    }
+
+    /// Where the replay of the backup runs out of WAL.
+    fn end_after(&self, backup: &Backup, lineage: &Lineage) -> Result<WalEnd, Uncovered> {
+        let stretch = self.stretches(lineage).into_iter().find(|stretch| stretch.includes(backup));
+        stretch.map(|stretch| stretch.end).ok_or_else(|| Uncovered::BackupLacksWal {
+            backup: backup.label.clone(),
+            segment: lineage.segment_name(self.segment_size, backup.start_lsn),
+        })
+    }
+
+    /// A time belongs to another version from that one's backup until this one's next timeline or backup. After a
+    /// rollback, a replay would reach such a time too, but with the data from before the upgrade.
+    fn former_backup_for(&self, request: &RestoreRequest) -> Option<&FormerBackup> {
+        match (&request.set, &request.target) {
+            (Some(label), _) => self.former_backups.iter().find(|former| former.label == *label),
+            (None, RecoveryTarget::Time(time)) => {
+                let timelines = self.branches.iter().filter_map(|branch| branch.archived_at);
+                let own = timelines.chain(self.backups.iter().map(|backup| backup.start)).filter(|at| at <= time).max();
+                self.former_backups
+                    .iter()
+                    .rfind(|former| end_of_second(former.stop) <= *time && own < Some(former.stop))
+            }
+            (None, RecoveryTarget::Lsn(_) | RecoveryTarget::Name(_)) => None,
         }
     }
 
@@ -244,6 +290,15 @@ impl fmt::Display for Uncovered {
             }
             Uncovered::UnknownSet(label) => {
                 write!(f, "the repository has no backup \"{label}\". `tamadactl backups` lists the backups")
+            }
+            Uncovered::OtherVersion(FormerBackup { label, version, .. }) => write!(
+                f,
+                "the target needs backup {label} of PostgreSQL {version}, whose data a major upgrade or rollback has \
+                 replaced. Restore it by hand: {}",
+                FormerBackup::RECIPE
+            ),
+            Uncovered::GapAfterLastBackup { backup, segment } => {
+                write!(f, "WAL segment {segment} is missing from the archive, after backup {backup}")
             }
             Uncovered::SetOnOtherBranch { backup, timeline } => write!(
                 f,

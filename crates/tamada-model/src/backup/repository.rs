@@ -61,7 +61,7 @@ pub enum RepositoryUrlError {
 impl fmt::Display for RepositoryUrlError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Path => "is not /DIR or s3://BUCKET/PATH, with a path of letters, digits and `._-+@~`",
+            Self::Path => "must be an absolute path or s3://BUCKET/PATH, with names of letters, digits and `._-+@~`",
             Self::Bucket => "has no valid bucket name; keys do not belong in the URL",
             Self::Parameter => {
                 "may have only the parameters region=NAME, endpoint=HOST[:PORT] (always HTTPS), uri-style=host|path and \

@@ -36,7 +36,16 @@ fn run(on: u32, first: u64, last: u64) -> WalRun {
 
 fn catalog(backups: Vec<Backup>, branches: Vec<Branch>, wal: Vec<WalRun>) -> Catalog {
     let system_id = SystemId::parse("7000000001").unwrap();
-    Catalog { stanza: "main".into(), repo: 1, system_id, segment_size: SegmentSize::DEFAULT, backups, branches, wal }
+    Catalog {
+        stanza: "main".into(),
+        repo: 1,
+        system_id,
+        segment_size: SegmentSize::DEFAULT,
+        backups,
+        former_backups: vec![],
+        branches,
+        wal,
+    }
 }
 
 fn plain() -> Catalog {
@@ -243,4 +252,26 @@ fn a_clone_uses_only_the_history_of_the_leader() {
     assert_eq!(chosen(&with_wal(vec![run(1, 1, 30)]), &[], 1, 31), Err(NotForClone::LongReplay));
     let other = Catalog { system_id: SystemId::parse("7000000002").unwrap(), ..plain() };
     assert_eq!(chosen(&other, &[], 1, 10), Err(NotForClone::OtherSystem));
+}
+
+#[test]
+fn a_time_between_an_upgrade_and_its_rollback_belongs_to_the_other_version() {
+    let former_backups = vec![FormerBackup { label: "N".into(), stop: time(6, 0), version: "18".into() }];
+    let (branches, wal) = (vec![branch(2, 1, 7, false, 7)], vec![run(1, 1, 6), run(2, 7, 9)]);
+    let rolled_back = Catalog { former_backups, branches, wal, ..plain() };
+    let refusal = "the target needs backup N of PostgreSQL 18…restore-recipes.md#";
+    check(&rolled_back, at(5, 30), "B on 2.");
+    check(&rolled_back, at(6, 30), refusal);
+    check(&rolled_back, from("B", at(6, 30)), "B on 2.");
+    check(&rolled_back, at(7, 30), "B on 2.");
+    check(&rolled_back, from("N", at_name()), refusal);
+    check(&Catalog { backups: vec![], ..rolled_back }, at(6, 30), refusal);
+}
+
+#[test]
+fn only_a_gap_after_the_last_backup_cuts_off_the_end_of_the_archive() {
+    let cover = |wal| Catalog { wal, ..plain() }.cover_all_wal(timeline(1)).map(|(it, end)| (it.plan.backup, end));
+    assert_eq!(cover(vec![run(1, 1, 3), run(1, 5, 9)]), Ok(("B".to_owned(), lsn(10, 0))));
+    assert!(matches!(cover(vec![run(1, 1, 6), run(1, 8, 9)]), Err(Uncovered::GapAfterLastBackup { .. })));
+    assert!(matches!(cover(vec![run(1, 6, 9)]), Err(Uncovered::BackupLacksWal { .. })));
 }

@@ -9,7 +9,7 @@ use super::restore::ReplayEnd;
 use super::{CopyProgress, RestoredCopy};
 use crate::process::child;
 use crate::tools::Tool;
-use crate::{CancelToken, PgError, Postgres, pgbackrest, session_settings};
+use crate::{CancelToken, PgError, Postgres, session_settings};
 
 /// Only a part of the socket's name.
 const PORT: u16 = 5432;
@@ -85,7 +85,8 @@ impl RestoredCopy {
             return Err(failure(format!("pg_amcheck is not in {place}: install PostgreSQL's contrib package")));
         }
         let catalog = self.member.backup_catalog(CatalogDepth::WithArchive).await.map_err(failure)?;
-        let (Coverage { plan, backup, .. }, end) = pgbackrest::cover_all_wal(&catalog, cluster)?;
+        catalog.check_system(cluster).map_err(failure)?;
+        let (Coverage { plan, backup, .. }, end) = catalog.cover_all_wal(catalog.newest_timeline()).map_err(failure)?;
         self.check_space(backup.size).await?;
         let filter = self.restore_and_promote(&plan, ReplayEnd::Archive(end, catalog.segment_size), progress).await?;
         // PostgreSQL takes damaged WAL for the end of the archive, and promotes without an error.

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use serde_json::Value;
 use tamada_model::{Branch, Catalog, Lsn, SegmentSize, Timeline, WalBytes, WalRun, WalTail, Wall};
 
 use super::{Repository, info};
@@ -14,12 +13,25 @@ use crate::inspect::history;
 /// The reason in a history file after a promotion at the end of the WAL. PostgreSQL does not translate it.
 const NO_TARGET: &str = "no recovery target specified";
 
-pub(super) async fn read(repository: &Repository, archive_id: &str, catalog: &mut Catalog) -> Result<(), PgError> {
-    let directory = format!("archive/{}/{archive_id}", catalog.stanza);
-    let listing = repository.json(&["repo-ls", "--recurse", &directory]).await?;
-    catalog.wal = runs(&listing, catalog.segment_size);
-    catalog.branches = read_branches(repository, &directory, &listing).await?.into_values().collect();
-    Ok(())
+/// The modification time of each file, by its path in the repository.
+type Listing = BTreeMap<String, Wall>;
+
+/// Completes the stanza's catalog, except for the tails.
+pub(super) async fn read(repository: &Repository, stanza: info::Stanza) -> Result<Catalog, PgError> {
+    let listing = list(repository, &stanza.archives, &["--recurse"]).await?;
+    let branches = read_branches(repository, &listing).await?.into_values().collect();
+    Ok(Catalog { wal: runs(&listing, stanza.catalog.segment_size), branches, ..stanza.catalog })
+}
+
+async fn list(repository: &Repository, archives: &[String], options: &[&str]) -> Result<Listing, PgError> {
+    let mut listing = Listing::new();
+    for archive in archives {
+        let entries = repository.json(&[&["repo-ls"], options, &[archive.as_str()]].concat()).await?;
+        for (path, entry) in entries.as_object().into_iter().flatten().filter(|(_, entry)| entry["type"] == "file") {
+            listing.extend(info::time(&entry["time"]).map(|time| (format!("{archive}/{path}"), time)));
+        }
+    }
+    Ok(listing)
 }
 
 /// What the archive has of one timeline's history file.
@@ -45,15 +57,13 @@ impl ArchivedHistory {
 
 pub(super) async fn history(
     repository: &Repository,
-    archive_id: &str,
+    archives: &[String],
     timeline: Timeline,
 ) -> Result<ArchivedHistory, PgError> {
     if timeline == Timeline::FIRST {
         return Ok(ArchivedHistory::Complete);
     }
-    let directory = format!("archive/{}/{archive_id}", repository.config.stanza);
-    let listing = repository.json(&["repo-ls", &directory]).await?;
-    let known = read_branches(repository, &directory, &listing).await?;
+    let known = read_branches(repository, &list(repository, archives, &[]).await?).await?;
     Ok(match known.get(&timeline) {
         None => ArchivedHistory::Missing,
         Some(branch) if branch.archived_at.is_some() => ArchivedHistory::Complete,
@@ -68,20 +78,18 @@ pub(super) async fn history(
     })
 }
 
-async fn read_branches(
-    repository: &Repository,
-    directory: &str,
-    listing: &Value,
-) -> Result<BTreeMap<Timeline, Branch>, PgError> {
-    let archived: BTreeMap<Timeline, Wall> = files(listing)
-        .filter(|(name, _)| name.ends_with(".history"))
-        .filter_map(|(name, time)| Some((history::timeline_of(Path::new(name))?, time)))
+async fn read_branches(repository: &Repository, listing: &Listing) -> Result<BTreeMap<Timeline, Branch>, PgError> {
+    let paths: BTreeMap<Timeline, &str> = listing
+        .keys()
+        .filter(|path| path.ends_with(".history"))
+        .filter_map(|path| Some((history::timeline_of(Path::new(file_name(path)))?, path.as_str())))
         .collect();
+    let archived: BTreeMap<Timeline, Wall> = paths.iter().map(|(timeline, path)| (*timeline, listing[*path])).collect();
     let mut known = BTreeMap::new();
     // A history file describes all ancestors, so only the newest one and those of abandoned timelines are fetched.
-    for timeline in archived.keys().rev() {
+    for (timeline, path) in paths.iter().rev() {
         if !known.contains_key(timeline) {
-            let text = repository.run(&["repo-get", &format!("{directory}/{}", history::file_name(*timeline))]).await?;
+            let text = repository.run(&["repo-get", path]).await?;
             for branch in branches(*timeline, &text, &archived) {
                 known.entry(branch.timeline).or_insert(branch);
             }
@@ -90,15 +98,15 @@ async fn read_branches(
     Ok(known)
 }
 
-/// The name and the modification time of each file in the output of `repo-ls`.
-fn files(listing: &Value) -> impl Iterator<Item = (&str, Wall)> {
-    let entries = listing.as_object().into_iter().flatten().filter(|(_, entry)| entry["type"] == "file");
-    entries.filter_map(|(path, entry)| Some((path.rsplit('/').next()?, info::time(&entry["time"])?)))
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
 }
 
-fn runs(listing: &Value, size: SegmentSize) -> Vec<WalRun> {
+fn runs(listing: &Listing, size: SegmentSize) -> Vec<WalRun> {
     // A segment is stored as NAME-CHECKSUM, with the extension of its compression. An upload in progress ends in `.tmp`.
-    let segments: BTreeMap<(Timeline, Lsn), Wall> = files(listing)
+    let segments: BTreeMap<(Timeline, Lsn), Wall> = listing
+        .iter()
+        .map(|(path, time)| (file_name(path), *time))
         .filter(|(name, _)| !name.ends_with(".tmp"))
         .filter_map(|(name, time)| Some((size.parse_file_name(name.split_once('-')?.0)?, time)))
         .collect();
@@ -125,8 +133,6 @@ fn branches(timeline: Timeline, text: &str, archived: &BTreeMap<Timeline, Wall>)
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -141,8 +147,11 @@ mod tests {
             "00000002.history",
             "0000000200000001/000000020000000100000003-d6af.lz4",
         ];
-        let listing: Value =
-            names.into_iter().zip(0..).map(|(name, time)| (name, json!({"type": "file", "time": time}))).collect();
+        let listing: Listing = names
+            .into_iter()
+            .zip(0..)
+            .map(|(name, time)| (name.to_owned(), Wall::from_micros(time * 1_000_000)))
+            .collect();
         let text = |run: WalRun| format!("{} {}-{} at {}", run.timeline, run.start, run.end, run.archived_at.seconds());
         let runs: Vec<String> = runs(&listing, SegmentSize::DEFAULT).into_iter().map(text).collect();
         assert_eq!(runs, ["1 0/FF000000-1/1000000 at 1", "1 1/2000000-1/3000000 at 4", "2 1/3000000-1/4000000 at 7"]);

@@ -1,7 +1,7 @@
 //! Parses the output of `pgbackrest info --output=json`.
 
 use serde_json::Value;
-use tamada_model::{Backup, Catalog, Lsn, SegmentSize, SystemId, Wall};
+use tamada_model::{Backup, Catalog, FormerBackup, Lsn, SegmentSize, SystemId, Wall};
 
 use super::one_line;
 use crate::PgError;
@@ -12,12 +12,24 @@ const NO_STANZA_PATH: u64 = 1;
 const NO_BACKUP: u64 = 2;
 const NO_STANZA_DATA: u64 = 3;
 
-/// Returns the backups of the stanza's current database in the first repository, and the ID of its archive.
-pub(super) fn parse(info: &Value, stanza: &str) -> Result<(Catalog, String), PgError> {
+/// What the first repository holds of the stanza's current system ID.
+///
+/// Each `stanza-upgrade` adds a database with an archive of its own, also the one after a rollback. `archive-get`
+/// searches all archives of a system ID, so they count as one.
+#[derive(Debug)]
+pub(super) struct Stanza {
+    /// Without the archive's contents.
+    pub catalog: Catalog,
+    /// The paths in the repository.
+    pub archives: Vec<String>,
+    pub has_backup_since_upgrade: bool,
+}
+
+pub(super) fn parse(info: &Value, stanza: &str) -> Result<Stanza, PgError> {
     let (info, status) = (&info[0], &info[0]["repo"][0]["status"]);
     let unexpected = || "`pgbackrest info` lacks expected fields; pgBackRest 2.38 or newer is needed".to_owned();
     let parsed = match status["code"].as_u64() {
-        Some(OK | NO_BACKUP) => catalog(info, stanza).ok_or_else(unexpected),
+        Some(OK | NO_BACKUP) => contents(info, stanza).ok_or_else(unexpected),
         Some(NO_STANZA_PATH | NO_STANZA_DATA) => Err(format!(
             "it has no stanza {stanza}: check this host's pgbackrest.conf and backup.pgbackrest.stanza; for a new \
              repository, run `pgbackrest --stanza={stanza} stanza-create`"
@@ -32,12 +44,23 @@ pub(super) fn lacks_stanza(info: &Value) -> bool {
     matches!(info[0]["repo"][0]["status"]["code"].as_u64(), Some(NO_STANZA_PATH | NO_STANZA_DATA))
 }
 
-fn catalog(info: &Value, stanza: &str) -> Option<(Catalog, String)> {
+fn contents(info: &Value, stanza: &str) -> Option<Stanza> {
     let repo = info["repo"][0]["key"].as_u64()?;
     let databases = info["db"].as_array()?.iter().filter(|database| database["repo-key"] == repo);
-    let database = databases.max_by_key(|database| database["id"].as_u64())?;
-    let is_current =
-        |entry: &&Value| entry["database"]["repo-key"] == repo && entry["database"]["id"] == database["id"];
+    let database = databases.clone().max_by_key(|database| database["id"].as_u64())?;
+    let database_of = |entry: &Value| {
+        databases.clone().find(|it| entry["database"]["repo-key"] == repo && entry["database"]["id"] == it["id"])
+    };
+    let is_same = |other: &Value| ["system-id", "version"].iter().all(|key| other[key] == database[key]);
+    let is_current = |entry: &&Value| database_of(entry).is_some_and(is_same);
+    let former = |entry: &Value| {
+        let version = database_of(entry).filter(|other| !is_same(other))?["version"].as_str()?.to_owned();
+        Some(FormerBackup {
+            label: entry["label"].as_str()?.to_owned(),
+            stop: time(&entry["timestamp"]["stop"])?,
+            version,
+        })
+    };
     // Offline backups, and those of old pgBackRest versions, have no positions.
     let has_positions = |entry: &&Value| entry["lsn"]["start"].is_string();
     let entries: Vec<&Value> = info["backup"].as_array()?.iter().filter(is_current).filter(has_positions).collect();
@@ -48,11 +71,14 @@ fn catalog(info: &Value, stanza: &str) -> Option<(Catalog, String)> {
         system_id: SystemId::parse(&database["system-id"].as_u64()?.to_string())?,
         segment_size,
         backups: entries.iter().map(|entry| backup(entry, segment_size)).collect::<Option<_>>()?,
+        former_backups: info["backup"].as_array()?.iter().filter_map(former).collect(),
         branches: Vec::new(),
         wal: Vec::new(),
     };
-    let archive_id = info["archive"].as_array()?.iter().find(is_current).and_then(|archive| archive["id"].as_str());
-    Some((catalog, archive_id?.to_owned()))
+    let ids = info["archive"].as_array()?.iter().filter(is_current).filter_map(|archive| archive["id"].as_str());
+    let archives: Vec<String> = ids.map(|id| format!("archive/{stanza}/{id}")).collect();
+    let has_backup_since_upgrade = entries.iter().any(|entry| database_of(entry) == Some(database));
+    (!archives.is_empty()).then_some(Stanza { catalog, archives, has_backup_since_upgrade })
 }
 
 /// pgBackRest does not report the size. It follows from the position and the segment at which each backup starts.
@@ -114,11 +140,34 @@ mod tests {
                 entry("elsewhere", 2, 2, "000000030000000100000003", "1/C000028"),
             ],
         }]);
-        let (catalog, archive_id) = parse(&info, "main").unwrap();
-        assert_eq!((catalog.system_id.to_string().as_str(), archive_id.as_str()), ("7000000002", "17-2"));
+        let Stanza { catalog, archives, .. } = parse(&info, "main").unwrap();
+        assert_eq!(
+            (catalog.system_id.to_string().as_str(), archives.concat().as_str()),
+            ("7000000002", "archive/main/17-2")
+        );
         let [backup] = catalog.backups.as_slice() else { panic!("{catalog:?}") };
         assert_eq!((backup.label.as_str(), backup.timeline.number()), ("current", 3));
         assert_eq!(catalog.segment_size.bytes(), 64 << 20);
+    }
+
+    #[test]
+    fn a_rollback_brings_back_the_backups_and_the_archive_from_before_the_upgrade() {
+        let databases = [(1, "15", 7000000001_u64), (2, "18", 7000000002), (3, "15", 7000000001)];
+        let database =
+            |(id, version, system)| json!({"repo-key": 1, "id": id, "system-id": system, "version": version});
+        let archive =
+            |(id, version, _)| json!({"database": {"id": id, "repo-key": 1}, "id": format!("{version}-{id}")});
+        let backups =
+            [("old", 1), ("new", 2)].map(|(label, id)| entry(label, 1, id, "000000010000000000000002", "0/2000028"));
+        let info = json!([{
+            "repo": [{"key": 1, "status": {"code": 0}}],
+            "db": databases.map(database), "archive": databases.map(archive), "backup": backups,
+        }]);
+        let Stanza { catalog, archives, has_backup_since_upgrade } = parse(&info, "main").unwrap();
+        assert_eq!(archives, ["archive/main/15-1", "archive/main/15-3"]);
+        let ([backup], [former]) = (&catalog.backups[..], &catalog.former_backups[..]) else { panic!("{catalog:?}") };
+        assert_eq!([&backup.label, &former.label, &former.version], ["old", "new", "18"]);
+        assert!(!has_backup_since_upgrade);
     }
 
     #[test]

@@ -4,9 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use tamada_model::{CatalogDepth, Lineage, Lsn, RestorePlan, SegmentSize, WalBytes, Wall};
-use tamada_net::clock::Deadline;
 
-use super::{Repository, TIMEOUT, one_line, tail};
+use super::{one_line, tail};
 use crate::inspect::history;
 use crate::process::child;
 use crate::tools::Tool;
@@ -52,7 +51,7 @@ impl Postgres {
         let length = wal.size.bytes();
         let (first, last) = (wal.size.start_of(wal.start).bytes(), wal.end.bytes().saturating_sub(1));
         for segment in (first / length..=last / length).rev().map(|number| Lsn::new(number * length)) {
-            let repository = Repository { config: self.pgbackrest()?, deadline: Deadline::after(TIMEOUT) };
+            let repository = self.repository()?;
             let path = |segment| directory.join(wal.size.file_name(wal.lineage.timeline(), segment));
             self.fetch_segment(&repository, &wal.lineage.segment_name(wal.size, segment), &path(segment)).await?;
             let after_next = segment + WalBytes::new(2 * length);

@@ -13,7 +13,7 @@ use tamada_net::clock::Deadline;
 use tokio::sync::Mutex;
 
 use super::{Repository, info};
-use crate::connect::StatementTimeout;
+use crate::connect::{StatementTimeout, os_user_name};
 use crate::process::{child, pasteable};
 use crate::{PgError, Postgres};
 
@@ -31,6 +31,13 @@ pub enum TrialError {
     NotInstalled,
     #[error("{0} is not a directory\nHint: mount the shared storage there, writable for the agent's user")]
     NoDirectory(String),
+    #[error(
+        "the user {user} cannot write to {path}\nHint: choose a directory that belongs to {user}, on a writable mount; \
+         over NFS, {user} needs the same uid on all hosts"
+    )]
+    NotWritable { path: String, user: String },
+    #[error("{0}\nHint: run the command again when `tamadactl list` shows the member as running or streaming")]
+    NotRunning(PgError),
     #[error("{0} is inside the data directory")]
     InDataDir(String),
     #[error("it has no S3 keys\nHint: give --s3-key, or set backup.s3_key and backup.s3_key_secret in its file")]
@@ -65,6 +72,7 @@ impl From<PgError> for TrialError {
         match error {
             PgError::NotRun { source, .. } if source.kind() == std::io::ErrorKind::NotFound => Self::NotInstalled,
             PgError::TimedOut(_) => Self::TimedOut,
+            PgError::Unreachable { .. } | PgError::Rejecting { .. } => Self::NotRunning(error),
             error => Self::Failed(error),
         }
     }
@@ -110,7 +118,7 @@ impl Postgres {
             check_place(&managed, &proposed.data_dir, deadline).await?;
             let (listing, stanza) = (repository.json(&["info", IO_TIMEOUT]).await?, &repository.config.stanza);
             if !info::lacks_stanza(&listing) {
-                self.require_own_stanza(stanza.clone(), info::parse(&listing, stanza)?.0.system_id)?;
+                self.require_own_stanza(stanza.clone(), info::parse(&listing, stanza)?.catalog.system_id)?;
             }
             let path = format!("--repo1-path={}/{marks}/{mark}", managed.url.path.trim_end_matches('/'));
             let online = if self.role() == Role::Primary { "--online" } else { "--no-online" };
@@ -174,6 +182,10 @@ async fn check_place(managed: &ManagedRepository, data_dir: &Path, deadline: Dea
         return Err(TrialError::InDataDir(path.clone()));
     }
     // A shell asks, so that a mount that hangs keeps no thread of the agent.
-    let test = child::shell_in(Path::new("/"), &format!("test -d {}", pasteable::quote(path)));
-    if child::output(test, deadline.left()).await?.ok() { Ok(()) } else { Err(TrialError::NoDirectory(path.clone())) }
+    let test = format!("test -d {0} || exit 2; test -w {0} && test -x {0}", pasteable::quote(path));
+    match child::output(child::shell_in(Path::new("/"), &test), deadline.left()).await?.code {
+        0 => Ok(()),
+        1 => Err(TrialError::NotWritable { path: path.clone(), user: os_user_name() }),
+        _ => Err(TrialError::NoDirectory(path.clone())),
+    }
 }

@@ -107,6 +107,7 @@ impl Work {
 
     async fn run(&self) -> End {
         let (Some(request), noun) = (&self.request, self.task.noun()) else { return End::Interrupted };
+        let noun = if request.stanza_only { "preparation of the stanza" } else { noun };
         tracing::info!("starting the {noun}");
         let result = match self.task {
             Task::Full | Task::Diff | Task::Incr => self.back_up(request).await,
@@ -129,16 +130,7 @@ impl Work {
     fn outcome(&self, error: Option<PgError>) -> Outcome {
         let (now, member) = (clock::now(), self.claim.member.clone());
         let (seconds, error) = (now.mono.since(self.started).as_secs(), error.map(|it| one_line(&it.with_causes())));
-        Outcome { member, ended_at: now.wall, seconds, backup: None, detail: None, error }
-    }
-
-    /// For a step that can be dropped at any point.
-    async fn unless_cancelled<T>(&self, step: impl Future<Output = Result<T, PgError>>) -> Result<T, PgError> {
-        tokio::select! {
-            biased;
-            () = self.cancel.cancelled() => Err(PgError::Cancelled),
-            result = step => result,
-        }
+        Outcome { member, ended_at: now.wall, seconds, error, ..Outcome::default() }
     }
 
     async fn back_up(&self, request: &Request) -> Result<End, PgError> {
@@ -149,6 +141,9 @@ impl Work {
             Ok(backups) => backups,
             Err(error) => return Ok(End::NoStanza(self.outcome(Some(error)))),
         };
+        if request.stanza_only {
+            return Ok(End::StanzaReady);
+        }
         // The rules hold the request once a report shows the pending restart. If none ever does, pgBackRest says why.
         let is_new = request.retry_at.is_none() || clock::now().wall.seconds_from(request.at).abs() < RELOAD_SECONDS;
         if request.reason == Reason::First && is_new && self.awaits_restart().await {
@@ -157,15 +152,17 @@ impl Work {
         }
         // A repository that was out of use for a while has backups, but not the WAL of that time.
         if let Some(found) = backups.iter().rfind(|backup| self.is_satisfied_by(backup, request))
-            && (request.reason != Reason::First || self.unless_cancelled(postgres.is_restorable()).await?)
+            && (request.reason != Reason::First
+                || self.cancel.unless_cancelled(postgres.find_gap(None)).await?.is_none())
         {
             tracing::info!("the repository already has the backup {}", found.label);
             let (backup, seconds) = (Some(found.label.clone()), found.stop.seconds_from(found.start) as u64);
-            return Ok(End::Finished(Outcome { backup, ended_at: found.stop, seconds, ..self.outcome(None) }));
+            let existed = request.reason == Reason::First && found.stop < request.at;
+            return Ok(End::Finished(Outcome { backup, existed, ended_at: found.stop, seconds, ..self.outcome(None) }));
         }
         postgres.take_backup(self.task.name(), &self.cancel, &self.copied_percent).await?;
         let list = async { Ok(postgres.backup_catalog(CatalogDepth::BackupsOnly).await.ok()) };
-        let catalog = self.unless_cancelled(list).await.ok().flatten();
+        let catalog = self.cancel.unless_cancelled(list).await.ok().flatten();
         let backup = catalog.and_then(|mut catalog| catalog.backups.pop()).map(|backup| backup.label);
         Ok(End::Finished(Outcome { backup, ..self.outcome(None) }))
     }
@@ -194,7 +191,7 @@ impl Work {
             tracing::info!("the expiry waits for the restore of a copy");
             return Ok(End::Postponed { seconds: 60 });
         }
-        if self.unless_cancelled(self.inputs.postgres.expires_automatically()).await? {
+        if self.cancel.unless_cancelled(self.inputs.postgres.expires_automatically()).await? {
             self.inputs.postgres.expire_backups(&self.cancel).await?;
         }
         Ok(End::Finished(self.outcome(None)))

@@ -31,6 +31,8 @@ pub struct Facts<'a> {
     pub schedule: &'a BackupSchedule,
     /// Identifies the repository, if the agents are to take its first backup.
     pub repository: Option<String>,
+    /// This primary has found that no backup leads to its WAL.
+    pub has_gap: bool,
     pub now: Wall,
 }
 
@@ -41,6 +43,8 @@ pub enum End {
     Finished(Outcome),
     /// The stanza could not be read, created or upgraded, so archiving fails too.
     NoStanza(Outcome),
+    /// Only the stanza was asked for.
+    StanzaReady,
     Interrupted,
     /// It could not begin yet, and does not count.
     Postponed {
@@ -83,6 +87,10 @@ pub fn advance(tasks: &mut BackupTasks, facts: &Facts<'_>) {
     }
     if tasks.history.is_some() && may_run(Task::Full, cluster, facts.is_primary) {
         request_for_history(tasks, facts);
+        // Any type closes a gap, and a full backup would push an older one out of the retention.
+        if facts.has_gap {
+            tasks[Task::Incr].request.get_or_insert(Request::new(Reason::Gap, facts.now));
+        }
         Task::ALL.into_iter().for_each(|task| follow_schedule(tasks, task, facts));
     }
     for task in Task::ALL {
@@ -106,6 +114,10 @@ fn request_for_history(tasks: &mut BackupTasks, facts: &Facts<'_>) {
     let (Some(known), Some(present)) = (&tasks.history, history(facts.cluster)) else { return };
     // A lower timeline means only that the DCS has lost the `pitr` key.
     if known.system_id != present.system_id || known.restored_timeline < present.restored_timeline {
+        if known.system_id != present.system_id {
+            // It has restored another major version.
+            tasks[Task::Verify].last_success = None;
+        }
         tasks.history = Some(present);
         tasks.keep_until = Some(after(facts.now, KEEP_ABANDONED));
         let replaced = tasks[Task::Full].request.replace(Request::new(Reason::NewHistory, facts.now));
@@ -139,7 +151,7 @@ fn follow_schedule(tasks: &mut BackupTasks, task: Task, facts: &Facts<'_>) {
     };
     match state.schedule.as_ref().filter(|known| known.cron == cron.text() && known.since <= after(now, MAX_SKEW)) {
         Some(known) if now < known.next => return,
-        Some(_) => state.request.get_or_insert(Request::new(Reason::Schedule, now)).retry_at = None,
+        Some(_) => state.request.get_or_insert(Request::new(Reason::Schedule, now)).renew(),
         None => {}
     }
     state.schedule = cron.next_after(now).map(|next| Scheduled { cron: cron.text().to_owned(), since: now, next });
@@ -147,7 +159,7 @@ fn follow_schedule(tasks: &mut BackupTasks, task: Task, facts: &Facts<'_>) {
 
 fn may_claim(tasks: &BackupTasks, task: Task, request: &Request, facts: &Facts<'_>) -> bool {
     let is_running = |task: Task| tasks[task].running.is_some();
-    let lacks_backup = tasks[Task::Full].request.as_ref().is_some_and(needs_stanza);
+    let lacks_backup = tasks[Task::Full].request.as_ref().is_some_and(Request::needs_stanza);
     let is_held = match task {
         Task::Full | Task::Diff | Task::Incr => {
             facts.awaits_restart && request.reason == Reason::First && request.retry_at.is_some()
@@ -155,11 +167,13 @@ fn may_claim(tasks: &BackupTasks, task: Task, request: &Request, facts: &Facts<'
         Task::Expire => {
             let mut states = facts.cluster.members.values().map(|member| member.state.as_deref());
             let is_restoring = states.any(|state| state == Some(State::CreatingReplica.text()));
-            is_restoring || is_running(Task::Verify) || tasks.keep_until > Some(facts.now)
+            // While the newest backup does not restore, an old one may be the only good one.
+            let is_unverified = is_running(Task::Verify) || tasks[Task::Verify].failure().is_some();
+            is_restoring || is_unverified || tasks.keep_until > Some(facts.now)
         }
         Task::Verify => is_running(Task::Verify) || !is_verifier(request, facts),
     };
-    let waits_for_full = lacks_backup && task != Task::Full && request.reason == Reason::Schedule;
+    let waits_for_full = lacks_backup && task != Task::Full && request.reason != Reason::Operator;
     let waits_for_retry = request.retry_at.is_some_and(|at| facts.now < at && at <= after(facts.now, MAX_SKEW));
     // pgBackRest's own lock covers one host only.
     let is_repository_busy = Task::ALL.into_iter().any(|other| other != Task::Verify && is_running(other));
@@ -177,10 +191,6 @@ fn is_verifier(request: &Request, facts: &Facts<'_>) -> bool {
     verifier.map_or(facts.is_primary, |(name, _)| name == facts.name)
 }
 
-fn needs_stanza(request: &Request) -> bool {
-    matches!(request.reason, Reason::First | Reason::NewHistory)
-}
-
 /// Releases the task's claim, and records how the attempt ended.
 pub fn finish(tasks: &mut BackupTasks, task: Task, end: &End, now: Wall) {
     let request = claimed_request(tasks, task).cloned();
@@ -189,9 +199,13 @@ pub fn finish(tasks: &mut BackupTasks, task: Task, end: &End, now: Wall) {
     let again = |attempts, seconds| Request { attempts, retry_at: Some(after(now, seconds)), ..request.clone() };
     let (failure, next) = match end {
         End::Finished(outcome) if outcome.error.is_none() => return succeed(tasks, task, &request, outcome, now),
+        End::StanzaReady => {
+            tasks[task].last.take_if(|last| last.error.is_some());
+            (None, (!request.stanza_only).then(|| request.clone()))
+        }
         End::Postponed { seconds } => (None, Some(again(request.attempts, *seconds))),
         // `pg_wal` grows until this succeeds, and an attempt costs little, so it is never given up.
-        End::NoStanza(outcome) if needs_stanza(&request) => {
+        End::NoStanza(outcome) if request.needs_stanza() => {
             (Some(outcome.clone()), Some(again(1, RETRIES[usize::from(request.attempts > 0)])))
         }
         End::Finished(outcome) | End::NoStanza(outcome) => {
@@ -202,7 +216,7 @@ pub fn finish(tasks: &mut BackupTasks, task: Task, end: &End, now: Wall) {
         End::Interrupted if attempts as usize <= RETRIES.len() => (None, Some(again(attempts, 0))),
         End::Interrupted => {
             let error = Some(format!("the last of {attempts} attempts was interrupted"));
-            (Some(Outcome { member: claim.member, ended_at: now, seconds: 0, backup: None, detail: None, error }), None)
+            (Some(Outcome { member: claim.member, ended_at: now, error, ..Outcome::default() }), None)
         }
     };
     let state = &mut tasks[task];
@@ -212,7 +226,7 @@ pub fn finish(tasks: &mut BackupTasks, task: Task, end: &End, now: Wall) {
 fn succeed(tasks: &mut BackupTasks, task: Task, request: &Request, outcome: &Outcome, now: Wall) {
     tasks[task].last_success = Some(outcome.clone());
     // An old backup that was found for the first one does nothing for a request of today.
-    let is_new = request.reason != Reason::First || outcome.ended_at >= request.at;
+    let is_new = !outcome.existed;
     for satisfied in Task::ALL.into_iter().filter(|other| task == *other || is_new && task.satisfies(*other)) {
         let state = &mut tasks[satisfied];
         if state.request.take().is_some() || state.failure().is_some() {
@@ -221,6 +235,10 @@ fn succeed(tasks: &mut BackupTasks, task: Task, request: &Request, outcome: &Out
     }
     if task.is_backup() && is_new {
         tasks[Task::Expire].request.get_or_insert(Request::new(Reason::Schedule, now));
+    }
+    // Such a backup may have removed the cause, and the expiry would otherwise wait for the next scheduled verification.
+    if (task == Task::Full || request.reason == Reason::Gap) && tasks[Task::Verify].failure().is_some() {
+        tasks[Task::Verify].request.get_or_insert(Request::new(Reason::Schedule, now)).renew();
     }
 }
 

@@ -88,3 +88,39 @@ fn backups_and_restorable_ranges_are_listed() {
     wait("nothing configures pgBackRest", || (cluster.get(0, "/tamada/backups")?.0 == 409).then_some(()));
     assert_backups(&cluster, 1, &["a: no pgBackRest stanza is configured"]);
 }
+
+#[test]
+#[ignore = "make test-all"]
+fn the_backups_key_returns_after_the_dcs_has_lost_its_data() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
+    pgbackrest::configure(&mut cluster);
+    for member in 0..2 {
+        cluster.start(member);
+        cluster.wait_for_cluster(member);
+    }
+    let settled = |cluster: &TestCluster| {
+        wait("the key has a backup, and no request", || {
+            let text = cluster.etcdctl(&["get", "--print-value-only", "/service/test/backups"]);
+            let key: Value = serde_json::from_str(&text).ok().filter(|_| !text.contains("request"))?;
+            key["full"]["last_success"].is_object().then(|| key["full"].clone())
+        })
+    };
+    let wipe = |cluster: &mut TestCluster| {
+        cluster.dcs.kill();
+        fs::remove_dir_all(cluster.base.join("etcd")).unwrap();
+        cluster.start_dcs();
+    };
+    assert_eq!(cluster.ctl(0, &["edit-config", "--force", "-s", "backup.schedule.full=*/30 0 29 2 *"]).1, Some(0));
+    let before = settled(&cluster);
+    wipe(&mut cluster);
+    assert_eq!(settled(&cluster), before);
+
+    // No agent remembers the key, so the leader finds the backup in the repository.
+    (0..2).for_each(|member| cluster.kill_agent(member));
+    wipe(&mut cluster);
+    (0..2).for_each(|member| cluster.start(member));
+    let after = settled(&cluster);
+    assert_eq!(after["last_success"]["backup"], before["last_success"]["backup"]);
+    assert_eq!(after["schedule"]["next"], before["schedule"]["next"]);
+    assert_eq!(cluster.ctl(0, &["backup", "--type", "incr"]).1, Some(0));
+}

@@ -2,6 +2,7 @@
 //! The README's example is in `readme.rs`.
 
 mod adopt;
+mod backup_repair;
 mod backup_schedule;
 mod backups_setup;
 mod beside;

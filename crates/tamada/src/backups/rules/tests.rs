@@ -17,6 +17,7 @@ struct Fixture {
     cluster: Cluster,
     schedule: BackupSchedule,
     repository: Option<String>,
+    has_gap: bool,
     now: Wall,
 }
 
@@ -67,8 +68,17 @@ impl Fixture {
             for (name, member) in &cluster.members {
                 let Some(agent) = member.agent else { continue };
                 let (is_primary, repository) = (cluster.leader_name() == Some(name), self.repository.clone());
-                let facts =
-                    Facts { cluster, name, agent, is_primary, awaits_restart: false, schedule, repository, now };
+                let facts = Facts {
+                    cluster,
+                    name,
+                    agent,
+                    is_primary,
+                    awaits_restart: false,
+                    schedule,
+                    repository,
+                    has_gap: self.has_gap,
+                    now,
+                };
                 advance(&mut self.tasks, &facts);
             }
             self.tasks.clone()
@@ -80,7 +90,7 @@ impl Fixture {
 
     fn end(&mut self, task: Task, end: fn(Outcome) -> End, error: Option<&str>) {
         let (member, error) = (self.tasks[task].running.clone().unwrap().member, error.map(str::to_owned));
-        let outcome = Outcome { member, ended_at: self.now, seconds: 1, backup: None, detail: None, error };
+        let outcome = Outcome { member, ended_at: self.now, seconds: 1, error, ..Outcome::default() };
         finish(&mut self.tasks, task, &end(outcome), self.now);
     }
 
@@ -232,4 +242,49 @@ fn verification_prefers_replicas_and_the_expiry_waits_for_every_restore() {
     // An older release publishes no agent ID, and would never claim the request.
     it.member("c").agent = None;
     assert_eq!(it.at(DAY + HOUR), "verify a");
+}
+
+#[test]
+fn nothing_expires_while_verification_fails_and_a_full_backup_is_verified_at_once() {
+    let mut it = Fixture::new(&[(Diff, "0 1 * * *"), (Full, "0 2 * * *")]);
+    it.tasks[Verify].request = Some(Request::new(Reason::Operator, it.now));
+    it.at(1);
+    it.end(Verify, End::Finished, Some("wrong checksum"));
+    for (hour, task, next) in [(1, Diff, ""), (2, Full, "verify b"), (2, Verify, "expire a")] {
+        it.at(hour * HOUR);
+        it.end(task, End::Finished, None);
+        assert_eq!(it.at(hour * HOUR), next);
+    }
+    it.set_system("7400000000000000002");
+    it.at(3 * HOUR);
+    assert_eq!(it.tasks[Verify].last_success, None, "it has restored the version before the upgrade");
+}
+
+#[test]
+fn a_gap_gets_an_incremental_backup() {
+    let mut it = Fixture::new(&[(Verify, "0 1 * * *")]);
+    it.at(HOUR);
+    it.end(Verify, End::Finished, Some("a segment is missing"));
+    it.has_gap = true;
+    assert_eq!(it.at(HOUR + 1), "incr a");
+    it.has_gap = false;
+    it.end(Incr, End::Finished, None);
+    assert_eq!(it.at(HOUR + 2), "verify c");
+}
+
+#[test]
+fn the_stanza_is_upgraded_although_the_backup_was_cancelled() {
+    for (now, next) in [(100, ""), (HOUR, "full a")] {
+        let mut it = Fixture::new(&[(Full, "0 1 * * *")]);
+        it.set_system("7400000000000000002");
+        it.at(1);
+        it.tasks[Full].request = it.tasks[Full].request.take().unwrap().cancelled(after(it.now, 1));
+        assert_eq!(claimed_request(&it.tasks, Full), None);
+        it.end(Full, |_| End::Interrupted, None);
+        it.at(2);
+        it.end(Full, End::NoStanza, Some("unreachable"));
+        assert_eq!([it.at(99), it.at(now)], ["full a", "full a"]);
+        it.end(Full, |_| End::StanzaReady, None);
+        assert_eq!((it.at(now).as_str(), it.tasks[Full].failure()), (next, None));
+    }
 }

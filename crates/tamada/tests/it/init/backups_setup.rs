@@ -10,21 +10,21 @@ use crate::cluster::wait;
 const FROM_BACKUP: &str = "replica has been created using backup ";
 const FROM_PRIMARY: &str = "replica has been created using basebackup";
 
-fn sql(hosts: &Hosts, host: usize, query: &str) -> String {
+pub(super) fn sql(hosts: &Hosts, host: usize, query: &str) -> String {
     hosts.succeeds(host, &format!("psql -AtXqc \"{query}\"")).trim().to_owned()
 }
 
-fn directory(hosts: &Hosts, name: &str) -> String {
+pub(super) fn directory(hosts: &Hosts, name: &str) -> String {
     let path = hosts.cluster.base.join(name).display().to_string();
     hosts.succeeds(0, &format!("mkdir {path}"));
     path
 }
 
-fn leader(hosts: &Hosts) -> usize {
+pub(super) fn leader(hosts: &Hosts) -> usize {
     usize::from(hosts.wait_for_replicas(0, 1) == "db2")
 }
 
-fn archive_wal(hosts: &Hosts, host: usize) -> String {
+pub(super) fn archive_wal(hosts: &Hosts, host: usize) -> String {
     let segment = sql(hosts, host, "select pg_walfile_name(pg_switch_wal())");
     let query = format!("select last_archived_wal >= '{segment}' from pg_stat_archiver");
     wait("the segment is archived", || (sql(hosts, host, &query) == "t").then_some(()));
@@ -46,6 +46,8 @@ fn one_command_sets_up_backups_and_an_added_host_is_cloned_from_them() {
         hosts.cluster.testbed.machine(1).mount(Path::new(&private), 1 << 20);
         refused(&hosts, &format!("tamadactl backups setup --repo {private}"), "is not shared: db2");
         refused(&hosts, &format!("tamadactl backups setup --repo {shared}/absent"), "is not a directory");
+        refused(&hosts, "mkdir -m 500 closed; tamadactl backups setup --repo $PWD/closed", "cannot write to");
+        refused(&hosts, "tamadactl backup setup", "did you mean: tamadactl backups setup");
         refused(&hosts, "tamadactl backups setup", "backups setup --repo");
         assert!(!hosts.succeeds(0, "tamadactl show-config").contains("backup"));
         assert_eq!(fs::read_dir(&private).unwrap().count(), 0);
@@ -126,6 +128,79 @@ fn a_killed_setup_is_repeated_and_a_clone_survives_a_bad_repository() {
         hosts.succeeds(0, "tamadactl edit-config --force -s 'postgresql.create_replica_methods=[basebackup]'");
         leader(&hosts);
         assert!(!reinit(&hosts, replica).contains("pgbackrest"));
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_clone_from_the_repository_has_the_tablespaces_from_before_and_after_the_backup() {
+    Hosts::with_a_past(|mut hosts| {
+        let (shared, spaces) = (directory(&hosts, "shared"), directory(&hosts, "spaces"));
+        for host in [0, 1, 3] {
+            hosts.cluster.testbed.machine(host).mount(Path::new(&spaces), 64 << 20);
+        }
+        let create = |hosts: &Hosts, name: &str| {
+            (0..2).for_each(|host| drop(hosts.succeeds(host, &format!("mkdir {spaces}/{name}"))));
+            sql(hosts, leader(hosts), &format!("create tablespace {name} location '{spaces}/{name}'"));
+            sql(hosts, leader(hosts), &format!("create table {name} tablespace {name} as select 1 as n"));
+        };
+        create(&hosts, "early");
+        hosts.succeeds(0, &format!("tamadactl backups setup --force --repo {shared}"));
+        create(&hosts, "late");
+        let primary = leader(&hosts);
+        // First the stream creates the later tablespace, and then the archive.
+        for _ in 0..2 {
+            assert!(reinit(&hosts, 1 - primary).contains(FROM_BACKUP));
+            wait("both tables", || hosts.run(1 - primary, "psql -Xc 'select from early, late'").ok());
+            archive_wal(&hosts, primary);
+            sql(&hosts, primary, "update late set n = n + 1");
+            archive_wal(&hosts, primary);
+        }
+        create(&hosts, "unarchived");
+        hosts.succeeds(0, "tamada init add main db3=10.0.0.4");
+        hosts.set_up(3, "db3");
+        let query = "psql -AtXc 'select * from early, late, unarchived'";
+        assert_eq!(wait("all tables on the new host", || hosts.run(3, query).ok()), "1|3|1\n");
+        assert!(hosts.cluster.log(3).contains(FROM_BACKUP));
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn an_operators_own_configuration_gets_the_schedule_and_stays_as_it_is() {
+    Hosts::with_a_past(|hosts| {
+        let shared = directory(&hosts, "shared");
+        let text = |host| {
+            let (home, data_dir) = (hosts.home(host).display().to_string(), hosts.cluster.data_dir(host));
+            format!(
+                "[global]\nrepo1-path={shared}\nrepo1-retention-full=1\ncompress-type=lz4\nlock-path={home}\n\
+                 log-path={home}\nspool-path={home}\n[main]\npg1-path={}\n",
+                data_dir.display()
+            )
+        };
+        for host in 0..2 {
+            fs::write(hosts.home(host).join("own.conf"), text(host)).unwrap();
+            hosts.succeeds(host, r#"echo "backup: {pgbackrest: {config: $PWD/own.conf}}" >>/etc/tamada/tamada.yml"#);
+            hosts.reload(host);
+        }
+        let tool = "pgbackrest --config=$HOME/own.conf --stanza=main";
+        hosts.succeeds(leader(&hosts), &format!("{tool} stanza-create"));
+        let archiving = format!("-p archive_mode=on -p archive_command='{tool} archive-push %p'");
+        hosts.succeeds(0, &format!("tamadactl edit-config --force -s backup.pgbackrest.stanza=main {archiving}"));
+        wait("both wait for a restart", || {
+            (hosts.succeeds(0, "tamadactl list").matches("archive_mode").count() == 2).then_some(())
+        });
+        refused(&hosts, "tamadactl backups setup", "archive_mode is off");
+        refused(&hosts, &format!("tamadactl backups setup --repo {shared}"), "a file of your own");
+        hosts.succeeds(0, "tamadactl restart --rolling --force && tamadactl backups setup && tamadactl backups verify");
+        for _ in 0..2 {
+            leader(&hosts);
+            hosts.switch_over(0);
+            hosts.succeeds(0, "tamadactl backup");
+        }
+        let listing = hosts.succeeds(0, "tamadactl backups");
+        assert!(listing.matches("| full |").count() == 1 && listing.contains("Next full backup"), "{listing}");
+        (0..2).for_each(|host| assert_eq!(hosts.succeeds(host, "cat own.conf"), text(host)));
     });
 }
 
@@ -211,6 +286,7 @@ fn backups_go_to_s3_and_the_keys_stay_secret() {
         refused(&hosts, &format!("echo wrong | {setup} --s3-key tester"), "403");
         hosts.succeeds(0, &format!("echo {SECRET} | {setup} --s3-key tester"));
         assert!(reinit(&hosts, 1 - leader(&hosts)).contains(FROM_BACKUP));
+        assert!(hosts.succeeds(0, "tamadactl backups verify").contains("found no corruption"));
         hosts.wait_until_healthy(0);
         wait("the trials leave nothing", || {
             (hosts.succeeds(3, "ls data/bucket/one") == "archive\nbackup\n").then_some(())

@@ -40,3 +40,54 @@ fn each_version_gets_a_backup_that_restores_and_a_copy_outlives_the_upgrade() {
         hosts.succeeds(0, "tamadactl backups verify");
     });
 }
+
+/// Runs the manual's commands, and returns the number of rows in the restored table.
+fn restore_by_hand(hosts: &Hosts, label: &str, time: &str) -> String {
+    let page = include_str!("../../../../../docs/operate/restore-recipes.md");
+    let recipe = page.split("```").find(|block| block.contains("--set=$label")).unwrap().strip_prefix("sh").unwrap();
+    let bin = format!("{}/15/bin", std::env::var("TAMADA_TEST_MAJORS").unwrap());
+    let config = "$PWD/postgresql/main/pgbackrest-main-db1/pgbackrest.conf";
+    hosts.succeeds(0, &format!("set -e; old=$PWD/old bin={bin} config={config} label={label} time='{time}'{recipe}"));
+    let rows = wait("the replay ends", || {
+        hosts.run(0, "psql -h $PWD/old -p 5433 -AtX postgres -c 'select count(*) from t'").ok()
+    });
+    hosts.succeeds(0, &format!("{bin}/pg_ctl -D old/data -m immediate stop"));
+    rows
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_time_before_the_upgrade_is_restored_by_hand_and_after_a_rollback_by_pitr() {
+    let programs = std::env::var("TAMADA_TEST_NEW_PGBACKREST_BIN").expect("scripts/test-servers.sh sets it");
+    with_a_past(|hosts, _| {
+        std::os::unix::fs::symlink(format!("{programs}/pgbackrest"), hosts.cluster.base.join("pgbackrest")).unwrap();
+        hosts.succeeds(0, "mkdir repo && tamadactl backups setup --force --repo $PWD/repo && tamadactl backups verify");
+        let label = hosts.succeeds(0, "readlink repo/backup/main/latest").trim().to_owned();
+        let primary = leader(&hosts, 0, 2);
+        let time = sql(&hosts, primary, "select now()");
+        sql(&hosts, primary, "delete from t where n > 10");
+        let pitr = format!("tamadactl pitr main --target-time '{time}'");
+
+        upgrade(&hosts, "--to 18");
+        for output in [hosts.run(0, &format!("{pitr} --beside")).unwrap_err(), hosts.succeeds(0, "tamadactl backups")] {
+            assert!(
+                output.contains(&format!("{label} of PostgreSQL 15")) && !output.contains("Last restored"),
+                "{output}"
+            );
+        }
+        assert_eq!(restore_by_hand(&hosts, &label, &time), "1000\n");
+
+        upgrade(&hosts, "--rollback");
+        (0..3).for_each(|host| wait_for_rows(&hosts, host, 15, 10));
+        let listing = hosts.succeeds(0, "tamadactl backups");
+        assert!(listing.contains(&format!("| {label} ")) && !listing.contains("is missing"), "{listing}");
+        // This replay reads the archives from before the upgrade and after the rollback.
+        sql(&hosts, leader(&hosts, 0, 2), "select pg_create_restore_point('p')");
+        assert!(
+            hosts.succeeds(0, "tamadactl pitr --beside --target-name p && tamadactl pitr --discard").contains(&label)
+        );
+        hosts.succeeds(0, &format!("{pitr} --force"));
+        (0..3).for_each(|host| wait_for_rows(&hosts, host, 15, 1000));
+        hosts.succeeds(0, "tamadactl backup && tamadactl backups verify");
+    });
+}

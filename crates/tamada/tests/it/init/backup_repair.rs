@@ -1,0 +1,66 @@
+//! Backups after something went wrong: a gap in the archive, and a stanza that could not be created.
+
+use super::backups_setup::{archive_wal, directory, leader, sql};
+use super::hosts::Hosts;
+use super::{on_hosts, refused};
+use crate::cluster::wait;
+
+fn wait_for_log(hosts: &Hosts, host: usize, text: &str, count: usize) {
+    wait(text, || (hosts.cluster.log(host).matches(text).count() == count).then_some(()));
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_gap_gets_a_backup_after_a_failover_and_after_a_failed_verification() {
+    Hosts::with_a_past(|mut hosts| {
+        let shared = directory(&hosts, "shared");
+        hosts.succeeds(0, &format!("tamadactl backups setup --force --repo {shared}"));
+        let lose_a_segment = |hosts: &Hosts, primary| {
+            let [lost, _] = [(); 2].map(|()| {
+                sql(hosts, primary, "select txid_current()");
+                archive_wal(hosts, primary)
+            });
+            hosts.succeeds(2, &format!("rm {shared}/archive/main/*/*/{lost}-*"));
+        };
+        let first = leader(&hosts);
+        lose_a_segment(&hosts, first);
+        hosts.cluster.kill_host(first);
+        wait_for_log(&hosts, 1 - first, "finished the incremental backup", 1);
+
+        lose_a_segment(&hosts, 1 - first);
+        assert!(hosts.run(2, "tamadactl backups verify").unwrap_err().contains("is missing from the archive"));
+        assert!(hosts.succeeds(2, "tamadactl backups").contains("No backup expires until"));
+        wait_for_log(&hosts, 1 - first, "finished the backup verification", 1);
+        assert_eq!(hosts.succeeds(2, "tamadactl backups").matches("| incr |").count(), 2);
+    });
+}
+
+/// The cluster has the name of a verb of `backups`.
+#[test]
+#[ignore = "make test-all"]
+fn a_cancelled_first_backup_still_creates_the_stanza_and_a_joined_one_is_new() {
+    on_hosts(1, |mut hosts| {
+        let shared = directory(&hosts, "shared");
+        hosts
+            .succeeds(0, &format!("chmod 500 {shared}; tamada init --name verify db1=10.0.0.1 --backup-repo {shared}"));
+        hosts.succeeds(0, &hosts.install_command(0, "verify/db1"));
+        hosts.start(0);
+        wait_for_log(&hosts, 0, "the full backup failed", 1);
+        assert!(hosts.succeeds(0, "tamadactl backup --cancel").contains("still creates"));
+        hosts.succeeds(0, &format!("chmod 700 {shared}"));
+        wait("only the stanza exists", || {
+            hosts.run(0, "tamadactl backups verify -f json").ok().filter(|json| !json.contains("request"))
+        });
+        assert!(hosts.succeeds(0, "tamadactl backups verify").contains("has no backup"));
+        hosts.succeeds(0, "tamadactl backup verify");
+
+        // The first request for the same repository under another name fails, and waits for its retry.
+        hosts.succeeds(0, &format!("touch {shared}-2; tamadactl edit-config --force -s backup.repository={shared}-2"));
+        wait("the failure", || hosts.run(0, "tamadactl doctor").err().filter(|text| text.contains("backup-fails")));
+        let output = hosts.succeeds(0, &format!("ln -sf {shared} {shared}-2; tamadactl backup"));
+        assert!(output.contains("was taken"), "{output}");
+        assert_eq!(hosts.succeeds(0, "tamadactl backups").matches("| full |").count(), 2);
+        assert!(hosts.succeeds(0, "tamadactl backups verify verify").contains("restored and checked"));
+        refused(&hosts, "tamadactl edit-config --force -s 'backup.schedule.full=0 25 * * *'", "hour `25`");
+    });
+}
