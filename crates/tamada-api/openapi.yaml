@@ -929,6 +929,7 @@ components:
           type: integer
           description: Tamada. The newest timeline whose history file a standby has. Only in synchronous mode, with unreplayed WAL.
         xlog_age_ms: {type: integer, description: Tamada. How long before the request a slow quorum voter read its position.}
+        detached_at: {type: string}
         reads_own_wal: {$ref: "#/components/schemas/Flag"}
         replication_state: {enum: [streaming, in archive recovery]}
         logical_slots:

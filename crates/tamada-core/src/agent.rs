@@ -14,6 +14,7 @@
 mod arm;
 mod event;
 mod failsafe;
+mod fast_failover;
 mod fence;
 mod granted_ttl;
 mod jobs;
@@ -54,6 +55,7 @@ use report::LastRead;
 
 pub use arm::Arm;
 pub use event::{Effect, Event, JobId, RequestId, Setup};
+pub use fast_failover::ISOLATED_LEASE;
 pub use log_filter::REPEAT_EXPLANATION;
 
 #[derive(Debug, Default)]
@@ -263,6 +265,7 @@ impl Agent {
                 self.cycle.requested = true;
             }
             Event::Setup(setup) => self.reconfigure(*setup, now),
+            Event::Silent(names) => self.on_silent(&names, now, &mut effects),
             Event::Guard(state) => {
                 self.state.guard = state;
                 self.cycle.requested = true;
@@ -276,6 +279,7 @@ impl Agent {
                 self.cycle.requested = true;
             }
         }
+        self.limit_isolated_lease();
         self.advance(now, &mut effects);
         self.publish_shortened_lease(now, &mut effects);
         self.limit_inherited_deadline(now, &mut effects);
@@ -361,6 +365,8 @@ impl Agent {
             self.cycle.known_facts.clear();
         }
         let timeout = self.timeout(now, self.setup.settings.retry_timeout);
+        let is_urgent = self.state.fast_failover.is_urgent(now.mono);
+        let timeout = if is_urgent { timeout.min(fast_failover::URGENT_READ) } else { timeout };
         effects.push(Effect::Observe { timeout, leader_timeline: self.state.divergence.leader_timeline });
     }
 
@@ -404,6 +410,7 @@ impl Agent {
                 let fact = self.apply_failsafe_grant(fact, sent_at, now);
                 self.track_unseen_lease(&fact, &postgres, now);
                 self.update_from_cluster(&fact, now);
+                self.track_fast_failover(&fact, now, effects);
                 DcsRead::Fresh { at: sent_at, fact }
             }
             Err(reason) => {
@@ -421,6 +428,7 @@ impl Agent {
         let asked = self.reusable_responses(&cluster);
         self.observed = Some(Box::new(Observation { cluster, postgres, job: self.job_view(), gathered: asked }));
         self.pending.iter_mut().for_each(|pending| pending.observed = true);
+        self.publish_detachment(now, effects);
         self.decide_and_act(now, effects);
     }
 
@@ -638,7 +646,7 @@ impl Agent {
         let join_aborted = self.state.exit.join_aborted;
         // If another cycle follows at once, that one writes the member key. This keeps a DCS write out of the time
         // between winning the lock and promoting.
-        if dcs_unreachable || join_aborted || acting.then == Then::ObserveAgain {
+        if dcs_unreachable || join_aborted || acting.then == Then::ObserveAgain || self.has_just_begun_to_detach(now) {
             return;
         }
         if self.published.member_write != MemberWrite::Idle {
@@ -670,6 +678,7 @@ fn log_before_write(write: &DcsWrite, essential: bool) -> Option<Note> {
         | DcsWrite::Acquire
         | DcsWrite::Renew { .. }
         | DcsWrite::Take
+        | DcsWrite::TakeOver(_)
         | DcsWrite::Release { .. }
         | DcsWrite::BeginBootstrap
         | DcsWrite::SetInitialize { .. }

@@ -28,7 +28,7 @@ mod cases;
 mod layers;
 
 pub use agent::plan::Plan;
-pub use agent::{Agent, Arm, Effect, Event, JobId, REPEAT_EXPLANATION, RequestId, Setup};
+pub use agent::{Agent, Arm, Effect, Event, ISOLATED_LEASE, JobId, REPEAT_EXPLANATION, RequestId, Setup};
 pub use rules::pitr::requests::{PitrRefusal, next_pitr};
 pub use rules::upgrade::requests::{UpgradeRefusal, next_upgrade};
 pub use situations::classify::{Situation, situation};
@@ -37,6 +37,7 @@ pub use types::decision::{
     Decision, Exit, Fact, Housekeeping, Ineligible, Note, NoteLevel, Reason, RewindResumes, Step, Verdict,
 };
 pub use types::failsafe::{FailsafeAcks, FailsafeQuery};
+pub use types::fast_failover::FastFailoverStep;
 pub use types::fencing::{GuardState, WatchdogState};
 pub use types::lease::{GrantedTtl, Grantor, HeldLease};
 pub use types::state::{AgentState, StateUpdate};

@@ -268,6 +268,7 @@ pub struct SyncState {
     pub binds_voters: bool,
     /// The timeline on which quorum commits are acknowledged. Patroni does not write it.
     pub leader_timeline: Option<LeaderTimeline>,
+    pub fast_failover: crate::FastFailover,
 }
 
 /// The leader's timeline, as recorded in the `sync` key.

@@ -147,6 +147,7 @@ codes! {
     OtherCandidate "other-candidate" Info,
     NotSynchronous "not-synchronous" Warning,
     NoQuorum "no-quorum" Warning,
+    LeaderSilent "leader-silent" Warning,
     SyncKeyOutdated "sync-key-outdated" Warning,
     NotInFailsafe "not-in-failsafe" Warning,
     FailsafePrimary "failsafe-primary" Warning,

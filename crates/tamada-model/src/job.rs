@@ -72,6 +72,8 @@ pub enum Job {
     StartStandby { upstream: Upstream, role: Role, timeout: Option<Duration> },
     /// Change the upstream of a running standby with a restart.
     ChangeUpstream { upstream: Upstream, role: Role },
+    /// Remove `primary_conninfo`, and end the WAL receiver. After a success none runs until an upstream is set.
+    Detach,
     /// Stop and start.
     Restart { timeout: Option<Duration> },
     /// Stop, copy the leader's logical slots, start.
@@ -114,6 +116,7 @@ impl Job {
             | Job::Clone { .. }
             | Job::Reinitialize { .. }
             | Job::StartStandby { .. }
+            | Job::Detach
             | Job::ChangeUpstream { .. }
             | Job::Restart { .. }
             | Job::CopySlots { .. }
@@ -140,6 +143,7 @@ impl Job {
             Job::StartPrimary { .. } => "starting primary after failure".into(),
             Job::StartStandby { .. } => "restarting after failure".into(),
             Job::ChangeUpstream { .. } => "changing primary_conninfo and restarting".into(),
+            Job::Detach => "stopping replication".into(),
             Job::Restart { .. } => "restart".into(),
             Job::CopySlots { .. } => "copy_logical_slots".into(),
             Job::Promote { .. } => "promote".into(),

@@ -51,6 +51,8 @@ pub struct Member {
     pub stopped_for_pitr: Option<u64>,
     /// The member knows the `upgrade` key.
     pub supports_upgrade: bool,
+    /// The member runs with `fast_failover`, on a DCS that supports it.
+    pub supports_fast_failover: bool,
     /// The [`crate::Cluster::sync_version`] that this member found after the DCS had lost data. It informs the members
     /// that could not notice the loss.
     pub outdated_sync: Option<crate::KeyVersion>,

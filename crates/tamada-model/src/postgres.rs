@@ -674,6 +674,8 @@ pub struct PeerStatus {
     pub has_no_lease: bool,
     /// It may have confirmed commits before it was restored from a backup, and lack them now.
     pub restored: bool,
+    /// It stopped streaming before it read its position, and does not start again while `/sync` has this version.
+    pub detached_at: Option<crate::KeyVersion>,
     /// A standby's [`Live::logical_slots`]. `None` if it does not report them, as Patroni never does.
     pub logical_slots: Option<Vec<String>>,
     /// The body, for the log line.

@@ -42,6 +42,8 @@ pub struct Report {
     pub failsafe_unknown_until: Option<Mono>,
     /// The data was restored from a backup, and has not caught up with a leader since.
     pub restored: bool,
+    /// See [`crate::PeerStatus::detached_at`].
+    pub detached_at: Option<crate::KeyVersion>,
     /// The data has diverged, or its next WAL is gone, so it only gets older until it is repaired.
     pub cannot_catch_up: bool,
     pub maximum_lag_on_failover: u64,

@@ -48,6 +48,8 @@ pub struct Settings {
     pub synchronous_mode_strict: bool,
     pub synchronous_node_count: u32,
     pub failsafe_mode: FailsafeMode,
+    /// The setting is on, and the DCS supports a takeover of the lock.
+    pub fast_failover: bool,
     pub member_slots_ttl: Duration,
     pub standby_cluster: Option<RemoteMember>,
     pub use_slots: bool,
@@ -102,6 +104,7 @@ impl Default for Settings {
             synchronous_mode_strict: false,
             synchronous_node_count: 1,
             failsafe_mode: FailsafeMode::Off,
+            fast_failover: false,
             member_slots_ttl: Duration::from_secs(1800),
             standby_cluster: None,
             use_slots: true,

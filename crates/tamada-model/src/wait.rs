@@ -143,6 +143,7 @@ impl Job {
             Job::Rewind { .. } => Wait::Rewind,
             Job::StartPrimary { .. }
             | Job::StartStandby { .. }
+            | Job::Detach
             | Job::ChangeUpstream { .. }
             | Job::Restart { .. }
             | Job::CopySlots { .. }

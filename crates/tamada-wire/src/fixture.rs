@@ -122,6 +122,7 @@ fn report(name: &str, role: Role, facts: PostgresFacts) -> Report {
         failsafe_unknown_until: None,
         restored: false,
         cannot_catch_up: false,
+        detached_at: None,
         maximum_lag_on_failover: 1_048_576,
         tags: Tags::default(),
         system_id: SystemId::parse("7277694203142172922"),

@@ -111,6 +111,7 @@ impl Driver {
             | Event::JobProgress { .. }
             | Event::Checkpointed(_)
             | Event::Request(..)
+            | Event::Silent(_)
             | Event::Setup(_)
             | Event::Guard(_)
             | Event::Watchdog(_) => {}

@@ -100,6 +100,7 @@ impl Executor {
                     Event::WriteDone(outcome)
                 });
             }
+            Effect::Watch(_) => {} // TODO(fio)
             Effect::DismissLostLock(lost) => self.dcs.dismiss_lost_lock(&lost),
             Effect::Command(command) => self.command(command),
             Effect::Start(id, job) => self.start(id, job),
@@ -380,6 +381,7 @@ fn initial_state(job: &Job, current: State) -> State {
         | Job::CrashRecovery
         | Job::Rewind { .. }
         | Job::AbandonBootstrap
+        | Job::Detach
         | Job::RemoveData
         | Job::Pitr(_)
         | Job::Upgrade(_) => current,
@@ -432,6 +434,7 @@ async fn write_to_dcs(
             let failsafe = failsafe.as_ref().map(failsafe_document);
             dcs.renew_leader(Renewal { status, failsafe }, timeout).await.map(record)
         }
+        DcsWrite::TakeOver(_) => unreachable!("TODO(fio)"),
         DcsWrite::Take => claim.lock(dcs, timeout, dcs.take_leader(timeout)).await.map(record),
         DcsWrite::Release { last } => dcs.release_leader(last, timeout).await,
         DcsWrite::BeginBootstrap => dcs.begin_bootstrap(timeout).await,

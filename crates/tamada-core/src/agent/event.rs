@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, Document, Job, JobEnd, LostLock, Me, Member, Mono, PostgresFacts, Reply, Report, Request, Settings,
-    Severity, ShutdownPosition, State, Timeline, UpgradeCheck, UpgradeTask,
+    Cluster, Document, Job, JobEnd, LostLock, Me, Member, MemberName, Mono, PostgresFacts, Reply, Report, Request,
+    Settings, Severity, ShutdownPosition, State, Timeline, UpgradeCheck, UpgradeTask, WatchedHost,
 };
 
 use crate::types::action::{Command, DcsWrite, WriteOutcome};
@@ -72,6 +72,8 @@ pub enum Event {
     Setup(Box<Setup>),
     Guard(GuardState),
     Watchdog(WatchdogState),
+    /// The hosts of the last [`Effect::Watch`] that do not answer. It replaces the previous set.
+    Silent(BTreeSet<MemberName>),
     Shutdown,
 }
 
@@ -118,4 +120,6 @@ pub enum Effect {
     DismissLostLock(LostLock),
     /// Answered by [`Event::TaskEnded`]. It runs concurrently with jobs, and is cancelled like one.
     StartTask(JobId, UpgradeTask),
+    /// Probe these hosts from now on, and no others; answered by [`Event::Silent`] on each change.
+    Watch(Vec<WatchedHost>),
 }

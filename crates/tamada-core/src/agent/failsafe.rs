@@ -36,6 +36,8 @@ impl Agent {
             Reply::text(500, "stopped for a point-in-time recovery")
         } else if self.is_stopped_for_rollback() {
             Reply::text(500, "stopped for the rollback of a major upgrade")
+        } else if self.dcs.last_read.as_ref().is_some_and(|read| read.cluster.is_revoked(&claim.name)) {
+            Reply::text(500, "replaced by a fast failover")
         } else if let Some(other) = self.other_lock_holder(&claim.name) {
             Reply::text(500, format!("{other} has the lock"))
         } else {
@@ -94,6 +96,8 @@ impl Agent {
     pub(super) fn apply_failsafe_grant(&mut self, cluster: Arc<Cluster>, asked_at: Mono, now: Now) -> Arc<Cluster> {
         let grant = &mut self.state.failsafe.grant;
         grant.take_if(|grant| grant.until <= now.mono || grant.is_ended_by_status(&cluster, asked_at));
+        // A revoked leader acknowledges no commit, whatever lease it has.
+        grant.take_if(|grant| cluster.is_revoked(&grant.to.name));
         let free = cluster.leader_name().is_none_or(|leader| *leader == self.setup.me.name);
         match grant {
             Some(grant) if free => {

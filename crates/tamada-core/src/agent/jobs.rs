@@ -27,6 +27,7 @@ impl Agent {
         assert!(self.running.is_none(), "only one job runs at a time");
         let id = self.next_job;
         self.next_job += 1;
+        self.track_detachment(&job, None, now);
         if creates_cluster(&job) {
             self.state.bootstrap = BootstrapAttempt::new(now.mono);
         }
@@ -58,6 +59,7 @@ impl Agent {
         if let Some(requested_by) = running.requested_by {
             effects.push(Effect::Reply(requested_by, requests::restart_reply(&end)));
         }
+        self.track_detachment(&running.job, Some(&end), now);
         self.track_reinitialize(&running.job, &end, now);
         self.state.postgres.was_running = false;
         self.cycle.requested = true;

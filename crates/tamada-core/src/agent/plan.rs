@@ -73,6 +73,7 @@ pub fn plan(decision: &Decision, view: &View<'_>) -> Plan {
         Verdict::Stay
         | Verdict::Renew
         | Verdict::Acquire
+        | Verdict::TakeOver(_)
         | Verdict::Promote(_)
         | Verdict::Release(_)
         | Verdict::BeginBootstrap
@@ -108,6 +109,7 @@ fn then(decision: &Decision) -> Then {
     match &decision.verdict {
         Verdict::Renew => Then::DecideAgain,
         Verdict::Acquire
+        | Verdict::TakeOver(_)
         | Verdict::Release(_)
         | Verdict::FinishBootstrap(_)
         | Verdict::ClearInitialize
@@ -169,7 +171,8 @@ fn actions(verdict: &Verdict, view: &View<'_>) -> Vec<Action> {
     match verdict {
         Verdict::Stay => Vec::new(),
         Verdict::Renew => vec![Action::Dcs(DcsWrite::Renew { status: status(view), failsafe: failsafe(view) })],
-        Verdict::Acquire => acquire(view),
+        Verdict::Acquire => acquire(view, DcsWrite::Acquire),
+        Verdict::TakeOver(takeover) => acquire(view, DcsWrite::TakeOver(takeover.clone())),
         Verdict::Promote(lease) => {
             // The decision required a valid lease; assert it again where the promotion starts.
             assert!(view.now.mono < lease.ends_at(), "promoting without a running lease");
@@ -227,7 +230,7 @@ fn failsafe(view: &View<'_>) -> Option<BTreeMap<MemberName, String>> {
 
 /// The winner clears the `/failover` key. In pause the candidate stays in it until it is a primary, because a paused
 /// standby that the key does not name releases the lock. So does a standby while `/sync` is outdated.
-fn acquire(view: &View<'_>) -> Vec<Action> {
+fn acquire(view: &View<'_>, lock: DcsWrite) -> Vec<Action> {
     let needs_request = view.settings.pause || view.cluster().is_some_and(|cluster| cluster.is_sync_outdated());
     let request = view.cluster().and_then(|cluster| cluster.failover.as_ref());
     let update = request.and_then(|request| {
@@ -241,7 +244,7 @@ fn acquire(view: &View<'_>) -> Vec<Action> {
             Some(_) | None => Some(DcsWrite::ClearFailover(version)),
         }
     });
-    [DcsWrite::Acquire].into_iter().chain(update).map(Action::Dcs).collect()
+    [lock].into_iter().chain(update).map(Action::Dcs).collect()
 }
 
 /// A standby cluster is bootstrapped by cloning its source.

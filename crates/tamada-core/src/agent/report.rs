@@ -64,6 +64,7 @@ pub fn report(inputs: &ReportInputs<'_>) -> Report {
         failsafe_unknown_until: failsafe_unknown_until(inputs),
         restored: inputs.state.postgres.caught_up == CaughtUp::NotSinceRestored
             || inputs.seen.is_some_and(has_unfinished_restore),
+        detached_at: inputs.seen.and_then(|seen| inputs.state.fast_failover.detached_at(&seen.postgres)).cloned(),
         cannot_catch_up: inputs
             .seen
             .is_some_and(|seen| catch_up::needs_repair(&seen.postgres, inputs.state, inputs.diagnosis.code)),
@@ -179,6 +180,7 @@ impl Setup {
             supports_quorum_failsafe: self.settings.failsafe_mode == FailsafeMode::Quorum,
             supports_pitr: self.me.has_backups,
             supports_upgrade: true,
+            supports_fast_failover: self.settings.fast_failover,
             ..Member::default()
         }
     }

@@ -12,6 +12,7 @@ use crate::types::pitr::PitrStatus;
 use crate::types::upgrade::UpgradeStatus;
 
 use super::Agent;
+use super::fast_failover::URGENT_RETRY;
 
 impl Agent {
     /// The latest instant at which the driver must send [`super::Event::Tick`].
@@ -68,6 +69,8 @@ impl Agent {
         let loop_wait = self.longest_cycle_interval();
         let interval = match &self.status.reason {
             None => Duration::from_millis(100),
+            Some(Reason::FastFailover { .. } | Reason::DcsUnreachable { .. }) if self.was_urgent() => URGENT_RETRY,
+            Some(Reason::FastFailover { .. }) => Duration::from_millis(500),
             Some(Reason::PreparingSyncReplication) if !self.sync_preparation_is_slow() => Duration::from_millis(20),
             Some(Reason::Upgrade(UpgradeStatus::Reserve | UpgradeStatus::Missed | UpgradeStatus::Unrecorded)) => {
                 loop_wait
@@ -130,6 +133,10 @@ impl Agent {
         let overdue =
             self.observed.as_ref().and_then(|seen| stall::cycle_interval(&seen.postgres, &self.setup.settings));
         interval.min(overdue.unwrap_or(loop_wait)).min(loop_wait)
+    }
+
+    fn was_urgent(&self) -> bool {
+        self.cycle.last_started.is_some_and(|last| self.state.fast_failover.is_urgent(last.mono))
     }
 
     fn race_is_new(&self) -> bool {
@@ -215,6 +222,7 @@ impl Agent {
             Job::StartPrimary { .. }
             | Job::StartStandby { .. }
             | Job::Restart { .. }
+            | Job::Detach
             | Job::ChangeUpstream { .. }
             | Job::CopySlots { .. }
             | Job::Promote { .. }
@@ -242,6 +250,7 @@ impl Agent {
     /// After a failed DCS write, waits 300 ms, then 600 ms, then 1 s. The time that the write `took` counts.
     pub(super) fn back_off_after_write(&mut self, took: Duration, now: Now) {
         let pause = Duration::from_millis(300) * 2u32.pow(self.retry.failed_writes.min(2));
+        let pause = if self.was_urgent() { URGENT_RETRY * self.retry.failed_writes.min(5) } else { pause };
         self.retry.failed_writes += 1;
         self.delay_next_cycle(pause.min(Duration::from_secs(1)).saturating_sub(took), now);
     }

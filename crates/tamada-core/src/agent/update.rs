@@ -212,6 +212,7 @@ impl Agent {
             done.then_some(HeldLease { latency: took, resumed_at, ..HeldLease::from_dcs(asked_at, self.lock_ttl()) });
         match write {
             DcsWrite::Acquire => return self.update_from_acquire(outcome, lease, now, effects),
+            DcsWrite::TakeOver(_) => return self.update_from_takeover(outcome, lease, now, effects),
             DcsWrite::Renew { .. } => self.update_from_renewal(outcome, lease, now, effects),
             DcsWrite::Take => {
                 self.state.lease = lease;
@@ -318,6 +319,22 @@ impl Agent {
                 self.log_once(Note::warning(format!("The leader lock could not be taken: {error}")), effects);
                 self.back_off_after_write(Duration::ZERO, now);
             }
+        }
+    }
+
+    fn update_from_takeover(
+        &mut self,
+        outcome: &WriteOutcome,
+        lease: Option<HeldLease>,
+        now: Now,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.update_from_acquire(outcome, lease, now, effects);
+        self.state.fast_failover.attempt.iter_mut().for_each(|attempt| attempt.takeover_sent = true);
+        if *outcome == WriteOutcome::Done {
+            // The key has a new version, so no earlier write of it can succeed.
+            self.state.sync.key_indeterminate = false;
+            effects.push(Effect::LogStatus(self.status.message.clone()));
         }
     }
 
@@ -463,7 +480,7 @@ impl Agent {
                 }
             }
             Job::Promote { .. } => self.state.leader.pre_promote_refused = *end == JobEnd::PrePromoteRefused,
-            Job::Rewind { .. } | Job::CrashRecovery | Job::Upgrade(_) => {}
+            Job::Rewind { .. } | Job::CrashRecovery | Job::Detach | Job::Upgrade(_) => {}
             Job::Pitr(job) => self.update_from_pitr_job(job, end),
             // A standby cluster skips `post_bootstrap`: its users come from the source.
             Job::Clone { source: CloneSource::Remote(_), .. } if self.state.bootstrap.stage.is_some() => {

@@ -167,6 +167,8 @@ impl Fixture {
             ("history", "") => self.set_history(&mut tokens),
             ("history", "file") => self.history_file = Some(parse::history_file(&mut tokens)),
             ("failsafe", "") => self.cluster.failsafe = parse::failsafe(&mut tokens),
+            ("silent", "") => self.state.fast_failover.silent = [(tokens.member(), self.now.mono)].into(),
+            ("detached", "") => self.set_detached(),
             ("config", "absent") => self.cluster.config = None,
             ("settings", "") => parse::settings(&mut tokens, &mut self.settings),
             ("configured", "") => parse::configured(&mut tokens, &mut self.me),
@@ -186,6 +188,12 @@ impl Fixture {
             ("job", "") => self.job = parse::job(&mut tokens, self.now),
             _ => panic!("do not understand: {line}"),
         }
+    }
+
+    fn set_detached(&mut self) {
+        self.state.fast_failover.observe(&self.cluster, self.now.mono);
+        let attempt = self.state.fast_failover.attempt.as_mut().expect("`leader:` and a marked `sync:` come first");
+        attempt.detachment = crate::types::fast_failover::Detachment::Done(self.now.mono);
     }
 
     fn set_divergence(&mut self, beside: CompareWith, tokens: &mut Tokens<'_>) {
@@ -316,6 +324,7 @@ impl Fixture {
         let request = || self.cluster.failover.as_ref().map(|request| request.version.clone());
         self.state.leaderless.first_request.get_or_insert_with(request);
         self.state.failsafe.members.learn(&self.cluster, &self.me, self.settings.ttl, false, self.now.mono);
+        self.state.fast_failover.observe(&self.cluster, self.now.mono);
         // The core relies on a `synchronous_standby_names` value only after two probes have shown it.
         for _ in 0..2 {
             self.facts.probe.live().into_iter().for_each(|live| self.state.sync.proof.observe(live));
@@ -357,7 +366,7 @@ impl Fixture {
 
     /// The local PostgreSQL's facts, with the timeline history taken from the fixture's history file.
     pub fn postgres(&self) -> PostgresFacts {
-        let mut facts = PostgresFacts { observed_at: self.now.mono, ..self.facts.clone() };
+        let mut facts = PostgresFacts { observed_at: self.now.mono, queried_at: self.now.mono, ..self.facts.clone() };
         if let (DataDir::DataDirInfo(present), Some(Some(file))) = (&mut facts.data, &self.history_file) {
             present.history = file.lineage().switch_points().to_vec();
         }

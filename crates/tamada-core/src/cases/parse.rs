@@ -66,6 +66,8 @@ fn switches(tokens: &mut Tokens<'_>, settings: &mut Settings) -> bool {
         settings.failsafe_mode = FailsafeMode::Quorum;
     } else if tokens.eat("failsafe_mode") {
         settings.failsafe_mode = FailsafeMode::All;
+    } else if tokens.eat("fast_failover") {
+        settings.fast_failover = true;
     } else if tokens.eat("guard required") {
         settings.guard = GuardMode::Required;
     } else if tokens.eat("synchronous_mode on") {
@@ -139,6 +141,13 @@ pub fn sync(tokens: &mut Tokens<'_>) -> Option<Versioned<SyncState>> {
     while !tokens.is_empty() {
         if tokens.eat("quorum") {
             sync.quorum = tokens.number() as u32;
+        } else if tokens.eat("fast") {
+            sync.fast_failover.config =
+                Some(KeyVersion::new(if tokens.eat("for config") { tokens.word() } else { "1" }));
+        } else if tokens.eat("revoking") {
+            sync.fast_failover.revoking = true;
+        } else if tokens.eat("revoked") {
+            sync.fast_failover.revoked.insert(tokens.member());
         } else if tokens.eat("binds voters") {
             sync.binds_voters = true;
         } else if tokens.eat("tl") {

@@ -537,6 +537,8 @@ fn position(tokens: &mut Tokens<'_>, record: &mut Member, status: &mut PeerStatu
     if tokens.eat("tl") {
         record.timeline = Some(tokens.timeline());
         (status.timeline, status.newest_timeline) = (record.timeline, record.timeline);
+    } else if tokens.eat("detached at") {
+        status.detached_at = Some(tamada_model::KeyVersion::new(tokens.word()));
     } else if tokens.eat("newest tl") {
         status.newest_timeline = (!tokens.eat("unknown")).then(|| tokens.timeline());
     } else if tokens.eat("at") {
@@ -555,6 +557,8 @@ fn member_fields(tokens: &mut Tokens<'_>, record: &mut Member) -> bool {
         record.role = Some(tokens.role());
     } else if tokens.eat("without address") {
         record.conn_url = None;
+    } else if tokens.eat("fast") {
+        record.supports_fast_failover = true;
     } else if tokens.eat("without api") {
         record.api_url = None;
     } else if tokens.eat("checkpoint pending") {

@@ -43,6 +43,7 @@ pub fn decision(decision: &Decision, plan: &Plan, view: &View<'_>) -> Vec<String
 fn verdict(verdict: &Verdict) -> String {
     match verdict {
         Verdict::Promote(_) => "Promote".into(),
+        Verdict::TakeOver(_) => "TakeOver".into(),
         Verdict::Run(_) => "Run".into(),
         Verdict::Repoint { .. } => "Repoint".into(),
         Verdict::ResetKeys(_) => "ResetKeys".into(),
@@ -95,7 +96,7 @@ pub fn fact(fact: &Fact) -> String {
     }
 }
 
-fn names<'a>(names: impl Iterator<Item = &'a MemberName>) -> String {
+pub fn names<'a>(names: impl Iterator<Item = &'a MemberName>) -> String {
     names.map(MemberName::as_str).collect::<Vec<_>>().join(", ")
 }
 
@@ -127,6 +128,11 @@ pub fn write(write: &DcsWrite) -> String {
             format!("renew the lock{}", status.chain(failsafe).collect::<String>())
         }
         DcsWrite::Take => "take the lock unconditionally".into(),
+        DcsWrite::TakeOver(takeover) => {
+            let (sync, expected_version) = (takeover.sync.clone(), Some(takeover.sync_version.clone()));
+            let key = self::write(&DcsWrite::SetSync { sync, expected_version });
+            format!("take the lock from {} and {key}", takeover.leader.value)
+        }
         DcsWrite::Release { last: None } => "release the lock".into(),
         DcsWrite::Release { last: Some(last) } => {
             format!("release the lock with last position {} on tl {}", last.publish, last.timeline)
@@ -158,7 +164,12 @@ pub fn write(write: &DcsWrite) -> String {
                     format!(", tl {timeline} promoted from {from}")
                 }
             };
-            format!("write the sync key {read}: {leader} with [{}]{quorum}{course}", standbys.join(", "))
+            let tamada_model::FastFailover { config, revoking, revoked } = &sync.fast_failover;
+            let fast: String = (config.iter().map(|version| format!(", fast for config {}", version.as_str())))
+                .chain(revoking.then(|| ", revoking".to_owned()))
+                .chain(revoked.iter().map(|name| format!(", revoked {name}")))
+                .collect();
+            format!("write the sync key {read}: {leader} with [{}]{quorum}{course}{fast}", standbys.join(", "))
         }
         DcsWrite::DeleteSync(expected_version) => format!("delete the sync key read as {}", expected_version.as_str()),
         DcsWrite::SetOperation { operation: Operation::Upgrade(upgrade), .. } => {
@@ -289,6 +300,7 @@ pub fn job(job: &Job) -> String {
         }
         Job::Stop(stop) => self::stop(stop),
         Job::AbandonBootstrap => "stop PostgreSQL and move its data aside".into(),
+        Job::Detach => "detach".into(),
         Job::RemoveData => "remove the data directory".into(),
         Job::Pitr(job) => job.text(),
         Job::Upgrade(job) => job.text(),

@@ -147,6 +147,7 @@ impl Scenario {
             "guard" => Some(Event::Guard(parse::guard(&mut tokens))),
             "watchdog" => Some(Event::Watchdog(parse::watchdog(&mut tokens))),
             "the DCS grants" => Some(Event::TtlGranted(tokens.seconds())),
+            "silent" => Some(Event::Silent(tokens.rest().split(", ").map(Into::into).collect())),
             "shutdown" => Some(Event::Shutdown),
             "job ends" => {
                 let Some(id) = self.job.take() else {
@@ -366,6 +367,7 @@ impl Scenario {
             Effect::GuardAtMost(lease) if self.shows_guard_commands => {
                 self.emit(format!("the previous agent's guard deadline is capped at {:?}", lease.ttl));
             }
+            Effect::Watch(hosts) => self.emit(format!("watches [{}]", render::names(hosts.iter().map(|it| &it.name)))),
             Effect::GuardAtMost(_) => {}
             Effect::StartTask(_, task) => self.emit(format!("begins the {}", task.text())),
             Effect::DismissLostLock(_) => self.emit("stops waiting for the vanished lock".to_owned()),
@@ -476,6 +478,7 @@ impl Scenario {
         let accepted = match write {
             DcsWrite::Acquire => cluster.is_unlocked(),
             DcsWrite::Renew { .. } => cluster.is_unlocked() || ours,
+            DcsWrite::TakeOver(takeover) => takeover.applies_to(cluster),
             DcsWrite::Release { .. } => ours,
             DcsWrite::BeginBootstrap => cluster.initialize.is_none(),
             DcsWrite::SetInitialize { expected_version, .. } => {
@@ -503,6 +506,9 @@ impl Scenario {
         }
         match write {
             DcsWrite::Acquire | DcsWrite::Take => cluster.leader = Some(versioned(me)),
+            DcsWrite::TakeOver(takeover) => {
+                (cluster.leader, cluster.sync) = (Some(versioned(me)), Some(versioned(takeover.sync.clone())));
+            }
             DcsWrite::Renew { status, failsafe } => {
                 cluster.failsafe = failsafe.clone().or(cluster.failsafe.take());
                 cluster.leader = Some(versioned(me));

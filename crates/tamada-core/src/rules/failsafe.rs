@@ -186,7 +186,7 @@ pub fn is_unelected(view: &View<'_>, cluster: &Cluster) -> bool {
     let sync_leader = cluster.sync.as_ref().and_then(|sync| sync.value.leader.as_ref());
     let may_be_late =
         view.state.race.another_has_led || is_quorum_failsafe(cluster) && sync_leader != Some(&view.me.name);
-    may_be_late && !view.state.race.won
+    (may_be_late || cluster.is_revoked(&view.me.name)) && !view.state.race.won
 }
 
 fn not_known_to_lead(answer: Option<&PeerResponse>) -> bool {

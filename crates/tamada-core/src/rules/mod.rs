@@ -5,6 +5,7 @@ pub mod catch_up;
 pub mod divergence;
 pub mod explain;
 pub mod failsafe;
+pub mod fast_failover;
 pub mod fencing;
 pub mod history;
 pub mod hung_wal;

@@ -6,11 +6,15 @@ use tamada_model::{
 };
 
 use crate::rules::divergence::{leader_fingerprint, timelines_collide};
+use crate::rules::fast_failover;
 use crate::types::view::View;
 
 /// The upstream to follow now. [`Upstream::None`] if there is no leader, or it has no address. A member with the tag
 /// `nostream` uses at most an archive.
 pub fn wanted(view: &View<'_>, cluster: &Cluster) -> Upstream {
+    if fast_failover::forbids_streaming(view, cluster) {
+        return Upstream::None;
+    }
     if view.me.tags.nostream() {
         return archive(view);
     }
@@ -54,7 +58,7 @@ impl<'a> Follower<'a> {
     /// this one. It may have its own timeline with the ID of the leader's, and streaming from it would mix the two.
     /// Patroni leaves the standby without WAL in these cases.
     pub fn cascade_upstream(&self, cluster: &Cluster) -> Option<MemberName> {
-        let name = self.tags.replicatefrom().filter(|name| name != self.name)?;
+        let name = self.tags.replicatefrom().filter(|name| name != self.name && !cluster.is_revoked(name))?;
         let member = cluster.member(&name)?;
         let leads = cluster.leader_name() == Some(&name);
         (leads || cluster.leader_member().is_none_or(|leader| self.is_safe_upstream(member, leader, cluster)))

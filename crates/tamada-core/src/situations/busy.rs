@@ -127,6 +127,7 @@ fn without_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step
         | Job::Clone { .. }
         | Job::Reinitialize { .. }
         | Job::StartStandby { .. }
+        | Job::Detach
         | Job::ChangeUpstream { .. }
         | Job::CopySlots { .. }
         | Job::CrashRecovery

@@ -16,7 +16,7 @@ use crate::rules::divergence::rewind::{
 };
 use crate::rules::explain::catch_up_remedy;
 use crate::rules::restart::ScheduledRestartStep;
-use crate::rules::{catch_up, reclone, restart, slots, switchover, upstream};
+use crate::rules::{catch_up, fast_failover, reclone, restart, slots, switchover, upstream};
 use crate::types::decision::{Decision, Fact, Housekeeping, InStandbyCluster, Note, Reason, Step, Verdict};
 use crate::types::state::{DemotionMode, Rewind, StateUpdate};
 use crate::types::view::View;
@@ -28,6 +28,9 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     let promotes = view.is_promoting() && !view.settings.pause;
     if view.is_primary() || promotes {
         return primary_without_lock(view, leader);
+    }
+    if let Some(step) = fast_failover::standby::step(view, cluster) {
+        return step;
     }
     // A scheduled restart applies to standbys too.
     match restart::scheduled_step(view) {

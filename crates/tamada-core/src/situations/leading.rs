@@ -12,7 +12,7 @@ use crate::rules::race::Candidacy;
 use crate::rules::restart::ScheduledRestartStep;
 use crate::rules::switchover::{Handling, on_leader};
 use crate::rules::upstream::leads_standby_cluster;
-use crate::rules::{failsafe, history, race, restart, slots, synchronous};
+use crate::rules::{failsafe, fast_failover, history, race, restart, slots, synchronous};
 use crate::types::decision::{
     Decision, Fact, Housekeeping, Ineligible, Note, Reason, Step, Verdict, needs_immediate_cycle,
 };
@@ -28,6 +28,9 @@ use super::standby_leader;
 const MIN_LEASE_TO_PROMOTE: Duration = Duration::from_millis(200);
 
 pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
+    if let Some(step) = revoked_primary(view, cluster) {
+        return step;
+    }
     // A promotion in progress keeps the lock even in pause. PostgreSQL may replay for minutes and then become a
     // primary, by which time another member could have taken a released lock. A standby that does not answer may
     // have been told to promote by the previous agent process.
@@ -60,6 +63,19 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
             publish_first(view, cluster, lease, with_housekeeping(step, housekeeping, notes))
         }
     }
+}
+
+/// A primary that a fast failover has replaced gives up the lock before it can change `/sync` or its parameter. In
+/// pause it keeps running, and an operator may name it as the leader.
+fn revoked_primary(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
+    let member = fast_failover::leader::successor(view, cluster).filter(|_| view.is_primary())?.clone();
+    let reason = Ineligible::SupersededBy { member };
+    let (verdict, reason) = match view.settings.pause {
+        true if is_named(view, cluster) => return None,
+        true => (Verdict::Release(None), Reason::PausedPrimaryWithoutLock { ineligible: Some(reason) }),
+        false => (Verdict::Demote(DemotionMode::Immediate), Reason::NotHealthiest { was_primary: true, reason }),
+    };
+    Some(Decision::new(verdict, reason).into())
 }
 
 /// A cycle with nothing urgent to do writes a changed `/status` first, and is then decided again. The write goes with a

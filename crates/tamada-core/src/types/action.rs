@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tamada_model::{
     Document, FailoverRequest, HistoryEntry, KeyVersion, MemberName, Operation, Role, ShutdownPosition, SlotPlan,
-    Status, SyncNames, SyncState, SystemId, Upstream,
+    Status, SyncNames, SyncState, SystemId, Takeover, Upstream,
 };
 
 /// A write to the DCS.
@@ -18,6 +18,7 @@ pub enum DcsWrite {
         failsafe: Option<BTreeMap<MemberName, String>>,
     },
     Take,
+    TakeOver(Box<Takeover>),
     Release {
         last: Option<ShutdownPosition>,
     },
@@ -49,7 +50,7 @@ impl DcsWrite {
     /// Whether the write acquires or renews the lock. If it succeeds, the lease counts from when it was sent.
     pub fn requests_lock(&self) -> bool {
         match self {
-            DcsWrite::Acquire | DcsWrite::Renew { .. } | DcsWrite::Take => true,
+            DcsWrite::Acquire | DcsWrite::Renew { .. } | DcsWrite::Take | DcsWrite::TakeOver(_) => true,
             DcsWrite::Release { .. }
             | DcsWrite::BeginBootstrap
             | DcsWrite::SetInitialize { .. }

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use tamada_model::{
     Document, FailoverKind, HistoryEntry, Job, KeyVersion, Lsn, MemberName, Operation, Role, ShutdownPosition,
-    SlotPlan, SyncNames, SyncState, SystemId, Timeline, Upstream, WalBytes,
+    SlotPlan, SyncNames, SyncState, SystemId, Takeover, Timeline, Upstream, WalBytes,
 };
 
 use crate::types::action::DcsWrite;
 use crate::types::failsafe::FailsafeQuery;
+use crate::types::fast_failover::FastFailoverStep;
 use crate::types::fencing::FencingDevice;
 use crate::types::lease::HeldLease;
 use crate::types::pitr::PitrStatus;
@@ -140,6 +141,8 @@ pub enum Verdict {
     Renew,
     /// Take the free lock, then start a new cycle.
     Acquire,
+    /// Take the lock from a leader that can acknowledge no more commits, then start a new cycle.
+    TakeOver(Box<Takeover>),
     /// Promotion requires a lease, so the variant carries one.
     Promote(HeldLease),
     /// Stop PostgreSQL and give up leadership.
@@ -503,6 +506,10 @@ pub enum Reason {
     CannotCatchUp {
         leader: MemberName,
         cause: tamada_model::Stuck,
+    },
+    FastFailover {
+        leader: MemberName,
+        step: FastFailoverStep,
     },
     Pitr(PitrStatus),
     Upgrade(UpgradeStatus),

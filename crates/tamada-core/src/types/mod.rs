@@ -3,6 +3,7 @@
 pub mod action;
 pub mod decision;
 pub mod failsafe;
+pub mod fast_failover;
 pub mod fencing;
 pub mod lease;
 pub mod pitr;

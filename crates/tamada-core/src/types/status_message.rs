@@ -229,6 +229,7 @@ fn in_transition(reason: &Reason) -> Option<String> {
         Reason::ShuttingDown => "shutting down".into(),
         Reason::ShuttingDownPaused => "Leader key is not deleted and Postgresql is not stopped due paused state".into(),
         Reason::RestartInitiated => "restart initiated".into(),
+        Reason::FastFailover { leader, step } => step.message(leader),
         Reason::Pitr(status) => status.message(),
         Reason::Upgrade(status) => status.message(),
         _ => return None,

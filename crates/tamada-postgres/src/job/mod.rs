@@ -95,6 +95,7 @@ impl Postgres {
             }
             Job::Stop(stop) => self.stop_job(&stop, handle).await,
             Job::AbandonBootstrap => self.abandon_bootstrap(handle).await,
+            Job::Detach => unreachable!("TODO(fio)"),
             Job::RemoveData => self.remove_data(handle).await,
             Job::Pitr(job) => self.run_pitr_job(&job, handle).await,
             Job::Upgrade(job) => Box::pin(self.run_upgrade_job(&job, handle)).await,

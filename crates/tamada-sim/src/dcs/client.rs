@@ -126,6 +126,7 @@ impl Client {
                 let failsafe = failsafe.as_ref().map(failsafe_document);
                 self.renew(status.as_ref(), failsafe.as_ref(), now)
             }
+            DcsWrite::TakeOver(_) => unreachable!("TODO(fsim)"),
             DcsWrite::Take => self.claim(Operation::take, Updates::default(), now),
             DcsWrite::Release { last } => self.release(*last, now),
             DcsWrite::BeginBootstrap => Request::create(Key::Known(INITIALIZE), "", now),

@@ -229,6 +229,7 @@ impl PgModel {
             Job::AbandonBootstrap => {
                 vec![Task::Stop(immediate_stop(), Callbacks::Skip), Task::Remove(RemovedBy::AbandonBootstrap)]
             }
+            Job::Detach => unreachable!("TODO(fsim)"),
             Job::RemoveData => vec![Task::Stop(immediate_stop(), Callbacks::Skip), Task::Remove(RemovedBy::RemoveData)],
             Job::Upgrade(_) => unreachable!("no simulated operator requests a major upgrade"),
             Job::Pitr(_) => unreachable!("no simulated operator requests a point-in-time recovery"),

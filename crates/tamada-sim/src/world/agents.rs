@@ -419,6 +419,7 @@ impl World {
                 self.update_watchdog(host, arm);
             }
             Effect::StartTask(..) => unreachable!("no simulated operator requests a major upgrade"),
+            Effect::Watch(_) => {} // TODO(fsim)
             Effect::DismissLostLock(lost) => {
                 let member = &mut self.members[host.0];
                 member.dcs.dismiss(&lost, member.clock.mono(self.now));
@@ -470,6 +471,7 @@ fn cue_of(host: Host, job: &Job) -> Cue {
         | Job::Reinitialize { .. }
         | Job::StartPrimary { .. }
         | Job::StartStandby { .. }
+        | Job::Detach
         | Job::ChangeUpstream { .. }
         | Job::Restart { .. }
         | Job::CopySlots { .. }

@@ -43,6 +43,7 @@ fn read_field(member: &mut Member, key: &str, value: Value) {
         "pitr" => member.supports_pitr = truthy(&value),
         "stopped_for_pitr" => member.stopped_for_pitr = value.as_u64(),
         "upgrade" => member.supports_upgrade = truthy(&value),
+        "fast_failover" => member.supports_fast_failover = truthy(&value),
         "outdated_sync" => member.outdated_sync = value.as_str().map(tamada_model::KeyVersion::new),
         "agent" => member.agent = value.as_str().and_then(AgentId::parse),
         _ => {}
@@ -128,6 +129,7 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_flag("pitr", member.supports_pitr);
     fields.put_some("stopped_for_pitr", member.stopped_for_pitr);
     fields.put_flag("upgrade", member.supports_upgrade);
+    fields.put_flag("fast_failover", member.supports_fast_failover);
     fields.put_some("outdated_sync", member.outdated_sync.as_ref().map(tamada_model::KeyVersion::as_str));
     fields.put_some("agent", member.agent.map(|agent| agent.to_string()).as_deref());
 }

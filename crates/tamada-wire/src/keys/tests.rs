@@ -138,6 +138,7 @@ fn sync_without_a_leader_is_inactive_but_keeps_its_version() {
         quorum: 1,
         standbys: names(&["c", "b"]),
         binds_voters: false,
+        fast_failover: Default::default(),
         leader_timeline: None,
     };
     assert_eq!(sync_json(&unsorted), r#"{"leader":"a","quorum":1,"sync_standby":"b,c"}"#);
@@ -179,4 +180,10 @@ fn a_synchronous_standby_may_have_a_comma_in_its_name() {
     assert_eq!(parse_sync(text.as_bytes()), sync);
     let listed = format!(r#""sync_standby":"{},d""#, sync.standbys[0].alias());
     assert!(text.contains(&listed), "{text}");
+}
+
+#[test]
+fn the_fields_of_fast_failover_round_trip() {
+    let text = r#"{"leader":"a","quorum":0,"sync_standby":"b","fast_failover":"7","revoking":true,"revoked":["c,d"]}"#;
+    assert_eq!(sync_json(&parse_sync(text.as_bytes())), text);
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use tamada_model::{
-    Document, FailoverRequest, HistoryEntry, LeaderTimeline, Lsn, MemberName, Status, SyncState, Timeline,
-    TimelineFingerprint, WalPoint,
+    Document, FailoverRequest, FastFailover, HistoryEntry, KeyVersion, LeaderTimeline, Lsn, MemberName, Status,
+    SyncState, Timeline, TimelineFingerprint, WalPoint,
 };
 
 use crate::json::ObjectWriter;
@@ -172,6 +172,11 @@ pub fn parse_sync(value: &[u8]) -> SyncState {
             .get(TIMELINE)
             .and_then(parse_timeline)
             .map(|timeline| LeaderTimeline { timeline, promoted_from: object.get(PROMOTED_FROM).and_then(lsn) }),
+        fast_failover: FastFailover {
+            config: text(&object, FAST_FAILOVER).map(KeyVersion::new),
+            revoking: object.get(REVOKING) == Some(&Value::Bool(true)),
+            revoked: object.get(REVOKED).into_iter().flat_map(parse_names).map(MemberName::new).collect(),
+        },
     }
 }
 
@@ -180,6 +185,9 @@ const FAILSAFE: &str = "failsafe";
 const BY_QUORUM: &str = "quorum";
 const TIMELINE: &str = "timeline";
 const PROMOTED_FROM: &str = "promoted_from";
+const FAST_FAILOVER: &str = "fast_failover";
+const REVOKING: &str = "revoking";
+const REVOKED: &str = "revoked";
 /// Alias → member name, for names that the comma-separated `sync_standby` cannot hold. A reader that ignores this field
 /// sees an unknown standby, and never mistakes a part of the name for another member.
 const ALIASES: &str = "aliases";
@@ -210,6 +218,16 @@ pub fn sync_json(sync: &SyncState) -> String {
         if let Some(from) = course.promoted_from {
             object[PROMOTED_FROM] = from.bytes().into();
         }
+    }
+    let FastFailover { config, revoking, revoked } = &sync.fast_failover;
+    if let Some(version) = config {
+        object[FAST_FAILOVER] = version.as_str().into();
+    }
+    if *revoking {
+        object[REVOKING] = true.into();
+    }
+    if !revoked.is_empty() {
+        object[REVOKED] = revoked.iter().map(MemberName::as_str).collect();
     }
     json::compact(&object)
 }

@@ -58,6 +58,7 @@ fn peer_status(body: Value) -> Result<PeerStatus, &'static str> {
         failsafe_unknown: field("failsafe_mode_is_unknown").is_some(),
         has_no_lease: field("cluster_unlocked").and(field("dcs_last_seen")).is_some() && field("has_lease").is_none(),
         restored: field("restored").is_some(),
+        detached_at: field("detached_at").and_then(Value::as_str).map(tamada_model::KeyVersion::new),
         logical_slots: body.get("logical_slots").and_then(|names| Vec::deserialize(names).ok()),
         body,
     })

@@ -5,6 +5,7 @@
 
 mod code;
 mod data;
+mod fast_failover;
 mod leader;
 mod pitr;
 mod postgres;
@@ -40,6 +41,7 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
         race::explain,
         data::explain,
         postgres::explain,
+        fast_failover::explain,
         pitr::explain,
         upgrade::explain,
     ];

@@ -67,7 +67,7 @@ fn later_leader<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c MemberN
     Election::of(view, cluster).voters()?;
     let sync = &cluster.sync.as_ref()?.value;
     let is_new = view.timeline().is_some_and(|mine| mine > cluster.latest_timeline().unwrap_or(Timeline::FIRST));
-    let may_be = is_new && !failsafe::is_quorum_failsafe(cluster);
+    let may_be = is_new && !failsafe::is_quorum_failsafe(cluster) && !cluster.is_revoked(&view.me.name);
     sync.leader.as_ref().filter(|leader| **leader != view.me.name && !view.was_named(leader) && !may_be)
 }
 

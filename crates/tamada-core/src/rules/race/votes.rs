@@ -11,7 +11,7 @@ use tamada_model::{
 };
 
 use crate::rules::divergence::timelines_collide;
-use crate::rules::{failsafe, switchover, synchronous};
+use crate::rules::{failsafe, fast_failover, switchover, synchronous};
 use crate::types::decision::{Fact, Ineligible, Note};
 use crate::types::view::{DcsRead, PeerQuery, View};
 
@@ -44,6 +44,7 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
     let bound = election
         .voters()
         .filter(|voters| voters.is_quorum_failsafe() && !failsafe::former_leader_is_inactive(answers, cluster));
+    let detachment = fast_failover::required_detachment(view, cluster);
     let mut notes = Vec::new();
     let (mut votes, mut peer_is_ahead, mut peer_is_starting) = (0, false, false);
     for name in members.keys() {
@@ -62,6 +63,10 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
                         "No vote from {name}: it is still replaying local WAL and under-reports its position"
                     )));
                     peer_is_starting |= former_leader(view, cluster) != Some(name);
+                }
+                // A detached standby's position is final, and no lease of the leader can outweigh its vote.
+                Vote::NotAhead if detachment.is_some() => {
+                    votes += usize::from(status.detached_at.as_ref() == detachment && election.counts(name));
                 }
                 Vote::NotAhead if predates_race(view, status) => {
                     notes.push(Note::info(format!("No vote from {name}: it read its position before the race began")));
@@ -162,6 +167,9 @@ pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&Memb
         let is_excluded = Some(name) == excluded && !votes;
         *name != view.me.name && !is_excluded && member.api_url.is_some() && (is_relevant && may_lead || asks_all)
     });
+    if let Some(silent) = fast_failover::required_detachment(view, cluster).and(cluster.leader_name()) {
+        members.remove(silent);
+    }
     members
 }
 
@@ -172,6 +180,9 @@ pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&Memb
 /// response is all that prevents a second primary.
 pub fn peer_queries(view: &View<'_>, cluster: &Cluster, members: &Members) -> BTreeSet<PeerQuery> {
     let full = view.state.race.peer_timeout(view.settings.ttl);
+    // A fast failover does not wait for a standby that was lost together with the leader.
+    let is_urgent = view.state.fast_failover.is_urgent(view.now.mono);
+    let full = if is_urgent { full.min(BRIEF_QUERY) } else { full };
     let former_leader = view.state.race.cluster_with_leader.as_ref().and_then(|cluster| cluster.leader_name());
     let may_have_lease = |name| view.state.dcs_ends_sessions_early && former_leader == Some(name);
     members

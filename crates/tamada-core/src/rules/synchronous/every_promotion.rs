@@ -52,7 +52,7 @@ fn inherited_states(config: Config) -> Vec<State> {
             let (leader, standbys) = (Some("d".into()), standbys.clone());
             let course = Some(LeaderTimeline { timeline: Timeline::FIRST, promoted_from: None });
             let quorum = quorum as u32;
-            let key = Some(SyncState { leader, quorum, standbys, binds_voters: false, leader_timeline: course });
+            let key = Some(SyncState { leader, quorum, standbys, leader_timeline: course, ..SyncState::default() });
             let has = STANDBYS.map(|name| if has(name) { AFTER } else { BEFORE });
             inherited_states.push(State { key, wal: AFTER, has, acknowledged: true, ..State::first() });
         }

@@ -18,11 +18,11 @@ pub mod quorum;
 use std::time::Duration;
 
 use tamada_model::{
-    Cluster, FailsafeMode, KeyVersion, LeaderTimeline, MemberName, PendingNames, Settings, SyncMethod, SyncNames,
-    SyncState, SynchronousMode, Versioned,
+    Cluster, FailsafeMode, FastFailover, KeyVersion, LeaderTimeline, Live, MemberName, PendingNames, Settings,
+    SyncMethod, SyncNames, SyncState, SynchronousMode, Versioned,
 };
 
-use crate::rules::{failsafe, upgrade};
+use crate::rules::{failsafe, fast_failover, upgrade};
 use crate::types::decision::{Decision, Housekeeping, Note, Reason};
 use crate::types::state::StateUpdate;
 use crate::types::view::View;
@@ -99,6 +99,7 @@ struct SyncView<'a> {
     binds_voters: bool,
     /// The timeline to record in the key.
     course: Option<LeaderTimeline>,
+    fast_failover: FastFailover,
 }
 
 /// Quorum failsafe is enabled only if every member supports it.
@@ -110,6 +111,10 @@ fn should_bind(view: &View<'_>, cluster: &Cluster) -> bool {
 /// The next step for a running primary that holds the lock.
 pub fn next_step(view: &View<'_>, cluster: &Cluster) -> SyncStep {
     let Some(live) = view.live().filter(|live| live.is_primary()) else { return SyncStep::default() };
+    fast_failover::leader::with_fields(view, cluster, live, next_change(view, cluster, live))
+}
+
+fn next_change(view: &View<'_>, cluster: &Cluster, live: &Live) -> SyncStep {
     let way = match mode(view.settings) {
         SynchronousMode::Off => return disable(cluster),
         SynchronousMode::On => SyncMethod::Priority,
@@ -128,6 +133,7 @@ pub fn next_step(view: &View<'_>, cluster: &Cluster) -> SyncStep {
             .timeline()
             .filter(|_| way == SyncMethod::Quorum)
             .map(|timeline| LeaderTimeline { timeline, promoted_from: None }),
+        fast_failover: cluster.sync.as_ref().map(|sync| sync.value.fast_failover.clone()).unwrap_or_default(),
     };
     if cluster.is_sync_outdated() {
         return state.replace_outdated_key();
@@ -166,16 +172,7 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
     let nothing = SyncState::default();
     let key = cluster.sync.as_ref().map_or(&nothing, |sync| &sync.value);
     let shown = &view.live()?.synchronous;
-    let state = SyncView {
-        view,
-        key,
-        version: cluster.sync.as_ref().map(|sync| &sync.version),
-        parameter: &shown.names,
-        candidates: Vec::new(),
-        wanted: 0,
-        binds_voters: should_bind(view, cluster),
-        course: timeline_before_promotion(view, key),
-    };
+    let state = promotion_view(view, cluster, key, &shown.names);
     let so_far = view.state.leader.preparing_since.map_or(Duration::ZERO, |since| view.now.mono.since(since));
     let is_pending = shown.may_change() || !view.state.sync.proof.is_in_force();
     let is_strict = view.settings.synchronous_mode_strict;
@@ -206,6 +203,32 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
         Some(Write::Parameter(_)) if key.leader.as_ref() != Some(&view.me.name) => Some(step),
         Some(_) | None => Some(state.after_key_is_certain(step)),
     }
+}
+
+fn promotion_view<'a>(
+    view: &'a View<'a>,
+    cluster: &'a Cluster,
+    key: &'a SyncState,
+    parameter: &'a SyncNames,
+) -> SyncView<'a> {
+    let revoked = key.fast_failover.revoked.iter().filter(|name| **name != view.me.name).cloned().collect();
+    SyncView {
+        view,
+        key,
+        version: cluster.sync.as_ref().map(|sync| &sync.version),
+        parameter,
+        candidates: Vec::new(),
+        wanted: 0,
+        binds_voters: should_bind(view, cluster),
+        course: timeline_before_promotion(view, key),
+        fast_failover: FastFailover { revoked, ..FastFailover::default() },
+    }
+}
+
+/// The key that [`before_promotion`] would write. A takeover writes it together with the lock.
+pub fn key_after_takeover(view: &View<'_>, cluster: &Cluster) -> Option<SyncState> {
+    let state = promotion_view(view, cluster, &cluster.sync.as_ref()?.value, &view.live()?.synchronous.names);
+    Some(state.ours(state.key.quorum as usize, state.predecessors().1))
 }
 
 /// The timeline and position to record before the promotion. An earlier position in the key for the same timeline is
@@ -466,7 +489,8 @@ impl SyncView<'_> {
         if parameter != *self.parameter || !self.view.state.sync.proof.is_in_force() {
             return self.parameter(parameter);
         }
-        if self.key.leader.as_ref() == Some(&self.view.me.name) && self.key.leader_timeline == self.course {
+        let is_current = self.key.leader_timeline == self.course && self.key.fast_failover == self.fast_failover;
+        if self.key.leader.as_ref() == Some(&self.view.me.name) && is_current {
             return SyncStep::default();
         }
         self.quorum_key(self.key.quorum as usize, others)
@@ -505,6 +529,7 @@ impl SyncView<'_> {
             standbys: standbys.into_iter().collect(),
             binds_voters: self.binds_voters,
             leader_timeline: self.course,
+            fast_failover: self.fast_failover.clone(),
         }
     }
 

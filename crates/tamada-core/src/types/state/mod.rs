@@ -17,6 +17,7 @@ use tamada_model::{
     ShutdownPosition, SyncNames, Timeline,
 };
 
+use crate::types::fast_failover::FastFailoverState;
 use crate::types::fencing::{GuardState, WatchdogState};
 use crate::types::lease::{GrantedTtl, Grantor, HeldLease};
 use crate::types::pitr::PitrState;
@@ -55,6 +56,7 @@ pub struct AgentState {
     pub reclone: RecloneState,
     pub sync: SyncReplicationState,
     pub failsafe: FailsafeState,
+    pub fast_failover: FastFailoverState,
     pub slot_copies: SlotCopies,
     pub pitr: PitrState,
     pub upgrade: UpgradeState,

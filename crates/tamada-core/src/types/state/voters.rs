@@ -92,7 +92,7 @@ mod tests {
     fn voters() -> Voters {
         let standbys = ["b", "c", "d"].map(MemberName::from).to_vec();
         let sync =
-            SyncState { leader: Some("a".into()), quorum: 2, standbys, binds_voters: true, leader_timeline: None };
+            SyncState { leader: Some("a".into()), quorum: 2, standbys, binds_voters: true, ..SyncState::default() };
         let mut voters = Voters::default();
         voters.learn_key(Some(&sync), &"a".into());
         voters
@@ -161,6 +161,7 @@ mod tests {
             quorum: 0,
             standbys: vec!["b".into()],
             binds_voters: false,
+            fast_failover: Default::default(),
             leader_timeline: None,
         };
         voters.learn_key(Some(&free), &"a".into());

@@ -1,0 +1,85 @@
+//! A listed standby's steps while another member holds the lock: mark `/sync`, detach, elect, and take over.
+
+use std::time::Duration;
+
+use tamada_model::{Cluster, Job, SyncState, Takeover, Versioned};
+
+use crate::rules::race::{Candidacy, candidacy};
+use crate::rules::synchronous::{Write, key_after_takeover};
+use crate::types::decision::{Decision, Ineligible, Reason, Step, Verdict};
+use crate::types::fast_failover::{Detachment, FastFailoverStep};
+use crate::types::state::StateUpdate;
+use crate::types::view::View;
+
+/// How long a standby leaves another's mark in place, and waits after a cancellation before it sets its own again.
+const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// `None` if this member follows the leader as usual. No step queries the leader.
+pub fn step(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
+    let (state, leader, key) = (&view.state.fast_failover, cluster.leader_name()?, cluster.sync.as_ref()?);
+    // A failsafe grant shows its holder as the leader even if the lock is free.
+    let takes_part = state.silent.contains_key(leader)
+        && view.settings.fast_failover_obstacle().is_none()
+        && cluster.fast_failover_obstacle().is_none()
+        && view.state.failsafe.grant.is_none();
+    if !(takes_part || state.attempt.is_some()) || !key.value.lists(&view.me.name) {
+        return None;
+    }
+    let reason = |step| Reason::FastFailover { leader: leader.clone(), step };
+    let stay = |step| Decision::stay(reason(step));
+    let is_old = |at| view.now.mono.since(at) >= ATTEMPT_INTERVAL;
+    let decision = match &state.attempt {
+        None if state.cancelled_at.is_none_or(is_old) => stay(FastFailoverStep::Marking).write_sync(mark(key, true)),
+        None => stay(FastFailoverStep::Cancelled),
+        Some(attempt) if !takes_part => {
+            // A write would make a key from a backup look current.
+            match (attempt.detachment != Detachment::NotStarted || is_old(attempt.since)) && !cluster.is_sync_outdated()
+            {
+                true => stay(FastFailoverStep::Cancelling).write_sync(mark(key, false)),
+                false => stay(FastFailoverStep::Abstaining),
+            }
+        }
+        Some(attempt) if !matches!(attempt.detachment, Detachment::Done(_)) => {
+            Decision::run(Job::Detach, reason(FastFailoverStep::Detaching))
+        }
+        Some(_) => match election(view, cluster) {
+            Candidacy::Ask(fact) => return Some(Step::gather(fact)),
+            Candidacy::Ineligible(cause, notes) => stay(FastFailoverStep::NotElected(cause)).notes(notes),
+            Candidacy::Eligible(notes) => {
+                let verdict = Verdict::TakeOver(Box::new(takeover(view, cluster)?));
+                Decision::new(verdict, reason(FastFailoverStep::TakingOver))
+                    .update(StateUpdate::PotentialLoss(None))
+                    .notes(notes)
+            }
+        },
+    };
+    Some(decision.into())
+}
+
+fn mark(key: &Versioned<SyncState>, revoking: bool) -> Write {
+    let mut sync = key.value.clone();
+    sync.fast_failover.revoking = revoking;
+    Write::Key { sync, expected_version: Some(key.version.clone()) }
+}
+
+/// The usual race. A scheduled switchover has no say in it, because a named candidate can win without votes.
+fn election(view: &View<'_>, cluster: &Cluster) -> Candidacy {
+    match view.state.fast_failover.detached_at(view.postgres()) {
+        Some(_) => candidacy(view, &Cluster { failover: None, ..cluster.clone() }),
+        None => Candidacy::ineligible(Ineligible::PositionUnknown),
+    }
+}
+
+fn takeover(view: &View<'_>, cluster: &Cluster) -> Option<Takeover> {
+    let leader = cluster.leader.clone()?;
+    let mut sync = key_after_takeover(view, cluster)?;
+    sync.fast_failover.revoked.insert(leader.value.clone());
+    Some(Takeover {
+        leader,
+        sync_version: cluster.sync_version(),
+        config_version: cluster.config.as_ref()?.version.clone(),
+        pitr_version: cluster.pitr.as_ref().map(|key| key.version.clone()),
+        upgrade_version: cluster.upgrade.as_ref().map(|key| key.version.clone()),
+        sync,
+    })
+}
