@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::{LogicalSlot, Lsn, MemberName, PitrJob, Role, Timeline, UpgradeJob};
+use crate::{LogicalSlot, Lsn, MemberName, PitrJob, Role, SyncNames, Timeline, UpgradeJob};
 
 /// The server from which a standby receives WAL.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -66,8 +66,9 @@ pub enum Job {
     Clone { source: CloneSource, then_follow: Upstream },
     /// Stop, remove the data, clone. `only_basebackup`: the request had `from_leader`.
     Reinitialize { source: CloneSource, then_follow: Upstream, only_basebackup: bool },
-    /// Start a crashed primary as it is, without recovery configuration.
-    StartPrimary { timeout: Duration },
+    /// Start a primary as it is, without recovery configuration. `sync_names` replaces its last
+    /// `synchronous_standby_names`.
+    StartPrimary { timeout: Duration, sync_names: Option<SyncNames> },
     /// Start as a standby of `upstream` with `role`; a running server is stopped first.
     StartStandby { upstream: Upstream, role: Role, timeout: Option<Duration> },
     /// Change the upstream of a running standby with a restart.

@@ -88,8 +88,8 @@ pub enum UpgradePhase {
     Linking,
     /// The point of no return. The members exchange their directories, and the lock holder resets the other keys.
     Committed,
-    /// The ordinary rules start the members as standbys, and promote the lock holder to timeline 2. The phase ends
-    /// when it is a primary and the linked standbys stream from it.
+    /// The ordinary rules start the members. The phase ends when the lock holder is a primary and the linked standbys
+    /// stream from it.
     Starting,
     /// The cluster works as usual, and its primary runs [`UpgradeTask::Finish`].
     Finishing,
@@ -310,7 +310,6 @@ pub enum UpgradeJob {
     Link { plan: UpgradePlan, api_url: String, new_system_id: SystemId },
     /// From `Built` or `Exchanging`: disable the old `pg_control`, move the configuration files, exchange the
     /// directories, `Exchanged`. Whatever the agent has cached about the old data is dropped.
-    /// An ordinary `StartStandby` follows, on the leader too.
     Exchange,
     /// From `Building` or `Built`: end any process that `pg_upgrade` has left, restore `pg_control`, and remove the new
     /// directory, and the marker last. It refuses once an exchange has begun.

@@ -613,7 +613,7 @@ fn named_job(tokens: &mut Tokens<'_>) -> Job {
     let jobs = [
         ("promote", Job::Promote { wait: Duration::from_secs(10) }),
         ("restart", Job::Restart { timeout: None }),
-        ("start primary", Job::StartPrimary { timeout: Duration::from_secs(300) }),
+        ("start primary", Job::StartPrimary { timeout: Duration::from_secs(300), sync_names: None }),
         ("start standby", Job::StartStandby { upstream: then_follow.clone(), role: Role::Replica, timeout: None }),
         ("clone", Job::Clone { source: source.clone(), then_follow: then_follow.clone() }),
         ("reinitialize", Job::Reinitialize { source, then_follow: then_follow.clone(), only_basebackup: false }),

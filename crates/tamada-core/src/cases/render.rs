@@ -280,7 +280,8 @@ pub fn job(job: &Job) -> String {
             let only = if *only_basebackup { " by basebackup only" } else { "" };
             format!("reinitialize {}{only}, then follow {}", from(source), upstream(then_follow))
         }
-        Job::StartPrimary { timeout } => format!("start PostgreSQL as it is within {timeout:?}"),
+        Job::StartPrimary { sync_names: Some(names), .. } => format!("start PostgreSQL as a primary with {names}"),
+        Job::StartPrimary { timeout, sync_names: None } => format!("start PostgreSQL as it is within {timeout:?}"),
         Job::StartStandby { upstream, role, timeout } => {
             format!("start as {} following {}{}", role.text(), self::upstream(upstream), limit(timeout))
         }

@@ -45,6 +45,7 @@ pub fn parse(line: &str, fixture: &mut Fixture) {
                 state.phase = Some((1, phase, (fixture.now - Duration::from_secs(seconds.parse().unwrap())).mono));
             }
             ("no", "reserve") => upgrade.reserve = None,
+            ("after", "the stop") => state.restarts_after_abort = true,
             ("job", "failed") => state.job_error = Some(error()),
             ("check", "done") => {
                 let task = UpgradeTask::Check { plan: plan(), is_leader: false };

@@ -12,12 +12,13 @@ use crate::rules::divergence::rewind::{
 };
 use crate::rules::fencing::pending_device;
 use crate::rules::switchover::{SuccessorQuery, Successors, find_successors};
-use crate::rules::{reclone, upstream};
+use crate::rules::{reclone, synchronous, upgrade, upstream};
 use crate::types::decision::{
     Decision, Fact, Housekeeping, InStandbyCluster, Note, Reason, RewindResumes, Step, Verdict,
 };
 use crate::types::state::{DemotionMode, RestartAs, Rewind, StateUpdate};
 use crate::types::status_message::status_message;
+use crate::types::upgrade::UpgradeStatus;
 use crate::types::view::View;
 
 use super::busy::{Renewal, renew};
@@ -113,6 +114,10 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step 
         return step;
     }
     let timeout = view.settings.primary_start_timeout;
+    if is_primary_cluster && upgrade::resumes_as_primary(view, cluster, present) {
+        let job = Job::StartPrimary { timeout, sync_names: synchronous::names_for_start(view, cluster) };
+        return start_primary(view, present, job, Reason::Upgrade(UpgradeStatus::StartingPrimary));
+    }
     // A stop by the agent is not a crash: an abandoned switchover, or a standby leader that was stopped for a demotion
     // of the cluster or for a rewind.
     let was_stopped = view.state.start.restart_as == RestartAs::Standby || view.state.divergence.rewind == Rewind::Done;
@@ -134,15 +139,8 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step 
         return as_standby(view, cluster, present);
     }
     if !timeout.is_zero() && may_restart_as_primary(view, present) {
-        if let Some(watcher) = pending_device(view) {
-            return Decision::stay(Reason::WaitingFor(watcher)).into();
-        }
-        return Decision::run(Job::StartPrimary { timeout }, Reason::StartingPrimaryAfterFailure)
-            .update(StateUpdate::Rewind(Rewind::Unchecked))
-            .update(StateUpdate::Recovering)
-            .update(StateUpdate::StartTimeout(Some(timeout)))
-            .notes(control_note(present))
-            .into();
+        let job = Job::StartPrimary { timeout, sync_names: None };
+        return start_primary(view, present, job, Reason::StartingPrimaryAfterFailure);
     }
     // A crashed former primary is started in recovery and then promoted, since its WAL is the newest in the cluster.
     // Patroni runs single-user crash recovery first, which only costs time. A former standby leader keeps that role, so
@@ -152,6 +150,18 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step 
     Decision::run(job, Reason::StartingReadOnlyWithLock)
         .update(StateUpdate::Rewind(Rewind::Unchecked))
         .update(StateUpdate::Recovering)
+        .notes(control_note(present))
+        .into()
+}
+
+fn start_primary(view: &View<'_>, present: &DataDirInfo, job: Job, reason: Reason) -> Step {
+    if let Some(watcher) = pending_device(view) {
+        return Decision::stay(Reason::WaitingFor(watcher)).into();
+    }
+    Decision::run(job, reason)
+        .update(StateUpdate::Rewind(Rewind::Unchecked))
+        .update(StateUpdate::Recovering)
+        .update(StateUpdate::StartTimeout(Some(view.settings.primary_start_timeout)))
         .notes(control_note(present))
         .into()
 }

@@ -12,6 +12,8 @@ pub struct UpgradeState {
     /// The upgrade's ID and phase as last read, and when this agent first read them.
     pub phase: Option<(u64, UpgradePhase, Mono)>,
     pub previous_phase_took: Duration,
+    /// The upgrade was aborted after the primary's stop was due, and this agent has not started PostgreSQL since.
+    pub restarts_after_abort: bool,
     /// Why the last job of this phase failed.
     pub job_error: Option<String>,
     pub task: Option<RunningTask>,
@@ -40,6 +42,8 @@ impl UpgradeState {
             *self = Self {
                 phase: read.map(|(id, phase)| (id, phase, now)),
                 previous_phase_took: self.time_in_phase(now),
+                restarts_after_abort: matches!(read, Some((_, UpgradePhase::Aborted)))
+                    && self.phase.is_some_and(|(_, last, _)| last.interrupts_writes()),
                 task: self.task.take(),
                 ..Self::default()
             };
@@ -71,6 +75,7 @@ pub enum UpgradeStatus {
     Waiting(UpgradePhase),
     WaitingFor(Vec<MemberName>),
     TakingLock,
+    StartingPrimary,
     MayNotLead(Ineligible),
     /// This member cannot make its data usable, so another one has to lead.
     ReleasingLock,
@@ -98,6 +103,7 @@ impl UpgradeStatus {
                 format!("waiting for {}", members.iter().map(MemberName::as_str).collect::<Vec<_>>().join(", "))
             }
             Self::TakingLock => "taking the leader lock".into(),
+            Self::StartingPrimary => "starting the primary".into(),
             Self::MayNotLead(_) => "this member may not become the leader yet".into(),
             Self::ReleasingLock => "releasing the leader lock, because the data cannot be started".into(),
             Self::Reserve => "this member is the reserve, and stays stopped".into(),

@@ -83,7 +83,7 @@ impl Postgres {
             Job::Reinitialize { source, then_follow, only_basebackup } => {
                 self.reinitialize(&source, &then_follow, only_basebackup, handle).await
             }
-            Job::StartPrimary { timeout } => self.start_primary(timeout, handle).await,
+            Job::StartPrimary { timeout, sync_names } => self.start_primary(timeout, sync_names, handle).await,
             Job::StartStandby { upstream, role, timeout } => self.follow(&upstream, role, timeout, handle).await,
             Job::ChangeUpstream { upstream, role } => self.follow(&upstream, role, None, handle).await,
             Job::Restart { timeout } => self.restart(timeout, handle).await,

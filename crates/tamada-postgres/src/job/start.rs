@@ -48,7 +48,15 @@ pub(crate) struct Start {
 
 impl Postgres {
     /// Starts the server with its existing recovery configuration, so that a crashed primary comes back as a primary.
-    pub(super) async fn start_primary(&self, timeout: Duration, handle: &JobHandle) -> Outcome {
+    pub(super) async fn start_primary(
+        &self,
+        timeout: Duration,
+        names: Option<SyncNames>,
+        handle: &JobHandle,
+    ) -> Outcome {
+        if names.is_some() {
+            self.shared().sync_names = names;
+        }
         let limit = Some(timeout).filter(|timeout| !timeout.is_zero());
         let start =
             Start { role: Role::Primary, timeout: limit, callback: Some(Callback::OnStart), state: State::Starting };

@@ -3,7 +3,7 @@
 use tamada_model::{PgMajor, UpgradeCheck, UpgradePlan, UpgradeStage};
 
 use super::directories::create_private;
-use super::inventory::{Inventory, names};
+use super::inventory::names;
 use super::marker::Marker;
 use super::programs::{Program, isolated, quote};
 use super::refused;
@@ -16,11 +16,6 @@ use crate::{CancelToken, PgError, Postgres, setup};
 const PROGRAMS: [&str; 7] = ["pg_upgrade", "pg_resetwal", "pg_dump", "pg_dumpall", "pg_restore", "psql", "vacuumdb"];
 const EMPTY_CLUSTER_BYTES: u64 = 32 << 20;
 const SLOTS: &str = "SELECT slot_name FROM pg_replication_slots s WHERE slot_type = 'logical' AND NOT temporary";
-/// The tables that have pages, and the sequences that belong to no table.
-const UNLOGGED: &str = "SELECT format('%I.%s', current_database(), oid::regclass) FROM pg_class c \
-    WHERE CASE WHEN relpersistence <> 'u' THEN false WHEN relkind = 'r' THEN pg_relation_size(oid) > 0 \
-    ELSE relkind = 'S' AND NOT EXISTS (SELECT FROM pg_depend \
-    WHERE classid = c.tableoid AND objid = c.oid AND deptype IN ('a', 'i')) END ORDER BY relpages DESC, 1";
 const ARCHIVE_BACKLOG: &str = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready' \
     AND current_setting('archive_command') NOT IN ('', '(disabled)') HAVING count(*) > 16";
 const REPLAY: &str = "SELECT pg_is_wal_replay_paused(), current_setting('recovery_min_apply_delay') <> '0' \
@@ -64,7 +59,7 @@ impl Postgres {
         let pgbackrest = self.check_archive_commands(&mut warnings).await?;
         let inventory = self.inventory().await?;
         if is_leader {
-            self.check_primary(&plan, &inventory, &mut warnings).await?;
+            self.check_primary(&plan, &mut warnings).await?;
         } else {
             warnings.extend(self.check_replay().await?);
         }
@@ -139,12 +134,7 @@ impl Postgres {
     }
 
     /// What a copy of the schema does not show.
-    async fn check_primary(
-        &self,
-        plan: &UpgradePlan,
-        inventory: &Inventory,
-        warnings: &mut Vec<String>,
-    ) -> Result<(), PgError> {
+    async fn check_primary(&self, plan: &UpgradePlan, warnings: &mut Vec<String>) -> Result<(), PgError> {
         let mut obstacles = vec![
             ("SELECT gid FROM pg_prepared_xacts".to_owned(), "commit or roll back the prepared transactions"),
             (
@@ -183,18 +173,6 @@ impl Postgres {
                     found => warnings.push(format!("{text}: {}", list(found))),
                 }
             }
-        }
-        // `pg_upgrade` keeps them, but the new primary begins as a standby.
-        let mut unlogged = Vec::new();
-        for database in &inventory.databases {
-            unlogged.extend(names(&mut self.upgrade_session(Some(database)).await?, UNLOGGED).await?);
-        }
-        if !unlogged.is_empty() {
-            warnings.push(format!(
-                "these unlogged relations ({}) lose their contents, unless you first alter them with SET LOGGED: {}",
-                unlogged.len(),
-                list(&unlogged)
-            ));
         }
         Ok(())
     }

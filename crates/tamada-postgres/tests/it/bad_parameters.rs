@@ -66,7 +66,7 @@ async fn value_that_fails_only_at_start_is_reverted() {
     node.set_parameters(json!({"ssl": "on", "max_connections": 60, "work_mem": "7MB"})).await;
     node.run(Job::Stop(fast_stop())).await;
     node.postgres = node.restarted_agent().await;
-    assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await, JobEnd::Done);
     assert_eq!(pending(&node).await, ["ssl"]);
     assert_eq!(node.sql("SHOW max_connections").await.as_deref(), Some("60"));
 
@@ -115,7 +115,7 @@ async fn invalid_first_pg_hba_keeps_the_existing_file() {
     let operators = node.read("pg_hba.conf");
     node.run(Job::Stop(fast_stop())).await;
     node.set_hba(&["hots all all ::1/128 trust"]).await;
-    assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await, JobEnd::Done);
     assert_eq!(node.read("pg_hba.conf"), operators);
     assert_eq!(pending(&node).await, ["pg_hba.conf"]);
 }

@@ -51,7 +51,7 @@ async fn bootstrap_creates_users_and_logs_no_passwords() {
 async fn resume(node: &mut Node) {
     node.postgres = node.restarted_agent().await;
     if node.probe().await.process == Process::Absent {
-        assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT }).await, JobEnd::Done);
+        assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await, JobEnd::Done);
     }
     node.until("post_bootstrap has run", |_| !node.config.data_dir.join("tamada.post_bootstrap").exists()).await;
 }

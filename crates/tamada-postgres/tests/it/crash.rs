@@ -25,7 +25,7 @@ async fn crash_is_detected_and_the_primary_restarts_quickly() {
     let DataDir::DataDirInfo(present) = facts.data else { panic!() };
     assert_eq!(present.control.unwrap().state, ControlState::InProduction);
 
-    assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await, JobEnd::Done);
     let took = started.elapsed();
     let facts = node.probe().await;
     assert!(Node::is_primary(&facts));
@@ -50,7 +50,7 @@ async fn start_fails_with_a_corrupt_pg_control() {
     node.signal(libc::SIGKILL);
     node.postgres.postmaster_exit().await;
     std::fs::write(node.config.data_dir.join("global/pg_control"), "garbage").unwrap();
-    let end = node.run(Job::StartPrimary { timeout: TIMEOUT }).await;
+    let end = node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await;
     assert!(matches!(end, JobEnd::Failed(_)), "{end:?}");
     assert_eq!(node.probe().await.state, State::StartFailed);
 }
@@ -80,7 +80,7 @@ async fn reused_pid_is_not_taken_for_the_postmaster() {
     std::fs::write(node.config.data_dir.join("postmaster.pid"), lines.join("\n")).unwrap();
     std::fs::remove_file(node.dir().join(format!(".s.PGSQL.{}.lock", node.config.port))).unwrap();
     assert_eq!(node.probe().await.process, Process::Absent);
-    assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await, JobEnd::Done);
     assert!(unrelated.try_wait().unwrap().is_none(), "the unrelated process is still running");
     unrelated.kill().unwrap();
     unrelated.wait().unwrap();

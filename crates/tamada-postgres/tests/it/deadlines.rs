@@ -380,7 +380,7 @@ async fn a_callback_that_hangs_is_named_until_the_next_event_kills_it() {
     assert!(matches!(a.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(Some(_))));
     let is_named = |waiting: &Waiting| waiting.wait == Wait::Callback && waiting.waits_for.contains("sleep");
     a.until("the callback is named", |facts| facts.waits.iter().any(is_named)).await;
-    assert_eq!(a.run(Job::StartPrimary { timeout: TIMEOUT }).await, JobEnd::Done);
+    assert_eq!(a.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await, JobEnd::Done);
     a.until("it is gone", |facts| facts.waits.is_empty()).await;
 }
 

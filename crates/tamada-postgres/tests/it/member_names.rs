@@ -73,7 +73,7 @@ async fn a_former_name_lasts_only_as_long_as_the_postmaster() {
 
     // A copy of the host has the same files.
     node.run(Job::Stop(fast_stop())).await;
-    node.run(Job::StartPrimary { timeout: crate::node::TIMEOUT }).await;
+    node.run(Job::StartPrimary { timeout: crate::node::TIMEOUT, sync_names: None }).await;
     rename(&mut node, "renamed").await;
     assert_eq!(node.probe().await.former_name, None);
 }

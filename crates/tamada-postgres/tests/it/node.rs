@@ -153,7 +153,7 @@ impl Node {
         crate::template::copy_to(&config.data_dir).await;
         change(&mut config, &dir);
         let node = Self::start(config, dir).await;
-        assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT }).await, JobEnd::Done);
+        assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await, JobEnd::Done);
         node
     }
 

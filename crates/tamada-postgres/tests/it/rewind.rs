@@ -427,7 +427,7 @@ async fn interrupted_rewind_prevents_a_start() {
     std::fs::write(a.dir().join("data.rewind-underway"), "").unwrap();
     let DataDir::DataDirInfo(present) = a.probe().await.data else { panic!() };
     assert!(present.unfinished_rewind);
-    let end = a.run(Job::StartPrimary { timeout: TIMEOUT }).await;
+    let end = a.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await;
     assert!(matches!(&end, JobEnd::Failed(why) if why.contains("pg_rewind was interrupted")), "{end:?}");
 }
 

@@ -62,7 +62,7 @@ async fn a_port_that_is_taken() {
     node.run(Job::Stop(fast_stop())).await;
     let before = node.read("postgresql.conf");
     let _other = std::net::TcpListener::bind(("127.0.0.1", node.config.port)).unwrap();
-    let end = node.run(Job::StartPrimary { timeout: TIMEOUT }).await;
+    let end = node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await;
     assert!(matches!(&end, JobEnd::Failed(why) if why.contains("is taken by another program")), "{end:?}");
     assert_eq!(node.probe().await.state, State::StartFailed);
     assert_eq!(node.read("postgresql.conf"), before);

@@ -99,11 +99,7 @@ async fn build(a: &Node, b: &Node, plan: UpgradePlan) {
     assert!(Box::pin(check(b, plan)).await.unwrap_err().contains("replay is paused"));
     b.sql("SELECT pg_wal_replay_resume()").await;
     let (of_leader, of_standby) = tokio::join!(check(a, plan), check(b, plan));
-    let UpgradeCheck { estimate, warnings } = of_leader.unwrap();
-    assert!(estimate.is_some() && of_standby.unwrap().warnings.is_empty());
-    for part in ["unlogged relations (2)", "postgres.public.u", "postgres.public.w"] {
-        assert!(warnings.concat().contains(part), "{warnings:?}");
-    }
+    assert!(of_leader.unwrap().estimate.is_some() && of_standby.unwrap().warnings.is_empty());
     stop(a).await;
     job(a, UpgradeJob::Run { plan }).await;
     b.until("it has replayed all", |facts| facts.probe.live().is_some_and(|live| !live.has_unreplayed_wal())).await;
@@ -135,7 +131,8 @@ async fn upgrade(a: &Node, plan: UpgradePlan) {
     assert!(matches!(follow(b, a.upstream()).await, JobEnd::Failed(why) if why.contains("upgrade")));
     job(a, UpgradeJob::Exchange).await;
     job(b, UpgradeJob::Exchange).await;
-    lead(a).await;
+    assert_eq!(Box::pin(a.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None })).await, JobEnd::Done);
+    assert_eq!(a.sql("SELECT count(*) FROM u").await.as_deref(), Some("1000"));
     a.make_slot(b).await;
     assert_eq!(follow(b, a.upstream()).await, JobEnd::Done);
     task(a, UpgradeTask::Finish { plan }).await.unwrap();
@@ -225,7 +222,7 @@ async fn a_killed_pg_upgrade_is_undone_by_the_next_agent() {
         job(&a, UpgradeJob::Undo).await;
         let directory = |pid| fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();
         assert!(!tamada_postgres::process_table::all().iter().any(|it| directory(it.pid).starts_with(a.dir())));
-        assert_eq!(a.run(Job::StartPrimary { timeout: TIMEOUT }).await, JobEnd::Done);
+        assert_eq!(a.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await, JobEnd::Done);
         assert_only(&a, plan.from).await;
     }
 }
@@ -260,6 +257,6 @@ async fn a_check_names_the_obstacle_and_leaves_nothing() {
         assert_only(&a, plan.from).await;
     }
     let warnings = check(&a, plan).await.unwrap().warnings.concat();
-    assert!(warnings.contains("unlogged") && warnings.contains("pg_stat_statements"), "{warnings}");
+    assert!(warnings.contains("pg_stat_statements"), "{warnings}");
     assert_only(&a, plan.from).await;
 }

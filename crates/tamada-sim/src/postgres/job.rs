@@ -209,7 +209,7 @@ impl PgModel {
                 ];
                 find.into_iter().chain(remaining).collect()
             }
-            Job::StartPrimary { timeout } => vec![Task::Start(Start::primary(Some(*timeout)))],
+            Job::StartPrimary { timeout, .. } => vec![Task::Start(Start::primary(Some(*timeout)))],
             Job::StartStandby { upstream, role, timeout } => vec![follow(upstream, *role, *timeout)],
             Job::ChangeUpstream { upstream, role } => vec![follow(upstream, *role, None)],
             Job::Restart { timeout } => {

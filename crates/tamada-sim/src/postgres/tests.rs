@@ -255,7 +255,7 @@ fn start_as_standby_of(host: Host) -> Job {
 }
 
 fn start_as_primary() -> Job {
-    Job::StartPrimary { timeout: Duration::ZERO }
+    Job::StartPrimary { timeout: Duration::ZERO, sync_names: None }
 }
 
 fn rewind_from(host: Host) -> Job {

@@ -106,7 +106,7 @@ impl World {
             (true, Some(_)) if !runs && self.pg.has_standby_signal(site) => {
                 Some(Job::StartStandby { upstream: Upstream::None, role: Role::Replica, timeout: None })
             }
-            (true, Some(_)) if !runs => Some(Job::StartPrimary { timeout: MINUTE }),
+            (true, Some(_)) if !runs => Some(Job::StartPrimary { timeout: MINUTE, sync_names: None }),
             (true, Some(_)) if !is_primary => Some(Job::Promote { wait: MINUTE }),
             (true, Some(_)) => None,
             (false, Some(_)) if is_primary => Some(Job::Stop(demotion())),

@@ -140,6 +140,7 @@ fn upgrade(status: &UpgradeStatus) -> Code {
     match status {
         U::Entering(_) | U::Reporting | U::Stopping | U::Replaying | U::Running(_) | U::Cancelling => Code::Upgrade,
         U::Waiting(_) | U::WaitingFor(_) | U::TakingLock | U::ReleasingLock | U::WaitingToClone => Code::Upgrade,
+        U::StartingPrimary => Code::Starting,
         U::Reserve => Code::UpgradeReserve,
         U::MayNotLead(_) | U::ClusterPaused | U::Unrecorded => Code::UpgradeBlocked,
         U::Missed => Code::MissedUpgrade,

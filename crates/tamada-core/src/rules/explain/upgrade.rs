@@ -26,6 +26,7 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
         | U::Waiting(_)
         | U::WaitingFor(_)
         | U::TakingLock
+        | U::StartingPrimary
         | U::ReleasingLock
         | U::WaitingToClone => return None,
     })

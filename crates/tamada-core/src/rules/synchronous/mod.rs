@@ -267,6 +267,16 @@ pub fn before_first_commits(view: &View<'_>) -> Option<SyncStep> {
     Some(SyncStep { write, notes: Vec::new() }.rate_limited(view))
 }
 
+/// The parameter with which the leader of `/sync` can start as a primary: it overlaps every election by the key.
+pub fn names_for_start(view: &View<'_>, cluster: &Cluster) -> Option<SyncNames> {
+    let key = active(view.settings, cluster)?;
+    let by_quorum = mode(view.settings) == SynchronousMode::Quorum || key.needs_votes();
+    let method = if by_quorum { SyncMethod::Quorum } else { SyncMethod::Priority };
+    let least = usize::from(view.settings.synchronous_mode_strict);
+    let count = key.standbys.len().saturating_sub(key.quorum as usize).max(least);
+    Some(SyncNames::new(method, count, key.standbys.iter().cloned().collect()))
+}
+
 /// How long a promotion waits for the parameter to come into force. That usually takes milliseconds.
 pub const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
 

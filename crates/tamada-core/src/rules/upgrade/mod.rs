@@ -4,8 +4,12 @@ pub mod requests;
 
 use std::time::Duration;
 
-use tamada_model::{Cluster, Live, Member, MemberName, Upgrade, UpgradePhase, UpgradeStage, UpgradeStep, UpgradeTask};
+use tamada_model::{
+    Cluster, ControlState, DataDirInfo, Live, Member, MemberName, Upgrade, UpgradePhase, UpgradeStage, UpgradeStep,
+    UpgradeTask,
+};
 
+use crate::rules::{failsafe, synchronous};
 use crate::types::view::View;
 
 /// How long the new primary's commits wait for a linked standby that does not connect.
@@ -29,6 +33,19 @@ pub fn forbids_start(view: &View<'_>) -> bool {
 pub fn has_retired_data(view: &View<'_>, cluster: &Cluster) -> bool {
     let Some((key, id)) = cluster.upgrade.as_ref().zip(view.system_id()) else { return false };
     cluster.system_id() != Some(id) && (key.value.replaced_system_id() == Some(id) || key.value.retired.contains(&id))
+}
+
+/// Whether the lock holder starts the primary that it has stopped for an upgrade as a primary again. Recovery would
+/// empty its unlogged tables. A linked standby needs recovery, which creates their files.
+pub fn resumes_as_primary(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> bool {
+    let me = &view.me.name;
+    let is_due = view.state.upgrade.is_in(UpgradePhase::Starting) || view.state.upgrade.restarts_after_abort;
+    let has_led = cluster.upgrade.as_ref().is_some_and(|key| key.value.leader == *me);
+    let is_clean = present.control.as_ref().is_some_and(|control| control.state == ControlState::ShutDown);
+    let owns_sync = !synchronous::is_on(view.settings)
+        || cluster.sync.as_ref().is_some_and(|sync| sync.value.leader.as_ref() == Some(me));
+    let is_in_doubt = view.may_have_successor() || failsafe::is_unelected(view, cluster) || cluster.is_sync_outdated();
+    is_due && has_led && is_clean && !present.recovery_configured && owns_sync && !is_in_doubt
 }
 
 /// The task that should be running now.

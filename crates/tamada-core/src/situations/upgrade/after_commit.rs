@@ -86,7 +86,7 @@ fn may_not_lead(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     unless_eligible(view, cluster, |cause| stay(UpgradeStatus::MayNotLead(cause)))
 }
 
-/// Lists the standbys whose data equals this member's. The promotion derives `synchronous_standby_names` from it.
+/// Lists the standbys whose data equals this member's. The new primary derives `synchronous_standby_names` from it.
 fn first_sync(view: &View<'_>, cluster: &Cluster, key: &Key) -> SyncState {
     let mut linked = linked_standbys(view, cluster, &key.value);
     linked.retain(|(_, member)| key.value.phase.is_committed() && !member.tags.nosync());
@@ -101,8 +101,8 @@ fn first_sync(view: &View<'_>, cluster: &Cluster, key: &Key) -> SyncState {
     SyncState { leader: Some(view.me.name.clone()), quorum, standbys, ..SyncState::default() }
 }
 
-/// The standbys connect before the promotion. Their slots then precede its checkpoint, and they learn its timeline at
-/// once, so that a failover does not choose the same ID again.
+/// If the lock holder needs a promotion, the standbys connect first. Their slots then precede its checkpoint, and they
+/// learn its timeline at once, so that a failover does not choose the same ID again.
 pub fn starting(view: &View<'_>, cluster: &Cluster, key: &Key) -> Option<Step> {
     let live = view.live().filter(|_| view.has_lock() && view.system_id() == key.value.new_system_id)?;
     let awaited = awaited_standbys(view, cluster);

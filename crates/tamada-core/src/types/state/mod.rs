@@ -547,6 +547,7 @@ impl AgentState {
                 self.start.restart_as = RestartAs::Leader;
             }
             StateUpdate::Recovering => {
+                self.upgrade.restarts_after_abort = false;
                 self.start.outcome_pending = true;
                 self.start.since = Some(now.mono);
             }

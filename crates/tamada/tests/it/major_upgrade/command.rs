@@ -8,6 +8,11 @@ use crate::init::hosts::Hosts;
 use super::three_members::{NAMES, leader, sql, try_sql, wait_for_phase, wait_for_rows, with_a_past, with_a_past_on};
 
 const UPGRADE: &str = "tamadactl upgrade --to 18 --force";
+const UNLOGGED: &str = "create unlogged table u (n serial primary key); insert into u default values";
+
+fn assert_unlogged_is_kept(hosts: &Hosts, primary: usize) {
+    assert_eq!(sql(hosts, primary, "select n, is_called from u, u_n_seq"), "1|t");
+}
 
 /// The inode of the table's file, and its number of links.
 fn table_file(hosts: &Hosts, host: usize) -> (u64, u64) {
@@ -35,7 +40,9 @@ fn upgrade_finalize_and_fail_over(from: u32) {
     with_a_past_on(from, |mut hosts, primary| {
         let [standby, reserve] = standbys(primary);
         let files = [0, 1, 2].map(|host| table_file(&hosts, host));
+        sql(&hosts, primary, UNLOGGED);
         eprintln!("{}", hosts.succeeds(standby, UPGRADE));
+        assert_unlogged_is_kept(&hosts, primary);
         sql(&hosts, primary, "insert into t values (0)");
         wait_for_rows(&hosts, standby, 18, 1001);
         assert_eq!(hosts.cluster.postmaster(reserve), None);
@@ -64,11 +71,13 @@ fn an_aborted_upgrade_leaves_the_old_version_and_can_be_repeated() {
         hosts.run(primary, "tamadactl upgrade --to 99 --force").expect_err("that version is not installed");
         assert_eq!(hosts.cluster.postmaster(primary), postmaster);
 
+        sql(&hosts, primary, UNLOGGED);
         // These keep pg_upgrade busy until the abort arrives.
         sql(&hosts, primary, &(0..500).map(|n| format!("create table t{n} (n serial)")).collect::<Vec<_>>().join(";"));
         hosts.succeeds(primary, &format!("{UPGRADE} >upgrade.log 2>&1 &"));
         wait_for_phase(&hosts, primary, "upgrading");
         hosts.succeeds(primary, "tamadactl upgrade --abort --force");
+        assert_unlogged_is_kept(&hosts, primary);
         sql(&hosts, primary, "insert into t values (0)");
         (0..3).for_each(|host| wait_for_rows(&hosts, host, 15, 1001));
 
