@@ -31,6 +31,13 @@ impl Cluster {
         (!upgrade.plan.options.check_only && upgrade.phase != crate::UpgradePhase::Finishing).then_some(upgrade)
     }
 
+    /// The reserve that has taken over in a rollback, if it is absent and no running member could succeed it.
+    pub fn lost_reserve(&self) -> Option<&crate::MemberName> {
+        let key = self.upgrade.as_ref().filter(|key| key.value.phase == crate::UpgradePhase::RolledBack)?;
+        let is_down = self.is_unlocked() && !self.members.values().any(|member| member.is_running());
+        key.value.reserve.as_ref().filter(|reserve| is_down && self.member(reserve).is_none())
+    }
+
     /// See [`Upgrade::held_reserve`].
     pub fn upgrade_reserve(&self) -> Option<&crate::MemberName> {
         self.upgrade.as_ref()?.value.held_reserve()

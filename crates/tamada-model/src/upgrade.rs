@@ -14,7 +14,7 @@ pub struct Upgrade {
     pub phase: UpgradePhase,
     /// When the phase began, by the clock of the member that wrote it. For display only.
     pub since: Wall,
-    /// The member that runs `pg_upgrade`: the leader at the time of the request.
+    /// The member that runs `pg_upgrade`: the leader at the time of the request. A rollback records the last primary.
     pub leader: MemberName,
     /// The members that take part, including the leader: those that had a member key at the time of the request.
     pub members: BTreeMap<MemberName, UpgradeReport>,
@@ -101,7 +101,7 @@ pub enum UpgradePhase {
     Aborted,
     /// The members stop for a rollback. If the reserve is lost meanwhile, the phase is `Completed` again.
     StoppingForRollback,
-    /// The reserve takes the lock, and resets the other keys.
+    /// The reserve takes the lock, and resets the other keys. If it does not, the phase is `Committed` again.
     RollingBack,
     /// The ordinary rules promote the reserve's old data. The other members then clone it.
     RolledBack,
@@ -232,8 +232,9 @@ pub enum UpgradeRequest {
     /// `{"action": "start", "to": 18}`, sent to the leader. Optional: the flags `check_only`, `drop_logical_slots`,
     /// `update_extensions`, `without_backup` and `dry_run`; and `reserve`, a member's name or `false`.
     Start(UpgradeStart),
-    /// `{"action": "abort", "id": 1}`, sent to any member before the commit.
-    Abort { id: u64 },
+    /// `{"action": "abort", "id": 1}`, sent to any member before the commit. After the loss of the reserve, a member
+    /// whose `data` is still the new version's also accepts it for a rollback.
+    Abort { id: u64, data: Option<SystemId> },
     /// `{"action": "rollback", "id": 1}`, sent to any member while there is a reserve.
     Rollback { id: u64 },
     /// `{"action": "finalize", "id": 1}`, sent to any member in `completed`.

@@ -29,11 +29,16 @@ impl<D: AgentHandle> Server<D> {
     pub(super) async fn upgrade(&self, fields: &Document) -> Result<ApiResponse, ApiResponse> {
         self.require_authentication("a major upgrade stops the cluster")?;
         let report = self.agent.report();
-        let from = report.postgres.as_ref().and_then(|facts| facts.data.present()?.major);
+        let present = report.postgres.as_ref().and_then(|facts| facts.data.present());
+        let from = present.and_then(|present| present.major);
         let mut request =
             parse(fields, &report.name, from).map_err(|problem| ApiResponse::text(StatusCode::BAD_REQUEST, problem))?;
-        if let UpgradeRequest::Start(start) = &mut request {
-            start.needs_reserve = start.needs_reserve && !self.has_recent_backup(&report).await;
+        match &mut request {
+            UpgradeRequest::Start(start) => {
+                start.needs_reserve = start.needs_reserve && !self.has_recent_backup(&report).await
+            }
+            UpgradeRequest::Abort { data, .. } => *data = present.and_then(|present| present.system_id),
+            UpgradeRequest::Rollback { .. } | UpgradeRequest::Finalize { .. } => {}
         }
         Ok(self.submit(Request::Upgrade(request)).await)
     }
@@ -53,7 +58,7 @@ fn parse(fields: &Document, member: &MemberName, from: Option<PgMajor>) -> Resul
     let id = || field(fields, "id", "a number", Value::as_u64)?.ok_or_else(|| "id is required".to_owned());
     let request = match action {
         Some("start") => UpgradeRequest::Start(parse_start(fields, member, from)?),
-        Some("abort") => UpgradeRequest::Abort { id: id()? },
+        Some("abort") => UpgradeRequest::Abort { id: id()?, data: None },
         Some("rollback") => UpgradeRequest::Rollback { id: id()? },
         Some("finalize") => UpgradeRequest::Finalize { id: id()? },
         Some(_) | None => return Err("action must be start, abort, rollback or finalize".to_owned()),

@@ -46,6 +46,7 @@ pub fn parse(line: &str, fixture: &mut Fixture) {
             }
             ("no", "reserve") => upgrade.reserve = None,
             ("after", "the stop") => state.restarts_after_abort = true,
+            ("after", "a rollback") => upgrade.error = Some(error()),
             ("job", "failed") => state.job_error = Some(error()),
             ("check", "done") => {
                 let task = UpgradeTask::Check { plan: plan(), is_leader: false };

@@ -81,6 +81,8 @@ pub enum UpgradeStatus {
     ReleasingLock,
     Reserve,
     ClusterPaused,
+    /// See [`tamada_model::Cluster::lost_reserve`].
+    ReserveLost,
     /// The local data is in the middle of an upgrade of which the DCS has no record.
     Unrecorded,
     /// The local data is of the version that the cluster has left, and is kept.
@@ -107,6 +109,7 @@ impl UpgradeStatus {
             Self::MayNotLead(_) => "this member may not become the leader yet".into(),
             Self::ReleasingLock => "releasing the leader lock, because the data cannot be started".into(),
             Self::Reserve => "this member is the reserve, and stays stopped".into(),
+            Self::ReserveLost => "the reserve was lost after the rollback".into(),
             Self::ClusterPaused => "waiting for the cluster to be resumed".into(),
             Self::Unrecorded => "the DCS has no record of this member's unfinished upgrade".into(),
             Self::Missed => "this member has to be reinitialized".into(),

@@ -8,7 +8,7 @@ mod plan;
 
 use serde_json::{Value, json};
 use tamada_diagnose::upgrade::{headline, unfinished};
-use tamada_model::{Upgrade, UpgradePhase, UpgradePlan};
+use tamada_model::{MemberName, Upgrade, UpgradePhase, UpgradePlan};
 use tamada_wire::keys::parse_upgrade;
 
 use super::operation::{Endpoint, until_members_run};
@@ -121,18 +121,22 @@ async fn change(
     action: &str,
 ) -> Result<(), Failure> {
     let UpgradePlan { id, from, to, .. } = upgrade.plan;
+    let ends_rollback = action == ABORT && named.cluster.lost_reserve().is_some();
     let question = match action {
+        ABORT if ends_rollback => format!("Return to version {to}, and discard every commit since the rollback?"),
         ABORT => format!("Abort the upgrade, and stay on version {from}?"),
         ROLLBACK => format!("Return to version {from}, and discard every commit since the upgrade?"),
         _ => format!("Remove the data of version {from}, and stay on version {to} for good?"),
     };
     // While the agents work, the phase may change before the request arrives.
     let is_open = action == FINALIZE || action == ROLLBACK && upgrade.reserve.is_some();
-    if upgrade.phase.is_active() || upgrade.phase == UpgradePhase::Completed && is_open {
+    if upgrade.phase.is_active() || upgrade.phase == UpgradePhase::Completed && is_open || ends_rollback {
         ctx.console.print(headline(upgrade));
         selection::confirm(ctx, args, &question, "Nothing was changed").await?;
     }
-    let takes_part = |name: &_, _: &_| upgrade.step_of(name).is_some();
+    // The last primary is the last member to give up the new version's data.
+    let only = Some(&upgrade.leader).filter(|leader| ends_rollback && named.cluster.member(leader).is_some());
+    let takes_part = |name: &MemberName, _: &_| only.map_or(upgrade.step_of(name).is_some(), |only| only == name);
     let upgrade = ENDPOINT.post_to_any(ctx, named, takes_part, &json!({"action": action, "id": id})).await?;
     if upgrade.phase.is_active() {
         return follow::to_the_end(ctx, named, &upgrade).await;

@@ -142,7 +142,7 @@ fn upgrade(status: &UpgradeStatus) -> Code {
         U::Waiting(_) | U::WaitingFor(_) | U::TakingLock | U::ReleasingLock | U::WaitingToClone => Code::Upgrade,
         U::StartingPrimary => Code::Starting,
         U::Reserve => Code::UpgradeReserve,
-        U::MayNotLead(_) | U::ClusterPaused | U::Unrecorded => Code::UpgradeBlocked,
+        U::MayNotLead(_) | U::ClusterPaused | U::Unrecorded | U::ReserveLost => Code::UpgradeBlocked,
         U::Missed => Code::MissedUpgrade,
     }
 }

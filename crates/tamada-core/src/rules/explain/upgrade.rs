@@ -12,6 +12,8 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     Some(match status {
         U::Reserve => why("this member keeps the data from before the upgrade, as the way back")
             .hint(format!("let it join with: {command} --finalize; or go back with: {command} --rollback")),
+        U::ReserveLost => why("only the reserve has the old version's data, and it may have accepted commits")
+            .hint(format!("start it; or return to the new version, without those commits: {command} --abort")),
         U::MayNotLead(cause) => why(race::cause(cause, view)),
         U::ClusterPaused => why("the agents neither stop nor start PostgreSQL in pause").hint(resume(view)),
         U::Unrecorded => why("the upgrade may have been committed, so neither the old nor the new data is started")

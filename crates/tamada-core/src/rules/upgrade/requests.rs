@@ -31,6 +31,7 @@ pub enum UpgradeRefusal {
     /// The reserve may have the only data that works.
     NoNewPrimary,
     ReserveAbsent(MemberName),
+    NewDataGone,
     WrongPhase(UpgradePhase),
     /// The request names an upgrade that is not the latest one.
     Unknown(u64),
@@ -73,6 +74,7 @@ impl fmt::Display for UpgradeRefusal {
                  upgrade --rollback",
             ),
             Self::ReserveAbsent(member) => write!(f, "the reserve {member} has no member key; start its agent"),
+            Self::NewDataGone => f.write_str("the new version's data is gone; start the reserve, or restore a backup"),
             Self::WrongPhase(phase) => {
                 let hint = match phase {
                     UpgradePhase::Completed => "; end it with upgrade --finalize or upgrade --rollback",
@@ -107,7 +109,13 @@ pub fn next_upgrade(
     };
     match request {
         UpgradeRequest::Start(request) => start(request, cluster, settings, now),
-        UpgradeRequest::Abort { id } => advance(*id, UpgradePhase::can_be_aborted, UpgradePhase::Aborted),
+        UpgradeRequest::Abort { id, data } if cluster.lost_reserve().is_some() => {
+            let upgrade = named(*id)?;
+            let error = Some("the rollback was given up on request, because the reserve is absent".into());
+            let next = Upgrade { phase: UpgradePhase::Committed, since: now, error, ..upgrade.clone() };
+            (*data == upgrade.new_system_id).then_some(next).ok_or(UpgradeRefusal::NewDataGone)
+        }
+        UpgradeRequest::Abort { id, .. } => advance(*id, UpgradePhase::can_be_aborted, UpgradePhase::Aborted),
         UpgradeRequest::Rollback { id } => roll_back(named(*id)?, cluster, settings, now),
         UpgradeRequest::Finalize { id } => {
             let next = advance(*id, |phase| phase == UpgradePhase::Completed, UpgradePhase::Finalized)?;
@@ -223,6 +231,9 @@ fn roll_back(upgrade: &Upgrade, cluster: &Cluster, settings: &Settings, now: Wal
     cluster.member(reserve).ok_or_else(|| UpgradeRefusal::ReserveAbsent(reserve.clone()))?;
     obstacle(cluster, settings).map_or(Ok(()), Err)?;
     let mut next = Upgrade { phase, since: now, error: None, ..upgrade.clone() };
+    if let Some(primary) = cluster.leader_name().filter(|_| has_primary(cluster)) {
+        next.leader = primary.clone();
+    }
     next.members.values_mut().for_each(|report| report.stopped_for_rollback = false);
     Ok(next)
 }
@@ -279,9 +290,21 @@ mod tests {
     }
 
     #[test]
+    fn a_rollback_is_given_up_only_without_the_reserve_and_with_the_new_data() {
+        let down = ["leader: none", "member a: stopped", "member b: stopped", "upgrade: rolled back"];
+        let new = crate::cases::upgrade::marker("built").new_system_id;
+        let abort = |data, line| request(&UpgradeRequest::Abort { id: 1, data }, &[&down[..], &[line]].concat());
+        assert_eq!(abort(new, "leader: none").unwrap().phase, UpgradePhase::Committed);
+        assert_eq!(abort(None, "leader: none"), Err(UpgradeRefusal::NewDataGone));
+        for line in ["member c: stopped", "leader: c", "member b: standby"] {
+            assert_eq!(abort(new, line), Err(UpgradeRefusal::WrongPhase(UpgradePhase::RolledBack)));
+        }
+    }
+
+    #[test]
     fn the_commit_separates_an_abort_from_a_rollback() {
         let phase = |wanted, key| request(wanted, &[THIRD, key]).map(|upgrade| upgrade.phase).ok();
-        let (abort, rollback) = (&UpgradeRequest::Abort { id: 1 }, &UpgradeRequest::Rollback { id: 1 });
+        let (abort, rollback) = (&UpgradeRequest::Abort { id: 1, data: None }, &UpgradeRequest::Rollback { id: 1 });
         assert_eq!(phase(abort, "upgrade: linking"), Some(UpgradePhase::Aborted));
         assert_eq!(phase(abort, "upgrade: committed"), None);
         assert_eq!(phase(rollback, "upgrade: linking"), None);

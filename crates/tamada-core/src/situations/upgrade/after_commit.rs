@@ -27,7 +27,10 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// none does, the old data still has every commit.
 pub fn committed(view: &View<'_>, cluster: &Cluster, key: &Key) -> Step {
     let may_lead = view.has_lock() || !view.me.tags.nofailover();
-    if let Some(id) = key.value.new_system_id.filter(|id| may_lead && view.system_id() == Some(*id)) {
+    let leader = &key.value.leader;
+    let yields = returns_from_rollback(key) && *leader != view.me.name && cluster.member(leader).is_some();
+    let has_turn = may_lead && (!yields || view.has_lock() || has_lasted(view, view.settings.ttl));
+    if let Some(id) = key.value.new_system_id.filter(|id| has_turn && view.system_id() == Some(*id)) {
         return take_over(view, cluster, key, id, UpgradePhase::Starting);
     }
     if let Some(step) = stop(view) {
@@ -42,6 +45,11 @@ pub fn committed(view: &View<'_>, cluster: &Cluster, key: &Key) -> Step {
         true => enter_with_error(view, &key, UpgradePhase::RollingBack, "no member can lead with the new data".into()),
         false => wait(&key),
     }
+}
+
+/// In `committed`: the new version may have run, so only its last primary is sure to have every commit.
+fn returns_from_rollback(key: &Key) -> bool {
+    key.value.error.is_some()
 }
 
 fn is_reserve(view: &View<'_>, key: &Key) -> bool {
@@ -89,7 +97,8 @@ fn may_not_lead(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
 /// Lists the standbys whose data equals this member's. The new primary derives `synchronous_standby_names` from it.
 fn first_sync(view: &View<'_>, cluster: &Cluster, key: &Key) -> SyncState {
     let mut linked = linked_standbys(view, cluster, &key.value);
-    linked.retain(|(_, member)| key.value.phase.is_committed() && !member.tags.nosync());
+    let are_equal = key.value.phase.is_committed() && !returns_from_rollback(key);
+    linked.retain(|(_, member)| are_equal && !member.tags.nosync());
     linked.sort_by_key(|(_, member)| (member.tags.nofailover(), -member.tags.sync_priority()));
     let count = view.settings.synchronous_node_count as usize;
     if synchronous::mode(view.settings) != SynchronousMode::Quorum {
@@ -130,16 +139,21 @@ pub fn finishing(view: &View<'_>, key: &Key) -> Option<Step> {
     })
 }
 
+/// Why the rollback is given up, if it is.
+fn rollback_failure(view: &View<'_>, cluster: &Cluster, key: &Key) -> Option<String> {
+    let cause = match key.value.reserve.as_ref().filter(|reserve| cluster.member(reserve).is_some()) {
+        None => "is absent",
+        Some(reserve) if *reserve == view.me.name && !is_reserve(view, key) => "cannot read its old data",
+        Some(_) => is_overdue(view).then_some("could not take over in time")?,
+    };
+    Some(format!("the rollback was given up, because the reserve {cause}"))
+}
+
 /// Nothing is changed in this phase, so the new version starts again if the reserve does not take over.
 pub fn stopping_for_rollback(view: &View<'_>, cluster: &Cluster, key: &Key) -> Step {
     let upgrade = &key.value;
-    let cause = match upgrade.reserve.as_ref().filter(|reserve| cluster.member(reserve).is_some()) {
-        None => Some("is absent"),
-        Some(reserve) if *reserve == view.me.name && !is_reserve(view, key) => Some("cannot read its old data"),
-        Some(_) => is_overdue(view).then_some("could not take over in time"),
-    };
-    if let Some(cause) = cause.filter(|_| view.has_lock() || !view.is_primary() && !view.is_promoting()) {
-        let error = format!("the rollback was given up, because the reserve {cause}");
+    let may_write = view.has_lock() || !view.is_primary() && !view.is_promoting();
+    if let Some(error) = rollback_failure(view, cluster, key).filter(|_| may_write) {
         return enter_with_error(view, key, UpgradePhase::Completed, error);
     }
     if let Some(leader) = awaited_leader(view, cluster) {
@@ -161,9 +175,15 @@ pub fn stopping_for_rollback(view: &View<'_>, cluster: &Cluster, key: &Key) -> S
     }
 }
 
+/// The reserve has not started yet, so a member with the new data can still go back to it. `committed` resets the keys
+/// that the reserve may have written.
 pub fn rolling_back(view: &View<'_>, cluster: &Cluster, key: &Key) -> Step {
-    match is_reserve(view, key) {
-        true => take_over(view, cluster, key, key.value.old_system_id, UpgradePhase::RolledBack),
-        false => stop(view).unwrap_or_else(|| wait(key)),
+    if is_reserve(view, key) {
+        return take_over(view, cluster, key, key.value.old_system_id, UpgradePhase::RolledBack);
     }
+    let can_lead = view.system_id() == key.value.new_system_id && !view.me.tags.nofailover();
+    stop(view).unwrap_or_else(|| match rollback_failure(view, cluster, key).filter(|_| can_lead) {
+        Some(error) => enter_with_error(view, key, UpgradePhase::Committed, error),
+        None => wait(key),
+    })
 }

@@ -1,13 +1,21 @@
 //! Brings this member's data to the version that the cluster has, however much of the upgrade the member has missed.
 
-use tamada_model::{CloneSource, Cluster, Job, Role, UpgradeJob, UpgradeStage, Upstream, UpstreamMember};
+use std::time::Duration;
+
+use tamada_model::{
+    CloneSource, Cluster, Job, Member, Role, State, Upgrade, UpgradeJob, UpgradePhase, UpgradeStage, Upstream,
+    UpstreamMember,
+};
 
 use crate::rules::{upgrade, upstream};
 use crate::types::decision::{Housekeeping, Step, Verdict};
 use crate::types::upgrade::UpgradeStatus;
 use crate::types::view::View;
 
-use super::{decision, run, stay, stop};
+use super::{decision, has_lasted, run, stay, stop};
+
+/// How long after a rollback another member may take to begin its clone.
+const CLONE_BEGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `None` if the member has one directory, or is to keep both for now.
 pub fn exchange_or_undo(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
@@ -48,6 +56,7 @@ pub fn keep_stopped(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
         () if upgrade.held_reserve() == Some(me) => UpgradeStatus::Reserve,
         () if upgrade::forbids_start(view) => UpgradeStatus::Unrecorded,
         () if !upgrade::has_retired_data(view, cluster) => return None,
+        () if took_part && cluster.lost_reserve().is_some() => UpgradeStatus::ReserveLost,
         () if took_part => UpgradeStatus::WaitingToClone,
         () => UpgradeStatus::Missed,
     };
@@ -57,7 +66,7 @@ pub fn keep_stopped(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     // The upgrade's directories go first, because they share the tablespaces with the clone.
     let may_clone =
         status == UpgradeStatus::WaitingToClone && view.postgres().upgrade.is_none() && !view.settings.pause;
-    let Some(leader) = primary(view, cluster).filter(|_| may_clone) else {
+    let Some(leader) = primary(view, cluster).filter(|_| may_clone && !clones_last(view, cluster, upgrade)) else {
         let demoted = (view.role().is_primary() && !view.is_running()).then_some(Housekeeping::SetRole(Role::Demoted));
         return Some(decision(Verdict::Stay, status).with_tasks(demoted).into());
     };
@@ -65,6 +74,19 @@ pub fn keep_stopped(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     let status = UpgradeStatus::Running(format!("a clone from {}", leader.name));
     let job = Job::Reinitialize { source, then_follow: Upstream::Member(leader), only_basebackup: true };
     Some(decision(Verdict::Run(job), status).into())
+}
+
+/// A clone begins by removing the data. If all members did that at once after a rollback, the loss of the reserve would
+/// leave none with data, so the last primary waits for another member's clone.
+fn clones_last(view: &View<'_>, cluster: &Cluster, upgrade: &Upgrade) -> bool {
+    let me = &view.me.name;
+    let others = cluster.members.iter().filter(|(name, _)| *name != me && cluster.leader_name() != Some(*name));
+    let others: Vec<&Member> = others.map(|(_, member)| member.as_ref()).collect();
+    let clones = |member: &&Member| {
+        member.state.as_deref() == Some(State::CreatingReplica.text()) || !has_lasted(view, CLONE_BEGIN_TIMEOUT)
+    };
+    let is_last_primary = upgrade.phase == UpgradePhase::RolledBack && upgrade.leader == *me;
+    is_last_primary && others.iter().any(clones) && !others.iter().any(|member| member.is_running())
 }
 
 /// The other member that leads, if it runs as the primary.

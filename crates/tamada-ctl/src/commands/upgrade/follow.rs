@@ -74,7 +74,7 @@ pub async fn phases(ctx: &mut Context, named: &NamedCluster, first: &Upgrade) ->
         Aborted if upgrade.plan.options.check_only => "The check has failed, and nothing was changed".to_owned(),
         Aborted => format!("The upgrade was aborted, and the cluster stays on version {}", upgrade.plan.from),
         RolledBack if !is_rollback => "The upgrade was rolled back".to_owned(),
-        Completed | Finalized if is_rollback => "The rollback was given up".to_owned(),
+        Completed | Finalized if is_rollback => format!("The cluster stays on version {}", upgrade.plan.to),
         _ => return Ok(upgrade),
     };
     Err(Failure::Command(format!(
