@@ -9,12 +9,12 @@ use tamada_model::{
 
 use crate::rules::upgrade::{linked_standbys, owes, requests};
 use crate::rules::{stall, synchronous};
-use crate::types::decision::{Step, Verdict};
+use crate::types::decision::{Note, Step, Verdict};
 use crate::types::state::DemotionMode;
 use crate::types::upgrade::UpgradeStatus;
 use crate::types::view::View;
 
-use super::{Key, decision, enter, enter_with_error, has_lasted, in_next_phase, report, run, stay, stop, wait};
+use super::{Key, decision, enter, enter_with_error, has_lasted, in_next_phase, report, run, stay, stop, wait, write};
 
 /// How long a standby's check may take, which includes a restartpoint.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
@@ -133,8 +133,21 @@ pub fn linking(view: &View<'_>, cluster: &Cluster, key: &Key) -> Step {
         Some(name) => {
             abort(view, key, format!("{name} has not linked its data in time, so no standby could take over"))
         }
+        None if linked.is_empty() && upgrade.members.len() > 1 => commit_alone(view, key),
         None => enter(view, key, UpgradePhase::Committed),
     }
+}
+
+fn commit_alone(view: &View<'_>, key: &Key) -> Step {
+    let me = &view.me.name;
+    let warning = format!(
+        "no standby starts with the new data: until one streams, only {me} has the new commits, and no member can \
+         take over"
+    );
+    let note = Note::warning(format!("major upgrade: {warning}"));
+    let mut next = in_next_phase(view, key, UpgradePhase::Committed);
+    next.members.entry(me.clone()).or_default().check.warnings.push(warning);
+    write(key, next).note(note).into()
 }
 
 /// Linked files cannot be compared with the leader's. They are equal because the standby has stopped at the primary's

@@ -119,7 +119,8 @@ fn a_standby_that_cannot_link_is_cloned_and_an_absent_one_keeps_its_data() {
             "select pg_relation_filepath('t_pkey')",
         )))
         .unwrap();
-        hosts.succeeds(primary, &format!("{UPGRADE} --without-backup"));
+        let output = hosts.succeeds(primary, &format!("{UPGRADE} --without-backup"));
+        assert!(output.contains("warning: no standby starts with the new data"), "{output}");
         wait_for_rows(&hosts, standby, 18, 1000);
 
         hosts.start(absent);
