@@ -1228,6 +1228,7 @@ components:
         to: {type: integer}
         reserve: {type: [string, boolean], description: A member's name or false}
         check_only: {type: boolean, default: false}
+        after_check: {type: boolean, default: false}
         drop_logical_slots: {type: boolean, default: false}
         update_extensions: {type: boolean, default: false}
         without_backup: {type: boolean, default: false}

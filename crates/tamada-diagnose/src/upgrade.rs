@@ -24,9 +24,10 @@ pub fn headline(upgrade: &Upgrade) -> String {
 }
 
 pub fn state(upgrade: &Upgrade) -> String {
-    let Upgrade { leader, plan: UpgradePlan { from, to, .. }, .. } = upgrade;
+    let Upgrade { leader, plan: UpgradePlan { from, to, options, .. }, .. } = upgrade;
     let reserve = upgrade.reserve.as_ref().map(|name| name.as_str());
     match upgrade.phase {
+        UpgradePhase::Checking if options.after_check => "the members prepare, and clients are not affected".into(),
         UpgradePhase::Checking => "the members run their checks, and clients are not affected".into(),
         UpgradePhase::Checked => "the checks have passed, and nothing was changed".into(),
         UpgradePhase::Stopping => format!("the primary {leader} stops"),
@@ -40,6 +41,7 @@ pub fn state(upgrade: &Upgrade) -> String {
             None => format!("version {to} runs, and the old data directories are still there"),
         },
         UpgradePhase::Finalized => format!("the cluster stays on version {to}"),
+        UpgradePhase::Aborted if options.check_only => "the check has not passed, and nothing was changed".into(),
         UpgradePhase::Aborted => format!("it was given up, and the cluster stays on version {from}"),
         UpgradePhase::StoppingForRollback => "the members stop for the rollback".into(),
         UpgradePhase::RollingBack => format!("{} takes over with version {from}", reserve.unwrap_or("the reserve")),
@@ -53,6 +55,9 @@ pub fn next_step(upgrade: &Upgrade, command: &str) -> Option<String> {
         phase if phase.can_be_aborted() => format!("follow it with: {command}; or go back with: {command} --abort"),
         phase if phase.is_active() => format!("follow it with: {command}"),
         UpgradePhase::Checked => format!("upgrade with: {command} --to {}", upgrade.plan.to),
+        UpgradePhase::Aborted if upgrade.plan.options.check_only => {
+            format!("check again with: {command} --to {} --check", upgrade.plan.to)
+        }
         UpgradePhase::Completed if upgrade.reserve.is_some() => format!(
             "test your application, then run: {command} --finalize; or go back, without the commits since the upgrade: \
              {command} --rollback"

@@ -14,6 +14,9 @@ pub struct Upgrade {
     pub phase: UpgradePhase,
     /// When the phase began, by the clock of the member that wrote it. For display only.
     pub since: Wall,
+    /// When `stopping` and `finishing` began. See [`Self::pause`].
+    pub paused_at: Option<Wall>,
+    pub resumed_at: Option<Wall>,
     /// The member that runs `pg_upgrade`: the leader at the time of the request. A rollback records the last primary.
     pub leader: MemberName,
     /// The members that take part, including the leader: those that had a member key at the time of the request.
@@ -45,6 +48,8 @@ pub struct UpgradePlan {
 pub struct UpgradeOptions {
     /// End after `checking`, and leave nothing behind.
     pub check_only: bool,
+    /// The same members have just passed a check, so its trials are not repeated.
+    pub after_check: bool,
     /// Accept the loss of logical slots that `pg_upgrade` does not carry over.
     pub drop_logical_slots: bool,
     /// Run `ALTER EXTENSION … UPDATE` in `finishing`.
@@ -56,6 +61,11 @@ impl Upgrade {
     /// purpose, and its slot retains WAL.
     pub fn held_reserve(&self) -> Option<&MemberName> {
         self.reserve.as_ref().filter(|_| self.phase.is_committed() && self.phase != UpgradePhase::Finalized)
+    }
+
+    /// How long writes were paused, roughly.
+    pub fn pause(&self) -> Option<Duration> {
+        Duration::try_from_secs_f64(self.resumed_at?.seconds_from(self.paused_at?)).ok()
     }
 
     /// `None` for a member that takes no part.
@@ -230,7 +240,7 @@ pub struct UpgradeCheck {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum UpgradeRequest {
     /// `{"action": "start", "to": 18}`, sent to the leader. Optional: the flags `check_only`, `drop_logical_slots`,
-    /// `update_extensions`, `without_backup` and `dry_run`; and `reserve`, a member's name or `false`.
+    /// `update_extensions`, `after_check`, `without_backup` and `dry_run`; and `reserve`, a member's name or `false`.
     Start(UpgradeStart),
     /// `{"action": "abort", "id": 1}`, sent to any member before the commit. After the loss of the reserve, a member
     /// whose `data` is still the new version's also accepts it for a rollback.

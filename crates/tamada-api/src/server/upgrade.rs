@@ -13,8 +13,17 @@ use super::pitr::field;
 use super::response::ApiResponse;
 use super::{AgentHandle, Server};
 
-const START_FIELDS: [&str; 8] =
-    ["action", "to", "check_only", "drop_logical_slots", "update_extensions", "without_backup", "dry_run", "reserve"];
+const START_FIELDS: [&str; 9] = [
+    "action",
+    "to",
+    "check_only",
+    "after_check",
+    "drop_logical_slots",
+    "update_extensions",
+    "without_backup",
+    "dry_run",
+    "reserve",
+];
 
 const RECENT_BACKUP_SECONDS: f64 = 24.0 * 3600.0;
 
@@ -82,6 +91,7 @@ fn parse_start(fields: &Document, member: &MemberName, from: Option<PgMajor>) ->
         from: from.ok_or("this member has no data; ask the leader")?,
         options: UpgradeOptions {
             check_only: flag("check_only")?,
+            after_check: flag("after_check")?,
             drop_logical_slots: flag("drop_logical_slots")?,
             update_extensions: flag("update_extensions")?,
         },

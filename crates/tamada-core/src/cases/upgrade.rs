@@ -28,6 +28,8 @@ pub fn parse(line: &str, fixture: &mut Fixture) {
         plan: plan(),
         phase,
         since: fixture.now.wall,
+        paused_at: None,
+        resumed_at: None,
         leader: "a".into(),
         members: ["a", "b", "c"].map(|name| (name.into(), UpgradeReport::default())).into(),
         reserve: Some("c".into()),

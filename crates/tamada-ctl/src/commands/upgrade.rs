@@ -49,8 +49,11 @@ fn command(ctx: &Context, named: &NamedCluster) -> String {
 }
 
 async fn show(ctx: &mut Context, named: &NamedCluster, upgrade: &Upgrade) -> Result<(), Failure> {
-    let Upgrade { plan: UpgradePlan { from, to, .. }, phase, since, .. } = upgrade;
-    ctx.console.print(format_args!("Upgrade from PostgreSQL {from} to {to}: {} since {}", phase.text(), since.utc()));
+    let Upgrade { plan: UpgradePlan { from, to, options, .. }, phase, since, .. } = upgrade;
+    ctx.console.print(match options.check_only && !phase.is_active() {
+        true => format!("No upgrade is in progress; the last check ended at {}", since.utc()),
+        false => format!("Upgrade from PostgreSQL {from} to {to}: {} since {}", phase.text(), since.utc()),
+    });
     if phase.is_active() {
         return follow::to_the_end(ctx, named, upgrade).await;
     }
@@ -89,6 +92,7 @@ async fn start(ctx: &mut Context, args: &Args, named: &NamedCluster, to: i64) ->
         follow::phases(ctx, named, &check).await?;
         let question = format!("Are you sure you want to upgrade cluster {} to PostgreSQL {to} now?", named.scope);
         selection::confirm(ctx, args, &question, "Aborted upgrade; nothing was changed").await?;
+        request = with(&request, "after_check");
     }
     let upgrade = post(ctx, named, &request).await?;
     follow::to_the_end(ctx, named, &upgrade).await

@@ -74,17 +74,20 @@ impl Postgres {
         .await?;
         let settings = self.trial_settings(&marker, &inventory).await;
         let trial = Trial { postgres: self, marker: &marker, inventory: &inventory, settings, cancel };
-        trial.initdb(plan.to, &trial.directory(plan.to)).await?;
-        if let Some(program) = pgbackrest {
-            warnings.extend(trial.try_pgbackrest(program).await?);
-        }
-        let outdated = trial.try_new_version().await?;
-        if is_leader && !outdated.is_empty() && !plan.options.update_extensions {
-            warnings.push(format!("these extensions keep their version until you update them: {}", list(&outdated)));
-        }
-        if is_leader {
-            trial.initdb(plan.from, &trial.directory(plan.from)).await?;
-            estimate = Some(trial.rehearse().await?);
+        if !plan.options.after_check {
+            trial.initdb(plan.to, &trial.directory(plan.to)).await?;
+            if let Some(program) = pgbackrest {
+                warnings.extend(trial.try_pgbackrest(program).await?);
+            }
+            let outdated = trial.try_new_version().await?;
+            if is_leader && !outdated.is_empty() && !plan.options.update_extensions {
+                warnings
+                    .push(format!("these extensions keep their version until you update them: {}", list(&outdated)));
+            }
+            if is_leader {
+                trial.initdb(plan.from, &trial.directory(plan.from)).await?;
+                estimate = Some(trial.rehearse().await?);
+            }
         }
         if is_leader && !plan.options.check_only {
             self.with_marker(&marker, |marker| tree::remove(&marker.trial_dir())).await?;
@@ -105,13 +108,19 @@ impl Postgres {
         let (tools, place) = (self.tools().of(to), self.tools().of(to).location());
         let directory = tools.directory();
         let mut missing: Vec<&str> = Tool::NEEDED.map(Tool::name).into_iter().chain(PROGRAMS).collect();
+        let needed = missing.len();
         let find = move |_: &_| {
             missing.retain(|name| !tools::can_run(&directory.join(name)));
-            Ok(missing.join(", "))
+            Ok(missing)
         };
         let missing = self.files(find).await?;
         if !missing.is_empty() {
-            return Err(refused(format!("PostgreSQL {to} is not installed: {missing} not found in {place}")));
+            let lacking =
+                if missing.len() < needed { format!(", which lacks {}", missing.join(", ")) } else { String::new() };
+            return Err(refused(format!(
+                "PostgreSQL {to} is not installed in {place}{lacking}; install postgresql-{to} (Debian, Ubuntu) or \
+                 postgresql{to}-server (RHEL), and your extensions, on every database host"
+            )));
         }
         match setup::program_version(&tools).await.map_err(|error| refused(error.to_string()))? {
             version if version.major() == to => Ok(()),

@@ -17,8 +17,10 @@ pub fn parse_upgrade(value: &[u8]) -> Option<Upgrade> {
     let value = Value::Object(json::object(value)?);
     let major = |key: &str| PgMajor::parse(value[key].as_str()?);
     let system_id = |key: &str| SystemId::parse(value[key].as_str()?);
+    let instant = |key: &str| value[key].as_str().and_then(time::instant);
     let options = UpgradeOptions {
         check_only: value["check_only"] == true,
+        after_check: value["after_check"] == true,
         drop_logical_slots: value["drop_logical_slots"] == true,
         update_extensions: value["update_extensions"] == true,
     };
@@ -26,7 +28,9 @@ pub fn parse_upgrade(value: &[u8]) -> Option<Upgrade> {
     Some(Upgrade {
         plan: UpgradePlan { id: value["id"].as_u64()?, from: major("from")?, to: major("to")?, options },
         phase: UpgradePhase::parse(value["phase"].as_str()?)?,
-        since: value["since"].as_str().and_then(time::instant).unwrap_or_default(),
+        since: instant("since").unwrap_or_default(),
+        paused_at: instant("paused_at"),
+        resumed_at: instant("resumed_at"),
         leader: MemberName::new(value["leader"].as_str()?),
         members: value["members"].as_object()?.iter().map(member).collect::<Option<_>>()?,
         reserve: value["reserve"].as_str().map(MemberName::new),
@@ -62,10 +66,13 @@ pub fn upgrade_object(upgrade: &Upgrade) -> Value {
     fields.put("from", from.to_string());
     fields.put("to", to.to_string());
     fields.put_flag("check_only", options.check_only);
+    fields.put_flag("after_check", options.after_check);
     fields.put_flag("drop_logical_slots", options.drop_logical_slots);
     fields.put_flag("update_extensions", options.update_extensions);
     fields.put("phase", upgrade.phase.text());
     fields.put("since", time::utc_text(upgrade.since));
+    fields.put_some("paused_at", upgrade.paused_at.map(time::utc_text));
+    fields.put_some("resumed_at", upgrade.resumed_at.map(time::utc_text));
     fields.put("leader", upgrade.leader.as_str());
     let members = upgrade.members.iter().map(|(name, report)| (name.to_string(), report_object(report)));
     fields.put("members", members.collect::<Document>());
@@ -98,7 +105,8 @@ mod tests {
     fn every_field_survives_a_round_trip() {
         let value = json!({
             "id": 2, "from": "15", "to": "18", "check_only": true, "drop_logical_slots": true, "update_extensions": true,
-            "phase": "rolling back", "since": "2026-11-23 09:30:00.123456+00:00", "leader": "a",
+            "phase": "rolling back", "since": "2026-11-23 09:30:00.123456+00:00", "leader": "a", "after_check": true,
+            "paused_at": "2026-11-23 09:20:00.123456+00:00", "resumed_at": "2026-11-23 09:20:05.123456+00:00",
             "members": {
                 "a": {"step": "linked", "estimate_ms": 2500, "warnings": ["w"], "stopped_for_rollback": true},
                 "b": {"step": "stopped", "error": "no space left"},

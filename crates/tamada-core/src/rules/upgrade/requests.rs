@@ -10,6 +10,9 @@ use tamada_model::{
 
 use crate::rules::synchronous;
 
+/// How long the operator may take to confirm an upgrade before its check is repeated.
+const CHECK_VALID_SECONDS: f64 = 600.0;
+
 /// Why a request is refused. Nothing has been changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum UpgradeRefusal {
@@ -75,12 +78,17 @@ impl fmt::Display for UpgradeRefusal {
             ),
             Self::ReserveAbsent(member) => write!(f, "the reserve {member} has no member key; start its agent"),
             Self::NewDataGone => f.write_str("the new version's data is gone; start the reserve, or restore a backup"),
+            Self::WrongPhase(UpgradePhase::Checked | UpgradePhase::Aborted | UpgradePhase::RolledBack) => {
+                f.write_str("no major upgrade is in progress")
+            }
+            Self::WrongPhase(UpgradePhase::Finalized) => {
+                f.write_str("the major upgrade was finalized; only a backup of the old version leads back")
+            }
             Self::WrongPhase(phase) => {
                 let hint = match phase {
                     UpgradePhase::Completed => "; end it with upgrade --finalize or upgrade --rollback",
                     phase if phase.can_be_aborted() => "; wait for it, or end it with upgrade --abort",
-                    phase if phase.is_active() => ", and can no longer be aborted; wait for it",
-                    _ => ", and has ended",
+                    _ => ", and can no longer be aborted; wait for it",
                 };
                 write!(f, "the major upgrade is in phase \"{}\"{hint}", phase.text())
             }
@@ -144,7 +152,7 @@ pub fn obstacle(cluster: &Cluster, settings: &Settings) -> Option<UpgradeRefusal
 }
 
 fn start(request: &UpgradeStart, cluster: &Cluster, settings: &Settings, now: Wall) -> Result<Upgrade, UpgradeRefusal> {
-    let UpgradeStart { member: ref leader, from, to, options, .. } = *request;
+    let UpgradeStart { member: ref leader, from, to, mut options, .. } = *request;
     let last = cluster.upgrade.as_ref().map(|key| &key.value);
     if let Some(last) = last.filter(|last| last.phase.is_active() || last.phase == UpgradePhase::Completed) {
         return Err(UpgradeRefusal::WrongPhase(last.phase));
@@ -165,11 +173,19 @@ fn start(request: &UpgradeStart, cluster: &Cluster, settings: &Settings, now: Wa
     if reserve.is_none() && request.needs_reserve && !options.check_only {
         return Err(UpgradeRefusal::NoWayBack);
     }
+    options.after_check &= !options.check_only
+        && last.is_some_and(|last| {
+            let is_same =
+                last.plan.to == to && last.leader == *leader && last.members.keys().eq(cluster.members.keys());
+            is_same && last.phase == UpgradePhase::Checked && now.seconds_from(last.since) < CHECK_VALID_SECONDS
+        });
     let retired = last.into_iter().flat_map(|last| last.retired.iter().copied().chain(last.replaced_system_id()));
     Ok(Upgrade {
         plan: UpgradePlan { id: last.map_or(1, |last| last.plan.id + 1), from, to, options },
         phase: UpgradePhase::Checking,
         since: now,
+        paused_at: None,
+        resumed_at: None,
         leader: leader.clone(),
         members: cluster.members.keys().map(|name| (name.clone(), UpgradeReport::default())).collect(),
         reserve,
@@ -253,7 +269,8 @@ mod tests {
     }
 
     fn start(lines: &[&str]) -> Result<Upgrade, UpgradeRefusal> {
-        let UpgradePlan { from, to, options, .. } = crate::cases::upgrade::plan();
+        let UpgradePlan { from, to, mut options, .. } = crate::cases::upgrade::plan();
+        options.after_check = true;
         let (member, reserve) = ("a".into(), ReserveChoice::Automatic);
         let start = UpgradeStart { member, from, to, options, reserve, needs_reserve: true, dry_run: false };
         request(&UpgradeRequest::Start(start), lines)
@@ -299,6 +316,14 @@ mod tests {
         for line in ["member c: stopped", "leader: c", "member b: standby"] {
             assert_eq!(abort(new, line), Err(UpgradeRefusal::WrongPhase(UpgradePhase::RolledBack)));
         }
+    }
+
+    #[test]
+    fn only_a_passed_check_of_the_same_members_is_not_repeated() {
+        let skips = |lines: &[&str]| start(lines).unwrap().plan.options.after_check;
+        assert!(skips(&[THIRD, "upgrade: checked"]));
+        assert!(!skips(&[THIRD, "upgrade: aborted"]));
+        assert!(!skips(&[THIRD, "member d: standby streaming", "upgrade: checked"]));
     }
 
     #[test]

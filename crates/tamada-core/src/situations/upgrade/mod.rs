@@ -93,7 +93,10 @@ fn run(view: &View<'_>, job: UpgradeJob) -> Step {
 }
 
 fn in_next_phase(view: &View<'_>, key: &Key, phase: UpgradePhase) -> Upgrade {
-    Upgrade { phase, since: view.now.wall, ..key.value.clone() }
+    let since = view.now.wall;
+    let paused_at = key.value.paused_at.or((phase == UpgradePhase::Stopping).then_some(since));
+    let resumed_at = key.value.resumed_at.or((phase == UpgradePhase::Finishing).then_some(since));
+    Upgrade { phase, since, paused_at, resumed_at, ..key.value.clone() }
 }
 
 fn enter(view: &View<'_>, key: &Key, phase: UpgradePhase) -> Step {

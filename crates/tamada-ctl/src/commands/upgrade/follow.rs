@@ -1,10 +1,9 @@
-//! Follows an upgrade or its rollback through the phases, and measures the pause of writes.
+//! Follows an upgrade or its rollback through the phases.
 
 use std::collections::BTreeSet;
 
 use tamada_diagnose::upgrade::{headline, next_step, state};
 use tamada_model::{Upgrade, UpgradePhase, UpgradeStep};
-use tamada_net::clock::mono;
 use tamada_wire::events::one_line;
 
 use super::{command, plan};
@@ -39,8 +38,6 @@ pub async fn phases(ctx: &mut Context, named: &NamedCluster, first: &Upgrade) ->
     let is_rollback = matches!(first.phase, StoppingForRollback | RollingBack);
     let max_pause = if first.phase == Checking { plan::max_pause(ctx, named).await } else { None };
     let (mut follower, mut shown) = (Follower::new(), BTreeSet::new());
-    // When the old version was last seen serving.
-    let mut served_at = (first.phase == Checking).then(mono);
     let mut upgrade = first.clone();
     let mut has_leader = true;
     loop {
@@ -48,11 +45,6 @@ pub async fn phases(ctx: &mut Context, named: &NamedCluster, first: &Upgrade) ->
         let estimate = upgrade.members.values().find_map(|report| report.check.estimate);
         let lines = reports(&upgrade).into_iter().chain(estimate.map(|time| plan::estimate(time, max_pause)));
         lines.filter(|line| !is_rollback && shown.insert(line.clone())).for_each(|line| print(ctx, &line));
-        if phase == Checking {
-            served_at = Some(mono());
-        } else if let Some(at) = served_at.take_if(|_| matches!(phase, Finishing | Completed | Finalized)) {
-            print(ctx, &format!("  Writes were paused for about {:.1} s", mono().since(at).as_secs_f64()));
-        }
         if !phase.is_active() {
             break;
         }
@@ -83,11 +75,11 @@ pub async fn phases(ctx: &mut Context, named: &NamedCluster, first: &Upgrade) ->
     )))
 }
 
-/// What the members have found so far.
+/// What the members have found so far, and the measured pause.
 pub fn reports(upgrade: &Upgrade) -> Vec<String> {
     let mut lines = Vec::new();
     for (name, report) in &upgrade.members {
-        let is_checked = report.step >= UpgradeStep::Checked;
+        let is_checked = report.step >= UpgradeStep::Checked && !upgrade.plan.options.after_check;
         lines.extend(is_checked.then(|| format!("  {name}: the checks have passed")));
         lines.extend(report.check.warnings.iter().map(|warning| format!("  {name}: warning: {warning}")));
         lines.extend(report.error.iter().map(|error| format!("  {name}: failed: {error}")));
@@ -95,5 +87,6 @@ pub fn reports(upgrade: &Upgrade) -> Vec<String> {
             lines.push(format!("  {name}: not upgraded in place, so it clones the primary"));
         }
     }
+    lines.extend(upgrade.pause().map(|pause| format!("  Writes were paused for about {:.1} s", pause.as_secs_f64())));
     lines.iter().map(|line| one_line(line)).collect()
 }

@@ -47,7 +47,7 @@ fn standbys_link_in_their_own_layout_and_every_command_explains_the_reserve() {
         let output = hosts.succeeds(standby, &format!("tamadactl upgrade --to 18 --reserve {reserve} --force"));
         assert_has(&output, &[&format!("Reserve:  {reserve}"), "Estimated pause", "Writes were paused", "--finalize"]);
         assert!(!output.contains("clones") && inode() == before && data_dir.join("pg_wal").is_symlink());
-        assert_has(&ctl("upgrade --to 18"), &["completed since", "--rollback"]);
+        assert_has(&ctl("upgrade --to 18"), &["completed since", "Writes were paused", "--rollback"]);
         assert_has(&ctl("list"), &[&format!("the reserve {reserve} stays stopped")]);
         assert_has(&ctl("why"), &["upgrade-reserve", "--finalize"]);
         wait("doctor warns only of the reserve", || {
@@ -76,11 +76,15 @@ fn the_prompts_come_before_any_change_and_a_rollback_is_no_failover() {
         assert_has(&hosts.succeeds(primary, "tamadactl upgrade"), &["No upgrade has been requested"]);
         assert_has(&fails("tamadactl upgrade --abort --check"), &["cannot be used with"]);
         assert_has(&fails("tamadactl upgrade --to 15"), &["15 is not newer"]);
-        assert_has(&fails("tamadactl upgrade --to 99"), &["The check has failed", "not installed"]);
+        assert_has(&fails("tamadactl upgrade --to 99"), &["The check has failed", "not installed", "postgresql-99"]);
+        assert_has(&hosts.succeeds(primary, "tamadactl upgrade"), &["No upgrade is in progress", "check again"]);
+        assert_has(&fails("tamadactl upgrade --rollback"), &["no major upgrade is in progress"]);
         assert_has(&fails("echo n | tamadactl upgrade --to 18"), &["Estimated pause", "nothing was changed"]);
         assert_eq!(hosts.cluster.postmaster(primary), postmaster);
 
-        assert_has(&hosts.succeeds(primary, "echo y | tamadactl upgrade --to 18"), &["Writes were paused"]);
+        let output = hosts.succeeds(primary, "echo y | tamadactl upgrade --to 18");
+        assert_has(&output, &["Writes were paused"]);
+        assert_eq!(output.matches("Estimated pause").count(), 1);
         assert_has(&fails("tamadactl upgrade --abort"), &["--rollback"]);
         assert_has(&fails("echo n | tamadactl upgrade --rollback"), &["discard every commit"]);
         assert_has(&hosts.succeeds(primary, "echo y | tamadactl upgrade --rollback"), &["has returned to version 15"]);
