@@ -1,7 +1,7 @@
 //! `tamada init`: its files, its refusals, and a cluster with a witness that is extended and gets new certificates.
 //! The README's example is in `readme.rs`.
 
-mod adopt;
+pub mod adopt;
 mod backup_repair;
 mod backup_schedule;
 mod backups_setup;

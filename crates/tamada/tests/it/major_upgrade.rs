@@ -6,6 +6,7 @@ mod backups;
 mod command;
 mod interrupted;
 mod operator;
+mod setups;
 mod three_members;
 
 use std::fs;

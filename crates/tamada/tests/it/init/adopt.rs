@@ -7,11 +7,11 @@ use super::hosts::Hosts;
 use super::{on_hosts, refused};
 use crate::cluster::{signal, wait};
 
-const ADOPT: &str = "tamada init --adopt --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3";
+pub const ADOPT: &str = "tamada init --adopt --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3";
 /// The state directory under a host's home.
 const STATE: &str = "postgresql/main";
 
-const DEBIAN: &str = r#"
+pub const DEBIAN: &str = r#"
 mkdir -p conf/conf.d; mv data/*hba.conf data/*ident.conf data/postgresql.conf conf; echo auto >conf/start.conf
 openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=old \
   -out ssl-cert-snakeoil.pem -keyout snakeoil.key

@@ -8,6 +8,7 @@ use crate::init::hosts::Hosts;
 use super::three_members::{NAMES, leader, sql, try_sql, wait_for_phase, wait_for_rows, with_a_past, with_a_past_on};
 
 const UPGRADE: &str = "tamadactl upgrade --to 18 --force";
+const ROLLBACK_IN_BACKGROUND: &str = "tamadactl upgrade --rollback --force >rollback.log 2>&1 &";
 const UNLOGGED: &str = "create unlogged table u (n serial primary key); insert into u default values";
 
 fn assert_unlogged_is_kept(hosts: &Hosts, primary: usize) {
@@ -128,5 +129,45 @@ fn a_standby_that_cannot_link_is_cloned_and_an_absent_one_keeps_its_data() {
         assert_eq!(std::fs::read_to_string(hosts.cluster.data_dir(absent).join("PG_VERSION")).unwrap(), "15\n");
         hosts.succeeds(primary, &format!("tamadactl reinit main {} --force", NAMES[absent]));
         wait_for_rows(&hosts, absent, 18, 1000);
+    });
+}
+
+/// `interrupt` starts a rollback, and kills the reserve. The cluster must end on the new version with all rows.
+fn lose_the_reserve(interrupt: fn(&mut Hosts, usize, usize)) {
+    with_a_past(|mut hosts, primary| {
+        let [standby, reserve] = standbys(primary);
+        hosts.succeeds(primary, UPGRADE);
+        sql(&hosts, primary, "insert into t values (0)");
+        interrupt(&mut hosts, primary, reserve);
+        sql(&hosts, primary, "insert into t values (-1)");
+        wait_for_rows(&hosts, standby, 18, 1002);
+        hosts.start(reserve);
+        wait("it is finalized", || hosts.run(primary, "tamadactl upgrade --finalize --force").ok());
+        wait_for_rows(&hosts, reserve, 18, 1002);
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_rollback_ends_by_itself_if_the_reserve_is_lost_before_it_takes_over() {
+    lose_the_reserve(|hosts, primary, reserve| {
+        // The reserve cannot remove its new directory, and so stays in the phase.
+        let global = format!("{}.upgrade/new/global", hosts.cluster.data_dir(reserve).display());
+        hosts.succeeds(primary, &format!("chmod 500 {global}; {ROLLBACK_IN_BACKGROUND}"));
+        wait("the reserve tries", || hosts.cluster.log(reserve).find("beginning undoing"));
+        hosts.cluster.kill_host(reserve);
+        hosts.succeeds(primary, &format!("chmod 700 {global}"));
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_rollback_can_be_aborted_if_the_reserve_is_lost_afterwards() {
+    lose_the_reserve(|hosts, primary, reserve| {
+        hosts.succeeds(primary, ROLLBACK_IN_BACKGROUND);
+        wait("a clone begins", || hosts.cluster.log(standbys(primary)[0]).find("beginning a clone"));
+        hosts.cluster.kill_host(reserve);
+        wait("the way out is named", || hosts.run(primary, "tamadactl why").unwrap_or_else(|it| it).find("--abort"));
+        eprintln!("{}", hosts.succeeds(primary, "echo y | tamadactl upgrade --abort"));
     });
 }
