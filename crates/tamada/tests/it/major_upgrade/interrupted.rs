@@ -76,6 +76,8 @@ impl Run {
             hosts.set_up(2, "witness");
         }
         let run = Self { hosts, members };
+        // pgBackRest fails if a tablespace is created during a backup.
+        wait("the first backup", || run.hosts.cluster.log(run.leader()).find("finished the full backup"));
         run.sql(&format!("create tablespace space location '{}/space/one'", base.display()));
         run.sql(
             "create table beat (n text primary key); create unlogged table scratch (n int primary key); \
