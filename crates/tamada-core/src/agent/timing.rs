@@ -5,6 +5,7 @@ use std::time::Duration;
 use tamada_model::{CloneSource, Job, Mono, Now, PitrPhase, UpgradePhase, Wall};
 
 use crate::rules::stall;
+use crate::rules::switchover::head_start;
 use crate::rules::synchronous::PREPARE_TIMEOUT;
 use crate::rules::upgrade::STREAMING_TIMEOUT;
 use crate::types::decision::{Ineligible, Reason};
@@ -34,6 +35,11 @@ impl Agent {
     }
 
     pub(super) fn next_cycle(&self, now: Now) -> Mono {
+        let head_start = self.cluster().and_then(|cluster| head_start(&self.setup.me.name, cluster));
+        if let Some((last, head_start)) = self.cycle.last_started.zip(head_start).filter(|_| self.state.lease.is_none())
+        {
+            return (last.mono + head_start.min(self.longest_cycle_interval())).max(now.mono);
+        }
         let Some(Now { mono: last, wall: last_wall }) = self.cycle.last_started.filter(|_| !self.cycle.requested)
         else {
             return now.mono;

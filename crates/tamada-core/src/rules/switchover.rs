@@ -303,6 +303,19 @@ fn may_yet_arrive(view: &View<'_>) -> bool {
     waited < LAST_WAL_TIMEOUT
 }
 
+/// How long a member that a switchover does not need leaves the DCS and the other members to those that it needs.
+/// Otherwise each step makes all members read all keys and query each other, which grows with the square of their number.
+pub fn head_start(me: &MemberName, cluster: &Cluster) -> Option<Duration> {
+    const SMALL_CLUSTER: usize = 5;
+    const HEAD_START: Duration = Duration::from_millis(500);
+    let request = &cluster.failover.as_ref()?.value;
+    let is_needed = [request.leader.as_ref()?, request.candidate.as_ref()?].contains(&me)
+        || cluster.leader_name() == Some(me)
+        || cluster.sync.as_ref().is_some_and(|sync| sync.value.includes(me));
+    let is_under_way = request.scheduled_at.is_none() || cluster.is_unlocked();
+    (cluster.members.len() > SMALL_CLUSTER && is_under_way && !is_needed).then_some(HEAD_START)
+}
+
 fn another_candidate(
     view: &View<'_>,
     cluster: &Cluster,
@@ -323,6 +336,11 @@ fn another_candidate(
     let excluded = Election::of(view, cluster).excludes(&view.me.name, false);
     if let Some(ineligible) = excluded {
         return RequestEffect::Candidacy(Candidacy::ineligible(ineligible));
+    }
+    let waited = view.state.leaderless.since.map_or(Duration::ZERO, |opened| view.now.mono.since(opened));
+    if head_start(&view.me.name, cluster).is_some_and(|head_start| waited < head_start) {
+        let cause = Ineligible::CandidateIsAnother { candidate: candidate.clone() };
+        return RequestEffect::Candidacy(Candidacy::ineligible(cause));
     }
     let healthy = member.map(|member| ask_one(view, cluster, candidate, member));
     match healthy {
