@@ -54,7 +54,7 @@ impl Postgres {
     async fn compare(&self, upstream: &Upstream, deadline: Deadline) -> Result<Comparison, ReadError> {
         let (local, newest, local_history) = read_local(deadline, self.local_timelines(deadline)).await?;
         let local_fingerprint = read_local(deadline, self.timeline_fingerprint(newest)).await?;
-        let leader = read_leader(deadline, self.leader_position(upstream, local.timeline)).await?;
+        let (leader, session) = read_leader(deadline, self.leader_position(upstream, local.timeline)).await?;
         if read_local(deadline, self.has_unreplayed_wal_past_fork(&local, &leader)).await? {
             return Err(ReadError::Local("local WAL past the leader's fork point is not replayed yet".to_owned()));
         }
@@ -70,7 +70,7 @@ impl Postgres {
             None => CommonTimeline::Unknown,
             Some(history) => {
                 let common = common_timelines(&local, history, &leader);
-                self.compare_wal(upstream, common, deadline).await?
+                self.compare_wal(upstream, session, common, deadline).await?
             }
         };
         let stale_history = self.stale_history(&local, &leader).await;
@@ -177,12 +177,12 @@ impl Postgres {
     /// Reads the position before the timeline. In the other order, a standby that switches to the leader's timeline
     /// between the two queries would seem to have passed the fork on the old timeline.
     async fn position_of_standby(&self) -> Result<LocalPosition, PgError> {
-        let mut client = self.connect_locally("heartbeat", StatementTimeout::Short).await?;
-        let mut replication = self.connect_replication_locally().await?;
-        let live = monitor::query(&mut client).await?;
+        let mut turn = self.heartbeat(self.running_postmaster()?.pid).await?;
+        let live = monitor::query(&mut turn.client).await?;
+        turn.keep();
         let replayed = live.standby().and_then(|standby| standby.replayed);
         let lsn = replayed.ok_or_else(|| impossible("PostgreSQL runs as a primary"))?;
-        let timeline = replication_commands::identify(&mut replication).await?.timeline;
+        let timeline = self.replayed_timeline().await?;
         let has_read_all_wal = live.standby().is_some_and(|standby| standby.local_wal == LocalWal::Replayed);
         Ok(LocalPosition {
             timeline,
@@ -265,12 +265,13 @@ impl Postgres {
     async fn compare_wal(
         &self,
         from: &Upstream,
+        mut session: Option<Client>,
         common: Vec<SharedTimeline>,
         deadline: Deadline,
     ) -> Result<CommonTimeline, ReadError> {
         let mut found = CommonTimeline::Unknown;
         for common in common {
-            match self.compare_wal_on(from, common, deadline).await? {
+            match self.compare_wal_on(from, session.take(), common, deadline).await? {
                 CommonTimeline::Other(timeline) => return Ok(CommonTimeline::Other(timeline)),
                 CommonTimeline::Same => found = CommonTimeline::Same,
                 CommonTimeline::Unknown => {}
@@ -282,11 +283,13 @@ impl Postgres {
     async fn compare_wal_on(
         &self,
         from: &Upstream,
+        session: Option<Client>,
         common: SharedTimeline,
         deadline: Deadline,
     ) -> Result<CommonTimeline, ReadError> {
         let Some((host, port)) = self.resolve_host(from).await else { return Ok(CommonTimeline::Unknown) };
-        let Some((mut client, theirs)) = read_leader(deadline, unless_denied(self.end_of_wal(&host, port))).await?
+        let Some((mut client, theirs)) =
+            read_leader(deadline, unless_denied(self.end_of_wal(&host, port, session))).await?
         else {
             return Ok(CommonTimeline::Unknown);
         };
@@ -298,11 +301,14 @@ impl Postgres {
         Ok(found.unwrap_or(CommonTimeline::Unknown))
     }
 
-    async fn end_of_wal(&self, host: &str, port: u16) -> Result<(Client, EndOfWal), PgError> {
+    async fn end_of_wal(&self, host: &str, port: u16, session: Option<Client>) -> Result<(Client, EndOfWal), PgError> {
         let sql = "SELECT pg_size_bytes(current_setting('wal_segment_size')), \
                    pg_size_bytes(current_setting('wal_block_size')), \
                    CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END";
-        let mut client = self.connect_to(host, port).await?;
+        let mut client = match session {
+            Some(client) => client,
+            None => self.connect_to(host, port).await?,
+        };
         let row = client.query_row(sql).await?;
         Ok((client, EndOfWal { segment: row.number(0), page: row.number(1), end: row.lsn(2) }))
     }
@@ -350,19 +356,25 @@ impl Postgres {
     /// timeline.
     ///
     /// That check needs a SQL login, which a member without pg_rewind may not have. The timeline and its history are
-    /// read over a replication connection, which every standby has.
-    pub(crate) async fn leader_position(&self, leader: &Upstream, local: Timeline) -> Result<LeaderPosition, PgError> {
+    /// read over a replication connection, which every standby has. The SQL session is returned for further queries.
+    pub(crate) async fn leader_position(
+        &self,
+        leader: &Upstream,
+        local: Timeline,
+    ) -> Result<(LeaderPosition, Option<Client>), PgError> {
         let (host, port) =
             self.resolve_host(leader).await.ok_or_else(|| impossible("the leader has no connection address"))?;
-        let not_ready = match self.is_in_recovery(&host, port).await {
-            Ok(false) => None,
-            Ok(true) => {
+        let (recovery, replication) =
+            tokio::join!(self.is_in_recovery(&host, port), self.connect_replication_to(&host, port));
+        let not_ready = match &recovery {
+            Ok((false, _)) => None,
+            Ok((true, _)) => {
                 tracing::info!("Leader is still in_recovery and therefore can't be used for rewind");
                 Some("the leader is still in recovery".to_owned())
             }
             Err(error) => Some(format!("cannot query the leader: {}", error.with_causes())),
         };
-        let mut replication = self.connect_replication_to(&host, port).await?;
+        let mut replication = replication?;
         let identity = replication_commands::identify(&mut replication).await?;
         if let Some((ours, theirs)) =
             self.shared().system_id.zip(identity.system_id).filter(|(ours, theirs)| ours != theirs)
@@ -371,7 +383,8 @@ impl Postgres {
         }
         let timeline = identity.timeline;
         let history = self.leader_history(&mut replication, timeline, local).await?;
-        Ok(LeaderPosition { timeline, lsn: identity.position, history, not_ready })
+        let session = recovery.ok().map(|(_, session)| session);
+        Ok((LeaderPosition { timeline, lsn: identity.position, history, not_ready }, session))
     }
 
     /// The host and port of an upstream. A standby cluster may list several hosts: the primary is chosen, as libpq
@@ -390,16 +403,17 @@ impl Postgres {
         let mut standby = None;
         while let Some(answer) = checks.join_next().await {
             match answer {
-                Ok((Ok(false), host)) => return Some((host, port)),
-                Ok((Ok(true), host)) => standby = standby.or(Some(host)),
+                Ok((Ok((false, _)), host)) => return Some((host, port)),
+                Ok((Ok((true, _)), host)) => standby = standby.or(Some(host)),
                 Ok((Err(_), _)) | Err(_) => {}
             }
         }
         Some((standby.unwrap_or(hosts), port))
     }
 
-    async fn is_in_recovery(&self, host: &str, port: u16) -> Result<bool, PgError> {
-        Ok(self.connect_to(host, port).await?.query_row("SELECT pg_is_in_recovery()").await?.boolean(0))
+    async fn is_in_recovery(&self, host: &str, port: u16) -> Result<(bool, Client), PgError> {
+        let mut session = self.connect_to(host, port).await?;
+        Ok((session.query_row("SELECT pg_is_in_recovery()").await?.boolean(0), session))
     }
 
     pub(crate) async fn leader_history(

@@ -27,6 +27,7 @@ mod divergence;
 mod dsn;
 mod error;
 pub mod hba;
+mod heartbeat;
 mod inspect;
 mod job;
 mod kept_wal;

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tamada_model::{
-    BootstrapMethod, DataDir, DataDirInfo, Lineage, Live, PendingNames, PostgresFacts, Probe, Process, RecoveryStatus,
-    State, Timeline, TimelineFingerprint, UpgradeStage,
+    BootstrapMethod, DataDir, DataDirInfo, Lineage, Live, PendingNames, PgMajor, PostgresFacts, Probe, Process,
+    RecoveryStatus, State, Timeline, TimelineFingerprint, UpgradeStage,
 };
 use tamada_net::clock::{Deadline, mono};
 
@@ -17,15 +17,16 @@ use crate::inspect::sender_names::Local;
 use crate::inspect::{control, history, monitor, replication_commands, timeline_fingerprint};
 use crate::process::pid_file::Status;
 use crate::process::postmaster::Postmaster;
+use crate::supervisor::SharedState;
 use crate::tools::Tool;
-use crate::{PgError, Postgres, bootstrap_record};
+use crate::{PgError, Postgres, bootstrap_record, wal};
 
 /// The fingerprint is read from two small files.
 const FINGERPRINT_TIMEOUT: Duration = Duration::from_secs(1);
+/// For a read that only saves a connection or a process.
+const SHORTCUT_TIMEOUT: Duration = Duration::from_millis(50);
 
 const TIMED_OUT: &str = "timed out";
-/// How long a monitoring query waits for another one to release the kept connection.
-const TURN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// What a scan finds in a data directory that is not empty.
 pub(crate) type Scan = (Contents, Option<BootstrapMethod>);
@@ -271,23 +272,35 @@ impl Postgres {
         shared.standstill = Default::default();
     }
 
-    /// Runs pg_controldata and caches the result. Does nothing while a replica is being created.
+    /// Runs pg_controldata, unless its cached output is current. Does nothing while a replica is being created.
     pub(crate) async fn refresh_control(&self, deadline: Deadline) {
         if self.state() == State::CreatingReplica {
             return;
         }
-        let timeout = deadline.left();
-        match control::run_pg_controldata(self.tools(), &self.data_dir(), timeout).await {
+        let input = self.control_input(deadline).await;
+        let is_known = |shared: &SharedState| shared.control.is_some() && shared.control_input == input;
+        if input.is_some() && is_known(&self.shared()) {
+            return;
+        }
+        match control::run_pg_controldata(self.tools(), &self.data_dir(), deadline.left()).await {
             Ok(data) => {
+                let is_unchanged = input.is_some() && input == self.control_input(deadline).await;
                 let mut shared = self.shared();
                 shared.system_id = data.system_id;
                 shared.control = Some(data.control);
+                shared.control_input = input.filter(|_| is_unchanged);
             }
             Err(error) => {
                 tracing::error!("Error when calling pg_controldata: {}", error.with_causes());
                 self.shared().control = None;
             }
         }
+    }
+
+    async fn control_input(&self, deadline: Deadline) -> Option<(PgMajor, Vec<u8>)> {
+        let (path, timeout) = (self.data_dir().join("global/pg_control"), SHORTCUT_TIMEOUT.min(deadline.left()));
+        let content = self.0.disk.probes.run(timeout, move || std::fs::read(path)).await.ok()?.ok()?;
+        Some((self.tools().major(), content))
     }
 
     fn known_process(&self) -> Process {
@@ -344,8 +357,6 @@ impl Postgres {
 
     /// Tries the monitoring query twice, because the kept connection may have been closed since the last probe.
     async fn query_with_retry(&self, postmaster: &Postmaster) -> Result<Live, PgError> {
-        // A query that hangs is not waited for: this one then opens a connection of its own.
-        let _turn = tokio::time::timeout(TURN_TIMEOUT, self.0.monitoring.lock()).await;
         match self.query_once(postmaster).await {
             Err(PgError::Unreachable { .. } | PgError::TimedOut(_)) => self.query_once(postmaster).await,
             other => other,
@@ -371,16 +382,17 @@ impl Postgres {
     }
 
     pub(crate) async fn query_once(&self, postmaster: &Postmaster) -> Result<Live, PgError> {
-        let mut client = self.heartbeat(postmaster.pid).await?;
+        let mut turn = self.heartbeat(postmaster.pid).await?;
+        let client = &mut turn.client;
         // Read this before the query: a writer that finishes during the query may have changed what it returned.
         let is_changing = self.0.sync_names_writers.load(Ordering::Relaxed) > 0;
-        let mut live = monitor::query(&mut client).await?;
+        let mut live = monitor::query(client).await?;
         self.resolve_aliases(&mut live.synchronous.names);
         live.synchronous.pending = match is_changing {
             true => PendingNames::BeingWritten,
             false => self.pending_sync_names(&live),
         };
-        self.adopt_promotion(&mut client, &live).await?;
+        self.adopt_promotion(client, &live).await?;
         let left_behind = self.shared().sender_names.left_behind(&live.replication);
         for (pid, name) in left_behind {
             tracing::info!("terminating walsender {pid}, which holds the slot of {name} for its former address");
@@ -389,7 +401,7 @@ impl Postgres {
                 Err(error) => return Err(error),
             }
         }
-        self.keep_heartbeat(postmaster.pid, client);
+        turn.keep();
         if let RecoveryStatus::Standby(standby) = &mut live.recovery {
             self.check_local_wal(standby, mono()).await;
         }
@@ -406,7 +418,7 @@ impl Postgres {
     }
 
     /// The standby's timeline. The cached one is used only while it equals the leader's and the one being streamed (a
-    /// standby leader may return to the timeline of its source). Otherwise `IDENTIFY_SYSTEM` is run.
+    /// standby leader may return to the timeline of its source). Otherwise it is checked again.
     ///
     /// Patroni keeps the cached one while there is no leader, which can lose commits: a is promoted, writes and fails,
     /// and b receives it all while its agent cannot read the DCS. b then reports the old timeline, so c ignores b's
@@ -419,12 +431,23 @@ impl Postgres {
         if cached.is_some() && cached == leader && streams {
             return cached;
         }
-        let result = async { replication_commands::identify(&mut self.connect_replication_locally().await?).await };
-        match result.await {
-            Ok(identity) => self.shared().timeline = Some(identity.timeline),
-            Err(error) => tracing::warn!("cannot query the timeline of the local standby: {}", error.with_causes()),
+        if let Err(error) = self.replayed_timeline().await {
+            tracing::warn!("cannot query the timeline of the local standby: {}", error.with_causes());
         }
         self.shared().timeline
+    }
+
+    /// The timeline of the last replayed record. `IDENTIFY_SYSTEM` needs a new connection, so its last answer stands
+    /// while `pg_wal` has no segment of a later timeline. PostgreSQL replays only from there, also what it has restored.
+    pub(crate) async fn replayed_timeline(&self) -> Result<Timeline, PgError> {
+        let data_dir = self.data_dir();
+        let newest = self.0.disk.probes.run(SHORTCUT_TIMEOUT, move || wal::newest_timeline(&data_dir)).await;
+        if let Some(known) = newest.ok().flatten().filter(|newest| self.shared().timeline == Some(*newest)) {
+            return Ok(known);
+        }
+        let timeline = replication_commands::identify(&mut self.connect_replication_locally().await?).await?.timeline;
+        self.shared().timeline = Some(timeline);
+        Ok(timeline)
     }
 
     /// Updates the state when a start that outlasted its job has succeeded or failed.

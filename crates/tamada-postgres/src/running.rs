@@ -1,13 +1,12 @@
-//! Tracks the running postmaster, fences it, and keeps the heartbeat connection to it.
+//! Tracks the running postmaster, and fences it.
 
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::process::Signal;
 use tamada_model::UpgradeStage;
 
-use crate::client::Client;
 use crate::process::pid_file::{self, PidFile};
 use crate::process::postmaster::{Postmaster, is_postmaster};
 use crate::process::{child, table};
@@ -119,31 +118,8 @@ impl Postgres {
         }
     }
 
-    /// Takes the kept connection out, if it belongs to the running server.
-    pub(crate) fn take_heartbeat(&self, pid: i32) -> Option<Client> {
-        let kept = self.0.heartbeat.lock().unwrap_or_else(PoisonError::into_inner).take();
-        kept.filter(|(owner, _)| *owner == pid).map(|(_, client)| client)
-    }
-
-    pub(crate) fn keep_heartbeat(&self, pid: i32, client: Client) {
-        *self.0.heartbeat.lock().unwrap_or_else(PoisonError::into_inner) = Some((pid, client));
-    }
-
-    /// Closes the kept connection before the server is stopped or started.
-    pub(crate) fn close_connections(&self) {
-        let kept = self.0.heartbeat.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if kept.is_some() {
-            tracing::info!("closed patroni connections to postgres");
-        }
-    }
-
-    /// The kept connection, or a new one.
-    pub(crate) async fn heartbeat(&self, pid: i32) -> Result<Client, PgError> {
-        if let Some(client) = self.take_heartbeat(pid) {
-            return Ok(client);
-        }
-        tracing::info!("establishing a new patroni heartbeat connection to postgres");
-        self.connect_locally("heartbeat", crate::connect::StatementTimeout::Short).await
+    pub(crate) fn running_postmaster(&self) -> Result<Arc<Postmaster>, PgError> {
+        self.postmaster().ok_or_else(|| PgError::Misconfigured("PostgreSQL is not running".to_owned()))
     }
 
     /// The postgresql.conf that the server is started with.

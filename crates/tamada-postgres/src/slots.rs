@@ -52,14 +52,14 @@ impl Postgres {
             return Ok(false);
         }
         let Some(postmaster) = self.postmaster() else { return Ok(false) };
-        let mut client = self.heartbeat(postmaster.pid).await?;
-        let existing = monitor::slots(&mut client).await?;
+        let mut turn = self.heartbeat(postmaster.pid).await?;
+        let existing = monitor::slots(&mut turn.client).await?;
         self.shared().slots = None;
         let mut created = false;
         for action in plan_actions(plan, &existing) {
-            created |= self.perform(&mut client, action, &plan.place).await?;
+            created |= self.perform(&mut turn.client, action, &plan.place).await?;
         }
-        self.keep_heartbeat(postmaster.pid, client);
+        turn.keep();
         Ok(created)
     }
 

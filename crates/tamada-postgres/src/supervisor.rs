@@ -14,7 +14,6 @@ use tokio::sync::{OwnedMutexGuard, watch};
 
 use crate::address::Addresses;
 use crate::callbacks::{Callback, Callbacks};
-use crate::client::Client;
 use crate::configure::converge::Schedule;
 use crate::configure::last_good::LastGood;
 use crate::configure::parameters::role_class;
@@ -52,11 +51,7 @@ pub(crate) struct Inner {
     pub manifest_source: std::sync::OnceLock<crate::ManifestSource>,
     /// The running postmaster, if one is known.
     pub postmaster: watch::Sender<Option<Arc<Postmaster>>>,
-    /// The kept connection of the monitoring query, with the pid of its postmaster. `None` while it is in use or
-    /// broken.
-    pub heartbeat: Mutex<Option<(i32, Client)>>,
-    /// Held during the monitoring query, so that a health check and the HA cycle take turns on the kept connection.
-    pub monitoring: tokio::sync::Mutex<()>,
+    pub heartbeat: crate::heartbeat::Heartbeat,
     /// Held while pgBackRest lists only the backups, which any REST client may ask for.
     pub listing_backups: tokio::sync::Mutex<()>,
     /// Held while pgBackRest reads the WAL archive too.
@@ -152,6 +147,8 @@ pub(crate) struct SharedState {
     pub last_scan: Option<(i32, crate::probe::Scan)>,
     /// The last output of pg_controldata; refreshed by every probe while no postmaster runs.
     pub control: Option<Control>,
+    /// The major version of the programs and the content of `pg_control` that gave this output.
+    pub control_input: Option<(PgMajor, Vec<u8>)>,
     /// From `IDENTIFY_SYSTEM`; cleared when the postmaster changes. `standby_timeline` explains the risk of a stale
     /// value.
     pub timeline: Option<Timeline>,
@@ -275,6 +272,7 @@ impl Postgres {
             system_id: None,
             last_scan: None,
             control: None,
+            control_input: None,
             timeline: None,
             fingerprint: None,
             history: None,
@@ -315,8 +313,7 @@ impl Postgres {
             kept_wal: Default::default(),
             manifest_source: Default::default(),
             postmaster: watch::Sender::new(None),
-            heartbeat: Mutex::new(None),
-            monitoring: tokio::sync::Mutex::new(()),
+            heartbeat: Default::default(),
             listing_backups: tokio::sync::Mutex::new(()),
             reading_archive: tokio::sync::Mutex::new(()),
             verifying: tokio::sync::Mutex::new(()),

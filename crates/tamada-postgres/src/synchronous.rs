@@ -9,7 +9,6 @@ use std::time::Duration;
 use tamada_model::{Cluster, Live, MemberName, PendingNames, SyncNames};
 use tamada_net::clock::{Deadline, mono};
 
-use crate::client::Client;
 use crate::configure::files;
 use crate::configure::parameters::{SYNC_NAMES, manages_sync_names};
 use crate::connect::StatementTimeout;
@@ -21,10 +20,11 @@ use crate::{PgError, Postgres};
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The setting, whether the server is in recovery, and whether a walsender has become synchronous.
+/// The setting, whether the server is in recovery, whether a walsender has become synchronous, and the version.
 const SYNC_STATE: &str = "\
 SELECT current_setting('synchronous_standby_names'), pg_is_in_recovery(),
-       EXISTS (SELECT FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum'))";
+       EXISTS (SELECT FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')),
+       current_setting('server_version_num')";
 /// How long to wait for a walsender to become synchronous. None may be connected.
 const WALSENDER_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -56,16 +56,16 @@ impl Postgres {
             }
         }
         let (deadline, walsender_deadline) = (Deadline::after(APPLY_TIMEOUT), Deadline::after(WALSENDER_TIMEOUT));
-        let mut client = self.connect_locally("heartbeat", StatementTimeout::Short).await?;
         loop {
-            let row = client.query_row(SYNC_STATE).await?;
+            let row = self.heartbeat_row(SYNC_STATE).await?;
             let active = row.text(0);
             let is_async = text.is_empty() || row.boolean(1);
             if active == text && (is_async || row.boolean(2) || walsender_deadline.has_passed()) {
                 if !is_async {
-                    release_waiters(&mut client).await?;
+                    self.heartbeat_row(RELEASE_WAITERS).await?;
                 }
-                return if text.is_empty() { Ok(()) } else { self.hurry_checkpointer(&mut client).await };
+                let shows_checkpointer = row.number::<u32>(3) >= Some(140_003);
+                return if text.is_empty() || shows_checkpointer { Ok(()) } else { self.hurry_checkpointer().await };
             }
             if deadline.has_passed() {
                 let why = format!(
@@ -83,13 +83,10 @@ impl Postgres {
     /// In those versions a checkpointer that sleeps between writes shows no wait event, so the agent cannot see whether
     /// it has reloaded. A promotion that waits for synchronous replication to take effect would stall for the minutes
     /// of a spread checkpoint.
-    async fn hurry_checkpointer(&self, client: &mut Client) -> Result<(), PgError> {
-        if client.version.number() >= 140_003 {
-            return Ok(());
-        }
+    async fn hurry_checkpointer(&self) -> Result<(), PgError> {
         let is_idle =
             "SELECT wait_event = 'CheckpointerMain' FROM pg_stat_activity WHERE backend_type = 'checkpointer'";
-        if !client.query_row(is_idle).await?.boolean(0) {
+        if !self.heartbeat_row(is_idle).await?.boolean(0) {
             let mut session = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
             // The task ends with the checkpoint; its result is not needed.
             tokio::spawn(async move { session.query("CHECKPOINT").await });
@@ -180,11 +177,8 @@ impl Postgres {
 ///
 /// A walsender releases waiting commits only when its standby reports progress, and one that already has everything
 /// reports none. The record is a row lock, which logical decoding ignores, and its own commit does not wait.
-async fn release_waiters(client: &mut Client) -> Result<(), PgError> {
-    let write_something = "BEGIN READ WRITE; SET LOCAL synchronous_commit TO local; \
-                           SELECT FROM pg_database WHERE datname = current_database() FOR KEY SHARE; COMMIT";
-    client.query(write_something).await.map(drop)
-}
+const RELEASE_WAITERS: &str = "BEGIN READ WRITE; SET LOCAL synchronous_commit TO local; \
+     SELECT FROM pg_database WHERE datname = current_database() FOR KEY SHARE; COMMIT";
 
 /// Never resolves for an empty list.
 async fn any_exit(watched: &[Arc<ProcessHandle>]) {

@@ -30,6 +30,11 @@ fn timeline_of(segment: &str) -> Option<Timeline> {
     Timeline::new(u32::from_str_radix(&segment[..8], 16).ok()?)
 }
 
+/// The latest timeline of which `pg_wal` has a segment; `None` if it cannot be read.
+pub(crate) fn newest_timeline(data_dir: &Path) -> Option<Timeline> {
+    timeline_of(segments(data_dir).ok()?.last()?)
+}
+
 /// Whether `pg_wal` has a segment of that timeline.
 pub(crate) fn has_timeline(timeline: Timeline, data_dir: &Path) -> io::Result<bool> {
     Ok(segments(data_dir)?.iter().any(|name| timeline_of(name) == Some(timeline)))

@@ -243,14 +243,7 @@ impl Executor {
         }
         let postgres = self.postgres.clone();
         match command {
-            Command::Repoint { upstream, role } => self.change_recovery(async move {
-                if let Err(error) = postgres.change_upstream_by_reload(&upstream, role).await {
-                    tracing::error!(
-                        "could not configure PostgreSQL to follow its new upstream: {}",
-                        error.with_causes()
-                    );
-                }
-            }),
+            Command::Repoint { upstream, role } => self.repoint(upstream, role),
             Command::SetRole(role) => {
                 postgres.switch_role(role);
                 self.spawn(async { Event::CommandDone });
@@ -281,6 +274,20 @@ impl Executor {
                 self.spawn(async { Event::CommandDone });
             }
         }
+    }
+
+    /// The end of a detachment starts an HA cycle, because a new primary's first commit may wait for this standby.
+    fn repoint(&self, upstream: Upstream, role: Role) {
+        let (postgres, events) = (self.postgres.clone(), self.events.clone());
+        let is_awaited = upstream == Upstream::None && postgres.has_upstream() && self.cluster.sync.is_some();
+        self.change_recovery(async move {
+            if let Err(error) = postgres.change_upstream_by_reload(&upstream, role).await {
+                tracing::error!("could not configure PostgreSQL to follow its new upstream: {}", error.with_causes());
+            } else if is_awaited && postgres.await_no_upstream().await {
+                // The receiver is gone only when the process is about to end.
+                let _ = events.send(Event::Wake).await;
+            }
+        });
     }
 
     /// On an overloaded or stalled host, a command can take so long that a waiting HA cycle would miss the renewal of

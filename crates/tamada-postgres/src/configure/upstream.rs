@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use tamada_model::{ConfiguredUpstream, PgMajor, RecoveryMatch, Role, Upstream, WalReceiver, units};
 
 use super::pending::Step;
 use super::recovery::{self, Recovery};
 use crate::callbacks::Callback;
+use crate::client::Row;
 use crate::connect::StatementTimeout;
 use crate::dsn::{DEFAULTS, Dsn};
 use crate::supervisor::conf_path;
@@ -57,6 +58,16 @@ const DELAY: &str = "recovery_min_apply_delay";
 
 /// Never compared.
 const IGNORED: [&str; 2] = ["recovery_target_inclusive", "recovery_target_action"];
+
+const RECOVERY_SETTINGS: &str = "SELECT name, setting, context, sourcefile, source FROM pg_settings \
+     WHERE name LIKE 'recovery\\_target%' OR name IN ('archive_cleanup_command', 'primary_conninfo', \
+     'primary_slot_name', 'promote_trigger_file', 'recovery_end_command', 'recovery_min_apply_delay', \
+     'restore_command')";
+
+const HAS_UPSTREAM: &str = "SELECT current_setting('primary_conninfo') <> '' OR EXISTS (TABLE pg_stat_wal_receiver)";
+const DETACH_POLL_INTERVAL: Duration = Duration::from_millis(3);
+/// The next HA cycle is due after this time anyway.
+const DETACH_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Postgres {
     /// The recovery configuration for `upstream`. An invalid delay would stop the server at start, so the previous one
@@ -180,14 +191,19 @@ impl Postgres {
         Some(active_settings)
     }
 
+    /// The heartbeat's session may not have received the last reload yet, so a difference from the written parameters
+    /// is confirmed on a new connection.
     pub(crate) async fn query_active_settings(&self) -> Result<ActiveSettings, PgError> {
+        let (shown, major) = (self.settings_in(&self.heartbeat_rows(RECOVERY_SETTINGS).await?), self.major());
+        if compare(&self.shared().recovery, &shown, None, major) == RecoveryMatch::Same {
+            return Ok(shown);
+        }
         let mut client = self.connect_locally("heartbeat", StatementTimeout::Short).await?;
-        let sql = "SELECT name, setting, context, sourcefile, source FROM pg_settings \
-                   WHERE name LIKE 'recovery\\_target%' OR name IN ('archive_cleanup_command', 'primary_conninfo', \
-                   'primary_slot_name', 'promote_trigger_file', 'recovery_end_command', 'recovery_min_apply_delay', \
-                   'restore_command')";
-        let rows = client.query(sql).await?.into_iter().next().unwrap_or_default();
-        let active_settings = |row: &crate::client::Row| {
+        Ok(self.settings_in(&client.query(RECOVERY_SETTINGS).await?.concat()))
+    }
+
+    fn settings_in(&self, rows: &[Row]) -> ActiveSettings {
+        let active_settings = |row: &Row| {
             let from_other_file = row.get(3).is_some_and(|file| {
                 let name = Path::new(file).file_name().unwrap_or_default();
                 let conf = conf_path(&self.config());
@@ -197,7 +213,18 @@ impl Postgres {
             let from_command_line = row.get(4) == Some("command line");
             (row.text(0), ActiveSetting { value: row.text(1), needs_restart, from_other_file, from_command_line })
         };
-        Ok(rows.iter().map(active_settings).collect())
+        rows.iter().map(active_settings).collect()
+    }
+
+    /// Returns whether the server has no upstream and no WAL receiver, after waiting briefly for that.
+    pub async fn await_no_upstream(&self) -> bool {
+        let detached = async {
+            while self.heartbeat_row(HAS_UPSTREAM).await.ok()?.boolean(0) {
+                tokio::time::sleep(DETACH_POLL_INTERVAL).await;
+            }
+            Some(())
+        };
+        tokio::time::timeout(DETACH_TIMEOUT, detached).await.ok().flatten().is_some()
     }
 
     /// Rewrites the recovery configuration and reloads the server.

@@ -46,6 +46,9 @@ pub(crate) async fn shutdown_position(postgres: &Postgres, control: &Control) ->
 
 /// With archiving PostgreSQL switches to a new segment just before the shutdown checkpoint.
 async fn preceding_segment_switch(postgres: &Postgres, timeline: Timeline, checkpoint: Lsn) -> Option<Lsn> {
+    if postgres.segment_size().is_some_and(|size| checkpoint.bytes() % size != SEGMENT_HEADER) {
+        return None;
+    }
     let record = record(postgres, timeline, checkpoint).await?;
     let description = record.description.to_lowercase();
     if record.manager != "XLOG" || !description.starts_with("checkpoint") || !description.ends_with("shutdown") {

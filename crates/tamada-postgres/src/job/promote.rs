@@ -8,8 +8,8 @@ use tamada_net::clock::Deadline;
 
 use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
-use crate::client::Row;
 use crate::inspect::local_wal;
+use crate::inspect::monitor::is_conflict;
 use crate::process::{child, table};
 use crate::shell_words;
 use crate::tools::Tool;
@@ -90,9 +90,9 @@ impl Postgres {
     /// Waits for recovery to end. Until then the role is `promoted`.
     async fn await_primary(&self, wait: Duration) -> JobEnd {
         let deadline = Deadline::after(wait);
-        let mut next_wake = Deadline::after(WAKE_INTERVAL);
+        let mut next_wake = Deadline::after(POLL_INTERVAL);
         loop {
-            let replay = self.replay_status().await;
+            let replay = self.heartbeat_row(REPLAY_STATUS).await.ok();
             if replay.as_ref().is_some_and(|row| row.get(0) == Some("f")) {
                 self.end_recovery_watch();
                 self.terminate_diverged_walsenders().await;
@@ -105,6 +105,9 @@ impl Postgres {
             }
             if next_wake.has_passed() {
                 let wait_event = replay.as_ref().and_then(|row| row.get(2)).map(str::to_owned);
+                if wait_event.as_deref().is_some_and(is_conflict) {
+                    self.terminate_conflicts().await;
+                }
                 // Each signal makes the process read its configuration, which would look like progress.
                 if wait_event.as_deref().map(local_wal::from_wait_event) != Some(LocalWal::Replaying) {
                     self.wake_startup().await;
@@ -124,8 +127,7 @@ impl Postgres {
     /// fork, and a reports 900 as flushed before it notices that it cannot follow. b then acknowledges commits up to
     /// 900 that no standby has.
     pub(crate) async fn switch_promotion_segment(&self) {
-        let Some(postmaster) = self.postmaster() else { return };
-        if let Err(error) = self.query_on_heartbeat(postmaster.pid, SWITCH_PROMOTION_SEGMENT).await {
+        if let Err(error) = self.heartbeat_row(SWITCH_PROMOTION_SEGMENT).await {
             tracing::warn!("cannot switch to a new WAL segment after the promotion: {}", error.with_causes());
         }
     }
@@ -137,8 +139,7 @@ impl Postgres {
     /// hangs. a is promoted, and a reload makes c synchronous. The position that c reported on the old timeline now
     /// acknowledges new commits that only a has.
     async fn terminate_diverged_walsenders(&self) {
-        let Some(postmaster) = self.postmaster() else { return };
-        if let Err(error) = self.query_on_heartbeat(postmaster.pid, TERMINATE_DIVERGED_WALSENDERS).await {
+        if let Err(error) = self.heartbeat_row(TERMINATE_DIVERGED_WALSENDERS).await {
             tracing::warn!("cannot terminate the walsenders of diverged standbys: {}", error.with_causes());
         }
     }
@@ -159,21 +160,6 @@ impl Postgres {
             // The process may have exited meanwhile, which is the goal.
             let _ = kill_process(pid, Signal::HUP);
         }
-    }
-
-    /// The row of [`REPLAY_STATUS`]; `None` if the server does not answer.
-    async fn replay_status(&self) -> Option<Row> {
-        self.query_on_heartbeat(self.postmaster()?.pid, REPLAY_STATUS).await.ok()
-    }
-
-    pub(super) async fn query_on_heartbeat(&self, pid: i32, sql: &str) -> Result<Row, PgError> {
-        let result = async {
-            let mut client = self.heartbeat(pid).await?;
-            let row = client.query_row(sql).await?;
-            self.keep_heartbeat(pid, client);
-            Ok(row)
-        };
-        tokio::time::timeout(QUERY_TIMEOUT, result).await.unwrap_or(Err(PgError::TimedOut(QUERY_TIMEOUT)))
     }
 }
 
@@ -199,6 +185,5 @@ const TERMINATE_DIVERGED_WALSENDERS: &str = "SELECT count(pg_catalog.pg_terminat
 /// pg_ctl writes a file and sends a signal.
 const PG_CTL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// An unhindered promotion takes about 20 ms.
 const WAKE_INTERVAL: Duration = Duration::from_millis(60);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);

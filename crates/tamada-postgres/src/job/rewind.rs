@@ -184,7 +184,7 @@ impl Postgres {
     }
 
     pub(super) async fn history_of(&self, source: &Upstream) -> Result<Lineage, String> {
-        let leader = self.leader_position(source, Timeline::FIRST).await.map_err(|error| error.with_causes())?;
+        let (leader, _) = self.leader_position(source, Timeline::FIRST).await.map_err(|error| error.with_causes())?;
         leader.history.ok_or_else(|| "its timeline history could not be read".to_owned())
     }
 

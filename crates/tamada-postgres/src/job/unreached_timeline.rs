@@ -71,8 +71,7 @@ impl Postgres {
 
     /// A promotion also replays what the archive has, so an operator's `restore_command` must have found nothing.
     async fn may_change_target(&self) -> Result<bool, Undecided> {
-        let Some(postmaster) = self.postmaster() else { return Ok(false) };
-        let row = self.query_on_heartbeat(postmaster.pid, RECOVERY).await?;
+        let row = self.heartbeat_row(RECOVERY).await?;
         let (follows_latest, command, has_tried_archive) = (row.boolean(0), row.text(1), row.boolean(2));
         let archive_may_have_wal = !(command.is_empty() || missing_wal::is_implied(&command) || has_tried_archive);
         if follows_latest && archive_may_have_wal { Err(Undecided::Archive) } else { Ok(follows_latest) }

@@ -12,7 +12,6 @@ use tamada_net::clock::mono;
 use super::{SAMPLE_INTERVAL, Watch, lock, with_programs};
 use crate::Postgres;
 use crate::configure::parameters::Parameters;
-use crate::connect::StatementTimeout;
 use crate::inspect::monitor::is_conflict;
 use crate::inspect::startup_process::SLOW_COMMAND;
 use crate::process::activity::{Activity, Work};
@@ -23,7 +22,7 @@ const ARCHIVE_SUSPENSION: Duration = Duration::from_secs(60);
 const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Terminates the sessions that hold the lock which the startup process wants or, since PostgreSQL does not say which
-/// snapshot or buffer pin is in the way, all that have been in a transaction for a second.
+/// snapshot or buffer pin is in the way, all that have a snapshot or have been in a transaction for a second.
 ///
 /// `pg_blocking_pids` finds nothing for the startup process, which is not a backend.
 const TERMINATE_CONFLICTS: &str = "\
@@ -36,7 +35,7 @@ SELECT count(pg_catalog.pg_terminate_backend(session.pid))
                    FROM pg_catalog.pg_locks AS wanted JOIN pg_catalog.pg_locks AS held USING (database, relation)
                   WHERE wanted.pid = startup.pid AND NOT wanted.granted AND held.granted)
             WHEN startup.wait_event ~ '^(RecoveryConflict|BufferPin)'
-            THEN coalesce(session.xact_start < pg_catalog.now() - interval '1 s', session.backend_xmin IS NOT NULL) END";
+            THEN session.xact_start < pg_catalog.now() - interval '1 s' OR session.backend_xmin IS NOT NULL END";
 
 pub(super) struct RecoveryProgress {
     watch: Watch,
@@ -69,7 +68,7 @@ impl Postgres {
         self.begin_recovery_watch(step);
     }
 
-    pub(crate) fn has_upstream(&self) -> bool {
+    pub fn has_upstream(&self) -> bool {
         self.shared().recovery.contains_key("primary_conninfo")
     }
 
@@ -198,11 +197,9 @@ impl Postgres {
         !shared.reload.paused && shared.custom_bootstrap.is_none() && !postmaster.title.contains(" --restore_command=")
     }
 
-    async fn terminate_conflicts(&self) {
-        let terminated = async {
-            self.connect_locally("heartbeat", StatementTimeout::Short).await?.query_row(TERMINATE_CONFLICTS).await
-        };
-        match terminated.await {
+    pub(crate) async fn terminate_conflicts(&self) {
+        match self.heartbeat_row(TERMINATE_CONFLICTS).await {
+            Ok(row) if row.get(0) == Some("0") => {}
             Ok(row) => tracing::info!("sessions terminated for the promotion: {}", row.text(0)),
             Err(error) => tracing::warn!("cannot terminate the sessions that block replay: {}", error.with_causes()),
         }

@@ -38,8 +38,10 @@ async fn frozen_side_is_reported_as_unreadable() {
         }
     }
     a.signal(libc::SIGCONT);
+    let agent = b.restarted_agent().await;
     b.signal(libc::SIGSTOP);
-    let ours = divergence(&b, &a).await;
+    // This agent does not know the timeline yet, and so needs a new connection.
+    let ours = agent.divergence(&a.upstream(), TIMEOUT).await;
     assert!(matches!(ours, Divergence::ReadError(ReadError::Local(_))), "{ours:?}");
     b.signal(libc::SIGCONT);
 }
