@@ -9,6 +9,7 @@ pub mod error_chain;
 pub mod file;
 pub mod http;
 pub mod resolver;
+pub mod silence;
 pub mod tls;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
