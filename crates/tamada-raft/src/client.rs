@@ -167,6 +167,12 @@ impl Client {
         Self(Backend::Remote(RemoteClient::new(book, Discovery::On, security)))
     }
 
+    /// Moves requests and watches away from the voter on a silent host, which has these names and addresses.
+    pub fn leave_host(&self, names: &[String]) {
+        let (Backend::Local(_, remote) | Backend::Remote(remote)) = &self.0;
+        remote.leave_host(names);
+    }
+
     /// Executes a transaction at most once.
     pub async fn submit(&self, txn: Txn, timeout: Duration) -> Submitted {
         self.write(Command::Txn(txn), timeout).await

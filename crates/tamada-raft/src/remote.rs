@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tamada_net::address::{split, unbracket};
 use tokio::sync::mpsc;
 
 use crate::address_book::AddressBook;
@@ -116,6 +117,15 @@ impl RemoteClient {
             }
         }
         Ok(response)
+    }
+
+    pub fn leave_host(&self, names: &[String]) {
+        for address in self.0.book.addresses() {
+            if names.iter().any(|name| name == unbracket(split(&address).0)) {
+                self.skip(&address);
+                self.0.peers.at(&address).peer().disconnect();
+            }
+        }
     }
 
     /// This voter is down, frozen or partitioned from the others, so the next one is tried first.

@@ -23,7 +23,7 @@ use crate::consensus::LEADER_OVERDUE;
 use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope};
 use crate::transport::CallError;
 
-/// How long a replaced leader may still answer a request that it has received.
+/// How long a replaced leader may still answer a write that it has received.
 const FORMER_LEADER_GRACE: Duration = Duration::from_millis(200);
 const LEADER_CHANGED: &str = "the Raft leader changed before it responded";
 /// Succeeds only through a leader that a majority confirms, and changes nothing.
@@ -185,7 +185,7 @@ impl Node {
                 Err(CallError::Refused(reason)) => return Err(Failure::Store(StoreError::Refused(reason))),
                 Err(CallError::NotSent(reason) | CallError::Lost(reason)) => reason,
             },
-            () = self.leader_replaced(leader) => LEADER_CHANGED.to_owned(),
+            () = self.leader_replaced(leader, sent) => LEADER_CHANGED.to_owned(),
         };
         Err(sent.failure(lost))
     }
@@ -200,7 +200,7 @@ impl Node {
             return Err(Failure::NotLeader);
         }
         let cannot_answer = async {
-            self.leader_replaced(&Leader::Me).await;
+            self.leader_replaced(&Leader::Me, sent).await;
             while self.is_member() && !self.ticker.waits_for_disk() {
                 sleep(RETRY_INTERVAL).await;
             }
@@ -242,8 +242,15 @@ impl Node {
         }
     }
 
-    async fn leader_replaced(&self, leader: &Leader) {
+    /// A request that can be repeated does not wait for the former leader, and none waits for a silent one.
+    async fn leader_replaced(&self, leader: &Leader, sent: &Sent) {
         self.leader_changed(leader).await;
-        sleep(FORMER_LEADER_GRACE).await;
+        let silent_for = match leader {
+            Leader::Other { address, .. } => self.peers.at(address).peer().silent_for(),
+            Leader::Me | Leader::Unknown => Duration::ZERO,
+        };
+        if sent.get() && silent_for < LEADER_OVERDUE {
+            sleep(FORMER_LEADER_GRACE.min(LEADER_OVERDUE - silent_for)).await;
+        }
     }
 }

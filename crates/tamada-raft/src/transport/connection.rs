@@ -106,6 +106,12 @@ impl Connection {
         Arc::new(Self { peer, shared, driver })
     }
 
+    /// Fails all pending requests and streams.
+    pub fn close(&self) {
+        self.shared.end(ABANDONED.to_owned());
+        self.driver.abort();
+    }
+
     pub fn has_ended(&self) -> bool {
         self.shared.lock().ended.is_some() || self.driver.is_finished()
     }

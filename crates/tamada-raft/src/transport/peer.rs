@@ -68,6 +68,13 @@ impl Peer {
         self.connection(Deadline::after(timeout)).await.map(drop)
     }
 
+    /// Fails all pending requests and streams. The next request connects again.
+    pub fn disconnect(&self) {
+        if let State::Up(connection) = &*self.0.lock() {
+            connection.close();
+        }
+    }
+
     /// How long the peer has left a request, or the attempts to connect, without any response. This shows a broken link
     /// well before the connection is given up. Without a connection, it starts an attempt.
     pub fn silent_for(&self) -> Duration {
