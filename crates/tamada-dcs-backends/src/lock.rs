@@ -6,7 +6,7 @@ use tamada_dcs::kv::{Intent, KvBackend};
 use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_dcs_lock::txn::{LeaseId, version};
-use tamada_dcs_lock::{Access, Holder, LockOutcome, Next, Operation, Response};
+use tamada_dcs_lock::{Access, Holder, LockOutcome, Next, Operation, Response, Updates};
 use tamada_model::KeyVersion;
 use tamada_net::clock::Deadline;
 use tracing::warn;
@@ -33,8 +33,12 @@ pub trait LockTransport: KvBackend + Sized {
     ) -> impl Future<Output = Result<Response, SendError>> + Send;
 }
 
+pub fn updates(pending: &PendingWrites) -> Updates {
+    pending.values().map(|(key, value)| (key, value.into())).collect()
+}
+
 pub fn begin(intent: Intent, pending: &PendingWrites) -> Operation {
-    let updates = pending.values().map(|(key, value)| (key, value.into())).collect();
+    let updates = updates(pending);
     match intent {
         Intent::Acquire => Operation::acquire(updates),
         Intent::Renew => Operation::renew(updates),

@@ -17,6 +17,7 @@
 //! |---|---|
 //! | acquire | It creates only a free lock. It is refused if its lease has ended; see [`lease`]. |
 //! | take, re-create | In addition, it overwrites only the revision of the key that was read. |
+//! | take over | In addition, `sync`, `config`, `pitr` and `upgrade` must be unchanged. |
 //! | renew | It extends a live lease. It writes `/status` only while this member holds the lock under that lease, and may restore an older value until the next renewal. |
 //! | release | It deletes only the revision of the key that was read. A member never relies on that revision again. |
 

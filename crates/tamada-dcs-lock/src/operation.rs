@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
-use tamada_model::{MemberName, ShutdownPosition};
-use tamada_wire::keys::{LEADER, RENEWAL, STATUS, member_key, parse_status, status_json};
+use tamada_model::{MemberName, ShutdownPosition, Takeover};
+use tamada_wire::keys::{
+    CONFIG, LEADER, PITR, RENEWAL, STATUS, SYNC, UPGRADE, member_key, parse_status, status_json, sync_json,
+};
 
-use crate::txn::{Compare, Found, Key, LeaseId, Op, Reply, Revision, Txn, is_absent};
+use crate::txn::{Compare, Found, Key, LeaseId, Op, Reply, Revision, Txn, is_absent, revision};
 
 /// The limit on attempts when the key keeps changing between the read and the write.
 const MAX_ATTEMPTS: u32 = 5;
@@ -66,6 +68,12 @@ enum Step {
         overwrite: Overwrite,
         updates: Updates,
         attempts_left: u32,
+    },
+    /// Replaces another member's lock and `sync`, if all comparisons hold.
+    TakeOver {
+        when: Vec<Compare>,
+        sync: Arc<str>,
+        updates: Updates,
     },
     ReadForRelease(Option<ShutdownPosition>, Updates),
     /// `lock` is the revision of this member's lock, or `None` if the lock was free.
@@ -144,6 +152,18 @@ impl Operation {
         Self::rewrite(None, Overwrite::Any, updates, MAX_ATTEMPTS)
     }
 
+    pub fn take_over(takeover: &Takeover, updates: Updates) -> Self {
+        let versions = [
+            (LEADER, Some(&takeover.leader.version)),
+            (SYNC, Some(&takeover.sync_version)),
+            (CONFIG, Some(&takeover.config_version)),
+            (PITR, takeover.pitr_version.as_ref()),
+            (UPGRADE, takeover.upgrade_version.as_ref()),
+        ];
+        let when = versions.map(|(key, version)| Compare::ModifiedAt(Key::Known(key), version.map_or(0, revision)));
+        Self(Step::TakeOver { when: when.into(), sync: sync_json(&takeover.sync).into(), updates })
+    }
+
     /// `renewal` is the record of the release. It is written only if this member's lock is deleted.
     pub fn release(last: Option<ShutdownPosition>, renewal: Arc<str>) -> Self {
         Self(Step::ReadForRelease(last, vec![(RENEWAL, renewal)]))
@@ -168,7 +188,7 @@ impl Operation {
     pub fn access(&self) -> Access {
         match &self.0 {
             Step::Confirm(_) => Access::ConfirmLock,
-            Step::Create(_) | Step::Rewrite { .. } => Access::WriteLock,
+            Step::Create(_) | Step::Rewrite { .. } | Step::TakeOver { .. } => Access::WriteLock,
             Step::ReadForRelease(..) => Access::Read,
             Step::Release { .. } => Access::Write,
         }
@@ -180,6 +200,7 @@ impl Operation {
             Step::Create(_) => "acquire",
             Step::Confirm(_) => "renew",
             Step::Rewrite { .. } => "rewrite the lock",
+            Step::TakeOver { .. } => "take over",
             Step::ReadForRelease(..) => "read before a release",
             Step::Release { .. } => "release",
         }
@@ -208,6 +229,11 @@ impl Operation {
                 then: renew_then(updates, write_lock()),
                 otherwise: vec![Op::Get(LOCK)],
             },
+            Step::TakeOver { when, sync, updates } => Txn {
+                when: when.clone(),
+                then: renew_then(&[&updates[..], &[(SYNC, sync.clone())]].concat(), write_lock()),
+                otherwise: vec![Op::Get(LOCK)],
+            },
             Step::ReadForRelease(None, _) => Txn::unconditional([Op::Get(LOCK)]),
             Step::ReadForRelease(Some(_), _) => Txn::unconditional([Op::Get(LOCK), Op::Get(Key::Known(STATUS))]),
             Step::Release { lock, status, updates, .. } => release_txn(holder, *lock, status.as_ref(), updates),
@@ -220,9 +246,14 @@ impl Operation {
         let names_another = found.is_some_and(|lock| !holder.is_named_in(lock));
         let rewrite_own = |updates| Next::Send(Self::rewrite(found, Overwrite::OwnOrFree, updates, MAX_ATTEMPTS));
         match (&self.0, held) {
-            (Step::Create(_) | Step::Rewrite { .. }, _) if response.reply.succeeded => done(response.revision),
+            (Step::Create(_) | Step::Rewrite { .. } | Step::TakeOver { .. }, _) if response.reply.succeeded => {
+                done(response.revision)
+            }
             // An earlier request has succeeded. This one extends the lease, so its record must be written too.
-            (Step::Create(updates), Some(_)) => Next::Send(Self::renew(updates.clone())),
+            (Step::Create(updates) | Step::TakeOver { updates, .. }, Some(_)) => {
+                Next::Send(Self::renew(updates.clone()))
+            }
+            (Step::TakeOver { .. }, None) => Next::End(LockOutcome::Conflict),
             (Step::Confirm(_), Some(revision)) => done(revision),
             (Step::Create(updates), None) => match found {
                 Some(lock) if !names_another && lock.lease == response.lease => rewrite_own(updates.clone()),

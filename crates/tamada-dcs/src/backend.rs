@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{DcsConfig, KeyVersion, Member, ShutdownPosition};
+use tamada_model::{DcsConfig, KeyVersion, Member, ShutdownPosition, Takeover};
 use tamada_net::clock::Deadline;
 use tamada_wire::keys::Entry;
 
@@ -110,6 +110,14 @@ pub trait LockOps {
         pending: &mut PendingWrites,
         deadline: Deadline,
     ) -> impl Future<Output = LockResult> + Send;
+    fn take_over(
+        &self,
+        _takeover: &Takeover,
+        _pending: &mut PendingWrites,
+        _deadline: Deadline,
+    ) -> impl Future<Output = LockResult> + Send {
+        std::future::ready(crate::port::no_takeover())
+    }
     /// Writes `renewal` to the key of that name if it deletes this member's lock, and no later than that.
     fn release(
         &self,
@@ -136,6 +144,8 @@ pub trait KvBackend: KeyOps + MemberOps + LockOps + WatchOps + Send + Sync + 'st
     fn granted_ttl(&self) -> Option<Duration> {
         None
     }
+    /// See [`Dcs::leave_host`](crate::Dcs::leave_host).
+    fn leave_host(&self, _names: &[String]) {}
     /// See [`Dcs::reconfigure`](crate::Dcs::reconfigure).
     fn reconfigure(&self, _config: &DcsConfig) {}
 }

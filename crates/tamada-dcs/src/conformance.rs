@@ -15,6 +15,7 @@ mod names;
 mod notify;
 mod proxy;
 mod server;
+mod takeover;
 mod vanish;
 
 use std::sync::Arc;
@@ -150,6 +151,10 @@ fn has_versions_per_key(guarantees: &Guarantees) -> bool {
     guarantees.versions_per_key
 }
 
+fn takes_over(guarantees: &Guarantees) -> bool {
+    guarantees.takeover
+}
+
 pub const CHECKS: &[Check] = checks! {
     lock:
         only_one_acquires
@@ -171,6 +176,12 @@ pub const CHECKS: &[Check] = checks! {
         status_is_written_again_after_reacquiring
         a_new_ttl_holds_from_the_next_renewal
         a_lock_survives_the_loss_of_its_session [has_sessions];
+    takeover:
+        after_a_takeover_the_former_leader_changes_nothing [takes_over]
+        a_takeover_outlasts_the_former_leaders_session [takes_over]
+        a_takeover_needs_every_key_unchanged [takes_over]
+        of_takeovers_and_a_cancellation_only_one_wins [takes_over]
+        a_repeated_takeover_keeps_a_later_sync [takes_over];
     vanish:
         a_deleted_lock_is_not_taken_during_its_lease
         the_lock_of_an_ended_session_is_not_taken_during_its_lease [has_sessions]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tamada_model::{
     AgentId, Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, LostLock, Member,
-    Operation, ShutdownPosition, Status, SyncState, SystemId, Versioned,
+    Operation, ShutdownPosition, Status, SyncState, SystemId, Takeover, Versioned,
 };
 use tamada_net::clock::{Deadline, mono};
 use tamada_net::locked;
@@ -161,6 +161,10 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
         self.claim("take_leader", Claim::Take, timeout)
     }
 
+    fn take_over(&self, takeover: Takeover, timeout: Duration) -> BoxFuture<'_, LockResult> {
+        self.claim("take_over", Claim::TakeOver(takeover), timeout)
+    }
+
     fn dismiss_lost_lock(&self, lost: &LostLock) {
         self.lock.known().dismiss(lost, mono());
     }
@@ -309,6 +313,10 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
 
     fn granted_ttl(&self) -> Option<Duration> {
         self.backend.granted_ttl()
+    }
+
+    fn leave_host(&self, names: &[String]) {
+        self.backend.leave_host(names);
     }
 
     fn reconfigure(&self, config: &DcsConfig) {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tamada_dcs_lock::known::{KnownLock, Reading, Recovery, Reset};
-use tamada_model::{Cluster, MemberName, Mono, ShutdownPosition};
+use tamada_model::{Cluster, MemberName, Mono, ShutdownPosition, Takeover};
 use tamada_net::clock::{Deadline, mono};
 use tamada_net::locked;
 use tamada_wire::keys::{self, RENEWAL};
@@ -24,6 +24,7 @@ pub(crate) enum Claim {
     Acquire,
     Renew(Renewal),
     Take,
+    TakeOver(Takeover),
 }
 
 /// Why a read has no result.
@@ -124,7 +125,7 @@ impl SharedLock {
             };
             let is_allowed = match claim {
                 Claim::Acquire | Claim::Renew(_) => self.known().may_acquire(mono()),
-                Claim::Take => self.known().may_take(mono()),
+                Claim::Take | Claim::TakeOver(_) => self.known().may_take(mono()),
             };
             let result = match read {
                 Err(ReadError::Indeterminate(reason)) => WriteResult::Indeterminate(reason),
@@ -147,13 +148,17 @@ impl SharedLock {
     async fn write<T: KvBackend>(&self, backend: &T, claim: &Claim, reset: Reset, deadline: Deadline) -> LockResult {
         let (started, requested) = (mono(), backend.local().times().lock_ttl);
         let announced = backend.granted_ttl().map_or(requested, |granted| granted.min(requested));
-        let (intent, mut pending) = match claim {
-            Claim::Acquire => (Intent::Acquire, PendingWrites::default()),
-            Claim::Renew(renewal) => (Intent::Renew, backend.local().pending_writes(renewal)),
-            Claim::Take => (Intent::Take, PendingWrites::default()),
+        let mut pending = match claim {
+            Claim::Renew(renewal) => backend.local().pending_writes(renewal),
+            Claim::Acquire | Claim::Take | Claim::TakeOver(_) => PendingWrites::default(),
         };
         pending.set_renewal(self.next_record(Some(announced)));
-        let result = backend.lock(intent, &mut pending, deadline).await;
+        let result = match claim {
+            Claim::Acquire => backend.lock(Intent::Acquire, &mut pending, deadline).await,
+            Claim::Renew(_) => backend.lock(Intent::Renew, &mut pending, deadline).await,
+            Claim::Take => backend.lock(Intent::Take, &mut pending, deadline).await,
+            Claim::TakeOver(takeover) => backend.take_over(takeover, &mut pending, deadline).await,
+        };
         if backend.last_reset() != reset && !matches!(result, WriteResult::Failed(_)) {
             return WriteResult::Indeterminate(interrupted(T::NAME));
         }

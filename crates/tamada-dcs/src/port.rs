@@ -23,6 +23,7 @@
 //! |---|---|
 //! | acquire, and a renewal that re-creates the lock | It can get a lock that is free. It never replaces another member's. |
 //! | take | It replaces only the lock that it has seen. |
+//! | take over | It fails if any key that it compares was written since. |
 //! | renew | It can extend this member's lock, and restore an older `/status` of its own. It changes nothing of a later leader's. |
 //! | release | It deletes no lock that was acquired or renewed since, and does not overwrite a later leader's `/status`. |
 //! | with `expected_version` | It fails if the key was written since, even with the same value. |
@@ -38,7 +39,7 @@ use std::time::Duration;
 
 use tamada_model::{
     AgentId, Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, LostLock, Member,
-    Operation, ShutdownPosition, Status, SyncState, SystemId, Versioned,
+    Operation, ShutdownPosition, Status, SyncState, SystemId, Takeover, Versioned,
 };
 use tamada_net::Detail;
 
@@ -88,6 +89,10 @@ pub struct Grant {
 
 /// The outcome of acquiring, renewing or taking the leader lock.
 pub type LockResult = WriteResult<Grant>;
+
+pub(crate) fn no_takeover() -> LockResult {
+    WriteResult::Failed(DcsError::refused("this DCS does not support fast_failover"))
+}
 
 /// Why the DCS could not be used, by what the caller does about it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -170,6 +175,11 @@ pub trait Dcs: Send + Sync {
     fn renew_leader(&self, renewal: Renewal, timeout: Duration) -> BoxFuture<'_, LockResult>;
     /// Writes `/leader` whatever name it has, at the end of a bootstrap.
     fn take_leader(&self, timeout: Duration) -> BoxFuture<'_, LockResult>;
+    /// Writes `/leader` and `/sync` in one transaction, although the holder's lease runs. Also `Done` if an earlier call
+    /// has got the lock. Only the embedded store and etcd v3 can do this.
+    fn take_over(&self, _takeover: Takeover, _timeout: Duration) -> BoxFuture<'_, LockResult> {
+        Box::pin(std::future::ready(no_takeover()))
+    }
     /// Ends the wait that a read has shown, because the caller knows that taking the lock makes no second primary.
     fn dismiss_lost_lock(&self, lost: &LostLock);
     /// Writes `last` to `/status`, keeping the slots, and deletes `/leader` if this member holds it.
@@ -270,6 +280,10 @@ pub trait Dcs: Send + Sync {
     fn granted_ttl(&self) -> Option<Duration> {
         None
     }
+
+    /// A host with these names and addresses has gone silent. Requests and the watch that use a server on it move to
+    /// another server now, instead of after their timeouts.
+    fn leave_host(&self, _names: &[String]) {}
 
     /// Applies the settings of a reloaded configuration that this DCS can change without a restart.
     fn reconfigure(&self, _config: &DcsConfig) {}

@@ -71,4 +71,8 @@ impl KvBackend for Embedded {
     fn local(&self) -> &LocalState {
         &self.local
     }
+
+    fn leave_host(&self, names: &[String]) {
+        self.client.leave_host(names);
+    }
 }

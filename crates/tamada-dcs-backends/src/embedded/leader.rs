@@ -7,7 +7,7 @@ use tamada_dcs::local_state::PendingWrites;
 use tamada_dcs::{Freshness, Grant, LockResult, Reset, WriteResult};
 use tamada_dcs_lock::txn::{Op, Reply};
 use tamada_dcs_lock::{Access, Holder, Operation, Response};
-use tamada_model::ShutdownPosition;
+use tamada_model::{ShutdownPosition, Takeover};
 use tamada_net::clock::Deadline;
 use tamada_net::locked;
 use tamada_raft::Refusal;
@@ -19,11 +19,12 @@ use super::translate::found;
 use crate::lock::{self, LockTransport, SendError};
 
 impl LockOps for Embedded {
-    /// The store grants every ttl that it is asked for. That may change during the operation.
     async fn lock(&self, intent: Intent, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        let requested = self.local.times().lock_ttl;
-        let result = lock::run(self, lock::begin(intent, pending), Some(pending), deadline).await;
-        result.map(|(version, _)| Grant { version, ttl: requested.min(self.local.times().lock_ttl) })
+        self.claim(lock::begin(intent, pending), pending, deadline).await
+    }
+
+    async fn take_over(&self, takeover: &Takeover, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.claim(Operation::take_over(takeover, lock::updates(pending)), pending, deadline).await
     }
 
     async fn release(&self, last: Option<ShutdownPosition>, renewal: &str, deadline: Deadline) -> WriteResult {
@@ -64,6 +65,13 @@ impl LockTransport for Embedded {
 }
 
 impl Embedded {
+    /// The store grants every ttl that it is asked for. That may change during the operation.
+    async fn claim(&self, operation: Operation, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        let requested = self.local.times().lock_ttl;
+        let result = lock::run(self, operation, Some(pending), deadline).await;
+        result.map(|(version, _)| Grant { version, ttl: requested.min(self.local.times().lock_ttl) })
+    }
+
     /// A read needs no entry in the Raft log, as a transaction would.
     async fn read_keys(&self, gets: &[Op], deadline: Deadline) -> Result<Response, RequestError> {
         let keys = gets.iter().filter_map(|op| if let Op::Get(key) = op { Some(key) } else { None });

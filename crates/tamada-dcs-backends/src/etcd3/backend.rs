@@ -42,4 +42,8 @@ impl KvBackend for Etcd {
     fn local(&self) -> &LocalState {
         &self.local
     }
+
+    fn leave_host(&self, names: &[String]) {
+        self.client.leave_host(names);
+    }
 }

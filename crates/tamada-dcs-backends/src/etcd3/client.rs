@@ -179,6 +179,15 @@ impl Client {
         locked(&self.response_filter).last_reset()
     }
 
+    pub fn leave_host(&self, names: &[String]) {
+        locked(&self.endpoints).avoid(names);
+        let is_there =
+            |active: &ActiveConnection| active.dial.address().is_some_and(|ip| names.contains(&ip.to_string()));
+        if let Some(active) = self.usable().filter(is_there) {
+            self.abandon(&active, "its host is silent");
+        }
+    }
+
     /// Sends a linearizable request, which etcd answers only with a quorum.
     pub async fn call<C: Call>(&self, request: C, deadline: Deadline) -> Result<Response<C::Answer>, RequestError> {
         self.call_with(request, Consistency::Linearizable, deadline).await

@@ -13,7 +13,7 @@ use tamada_dcs::{Grant, LockResult, Reset, WriteResult};
 use tamada_dcs_lock::txn::{Op, Reply, Txn};
 use tamada_dcs_lock::{Access, Holder, Operation, Response};
 use tamada_etcd_proto::TxnResponse;
-use tamada_model::ShutdownPosition;
+use tamada_model::{ShutdownPosition, Takeover};
 use tamada_net::clock::Deadline;
 use tamada_net::locked;
 
@@ -29,26 +29,12 @@ use crate::lock::{self, LockTransport, SendError};
 const NO_LEASE: LeaseId = LeaseId(0);
 
 impl LockOps for Etcd {
-    /// Sends another keepalive if etcd's Raft term changed during the operation.
-    ///
-    /// A Raft leader that was frozen can acknowledge a keepalive before it learns of its successor. The successor has
-    /// not seen that keepalive, and would expire the lease earlier than this member expects.
     async fn lock(&self, intent: Intent, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
-        let term = self.client.seen().raft_term;
-        let (version, lease) = match lock::run(self, lock::begin(intent, pending), Some(pending), deadline).await.done()
-        {
-            Ok((version, lease)) => (version, LeaseId(lease.cast_signed())),
-            Err(result) => return result,
-        };
-        if self.client.seen().raft_term != term
-            && let Err(error) = self.lease.ensure(&self.client, &self.local, KeptAlive::Now, deadline).await
-        {
-            return WriteResult::Indeterminate(error.into_error().to_string());
-        }
-        match self.lease.granted_ttl(lease) {
-            Some(ttl) => WriteResult::Done(Grant { version, ttl }),
-            None => WriteResult::Indeterminate("this member's lease in etcd ended during the request".to_owned()),
-        }
+        self.claim(lock::begin(intent, pending), pending, deadline).await
+    }
+
+    async fn take_over(&self, takeover: &Takeover, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        self.claim(Operation::take_over(takeover, lock::updates(pending)), pending, deadline).await
     }
 
     async fn release(&self, last: Option<ShutdownPosition>, renewal: &str, deadline: Deadline) -> WriteResult {
@@ -84,6 +70,27 @@ impl LockTransport for Etcd {
 }
 
 impl Etcd {
+    /// Sends another keepalive if etcd's Raft term changed during the operation.
+    ///
+    /// A Raft leader that was frozen can acknowledge a keepalive before it learns of its successor. The successor has
+    /// not seen that keepalive, and would expire the lease earlier than this member expects.
+    async fn claim(&self, operation: Operation, pending: &mut PendingWrites, deadline: Deadline) -> LockResult {
+        let term = self.client.seen().raft_term;
+        let (version, lease) = match lock::run(self, operation, Some(pending), deadline).await.done() {
+            Ok((version, lease)) => (version, LeaseId(lease.cast_signed())),
+            Err(result) => return result,
+        };
+        if self.client.seen().raft_term != term
+            && let Err(error) = self.lease.ensure(&self.client, &self.local, KeptAlive::Now, deadline).await
+        {
+            return WriteResult::Indeterminate(error.into_error().to_string());
+        }
+        match self.lease.granted_ttl(lease) {
+            Some(ttl) => WriteResult::Done(Grant { version, ttl }),
+            None => WriteResult::Indeterminate("this member's lease in etcd ended during the request".to_owned()),
+        }
+    }
+
     /// Sends the keepalive and the check of the lock concurrently. If the lease was replaced meanwhile, the check is
     /// repeated for the new lease.
     ///

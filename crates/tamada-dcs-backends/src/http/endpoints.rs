@@ -5,9 +5,14 @@
 //! unreachable. An endpoint whose name has several addresses counts once for each.
 
 use std::fmt;
+use std::time::Duration;
 
 use tamada_net::address::{authority, unbracket};
+use tamada_net::clock::Deadline;
 use tamada_net::resolver::{Dial, Resolver};
+
+/// Longer than the election in which the other nodes fail requests too.
+const AVOID_FOR: Duration = Duration::from_secs(5);
 
 /// One node's client address.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,11 +52,13 @@ pub struct Endpoints {
     /// The number of voting members in the member list, once that was read.
     voters: Option<usize>,
     resolver: Resolver,
+    /// The names of a silent host, and until when the rotation skips it.
+    avoided: Option<(Vec<String>, Deadline)>,
 }
 
 impl Endpoints {
     pub fn new(configured: Vec<Endpoint>) -> Self {
-        Self { rotation: configured.clone(), configured, voters: None, resolver: Resolver::default() }
+        Self { rotation: configured.clone(), configured, voters: None, resolver: Resolver::default(), avoided: None }
     }
 
     pub fn current(&self) -> Option<&Endpoint> {
@@ -89,6 +96,20 @@ impl Endpoints {
     pub fn failed(&mut self, endpoint: &Endpoint) {
         if self.current() == Some(endpoint) {
             self.rotation.rotate_left(1);
+            self.skip_avoided();
+        }
+    }
+
+    /// Skips the host with these names for a while, unless all endpoints are on it.
+    pub fn avoid(&mut self, names: &[String]) {
+        self.avoided = Some((names.to_vec(), Deadline::after(AVOID_FOR)));
+        self.skip_avoided();
+    }
+
+    fn skip_avoided(&mut self) {
+        if let Some((names, _)) = self.avoided.as_ref().filter(|(_, until)| !until.has_passed()) {
+            let next = self.rotation.iter().position(|endpoint| !names.contains(&endpoint.host));
+            self.rotation.rotate_left(next.unwrap_or(0));
         }
     }
 
@@ -145,6 +166,17 @@ mod tests {
         assert_eq!(hosts(&endpoints), "byzax");
         endpoints.set_members(Vec::new());
         assert_eq!(hosts(&endpoints), "byzax");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_host_is_skipped_for_a_while() {
+        let mut endpoints = Endpoints::new(endpoints_of("ab"));
+        endpoints.avoid(&["a".to_owned()]);
+        endpoints.failed(&endpoints_of("b")[0]);
+        assert_eq!(hosts(&endpoints), "ba");
+        tokio::time::advance(AVOID_FOR).await;
+        endpoints.failed(&endpoints_of("b")[0]);
+        assert_eq!(hosts(&endpoints), "ab");
     }
 
     #[test]

@@ -14,6 +14,8 @@ pub struct Guarantees {
     pub atomic_release: bool,
     /// A release that arrives late does not delete a lock that the same process has acquired or renewed since.
     pub late_release_is_harmless: bool,
+    /// One transaction can replace the lock and `/sync`, as `fast_failover` needs.
+    pub takeover: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,5 +36,6 @@ impl Guarantees {
         atomic_renewal: true,
         atomic_release: true,
         late_release_is_harmless: true,
+        takeover: true,
     };
 }

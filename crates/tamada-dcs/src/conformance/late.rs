@@ -9,6 +9,7 @@ use tamada_model::{Lsn, MemberName, SyncState};
 
 use super::lock::{ended, status};
 use super::proxy::HoldingProxy;
+use super::takeover::{prepare, sync_of};
 use super::{CheckResult, LONG_TTL, Server, TIMEOUT, done, eventually, expect, expect_eq, leader, read_cluster};
 use crate::{Dcs, LockResult, Renewal, WriteResult};
 
@@ -28,10 +29,11 @@ pub enum Late {
     ReleaseAfterRenewing,
     ReleaseAfterAnotherLeader,
     Sync,
+    Takeover,
 }
 
 impl Late {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Acquire,
         Self::Take,
         Self::Recreation,
@@ -40,9 +42,13 @@ impl Late {
         Self::ReleaseAfterRenewing,
         Self::ReleaseAfterAnotherLeader,
         Self::Sync,
+        Self::Takeover,
     ];
 
     pub async fn check(self, server: Arc<impl Server>) -> CheckResult {
+        if matches!(self, Self::Takeover) && !server.guarantees().takeover {
+            return Ok(());
+        }
         let (mut passed, mut timeout) = (0, BRIEF);
         for number in 0..MOST_ROUNDS {
             match self.round(&*server, number, passed, timeout).await? {
@@ -78,6 +84,7 @@ impl Late {
             Self::ReleaseAfterRenewing => round.release_after_renewing(guarantees.late_release_is_harmless).await,
             Self::ReleaseAfterAnotherLeader => round.release_after_another_leader(guarantees.atomic_release).await,
             Self::Sync => round.sync().await,
+            Self::Takeover => round.takeover().await,
         };
         result.map(|()| round.ending).map_err(|reason| format!("with request {} held: {reason}", passed + 1))
     }
@@ -154,6 +161,16 @@ impl Round {
         self.lead_as_b(200).await?;
         self.proxy.deliver().await;
         self.expect_leader("b").await
+    }
+
+    /// A takeover that the leader has cancelled stays cancelled.
+    async fn takeover(&mut self) -> CheckResult {
+        let takeover = prepare(&self.b, "a").await?;
+        let marked = takeover.sync_version.clone();
+        self.hold(async |a, timeout| a.take_over(takeover, timeout).await).await;
+        let cancelled = self.b.set_sync(&sync_of("b"), Some(&marked), TIMEOUT).await;
+        self.proxy.deliver().await;
+        self.expect_leader(if cancelled == WriteResult::Conflict { "a" } else { "b" }).await
     }
 
     async fn renewal(&mut self, is_atomic: bool) -> CheckResult {

@@ -25,7 +25,7 @@ impl Consul {
 
 impl Backend for Consul {
     fn guarantees(&self) -> Guarantees {
-        Guarantees::ALL
+        Guarantees { takeover: false, ..Guarantees::ALL }
     }
 
     fn open(&self, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs> {

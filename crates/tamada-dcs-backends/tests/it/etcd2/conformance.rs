@@ -11,7 +11,7 @@ use tamada_testing::servers::{DcsServer, Etcd2Server};
 use crate::etcd2::support::{config, fixed, open_scope};
 
 const GUARANTEES: Guarantees =
-    Guarantees { sessions: false, atomic_renewal: false, atomic_release: false, ..Guarantees::ALL };
+    Guarantees { sessions: false, atomic_renewal: false, atomic_release: false, takeover: false, ..Guarantees::ALL };
 
 struct UnderTest {
     server: Mutex<Etcd2Server>,

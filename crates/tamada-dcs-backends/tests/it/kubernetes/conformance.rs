@@ -40,7 +40,7 @@ fn namespace(scope: &str) -> String {
 
 impl Backend for Suite {
     fn guarantees(&self) -> Guarantees {
-        Guarantees { sessions: false, expiry: Expiry::ByObserver, ..Guarantees::ALL }
+        Guarantees { sessions: false, expiry: Expiry::ByObserver, takeover: false, ..Guarantees::ALL }
     }
 
     fn open(&self, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs> {

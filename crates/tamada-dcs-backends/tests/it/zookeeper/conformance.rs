@@ -42,7 +42,7 @@ fn client(addresses: &[SocketAddr], scope: &str, member: &str, ttl: Duration) ->
 
 impl Backend for UnderTest {
     fn guarantees(&self) -> Guarantees {
-        Guarantees::ALL
+        Guarantees { takeover: false, ..Guarantees::ALL }
     }
 
     fn open(&self, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs> {
