@@ -230,6 +230,13 @@ impl Postgres {
     /// Rewrites the recovery configuration and reloads the server.
     pub async fn change_upstream_by_reload(&self, upstream: &Upstream, role: Role) -> Result<(), PgError> {
         let changes = self.changes_role(role);
+        self.reload_with_upstream(upstream, role).await?;
+        self.fire(if changes { Callback::OnRoleChange } else { Callback::OnReload }, role);
+        Ok(())
+    }
+
+    /// The same without a callback.
+    pub(crate) async fn reload_with_upstream(&self, upstream: &Upstream, role: Role) -> Result<(), PgError> {
         let config_lock = self.lock_config().await?;
         let before = self.shared().recovery.clone();
         self.write_recovery(upstream).await?;
@@ -247,8 +254,6 @@ impl Postgres {
         shared.slot_copies.proofs.discard_proofs();
         // The agent's files are in place from now on, whether or not a callback is configured.
         shared.callback_called = true;
-        drop(shared);
-        self.fire(if changes { Callback::OnRoleChange } else { Callback::OnReload }, role);
         Ok(())
     }
 }

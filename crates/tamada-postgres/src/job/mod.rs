@@ -10,6 +10,7 @@ mod copy_slots;
 mod crash_recovery;
 mod custom_bootstrap;
 mod custom_method;
+mod detach;
 mod discarded;
 mod fill;
 mod follow;
@@ -95,7 +96,7 @@ impl Postgres {
             }
             Job::Stop(stop) => self.stop_job(&stop, handle).await,
             Job::AbandonBootstrap => self.abandon_bootstrap(handle).await,
-            Job::Detach => unreachable!("TODO(fio)"),
+            Job::Detach => self.detach(handle).await,
             Job::RemoveData => self.remove_data(handle).await,
             Job::Pitr(job) => self.run_pitr_job(&job, handle).await,
             Job::Upgrade(job) => Box::pin(self.run_upgrade_job(&job, handle)).await,

@@ -17,6 +17,9 @@ pub struct Stat {
     pub zombie: bool,
     /// By a signal or a debugger.
     pub stopped: bool,
+    /// It waits for an event, and not for a disk or a CPU.
+    pub sleeps: bool,
+    pub cpu_ticks: u64,
     /// The start time in clock ticks since boot. Together with the pid it identifies a process uniquely.
     pub start_ticks: u64,
 }
@@ -33,8 +36,9 @@ fn parse(pid: i32, text: &str) -> Option<Stat> {
     let (zombie, stopped) = (matches!(state, "Z" | "X"), matches!(state, "T" | "t"));
     let parent = fields.next()?.parse().ok()?;
     let group = fields.next()?.parse().ok()?;
-    let start_ticks = fields.nth(16)?.parse().ok()?;
-    Some(Stat { pid, parent, group, zombie, stopped, start_ticks })
+    let cpu_ticks = fields.nth(8)?.parse::<u64>().ok()? + fields.next()?.parse::<u64>().ok()?;
+    let start_ticks = fields.nth(6)?.parse().ok()?;
+    Some(Stat { pid, parent, group, zombie, stopped, sleeps: state == "S", cpu_ticks, start_ticks })
 }
 
 pub fn all() -> Vec<Stat> {
@@ -73,6 +77,12 @@ pub fn title(pid: i32) -> String {
 pub(crate) fn process_type(title: &str) -> Option<&str> {
     let rest = title.strip_prefix("postgres: ")?;
     Some(rest.split_once(": ").map_or(rest, |(_, process_type)| process_type))
+}
+
+/// A client's title begins with its role, which may have the same name, and goes on with its database and address.
+pub(crate) fn is_auxiliary(title: &str, name: &str) -> bool {
+    let mut words = process_type(title).unwrap_or_default().split(' ');
+    words.next() == Some(name) && !words.any(|word| word == "[local]" || word.ends_with(')'))
 }
 
 /// Changes whenever the process or thread has run. The kernel answers from memory.
@@ -124,6 +134,7 @@ mod tests {
         let line = "42 (a) b (c) S 7 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 987654 100 200";
         let stat = parse(42, line).unwrap();
         assert_eq!((stat.parent, stat.group, stat.zombie, stat.start_ticks), (7, 42, false, 987_654));
+        assert_eq!((stat.sleeps, stat.cpu_ticks), (true, 5 + 6));
     }
 
     #[test]

@@ -52,15 +52,9 @@ impl Auxiliary {
 fn find(postmaster: i32, wanted: &[&'static str]) -> Vec<(&'static str, i32)> {
     let found = table::children(postmaster).into_iter().filter_map(|pid| {
         let title = table::title(pid);
-        Some((*wanted.iter().find(|name| is_named(&title, name))?, pid))
+        Some((*wanted.iter().find(|name| table::is_auxiliary(&title, name))?, pid))
     });
     found.take(wanted.len()).collect()
-}
-
-/// A client's title begins with its role, which may have the same name, and goes on with its database and address.
-fn is_named(title: &str, name: &str) -> bool {
-    let mut words = table::process_type(title).unwrap_or_default().split(' ');
-    words.next() == Some(name) && !words.any(|word| word == "[local]" || word.ends_with(')'))
 }
 
 /// Whether SIGKILL is pending. Such a process runs no more code of its own, however long its system call takes.
@@ -129,11 +123,11 @@ mod tests {
 
     #[test]
     fn a_client_with_the_name_of_an_auxiliary_process_is_not_taken_for_it() {
-        assert!(is_named("postgres: main: startup recovering 000000010000000000000003", "startup"));
-        assert!(is_named("postgres: walreceiver streaming 0/3000148", "walreceiver"));
-        assert!(is_named("postgres: main: checkpointer performing shutdown checkpoint", "checkpointer"));
-        assert!(!is_named("postgres: main: startup app [local] idle", "startup"));
-        assert!(!is_named("postgres: startup app 10.0.0.7(50312) SELECT", "startup"));
-        assert!(!is_named("postgres: main: walwriter", "startup"));
+        assert!(table::is_auxiliary("postgres: main: startup recovering 000000010000000000000003", "startup"));
+        assert!(table::is_auxiliary("postgres: walreceiver streaming 0/3000148", "walreceiver"));
+        assert!(table::is_auxiliary("postgres: main: checkpointer performing shutdown checkpoint", "checkpointer"));
+        assert!(!table::is_auxiliary("postgres: main: startup app [local] idle", "startup"));
+        assert!(!table::is_auxiliary("postgres: startup app 10.0.0.7(50312) SELECT", "startup"));
+        assert!(!table::is_auxiliary("postgres: main: walwriter", "startup"));
     }
 }

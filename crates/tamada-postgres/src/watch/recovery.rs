@@ -200,7 +200,7 @@ impl Postgres {
     pub(crate) async fn terminate_conflicts(&self) {
         match self.heartbeat_row(TERMINATE_CONFLICTS).await {
             Ok(row) if row.get(0) == Some("0") => {}
-            Ok(row) => tracing::info!("sessions terminated for the promotion: {}", row.text(0)),
+            Ok(row) => tracing::info!("sessions terminated because they block replay: {}", row.text(0)),
             Err(error) => tracing::warn!("cannot terminate the sessions that block replay: {}", error.with_causes()),
         }
     }

@@ -13,6 +13,7 @@ mod convergence;
 mod copy;
 mod crash;
 mod deadlines;
+mod detach;
 mod divergence_errors;
 mod failover_slots;
 mod frozen;

@@ -1,0 +1,140 @@
+//! Makes a running standby stop confirming commits, for `fast_failover`.
+//!
+//! A reload alone does not: the startup process ends the WAL receiver, and it does not get to that while replay is
+//! paused, delayed or blocked by a query. So the receiver is signalled.
+//!
+//! The startup process handles a pending SIGHUP just before it asks the postmaster for a new receiver, and does not sleep
+//! in between. Once it has been signalled and has then slept, it therefore makes no more requests with the old
+//! `primary_conninfo`. Once the postmaster has slept after that, an earlier request has become a process.
+
+use std::fs::File;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tamada_model::{JobEnd, LocalWal, Upstream};
+use tokio::time::{sleep, timeout};
+
+use super::{JobHandle, Outcome};
+use crate::inspect::local_wal;
+use crate::inspect::monitor::is_conflict;
+use crate::process::table;
+use crate::process::watched::ProcessHandle;
+use crate::supervisor::conf_path;
+use crate::{PgError, Postgres};
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// At least 10 ms of CPU time, where each of the steps above takes microseconds. A busy process may never sleep.
+const BUSY_TICKS: u64 = 3;
+const UNBLOCK_TIMEOUT: Duration = Duration::from_secs(30);
+const UNBLOCK_INTERVAL: Duration = Duration::from_millis(25);
+
+/// No row after a promotion, or once the standby streams again.
+const REPLAY_WAIT: &str = "SELECT COALESCE(wait_event, '') FROM pg_catalog.pg_stat_activity \
+     WHERE backend_type = 'startup' AND NOT EXISTS (TABLE pg_catalog.pg_stat_wal_receiver)";
+
+impl Postgres {
+    pub(super) async fn detach(&self, handle: &JobHandle) -> Outcome {
+        let postmaster = self.postmaster().filter(|_| !self.role().is_primary()).ok_or_else(not_a_standby)?.pid;
+        self.reload_with_upstream(&Upstream::None, self.role()).await?;
+        let steps =
+            async { tokio::try_join!(self.end_wal_receivers(postmaster), self.await_no_conninfo(), self.sync_conf()) };
+        tokio::select! {
+            ended = timeout(TIMEOUT, steps) => ended.map_err(|_| PgError::Stalled(format!(
+                "PostgreSQL has not cleared primary_conninfo and ended its WAL receiver within {TIMEOUT:?}"
+            )))??,
+            () = handle.cancel.cancelled() => return Ok(JobEnd::Cancelled),
+        };
+        tokio::spawn(timeout(UNBLOCK_TIMEOUT, self.clone().unblock_replay()));
+        Ok(JobEnd::Done)
+    }
+
+    /// The next WAL receiver starts only when all received WAL is replayed, and the primary's commits wait for it.
+    async fn unblock_replay(self) {
+        while let Ok(row) = self.heartbeat_row(REPLAY_WAIT).await
+            && let Some(wait_event) = row.get(0)
+            && local_wal::from_wait_event(wait_event) == LocalWal::Replaying
+        {
+            if is_conflict(wait_event) {
+                self.terminate_conflicts().await;
+            }
+            sleep(UNBLOCK_INTERVAL).await;
+        }
+    }
+
+    /// A power failure must not bring the former upstream back.
+    async fn sync_conf(&self) -> Result<(), PgError> {
+        let synced = self.files_quick(|config| {
+            let path = conf_path(config);
+            let synced = path.canonicalize().and_then(|file| {
+                File::open(&file)?.sync_all()?;
+                tamada_net::file::sync_parent(&file)
+            });
+            synced.map_err(PgError::file("syncing", &path))
+        });
+        synced.await
+    }
+
+    /// The reload has no effect if a file has a syntax error, or the command line sets the parameter.
+    async fn await_no_conninfo(&self) -> Result<(), PgError> {
+        let mut pause = POLL_INTERVAL;
+        while self.heartbeat_row("SHOW primary_conninfo").await?.get(0) != Some("") {
+            sleep(pause).await;
+            pause += POLL_INTERVAL;
+        }
+        Ok(())
+    }
+
+    /// Two passes in a row must find no receiver, because the postmaster defers a request until the last one has exited.
+    async fn end_wal_receivers(&self, postmaster: i32) -> Result<(), PgError> {
+        let signal = |process: &ProcessHandle, signal| {
+            process.signal(signal).map_err(PgError::file("signalling a process of the server in", &self.data_dir()))
+        };
+        let startup = self.children_named(postmaster, "startup").await?.pop().ok_or_else(not_a_standby)?;
+        signal(&startup, Signal::HUP)?;
+        settled(startup.pid).await;
+        let mut empty_passes = 0;
+        while empty_passes < 2 {
+            settled(postmaster).await;
+            let receivers = self.children_named(postmaster, "walreceiver").await?;
+            empty_passes = if receivers.is_empty() { empty_passes + 1 } else { 0 };
+            for receiver in receivers {
+                signal(&receiver, Signal::TERM)?;
+                receiver.exited().await;
+            }
+        }
+        // After a crash, the next startup process may have inherited the old value.
+        if startup.is_alive() { Ok(()) } else { Err(not_a_standby()) }
+    }
+
+    /// A new child has the postmaster's title at first. An auxiliary process sets its own before it first sleeps.
+    async fn children_named(&self, postmaster: i32, name: &str) -> Result<Vec<ProcessHandle>, PgError> {
+        let titles = self.files_quick(move |_| {
+            Ok(table::children(postmaster).into_iter().map(|pid| (pid, table::title(pid))).collect::<Vec<_>>())
+        });
+        let mut found = Vec::new();
+        for (pid, mut title) in titles.await? {
+            if table::process_type(&title).is_none() {
+                settled(pid).await;
+                title = self.files_quick(move |_| Ok(table::title(pid))).await?;
+            }
+            if table::is_auxiliary(&title, name) {
+                found.extend(ProcessHandle::open(pid));
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// Returns when the process sleeps, has exited, or has run for a while.
+async fn settled(pid: i32) {
+    let Some(first) = table::stat(pid) else { return };
+    while table::stat(pid).is_some_and(|now| !now.sleeps && !now.zombie && now.cpu_ticks < first.cpu_ticks + BUSY_TICKS)
+    {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn not_a_standby() -> PgError {
+    PgError::Misconfigured("PostgreSQL is not running as a standby".to_owned())
+}
