@@ -18,6 +18,7 @@ use tamada_api::client::Client;
 use tamada_clock::mono;
 use tamada_dcs::{Dcs, DcsError, Freshness};
 use tamada_model::{Cluster, Member, MemberName, Mono};
+use tamada_net::silence::{self, Host, HostWatch, Liveness};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -51,6 +52,8 @@ pub struct Follower {
     checks: BTreeMap<MemberName, Schedule>,
     tasks: JoinSet<Done>,
     log: log::RouteLog,
+    /// With `fast_failover`. The watch of the DCS may go silent with this host.
+    leader_host: HostWatch,
 }
 
 /// When a recurring request is made next.
@@ -100,6 +103,7 @@ impl Follower {
             checks: BTreeMap::new(),
             tasks: JoinSet::new(),
             log: log::RouteLog::default(),
+            leader_host: HostWatch::default(),
         }
     }
 
@@ -121,6 +125,7 @@ impl Follower {
                     Err(error) => std::panic::resume_unwind(Box::new(error.to_string())),
                 },
                 Ok(()) = dcs_changed.changed() => self.read.is_requested = true,
+                liveness = self.leader_host.changed() => self.record_liveness(&liveness),
                 Some(suspect) = suspects.recv() => self.suspect(&MemberName::new(suspect.name)),
                 Ok(()) = settings.changed() => self.check_all(),
                 () = tokio::time::sleep(wake) => {}
@@ -145,7 +150,14 @@ impl Follower {
     /// Starts the requests that are due, and returns the time until the next one is.
     fn start_due(&mut self, policy: Policy) -> Duration {
         let (now, topology) = (mono(), &self.topology);
-        let pace = Pace { topology, decision: &self.decision, policy, changed_at: self.changed_at, now };
+        let pace = Pace {
+            topology,
+            decision: &self.decision,
+            policy,
+            changed_at: self.changed_at,
+            now,
+            expects_takeover: self.leader_host.is_down(),
+        };
         let mut wake = now + policy.check_interval;
         let mut is_due = |due: Option<Mono>| {
             wake = due.filter(|due| *due > now).map_or(wake, |due| wake.min(due));
@@ -225,13 +237,23 @@ impl Follower {
             (Err(_), true) | (Ok(_), false) => {}
         }
         match cluster {
-            Ok(cluster) => self.topology.record_read(&cluster, began, now),
+            Ok(cluster) => {
+                self.leader_host.set(replaceable_host(&cluster));
+                self.topology.record_read(&cluster, began, now);
+            }
             Err(_) => self.topology.record_failed_read(now),
         }
         if state(&self.topology) != before {
             self.changed_at = now;
             self.check_all();
         }
+    }
+
+    fn record_liveness(&mut self, liveness: &Liveness) {
+        if let Liveness::Silent(names) = liveness {
+            self.dcs.leave_host(names);
+        }
+        (self.changed_at, self.read.is_requested) = (mono(), true);
     }
 
     fn suspect(&mut self, name: &MemberName) {
@@ -244,6 +266,13 @@ impl Follower {
     fn check_all(&mut self) {
         self.checks.values_mut().for_each(|schedule| schedule.is_requested = true);
     }
+}
+
+/// The host of a leader that has enabled `fast_failover`.
+fn replaceable_host(cluster: &Cluster) -> Option<Host> {
+    cluster.sync.as_ref()?.value.fast_failover.config.as_ref()?;
+    let leader = cluster.leader_member()?;
+    Host::of_member(leader.api_url.as_deref()?, leader.conn_url.as_deref()?, silence::Pace::Quick)
 }
 
 fn has_no_keys(cluster: &Result<Cluster, DcsError>) -> bool {

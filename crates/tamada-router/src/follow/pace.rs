@@ -30,6 +30,8 @@ pub struct Pace<'a> {
     /// When the lock, the route to the primary or a switchover request last changed.
     pub changed_at: Mono,
     pub now: Mono,
+    /// The leader's host is down, and `fast_failover` is on.
+    pub expects_takeover: bool,
 }
 
 impl Pace<'_> {
@@ -48,7 +50,9 @@ impl Pace<'_> {
     pub fn read_interval(&self) -> Duration {
         let relies_on_key = |node: &Node| matches!(node.health(), Some(Health::AgentUnreachable(_)));
         let holder = self.topology.holder().and_then(|name| self.topology.nodes.get(name));
-        if self.is_waiting() {
+        if self.expects_takeover {
+            self.backoff(MIN_INTERVAL * 4)
+        } else if self.is_waiting() {
             self.backoff(if holder.is_some_and(relies_on_key) { MIN_INTERVAL * 4 } else { MIN_READ_INTERVAL })
         } else if self.is_steady() && !self.topology.nodes.values().any(|node| node.has_key && relies_on_key(node)) {
             IDLE_READ_INTERVAL

@@ -117,7 +117,14 @@ impl Case {
 
     fn pace(&self, since_change: u64) -> Pace<'_> {
         let now = self.now + Duration::from_millis(since_change);
-        Pace { topology: &self.topology, decision: &self.decision, policy: self.policy, changed_at: self.now, now }
+        Pace {
+            topology: &self.topology,
+            decision: &self.decision,
+            policy: self.policy,
+            changed_at: self.now,
+            now,
+            expects_takeover: false,
+        }
     }
 }
 
