@@ -70,6 +70,8 @@ bootstrap:
     ttl: 2
     loop_wait: 0.5
     retry_timeout: 0.75
+    synchronous_mode: quorum
+    fast_failover: true
     postgresql: {{use_pg_rewind: true}}
   initdb: [{{encoding: UTF8}}, data-checksums, no-sync]
 postgresql:

@@ -22,8 +22,8 @@ impl MemberState {
         self.role == "Leader" && self.state == "running"
     }
 
-    pub fn is_streaming(&self) -> bool {
-        self.state == "streaming"
+    pub fn is_synchronous(&self) -> bool {
+        self.role == "Quorum Standby" && self.state == "streaming"
     }
 }
 

@@ -81,7 +81,7 @@ async fn start_and_watch(directory: &Directory, settings: &Settings) -> Result<I
         if let Some((name, _)) = started.iter().find(|(_, process)| !process.is_running(directory)) {
             return Err(failed(*name, "has exited"));
         }
-        let is_ready = |name: &str| shown.get(name).is_some_and(|state| state.is_leader() || state.is_streaming());
+        let is_ready = |name: &str| shown.get(name).is_some_and(|state| state.is_leader() || state.is_synchronous());
         match MEMBERS.into_iter().find(|name| !is_ready(name)) {
             None => break,
             Some(name) if deadline.has_passed() => return Err(failed(name, "is not ready after three minutes")),
@@ -142,7 +142,8 @@ Changes of role and state are printed below. Things to try in another terminal, 
   {show_dcs}
   ./tamadactl switchover --force    make another member the primary, without data loss
   ./demo kill-postgres              kill -9 the primary's PostgreSQL
-  ./demo lose-host                  kill -9 all processes of the primary's member
+  ./demo lose-host                  kill -9 all processes of the primary's member: a fast failover
+  ./tamadactl events                why each failover happened, and how long it took
   ./demo start {leader}                    start the lost member again; it rejoins by itself
   curl -i http://127.0.0.1:{leader_port}/primary    200 on the primary, 503 elsewhere
 "

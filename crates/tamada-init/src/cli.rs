@@ -37,6 +37,7 @@ const DATA_DIR: &str = "data-dir";
 const ASYNC: &str = "async";
 const BACKUP_REPO: &str = "backup-repo";
 const RESTORE: &str = "restore";
+const FAST_FAILOVER: &str = "fast-failover";
 const ADOPT: &str = "adopt";
 const REPLACE_CERTIFICATE: &str = "replace-certificate";
 const OUTPUT: &str = "output";
@@ -77,6 +78,11 @@ pub fn definition() -> Command {
                 .long(ASYNC)
                 .action(ArgAction::SetTrue)
                 .help("Do not let commits wait for a standby: they are faster, but a failover can lose the last ones"),
+            Arg::new(FAST_FAILOVER)
+                .long(FAST_FAILOVER)
+                .action(ArgAction::SetTrue)
+                .conflicts_with(ASYNC)
+                .help("Replace a lost primary within a second; a cut-off one can then serve stale reads for a moment"),
             option(BACKUP_REPO, "REPOSITORY", "Back up to this shared directory, or to s3://BUCKET/PATH?region=NAME")
                 .value_parser(|text: &str| {
                     text.parse::<tamada_model::RepositoryUrl>().map_err(|why| format!("it {why}"))
@@ -267,6 +273,7 @@ pub fn options(matches: &ArgMatches) -> Options {
         bin_dir: one(matches, BIN_DIR),
         data_dir: one(matches, DATA_DIR),
         is_synchronous: !matches.get_flag(ASYNC),
+        has_fast_failover: matches.get_flag(FAST_FAILOVER),
         adopted: None,
         backups: Backups { repository: one(matches, BACKUP_REPO), s3_keys: None, restores: matches.get_flag(RESTORE) },
     }
@@ -280,6 +287,7 @@ pub fn arguments(options: &Options) -> Vec<String> {
     words.extend(options.vips.iter().map(|net| format!("--{VIP}={net}")));
     words.extend(options.clients.iter().map(|net| format!("--{CLIENTS}={net}")));
     words.extend(options.backups.repository.iter().map(|url| format!("--{BACKUP_REPO}={url}")));
+    words.extend(options.has_fast_failover.then(|| format!("--{FAST_FAILOVER}")));
     words.extend(options.backups.restores.then(|| format!("--{RESTORE}")));
     for (name, value) in [(INTERFACE, &options.interface), (BIN_DIR, &options.bin_dir), (DATA_DIR, &options.data_dir)] {
         words.extend(value.iter().map(|value| format!("--{name}={value}")));

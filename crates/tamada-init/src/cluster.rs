@@ -27,6 +27,7 @@ pub struct Options {
     pub bin_dir: Option<String>,
     pub data_dir: Option<String>,
     pub is_synchronous: bool,
+    pub has_fast_failover: bool,
     pub adopted: Option<Adopted>,
     pub backups: crate::backups::Backups,
 }

@@ -134,6 +134,16 @@ mod tests {
     use crate::record::Secrets;
 
     #[test]
+    fn fast_failover_is_written_on_request() {
+        for (line, expected) in [("a b c", false), ("a b c --fast-failover", true)] {
+            let (cluster, secrets) = (cluster(line).unwrap(), Secrets::generate().unwrap());
+            let text = render::configuration(&cluster, &cluster.hosts[0], &secrets);
+            assert_eq!(text.contains("\n    fast_failover: true\n"), expected, "{text}");
+            assert_eq!(check(&cluster.hosts[0], &text), Ok(Vec::new()), "{text}");
+        }
+    }
+
+    #[test]
     fn replication_is_synchronous_unless_async_is_given() {
         for (line, expected) in [("a b c", true), ("a b --witness w", true), ("a", true), ("a b c --async", false)] {
             let (cluster, secrets) = (cluster(line).unwrap(), Secrets::generate().unwrap());

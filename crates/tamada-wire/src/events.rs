@@ -158,6 +158,8 @@ pub enum Cause {
     Requested,
     /// The former leader's host, agent or network failed.
     LockExpired,
+    /// The standbys took the lock by `fast_failover`.
+    HostSilent,
     PostgresFailed,
     Stalled,
     Shutdown,

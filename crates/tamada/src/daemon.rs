@@ -200,6 +200,7 @@ fn start_executor(
         postgres,
         recovery_changes: Default::default(),
         slow_comparisons: Default::default(),
+        watched: Default::default(),
         client: Client::for_agent(&checked.ctl),
         events,
         panicked: Default::default(),

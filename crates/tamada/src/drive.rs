@@ -46,6 +46,7 @@ impl Driver {
     pub async fn drive(mut self, mut signals: Signals) -> io::Result<Exit> {
         let timer = BootTimer::new()?;
         let mut dcs_changed = self.executor.dcs.changed();
+        let mut silent = self.executor.watched.silent();
         let mut next_request: RequestId = 1;
         self.watch_postmaster();
         self.watch_synchronous_standbys();
@@ -55,6 +56,7 @@ impl Driver {
                 // If several are ready, the results of earlier work are handled before new work.
                 biased;
                 () = self.executor.panicked.notified() => Wakeup::Panicked,
+                Ok(()) = silent.changed() => Wakeup::Event(Event::Silent(silent.borrow_and_update().clone())),
                 Some(event) = self.events.recv() => Wakeup::Event(event),
                 signal = signals.next() => Wakeup::Signal(signal),
                 Some(request) = self.requests.recv() => Wakeup::Request(request),
@@ -92,7 +94,10 @@ impl Driver {
                 if let Ok(cluster) = cluster {
                     self.executor.slow_comparisons.observe(cluster, postgres);
                     let cluster = cluster.clone();
-                    if let Some(exit) = self.update_from_cluster(&cluster).or_else(|| self.leave_if_removed()) {
+                    if let Some(exit) = self
+                        .update_from_cluster(&cluster, postgres.may_be_writable())
+                        .or_else(|| self.leave_if_removed())
+                    {
                         return Some(exit);
                     }
                     self.configuration.keep_cached(postgres.probe.live().is_some() && self.executor.running.is_empty());
@@ -172,12 +177,16 @@ impl Driver {
     }
 
     /// Applies the dynamic configuration of a cluster that was just read, before the core decides anything.
-    fn update_from_cluster(&mut self, cluster: &Arc<Cluster>) -> Option<Exit> {
+    fn update_from_cluster(&mut self, cluster: &Arc<Cluster>, is_writable: bool) -> Option<Exit> {
         self.executor.cluster = cluster.clone();
         self.roster.send_replace(cluster.clone());
         self.executor.postgres.record_members(cluster, self.configuration.checked().settings.ttl);
         self.executor.duplicates.update(cluster);
         self.executor.metrics.cluster_read(cluster, &self.executor.name);
+        // A reload that cleared `synchronous_standby_names` would acknowledge the commits that wait on this server.
+        if is_writable && cluster.is_revoked(&self.executor.name) && !self.executor.paused {
+            return None;
+        }
         if self.configuration.update_secrets(cluster) == Change::Changed
             && let Some(exit) = self.apply(Force::No)
         {

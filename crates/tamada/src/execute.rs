@@ -25,6 +25,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use crate::detach::{RecoveryChanges, await_or_detach};
 use crate::metrics::{AgentMetrics, DcsOperation};
 use crate::name::{DuplicateLog, Name};
+use crate::silence::WatchedHosts;
 use crate::slow_comparison::SlowComparisons;
 use crate::vip::Vips;
 use crate::{gather, pgbouncer, process};
@@ -41,6 +42,7 @@ pub struct Executor {
     pub postgres: Postgres,
     pub recovery_changes: RecoveryChanges,
     pub slow_comparisons: SlowComparisons,
+    pub watched: WatchedHosts,
     pub client: Client,
     pub events: mpsc::Sender<Event>,
     /// Notified when a task panics. Its event will never arrive, and the core would wait forever.
@@ -86,8 +88,8 @@ impl Executor {
             }
             Effect::Gather(facts) => {
                 let (postgres, client, timeout) = (self.postgres.clone(), self.client.clone(), self.command_timeout());
-                let checks = self.slow_comparisons.checks();
-                self.spawn(async move { gather::gather(facts, &postgres, &client, &checks, timeout).await });
+                let (checks, silent) = (self.slow_comparisons.checks(), self.watched.silent());
+                self.spawn(async move { gather::gather(facts, &postgres, &client, &checks, &silent, timeout).await });
             }
             Effect::Dcs { write, timeout } => {
                 let (dcs, metrics, events) = (self.dcs.clone(), self.metrics.clone(), self.events.clone());
@@ -100,7 +102,7 @@ impl Executor {
                     Event::WriteDone(outcome)
                 });
             }
-            Effect::Watch(_) => {} // TODO(fio)
+            Effect::Watch(hosts) => self.watched.set(hosts, &self.dcs),
             Effect::DismissLostLock(lost) => self.dcs.dismiss_lost_lock(&lost),
             Effect::Command(command) => self.command(command),
             Effect::Start(id, job) => self.start(id, job),
@@ -441,7 +443,7 @@ async fn write_to_dcs(
             let failsafe = failsafe.as_ref().map(failsafe_document);
             dcs.renew_leader(Renewal { status, failsafe }, timeout).await.map(record)
         }
-        DcsWrite::TakeOver(_) => unreachable!("TODO(fio)"),
+        DcsWrite::TakeOver(takeover) => claim.lock(dcs, timeout, dcs.take_over(*takeover, timeout)).await.map(record),
         DcsWrite::Take => claim.lock(dcs, timeout, dcs.take_leader(timeout)).await.map(record),
         DcsWrite::Release { last } => dcs.release_leader(last, timeout).await,
         DcsWrite::BeginBootstrap => dcs.begin_bootstrap(timeout).await,

@@ -9,7 +9,9 @@ use tamada_api::client::Client;
 use tamada_clock as clock;
 use tamada_core::{CompareWith, Event, Fact, FailsafeAcks, Gathered, PeerQuery};
 use tamada_dcs::{Dcs, Freshness};
-use tamada_model::{Cluster, MemberName, PeerResponse, RecoveryMatch, Report, Timeline};
+use tamada_model::{
+    Cluster, Divergence, MemberName, PeerResponse, ReadError, RecoveryMatch, Report, Timeline, Upstream,
+};
 use tamada_net::clock::Deadline;
 use tamada_postgres::{Postgres, ProbeOptions};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -17,6 +19,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::detach::await_or_detach;
 use crate::metrics::{AgentMetrics, DcsOperation};
 use crate::name::Name;
+use crate::silence::{self, SilentMembers};
 use crate::slow_comparison::Checks;
 
 /// A server that has not responded within this time is reported as unreachable.
@@ -111,12 +114,13 @@ pub async fn gather(
     postgres: &Postgres,
     client: &Client,
     checks: &Checks,
+    silent: &SilentMembers,
     leader_timeout: Duration,
 ) -> Event {
     let mut gathered = Gathered::default();
     for fact in facts {
         match fact {
-            Fact::Peers(queries) => gathered.peers = Some(query_peers(client, &queries).await),
+            Fact::Peers(queries) => gathered.peers = Some(query_peers(client, &queries, silent).await),
             Fact::RecoveryMatch(upstream) => {
                 // A server that does not answer in time is left as it is until a later HA cycle finds its answer.
                 let (postgres, wanted) = (postgres.clone(), upstream.clone());
@@ -124,16 +128,11 @@ pub async fn gather(
                 gathered.recovery_match = Some((upstream, found.unwrap_or(RecoveryMatch::Same)));
             }
             Fact::Divergence(target, upstream) => {
-                let found = match target {
-                    CompareWith::CascadeUpstream => postgres.divergence(&upstream, CASCADE_UPSTREAM_TIMEOUT).await,
-                    CompareWith::Leader | CompareWith::Source => {
-                        let compare = |timeout| {
-                            let (postgres, upstream) = (postgres.clone(), upstream.clone());
-                            async move { postgres.divergence(&upstream, timeout).await }
-                        };
-                        checks.compare(target, &upstream, DIVERGENCE_TIMEOUT, compare).await
-                    }
-                };
+                let is_silent =
+                    |silent: &BTreeSet<_>| matches!(&upstream, Upstream::Member(to) if silent.contains(&to.name));
+                let found = silence::unless(silent, is_silent, divergence(postgres, checks, target, &upstream)).await;
+                let found =
+                    found.unwrap_or_else(|| Divergence::ReadError(ReadError::Leader("its host is silent".into())));
                 gathered.divergence.insert(target, found);
             }
             Fact::TimelineFingerprint(timeline) => {
@@ -153,9 +152,26 @@ pub async fn gather(
     Event::Gathered(Box::new(gathered))
 }
 
+async fn divergence(postgres: &Postgres, checks: &Checks, target: CompareWith, upstream: &Upstream) -> Divergence {
+    match target {
+        CompareWith::CascadeUpstream => postgres.divergence(upstream, CASCADE_UPSTREAM_TIMEOUT).await,
+        CompareWith::Leader | CompareWith::Source => {
+            let compare = |timeout| {
+                let (postgres, upstream) = (postgres.clone(), upstream.clone());
+                async move { postgres.divergence(&upstream, timeout).await }
+            };
+            checks.compare(target, upstream, DIVERGENCE_TIMEOUT, compare).await
+        }
+    }
+}
+
 /// Queries all members concurrently, each with its own timeout. A member that does not respond is reported as
 /// unreachable.
-async fn query_peers(client: &Client, queries: &BTreeSet<PeerQuery>) -> BTreeMap<MemberName, PeerResponse> {
+async fn query_peers(
+    client: &Client,
+    queries: &BTreeSet<PeerQuery>,
+    silent: &SilentMembers,
+) -> BTreeMap<MemberName, PeerResponse> {
     let mut by_timeout: BTreeMap<Duration, Vec<(MemberName, String)>> = BTreeMap::new();
     for query in queries {
         by_timeout.entry(query.timeout).or_default().push((query.name.clone(), query.api_url.clone()));
@@ -165,8 +181,12 @@ async fn query_peers(client: &Client, queries: &BTreeSet<PeerQuery>) -> BTreeMap
         .iter()
         .map(|query| (query.name.clone(), PeerResponse::Unreachable { error: "request timed out".into() }))
         .collect();
+    let mut awaited: BTreeSet<_> = answers.keys().cloned().collect();
     for round in &mut rounds {
-        while let Some((name, answer)) = round.next().await {
+        while let Some(Some((name, answer))) =
+            silence::unless(silent, |silent| awaited.is_subset(silent), round.next()).await
+        {
+            awaited.remove(&name);
             answers.insert(name, answer);
         }
     }

@@ -29,6 +29,7 @@ mod router;
 mod runtime;
 mod secrets;
 mod signals;
+mod silence;
 mod slow_comparison;
 mod timer;
 mod tls_files;

@@ -138,7 +138,7 @@ fn check_with(
     }
     let (timing, corrections) = timing::timing(&dynamic_in_force, rows::chosen_dcs(&effective))?;
     warnings.extend(corrections);
-    let settings = settings::settings(&dynamic_in_force, &effective, timing, &mut warnings);
+    let mut settings = settings::settings(&dynamic_in_force, &effective, timing, &mut warnings);
     let restapi = restapi::restapi(&effective);
     warnings.extend(restapi::warnings(&effective));
     let mut postgres = postgres::postgres(&effective, &settings, local.environment(), &mut warnings);
@@ -149,6 +149,10 @@ fn check_with(
     warnings.extend(member::name_warnings(&me.name));
     let dcs = dcs::dcs_config(&effective, local.environment());
     warnings.extend(dcs::warnings(&dcs, &effective));
+    if settings.fast_failover && !matches!(dcs, DcsConfig::Raft(_) | DcsConfig::Etcd3(_)) {
+        warnings.push("fast_failover is ignored: it needs the embedded store or etcd v3".to_owned());
+        settings.fast_failover = false;
+    }
     let checked = CheckedConfig {
         dcs,
         dcs_scope: dcs::scope(&effective, &settings),

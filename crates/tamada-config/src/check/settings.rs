@@ -33,7 +33,7 @@ pub fn settings(dynamic: &Document, effective: &Document, timing: Timing, warnin
         synchronous_mode_strict: strict,
         synchronous_node_count: node_count(dynamic, strict),
         failsafe_mode: failsafe_mode(dynamic),
-        fast_failover: false, // TODO(fio)
+        fast_failover: row!("fast_failover").flag(dynamic),
         member_slots_ttl: row!("member_slots_ttl").whole_seconds(dynamic),
         standby_cluster,
         use_slots: row!("postgresql.use_slots").flag(dynamic),

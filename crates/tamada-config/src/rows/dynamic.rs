@@ -69,6 +69,9 @@ pub(super) const ROWS: &[Row] = table![
     /// Number of standbys that must acknowledge a commit.
     dynamic("synchronous_node_count", at_least(1))
         .default_of(|| Settings::default().synchronous_node_count.to_string()),
+    /// In a synchronous mode, replace a primary whose host is silent within a second, without waiting for `ttl`. Needs
+    /// the embedded store or etcd v3.
+    dynamic("fast_failover", Kind::Bool).default("false"),
     /// Keep the primary running while the DCS is unreachable, if all members acknowledge it. With `quorum` and quorum
     /// commit, enough members to prevent an election suffice.
     dynamic("failsafe_mode", Kind::FailsafeMode).default("false"),

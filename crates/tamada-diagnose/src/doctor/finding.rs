@@ -84,6 +84,7 @@ codes! {
     UpgradeReserve = "upgrade-reserve",
     Paused = "paused",
     FailoverImpossible = "failover-impossible",
+    FastFailoverInactive = "fast-failover-inactive",
     PeerUnreachable = "peer-unreachable",
     DcsUnreachableFromMember = "dcs-unreachable-from-member",
     LoginFails = "login-fails",

@@ -164,7 +164,7 @@ fn fail_over_and_clean_up(dcs: &str) -> Duration {
     running.wait_for(&format!("{lost}: not in the cluster"));
     running.output.clear();
     assert!(run(&["start", &lost]).status.success());
-    running.wait_for(&format!("{lost}: Replica, streaming"));
+    running.wait_for(&format!("{lost}: Quorum Standby, streaming"));
 
     assert!(running.close_terminal().success());
     assert_eq!(processes_in(&temp.0), [""; 0]);
@@ -182,11 +182,11 @@ fn the_demo_fails_over_and_cleans_up_when_its_terminal_is_closed() {
 
 #[test]
 #[ignore = "make test-all"]
-fn the_demo_fails_over_within_three_seconds() {
+fn the_demo_fails_over_before_the_lease_ends() {
     with_machines(|| {
         for dcs in ["raft", "etcd3"] {
             let outage = fail_over_and_clean_up(dcs);
-            assert!(outage <= Duration::from_secs(3), "{dcs}: the first write came after {outage:?}");
+            assert!(outage <= Duration::from_millis(1400), "{dcs}: the first write came after {outage:?}");
         }
     });
 }

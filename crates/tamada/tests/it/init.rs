@@ -7,6 +7,7 @@ mod backup_schedule;
 mod backups_setup;
 mod beside;
 mod changes;
+mod fast_failover;
 mod hba;
 pub mod hosts;
 mod store;

@@ -38,6 +38,7 @@ mod embedded;
 mod events;
 mod everyday;
 mod failsafe;
+mod fast_failover;
 mod faults;
 mod guard;
 mod guard_identity;

@@ -27,7 +27,7 @@ pub struct Standalone<'a> {
 }
 
 pub struct Ports {
-    read_write: u16,
+    pub read_write: u16,
     read_only: u16,
     http: u16,
 }

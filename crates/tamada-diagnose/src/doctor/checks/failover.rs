@@ -3,11 +3,12 @@
 use std::net::IpAddr;
 
 use tamada_model::{
-    CandidateRule, OutdatedSync, PeerResponse, PeerStatus, Rank, ReferenceHistory, SyncState, SynchronousMode,
-    host_and_port,
+    CandidateRule, FastFailoverObstacle, OutdatedSync, PeerResponse, PeerStatus, Rank, ReferenceHistory, SyncState,
+    SynchronousMode, host_and_port,
 };
 
 use super::{Input, Limits};
+use crate::dcs_kind::DcsKind;
 use crate::doctor::DEFAULT_MAX_BACKUP_AGE;
 use crate::doctor::finding::{Code, Findings, Status};
 use crate::doctor::observe::{ClusterFacts, DcsNodes, MemberFacts};
@@ -24,14 +25,38 @@ pub fn failover(input: &Input<'_>, findings: &mut Findings) -> String {
         return String::new();
     };
     let name = &leader.name;
+    let speed = if has_fast_failover(input, findings) { "; fast failover is in force" } else { "" };
     match successors(input, leader) {
-        Ok(successors) => format!("if {name} failed now, {} would be promoted", successors.join(" or ")),
+        Ok(successors) => format!("if {name} failed now, {} would be promoted{speed}", successors.join(" or ")),
         Err(Impossible { reason, hint }) => {
             let message = format!("if {name} failed now, no member would be promoted: {reason}");
             findings.add(Status::Warning, Code::FailoverImpossible, message).hint(hint);
             String::new()
         }
     }
+}
+
+fn has_fast_failover(input: &Input<'_>, findings: &mut Findings) -> bool {
+    let (ClusterFacts { settings, keys, .. }, scope) = (input.cluster, input.scope);
+    let edit = |setting| format!("tamadactl edit-config {scope} -s {setting}");
+    let (reason, hint) = match settings.fast_failover_obstacle().or_else(|| keys.fast_failover_obstacle()) {
+        None => return true,
+        Some(FastFailoverObstacle::Off) => return false,
+        Some(_) if !matches!(input.dcs.kind, DcsKind::Embedded | DcsKind::Etcd3) => (
+            format!("it needs the embedded store or etcd v3, not {}", input.dcs.kind.title()),
+            edit("fast_failover=false"),
+        ),
+        Some(why @ FastFailoverObstacle::Asynchronous) => (why.to_string(), edit("synchronous_mode=quorum")),
+        Some(why @ FastFailoverObstacle::StandbyCluster) => (why.to_string(), edit("fast_failover=false")),
+        Some(why @ FastFailoverObstacle::Paused) => (why.to_string(), input.pause_hint()),
+        Some(why @ FastFailoverObstacle::Unsupported(_)) => {
+            (why.to_string(), "run this release of Tamada on every member".into())
+        }
+        Some(why) => (why.to_string(), format!("tamadactl why {scope}")),
+    };
+    let message = format!("fast_failover is not in force, so a failover waits for ttl: {reason}");
+    findings.add(Status::Warning, Code::FastFailoverInactive, message).hint(hint);
+    false
 }
 
 /// The reason of the finding `failover-impossible`.

@@ -235,6 +235,7 @@ impl Handover {
         }
         let was_shut_down = self.own_shutdown().is_some();
         self.cause.get_or_insert(match self.symptom {
+            _ if cluster.is_revoked(from) => Cause::HostSilent,
             Some(Cause::Stalled) => Cause::Stalled,
             _ if was_shut_down => Cause::Shutdown,
             _ if !self.is_watched => Cause::Unknown,
@@ -256,7 +257,11 @@ impl Handover {
         // Only the process that won the election knows a potential loss. It sees none after a request or a shutdown.
         let would_record_loss =
             *to == report.name && entry.is_some() && self.request.is_none() && self.shutdown.is_none();
-        report.is_standby_cluster || has_all_wal || was_elected && (self.synchronous.contains(to) || would_record_loss)
+        let took_over = self.is_watched && self.cause == Some(Cause::HostSilent);
+        report.is_standby_cluster
+            || has_all_wal
+            || took_over
+            || was_elected && (self.synchronous.contains(to) || would_record_loss)
     }
 
     fn event(
@@ -268,14 +273,18 @@ impl Handover {
     ) -> Event {
         let (report, seen) = (input.report, self.cause.unwrap_or(Cause::Unknown));
         // A leader may die while a switchover is requested.
-        let has_died = seen == Cause::LockExpired && cluster.member(from).is_none();
+        let has_died = seen == Cause::HostSilent || seen == Cause::LockExpired && cluster.member(from).is_none();
         let (kind, cause) = match self.request {
             Some(FailoverKind::Switchover) if !has_died => (Kind::Switchover, Cause::Requested),
             Some(FailoverKind::ManualFailover) => (Kind::Failover, Cause::Requested),
             Some(FailoverKind::Switchover) | None => (Kind::Failover, seen),
         };
         // A dead leader looks healthy until its lock expires.
-        let unnoticed = if seen == Cause::LockExpired && kind == Kind::Failover { report.ttl } else { Duration::ZERO };
+        let unnoticed = match seen {
+            Cause::LockExpired if kind == Kind::Failover => report.ttl,
+            Cause::HostSilent => tamada_net::silence::DETECTION_TIME,
+            _ => Duration::ZERO,
+        };
         let duration = self.up_since.zip(self.down_since).map(|(up, down)| up.since(down.mono) + unnoticed);
         let duration_seconds =
             duration.filter(|_| self.is_watched).map(|time| (time.as_secs_f64() * 10.0).ceil() / 10.0);
@@ -307,6 +316,7 @@ fn because(cause: Cause, from: &MemberName) -> String {
     match cause {
         Cause::Requested => ", on request".to_owned(),
         Cause::LockExpired => format!(", because {from} stopped renewing the leader lock"),
+        Cause::HostSilent => format!(", because the host of {from} went silent"),
         Cause::PostgresFailed => format!(", because PostgreSQL was down on {from}"),
         Cause::Stalled => format!(", because {from} was stalled"),
         Cause::Shutdown => format!(", because {from} was shut down"),
