@@ -613,6 +613,7 @@ impl Agent {
         }
         let is_extra_renewal = acting.then == Then::DecideIfFailed;
         self.update_from_write(&write, &outcome, sent_at, now, effects);
+        self.limit_isolated_lease();
         if is_extra_renewal && self.restart_after_stall(sent_at, now) {
             return;
         }

@@ -195,7 +195,7 @@ impl Model {
 
     /// An HA cycle with and without suspicion and the peer's response, and a start of PostgreSQL.
     fn standby_actions(&mut self, state: &State, index: usize) -> Vec<Action> {
-        let (me, tag) = (state.standbys[index], ["", " replicatefrom a"][index]);
+        let (me, tag) = (state.standbys[index], ["", " replicates from a"][index]);
         let line = format!("me {}: standby tl 1 at {}{tag}", STANDBYS[index], position(me.has_commit));
         let mut actions = Vec::new();
         for (suspects, peer_answers) in [(false, true), (true, true), (true, false)] {
@@ -254,6 +254,7 @@ impl Model {
                 // With its own write of the key in flight, the leader rewrites the key first.
                 Action::SetParameter(_) if self.changes_voters(state) && mode != SynchronousMode::Off => {}
                 Action::SetParameter(names) => after.next_parameter = Some((names, mode == SynchronousMode::Off)),
+                Action::Start(LocalJob::FollowA) if member.is_some_and(|index| state.standbys[index].streams) => {}
                 Action::Start(job) => after.standbys[member.expect("only a standby runs jobs")].job = Some(job),
             }
             next.push(after);
@@ -303,6 +304,11 @@ impl Model {
     }
 
     fn successors(&mut self, state: &State) -> Vec<State> {
+        let candidate = state.winner_has_commit.or(state.in_flight.and_then(|(_, winner)| winner));
+        let all_have_it = state.standbys.iter().all(|standby| standby.has_commit) && candidate != Some(false);
+        if all_have_it || state.winner_has_commit == Some(true) {
+            return Vec::new();
+        }
         let mut next = vec![State { written: true, ..*state }, State { unlocked: false, ..*state }];
         match state.next_parameter {
             Some((parameter, switched_off)) => {
@@ -394,7 +400,7 @@ fn search(without: Without) -> Result<Vec<State>, String> {
 #[test]
 fn the_winner_of_a_takeover_has_every_acknowledged_commit() {
     let states = search(Without::Nothing).unwrap_or_else(|path| panic!("a commit is lost:\n{path}"));
-    assert!(states.len() > 50_000, "{}", states.len());
+    assert!(states.len() > 10_000, "{}", states.len());
     for (config, (mode, ..)) in (0..).zip(CONFIGS) {
         let has_winner = states.iter().any(|state| state.config == config && state.winner_has_commit.is_some());
         assert_eq!(has_winner, mode != SynchronousMode::Off, "{mode:?}");

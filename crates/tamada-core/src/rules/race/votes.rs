@@ -40,11 +40,11 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
         (None, peer_queries) if peer_queries.is_empty() => &no_answers,
         (None, peer_queries) => return Candidacy::Ask(Fact::Peers(peer_queries)),
     };
+    let detachment = fast_failover::required_detachment(view, cluster);
     let election = race.election;
     let bound = election
         .voters()
         .filter(|voters| voters.is_quorum_failsafe() && !failsafe::former_leader_is_inactive(answers, cluster));
-    let detachment = fast_failover::required_detachment(view, cluster);
     let mut notes = Vec::new();
     let (mut votes, mut peer_is_ahead, mut peer_is_starting) = (0, false, false);
     for name in members.keys() {
