@@ -12,6 +12,7 @@ tests_environment
 if [ "${SCENARIO:-}" = random ]; then
   [ "$(id -u)" = 0 ] || fail "The random mode mounts file systems that it can freeze: run it as root."
   export TAMADA_CHAOS_MINUTES=${MINUTES:-5} TAMADA_CHAOS_SYNC=${SYNC:-} TAMADA_CHAOS_STRICT=${STRICT:-} TAMADA_CHAOS_SEED=${SEED:-}
+  export TAMADA_CHAOS_FAST=${FAST:-}
   exec cargo test --locked -p tamada --test it -- --exact chaos::random::random_faults --include-ignored --nocapture
 elif [ -n "${SCENARIO:-}" ]; then
   filters=("$(printf 'scenario_%02d_' "$((10#$SCENARIO))")")

@@ -24,6 +24,8 @@ pub enum Loss {
     Nothing,
     /// The bound for asynchronous replication: this many bytes of WAL per timeline.
     AtMost(u64),
+    /// For commits that wait for no standby: any, and a replaced primary may accept them for this long.
+    Unconfirmed(Duration),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -49,7 +51,7 @@ pub fn check(
     no_duplicates(writes, &table)?;
     let rows: BTreeSet<u64> = table.iter().copied().collect();
     no_phantoms(writes, &rows)?;
-    no_split_brain(writes)?;
+    no_split_brain(writes, if let Loss::Unconfirmed(overlap) = allowed { overlap } else { Duration::ZERO })?;
     let lost: Vec<(u64, Writer)> = acknowledged(writes)
         .filter(|(write, ..)| !rows.contains(&write.row))
         .map(|(write, _, by)| (write.row, by))
@@ -58,6 +60,7 @@ pub fn check(
     let is_allowed = match allowed {
         Loss::Nothing => lost.is_empty(),
         Loss::AtMost(bytes) => lost_bytes <= bytes,
+        Loss::Unconfirmed(_) => true,
     };
     if !is_allowed {
         let (first, last) = (&lost[0], &lost[lost.len() - 1]);
@@ -116,7 +119,7 @@ fn no_phantoms(writes: &[Write], rows: &BTreeSet<u64>) -> Result<(), String> {
     }
 }
 
-fn no_split_brain(writes: &[Write]) -> Result<(), String> {
+fn no_split_brain(writes: &[Write], overlap: Duration) -> Result<(), String> {
     // For each timeline, the time of its first acknowledgement and the member that wrote on it.
     let mut timelines: BTreeMap<u32, (Duration, usize)> = BTreeMap::new();
     for (write, at, by) in acknowledged(writes) {
@@ -130,7 +133,7 @@ fn no_split_brain(writes: &[Write]) -> Result<(), String> {
         *first = at.min(*first);
     }
     for (write, _, by) in acknowledged(writes) {
-        let later = timelines.range(by.timeline + 1..).find(|(_, (first, _))| *first < write.sent_at);
+        let later = timelines.range(by.timeline + 1..).find(|(_, (first, _))| *first + overlap < write.sent_at);
         if let Some((timeline, (first, member))) = later {
             return Err(format!(
                 "split brain: member {member} had acknowledged on timeline {timeline} at {first:?}, and then {write:?}"

@@ -28,6 +28,8 @@ const POSTGRES_PORT: u16 = 5432;
 /// The probes write to the table of this schema, and do not wait for a standby. In a synchronous mode, only they can
 /// show that a former primary still accepts writes.
 const PROBE_OPTIONS: &str = "-c search_path=probes -c synchronous_commit=local";
+/// After a fast failover, the former primary may accept the probes until its lease ends: the `ttl` of `tamada init`.
+const FAST_FAILOVER_OVERLAP: Duration = Duration::from_secs(3);
 
 #[test]
 #[ignore = "make chaos"]
@@ -48,7 +50,8 @@ fn random_faults() {
     failures.extend((run.injector.exits > 0).then(|| format!("{} agents exited by themselves", run.injector.exits)));
     let allowed = if options.is_synchronous() { Loss::Nothing } else { ASYNC_LOSS };
     failures.extend(run.check("commits", "public", &run.commits, allowed).err());
-    failures.extend(run.check("local commits", "probes", &run.probes, Loss::AtMost(u64::MAX)).err());
+    let overlap = if options.fast_failover { FAST_FAILOVER_OVERLAP } else { Duration::ZERO };
+    failures.extend(run.check("local commits", "probes", &run.probes, Loss::Unconfirmed(overlap)).err());
     assert!(failures.is_empty(), "{options}:\n{}", failures.join("\n"));
     eprintln!("  the cluster is healthy");
 }
@@ -78,7 +81,11 @@ impl<'d> Run<'d> {
     /// The generated files get the synchronous mode, the disks, and a rule that admits the clients without a password.
     fn create_cluster(&mut self, options: &Options) {
         let hosts = &mut self.hosts;
-        let flag = if options.is_synchronous() { "" } else { "--async" };
+        let flag = match (options.is_synchronous(), options.fast_failover) {
+            (false, _) => "--async",
+            (true, true) => "--fast-failover",
+            (true, false) => "",
+        };
         hosts.succeeds(0, &format!("tamada init --name main {flag} db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3"));
         let client = hosts.cluster.testbed.address(hosts.cluster.client_host());
         let mode = format!("synchronous_mode: '{}'\n    synchronous_mode_strict: {}", options.mode, options.is_strict);

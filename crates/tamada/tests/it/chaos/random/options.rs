@@ -12,6 +12,7 @@ pub struct Options {
     pub duration: Duration,
     pub mode: &'static str,
     pub is_strict: bool,
+    pub fast_failover: bool,
 }
 
 impl Options {
@@ -37,12 +38,13 @@ impl Options {
             "" | "quorum" => "quorum",
             _ => return Err(invalid("SYNC", "off, on or quorum")),
         };
-        let is_strict = match variable("STRICT").as_str() {
-            "" | "0" => false,
-            "1" if mode != "off" => true,
-            _ => return Err(invalid("STRICT", "0, or 1 with a synchronous mode")),
+        let switch = |name: &str| match variable(name).as_str() {
+            "" | "0" => Ok(false),
+            "1" if mode != "off" => Ok(true),
+            _ => Err(invalid(name, "0, or 1 with a synchronous mode")),
         };
-        Ok(Self { seed, duration: Duration::from_secs_f64(minutes * 60.0), mode, is_strict })
+        let (is_strict, fast_failover) = (switch("STRICT")?, switch("FAST")?);
+        Ok(Self { seed, duration: Duration::from_secs_f64(minutes * 60.0), mode, is_strict, fast_failover })
     }
 
     pub fn is_synchronous(&self) -> bool {
@@ -53,7 +55,8 @@ impl Options {
 impl fmt::Display for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (minutes, strict) = (self.duration.as_secs_f64() / 60.0, u8::from(self.is_strict));
-        write!(f, "SEED={} MINUTES={minutes} SYNC={} STRICT={strict}", self.seed, self.mode)
+        let fast = if self.fast_failover { " FAST=1" } else { "" };
+        write!(f, "SEED={} MINUTES={minutes} SYNC={} STRICT={strict}{fast}", self.seed, self.mode)
     }
 }
 
@@ -64,7 +67,7 @@ fn variables_are_read_and_checked() {
         Options::parse(|name| value(name).unwrap_or_default().to_owned()).map(|options| options.to_string())
     };
     assert_eq!(parse("SEED=7").as_deref(), Ok("SEED=7 MINUTES=5 SYNC=quorum STRICT=0"));
-    let line = "SEED=1 MINUTES=0.5 SYNC=on STRICT=1";
+    let line = "SEED=1 MINUTES=0.5 SYNC=on STRICT=1 FAST=1";
     assert_eq!(parse(line).as_deref(), Ok(line));
     for bad in ["SEED=-1", "MINUTES=0", "MINUTES=NaN", "MINUTES=81", "SYNC=yes", "STRICT=yes"] {
         assert!(parse(bad).expect_err(bad).starts_with(&format!("{bad} is invalid")), "{bad}");
