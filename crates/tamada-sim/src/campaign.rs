@@ -31,6 +31,7 @@ pub struct Totals {
     pub acknowledged: u64,
     pub lost: u64,
     pub promotions: u64,
+    pub takeovers: u64,
     /// Runs in which the simulated operator had to intervene.
     pub needed_operator: u64,
     pub failures: Vec<(u64, Violation)>,
@@ -91,6 +92,7 @@ impl Totals {
         self.acknowledged += outcome.acknowledged;
         self.lost += outcome.lost;
         self.promotions += outcome.promotions;
+        self.takeovers += outcome.takeovers;
         self.needed_operator += u64::from(outcome.operator_actions > 0);
         self.failures.extend(outcome.violation.map(|violation| (seed, violation)));
     }
@@ -102,6 +104,7 @@ impl Totals {
         self.acknowledged += other.acknowledged;
         self.lost += other.lost;
         self.promotions += other.promotions;
+        self.takeovers += other.takeovers;
         self.needed_operator += other.needed_operator;
         self.failures.extend(other.failures);
         self.failures.sort_by_key(|(seed, _)| *seed);
@@ -113,13 +116,14 @@ impl Totals {
         let minutes = took.as_secs_f64() / 60.0;
         format!(
             "{} seeds in {:.1} s ({:.0} per hour): {hours:.0} cluster-hours ({:.0} per minute and thread), {} events, {} promotions, {} \
-             writes acknowledged, {} of them lost within the allowed limits, {} seeds needed an operator, {} violated an invariant",
+             takeovers, {} writes acknowledged, {} of them lost within the allowed limits, {} seeds needed an operator, {} violated an invariant",
             self.seeds,
             took.as_secs_f64(),
             self.seeds as f64 / minutes * 60.0,
             hours / minutes / threads as f64,
             self.events,
             self.promotions,
+            self.takeovers,
             self.acknowledged,
             self.lost,
             self.needed_operator,

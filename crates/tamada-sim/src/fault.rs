@@ -5,7 +5,7 @@ use std::time::Duration;
 use tamada_model::FailsafeMode;
 
 use crate::Host;
-use crate::net::{Endpoint, Rule, Traffic};
+use crate::net::{Endpoint, LinkFault, Rule, Traffic};
 use crate::script::Synchronous;
 
 /// A fault with its start and duration.
@@ -47,6 +47,10 @@ pub enum Cue {
     Stops(Host),
     /// The agent starts any other job, such as a start, a rewind or a clone.
     StartsJob(Host),
+    /// Any standby sends the mark of a fast failover. The next two are the later steps.
+    Marks,
+    Detaches,
+    TakesOver,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -91,6 +95,10 @@ pub enum Fault {
     Net(Rule),
     /// The holder of the lock reaches neither the DCS nor the other members, but keeps its clients.
     IsolateLeader,
+    /// The failure detector of this member, or of all members, finds every host silent.
+    FalseAlarm(Option<Host>),
+    /// A fault of the member that holds the lock when it begins.
+    OnLeader(LeaderFault),
     // The DCS
     DcsDown,
     DcsSlow(Duration),
@@ -107,6 +115,31 @@ pub enum Fault {
     RemoteSiteFault(RemoteSiteFault),
     // Operators
     Operator(Operation),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LeaderFault {
+    PowerOff,
+    Suspend,
+    FreezeAgent,
+    KillAgent,
+    CutFromDcs,
+    SlowDcs,
+}
+
+impl LeaderFault {
+    pub fn on(self, leader: Host) -> Fault {
+        let (from, to) = (Some(Endpoint::Host(leader)), Some(Endpoint::Dcs));
+        let link = |fault| Fault::Net(Rule { from, to, traffic: None, fault });
+        match self {
+            LeaderFault::PowerOff => Fault::PowerOff(leader),
+            LeaderFault::Suspend => Fault::Suspend(leader),
+            LeaderFault::FreezeAgent => Fault::FreezeAgent(leader),
+            LeaderFault::KillAgent => Fault::KillAgent(leader),
+            LeaderFault::CutFromDcs => link(LinkFault::Cut),
+            LeaderFault::SlowDcs => link(LinkFault::Slow(Duration::from_secs(1))),
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -185,8 +218,12 @@ impl Fault {
             ) => AffectedHosts::These([Some(*host), None]),
             Fault::Net(rule) => AffectedHosts::by(rule),
             Fault::DcsElection
+            | Fault::FalseAlarm(_)
+            | Fault::OnLeader(_)
             | Fault::RemoteSiteFault(_)
-            | Fault::Operator(Operation::SetSynchronous(_) | Operation::Failsafe(_)) => AffectedHosts::NONE,
+            | Fault::Operator(Operation::SetSynchronous(_) | Operation::Failsafe(_) | Operation::FastFailover(_)) => {
+                AffectedHosts::NONE
+            }
             Fault::Blackout
             | Fault::DcsDown
             | Fault::DcsSlow(_)
@@ -248,6 +285,8 @@ impl Fault {
             | Fault::RewindsFail(_)
             | Fault::LoseWal(_)
             | Fault::Net(_)
+            | Fault::FalseAlarm(_)
+            | Fault::OnLeader(_)
             | Fault::DcsDown
             | Fault::DcsSlow(_)
             | Fault::DcsDropsReplies
@@ -269,6 +308,7 @@ impl Fault {
                 | Operation::SetTtl { .. }
                 | Operation::SetSynchronous(_)
                 | Operation::Failsafe(_)
+                | Operation::FastFailover(_)
                 | Operation::Tag { .. },
             ) => None,
         }
@@ -332,6 +372,8 @@ pub enum Operation {
     SetSynchronous(Synchronous),
     /// Changes `failsafe_mode` until the fault ends.
     Failsafe(FailsafeMode),
+    /// Changes `fast_failover` until the fault ends.
+    FastFailover(Switch),
     Tag {
         host: Host,
         nofailover: Switch,

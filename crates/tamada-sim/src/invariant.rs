@@ -20,6 +20,7 @@ mod pause_kept;
 mod recovery;
 mod standby_cluster;
 mod sync_key;
+mod takeover;
 
 use std::fmt;
 
@@ -60,6 +61,7 @@ pub struct Invariants {
     best_candidate: best_candidate::BestCandidate,
     lease_kept: lease_kept::LeaseKept,
     sync_key: sync_key::SyncKey,
+    takeover: takeover::Takeover,
     data_kept: data_kept::DataKept,
     consumer: consumer::Consumer,
     backup: backup::Backup,
@@ -104,6 +106,7 @@ impl Invariants {
         let results = [
             self.one_primary.on_pg_event(event, world),
             self.no_loss.on_pg_event(event, world),
+            self.takeover.on_pg_event(event, world),
             self.bounded_loss.on_pg_event(event, world),
             self.data_kept.on_pg_event(event, world),
         ];
@@ -129,6 +132,7 @@ impl Invariants {
 
     pub fn dcs_changed(&mut self, changes: &Changes, world: &World) {
         self.no_loss.dcs_changed(changes, world);
+        self.takeover.dcs_changed(world);
         let results = [
             self.lease_kept.dcs_changed(changes, world),
             self.sync_key.dcs_changed(changes, world),
@@ -144,6 +148,13 @@ impl Invariants {
 
     pub fn fault_ends(&mut self, number: usize, fault: &Fault, world: &World) {
         self.best_candidate.on_fault_end(number, fault, world);
+    }
+
+    /// A fast failover has moved the lock.
+    pub fn on_takeover(&mut self, former: Host, winner: Host, world: &World) {
+        self.best_candidate.on_takeover();
+        let results = [self.takeover.on_takeover(former, winner, world)];
+        self.record(results);
     }
 
     /// A member has released the leader lock.
@@ -218,6 +229,7 @@ impl Invariants {
         self.one_primary.on_dcs_data_lost(world);
         self.sync_key.on_dcs_data_lost(world);
         self.no_loss.on_dcs_data_lost(world);
+        self.takeover.on_dcs_data_lost();
         // The restored key can name any member.
         self.lease_kept.operator_intervened(world);
     }

@@ -46,6 +46,8 @@ pub struct Ledger {
     /// Acknowledged writes that a promotion discarded without violating an invariant.
     lost: u64,
     pub promotions: u64,
+    pub takeovers: u64,
+    pub longest_overlap: Duration,
     acknowledged: u64,
 }
 

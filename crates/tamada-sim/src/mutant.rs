@@ -2,6 +2,8 @@
 //!
 //! The mutants of `tamada-core` are patches in the repository's `mutants` directory.
 
+mod fast_failover;
+
 use crate::script::Script;
 use crate::swarm;
 
@@ -15,6 +17,20 @@ pub enum ModelMutant {
     StaleSwapAccepted,
     /// Diverged data is removed before there is a source to clone from.
     RemovedBeforeCopy,
+    /// A fast failover goes ahead although `/config` has changed since the leader enabled it.
+    EnabledForAnyConfig,
+    /// A detachment ends the WAL receiver, but leaves `primary_conninfo`.
+    DetachKeepsUpstream,
+    /// A standby votes for a takeover without having detached.
+    StreamingStandbyVotes,
+    /// A standby votes for a takeover by a candidate that is behind it.
+    VoteWithoutPosition,
+    /// A takeover succeeds although the mark has been removed.
+    TakeoverIgnoresSync,
+    /// A takeover succeeds although `/config` has changed since the winner read it.
+    TakeoverIgnoresConfig,
+    /// `/sync` does not show which leader a takeover has replaced.
+    RevokedLeaderForgotten,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,12 +41,22 @@ pub struct Mutant {
     pub seed: u64,
 }
 
+/// A synchronous cluster with `fast_failover`.
+const FAST: u64 = swarm::FAST_FAILOVER | 1 << 40;
+
 pub const MUTANTS: &[Mutant] = &[
     Mutant { name: "no-guard", kind: ModelMutant::NoGuard, seed: 10 },
     // Bit 46 of a seed gives the members watchdogs.
     Mutant { name: "no-watchdog", kind: ModelMutant::NoWatchdog, seed: (1 << 46) + 3 },
     Mutant { name: "stale-swap-accepted", kind: ModelMutant::StaleSwapAccepted, seed: 1049 },
     Mutant { name: "removed-before-copy", kind: ModelMutant::RemovedBeforeCopy, seed: 207 },
+    Mutant { name: "enabled-for-any-config", kind: ModelMutant::EnabledForAnyConfig, seed: FAST + 1 },
+    Mutant { name: "detach-keeps-upstream", kind: ModelMutant::DetachKeepsUpstream, seed: FAST + 1 },
+    Mutant { name: "streaming-standby-votes", kind: ModelMutant::StreamingStandbyVotes, seed: FAST + 1 },
+    Mutant { name: "vote-without-position", kind: ModelMutant::VoteWithoutPosition, seed: FAST + 1 },
+    Mutant { name: "takeover-ignores-sync", kind: ModelMutant::TakeoverIgnoresSync, seed: FAST + 1 },
+    Mutant { name: "takeover-ignores-config", kind: ModelMutant::TakeoverIgnoresConfig, seed: FAST + 1 },
+    Mutant { name: "revoked-leader-forgotten", kind: ModelMutant::RevokedLeaderForgotten, seed: FAST + 1 },
 ];
 
 /// The mutant that is active in a run, if any.

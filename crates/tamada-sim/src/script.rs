@@ -19,6 +19,7 @@ pub struct Script {
     pub auto_reinitialize: bool,
     pub synchronous: Synchronous,
     pub failsafe: FailsafeMode,
+    pub fast_failover: bool,
     pub nofailover: Vec<Host>,
     /// The members' other tags.
     pub tags: Vec<(Host, Tag)>,
@@ -154,6 +155,7 @@ impl Script {
             auto_reinitialize: false,
             synchronous: Synchronous::Off,
             failsafe: FailsafeMode::Off,
+            fast_failover: false,
             nofailover: Vec::new(),
             tags: Vec::new(),
             maximum_lag_on_syncnode: -1,

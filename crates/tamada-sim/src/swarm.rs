@@ -3,6 +3,7 @@
 //! A run in which everything fails all the time finds little, because the cluster never reaches a state with something
 //! to lose. So each seed picks a few kinds of faults and their rate, and leaves the other kinds out.
 
+mod fast_failover;
 mod lost_locks;
 mod rare;
 mod sites;
@@ -15,6 +16,9 @@ use crate::fault::{Cue, DeletedKey, Fault, Operation, PlannedFault, Switch, Trig
 use crate::net::{Endpoint, LinkFault, Rule, Traffic};
 use crate::script::{Script, StartOrder, Synchronous, Timeouts, TtlLimit, recovery_timeout};
 use crate::{Host, Rng};
+
+/// The bit of a seed that enables `fast_failover`, and adds faults for it.
+pub const FAST_FAILOVER: u64 = 1 << 48;
 
 /// A family of faults that a seed can enable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -117,6 +121,9 @@ pub fn script(seed: u64) -> Script {
         script.faults.extend(sites::faults(seed, &script));
     }
     script.faults.extend(sync_mode_changes(seed, &script));
+    if seed & FAST_FAILOVER != 0 {
+        fast_failover::add(seed, &mut script);
+    }
     if seed >> 45 & 1 == 1 {
         rare::add(seed, &mut script);
     }
@@ -132,13 +139,14 @@ pub fn script(seed: u64) -> Script {
 }
 
 /// Maps a run number to a seed whose high bits select the kind of cluster. The kinds alternate, and about half use
-/// synchronous replication. A number that already has high bits is its own seed.
+/// synchronous replication. In every second block of 2,048 numbers, those also use `fast_failover`. A number that
+/// already has high bits is its own seed.
 pub fn seed_for(number: u64) -> u64 {
     if number >> 40 != 0 {
         return number;
     }
     let number = number | (number >> 4 & 1) << 45;
-    match number % 8 {
+    let seed = match number % 8 {
         0 => number | 1 << 40,
         2 => number | 1 << 40 | 1 << 41,
         3 => number | 1 << 43,
@@ -148,13 +156,18 @@ pub fn seed_for(number: u64) -> u64 {
         7 if number >> 3 & 1 == 1 => number | 1 << 46 | (number >> 5 & 1) << 40,
         7 => number | 1 << 47 | (number >> 5 & 1) << 40,
         _ => number,
-    }
+    };
+    if number >> 11 & 1 == 1 && is_synchronous(seed) { seed | FAST_FAILOVER } else { seed }
+}
+
+fn is_synchronous(seed: u64) -> bool {
+    seed >> 40 & 1 == 1 || by_quorum(seed)
 }
 
 /// Bit 40 of the seed enables synchronous replication. A separate generator leaves the rest of the script unchanged.
 fn synchronous(seed: u64, members: usize) -> Synchronous {
     let mut rng = Rng::new(seed ^ 0x0073_796e_6300);
-    if seed >> 40 & 1 == 0 && !by_quorum(seed) {
+    if !is_synchronous(seed) {
         return Synchronous::Off;
     }
     random_sync_mode(&mut rng, members, by_quorum(seed))

@@ -5,6 +5,7 @@ pub(crate) mod backup;
 mod clients;
 mod consumer;
 mod dcs_requests;
+mod detectors;
 mod faults;
 mod gather;
 mod guards;
@@ -57,6 +58,7 @@ pub struct World {
     pub(crate) clients: Vec<clients::Client>,
     pub(crate) consumer: consumer::Consumer,
     backup: backup::Backup,
+    detectors: detectors::Detectors,
     pub(crate) remote_site: remote_site::RemoteSite,
     pub(crate) operator: rescue::Operator,
     pub(crate) leadership: leadership::Leadership,
@@ -115,6 +117,7 @@ pub enum SimEvent {
         at: Moment,
     },
     LeaseExpiry,
+    ProbeHosts,
     Client(usize, ClientEvent),
     Consume,
     BackUp,
@@ -175,6 +178,9 @@ pub struct Outcome {
     /// The longest time between two acknowledgements, from the first fault on.
     pub longest_gap: Duration,
     pub promotions: u64,
+    pub takeovers: u64,
+    /// The longest time from a takeover to a write that the former leader accepted.
+    pub longest_overlap: Duration,
     /// How often the simulated operator had to intervene.
     pub operator_actions: u64,
     pub trace: Trace,
@@ -219,6 +225,7 @@ impl World {
             clients: Vec::new(),
             consumer: consumer::Consumer::default(),
             backup: backup::Backup::default(),
+            detectors: detectors::Detectors::default(),
             remote_site: remote_site::RemoteSite::new(&script),
             operator: rescue::Operator::default(),
             leadership: leadership::Leadership::default(),
@@ -319,6 +326,8 @@ impl World {
             lost: self.ledger.lost(),
             longest_gap: self.ledger.longest_gap(Moment::new(first_fault.unwrap_or_default())),
             promotions: self.ledger.promotions,
+            takeovers: self.ledger.takeovers,
+            longest_overlap: self.ledger.longest_overlap,
             operator_actions: self.operator.actions,
             trace: self.trace,
         }
@@ -348,6 +357,7 @@ impl World {
             SimEvent::Watchdog { host, at } => self.watchdog_is_due(host, at),
             SimEvent::LeaseExpiry => self.expire_leases(),
             SimEvent::Client(number, event) => self.client(number, event),
+            SimEvent::ProbeHosts => self.probe_hosts(),
             SimEvent::Consume => self.consume(),
             SimEvent::BackUp => self.back_up(),
             SimEvent::Fault(number) => self.fault_is_due(number),
@@ -374,6 +384,7 @@ impl World {
             | SimEvent::DcsRequest { .. }
             | SimEvent::LeaseExpiry
             | SimEvent::Client(..)
+            | SimEvent::ProbeHosts
             | SimEvent::Consume
             | SimEvent::BackUp
             | SimEvent::Fault(_)

@@ -126,7 +126,9 @@ impl Client {
                 let failsafe = failsafe.as_ref().map(failsafe_document);
                 self.renew(status.as_ref(), failsafe.as_ref(), now)
             }
-            DcsWrite::TakeOver(_) => unreachable!("TODO(fsim)"),
+            DcsWrite::TakeOver(takeover) => {
+                self.claim(|updates| Operation::take_over(takeover, updates), Updates::default(), now)
+            }
             DcsWrite::Take => self.claim(Operation::take, Updates::default(), now),
             DcsWrite::Release { last } => self.release(*last, now),
             DcsWrite::BeginBootstrap => Request::create(Key::Known(INITIALIZE), "", now),

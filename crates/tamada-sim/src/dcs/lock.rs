@@ -14,7 +14,12 @@ use super::request::{Attempt, EarlierAttempt, LeasedOp, Request, Step};
 
 impl Client {
     /// Begins a write of the lock with a new record.
-    pub(super) fn claim(&mut self, begin: fn(LockUpdates) -> Operation, mut updates: Updates, now: Mono) -> Request {
+    pub(super) fn claim(
+        &mut self,
+        begin: impl FnOnce(LockUpdates) -> Operation,
+        mut updates: Updates,
+        now: Mono,
+    ) -> Request {
         let ttl = self.lease.usable(self.ttl).map_or(self.ttl, |_| self.ttl.min(self.granted_ttl()));
         let record = self.known.next_record(Some(ttl), sequence_floor(now)).into();
         updates.claim = Some(Claim { record, started: now, ttl, reset: self.reset });
@@ -53,7 +58,8 @@ impl Client {
 
     /// Whether this write is a conflict without being sent.
     pub fn refuses(&self, write: &DcsWrite, now: Mono) -> bool {
-        let is_allowed = if *write == DcsWrite::Take { self.known.may_take(now) } else { self.known.may_acquire(now) };
+        let overwrites = matches!(write, DcsWrite::Take | DcsWrite::TakeOver(_));
+        let is_allowed = if overwrites { self.known.may_take(now) } else { self.known.may_acquire(now) };
         write.requests_lock() && !is_allowed
     }
 

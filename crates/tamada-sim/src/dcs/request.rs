@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tamada_dcs_lock::Operation;
 use tamada_model::{KeyVersion, Member, Mono};
+use tamada_wire::keys::{LEADER, SYNC};
 
 use super::own_keys::Updates;
 use tamada_dcs_lock::txn::{Compare, Key, LeaseId, Op, Revision, Txn, is_absent, revision};
@@ -85,10 +86,23 @@ pub(super) enum EarlierAttempt {
     MaybeDone,
 }
 
+/// No other write has a condition on both keys.
+pub(super) fn is_takeover(txn: &Txn) -> bool {
+    [LEADER, SYNC].iter().all(|name| txn.when.iter().any(|compare| compares_version(compare, name)))
+}
+
+pub(super) fn compares_version(compare: &Compare, name: &str) -> bool {
+    matches!(compare, Compare::ModifiedAt(key, _) if **key == *name)
+}
+
 impl Request {
     /// The same request again, after a timeout.
     pub fn retry(&self) -> Request {
         Request(Arc::new(Message { earlier_attempt: EarlierAttempt::MaybeDone, ..(*self.0).clone() }))
+    }
+
+    pub fn is_takeover(&self) -> bool {
+        matches!(&self.0.payload, Payload::Write(txn) if is_takeover(txn))
     }
 
     /// A short name for the trace.

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use tamada_model::MemberName;
-use tamada_wire::keys::LEADER;
+use tamada_wire::keys::{CONFIG, LEADER, SYNC};
 
 use super::changes::KeyChange;
+use super::request::{compares_version, is_takeover};
 use super::{DcsModel, Entry, Lease};
 use crate::Moment;
 use crate::mutant::ModelMutant;
@@ -54,7 +55,13 @@ impl DcsModel {
     }
 
     fn holds(&self, txn: &Txn) -> bool {
-        txn.when.iter().all(|compare| self.compare(compare))
+        txn.when.iter().all(|compare| self.compare(compare) || self.mutant_skips(compare, txn))
+    }
+
+    fn mutant_skips(&self, compare: &Compare, txn: &Txn) -> bool {
+        [(ModelMutant::TakeoverIgnoresSync, SYNC), (ModelMutant::TakeoverIgnoresConfig, CONFIG)]
+            .into_iter()
+            .any(|(mutant, key)| self.mutation.has(mutant) && compares_version(compare, key) && is_takeover(txn))
     }
 
     /// Evaluates one comparison of a transaction.

@@ -74,6 +74,11 @@ impl BestCandidate {
         (world.now.since(*at) >= QUIET_PERIOD).then_some(*point)
     }
 
+    /// The winner is checked like one that has found the lock free.
+    pub fn on_takeover(&mut self) {
+        self.held = false;
+    }
+
     pub fn dcs_changed(&mut self, changes: &Changes, world: &World) -> CheckResult {
         if changes.has(Changed::Failover) {
             self.operator_intervened(world);

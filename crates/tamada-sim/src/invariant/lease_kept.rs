@@ -1,7 +1,8 @@
 //! Invariant: no member answers `/primary` with 200, or promotes its PostgreSQL, outside its lease.
 //!
 //! This is checked in two ways. In true time, the lease counts from the moment the renewal was sent. In the DCS, no
-//! other member may hold the lock while a writable primary still reports itself as the leader.
+//! other member may hold the lock while a writable primary still reports itself as the leader, except by a
+//! takeover.
 
 use std::time::Duration;
 
@@ -61,8 +62,10 @@ impl LeaseKept {
         let operator_intervened = self.exempt_until.is_some_and(|until| world.now < until);
         // In pause no primary is stopped, and the member's clock may run slow.
         let ended = member.renewed.is_some_and(|(sent, ttl)| world.now.since(sent) >= ttl);
-        let exempt =
-            operator_intervened || (ended && world.is_unfenced_for_pause(host)) || holder_is_idle_for_failsafe(world);
+        let exempt = operator_intervened
+            || (ended && world.is_unfenced_for_pause(host))
+            || holder_is_idle_for_failsafe(world)
+            || world.revoked_for(host).is_some();
         match world.dcs.leader() {
             Some((holder, _)) if holder.as_str() != host.name() && world.pg.is_writable(host) && !exempt => violation(
                 format!("{} is writable and answers /primary with 200, but {holder} holds the lock", host.name()),

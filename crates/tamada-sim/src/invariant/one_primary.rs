@@ -8,6 +8,8 @@
 //! - The DCS was wiped or restored, and a member's agent had not read it before.
 //! - The member is paused, or its agent died before it read that the pause had ended.
 //! - A suspended host has just resumed, and work in progress completes before the guard stops PostgreSQL.
+//!
+//! After a takeover, the former leader may stay writable until its lease ends. `takeover.rs` checks its commits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -123,6 +125,7 @@ impl OnePrimary {
         // A bootstrapping member is not a leader yet. Its data is moved aside if another member bootstraps first.
         let exempt = |host: Host| {
             world.just_resumed(host)
+                || world.revoked_for(host).is_some()
                 || self.is_unaware_of_loss(host, world)
                 || world.is_unfenced_for_pause(host)
                 || world.pg.is_bootstrapping(host)

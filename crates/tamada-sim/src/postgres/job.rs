@@ -4,6 +4,7 @@
 
 mod copy;
 mod copy_slots;
+mod detach;
 mod promote;
 mod remove;
 mod rewind;
@@ -64,6 +65,7 @@ pub(crate) enum Task {
         limit: Option<Duration>,
     },
     FireRoleChange,
+    Detach,
     InitDb,
     PostBootstrap,
     /// Fails unless the data directory is empty.
@@ -100,6 +102,7 @@ pub(crate) enum Activity {
     // These activities complete after some time.
     Checkpointing(Stop, Callbacks),
     Launching(Start),
+    Detaching,
     Initializing,
     PostBootstrap,
     FindingSource(Host),
@@ -229,7 +232,7 @@ impl PgModel {
             Job::AbandonBootstrap => {
                 vec![Task::Stop(immediate_stop(), Callbacks::Skip), Task::Remove(RemovedBy::AbandonBootstrap)]
             }
-            Job::Detach => unreachable!("TODO(fsim)"),
+            Job::Detach => vec![Task::Detach],
             Job::RemoveData => vec![Task::Stop(immediate_stop(), Callbacks::Skip), Task::Remove(RemovedBy::RemoveData)],
             Job::Upgrade(_) => unreachable!("no simulated operator requests a major upgrade"),
             Job::Pitr(_) => unreachable!("no simulated operator requests a point-in-time recovery"),
@@ -272,6 +275,7 @@ impl PgModel {
                 Progress::Next
             }
             Task::CheckEmpty => self.check_empty(host),
+            Task::Detach => self.detach(host),
             Task::InitDb => self.initdb(host),
             Task::PostBootstrap => self.post_bootstrap(host),
             Task::FindSource(from) => {
@@ -348,6 +352,7 @@ impl PgModel {
                 self.signal_stop(host, stop, callbacks)
             }
             Some(Activity::Launching(start)) => self.launch_by_job(host, start),
+            Some(Activity::Detaching) => self.end_receiver(host),
             Some(Activity::Initializing) => self.initialized(host),
             Some(Activity::PostBootstrap) => self.finish_bootstrap(host),
             Some(Activity::Connecting { from, by, attempt }) => self.begin_copying(host, from, by, attempt, net),
@@ -383,6 +388,7 @@ impl PgModel {
                 Activity::Nothing
                 | Activity::Checkpointing(_, _)
                 | Activity::Launching(_)
+                | Activity::Detaching
                 | Activity::Initializing
                 | Activity::PostBootstrap
                 | Activity::Connecting { .. }
@@ -446,6 +452,7 @@ impl PgModel {
                 Activity::Nothing
                 | Activity::Checkpointing(_, _)
                 | Activity::Launching(_)
+                | Activity::Detaching
                 | Activity::Initializing
                 | Activity::PostBootstrap
                 | Activity::Connecting { .. }
@@ -483,6 +490,7 @@ impl PgModel {
             Activity::Nothing
             | Activity::Checkpointing(_, _)
             | Activity::Launching(_)
+            | Activity::Detaching
             | Activity::PostBootstrap
             | Activity::FindingSource(_)
             | Activity::ReadingSlots { .. }

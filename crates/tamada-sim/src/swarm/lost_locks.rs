@@ -39,7 +39,11 @@ fn may_lose_data(script: &Script) -> bool {
         matches!(
             planned.fault,
             Fault::Operator(
-                Operation::Pause | Operation::SetTtl { .. } | Operation::SetSynchronous(_) | Operation::Failsafe(_)
+                Operation::Pause
+                    | Operation::SetTtl { .. }
+                    | Operation::SetSynchronous(_)
+                    | Operation::Failsafe(_)
+                    | Operation::FastFailover(_)
             )
         )
     };

@@ -80,6 +80,7 @@ pub(super) fn initial_config(script: &Script) -> Document {
     .into_iter()
     .chain(synchronous(script.synchronous).into_iter().map(|(key, value)| (key.to_owned(), value)))
     .chain(script.has_remote_site.then(|| ("standby_cluster".to_owned(), super::remote_site::source(script))))
+    .chain(script.fast_failover.then(|| ("fast_failover".to_owned(), true.into())))
     .chain(permanent_slots(script).map(|slots| ("slots".to_owned(), slots)))
     .collect()
 }
@@ -136,6 +137,7 @@ pub(super) fn settings(dynamic: &Document) -> Settings {
             Some(_) | None => FailsafeMode::Off,
         },
         pause: flag("pause"),
+        fast_failover: flag("fast_failover"),
         synchronous_mode: match dynamic.get("synchronous_mode") {
             Some(mode) if mode.as_bool() == Some(true) => SynchronousMode::On,
             Some(mode) if mode.as_str() == Some("quorum") => SynchronousMode::Quorum,
@@ -263,6 +265,7 @@ impl World {
         member.report = None;
         member.renewed = None;
         self.pg.agent_dies(host, now);
+        self.watch_hosts(host, &[]);
         self.with_invariants(|invariants, _| invariants.on_agent_exit(host));
     }
 
@@ -305,7 +308,8 @@ impl World {
         self.queue.put(self.now + after, SimEvent::Deliver(host, AgentEvent { epoch, event: Box::new(event) }));
     }
 
-    pub(super) fn deliver(&mut self, host: Host, event: Event) {
+    pub(super) fn deliver(&mut self, host: Host, mut event: Event) {
+        self.mutation.falsify(&mut event, self.members[host.0].cluster().map(Arc::as_ref));
         if let Event::Observed { cluster: Ok(cluster), .. } = &event {
             let cluster = cluster.clone();
             self.follow_configuration(host, &cluster);
@@ -419,7 +423,7 @@ impl World {
                 self.update_watchdog(host, arm);
             }
             Effect::StartTask(..) => unreachable!("no simulated operator requests a major upgrade"),
-            Effect::Watch(_) => {} // TODO(fsim)
+            Effect::Watch(hosts) => self.watch_hosts(host, &hosts),
             Effect::DismissLostLock(lost) => {
                 let member = &mut self.members[host.0];
                 member.dcs.dismiss(&lost, member.clock.mono(self.now));
@@ -465,13 +469,13 @@ fn cue_of(host: Host, job: &Job) -> Cue {
     match job {
         Job::Promote { .. } => Cue::Promotes(host),
         Job::Stop(_) => Cue::Stops(host),
+        Job::Detach => Cue::Detaches,
         Job::Bootstrap
         | Job::PostBootstrap
         | Job::Clone { .. }
         | Job::Reinitialize { .. }
         | Job::StartPrimary { .. }
         | Job::StartStandby { .. }
-        | Job::Detach
         | Job::ChangeUpstream { .. }
         | Job::Restart { .. }
         | Job::CopySlots { .. }

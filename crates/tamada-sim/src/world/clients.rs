@@ -67,6 +67,7 @@ impl World {
         let id = self.ledger.begin(number, self.now);
         if self.with_pg(|pg, now, net| pg.write(host, id, now, net)) {
             self.clients[number].waits_for = Some(id);
+            self.ledger.longest_overlap = self.ledger.longest_overlap.max(self.revoked_for(host).unwrap_or_default());
             self.queue.put(self.now + WRITE_TIMEOUT, SimEvent::Client(number, ClientEvent::Timeout(id)));
         } else {
             self.ledger.settle(id, WriteStatus::Refused);
@@ -104,6 +105,7 @@ impl World {
             }
             PgEvent::PostmasterGone { host } => {
                 self.trace.record(self.now, Some(host), || "PostgreSQL has exited".into());
+                self.schedule_probes();
                 self.deliver_later(host, Duration::from_millis(1), Event::Wake);
             }
             PgEvent::Checkpointed { host, done } => self.deliver_later(host, Duration::ZERO, Event::Checkpointed(done)),

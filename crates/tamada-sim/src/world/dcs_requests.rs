@@ -22,6 +22,11 @@ const DUPLICATE_REQUEST: u64 = 0;
 
 impl World {
     pub(super) fn write(&mut self, host: Host, write: &DcsWrite, timeout: Duration) {
+        match write {
+            DcsWrite::SetSync { sync, .. } if sync.fast_failover.revoking => self.cue(Cue::Marks),
+            DcsWrite::TakeOver(_) => self.cue(Cue::TakesOver),
+            _ => {}
+        }
         let member = &self.members[host.0];
         let now = member.clock.mono(self.now);
         let deadline = member.clock.moment(now + timeout).max(self.now);
@@ -102,7 +107,11 @@ impl World {
         if request_id == DUPLICATE_REQUEST && !had_leader {
             return;
         }
+        let former = self.lock_holder().zip(self.dcs.leader().map(|(_, end)| end)).filter(|_| request.is_takeover());
         let response = self.dcs.handle(request, self.now);
+        if let Some((former, lease_end)) = former.filter(|(former, _)| self.lock_holder() != Some(*former)) {
+            self.track_takeover(former, from, lease_end);
+        }
         if had_leader && self.dcs.leader().is_none() {
             self.with_invariants(|invariants, world| invariants.on_lock_released(from, world));
         }

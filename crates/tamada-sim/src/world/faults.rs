@@ -39,6 +39,9 @@ impl World {
         if self.now >= Moment::new(self.script.faults_end) {
             return;
         }
+        if let (Fault::OnLeader(fault), Some(leader)) = (&self.script.faults[number].fault, self.lock_holder()) {
+            self.script.faults[number].fault = fault.on(leader);
+        }
         let planned = self.script.faults[number].clone();
         self.trace.record(self.now, None, || format!("FAULT {number}: {:?} for {:?}", planned.fault, planned.duration));
         if !self.can_happen(&planned.fault) {
@@ -48,6 +51,7 @@ impl World {
         let over = (self.now + planned.duration).min(Moment::new(self.script.faults_end)).max(self.now);
         self.queue.put(over, SimEvent::FaultEnd(number));
         self.pg.set_time(self.now);
+        self.schedule_probes();
         match planned.fault {
             Fault::FreezeAgent(host) => self.members[host.0].agent_state = RunState::Frozen,
             Fault::KillAgent(host) => {
@@ -88,6 +92,9 @@ impl World {
             Fault::DcsDropsReplies => self.dcs_faults.drops_replies += 1,
             Fault::DcsElection => self.dcs.new_leader(self.now),
             Fault::IsolateLeader => self.isolate_leader(number),
+            Fault::FalseAlarm(host) => drop(self.detectors.false_alarms.insert(number, host)),
+            // There is no leader.
+            Fault::OnLeader(_) => {}
             Fault::DeleteKey(key) => self.remove_from_dcs(|dcs, now| dcs.delete_raw(&key.key(), now)),
             Fault::EndLockSession => self.remove_from_dcs(DcsModel::end_lock_session),
             Fault::WipeDcs => self.lose_dcs_data(DcsModel::wipe),
@@ -133,6 +140,7 @@ impl World {
             Fault::ClonesFail(host) => self.pg.clones_fail(host, 0),
             Fault::RewindsFail(host) => self.pg.rewinds_fail(host, 0),
             Fault::Net(_) | Fault::IsolateLeader => self.net.remove_rules(number),
+            Fault::FalseAlarm(_) => drop(self.detectors.false_alarms.remove(&number)),
             Fault::RestoreDcs => {
                 let backup = self.dcs_faults.backups.extract_if(.., |(fault, _)| *fault == number).next();
                 backup.inspect(|(_, backup)| self.lose_dcs_data(|dcs, now| dcs.restore(backup, now)));
@@ -145,6 +153,7 @@ impl World {
             Fault::Operator(Operation::SetTtl { .. }) => self.restore_timeouts(),
             Fault::Operator(Operation::SetSynchronous(_)) => self.set_synchronous(self.script.synchronous),
             Fault::Operator(Operation::Failsafe(_)) => self.set_failsafe(self.script.failsafe),
+            Fault::Operator(Operation::FastFailover(_)) => self.set_fast_failover(self.script.fast_failover),
             Fault::Operator(Operation::Tag { host, .. }) => self.untag(host),
             Fault::KillGuard(_)
             | Fault::StepWallClock(..)
@@ -154,6 +163,7 @@ impl World {
             | Fault::LoseWal(_)
             | Fault::LoseData(_)
             | Fault::DcsElection
+            | Fault::OnLeader(_)
             | Fault::DeleteKey(_)
             | Fault::EndLockSession
             | Fault::WipeDcs

@@ -1,6 +1,8 @@
 //! Tracks the last leader, its WAL branch, and whether an operator requested it. Several invariants need this, and no
 //! DCS key records it.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use tamada_model::FailoverKind;
@@ -25,6 +27,8 @@ pub(crate) struct Leadership {
     nominations: Vec<Nomination>,
     /// The requests that named the last holder when it took the lock.
     holder_nominations: Vec<Nomination>,
+    /// For each leader that has lost the lock by a takeover, the time from then to the end of its lease.
+    revoked: BTreeMap<Host, Range<Moment>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -57,8 +61,8 @@ impl World {
     pub(super) fn track_leader_branch(&mut self, event: &PgEvent) {
         match event {
             PgEvent::Writable { host } if self.leadership.holder == Some(*host) => self.record_leader_branch(*host),
+            PgEvent::Promoted { host, .. } => drop(self.leadership.revoked.remove(host)),
             PgEvent::Writable { .. }
-            | PgEvent::Promoted { .. }
             | PgEvent::JobEnded { .. }
             | PgEvent::JobProgress { .. }
             | PgEvent::PostmasterGone { .. }
@@ -72,6 +76,15 @@ impl World {
             | PgEvent::PhysicalSlotMade { .. }
             | PgEvent::TraceMessage { .. } => {}
         }
+    }
+
+    /// `lease_end` is that of the lock. The members may have granted a later lease in failsafe mode.
+    pub(super) fn track_takeover(&mut self, former: Host, winner: Host, lease_end: Moment) {
+        self.trace.record(self.now, Some(winner), || format!("takes the lock over from {}", former.name()));
+        let end = self.members[former.0].renewed.map_or(lease_end, |(sent, ttl)| lease_end.max(sent + ttl));
+        self.leadership.revoked.insert(former, self.now..end);
+        self.ledger.takeovers += 1;
+        self.with_invariants(|invariants, world| invariants.on_takeover(former, winner, world));
     }
 
     fn request_changed(&mut self) {
@@ -109,6 +122,12 @@ impl World {
     }
 
     // Queries for the invariants.
+
+    /// How long ago a takeover has replaced this leader. `None` once its lease has ended, or it was promoted again.
+    pub(crate) fn revoked_for(&self, host: Host) -> Option<Duration> {
+        let lease = self.leadership.revoked.get(&host).filter(|lease| lease.contains(&self.now))?;
+        Some(self.now.since(lease.start))
+    }
 
     /// The branch on which a lock holder last wrote.
     pub(crate) fn leader_branch(&self) -> Option<BranchId> {

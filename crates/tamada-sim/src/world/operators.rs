@@ -49,6 +49,7 @@ impl World {
             }
             Operation::SetSynchronous(synchronous) => self.set_synchronous(synchronous),
             Operation::Failsafe(mode) => self.set_failsafe(mode),
+            Operation::FastFailover(switch) => self.set_fast_failover(switch == Switch::On),
             Operation::Tag { host, nofailover } => self.tag(host, nofailover),
             Operation::PgCtlPromote(host) => {
                 self.with_invariants(|invariants, world| invariants.on_manual_promotion(host, world));
@@ -99,6 +100,10 @@ impl World {
 
     pub(super) fn set_failsafe(&mut self, mode: FailsafeMode) {
         self.patch_config(&[("failsafe_mode", super::agents::failsafe(mode))]);
+    }
+
+    pub(super) fn set_fast_failover(&mut self, is_on: bool) {
+        self.patch_config(&[("fast_failover", is_on.into())]);
     }
 
     pub(super) fn patch_config(&mut self, changes: &[(&str, Value)]) {

@@ -1,6 +1,7 @@
 //! Integration tests of the simulator.
 
 mod dcs;
+mod fast_failover;
 mod partitions;
 mod promotions;
 mod seeds;
