@@ -131,7 +131,7 @@ impl Model {
 
 impl Backend for Model {
     fn guarantees(&self) -> Guarantees {
-        Guarantees { takeover: false, ..Guarantees::ALL }
+        Guarantees::ALL
     }
 
     fn open(&self, scope: &str, member: &str, ttl: Duration) -> Arc<dyn Dcs> {

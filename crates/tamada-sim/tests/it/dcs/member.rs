@@ -7,7 +7,7 @@ use tamada_core::{DcsWrite, WriteOutcome};
 use tamada_dcs::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Grant, LockResult, Renewal, WriteResult};
 use tamada_model::{
     Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, LostLock, MemberName, Mono,
-    ShutdownPosition, Status, SyncState, SystemId, Versioned,
+    ShutdownPosition, Status, SyncState, SystemId, Takeover, Versioned,
 };
 use tamada_sim::dcs::{Changes, Client, NextStep, Request};
 use tamada_wire::keys::{CONFIG, STATUS, SYNC, config_json, status_json};
@@ -150,6 +150,11 @@ impl Dcs for Member {
 
     fn take_leader(&self, _timeout: Duration) -> BoxFuture<'_, LockResult> {
         self.lock(DcsWrite::Take, |client, now| client.write(&DcsWrite::Take, now))
+    }
+
+    fn take_over(&self, takeover: Takeover, _timeout: Duration) -> BoxFuture<'_, LockResult> {
+        let write = DcsWrite::TakeOver(Box::new(takeover));
+        self.lock(write.clone(), move |client, now| client.write(&write, now))
     }
 
     fn dismiss_lost_lock(&self, lost: &LostLock) {
