@@ -9,6 +9,7 @@ use crate::rules::switchover::head_start;
 use crate::rules::synchronous::PREPARE_TIMEOUT;
 use crate::rules::upgrade::STREAMING_TIMEOUT;
 use crate::types::decision::{Ineligible, Reason};
+use crate::types::fast_failover::FastFailoverStep;
 use crate::types::pitr::PitrStatus;
 use crate::types::upgrade::UpgradeStatus;
 
@@ -75,6 +76,8 @@ impl Agent {
         let loop_wait = self.longest_cycle_interval();
         let interval = match &self.status.reason {
             None => Duration::from_millis(100),
+            // An event announces another standby's mark, and this one's next attempt is at least a second away.
+            Some(Reason::FastFailover { step: FastFailoverStep::Cancelled, .. }) => Duration::from_millis(500),
             Some(Reason::FastFailover { .. } | Reason::DcsUnreachable { .. }) if self.was_urgent() => URGENT_RETRY,
             Some(Reason::FastFailover { .. }) => Duration::from_millis(500),
             Some(Reason::PreparingSyncReplication) if !self.sync_preparation_is_slow() => Duration::from_millis(20),
