@@ -44,7 +44,7 @@ impl Settings {
         })
     }
 
-    /// The `ttl` is far shorter than production should use. The data is thrown away, so PostgreSQL does not sync it;
+    /// The `ttl` is short, so that a lost member soon disappears. The data is thrown away, so PostgreSQL does not sync it;
     /// otherwise a clone could stall the shared disk for longer than the `ttl`.
     pub fn member(&self, directory: &Directory, index: usize) -> String {
         let (name, rest, postgres) = (MEMBERS[index], self.rest_ports[index], self.postgres_ports[index]);
@@ -67,7 +67,7 @@ restapi:
 {dcs}{voter}
 bootstrap:
   dcs:
-    ttl: 2
+    ttl: 5
     loop_wait: 0.5
     retry_timeout: 0.75
     synchronous_mode: quorum

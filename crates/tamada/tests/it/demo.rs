@@ -186,7 +186,7 @@ fn the_demo_fails_over_before_the_lease_ends() {
     with_machines(|| {
         for dcs in ["raft", "etcd3"] {
             let outage = fail_over_and_clean_up(dcs);
-            assert!(outage <= Duration::from_millis(1400), "{dcs}: the first write came after {outage:?}");
+            assert!(outage <= Duration::from_secs(3), "{dcs}: the first write came after {outage:?}");
         }
     });
 }
