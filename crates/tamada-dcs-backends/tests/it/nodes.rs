@@ -93,6 +93,22 @@ async fn the_client_moves_away_from_a_removed_node() {
     renews(&dcs).await;
 }
 
+/// Without the hint, the read would wait until a ping times out.
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn a_pending_read_leaves_a_silent_host() {
+    let nodes = three_nodes().await;
+    let (leader, _, _) = raft_leader(&nodes, 0).await;
+    let silent = &nodes[(leader + 1) % 3];
+    let dcs = open_a(&fixed(&[silent.spec.port, nodes[leader].spec.port]), "silent");
+    dcs.read(Freshness::Linearizable, TIMEOUT).await.unwrap();
+    silent.freeze();
+    let mut read = dcs.read(Freshness::Linearizable, LONG_TIMEOUT * 10);
+    assert!(tokio::time::timeout(Duration::from_millis(200), &mut read).await.is_err());
+    dcs.leave_host(&["127.0.0.1".to_owned()]);
+    tokio::time::timeout(Duration::from_secs(2), read).await.unwrap().unwrap();
+}
+
 /// A node that was frozen during fifty writes may serve its old state, which the client must not return.
 #[tokio::test]
 async fn a_read_from_a_lagging_node_does_not_go_back() {

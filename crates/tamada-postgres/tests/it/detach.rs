@@ -40,6 +40,7 @@ async fn no_receiver_starts_after_a_detachment_that_races_with_reconnections() {
     let a = Node::primary("a").await;
     let b = Node::standby_with(&a, "b", |config, _| config.use_slots = true).await;
     b.sql("ALTER SYSTEM SET wal_retrieve_retry_interval = 1").await;
+    b.sql("ALTER SYSTEM SET log_min_messages = fatal").await;
     assert_eq!(b.run(Job::Detach).await, JobEnd::Done);
     until_true(&a, "SELECT NOT active FROM pg_replication_slots").await;
     a.sql("SELECT pg_drop_replication_slot('b')").await;
@@ -50,7 +51,7 @@ async fn no_receiver_starts_after_a_detachment_that_races_with_reconnections() {
         pause().await;
         assert_eq!(b.run(Job::Detach).await, JobEnd::Done);
         // The log collector may be behind.
-        b.sql(&format!("DO $$ BEGIN RAISE LOG 'detached {delay}'; END $$")).await;
+        b.sql(&format!("SET log_min_messages = log; DO $$ BEGIN RAISE LOG 'detached {delay}'; END $$")).await;
         while !b.log().contains(&format!("detached {delay}")) {
             pause().await;
         }
