@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{CloneSource, Job, Mono, Now, PitrPhase, UpgradePhase, Wall};
+use tamada_model::{CloneSource, Job, Mono, Now, PitrPhase, Role, UpgradePhase, Wall};
 
 use crate::rules::stall;
 use crate::rules::switchover::head_start;
@@ -133,6 +133,7 @@ impl Agent {
             Some(Reason::Pitr(PitrStatus::WaitingForMembers { .. })) => Duration::from_millis(200),
             Some(_) if self.is_promoting_after_pitr() => Duration::from_millis(200),
             Some(Reason::Pitr(_) | Reason::Upgrade(_)) => Duration::from_secs(1),
+            Some(Reason::LeaderWithLock) if self.lists_replaced_primary() => Duration::from_millis(100),
             Some(Reason::LeaderWithLock) if self.has_due_request() => Duration::from_millis(200),
             Some(_) if self.state.sync.proof.awaits() => Duration::from_millis(200),
             Some(Reason::Following { .. }) if self.awaits_slot_copy() => Duration::from_millis(500),
@@ -142,6 +143,16 @@ impl Agent {
         let overdue =
             self.observed.as_ref().and_then(|seen| stall::cycle_interval(&seen.postgres, &self.setup.settings));
         interval.min(overdue.unwrap_or(loop_wait)).min(loop_wait)
+    }
+
+    /// In strict mode commits wait for the replaced primary until another standby connects, which no event announces.
+    /// The polling ends when that primary demotes or its member key expires, at the latest.
+    fn lists_replaced_primary(&self) -> bool {
+        self.cluster().is_some_and(|cluster| {
+            let listed = cluster.sync.iter().flat_map(|key| &key.value.standbys);
+            let mut revoked = listed.filter(|name| cluster.is_revoked(name)).filter_map(|name| cluster.member(name));
+            revoked.any(|member| member.role == Some(Role::Primary))
+        })
     }
 
     fn was_urgent(&self) -> bool {
