@@ -41,22 +41,13 @@ pub struct Mutant {
     pub seed: u64,
 }
 
-/// A synchronous cluster with `fast_failover`.
-const FAST: u64 = swarm::FAST_FAILOVER | 1 << 40;
-
+/// The mutants of `fast_failover` need rare coincidences, so `tests/it/fast_failover.rs` has a script for each instead.
 pub const MUTANTS: &[Mutant] = &[
     Mutant { name: "no-guard", kind: ModelMutant::NoGuard, seed: 10 },
     // Bit 46 of a seed gives the members watchdogs.
     Mutant { name: "no-watchdog", kind: ModelMutant::NoWatchdog, seed: (1 << 46) + 3 },
     Mutant { name: "stale-swap-accepted", kind: ModelMutant::StaleSwapAccepted, seed: 1049 },
     Mutant { name: "removed-before-copy", kind: ModelMutant::RemovedBeforeCopy, seed: 207 },
-    Mutant { name: "enabled-for-any-config", kind: ModelMutant::EnabledForAnyConfig, seed: FAST + 1 },
-    Mutant { name: "detach-keeps-upstream", kind: ModelMutant::DetachKeepsUpstream, seed: FAST + 1 },
-    Mutant { name: "streaming-standby-votes", kind: ModelMutant::StreamingStandbyVotes, seed: FAST + 1 },
-    Mutant { name: "vote-without-position", kind: ModelMutant::VoteWithoutPosition, seed: FAST + 1 },
-    Mutant { name: "takeover-ignores-sync", kind: ModelMutant::TakeoverIgnoresSync, seed: FAST + 1 },
-    Mutant { name: "takeover-ignores-config", kind: ModelMutant::TakeoverIgnoresConfig, seed: FAST + 1 },
-    Mutant { name: "revoked-leader-forgotten", kind: ModelMutant::RevokedLeaderForgotten, seed: FAST + 1 },
 ];
 
 /// The mutant that is active in a run, if any.
@@ -66,6 +57,10 @@ pub struct Mutation(Option<ModelMutant>);
 impl Mutation {
     pub fn none() -> Self {
         Self::default()
+    }
+
+    pub fn of(kind: ModelMutant) -> Self {
+        Self(Some(kind))
     }
 
     pub fn has(&self, kind: ModelMutant) -> bool {
@@ -81,7 +76,7 @@ impl Mutant {
     }
 
     pub fn mutation(&self) -> Mutation {
-        Mutation(Some(self.kind))
+        Mutation::of(self.kind)
     }
 }
 

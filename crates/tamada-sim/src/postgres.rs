@@ -73,6 +73,9 @@ pub struct PgConfig {
     pub commands_may_be_late: bool,
     /// The checkpointer may take seconds to process a reload.
     pub checkpointer_may_be_busy: bool,
+    /// As in PostgreSQL, a standby that finds a new timeline does not wait for `retry_interval`. Without this, the
+    /// connection breaks at the upstream's promotion.
+    pub follows_promotion_at_once: bool,
     pub mutation: Mutation,
 }
 
@@ -90,6 +93,7 @@ impl Default for PgConfig {
             recycles_wal: false,
             commands_may_be_late: false,
             checkpointer_may_be_busy: true,
+            follows_promotion_at_once: false,
             mutation: Mutation::none(),
         }
     }

@@ -179,7 +179,7 @@ pub struct Outcome {
     pub longest_gap: Duration,
     pub promotions: u64,
     pub takeovers: u64,
-    /// The longest time from a takeover to a write that the former leader accepted.
+    /// The longest time for which a former leader stayed writable after a takeover.
     pub longest_overlap: Duration,
     /// How often the simulated operator had to intervene.
     pub operator_actions: u64,
@@ -202,6 +202,7 @@ impl World {
                 has_consumer: script.has_consumer,
                 recycles_wal: script.has_backup,
                 commands_may_be_late: true,
+                follows_promotion_at_once: script.fast_failover,
                 remote_site,
                 nostream_hosts: script.nostream_hosts(),
                 ..PgConfig::default()

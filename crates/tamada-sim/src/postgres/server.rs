@@ -253,6 +253,11 @@ impl PgModel {
         self.schedule_for_server(host, 1000, 30_000, StepKind::Checkpoint);
         self.vacuum_later(host);
         // Cascading standbys are disconnected at the end of the timeline, and reconnect for the next one.
+        for standby in self.standbys(host).filter(|_| self.config.follows_promotion_at_once).collect::<Vec<_>>() {
+            if let Some(recovery) = self.node_mut(standby).recovery_mut() {
+                recovery.tried = None;
+            }
+        }
         self.close_standbys(host);
         self.send_to_standbys(host, net);
         self.on_server_event(host, ServerEvent::Writable);

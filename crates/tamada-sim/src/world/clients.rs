@@ -60,6 +60,8 @@ impl World {
     }
 
     fn write_somewhere(&mut self, number: usize) {
+        let overlaps = self.hosts().filter_map(|host| self.revoked_for(host).filter(|_| self.pg.is_writable(host)));
+        self.ledger.longest_overlap = overlaps.fold(self.ledger.longest_overlap, Duration::max);
         let Some(host) = self.find_writable_host(number) else {
             return self.next_write(number);
         };
@@ -67,7 +69,6 @@ impl World {
         let id = self.ledger.begin(number, self.now);
         if self.with_pg(|pg, now, net| pg.write(host, id, now, net)) {
             self.clients[number].waits_for = Some(id);
-            self.ledger.longest_overlap = self.ledger.longest_overlap.max(self.revoked_for(host).unwrap_or_default());
             self.queue.put(self.now + WRITE_TIMEOUT, SimEvent::Client(number, ClientEvent::Timeout(id)));
         } else {
             self.ledger.settle(id, WriteStatus::Refused);

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use tamada_core::ISOLATED_LEASE;
-use tamada_sim::fault::{Fault, LeaderFault, Operation, PlannedFault, Switch};
-use tamada_sim::mutant::Mutation;
-use tamada_sim::script::{Script, Synchronous, Timeouts};
+use tamada_sim::fault::{Cue, DeletedKey, Fault, LeaderFault, Operation, PlannedFault, Switch, Trigger};
+use tamada_sim::mutant::{ModelMutant, Mutation};
+use tamada_sim::net::{Endpoint, LinkFault, Rule, Traffic};
+use tamada_sim::script::{Script, Synchronous, Tag, Timeouts};
 use tamada_sim::trace::Trace;
 use tamada_sim::world::{Outcome, World};
 use tamada_sim::{Host, campaign, swarm};
@@ -15,6 +16,7 @@ use crate::check_in_parallel;
 /// By then all members are up and the standbys are synchronous.
 const BEGIN: Duration = Duration::from_secs(60);
 const FAULT: Duration = Duration::from_secs(40);
+const ALARM: Duration = Duration::from_secs(1);
 
 /// Runs the faults at `ttl` 30 in several kinds of clusters, at different points of the HA cycle.
 fn expect(faults: &[Fault], is_right: impl Fn(&Outcome) -> bool + Sync) {
@@ -25,12 +27,13 @@ fn expect(faults: &[Fault], is_right: impl Fn(&Outcome) -> bool + Sync) {
     let runs: Vec<_> = (0..24).zip(clusters.cycle()).collect();
     let failures = check_in_parallel(&runs, |&(seed, (members, synchronous))| {
         let at = BEGIN + Duration::from_millis(430 * seed);
+        let duration = |fault: &Fault| if matches!(fault, Fault::FalseAlarm(_)) { ALARM } else { FAULT };
         let script = Script {
             members,
             synchronous,
             fast_failover: true,
             writes_every: Duration::from_millis(50),
-            faults: faults.iter().map(|fault| PlannedFault::at_time(at, FAULT, fault.clone())).collect(),
+            faults: faults.iter().map(|fault| PlannedFault::at_time(at, duration(fault), fault.clone())).collect(),
             faults_end: at + FAULT,
             ..Script::without_faults(seed, Timeouts::DEFAULT)
         };
@@ -41,10 +44,11 @@ fn expect(faults: &[Fault], is_right: impl Fn(&Outcome) -> bool + Sync) {
     assert!(failures.is_empty(), "{faults:?}\n{}", failures.join("\n"));
 }
 
+/// The modelled detection and promotion take up to 0.95 s of the gap.
 #[test]
 fn a_silent_leader_is_replaced_at_once() {
     for fault in [Fault::OnLeader(LeaderFault::PowerOff), Fault::OnLeader(LeaderFault::Suspend), Fault::IsolateLeader] {
-        expect(&[fault], |outcome| outcome.takeovers == 1 && outcome.longest_gap < Duration::from_millis(1200));
+        expect(&[fault], |outcome| outcome.takeovers == 1 && outcome.longest_gap < Duration::from_millis(1500));
     }
 }
 
@@ -55,10 +59,11 @@ fn an_isolated_primary_stops_within_its_short_lease() {
     expect(&[Fault::IsolateLeader], |outcome| !outcome.longest_overlap.is_zero() && outcome.longest_overlap < limit);
 }
 
+/// The leader usually cancels the attempt, but it can lose that race.
 #[test]
-fn a_leader_that_reads_the_mark_keeps_the_lock() {
+fn commits_resume_when_a_false_alarm_ends() {
     for fault in [Fault::FalseAlarm(None), Fault::FalseAlarm(Some(Host(1)))] {
-        expect(&[fault], |outcome| outcome.takeovers == 0 && outcome.longest_gap < Duration::from_secs(2));
+        expect(&[fault], |outcome| outcome.longest_gap < ALARM + Duration::from_millis(500));
     }
 }
 
@@ -83,4 +88,85 @@ fn the_fixed_seeds_violate_no_invariant() {
         campaign::run(*seed, Mutation::none()).violation.map(|what| format!("seed {seed}: {what}"))
     });
     assert!(failures.is_empty(), "`tamada-sim replay SEED` prints the trace of\n{}", failures.join("\n"));
+}
+
+/// For each mutant, the number of members and faults under which commits depend on the step that it breaks.
+fn mutants() -> Vec<(ModelMutant, usize, Vec<PlannedFault>)> {
+    let [a, b, c] = [0, 1, 2].map(Host);
+    let during = |from: f64, seconds: f64, fault| {
+        PlannedFault::at_time(BEGIN + Duration::from_secs_f64(from), Duration::from_secs_f64(seconds), fault)
+    };
+    let from = |second, fault| during(second, 20.0, fault);
+    let at_takeover = |seconds, fault| PlannedFault {
+        trigger: Trigger::After(Cue::TakesOver, Duration::ZERO),
+        ..during(0.0, seconds, fault)
+    };
+    let link = |host, traffic, fault| {
+        Fault::Net(Rule { from: Some(Endpoint::Host(host)), to: None, traffic: Some(traffic), fault })
+    };
+    let slow_dcs = |host| from(0.0, link(host, Traffic::Dcs, LinkFault::Slow(Duration::from_secs(1))));
+    let no_dcs = |second, host| from(second, link(host, Traffic::Dcs, LinkFault::Cut));
+    let mode_off = || Fault::Operator(Operation::SetSynchronous(Synchronous::Off));
+    let unnoticed_alarm = |at, more: &[PlannedFault]| {
+        [&[from(0.0, Fault::FreezeAgent(a)), from(1.0, Fault::FalseAlarm(at))][..], more].concat()
+    };
+    // The end of any freeze lets the agent run again.
+    let leader_resumes = || at_takeover(0.0, Fault::FreezeAgent(a));
+    let winner_freezes = || at_takeover(10.0, Fault::FreezeAgent(b));
+    let b_lags = || {
+        from(
+            0.0,
+            Fault::Net(Rule {
+                from: None,
+                to: Some(Endpoint::Host(b)),
+                traffic: Some(Traffic::Postgres),
+                fault: LinkFault::Cut,
+            }),
+        )
+    };
+    vec![
+        (
+            ModelMutant::EnabledForAnyConfig,
+            2,
+            vec![slow_dcs(a), during(0.0, 2.0, mode_off()), no_dcs(0.2, a), from(3.0, Fault::FalseAlarm(Some(b)))],
+        ),
+        (ModelMutant::DetachKeepsUpstream, 2, unnoticed_alarm(None, &[winner_freezes()])),
+        (ModelMutant::StreamingStandbyVotes, 3, unnoticed_alarm(Some(b), &[no_dcs(0.0, c)])),
+        (ModelMutant::VoteWithoutPosition, 3, unnoticed_alarm(None, &[b_lags()])),
+        (ModelMutant::TakeoverIgnoresSync, 2, unnoticed_alarm(None, &[slow_dcs(b), leader_resumes()])),
+        (
+            ModelMutant::TakeoverIgnoresConfig,
+            2,
+            unnoticed_alarm(None, &[slow_dcs(a), slow_dcs(b), at_takeover(5.0, mode_off()), leader_resumes()]),
+        ),
+        (
+            ModelMutant::RevokedLeaderForgotten,
+            3,
+            unnoticed_alarm(None, &[winner_freezes(), at_takeover(0.0, Fault::DeleteKey(DeletedKey::Member(b)))]),
+        ),
+    ]
+}
+
+#[test]
+fn each_mutant_of_the_protocol_loses_a_commit() {
+    let failures = check_in_parallel(&mutants(), |(mutant, members, faults)| {
+        let violation = |seed, mutation| {
+            let script = Script {
+                members: *members,
+                synchronous: Synchronous::Quorum { strict: false, count: 1 },
+                fast_failover: true,
+                tags: vec![(Host(members - 1), Tag::ReplicateFrom(Host(0)))],
+                writes_every: Duration::from_millis(100),
+                faults: faults.clone(),
+                faults_end: BEGIN + FAULT,
+                ..Script::without_faults(seed, Timeouts::DEFAULT)
+            };
+            World::new(script, mutation, Trace::Off).run().violation
+        };
+        let loses =
+            |seed: &u64| violation(*seed, Mutation::of(*mutant)).is_some_and(|it| it.invariant == "safe takeover");
+        let Some(seed) = (0..100).find(loses) else { return Some(format!("{mutant:?} is not detected")) };
+        violation(seed, Mutation::none()).map(|what| format!("seed {seed} fails without {mutant:?}: {what}"))
+    });
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
