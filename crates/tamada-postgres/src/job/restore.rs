@@ -211,6 +211,9 @@ impl Postgres {
         let command = restore_command(tool, plan, &self.data_dir(), placement);
         let destinations = Destinations { source_tablespaces: placement.tablespaces.clone(), ..Default::default() };
         self.run_replica_method(CopyMethod::Delta, &destinations, |_| command, handle).await?.into_result()?;
+        // A standby that receives the CREATE TABLESPACE only after this job would fail at each start without them.
+        let later = placement.later.clone();
+        self.files(move |_| later.iter().try_for_each(|location| create_directory(location))).await?;
         self.after_copy().await?;
         self.set_role(Role::Replica);
         Ok(())

@@ -38,6 +38,8 @@ pub(crate) struct Placement {
     pub has_links: bool,
     /// A location of this host that the replay would give up for the primary's, which does not exist here.
     pub abandoned: Option<PathBuf>,
+    /// The locations of the primary's tablespaces that are newer than the backup.
+    pub later: Vec<PathBuf>,
     /// The locations that hold nothing but the backup's files when the replay begins.
     pub clean: BTreeSet<PathBuf>,
 }
@@ -74,7 +76,7 @@ impl Placement {
         let recent = survey.recorded.used_since(source.manifest.started);
         let recent = recent.filter(|location| in_backup.iter().all(|(_, restored)| restored != *location));
         let mut clean = survey.layout.tablespaces.clone();
-        for location in tablespaces.iter().chain(later).map(|(_, location)| location).chain(recent) {
+        for location in tablespaces.iter().chain(later.clone()).map(|(_, location)| location).chain(recent) {
             survey.check(location)?;
             clean.insert(tree::resolved(location));
         }
@@ -88,7 +90,8 @@ impl Placement {
             name != "pg_wal" && ownership::is_managed(name) && source.manifest.entries.contains(name)
         });
         let tablespace_map = tablespaces.iter().filter(|place| !in_backup.contains(place)).cloned().collect();
-        Ok(Self { tablespaces, tablespace_map, link_map, has_links, abandoned, clean })
+        let later = later.map(|(_, location)| location.clone()).collect();
+        Ok(Self { tablespaces, tablespace_map, link_map, has_links, abandoned, later, clean })
     }
 }
 
