@@ -236,9 +236,6 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
             return Decision::stay(Reason::PostgresUnresponsive { reason: reason.clone() }).into();
         }
     }
-    if let Some(watcher) = pending_device(view) {
-        return Decision::stay(Reason::WaitingFor(watcher)).into();
-    }
     let left = view.now.mono.until(lease.fence_at());
     if left < MIN_LEASE_TO_PROMOTE {
         return Decision::stay(Reason::LeaseTooShortToPromote { left }).into();
@@ -248,6 +245,10 @@ fn promote(view: &View<'_>, cluster: &Cluster, lease: HeldLease) -> Step {
     }
     if let Some(step) = without_all_commits(view, cluster).or_else(|| after_lapsed_lease(view, cluster)) {
         return step;
+    }
+    // The waits above disarm the watchdog, and each change of its state starts a cycle.
+    if let Some(watcher) = pending_device(view) {
+        return Decision::stay(Reason::WaitingFor(watcher)).into();
     }
     if let Some(sync_step) = synchronous::before_promotion(view, cluster) {
         return sync_step.before_leading().into();
