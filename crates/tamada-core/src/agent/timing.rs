@@ -78,6 +78,10 @@ impl Agent {
             None => Duration::from_millis(100),
             // An event announces another standby's mark, and this one's next attempt is at least a second away.
             Some(Reason::FastFailover { step: FastFailoverStep::Cancelled, .. }) => Duration::from_millis(500),
+            // The votes come within moments, unless the leader answers the other standbys.
+            Some(Reason::FastFailover { step: FastFailoverStep::NotElected(_), .. }) if self.was_urgent() => {
+                URGENT_RETRY.max(self.attempt_age() / 8).min(Duration::from_millis(500))
+            }
             Some(Reason::FastFailover { .. } | Reason::DcsUnreachable { .. }) if self.was_urgent() => URGENT_RETRY,
             Some(Reason::FastFailover { .. }) => Duration::from_millis(500),
             Some(Reason::PreparingSyncReplication) if !self.sync_preparation_is_slow() => Duration::from_millis(20),
@@ -153,6 +157,11 @@ impl Agent {
             let mut revoked = listed.filter(|name| cluster.is_revoked(name)).filter_map(|name| cluster.member(name));
             revoked.any(|member| member.role == Some(Role::Primary))
         })
+    }
+
+    fn attempt_age(&self) -> Duration {
+        let both = self.state.fast_failover.attempt.as_ref().zip(self.cycle.last_started);
+        both.map_or(Duration::ZERO, |(attempt, last)| last.mono.since(attempt.since))
     }
 
     fn was_urgent(&self) -> bool {
