@@ -48,7 +48,8 @@ impl ToolExit {
         if self.is_success() {
             return Ok(());
         }
-        let is_error = |line: &&String| ["ERROR: ", "error: ", "FATAL: "].iter().any(|level| line.contains(level));
+        let is_error =
+            |line: &&String| ["ERROR: ", "error: ", "FATAL: ", "ASSERT: "].iter().any(|level| line.contains(level));
         let quoted = self.last_lines.iter().find(is_error).or(self.last_lines.last());
         let detail = quoted.cloned().unwrap_or_else(|| "it printed nothing".to_owned());
         Err(PgError::Exited { tool: self.program, code: self.code.to_string(), detail })
