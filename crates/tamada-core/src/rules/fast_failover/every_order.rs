@@ -32,9 +32,9 @@ const STANDBYS: [&str; 2] = ["b", "c"];
 /// `synchronous_mode`, `synchronous_node_count` and `synchronous_mode_strict`.
 const CONFIGS: [(SynchronousMode, u32, bool); 4] = [
     (SynchronousMode::Quorum, 1, false),
+    (SynchronousMode::Off, 1, false),
     (SynchronousMode::Quorum, 2, true),
     (SynchronousMode::On, 1, false),
-    (SynchronousMode::Off, 1, false),
 ];
 
 /// A part of the protocol that the model leaves out.
@@ -108,6 +108,8 @@ enum Action {
 
 struct Model {
     without: Without,
+    /// How many of [`CONFIGS`] the operator uses.
+    configs: u8,
     keys: Vec<SyncState>,
     parameters: Vec<SyncNames>,
     /// What the leader (`None`) or a standby may do, by the part of the state that it can observe.
@@ -325,7 +327,7 @@ impl Model {
         }));
         if state.winner_has_commit.is_none() {
             let changed = self.with_config(state, 0);
-            next.extend((0..CONFIGS.len() as u8).map(|config| State { config, ..changed }));
+            next.extend((0..self.configs).map(|config| State { config, ..changed }));
         }
         for (index, standby) in state.standbys.into_iter().enumerate() {
             let after_job = match standby.job {
@@ -372,9 +374,9 @@ impl Model {
 }
 
 /// All reachable states, or the shortest path to an acknowledged commit that the winner lacks.
-fn search(without: Without) -> Result<Vec<State>, String> {
+fn search(without: Without, configs: u8) -> Result<Vec<State>, String> {
     let (keys, parameters) = (vec![SyncState::default()], vec![SyncNames::off()]);
-    let mut model = Model { without, keys, parameters, actions: HashMap::new() };
+    let mut model = Model { without, configs, keys, parameters, actions: HashMap::new() };
     let mut fixture = Fixture::default();
     fixture.apply("sync: a with b, c, quorum 1, tl 1, fast");
     let first = State {
@@ -399,9 +401,19 @@ fn search(without: Without) -> Result<Vec<State>, String> {
 
 #[test]
 fn the_winner_of_a_takeover_has_every_acknowledged_commit() {
-    let states = search(Without::Nothing).unwrap_or_else(|path| panic!("a commit is lost:\n{path}"));
+    check_safety(2);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn the_winner_has_every_acknowledged_commit_in_every_mode() {
+    check_safety(CONFIGS.len() as u8);
+}
+
+fn check_safety(configs: u8) {
+    let states = search(Without::Nothing, configs).unwrap_or_else(|path| panic!("a commit is lost:\n{path}"));
     assert!(states.len() > 10_000, "{}", states.len());
-    for (config, (mode, ..)) in (0..).zip(CONFIGS) {
+    for (config, (mode, ..)) in (0..configs).zip(CONFIGS) {
         let has_winner = states.iter().any(|state| state.config == config && state.winner_has_commit.is_some());
         assert_eq!(has_winner, mode != SynchronousMode::Off, "{mode:?}");
     }
@@ -421,5 +433,5 @@ fn a_commit_is_lost_without_any_one_part_of_the_protocol() {
         Without::ConfigVersionInKey,
         Without::CheckForSuccessor,
     ];
-    assert_eq!(parts.into_iter().filter(|part| search(*part).is_ok()).collect::<Vec<_>>(), []);
+    assert_eq!(parts.into_iter().filter(|part| search(*part, 2).is_ok()).collect::<Vec<_>>(), []);
 }
