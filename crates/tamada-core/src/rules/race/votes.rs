@@ -180,9 +180,11 @@ pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&Memb
 /// response is all that prevents a second primary.
 pub fn peer_queries(view: &View<'_>, cluster: &Cluster, members: &Members) -> BTreeSet<PeerQuery> {
     let full = view.state.race.peer_timeout(view.settings.ttl);
-    // A fast failover does not wait for a standby that was lost together with the leader.
-    let is_urgent = view.state.fast_failover.is_urgent(view.now.mono);
-    let full = if is_urgent { full.min(BRIEF_QUERY) } else { full };
+    // A fast failover does not wait for a standby that was lost together with the leader. The timeout grows with the
+    // attempt's age, so that a distant standby is heard in a later round.
+    let state = &view.state.fast_failover;
+    let attempt = state.attempt.as_ref().filter(|_| state.is_urgent(view.now.mono));
+    let full = attempt.map_or(full, |attempt| full.min(BRIEF_QUERY + view.now.mono.since(attempt.since)));
     let former_leader = view.state.race.cluster_with_leader.as_ref().and_then(|cluster| cluster.leader_name());
     let may_have_lease = |name| view.state.dcs_ends_sessions_early && former_leader == Some(name);
     members
