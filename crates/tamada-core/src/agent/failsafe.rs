@@ -40,6 +40,9 @@ impl Agent {
             Reply::text(500, "replaced by a fast failover")
         } else if let Some(other) = self.other_lock_holder(&claim.name) {
             Reply::text(500, format!("{other} has the lock"))
+        } else if self.may_have_voted_for_takeover() {
+            // The status 500 would also void the other voters' acknowledgements.
+            Reply::text(503, "detached for a fast failover")
         } else {
             self.state.failsafe.last_acked = Some((claim.name.clone(), now.mono));
             let before = self.state.failsafe.grant.take();
@@ -62,6 +65,15 @@ impl Agent {
         let (_, acked_at) = self.state.failsafe.last_acked.as_ref().filter(|(who, _)| who == claimant)?;
         let reading = self.dcs.last_read.as_ref().filter(|reading| reading.requested_at > *acked_at)?;
         reading.cluster.leader_name().filter(|leader| *leader != claimant && **leader != self.setup.me.name).cloned()
+    }
+
+    /// Quorum failsafe needs no acknowledgement from the winner of a takeover. A voter that loses the DCS before it
+    /// reads the result would keep the replaced primary running for as long as that lasts.
+    fn may_have_voted_for_takeover(&self) -> bool {
+        let mark = self.dcs.last_read.as_ref().and_then(|read| read.cluster.revocation());
+        let live = self.observed.as_ref().and_then(|seen| seen.postgres.probe.live());
+        mark.is_some_and(|key| key.value.binds_voters && key.value.lists(&self.setup.me.name))
+            && !live.is_some_and(|live| live.is_streaming())
     }
 
     fn is_stopped_for_rollback(&self) -> bool {
