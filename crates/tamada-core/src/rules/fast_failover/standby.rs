@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{Cluster, Job, SyncState, Takeover, Versioned};
+use tamada_model::{Cluster, Job, Mono, SyncState, Takeover, Versioned};
 
 use crate::rules::race::{Candidacy, candidacy};
 use crate::rules::synchronous::{Write, key_after_takeover};
@@ -11,7 +11,7 @@ use crate::types::fast_failover::{Detachment, FastFailoverStep};
 use crate::types::state::StateUpdate;
 use crate::types::view::View;
 
-/// How long a standby leaves another's mark in place, and waits after a cancellation before it sets its own again.
+/// How long a standby leaves another's mark in place, and the least time from a cancellation to its next mark.
 const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `None` if this member follows the leader as usual. No step queries the leader.
@@ -29,7 +29,10 @@ pub fn step(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     let stay = |step| Decision::stay(reason(step));
     let is_old = |at| view.now.mono.since(at) >= ATTEMPT_INTERVAL;
     let decision = match &state.attempt {
-        None if state.cancelled_at.is_none_or(is_old) => stay(FastFailoverStep::Marking).write_sync(mark(key, true)),
+        None if has_never_followed(view, cluster) => return None,
+        None if may_mark(*state.silent.get(leader)?, state.cancelled_at, view.now.mono) => {
+            stay(FastFailoverStep::Marking).write_sync(mark(key, true))
+        }
         None => stay(FastFailoverStep::Cancelled),
         Some(attempt) if !takes_part => {
             // A write would make a key from a backup look current.
@@ -54,6 +57,20 @@ pub fn step(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
         },
     };
     Some(decision.into())
+}
+
+/// Such a standby has no sign that the leader has failed. In strict mode a replaced primary stays listed, and two
+/// members with a broken link between them would take the lock from each other in turn.
+fn has_never_followed(view: &View<'_>, cluster: &Cluster) -> bool {
+    let leaders = cluster.leader_member().and_then(|leader| leader.timeline);
+    let streams = view.live().is_some_and(|live| live.is_streaming());
+    !streams && view.timeline().zip(leaders).is_some_and(|(mine, leaders)| mine < leaders)
+}
+
+/// The pauses between attempts double while the silence lasts. A cancellation shows that the leader is probably alive,
+/// and it can lose the race against any further attempt.
+fn may_mark(silent_since: Mono, cancelled_at: Option<Mono>, now: Mono) -> bool {
+    cancelled_at.is_none_or(|at| now.since(at) >= at.since(silent_since).max(ATTEMPT_INTERVAL))
 }
 
 fn mark(key: &Versioned<SyncState>, revoking: bool) -> Write {
@@ -82,4 +99,45 @@ fn takeover(view: &View<'_>, cluster: &Cluster) -> Option<Takeover> {
         upgrade_version: cluster.upgrade.as_ref().map(|key| key.version.clone()),
         sync,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cases::fixture::Fixture;
+
+    #[test]
+    fn attempts_back_off_until_the_silence_ends() {
+        let at = |second| Mono::new(Duration::from_secs(second));
+        let mut attempts = Vec::new();
+        for second in 0..60 {
+            if may_mark(at(0), attempts.last().copied().map(at), at(second)) {
+                attempts.push(second);
+            }
+        }
+        assert_eq!(attempts, [0, 1, 2, 4, 8, 16, 32]);
+        assert!(may_mark(at(34), Some(at(32)), at(34)));
+    }
+
+    #[test]
+    fn only_a_standby_that_has_reached_the_leaders_timeline_starts_an_attempt() {
+        let marks = |me| {
+            let mut fixture = Fixture::default();
+            let settings = "settings: synchronous_mode on, fast_failover";
+            for line in [
+                me,
+                settings,
+                "leader: a",
+                "member a: primary tl 2 fast",
+                "sync: a with b, fast",
+                "silent: a",
+                "upstream: matches",
+            ] {
+                fixture.apply(line);
+            }
+            fixture.run().concat().contains("revoking")
+        };
+        assert!(marks("me b: standby tl 2 at 0/5000"));
+        assert!(!marks("me b: standby tl 1 at 0/5000"));
+    }
 }
