@@ -9,7 +9,7 @@
 
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::os::fd::OwnedFd;
-use std::sync::Mutex;
+use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -51,6 +51,12 @@ pub struct Host {
 impl Host {
     pub fn of_member(api_url: &str, conn_url: &str, pace: Pace) -> Option<Self> {
         Some(Self { ports: vec![host_and_port(api_url)?, host_and_port(conn_url)?], pace })
+    }
+
+    /// `None` unless every name is resolved: one port alone could be that of a restarting server.
+    fn resolve(&self) -> Option<Vec<SocketAddr>> {
+        let found: Vec<_> = self.ports.iter().map(|port| port.to_socket_addrs().ok()).collect::<Option<_>>()?;
+        Some(found.into_iter().flat_map(|found| found.take(MAX_ADDRESSES_PER_NAME)).collect())
     }
 }
 
@@ -114,6 +120,8 @@ fn subscribe(host: Host) -> Option<(Host, watch::Receiver<Liveness>)> {
 struct Detector {
     host: Host,
     addresses: Vec<SocketAddr>,
+    /// The repeated lookup that is under way.
+    lookup: Option<mpsc::Receiver<Vec<SocketAddr>>>,
     /// The unanswered probes, oldest first. A late answer counts too.
     probes: Vec<Probe>,
     /// The rounds of probes since the last answer.
@@ -123,7 +131,7 @@ struct Detector {
 
 impl Detector {
     fn new(host: Host) -> Self {
-        Self { host, addresses: Vec::new(), probes: Vec::new(), rounds: 0, liveness: Liveness::Alive }
+        Self { host, addresses: Vec::new(), lookup: None, probes: Vec::new(), rounds: 0, liveness: Liveness::Alive }
     }
 
     #[expect(clippy::disallowed_methods, reason = "the thread does nothing else")]
@@ -150,9 +158,7 @@ impl Detector {
         } else if self.rounds > RETRIES && self.liveness == Liveness::Alive {
             self.liveness = if self.probes.iter().any(Probe::is_refused) { Liveness::Refusing } else { self.silent() };
         }
-        if self.addresses.is_empty() || (self.rounds + 1).is_multiple_of(ROUNDS_PER_LOOKUP) {
-            self.resolve();
-        }
+        self.update_addresses();
         if self.addresses.is_empty() {
             return INTERVAL * ROUNDS_PER_LOOKUP;
         }
@@ -171,11 +177,19 @@ impl Detector {
         Liveness::Silent(names.chain(self.addresses.iter().map(|address| address.ip().to_string())).collect())
     }
 
-    /// Keeps the known addresses unless every name is resolved: one port alone could be that of a restarting server.
-    fn resolve(&mut self) {
-        let lookups = self.host.ports.iter().map(|port| port.to_socket_addrs());
-        if let Ok(found) = lookups.collect::<Result<Vec<_>, _>>() {
-            self.addresses = found.into_iter().flat_map(|found| found.take(MAX_ADDRESSES_PER_NAME)).collect();
+    /// Only the first lookup is awaited. If this host has lost its network, a lookup hangs for seconds after the network
+    /// is back, and a healthy leader would count as silent for that long.
+    fn update_addresses(&mut self) {
+        match self.lookup.as_ref().map(mpsc::Receiver::try_recv) {
+            Some(Ok(found)) => (self.addresses, self.lookup) = (found, None),
+            Some(Err(mpsc::TryRecvError::Disconnected)) => self.lookup = None,
+            None if self.addresses.is_empty() => self.addresses = self.host.resolve().unwrap_or_default(),
+            None if (self.rounds + 1).is_multiple_of(ROUNDS_PER_LOOKUP) => {
+                let (host, (sender, lookup)) = (self.host.clone(), mpsc::sync_channel(1));
+                let thread = std::thread::Builder::new().name("silence-lookup".into());
+                self.lookup = thread.spawn(move || sender.send(host.resolve()?).ok()).ok().map(|_| lookup);
+            }
+            Some(Err(mpsc::TryRecvError::Empty)) | None => {}
         }
     }
 }
@@ -271,6 +285,21 @@ mod tests {
         assert_eq!(time_to_alarm(&mut detector), Some(Duration::from_millis(325)));
         assert_eq!(detector.liveness, detector.silent());
         rustix::net::listen(&server, 100).unwrap();
+        detector.round();
+        detector.round();
+        assert_eq!(detector.liveness, Liveness::Alive);
+    }
+
+    #[test]
+    fn probes_continue_during_a_lookup_and_then_follow_its_result() {
+        let (server, moved) = (listener(), listener());
+        let mut detector = Detector::new(host(&[&server]));
+        detector.round();
+        let (found, lookup) = mpsc::sync_channel(1);
+        detector.lookup = Some(lookup);
+        drop(server);
+        assert!(time_to_alarm(&mut detector).is_some());
+        found.send(vec![moved.local_addr().unwrap()]).unwrap();
         detector.round();
         detector.round();
         assert_eq!(detector.liveness, Liveness::Alive);
