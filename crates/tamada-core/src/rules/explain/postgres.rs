@@ -93,7 +93,7 @@ pub(super) fn failure_text(failure: &JobFailure) -> String {
 fn last_stop(view: &View<'_>) -> Option<String> {
     let control = view.present()?.control.as_ref()?;
     Some(match control.state {
-        _ if view.present()?.backup_label => "the data directory is a base backup that has not been recovered".into(),
+        _ if view.present()?.backup_label => "the data directory was copied or rewound, and needs recovery".into(),
         ControlState::ShutDown => format!("PostgreSQL was shut down cleanly as a primary at {}", control.checkpoint),
         ControlState::ShutDownInRecovery => {
             format!("PostgreSQL was shut down cleanly as a standby{}", consistency_point(view))

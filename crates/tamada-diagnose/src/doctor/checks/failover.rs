@@ -54,7 +54,7 @@ fn has_fast_failover(input: &Input<'_>, findings: &mut Findings) -> bool {
         }
         Some(why) => (why.to_string(), format!("tamadactl why {scope}")),
     };
-    let message = format!("fast_failover is not in force, so a failover waits for ttl: {reason}");
+    let message = format!("fast_failover is not in force: {reason}");
     findings.add(Status::Warning, Code::FastFailoverInactive, message).hint(hint);
     false
 }

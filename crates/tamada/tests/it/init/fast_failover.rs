@@ -32,6 +32,6 @@ fn a_cut_off_primary_is_replaced_before_its_lease_ends() {
         });
         assert!(event.contains("lost no"), "{event}");
         hosts.succeeds(2, "tamadactl edit-config --force -s synchronous_mode=off");
-        doctor_says("a failover waits for ttl: synchronous_mode is off");
+        doctor_says("fast_failover is not in force: synchronous_mode is off");
     });
 }
