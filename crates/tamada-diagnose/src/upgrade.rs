@@ -40,12 +40,14 @@ pub fn state(upgrade: &Upgrade) -> String {
             Some(reserve) => format!("version {to} runs; the reserve {reserve} stays stopped as the way back"),
             None => format!("version {to} runs, and the old data directories are still there"),
         },
-        UpgradePhase::Finalized => format!("the cluster stays on version {to}"),
+        UpgradePhase::Finalized => format!("finalized; the cluster stays on version {to}"),
         UpgradePhase::Aborted if options.check_only => "the check has not passed, and nothing was changed".into(),
         UpgradePhase::Aborted => format!("it was given up, and the cluster stays on version {from}"),
         UpgradePhase::StoppingForRollback => "the members stop for the rollback".into(),
         UpgradePhase::RollingBack => format!("{} takes over with version {from}", reserve.unwrap_or("the reserve")),
-        UpgradePhase::RolledBack => format!("the cluster has returned to version {from}"),
+        UpgradePhase::RolledBack => {
+            format!("the cluster has returned to version {from}, without the commits made on {to}")
+        }
     }
 }
 
