@@ -139,6 +139,7 @@ mod tests {
             let (cluster, secrets) = (cluster(line).unwrap(), Secrets::generate().unwrap());
             let text = render::configuration(&cluster, &cluster.hosts[0], &secrets);
             assert_eq!(text.contains("\n    fast_failover: true\n"), expected, "{text}");
+            assert_eq!(text.contains("{wal-segsize: '4'}"), expected, "{text}");
             assert_eq!(check(&cluster.hosts[0], &text), Ok(Vec::new()), "{text}");
         }
     }

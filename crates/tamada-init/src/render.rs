@@ -160,7 +160,11 @@ pub fn bootstrap(cluster: &Cluster) -> String {
         // Such a member would reuse a timeline ID, which pg_rewind and a WAL archive cannot tell from the first.
         false => "    # Do not promote a member that has missed the last failover.\n    check_timeline: true\n",
     };
-    let fast_failover = if cluster.options.has_fast_failover { "    fast_failover: true\n" } else { "" };
+    // Several whole WAL segments are written and synced between a promotion and the first synchronous commit.
+    let (fast_failover, segment_size) = match cluster.options.has_fast_failover {
+        true => ("    fast_failover: true\n", ", {wal-segsize: '4'}"),
+        false => ("", ""),
+    };
     let major = cluster.options.bin_dir.as_deref().and_then(bin_dir::generalize);
     let major = major.map(|(_, major)| format!("  major_version: {major}\n")).unwrap_or_default();
     let (pg_hba, backup) = (pg_hba(cluster), backups::dynamic_lines(&cluster.options));
@@ -176,7 +180,7 @@ bootstrap:
     postgresql:
       use_pg_rewind: true
       parameters: {{password_encryption: scram-sha-256}}
-{pg_hba}{synchronous}{fast_failover}{backup}  initdb: [{{encoding: UTF8}}, data-checksums]
+{pg_hba}{synchronous}{fast_failover}{backup}  initdb: [{{encoding: UTF8}}, data-checksums{segment_size}]
 {major}"
     )
 }

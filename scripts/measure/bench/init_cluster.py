@@ -3,7 +3,7 @@
 import json
 import shutil
 import ssl
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from pathlib import Path
 
@@ -70,15 +70,17 @@ class InitCluster(Cluster):
     def _wal_options(self, host: Host) -> list[dict[str, str]]:
         return [{"waldir": str(self._disk(host) / "wal")}] if self._on_disk is OnDisk.WAL else []
 
-    def bootstrap(self, synchronous_mode: str = "quorum", sections: Mapping[str, object] | None = None) -> None:
-        """`sections` are added to the file of each member that runs Tamada."""
+    def bootstrap(
+        self, synchronous_mode: str = "quorum", sections: Mapping[str, object] | None = None, flags: Sequence[str] = ()
+    ) -> None:
+        """`sections` are added to the file of each member that runs Tamada, and `flags` to `tamada init`."""
         if self.system is System.PEER:
             mode = True if synchronous_mode == "on" else synchronous_mode
             self.start(dynamic={"synchronous_mode": mode}, initdb=self._wal_options(self.members[0].host))
             return
         output = self.env.network.directory / "init"
         hosts = [f"{member.host.name}={member.host.address}" for member in self.members]
-        options = [f"--name={SCOPE}", f"--output={output}", f"--bin-dir={self.env.settings.pg_bin}"]
+        options = [f"--name={SCOPE}", f"--output={output}", f"--bin-dir={self.env.settings.pg_bin}", *flags]
         self.app.run(as_user(self.env.settings.user, [str(self.env.settings.tamada), "init", *options, *hosts]))
         self._tls = ssl.create_default_context(cafile=output / "ca/ca.crt")
         for member in self.members:

@@ -57,7 +57,8 @@ def stages(
     if "fast-failover" in scenarios:
         planned += [[Job(f"fast-failover-{s}", partial(fast_failover.silent_host, s))] for s in systems]
     if "fast-failover" in scenarios and System.TAMADA in systems:
-        planned.append([Job("idle-fast-failover-tamada", fast_failover.idle)])
+        later = partial(fast_failover.silent_host, System.TAMADA, is_later=True)
+        planned += [[Job("idle-fast-failover-tamada", fast_failover.idle)], [Job("fast-failover-later-tamada", later)]]
     if "false-alarms" in scenarios and System.TAMADA in systems:
         planned += [[Job("overloaded-tamada", fast_failover.overloaded)], [Job("lossy-tamada", fast_failover.lossy)]]
     if "dcs" in scenarios:

@@ -54,7 +54,7 @@ def _figure(row: Row, values: list[float], expected: int) -> str:
 def _expected_samples(row: Row, settings: Settings) -> int:
     if row.case.startswith(("false-failovers", "false-alarms", "saturated", "dcs-outage")):
         return 1
-    if row.case == "fast-failover":
+    if row.case.startswith("fast-failover"):
         return settings.failovers
     return settings.switchovers if row.case.startswith("pgbouncer") else settings.runs
 

@@ -23,10 +23,10 @@ LOSS, DELAY = 0.01, 0.002
 BUSY_LOOPS_PER_CORE = 8
 
 
-def _start(system: System, env: Environment) -> InitCluster:
+def _start(system: System, env: Environment, *, is_later: bool = False) -> InitCluster:
     """Patroni has the shortest timeouts that it accepts."""
     cluster = InitCluster(env, system)
-    cluster.bootstrap()
+    cluster.bootstrap(flags=[] if is_later else ["--fast-failover"])
     if system is System.TAMADA:
         cluster.edit_config(asdict(DEFAULT_TIMING) | {"fast_failover": True})
     return cluster
@@ -44,9 +44,9 @@ def _streams(cluster: InitCluster, primary: Member, replica: Member) -> bool:
     return (replica.host.name, "streaming") in ((sender["application_name"], sender["state"]) for sender in senders)
 
 
-def silent_host(system: System, env: Environment) -> Iterator[Sample]:
-    """In every second run, the lost host also leads Raft."""
-    cluster = _start(system, env)
+def silent_host(system: System, env: Environment, *, is_later: bool = False) -> Iterator[Sample]:
+    """In every second run, the lost host also leads Raft. With `is_later`, an existing cluster gets the setting."""
+    cluster = _start(system, env, is_later=is_later)
     start_proxy = proxies.start_router if system is System.TAMADA else proxies.start_haproxy
     proxy = start_proxy(cluster, cluster.app)
     for run in range(env.settings.failovers):
@@ -68,7 +68,7 @@ def silent_host(system: System, env: Environment) -> Iterator[Sample]:
         cluster.start_member(primary)
         wait_for("the former primary streams", partial(_streams, cluster, successor, primary))
         values = {"gap_s": writer.longest_gap(), "lost_commits": lost, "rejoin_s": time.monotonic() - returned}
-        yield Sample("fast-failover", system, values | {"led_raft": led_raft})
+        yield Sample("fast-failover-later" if is_later else "fast-failover", system, values | {"led_raft": led_raft})
 
 
 def idle(env: Environment) -> Iterator[Sample]:
