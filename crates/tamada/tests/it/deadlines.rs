@@ -64,8 +64,8 @@ fn a_member_follows_a_new_leader_whose_connections_are_slow() {
     cluster.wait_for_cluster(1);
     cluster.stop(0);
     wait("b takes writes", || cluster.sql(1, "create table t ()").ok());
-    // The divergence check makes at least two connections, one after the other.
-    cluster.sql(1, "alter system set pre_auth_delay = 1").unwrap();
+    // The divergence check opens one connection to the leader, which then outlasts its first deadline.
+    cluster.sql(1, "alter system set pre_auth_delay = 2").unwrap();
     cluster.sql(1, "select pg_reload_conf()").unwrap();
 
     cluster.start(0);
