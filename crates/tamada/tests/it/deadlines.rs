@@ -64,7 +64,7 @@ fn a_member_follows_a_new_leader_whose_connections_are_slow() {
     cluster.wait_for_cluster(1);
     cluster.stop(0);
     wait("b takes writes", || cluster.sql(1, "create table t ()").ok());
-    // The divergence check opens one connection to the leader, which then outlasts its first deadline.
+    // The divergence check opens its connections at the same time, so one delay must outlast its first deadline.
     cluster.sql(1, "alter system set pre_auth_delay = 2").unwrap();
     cluster.sql(1, "select pg_reload_conf()").unwrap();
 
