@@ -8,7 +8,7 @@ from .report import Table, quantity, values
 
 # Title, case, metric and unit.
 ROWS = [
-    ("Host lost, `fast_failover` against Patroni's minimum `ttl`: write gap", "fast-failover", "gap_s", "s"),
+    ("Host lost, with Tamada's `fast_failover`: write gap", "fast-failover", "gap_s", "s"),
     ("The primary's disk hangs for a minute: write gap", "primary-hangs-data-disk", "gap_s", "s"),
     ("Switchover: write gap", "switchover-etcd3", "gap_s", "s"),
     ("PostgreSQL killed: write gap", "postmaster-killed", "gap_s", "s"),
