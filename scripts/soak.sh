@@ -9,8 +9,8 @@ find_cargo
 first=()
 case " $* " in
   *' --first '*) ;;
-  # Seeds that nobody has run before.
-  *) first=(--first "$(date +%s)000") ;;
+  # Seeds that nobody has run before. From 2^40 on, a number selects a single kind of cluster.
+  *) first=(--first "$(($(date +%s) * 400))") ;;
 esac
 
 target=${CARGO_TARGET_DIR:-target}
