@@ -27,6 +27,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// For the divergence check against the leader. A leader that has just failed does not respond, and a standby that
 /// waited for it would miss the leader race. A slower check completes in the background.
 const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same while the leader's host is silent. The alarm may be false, but another standby may need this one's vote.
+const SILENT_LEADER_TIMEOUT: Duration = Duration::from_millis(100);
 /// For the divergence check against a cascading upstream. It runs in every HA cycle, so an unreachable upstream must
 /// not delay the cycle; the standby can follow the leader instead.
 const CASCADE_UPSTREAM_TIMEOUT: Duration = Duration::from_millis(500);
@@ -128,11 +130,7 @@ pub async fn gather(
                 gathered.recovery_match = Some((upstream, found.unwrap_or(RecoveryMatch::Same)));
             }
             Fact::Divergence(target, upstream) => {
-                let is_silent =
-                    |silent: &BTreeSet<_>| matches!(&upstream, Upstream::Member(to) if silent.contains(&to.name));
-                let found = silence::unless(silent, is_silent, divergence(postgres, checks, target, &upstream)).await;
-                let found =
-                    found.unwrap_or_else(|| Divergence::ReadError(ReadError::Leader("its host is silent".into())));
+                let found = divergence(postgres, checks, silent, target, &upstream).await;
                 gathered.divergence.insert(target, found);
             }
             Fact::TimelineFingerprint(timeline) => {
@@ -152,15 +150,26 @@ pub async fn gather(
     Event::Gathered(Box::new(gathered))
 }
 
-async fn divergence(postgres: &Postgres, checks: &Checks, target: CompareWith, upstream: &Upstream) -> Divergence {
+async fn divergence(
+    postgres: &Postgres,
+    checks: &Checks,
+    silent: &SilentMembers,
+    target: CompareWith,
+    upstream: &Upstream,
+) -> Divergence {
+    let compare = |timeout| {
+        let (postgres, upstream) = (postgres.clone(), upstream.clone());
+        async move { postgres.divergence(&upstream, timeout).await }
+    };
+    let is_silent = |silent: &BTreeSet<_>| matches!(upstream, Upstream::Member(to) if silent.contains(&to.name));
+    let was_silent = is_silent(&silent.borrow());
     match target {
-        CompareWith::CascadeUpstream => postgres.divergence(upstream, CASCADE_UPSTREAM_TIMEOUT).await,
+        CompareWith::CascadeUpstream => compare(CASCADE_UPSTREAM_TIMEOUT).await,
+        CompareWith::Leader if was_silent => checks.compare(target, upstream, SILENT_LEADER_TIMEOUT, compare).await,
         CompareWith::Leader | CompareWith::Source => {
-            let compare = |timeout| {
-                let (postgres, upstream) = (postgres.clone(), upstream.clone());
-                async move { postgres.divergence(&upstream, timeout).await }
-            };
-            checks.compare(target, upstream, DIVERGENCE_TIMEOUT, compare).await
+            let found =
+                silence::unless(silent, is_silent, checks.compare(target, upstream, DIVERGENCE_TIMEOUT, compare));
+            found.await.unwrap_or_else(|| Divergence::ReadError(ReadError::Leader("its host is silent".into())))
         }
     }
 }

@@ -277,7 +277,7 @@ fn steady_state(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {
     if let Some(copy) = plan.as_ref().filter(|_| is_healthy).and_then(|plan| slots::copy(view, cluster, plan)) {
         return copy.into();
     }
-    let reason = unless_stuck(view, reason);
+    let reason = fast_failover::standby::unless_between_attempts(view, cluster, unless_stuck(view, reason));
     let warning = stuck_warning(view, &reason);
     let mut decision = Decision::stay(reason).update(StateUpdate::RaceSettled).notes(warning);
     let role = upstream::role(view);

@@ -20,6 +20,10 @@ const ALARM: Duration = Duration::from_secs(1);
 
 /// Runs the faults at `ttl` 30 in several kinds of clusters, at different points of the HA cycle.
 fn expect(faults: &[Fault], is_right: impl Fn(&Outcome) -> bool + Sync) {
+    expect_with_alarm(ALARM, faults, is_right);
+}
+
+fn expect_with_alarm(alarm: Duration, faults: &[Fault], is_right: impl Fn(&Outcome) -> bool + Sync) {
     let both = |(members, strict, count)| {
         [(members, Synchronous::On { strict, count }), (members, Synchronous::Quorum { strict, count })]
     };
@@ -27,7 +31,7 @@ fn expect(faults: &[Fault], is_right: impl Fn(&Outcome) -> bool + Sync) {
     let runs: Vec<_> = (0..24).zip(clusters.cycle()).collect();
     let failures = check_in_parallel(&runs, |&(seed, (members, synchronous))| {
         let at = BEGIN + Duration::from_millis(430 * seed);
-        let duration = |fault: &Fault| if matches!(fault, Fault::FalseAlarm(_)) { ALARM } else { FAULT };
+        let duration = |fault: &Fault| if matches!(fault, Fault::FalseAlarm(_)) { alarm } else { FAULT };
         let script = Script {
             members,
             synchronous,
@@ -65,6 +69,11 @@ fn commits_resume_when_a_false_alarm_ends() {
     for fault in [Fault::FalseAlarm(None), Fault::FalseAlarm(Some(Host(1)))] {
         expect(&[fault], |outcome| outcome.longest_gap < ALARM + Duration::from_millis(500));
     }
+}
+
+#[test]
+fn commits_continue_during_a_long_false_alarm() {
+    expect_with_alarm(10 * ALARM, &[Fault::FalseAlarm(None)], |outcome| outcome.longest_gap < Duration::from_secs(2));
 }
 
 #[test]

@@ -17,11 +17,7 @@ const ATTEMPT_INTERVAL: Duration = Duration::from_secs(1);
 /// `None` if this member follows the leader as usual. No step queries the leader.
 pub fn step(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     let (state, leader, key) = (&view.state.fast_failover, cluster.leader_name()?, cluster.sync.as_ref()?);
-    // A failsafe grant shows its holder as the leader even if the lock is free.
-    let takes_part = state.silent.contains_key(leader)
-        && view.settings.fast_failover_obstacle().is_none()
-        && cluster.fast_failover_obstacle().is_none()
-        && view.state.failsafe.grant.is_none();
+    let takes_part = takes_part(view, cluster);
     if !(takes_part || state.attempt.is_some()) || !key.value.lists(&view.me.name) {
         return None;
     }
@@ -33,7 +29,8 @@ pub fn step(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
         None if may_mark(*state.silent.get(leader)?, state.cancelled_at, view.now.mono) => {
             stay(FastFailoverStep::Marking).write_sync(mark(key, true))
         }
-        None => stay(FastFailoverStep::Cancelled),
+        // Commits may need this standby, so it streams between two attempts.
+        None => return None,
         Some(attempt) if !takes_part => {
             // A write would make a key from a backup look current.
             match (attempt.detachment != Detachment::NotStarted || is_old(attempt.since)) && !cluster.is_sync_outdated()
@@ -57,6 +54,30 @@ pub fn step(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
         },
     };
     Some(decision.into())
+}
+
+fn takes_part(view: &View<'_>, cluster: &Cluster) -> bool {
+    cluster.leader_name().is_some_and(|leader| view.state.fast_failover.silent.contains_key(leader))
+        && view.settings.fast_failover_obstacle().is_none()
+        && cluster.fast_failover_obstacle().is_none()
+        // A failsafe grant shows its holder as the leader even if the lock is free.
+        && view.state.failsafe.grant.is_none()
+}
+
+/// Between two attempts, a standby that follows the leader or tries to reports the silence instead.
+pub fn unless_between_attempts(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Reason {
+    let was_cancelled = view.state.fast_failover.cancelled_at.is_some();
+    match reason {
+        Reason::Following { leader }
+        | Reason::FollowingAfterLostRace { leader, .. }
+        | Reason::DivergenceUnknown { leader, .. }
+        | Reason::NotYetFollowing { leader, .. }
+            if was_cancelled && takes_part(view, cluster) && !has_never_followed(view, cluster) =>
+        {
+            Reason::FastFailover { leader, step: FastFailoverStep::Cancelled }
+        }
+        reason => reason,
+    }
 }
 
 /// Such a standby has no sign that the leader has failed. In strict mode a replaced primary stays listed, and two
