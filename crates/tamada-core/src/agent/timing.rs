@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use tamada_model::{CloneSource, Job, Mono, Now, PitrPhase, Role, UpgradePhase, Wall};
+use tamada_model::{CloneSource, Job, Mono, Now, PitrPhase, UpgradePhase, Wall};
 
 use crate::rules::stall;
 use crate::rules::switchover::head_start;
-use crate::rules::synchronous::PREPARE_TIMEOUT;
+use crate::rules::synchronous::{self, PREPARE_TIMEOUT, first_standby};
 use crate::rules::upgrade::STREAMING_TIMEOUT;
 use crate::types::decision::{Ineligible, Reason};
 use crate::types::fast_failover::FastFailoverStep;
@@ -137,7 +137,6 @@ impl Agent {
             Some(Reason::Pitr(PitrStatus::WaitingForMembers { .. })) => Duration::from_millis(200),
             Some(_) if self.is_promoting_after_pitr() => Duration::from_millis(200),
             Some(Reason::Pitr(_) | Reason::Upgrade(_)) => Duration::from_secs(1),
-            Some(Reason::LeaderWithLock) if self.lists_replaced_primary() => Duration::from_millis(100),
             Some(Reason::LeaderWithLock) if self.has_due_request() => Duration::from_millis(200),
             Some(_) if self.state.sync.proof.awaits() => Duration::from_millis(200),
             Some(Reason::Following { .. }) if self.awaits_slot_copy() => Duration::from_millis(500),
@@ -146,17 +145,13 @@ impl Agent {
         };
         let overdue =
             self.observed.as_ref().and_then(|seen| stall::cycle_interval(&seen.postgres, &self.setup.settings));
-        interval.min(overdue.unwrap_or(loop_wait)).min(loop_wait)
+        [overdue, self.standby_poll_interval()].into_iter().flatten().fold(interval.min(loop_wait), Duration::min)
     }
 
-    /// In strict mode commits wait for the replaced primary until another standby connects, which no event announces.
-    /// The polling ends when that primary demotes or its member key expires, at the latest.
-    fn lists_replaced_primary(&self) -> bool {
-        self.cluster().is_some_and(|cluster| {
-            let listed = cluster.sync.iter().flat_map(|key| &key.value.standbys);
-            let mut revoked = listed.filter(|name| cluster.is_revoked(name)).filter_map(|name| cluster.member(name));
-            revoked.any(|member| member.role == Some(Role::Primary))
-        })
+    fn standby_poll_interval(&self) -> Option<Duration> {
+        let leads = matches!(self.status.reason, Some(Reason::LeaderWithLock | Reason::AcquiredAsPrimary));
+        let seen = self.observed.as_ref().filter(|_| leads && synchronous::is_on(&self.setup.settings))?;
+        first_standby::poll_interval(&self.state, seen.postgres.probe.live()?, self.cycle.last_started?.mono)
     }
 
     fn attempt_age(&self) -> Duration {

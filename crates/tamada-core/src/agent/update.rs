@@ -16,7 +16,9 @@ use crate::types::state::complete_standbys::CompleteStandbys;
 use crate::types::state::copy_backoff::CopyBackoff;
 use crate::types::state::standby_progress::StandbyProgress;
 use crate::types::state::sync_proof::Proof;
-use crate::types::state::{Bootstrap, CaughtUp, DemotionMode, Leaderless, RestartAs, Rewind, SlotCopies, StartAttempt};
+use crate::types::state::{
+    Bootstrap, CaughtUp, DemotionMode, Leaderless, RestartAs, Rewind, SlotCopies, StartAttempt, Tenure,
+};
 use crate::types::status_message;
 use crate::types::view::DcsRead;
 
@@ -131,6 +133,9 @@ impl Agent {
             if has_all || live.is_primary() && self.state.valid_lease(now.mono).is_some() {
                 self.state.postgres.caught_up = CaughtUp::Yes;
                 self.state.reclone.backoff = None;
+            }
+            if live.is_primary() && self.running.is_none() && self.state.leader.tenure == Tenure::Elected {
+                self.state.leader.tenure = Tenure::PrimarySince(now.mono);
             }
             self.state.sync.proof.observe(live);
             // The standbys are not to blame for this member's disk. Without them in `/sync`, none could take over.
@@ -298,6 +303,7 @@ impl Agent {
         self.state.race.another_has_led = false;
         self.state.race.won = lease.is_some_and(|lease| now.mono < lease.ends_at());
         self.state.race.lost = *outcome == WriteOutcome::Conflict;
+        self.state.leader.tenure = Tenure::Elected;
         match outcome {
             WriteOutcome::Done => {
                 // A release that is still in flight can only affect the earlier lock.

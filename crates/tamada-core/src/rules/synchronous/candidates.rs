@@ -72,7 +72,7 @@ fn candidate<'a>(
     Some((member.tags.sync_priority(), sender.sync_state.as_str(), candidate))
 }
 
-fn is_eligible(member: &Member) -> bool {
+pub fn is_eligible(member: &Member) -> bool {
     member.is_running() && !member.tags.nosync()
 }
 

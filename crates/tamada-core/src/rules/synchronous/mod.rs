@@ -12,6 +12,7 @@ pub mod election;
 mod every_order;
 #[cfg(test)]
 mod every_promotion;
+pub mod first_standby;
 mod priority;
 pub mod quorum;
 
@@ -385,6 +386,9 @@ impl SyncView<'_> {
             return self.key(0, Names::new(), note);
         }
         if let Some(step) = self.without_name_conflicts().or_else(|| self.strict(way)) {
+            return step;
+        }
+        if let Some(step) = self.await_first_standby() {
             return step;
         }
         if way == SyncMethod::Quorum {

@@ -83,6 +83,7 @@ pub struct JobFailure {
 /// demotion, so each is reset separately.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct LeaderState {
+    pub tenure: Tenure,
     /// The data that the failover to this member may lose; `None` if no loss is known.
     pub potential_loss: Option<PotentialLoss>,
     /// Since when the promotion has waited for synchronous replication to be set up. Cleared by the promotion, and
@@ -103,6 +104,25 @@ pub struct LeaderState {
     /// A release of the lock was sent and may still be applied, so no primary may be started under that lock.
     /// Cleared by a definite response, and when this member leads again.
     pub release_indeterminate: bool,
+}
+
+/// How far this member has got since it last won the leader race.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Tenure {
+    /// This agent process has not won one.
+    #[default]
+    Unknown,
+    Elected,
+    PrimarySince(Mono),
+}
+
+impl Tenure {
+    pub fn primary_since(self) -> Option<Mono> {
+        match self {
+            Tenure::PrimarySince(since) => Some(since),
+            Tenure::Unknown | Tenure::Elected => None,
+        }
+    }
 }
 
 /// State for the time in which no member holds the lock. Dropped as soon as a read shows a leader.
@@ -203,7 +223,7 @@ pub struct ProbeHistory {
     pub caught_up: CaughtUp,
     /// Since when this standby has not streamed although there is a leader. For the diagnosis only.
     pub not_streaming_since: Option<Mono>,
-    /// Since when fewer standbys have streamed than this primary's commits need. For the diagnosis only.
+    /// Since when fewer standbys have streamed than this primary's commits need.
     pub lacks_standbys_since: Option<Mono>,
     /// Where and since when a pause or a session has blocked replay. For the diagnosis only.
     pub replay_blocked: Option<(Lsn, Mono)>,
