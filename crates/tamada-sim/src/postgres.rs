@@ -414,6 +414,7 @@ impl PgModel {
             Command::FireRoleChange(_) | Command::FireOnStart => self.node_mut(host).supervisor.fire_callback(),
             Command::ReconnectNow => self.reconnect_now(host),
             Command::ResumeReplay => self.resume_replay(host),
+            Command::TerminateConflicts => unreachable!("no simulated query blocks replay"),
             Command::MoveHistoryFilesAside => self.move_history_files_aside(host),
             Command::SetSyncNames(names) => self.ask_for_sync_names(host, names),
             Command::SyncSlots(plan) => {

@@ -328,6 +328,7 @@ fn housekeeping_action(wanted: &Housekeeping, view: &View<'_>) -> Action {
         Housekeeping::CheckpointAfterPromote => Action::Command(Command::CheckpointAfterPromote),
         Housekeeping::ReconnectNow => Action::Command(Command::ReconnectNow),
         Housekeeping::ResumeReplay => Action::Command(Command::ResumeReplay),
+        Housekeeping::TerminateConflicts => Action::Command(Command::TerminateConflicts),
         Housekeeping::MoveHistoryFilesAside => Action::Command(Command::MoveHistoryFilesAside),
         Housekeeping::SetSync { sync, expected_version } => {
             Action::Dcs(DcsWrite::SetSync { sync: sync.clone(), expected_version: expected_version.clone() })

@@ -208,6 +208,7 @@ pub fn command(command: &Command) -> String {
         Command::FireOnStart => "callback on_start".into(),
         Command::ReconnectNow => "reconnect to the upstream now".into(),
         Command::ResumeReplay => "resume WAL replay".into(),
+        Command::TerminateConflicts => "terminate the sessions that block replay".into(),
         Command::MoveHistoryFilesAside => "move stale history files aside".into(),
         Command::SyncSlots(plan) => format!("slots: {}", slots(plan)),
         Command::SetSyncNames(names) if names.holds_commits() => format!("set synchronous_standby_names to {names}"),

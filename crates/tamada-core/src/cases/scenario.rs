@@ -457,6 +457,7 @@ impl Scenario {
             Command::SyncSlots(_) => self.slots = text.clone(),
             Command::Repoint { .. }
             | Command::ResumeReplay
+            | Command::TerminateConflicts
             | Command::ReconnectNow
             | Command::MoveHistoryFilesAside
             | Command::CheckpointAfterPromote => {}

@@ -36,7 +36,9 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
     match restart::scheduled_step(view) {
         ScheduledRestartStep::NoRestart(updates, notes) => {
             let step = with_findings(as_standby(view, cluster, leader), updates, notes);
-            super::leading::with_housekeeping(step, switchover::on_standby(view, cluster), Vec::new())
+            let mut tasks = switchover::on_standby(view, cluster);
+            tasks.extend(fast_failover::must_unblock_replay(view, cluster).then_some(Housekeeping::TerminateConflicts));
+            super::leading::with_housekeeping(step, tasks, Vec::new())
         }
         ScheduledRestartStep::Restart(restart) => Step::Decided(*restart),
     }

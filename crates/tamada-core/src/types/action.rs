@@ -89,6 +89,8 @@ pub enum Command {
     FireRoleChange(Role),
     FireOnStart,
     ResumeReplay,
+    /// Terminate the sessions that block replay.
+    TerminateConflicts,
     /// End the standby's `wal_retrieve_retry_interval`.
     ReconnectNow,
     /// Move aside the history files that keep a standby from reaching the leader's timeline.

@@ -202,6 +202,8 @@ pub enum Housekeeping {
     FireOnStart,
     CheckpointAfterPromote,
     ResumeReplay,
+    /// Terminate the sessions that block replay.
+    TerminateConflicts,
     ReconnectNow,
     MoveHistoryFilesAside,
     SyncSlots(Arc<SlotPlan>),
@@ -733,6 +735,7 @@ pub fn needs_immediate_cycle(task: &Housekeeping) -> bool {
         | Housekeeping::FireOnStart
         | Housekeeping::CheckpointAfterPromote
         | Housekeeping::ResumeReplay
+        | Housekeeping::TerminateConflicts
         | Housekeeping::ReconnectNow
         | Housekeeping::MoveHistoryFilesAside
         | Housekeeping::SyncSlots(_) => false,

@@ -169,8 +169,21 @@ fn two_members_on_etcd() {
 #[test]
 #[ignore = "make test-all"]
 fn queries_that_block_replay_on_all_standbys_are_ended() {
+    fails_over_with_blocked_replay("quorum");
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn queries_are_ended_on_a_standby_that_was_not_synchronous() {
+    fails_over_with_blocked_replay("on");
+}
+
+/// In strict mode, the successor acknowledges nothing until the other standby streams.
+fn fails_over_with_blocked_replay(mode: &str) {
     with_machines(|| {
-        let (cluster, primary) = start(THREE_VOTERS, 3, "quorum");
+        let (cluster, primary) = start(THREE_VOTERS, 3, mode);
+        cluster.configure(primary, &json!({"synchronous_mode_strict": true}));
+        enable(&cluster, mode);
         let waits_in = |member, event: &str| {
             let query = format!("select 1 from pg_stat_activity where wait_event = '{event}'");
             wait(event, || cluster.sql(member, &query).ok().filter(|rows| rows == "1"));

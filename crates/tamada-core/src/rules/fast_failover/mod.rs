@@ -15,8 +15,9 @@ mod every_order;
 pub mod leader;
 pub mod standby;
 
-use tamada_model::{Cluster, KeyVersion, MemberName, Settings, WatchedHost};
+use tamada_model::{Cluster, KeyVersion, Member, MemberName, Settings, WatchedHost};
 
+use crate::rules::divergence::rewind::is_on_other_timeline;
 use crate::types::view::View;
 
 /// Whether this member must not be given an upstream. Only the key decides, so the rule outlasts a restart of the agent
@@ -31,6 +32,18 @@ pub fn forbids_streaming(view: &View<'_>, cluster: &Cluster) -> bool {
 pub fn required_detachment<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c KeyVersion> {
     cluster.leader_name().filter(|leader| **leader != view.me.name)?;
     cluster.revocation().map(|key| &key.version)
+}
+
+/// Whether queries keep this member from streaming while the primary has no synchronous standby. PostgreSQL ends the WAL
+/// receiver of the former upstream, and starts the next one, only when replay continues.
+pub fn must_unblock_replay(view: &View<'_>, cluster: &Cluster) -> bool {
+    let Some(live) = view.live() else { return false };
+    let others = cluster.sync.iter().flat_map(|key| &key.value.standbys).filter(|name| **name != view.me.name);
+    live.standby().is_some_and(|standby| standby.replay_conflict.is_some())
+        && view.settings.fast_failover_obstacle().is_none()
+        && !(view.me.tags.nosync() || view.me.tags.nostream())
+        && (!live.is_streaming() || is_on_other_timeline(view, cluster))
+        && !others.filter_map(|name| cluster.member(name)).any(Member::is_streaming)
 }
 
 /// A listed standby watches the leader, and the leader its listed standbys.
