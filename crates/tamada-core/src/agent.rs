@@ -20,6 +20,7 @@ mod granted_ttl;
 mod jobs;
 mod known_facts;
 mod log_filter;
+mod member_key;
 pub mod plan;
 mod publish;
 mod recheck;
@@ -35,7 +36,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Cluster, Diagnosis, Mono, Now, PostgresFacts, Request, Settings, SynchronousMode};
+use tamada_model::{Cluster, Diagnosis, Member, Mono, Now, PostgresFacts, Request, Settings, SynchronousMode};
 
 use crate::rules::synchronous;
 use crate::situations::decide;
@@ -185,6 +186,8 @@ struct Published {
     /// The end of the lease in the last report.
     lease_end: Option<Mono>,
     member_write: MemberWrite,
+    /// The last member record, and when it was sent.
+    member: Option<(Box<Member>, Mono)>,
 }
 
 impl Agent {
@@ -281,6 +284,7 @@ impl Agent {
         }
         self.limit_isolated_lease();
         self.advance(now, &mut effects);
+        self.keep_member_key_alive(now, &mut effects);
         self.publish_shortened_lease(now, &mut effects);
         self.limit_inherited_deadline(now, &mut effects);
         self.arm(&mut effects);
@@ -652,10 +656,9 @@ impl Agent {
         }
         if self.published.member_write != MemberWrite::Idle {
             self.published.member_write = MemberWrite::InFlightOutdated;
-        } else if let Some(member_write) = self.member_record() {
-            (self.stage, self.published.member_write) = (Stage::PublishingMember, MemberWrite::InFlight);
-            let timeout = self.timeout(now, self.setup.settings.retry_timeout.min(Duration::from_secs(2)));
-            effects.push(Effect::PublishMember { record: Box::new(member_write), timeout });
+        } else if let Some(record) = self.member_record() {
+            self.stage = Stage::PublishingMember;
+            self.write_member_key(Box::new(record), now, effects);
         }
     }
 

@@ -32,7 +32,7 @@ impl Agent {
             (true, Some(not_before)) => self.next_cycle(now).max(not_before),
             (true, None) => self.next_cycle(now),
         };
-        fence.into_iter().chain(self.extra_renewal_at(now)).fold(cycle, Mono::min)
+        [fence, self.extra_renewal_at(now), self.member_keepalive_at(now)].into_iter().flatten().fold(cycle, Mono::min)
     }
 
     pub(super) fn next_cycle(&self, now: Now) -> Mono {

@@ -56,6 +56,8 @@ pub struct Scenario {
     /// Whether arming and disarming the guard appear in the output.
     shows_guard_commands: bool,
     shows_explanations: bool,
+    /// Whether a write of an unchanged member record appears in the output.
+    shows_member_writes: bool,
     /// The lease end in the last published report, if reports appear in the output.
     reports: Option<Option<Mono>>,
 }
@@ -84,6 +86,7 @@ impl Scenario {
             guarded: false,
             shows_guard_commands: false,
             shows_explanations: false,
+            shows_member_writes: false,
             reports: None,
         }
     }
@@ -219,6 +222,7 @@ impl Scenario {
         match line {
             "show explanations" => self.shows_explanations = true,
             "show guard commands" => self.shows_guard_commands = true,
+            "show member writes" => self.shows_member_writes = true,
             "show reports" => self.reports = Some(None),
             "probes are slow" => self.delayed_probes = Some(VecDeque::new()),
             "member writes are slow" => self.delayed_member_writes = Some(VecDeque::new()),
@@ -384,7 +388,7 @@ impl Scenario {
             Effect::PublishReport(report) => self.reported(report.lease_until),
             Effect::PublishMember { record, .. } => {
                 let text = render::member(&record);
-                if self.record != text {
+                if self.record != text || self.shows_member_writes {
                     self.emit(format!("member key: {text}"));
                     self.record = text;
                 }
