@@ -4,7 +4,7 @@
 //! bytes tells the timelines apart, because the first record of a timeline contains a timestamp.
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use tamada_model::{Lsn, Timeline, WalBytes};
@@ -65,16 +65,23 @@ pub(crate) fn path(data_dir: &Path, timeline: Timeline, position: SegmentPositio
 
 /// The last bytes before the position, without trailing zeros: after a forced switch, the rest of a segment is zero.
 pub(crate) fn read(data_dir: &Path, timeline: Timeline, position: SegmentPosition) -> io::Result<WalSample> {
-    let mut bytes = vec![0; position.length];
-    File::open(path(data_dir, timeline, position))?.read_exact(&mut bytes)?;
-    Ok(trailing_sample(bytes))
+    trailing_sample(File::open(path(data_dir, timeline, position))?, position.length)
 }
 
-fn trailing_sample(mut bytes: Vec<u8>) -> WalSample {
-    let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-    bytes.truncate(end);
-    let offset = end.saturating_sub(LENGTH);
-    WalSample { offset, bytes: bytes.split_off(offset) }
+/// Reads backwards, because a segment can have up to 1 GB.
+fn trailing_sample(mut file: impl Read + Seek, mut end: usize) -> io::Result<WalSample> {
+    loop {
+        let offset = end.saturating_sub(LENGTH);
+        let mut bytes = vec![0; end - offset];
+        file.seek(SeekFrom::Start(offset as u64))?;
+        file.read_exact(&mut bytes)?;
+        // Comparing slices is many times faster than a search.
+        let is_zero = bytes == [0; LENGTH];
+        match if is_zero { LENGTH } else { bytes.iter().rev().take_while(|byte| **byte == 0).count() } {
+            0 => return Ok(WalSample { offset, bytes }),
+            zeros => end -= zeros,
+        }
+    }
 }
 
 /// As `encode(…, 'hex')` shows it.
@@ -105,11 +112,13 @@ mod tests {
 
     #[test]
     fn trailing_zeros_are_skipped() {
-        let mut bytes = vec![7; 3];
-        bytes.resize(100, 0);
-        assert_eq!(trailing_sample(bytes), WalSample { offset: 0, bytes: vec![7; 3] });
-        let long = trailing_sample(vec![1; LENGTH + 5]);
-        assert_eq!((long.offset, long.bytes.len()), (5, LENGTH));
+        for (used, offset) in [(0, 0), (3, 0), (LENGTH + 5, 5)] {
+            for zeros in [0, 97, LENGTH, 3 * LENGTH + 1] {
+                let file = io::Cursor::new([vec![7; used], vec![0; zeros], vec![9]].concat());
+                let expected = WalSample { offset, bytes: vec![7; used - offset] };
+                assert_eq!(trailing_sample(file, used + zeros).unwrap(), expected);
+            }
+        }
         assert_eq!(hex(&[1, 0xAB]), "01ab");
     }
 }
