@@ -118,6 +118,14 @@ impl Cluster {
         ])
     }
 
+    /// Where to probe this member, if the leader has enabled the protocol.
+    pub fn watched_host(&self, name: &MemberName) -> Option<WatchedHost> {
+        self.sync.as_ref()?.value.fast_failover.config.as_ref()?;
+        let member = self.member(name)?;
+        let (api_url, conn_url) = (member.api_url.clone()?, member.conn_url.clone()?);
+        Some(WatchedHost { name: name.clone(), api_url, conn_url, is_leader: self.leader_name() == Some(name) })
+    }
+
     /// The `sync` key, if it is marked as [`FastFailover::revoking`].
     pub fn revocation(&self) -> Option<&Versioned<SyncState>> {
         self.sync.as_ref().filter(|key| key.value.fast_failover.revoking)

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, getpeername, socket_with, sockopt};
-use tamada_model::host_and_port;
+use tamada_model::{WatchedHost, host_and_port};
 use tokio::sync::watch;
 
 use crate::clock::Deadline;
@@ -49,8 +49,9 @@ pub struct Host {
 }
 
 impl Host {
-    pub fn of_member(api_url: &str, conn_url: &str, pace: Pace) -> Option<Self> {
-        Some(Self { ports: vec![host_and_port(api_url)?, host_and_port(conn_url)?], pace })
+    pub fn of_member(member: &WatchedHost) -> Option<Self> {
+        let pace = if member.is_leader { Pace::Quick } else { Pace::Slow };
+        Some(Self { ports: vec![host_and_port(&member.api_url)?, host_and_port(&member.conn_url)?], pace })
     }
 
     /// `None` unless every name is resolved: one port alone could be that of a restarting server.

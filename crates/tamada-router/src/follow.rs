@@ -18,7 +18,7 @@ use tamada_api::client::Client;
 use tamada_clock::mono;
 use tamada_dcs::{Dcs, DcsError, Freshness};
 use tamada_model::{Cluster, Member, MemberName, Mono};
-use tamada_net::silence::{self, Host, HostWatch, Liveness};
+use tamada_net::silence::{Host, HostWatch, Liveness};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -238,7 +238,8 @@ impl Follower {
         }
         match cluster {
             Ok(cluster) => {
-                self.leader_host.set(replaceable_host(&cluster));
+                let leader = cluster.leader_name().and_then(|leader| cluster.watched_host(leader));
+                self.leader_host.set(leader.as_ref().and_then(Host::of_member));
                 self.topology.record_read(&cluster, began, now);
             }
             Err(_) => self.topology.record_failed_read(now),
@@ -266,13 +267,6 @@ impl Follower {
     fn check_all(&mut self) {
         self.checks.values_mut().for_each(|schedule| schedule.is_requested = true);
     }
-}
-
-/// The host of a leader that has enabled `fast_failover`.
-fn replaceable_host(cluster: &Cluster) -> Option<Host> {
-    cluster.sync.as_ref()?.value.fast_failover.config.as_ref()?;
-    let leader = cluster.leader_member()?;
-    Host::of_member(leader.api_url.as_deref()?, leader.conn_url.as_deref()?, silence::Pace::Quick)
 }
 
 fn has_no_keys(cluster: &Result<Cluster, DcsError>) -> bool {

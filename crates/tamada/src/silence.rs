@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tamada_dcs::Dcs;
 use tamada_model::{MemberName, WatchedHost};
-use tamada_net::silence::{Host, HostWatch, Liveness, Pace};
+use tamada_net::silence::{Host, HostWatch, Liveness};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -37,7 +37,7 @@ impl WatchedHosts {
 
 async fn follow(host: WatchedHost, dcs: Arc<dyn Dcs>, silent: watch::Sender<BTreeSet<MemberName>>) {
     let (name, mut watch) = (&host.name, HostWatch::default());
-    watch.set(Host::of_member(&host.api_url, &host.conn_url, if host.is_leader { Pace::Quick } else { Pace::Slow }));
+    watch.set(Host::of_member(&host));
     loop {
         let symptom = match watch.changed().await {
             Liveness::Alive => {

@@ -49,14 +49,10 @@ pub fn must_unblock_replay(view: &View<'_>, cluster: &Cluster) -> bool {
 /// A listed standby watches the leader, and the leader its listed standbys.
 pub fn watched_hosts(me: &MemberName, settings: &Settings, cluster: &Cluster) -> Vec<WatchedHost> {
     let (Some(leader), Some(key)) = (cluster.leader_name(), &cluster.sync) else { return Vec::new() };
-    if key.value.fast_failover.config.is_none() || settings.fast_failover_obstacle().is_some() {
+    if settings.fast_failover_obstacle().is_some() {
         return Vec::new();
     }
-    let host = |name: &MemberName| {
-        let member = cluster.member(name)?;
-        let (api_url, conn_url) = (member.api_url.clone()?, member.conn_url.clone()?);
-        Some(WatchedHost { name: name.clone(), api_url, conn_url, is_leader: name == leader })
-    };
+    let host = |name| cluster.watched_host(name);
     match leader == me {
         true => key.value.standbys.iter().filter(|name| *name != me).filter_map(host).collect(),
         false => host(leader).filter(|_| key.value.lists(me)).into_iter().collect(),
