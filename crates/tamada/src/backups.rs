@@ -127,8 +127,8 @@ impl Runner {
             self.gap_search = None;
             return;
         }
-        if let Some(search) = self.gap_search.as_mut().filter(|search| search.needs_backup()) {
-            search.is_backup_requested = self.known[Task::Incr].is_requested();
+        if let Some(search) = self.gap_search.as_mut().filter(|_| self.known[Task::Incr].is_requested()) {
+            search.on_backup_requested();
         }
         let Some(timeline) = cluster.member(&report.name).and_then(|own| own.timeline) else { return };
         let verification_failed_at = self.known[Task::Verify].failure().map(|(last, _)| last.ended_at);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tamada_model::{Timeline, Uncovered, Wall};
 use tamada_postgres::Postgres;
-use tokio::sync::watch;
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 /// A former primary that is alive archives its last WAL meanwhile.
@@ -22,24 +22,30 @@ pub struct Cause {
 /// Dropping it ends the search.
 pub struct GapSearch {
     pub cause: Cause,
-    found: watch::Receiver<bool>,
-    pub is_backup_requested: bool,
+    /// Holds a message from when a gap is found until a backup is requested.
+    gap: oneshot::Receiver<()>,
 }
 
 impl GapSearch {
     pub fn start(postgres: Postgres, cause: Cause) -> Self {
-        let (result, found) = watch::channel(false);
+        let (mut found, gap) = oneshot::channel();
         tokio::spawn(async move {
             tokio::select! {
-                () = result.closed() => {}
-                has_gap = search(&postgres, cause.timeline) => { result.send_replace(has_gap); }
+                () = found.closed() => {}
+                true = search(&postgres, cause.timeline) => { let _ = found.send(()); }
             }
         });
-        Self { cause, found, is_backup_requested: false }
+        Self { cause, gap }
     }
 
     pub fn needs_backup(&self) -> bool {
-        *self.found.borrow() && !self.is_backup_requested
+        !self.gap.is_empty()
+    }
+
+    /// A gap gets one request, so that an operator can cancel it.
+    pub fn on_backup_requested(&mut self) {
+        // A search that has found nothing yet continues.
+        let _ = self.gap.try_recv();
     }
 }
 
