@@ -15,14 +15,16 @@ pub(super) fn sync_of(leader: &str) -> SyncState {
 /// Lets `holder` lead, and returns the takeover by `winner`.
 pub(super) async fn prepare(holder: &Arc<dyn Dcs>, winner: &str) -> Result<Takeover, String> {
     let before = read_cluster(holder).await?.sync.map(|key| key.version);
-    let sync_version = done(holder.set_sync(&sync_of("holder"), before.as_ref(), TIMEOUT).await)?;
-    let config_version = done(holder.set_config(&Document::new(), None, TIMEOUT).await)?;
+    // The keys are read back: a write that is repeated may get a second version, or not recognize its own key.
+    let created = holder.set_sync(&sync_of("holder"), before.as_ref(), TIMEOUT).await;
+    done(holder.set_config(&Document::new(), None, TIMEOUT).await)?;
     done(holder.renew_leader(Renewal::default(), TIMEOUT).await)?;
-    let leader = read_cluster(holder).await?.leader.ok_or("the lock is free")?;
+    let cluster = read_cluster(holder).await?;
+    let sync = cluster.sync.filter(|key| Some(&key.version) != before.as_ref());
     Ok(Takeover {
-        leader,
-        sync_version,
-        config_version,
+        leader: cluster.leader.ok_or("the lock is free")?,
+        sync_version: sync.ok_or_else(|| format!("sync was not written: {created:?}"))?.version,
+        config_version: cluster.config.ok_or("config was not written")?.version,
         pitr_version: None,
         upgrade_version: None,
         sync: sync_of(winner),

@@ -173,15 +173,6 @@ fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Their preparation creates `sync`, and uses the version of an unconditional write of `config`.
-const TAKEOVERS: [&str; 5] = [
-    "after_a_takeover_the_former_leader_changes_nothing",
-    "a_takeover_outlasts_the_former_leaders_session",
-    "a_takeover_needs_every_key_unchanged",
-    "of_takeovers_and_a_cancellation_only_one_wins",
-    "a_repeated_takeover_keeps_a_later_sync",
-];
-
 async fn conforms(model: Arc<Model>, except: &[&str]) {
     // No decision depends on an auxiliary key, so the model has none.
     let not_modelled = [
@@ -208,7 +199,7 @@ async fn dcs_model_conforms_with_duplicated_requests() {
         "of_many_swaps_at_once_only_one_wins",
         "writing_a_key_leaves_other_versions_alone",
     ];
-    conforms(Model::new(Delivery::Twice), &[uses_write_version, TAKEOVERS].concat()).await;
+    conforms(Model::new(Delivery::Twice), &uses_write_version).await;
 }
 
 /// Skips the checks that create `initialize` or `sync`, because a retry cannot tell which client created the key. Also
@@ -225,6 +216,5 @@ async fn dcs_model_conforms_with_lost_replies() {
         "writing_a_key_leaves_other_versions_alone",
     ];
     let compares_lock_version = ["acquiring_twice_succeeds", "the_leaders_own_status_is_not_notified"];
-    conforms(Model::new(Delivery::AnswerLost), &[&creates_a_key[..], &compares_lock_version, &TAKEOVERS].concat())
-        .await;
+    conforms(Model::new(Delivery::AnswerLost), &[&creates_a_key[..], &compares_lock_version].concat()).await;
 }
