@@ -6,6 +6,7 @@ mod checks;
 mod finding;
 mod observe;
 mod redundancy;
+mod settle;
 
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ pub use finding::{Code, Outcome, Status};
 pub(crate) use observe::dcs_nodes;
 pub use observe::{MemberFacts, Observed, Repository, TrialAge, elapsed, observe};
 pub use redundancy::{Redundancy, redundancy};
+pub use settle::check_when_settled;
 
 pub const DEFAULT_MAX_BACKUP_AGE: Duration = Duration::from_secs(48 * 3600);
 

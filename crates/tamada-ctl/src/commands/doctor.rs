@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tamada_config::yaml;
-use tamada_diagnose::doctor::{Code, DEFAULT_MAX_BACKUP_AGE, Limits, Outcome, Status, TrialAge, check, observe, text};
+use tamada_diagnose::doctor::{Code, DEFAULT_MAX_BACKUP_AGE, Limits, Outcome, Status, check_when_settled, text};
 use tamada_model::units;
 use tamada_wire::json;
 
@@ -17,12 +17,11 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let ignored = args.texts(IGNORE).iter().map(|text| code(text)).collect::<Result<Vec<_>, _>>()?;
     let limits = Limits { backup_age: args.text(MAX_BACKUP_AGE).map_or(Ok(DEFAULT_MAX_BACKUP_AGE), backup_age)? };
     let (scope, group) = (ctx.scope(args.text(CLUSTER))?, ctx.group_or_own(args));
-    let observed = observe(&ctx.target(&scope, group)?, TrialAge::Fresh).await;
+    let (observed, mut outcomes) = check_when_settled(&ctx.target(&scope, group)?, limits).await;
     match &observed.cluster {
         Ok(facts) => ctx.check_cluster_name(&scope, &facts.keys),
         Err(error) => ctx.record_failure(error),
     }
-    let mut outcomes = check(&observed, limits);
     for outcome in outcomes.iter_mut().filter(|outcome| outcome.code.is_some_and(|code| ignored.contains(&code))) {
         outcome.status = Status::Ignored;
     }

@@ -107,6 +107,20 @@ impl<'a> Input<'a> {
         self.cluster.keys.leader_name().is_some_and(|leader| leader.as_str() == name)
     }
 
+    /// Neither this caller nor any member reaches it, on either port. `agent-unreachable` then stands for all of that.
+    fn is_host_lost(&self, name: &str) -> bool {
+        let members = &self.cluster.members;
+        members.iter().any(|member| member.diagnostics.is_ok())
+            && members.iter().all(|member| match &member.diagnostics {
+                _ if member.name.as_str() == name => matches!(member.status, PeerResponse::Unreachable { .. }),
+                Ok(diagnosed) => {
+                    let peer = diagnosed.facts.peers.iter().find(|peer| peer.member == name);
+                    peer.is_some_and(|peer| peer.rest_error.is_some() && peer.postgres_error.is_some())
+                }
+                Err(_) => true,
+            })
+    }
+
     fn can_lead(&self, name: &str) -> bool {
         let mut members = self.cluster.members.iter();
         self.is_leader(name) || members.any(|member| member.name.as_str() == name && !member.key.tags.nofailover())

@@ -29,6 +29,9 @@ pub(super) fn of(reason: &Reason, view: &View<'_>) -> Option<Code> {
         R::DetachingFromUpstream { .. } | R::Repointing { .. } => Code::ChangingUpstream,
         R::Diverged { .. } | R::WaitingForLeadersCheckpoint { .. } => Code::Rewinding,
         R::DivergedBeyondRewind | R::Recloning(_) => Code::Cloning,
+        R::DivergenceUnknown { .. } | R::NotYetFollowing { .. } if super::replica::awaits_promotion(view) => {
+            Code::ChangingUpstream
+        }
         R::DivergenceUnknown { .. } | R::NotYetFollowing { .. } => Code::DivergenceUnknown,
         R::AheadOfLeadersFork { .. } | R::TimelineAheadOfLeader { .. } => Code::Diverged,
         R::TimelineIdCollision { .. } | R::PastLeadersRecovery { .. } => Code::Diverged,

@@ -60,6 +60,14 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     })
 }
 
+/// No check is conclusive until the leader is a primary. If that takes long, the leader reports why.
+pub(super) fn awaits_promotion(view: &View<'_>) -> bool {
+    let role = view.cluster().and_then(|cluster| cluster.leader_member()?.role);
+    matches!(role, Some(Role::Replica | Role::Promoted))
+        && view.settings.standby_cluster.is_none()
+        && !matches!(view.divergence(CompareWith::Leader), Some(Divergence::ReadError(_)))
+}
+
 /// The connection is to blame only if the leader's side of the comparison failed.
 fn inconclusive_check(leader: &MemberName, reason: &str, view: &View<'_>) -> Text {
     let text = why(format!("divergence check against {leader}: {reason}"));

@@ -10,7 +10,7 @@ use crate::doctor::finding::{Code, Findings, Status};
 pub fn logins(input: &Input<'_>, findings: &mut Findings) -> String {
     let mut by_verdict: BTreeMap<Verdict, Vec<(&str, &Login)>> = BTreeMap::new();
     for (name, trials) in input.each(findings, trials) {
-        for login in &trials.logins {
+        for login in trials.logins.iter().filter(|login| !input.is_host_lost(&login.member)) {
             let verdict = match login.trial.verdict {
                 Verdict::NotAdmitted | Verdict::Failed if rules_will_change(input, &login.member) => {
                     Verdict::Unsupported

@@ -84,6 +84,14 @@ fn state(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
         findings.add(Status::Warning, Code::StepStalled, format!("on {name}, {step}")).on(name).hint(why.clone());
     }
     match &member.status {
+        PeerResponse::Unreachable { error } if input.is_host_lost(name) => {
+            let message = format!(
+                "the REST API of {name} does not respond: {error}; no member reaches it or its PostgreSQL either"
+            );
+            let hint = tls_hint::for_member(member.unreachable_cause)
+                .unwrap_or("start its host and agent, or repair its network");
+            findings.add(status, Code::AgentUnreachable, message).on(name).hint(hint);
+        }
         PeerResponse::Unreachable { error } => findings
             .add(status, Code::AgentUnreachable, format!("the REST API of {name} does not respond: {error}"))
             .on(name)
@@ -198,7 +206,8 @@ pub fn network(input: &Input<'_>, findings: &mut Findings) -> String {
             let hint = format!("tamadactl why {} {name}", input.scope);
             findings.add(Status::Warning, Code::DcsUnreachableFromMember, message).on(name).hint(hint);
         }
-        for other in input.cluster.members.iter().map(|member| member.name.as_str()).filter(|other| *other != name) {
+        let members = input.cluster.members.iter().map(|member| member.name.as_str());
+        for other in members.filter(|other| *other != name && !input.is_host_lost(other)) {
             let Some(peer) = facts.peers.iter().find(|peer| peer.member == other) else {
                 findings.not_checked_on(name, &format!("it has not seen {other} in the DCS yet"));
                 continue;

@@ -289,6 +289,31 @@ fn members_that_are_missing_cut_off_or_not_streaming_are_found() {
 }
 
 #[test]
+fn a_lost_host_is_not_reported_again_for_each_link() {
+    let (mut case, error) = (Case::healthy(), "timed out".to_owned());
+    let links = |case: &Case| case.findings().iter().filter(|finding| finding.ends_with("peer-unreachable")).count();
+    for index in [0, 1] {
+        let peer = &mut case.diagnosed(index).facts.peers[2];
+        (peer.rest_error, peer.postgres_error) = (Some(error.clone()), Some(error.clone()));
+    }
+    assert_eq!(links(&case), 4, "the caller reaches c");
+    case.cluster().members[2].status = PeerResponse::Unreachable { error };
+    assert_eq!(case.findings(), ["warning agent-unreachable"]);
+    case.diagnosed(0).facts.peers[2].postgres_error = None;
+    assert_eq!(links(&case), 3, "a reaches its PostgreSQL");
+}
+
+#[test]
+fn only_the_findings_under_a_new_leader_are_waited_out() {
+    for (seconds, in_recovery, expected) in [(1, true, true), (60, true, false), (1, false, false)] {
+        let (mut case, code, seconds) = (Case::healthy(), "promoting".to_owned(), Some(seconds));
+        case.cluster().members[0].why = Some(tamada_wire::rest::MemberWhy { code, seconds, ..Default::default() });
+        case.status(0).in_recovery = in_recovery;
+        assert_eq!(crate::doctor::settle::is_settling(&case.0, &case.outcomes()), expected);
+    }
+}
+
+#[test]
 fn the_roles_must_match_the_leader_lock() {
     let second_primary = findings(|case| case.status(1).in_recovery = false);
     assert_eq!(second_primary, ["critical other-primary", "warning failover-impossible"]);
