@@ -63,6 +63,8 @@ fn summary(survey: &Survey, problem: Option<&Problem>, members: &[MemberWhy]) ->
                 let since = members.iter().filter_map(|member| member.paused_since).min_by_key(|at| at.micros());
                 let since = since.map(|since| format!(" since {} or earlier", local_time(since))).unwrap_or_default();
                 text += &format!("; paused{since}, so there is no automatic failover");
+            } else if named.cluster.fast_failover_obstacle().is_none() {
+                text += "; fast failover is in force";
             }
         }
         Err(_) => text += "the leader is unknown",

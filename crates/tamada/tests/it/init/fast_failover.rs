@@ -13,6 +13,7 @@ fn a_cut_off_primary_is_replaced_before_its_lease_ends() {
         let sql = |host, sql: &str| hosts.run(host, &format!("timeout 60 psql -XAtqc '{sql}'"));
         hosts.succeeds(2, "tamadactl edit-config --force -s fast_failover=true -s ttl=600");
         doctor_says("fast failover is in force");
+        wait("why says so too", || hosts.run(2, "tamadactl why").ok()?.find("; fast failover is in force"));
         let old = usize::from(hosts.wait_for_replicas(0, 1) == "db2");
         let new = 1 - old;
         sql(old, "create table t as select 1 as n").unwrap();
@@ -33,5 +34,6 @@ fn a_cut_off_primary_is_replaced_before_its_lease_ends() {
         assert!(event.contains("lost no"), "{event}");
         hosts.succeeds(2, "tamadactl edit-config --force -s synchronous_mode=off");
         doctor_says("fast_failover is not in force: synchronous_mode is off");
+        assert!(!hosts.succeeds(2, "tamadactl why").contains("fast failover is in force"));
     });
 }
