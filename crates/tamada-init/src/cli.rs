@@ -81,7 +81,6 @@ pub fn definition() -> Command {
             Arg::new(FAST_FAILOVER)
                 .long(FAST_FAILOVER)
                 .action(ArgAction::SetTrue)
-                .conflicts_with(ASYNC)
                 .help("Replace a lost primary within a second; a cut-off one can then serve stale reads for a moment"),
             option(BACKUP_REPO, "REPOSITORY", "Back up to this shared directory, or to s3://BUCKET/PATH?region=NAME")
                 .value_parser(|text: &str| {

@@ -103,6 +103,11 @@ pub enum ClusterError {
     VipCount { given: usize, recorded: usize },
     #[error("port {0} is used for Raft or the REST API; choose another for PostgreSQL")]
     Port(u16),
+    #[error(
+        "--fast-failover needs synchronous replication: the standbys stop a lost primary's commits by no longer \
+         confirming them\nHint: leave out --async or --fast-failover."
+    )]
+    AsynchronousFastFailover,
     #[error("the configuration of {host} would be invalid:\n{errors}")]
     Invalid { host: String, errors: String },
 }
@@ -122,6 +127,9 @@ impl Cluster {
         let hosts = members.chain(witnesses).collect();
         let cluster = Self::with_hosts(options, hosts)?;
         cluster.check_voters()?;
+        if cluster.options.has_fast_failover && !cluster.options.is_synchronous {
+            return Err(ClusterError::AsynchronousFastFailover);
+        }
         match cluster.options.port {
             port @ (RAFT_PORT | REST_PORT) => Err(ClusterError::Port(port)),
             _ => Ok(cluster),
@@ -258,6 +266,7 @@ pub mod tests {
             ("10.0.0.1 b c --vip 10.0.0.1/24", "10.0.0.1 is the address of db1"),
             ("a b c --vip 10.0.0.9/24 --vip 10.0.0.9", "10.0.0.9 is given twice"),
             ("a b c --port 8008", "port 8008 is used"),
+            ("a b c --async --fast-failover", "needs synchronous replication"),
         ] {
             let message = cluster(line).err().map(|error| error.to_string()).unwrap_or_default();
             assert!(message.contains(expected), "{line}: {message}");
