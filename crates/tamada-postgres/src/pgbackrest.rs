@@ -15,7 +15,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
-use tamada_model::{Catalog, CatalogDepth, CatalogError, PgBackRestConfig, RestorePlan};
+use tamada_model::{Catalog, CatalogDepth, CatalogError, PgBackRestConfig, RestorePlan, SegmentSize};
 use tamada_net::clock::Deadline;
 
 use crate::process::{child, pasteable};
@@ -54,14 +54,14 @@ impl Postgres {
     pub(crate) async fn catalog_without_tails(&self) -> Result<Catalog, PgError> {
         self.write_pgbackrest_config().await?;
         let mut repository = self.repository()?;
-        let stanza = repository.read_stanza().await?;
+        let stanza = self.read_stanza(&mut repository).await?;
         archive::read(&repository, stanza).await
     }
 
     /// The manifest of the plan's backup, and what the archive has of its timeline's history.
     pub(crate) async fn read_backup(&self, plan: &RestorePlan) -> Result<(Manifest, ArchivedHistory), PgError> {
         let mut repository = self.repository()?;
-        let info::Stanza { catalog, archives, .. } = repository.read_stanza().await?;
+        let info::Stanza { catalog, archives, .. } = self.read_stanza(&mut repository).await?;
         let path = format!("backup/{}/{}/backup.manifest", catalog.stanza, plan.backup);
         let (text, data_dir) = (repository.run(&["repo-get", &path]).await?, self.data_dir());
         // The manifest lists every file of the backup, so parsing it must not hold up the HA loop.
@@ -81,8 +81,20 @@ impl Postgres {
         Ok(Repository { config: self.pgbackrest()?, deadline: Deadline::after(TIMEOUT) })
     }
 
+    /// The later commands use the repository that was read.
+    async fn read_stanza(&self, repository: &mut Repository) -> Result<info::Stanza, PgError> {
+        let mut stanza = info::parse(&repository.json(&["info"]).await?, &repository.config.stanza)?;
+        repository.config.repo = Some(stanza.catalog.repo);
+        // Only a backup shows the size of the archived segments.
+        if let Some(size) = self.segment_size().and_then(SegmentSize::new).filter(|_| stanza.catalog.backups.is_empty())
+        {
+            stanza.catalog.segment_size = size;
+        }
+        Ok(stanza)
+    }
+
     async fn read_catalog(&self, mut repository: Repository, depth: CatalogDepth) -> Result<Catalog, PgError> {
-        let stanza = repository.read_stanza().await?;
+        let stanza = self.read_stanza(&mut repository).await?;
         if depth == CatalogDepth::BackupsOnly {
             return Ok(stanza.catalog);
         }
@@ -130,13 +142,6 @@ struct Repository {
 }
 
 impl Repository {
-    /// The later commands use the repository that was read.
-    async fn read_stanza(&mut self) -> Result<info::Stanza, PgError> {
-        let stanza = info::parse(&self.json(&["info"]).await?, &self.config.stanza)?;
-        self.config.repo = Some(stanza.catalog.repo);
-        Ok(stanza)
-    }
-
     /// Returns the output of a command, which is the first argument.
     async fn run(&self, arguments: &[&str]) -> Result<String, PgError> {
         if self.deadline.has_passed() {

@@ -66,6 +66,9 @@ async fn a_cluster_goes_back_in_time_and_forth_again() {
     let mut a = Node::primary_with("a", |config, dir| use_repository(config, dir, &dir.join("repo"))).await;
     let b = Node::with("b", |config, dir| use_repository(config, dir, &a.dir().join("repo"))).await;
     pgbackrest(&a, "stanza-create");
+    a.probe().await;
+    let without_backup = a.postgres.backup_catalog(CatalogDepth::BackupsOnly).await.unwrap();
+    assert_eq!(without_backup.segment_size.bytes(), 1 << 20);
     pgbackrest(&a, "backup");
     a.sql("CREATE TABLE t AS SELECT 1 AS n FROM pg_sleep(1)").await;
     let first = now(&a).await;

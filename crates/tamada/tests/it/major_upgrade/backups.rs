@@ -1,6 +1,6 @@
 //! Backups and restored copies across an upgrade and its rollback.
 
-use super::three_members::{NAMES, leader, sql, wait_for_rows, with_a_past};
+use super::three_members::{NAMES, leader, sql, wait_for_rows, with_a_past, with_a_past_from};
 use crate::cluster::wait;
 use crate::init::hosts::Hosts;
 
@@ -38,6 +38,36 @@ fn each_version_gets_a_backup_that_restores_and_a_copy_outlives_the_upgrade() {
         upgrade(&hosts, "--rollback");
         (0..3).for_each(|host| wait_for_rows(&hosts, host, 15, 1000));
         hosts.succeeds(0, "tamadactl backups verify");
+    });
+}
+
+/// `tamada init --fast-failover` chooses WAL segments of 4 MB.
+#[test]
+#[ignore = "make test-all"]
+fn a_cluster_with_fast_failover_is_backed_up_recovered_and_upgraded() {
+    let programs = std::env::var("TAMADA_TEST_NEW_PGBACKREST_BIN").expect("scripts/test-servers.sh sets it");
+    with_a_past_from("--fast-failover", 17, |hosts, _| {
+        std::os::unix::fs::symlink(format!("{programs}/pgbackrest"), hosts.cluster.base.join("pgbackrest")).unwrap();
+        let is_in_force = || hosts.run(0, "tamadactl why").ok()?.find("fast failover is in force");
+        hosts.succeeds(0, "mkdir repo && tamadactl backups setup --force --repo $PWD/repo");
+        let primary = leader(&hosts, 0, 2);
+        sql(&hosts, primary, "select pg_logical_emit_message(true, 'several segments', repeat('x', 10000000))");
+        sql(&hosts, primary, "insert into t values (1001)");
+        let time = sql(&hosts, primary, "select now()");
+        sql(&hosts, primary, "delete from t");
+        hosts.succeeds(0, "tamadactl backups verify");
+        hosts.succeeds(0, &format!("tamadactl pitr --beside --target-time '{time}' && tamadactl pitr --discard"));
+        hosts.succeeds(0, &format!("tamadactl pitr main --force --target-time '{time}'"));
+        (0..3).for_each(|host| wait_for_rows(&hosts, host, 17, 1001));
+        wait("the backup after the recovery", || (finished_backups(&hosts) > 1).then_some(()));
+        leader(&hosts, 0, 2);
+        wait("it is in force after the recovery", is_in_force);
+
+        upgrade(&hosts, "--to 18");
+        hosts.succeeds(0, "tamadactl upgrade --force --finalize && tamadactl backups verify");
+        (0..3).for_each(|host| wait_for_rows(&hosts, host, 18, 1001));
+        assert_eq!(sql(&hosts, leader(&hosts, 0, 2), "show wal_segment_size"), "4MB");
+        wait("it is in force after the upgrade", is_in_force);
     });
 }
 

@@ -15,9 +15,14 @@ pub fn with_a_past(test: impl FnOnce(Hosts, usize)) {
 }
 
 pub fn with_a_past_on(major: u32, test: impl FnOnce(Hosts, usize)) {
+    with_a_past_from("", major, test);
+}
+
+/// `options` are those of `tamada init`.
+pub fn with_a_past_from(options: &str, major: u32, test: impl FnOnce(Hosts, usize)) {
     let majors = std::env::var("TAMADA_TEST_MAJORS").expect("scripts/test-servers.sh sets TAMADA_TEST_MAJORS");
     on_hosts(3, |mut hosts| {
-        hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3");
+        hosts.succeeds(0, &format!("tamada init --name main db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3 {options}"));
         for (host, name) in NAMES.into_iter().enumerate() {
             hosts.succeeds(host, &format!("cp -r {}/main/{name} .", hosts.home(0).display()));
             let install = hosts.install_command(host, name);
