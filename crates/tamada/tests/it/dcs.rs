@@ -19,6 +19,8 @@ pub type StartServer = fn() -> Box<dyn DcsServer>;
 #[derive(Clone, Copy, Debug)]
 pub enum DcsKind {
     Etcd,
+    /// An etcd node on each member's host.
+    EtcdOnMembers,
     /// Needs a testbed whose hosts share the test's network.
     Server(StartServer),
     /// A voter in each member, plus this many voters without PostgreSQL.
@@ -40,11 +42,35 @@ pub struct Server {
     is_down: bool,
 }
 
-pub struct Etcd {
+pub struct Etcd(Vec<EtcdNode>);
+
+struct EtcdNode {
     process: Option<Child>,
-    host: String,
-    port: u16,
-    peer_port: u16,
+    host: usize,
+    address: String,
+    peer_url: String,
+}
+
+impl Etcd {
+    fn on(testbed: &Testbed, hosts: impl IntoIterator<Item = usize>) -> Self {
+        let address = |host| format!("{}:{}", testbed.address(host), free_port());
+        let node = |host| EtcdNode {
+            process: None,
+            host,
+            address: address(host),
+            peer_url: format!("http://{}", address(host)),
+        };
+        Self(hosts.into_iter().map(node).collect())
+    }
+
+    /// Also that of its data directory and its log.
+    fn name(&self, node: &EtcdNode) -> String {
+        if self.0.len() == 1 { "etcd".to_owned() } else { format!("etcd-{}", node.host) }
+    }
+
+    fn endpoints(&self) -> String {
+        self.0.iter().map(|node| node.address.as_str()).collect::<Vec<_>>().join(",")
+    }
 }
 
 /// The members' voters in their order, then the witnesses.
@@ -57,10 +83,8 @@ pub struct Voters {
 impl TestDcs {
     pub fn new(kind: DcsKind, testbed: &Testbed, members: usize) -> Self {
         match kind {
-            DcsKind::Etcd => {
-                let (host, port, peer_port) = (testbed.address(members), free_port(), free_port());
-                Self::Etcd(Etcd { process: None, host, port, peer_port })
-            }
+            DcsKind::Etcd => Self::Etcd(Etcd::on(testbed, [members])),
+            DcsKind::EtcdOnMembers => Self::Etcd(Etcd::on(testbed, 0..members)),
             DcsKind::Server(start) => {
                 let mut server = start();
                 let setups = (0..members).map(|index| server.add_member("test", &member_name(index))).collect();
@@ -91,7 +115,7 @@ impl TestDcs {
 
     fn processes(&mut self) -> Vec<&mut Option<Child>> {
         match self {
-            Self::Etcd(etcd) => vec![&mut etcd.process],
+            Self::Etcd(etcd) => etcd.0.iter_mut().map(|node| &mut node.process).collect(),
             Self::Embedded(voters) => voters.witnesses.iter_mut().collect(),
             Self::Server(_) => Vec::new(),
         }
@@ -100,7 +124,7 @@ impl TestDcs {
     /// The DCS section of a configuration file. `index` is that of the local voter; `None` for a client without one.
     pub fn section(&self, base: &Path, index: Option<usize>) -> String {
         match self {
-            Self::Etcd(etcd) => format!("etcd3: {{hosts: '{}:{}'}}", etcd.host, etcd.port),
+            Self::Etcd(etcd) => format!("etcd3: {{hosts: '{}'}}", etcd.endpoints()),
             Self::Embedded(voters) => voters.section(base, index),
             Self::Server(server) => {
                 let ClientSetup { section, settings, .. } = &server.setups[index.unwrap_or(0)];
@@ -170,7 +194,7 @@ impl TestCluster {
     pub fn etcdctl(&self, arguments: &[&str]) -> String {
         let TestDcs::Etcd(etcd) = &self.dcs else { panic!("this cluster has no etcd") };
         let mut command = self.command(Path::new("etcdctl"));
-        command.env("ETCDCTL_API", "3").arg(format!("--endpoints={}:{}", etcd.host, etcd.port)).args(arguments);
+        command.env("ETCDCTL_API", "3").arg(format!("--endpoints={}", etcd.endpoints())).args(arguments);
         let output =
             self.client_machine().run_blocking(move || command.output()).expect("etcdctl is installed; see make test");
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
@@ -178,7 +202,7 @@ impl TestCluster {
 
     pub fn dcs_is_down(&self) -> bool {
         match &self.dcs {
-            TestDcs::Etcd(etcd) => etcd.process.is_none(),
+            TestDcs::Etcd(etcd) => etcd.0.iter().any(|node| node.process.is_none()),
             TestDcs::Embedded(voters) => voters.witnesses.iter().any(Option::is_none),
             TestDcs::Server(server) => server.is_down,
         }
@@ -199,22 +223,26 @@ impl TestCluster {
 
     fn start_etcd(&mut self) {
         let TestDcs::Etcd(etcd) = &self.dcs else { return };
-        let address = format!("{}:{}", etcd.host, etcd.port);
-        let (client, peer) = (format!("http://{address}"), format!("http://{}:{}", etcd.host, etcd.peer_port));
-        let mut command = self.command(Path::new("etcd"));
-        command.args(["--data-dir", "etcd", "--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-        command.args(["--initial-cluster", &format!("default={peer}"), "--log-level", "error"]);
-        command.stdout(Stdio::null()).stderr(self.log_file("etcd"));
-        in_own_session(&mut command);
-        let process = self.testbed.machine(self.dcs_host()).spawn(command);
-        if let TestDcs::Etcd(etcd) = &mut self.dcs {
-            etcd.process = Some(process.expect("etcd is installed; see make test"));
+        let peers: Vec<_> = etcd.0.iter().map(|node| format!("{}={}", etcd.name(node), node.peer_url)).collect();
+        let start = |node: &EtcdNode| {
+            let (name, client, peer) = (etcd.name(node), format!("http://{}", node.address), &node.peer_url);
+            let mut command = self.command(Path::new("etcd"));
+            command.args(["--name", &name, "--data-dir", &name]);
+            command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+            command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
+            command.args(["--initial-cluster", &peers.join(","), "--log-level", "error"]);
+            command.stdout(Stdio::null()).stderr(self.log_file(&name));
+            in_own_session(&mut command);
+            self.testbed.machine(node.host).spawn(command).expect("etcd is installed; see make test")
+        };
+        let (started, endpoints) = (etcd.0.iter().map(start).collect::<Vec<_>>(), etcd.endpoints());
+        self.dcs.processes().into_iter().zip(started).for_each(|(place, process)| *place = Some(process));
+        for address in endpoints.split(',') {
+            wait("etcd answers", || {
+                let address = address.to_owned();
+                self.client_machine().run_blocking(move || TcpStream::connect(address)).ok()
+            });
         }
-        wait("etcd answers", || {
-            let address = address.clone();
-            self.client_machine().run_blocking(move || TcpStream::connect(address)).ok()
-        });
     }
 
     /// Starts `tamada voter` with a configuration that has no `postgresql` section.
@@ -289,7 +317,9 @@ impl TestCluster {
 
     fn signal_dcs_of(&self, member: usize, what: Signal) {
         match &self.dcs {
-            TestDcs::Etcd(etcd) => signal(etcd.process.as_ref().expect("etcd runs").id(), what),
+            TestDcs::Etcd(etcd) => {
+                etcd.0.iter().for_each(|node| signal(node.process.as_ref().expect("etcd runs").id(), what))
+            }
             TestDcs::Server(_) => panic!("freeze it through TestDcs::server"),
             TestDcs::Embedded(_) => {
                 let others = self.members.iter().enumerate().filter(|(index, _)| *index != member);

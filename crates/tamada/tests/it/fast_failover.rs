@@ -116,6 +116,10 @@ impl Writer {
 
 /// A client of PgBouncer on the router must follow, while another one still reaches the former primary.
 fn replace_primary(cluster: &TestCluster, old: usize) {
+    replace_primary_cut_from(cluster, old, cluster.client_host());
+}
+
+fn replace_primary_cut_from(cluster: &TestCluster, old: usize, end: usize) {
     let ports = Ports::new();
     let _router = Standalone::start(cluster, &ports, "", "hold_timeout: 120");
     cluster.client_machine().enter_network();
@@ -124,7 +128,7 @@ fn replace_primary(cluster: &TestCluster, old: usize) {
     let pooled =
         Writer::start(cluster, format!("host={host} port={port} dbname=app user=postgres password={PASSWORD}"));
     let pinned = Writer::start(cluster, direct(cluster, old));
-    isolate(cluster, old, cluster.client_host());
+    isolate(cluster, old, end);
     let new = successor(cluster, old);
     pooled.wait_for_commits();
     cluster.testbed.heal_network();
@@ -164,6 +168,51 @@ fn three_members_on_etcd() {
 #[ignore = "make test-all"]
 fn two_members_on_etcd() {
     fails_over(DcsKind::Etcd, 2, "quorum");
+}
+
+/// `offset` is the distance from the primary's host to that of etcd's leader.
+fn fails_over_with_an_etcd_node(offset: usize) {
+    with_machines(|| {
+        let (cluster, primary) = start(DcsKind::EtcdOnMembers, 3, "quorum");
+        let host = format!("{}:", cluster.testbed.address((primary + offset) % 3));
+        wait("etcd's leader has moved", || {
+            let status = cluster.etcdctl(&["endpoint", "status"]);
+            let fields: Vec<_> = status.lines().find(|line| line.starts_with(&host))?.split(", ").collect();
+            let [_, id, _, _, is_leader, ..] = fields[..] else { panic!("{status}") };
+            cluster.etcdctl(&["move-leader", id]);
+            (is_leader == "true").then_some(())
+        });
+        replace_primary_cut_from(&cluster, primary, cluster.client_host() + 1);
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn the_lost_host_runs_the_leader_of_etcd() {
+    fails_over_with_an_etcd_node(0);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn the_lost_host_runs_a_follower_of_etcd() {
+    fails_over_with_an_etcd_node(1);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn doctor_waits_for_a_switchover_and_names_a_lost_host_once() {
+    with_machines(|| {
+        let (cluster, old) = start(THREE_VOTERS, 3, "quorum");
+        let other = (old + 1) % 3;
+        wait("the switchover", || cluster.ctl(old, &["switchover", "--force"]).0.find("Successfully"));
+        let (findings, _) = cluster.ctl(other, &["doctor"]);
+        assert!(findings.contains("every member is running"), "{findings}");
+        isolate(&cluster, old, cluster.client_host() + 1);
+        let findings =
+            wait("the loss", || Some(cluster.ctl(other, &["doctor"]).0).filter(|it| it.contains("no member reaches")));
+        eprintln!("{findings}");
+        assert!(!findings.contains("peer-unreachable") && !findings.contains("login-fails"), "{findings}");
+    });
 }
 
 #[test]
