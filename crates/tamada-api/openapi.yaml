@@ -228,6 +228,46 @@ paths:
           headers: {Tamada-Outcome: {$ref: "#/components/headers/Outcome"}}
           content: {text/html: {schema: {type: string}}}
 
+  /citus:
+    post:
+      operationId: postCitus
+      summary: Between members; a Citus worker's leader notifies the coordinator's
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/CitusEvent"}}}
+      responses:
+        "200":
+          description: Received; if the event had no effect, the header Tamada-Warning says why
+          content: {text/html: {schema: {type: string}}}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "4XX": {$ref: "#/components/responses/UnreadableBody"}
+        "501":
+          description: The member has no citus section
+          content: {text/html: {schema: {type: string}}}
+
+  /mpp:
+    post:
+      operationId: postMpp
+      summary: Another name of POST /citus
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        required: true
+        content: {application/json: {schema: {$ref: "#/components/schemas/CitusEvent"}}}
+      responses:
+        "200":
+          description: Received; if the event had no effect, the header Tamada-Warning says why
+          content: {text/html: {schema: {type: string}}}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "4XX": {$ref: "#/components/responses/UnreadableBody"}
+        "501":
+          description: The member has no citus section
+          content: {text/html: {schema: {type: string}}}
+
   /reload:
     post:
       operationId: reload
@@ -1200,6 +1240,15 @@ components:
       properties:
         candidate: {type: string}
         leader: {type: string, description: Makes the request a switchover}
+    CitusEvent:
+      type: object
+      required: [type, group, leader, timeout, cooldown]
+      properties:
+        type: {type: string, enum: [before_demote, before_promote, after_promote]}
+        group: {type: integer}
+        leader: {type: string}
+        timeout: {type: number, description: The longest pause in seconds}
+        cooldown: {type: number, description: The seconds after which transactions that delay the pause are terminated}
     FailsafeClaim:
       type: object
       required: [name, conn_url, api_url]

@@ -8,6 +8,7 @@ mod agent_handle;
 mod backups;
 mod beside;
 mod body;
+mod citus;
 mod connection;
 mod dashboard;
 mod events;
@@ -41,6 +42,7 @@ use tracing::{error, info, warn};
 
 pub use agent_handle::{AgentHandle, CatalogFuture, CheckFuture, Inquiry, ReplyFuture};
 pub use beside::{BesideRequest, BesideStart};
+pub use citus::CitusView;
 pub use dashboard::DashboardReply;
 pub use events::EventsRequest;
 pub use health::is_healthy_replica;

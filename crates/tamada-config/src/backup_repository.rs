@@ -17,12 +17,14 @@ pub fn url(dynamic: &Document) -> Option<RepositoryUrl> {
 }
 
 /// The dynamic configuration after a set-up. A stanza, a retention and a schedule that it has already stay.
-pub fn set_up(dynamic: &Document, scope: &str, repository: Option<&RepositoryUrl>) -> Document {
+pub fn set_up(dynamic: &Document, scope: &str, group: Option<i64>, repository: Option<&RepositoryUrl>) -> Document {
     let mut after = dynamic.clone();
     let mut defaults = vec![(key!("backup.schedule"), SCHEDULE.into_iter().collect::<Value>())];
     if let Some(repository) = repository {
         set(&mut after, key!("backup.repository"), repository.to_string().into());
-        let stanza = plain(scope.trim_start_matches(|c: char| !c.is_alphanumeric()));
+        let mut stanza = plain(scope.trim_start_matches(|c: char| !c.is_alphanumeric()));
+        // Each Citus group has its own data, and the groups may share a repository.
+        stanza.extend(group.map(|group| format!("-{group}")));
         defaults.push((key!("backup.pgbackrest.stanza"), stanza.into()));
         defaults.push((key!("backup.retention.full"), row!("backup.retention.full").default_value()));
     }

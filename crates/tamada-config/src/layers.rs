@@ -19,7 +19,7 @@ use crate::{controlled, dynamic, effective, keys, redact};
 const PARAMETERS: &str = "postgresql.parameters";
 
 /// Sections whose defaults mean nothing unless the section exists.
-const OPTIONAL_FEATURES: [&str; 3] = ["backup", "pgbouncer", "standby_cluster"];
+const OPTIONAL_FEATURES: [&str; 4] = ["backup", "citus", "pgbouncer", "standby_cluster"];
 
 /// An agent's inputs, and what it made of them.
 #[derive(Clone)]
@@ -104,7 +104,7 @@ impl Layers {
     /// Names the keys of `bootstrap.dcs` whose values are not those of the dynamic configuration.
     pub fn outdated_bootstrap(&self) -> Option<String> {
         let mut differing = Vec::new();
-        differences(&self.checked.bootstrap_dcs, Some(&self.dynamic), "", &mut differing);
+        differences(&crate::check::bootstrap_dcs(self.local.document()), Some(&self.dynamic), "", &mut differing);
         let place = self.local.location("bootstrap.dcs").map(|location| format!("{location}: ")).unwrap_or_default();
         (!differing.is_empty()).then(|| {
             format!(
@@ -159,7 +159,6 @@ impl Walk<'_> {
             && row.kind != Kind::Section
             && row.section() != PARAMETERS
             && row.takes_effect != TakesEffect::Never
-            && !row.is_unsupported()
             && !row.is_of_unused_dcs(self.running)
             && !keys::is_superseded(self.document_of(row), row.path)
     }
@@ -230,6 +229,13 @@ impl Walk<'_> {
             ("cluster_name", postgres.scope.as_str().into(), "scope"),
         ] {
             self.add(format!("{PARAMETERS}.{name}"), value, Origin::Derived(source), None);
+        }
+        for name in crate::check::CITUS_PARAMETERS.into_iter().filter(|_| postgres.citus.is_some()) {
+            let (key, value) =
+                (format!("{PARAMETERS}.{name}"), postgres.parameters.get(name).cloned().unwrap_or_default());
+            if self.found.get(&key).is_none_or(|written| scalar_text(&written.value) != scalar_text(&value)) {
+                self.add(key, value, Origin::Derived("citus"), None);
+            }
         }
         let archiving = postgres.parameters.iter().filter(|(name, _)| name.starts_with("archive_"));
         let mut implied: Vec<_> =

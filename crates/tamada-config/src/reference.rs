@@ -51,7 +51,6 @@ const CLUSTER: &str = "Cluster";
 fn table_of(row: &Row) -> &'static str {
     let section = row.top_section();
     match row.layer {
-        _ if row.is_unsupported() => "Unsupported sections",
         _ if row.path.starts_with("postgresql.authentication") => "postgresql.authentication",
         _ if section != row.path || row.kind == Kind::Section => section,
         Layer::Dynamic => CLUSTER,
@@ -68,7 +67,7 @@ fn write_row(page: &mut String, row: &Row) {
         Layer::Dynamic => "dynamic",
         Layer::Both => "both",
     };
-    let effect = if row.kind == Kind::Section || row.is_unsupported() { "" } else { &row.takes_effect.to_string() };
+    let effect = if row.kind == Kind::Section { "" } else { &row.takes_effect.to_string() };
     let (path, kind, help) = (row.path, type_name(row.kind), row.help);
     let _ = writeln!(page, "| `{path}`{variable} | {kind} | {default} | {layer} | {effect} | {help} |");
 }

@@ -124,8 +124,8 @@ impl Context {
     }
 
     /// Where a cluster's keys are, such as `/service/main`.
-    pub fn key_prefix(&mut self, cluster: &str) -> Result<String, Failure> {
-        self.setup.key_prefix(cluster)
+    pub fn key_prefix(&mut self, named: &NamedCluster) -> Result<String, Failure> {
+        self.setup.key_prefix(&named.scope, named.group)
     }
 
     /// The `raft` section, and the credentials for connecting to its nodes.
@@ -154,14 +154,16 @@ impl Context {
         }
     }
 
-    /// The value of `--group`. It is required with Citus, because reading all groups at once is not implemented.
+    /// Whether Citus is configured and no group is selected.
+    pub fn covers_all_groups(&self, args: &Args) -> bool {
+        args.integer(GROUP).is_none() && self.setup.citus_group().is_some()
+    }
+
+    /// The value of `--group`, for a command that requires it with Citus.
     pub fn group(&self, args: &Args) -> Result<Option<i64>, Failure> {
-        match args.integer(GROUP) {
-            Some(group) => Ok(Some(group)),
-            None if self.setup.citus_group().is_some() => {
-                Err(Failure::command("For Citus clusters the --group must me specified"))
-            }
-            None => Ok(None),
+        match self.covers_all_groups(args) {
+            true => Err(Failure::command("For Citus clusters the --group must me specified")),
+            false => Ok(args.integer(GROUP)),
         }
     }
 
@@ -170,7 +172,7 @@ impl Context {
         args.integer(GROUP).or(self.setup.citus_group())
     }
 
-    fn dcs(&mut self, scope: &str, group: Option<i64>) -> Result<Arc<dyn Dcs>, Failure> {
+    pub fn dcs(&mut self, scope: &str, group: Option<i64>) -> Result<Arc<dyn Dcs>, Failure> {
         let key = (scope.to_owned(), group);
         if let Some(dcs) = self.dcs_clients.get(&key) {
             return Ok(dcs.clone());
@@ -222,7 +224,10 @@ impl Context {
             credentials: Some((self.setup.local().clone(), self.setup.ctl()?)),
             dcs: self.dcs(scope, group)?,
             dcs_config: self.dcs_config()?,
-            local_member: self.setup.local_member().filter(|_| self.setup.scope().as_deref() == Some(scope)),
+            local_member: self
+                .setup
+                .local_member()
+                .filter(|_| self.setup.scope().as_deref() == Some(scope) && self.setup.citus_group() == group),
         })
     }
 

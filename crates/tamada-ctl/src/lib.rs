@@ -11,6 +11,7 @@ mod context;
 mod env;
 mod failure;
 mod format;
+mod formation;
 mod log;
 mod members;
 mod outcome;

@@ -8,7 +8,9 @@ use tamada_model::Initialize;
 use tamada_model::document::scalar_text;
 use tamada_wire::rest::cluster_document;
 
+use crate::cli::Args;
 use crate::console::Console;
+use crate::context::Context;
 use crate::format::{EmptyCells, Format, Sheet};
 use crate::topology;
 
@@ -37,23 +39,49 @@ pub enum Columns {
 /// The table with its footer.
 pub fn show(console: &mut Console, named: &NamedCluster, format: Format, columns: Columns) {
     let document = cluster_document(&named.cluster, &named.scope, named.mode());
-    sheet(named, &document, format, columns).print(console, format);
+    sheet(named, &document, &[&document], format, columns).print(console, format);
     if format.is_table() {
         footer(&document).iter().for_each(|line| console.print(line));
     }
 }
 
-fn sheet(named: &NamedCluster, document: &Value, format: Format, columns: Columns) -> Sheet {
+/// Shows the result of `formation::read`. All groups of a formation are one table.
+pub fn show_groups(ctx: &mut Context, args: &Args, groups: &[NamedCluster], format: Format, columns: Columns) {
+    if !ctx.covers_all_groups(args) {
+        return groups.iter().for_each(|named| show(&mut ctx.console, named, format, columns));
+    }
+    let documents: Vec<_> =
+        groups.iter().map(|named| cluster_document(&named.cluster, &named.scope, named.mode())).collect();
+    let (mut rows, mut names, mut footers) = (Vec::new(), Vec::new(), Vec::new());
+    for (named, document) in groups.iter().zip(&documents) {
+        let mut part = sheet(named, document, &Vec::from_iter(&documents), format, columns);
+        if format.is_table() {
+            part.columns.insert(0, "Group");
+            part.rows.iter_mut().for_each(|row| row.insert(0, named.group.into()));
+            let lines = footer(document);
+            footers.extend(named.group.filter(|_| !lines.is_empty()).map(|group| format!("Citus group: {group}")));
+            footers.extend(lines);
+        }
+        names = part.columns;
+        rows.extend(part.rows);
+    }
+    let title = groups.first().map(|named| format!(" Citus cluster: {} ", named.scope));
+    Sheet { title, columns: names, rows, empty: EmptyCells::Omitted }.print(&mut ctx.console, format);
+    footers.iter().for_each(|line| ctx.console.print(line));
+}
+
+/// The rows of `document`, with the columns that all documents of the `table` need.
+fn sheet(named: &NamedCluster, document: &Value, table: &[&Value], format: Format, columns: Columns) -> Sheet {
     let mut members: Vec<Member> = items(document).map(Member).collect();
-    let ports = Ports::needed_for(&members);
+    let all: Vec<Member> = table.iter().copied().flat_map(items).map(Member).collect();
+    let ports = Ports::needed_for(&all);
     let mut names: Vec<&'static str> = Vec::new();
     if !format.is_table() {
         names.push("Cluster");
         names.extend(named.group.map(|_| "Group"));
     }
     names.extend(BASIC);
-    names
-        .extend(OPTIONAL.iter().filter(|name| columns == Columns::All || members.iter().any(|m| m.needs_column(name))));
+    names.extend(OPTIONAL.iter().filter(|name| columns == Columns::All || all.iter().any(|m| m.needs_column(name))));
     let indents = match format {
         Format::Topology => topology::arrange(&mut members, |m| m.node()),
         Format::Pretty | Format::Tsv | Format::Json | Format::Yaml => vec![String::new(); members.len()],

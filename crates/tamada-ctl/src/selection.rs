@@ -7,6 +7,7 @@ use crate::console::Confirmation;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::Format;
+use crate::formation;
 use crate::members::{self, Columns, NamedCluster};
 use crate::roles::{self, RoleFilter};
 
@@ -24,14 +25,15 @@ pub async fn choose(
     filter: RoleFilter,
     role_label: &str,
 ) -> Result<Selection, Failure> {
-    let group = ctx.group(args)?;
     let scope = ctx.scope(args.text(CLUSTER))?;
-    let named = ctx.read(&scope, group).await?;
-    let mut members = roles::members_with(&named.cluster, filter);
+    let groups = formation::read(ctx, args, &scope).await?;
+    let mut members: Vec<_> = groups.iter().flat_map(|named| roles::members_with(&named.cluster, filter)).collect();
     if members.is_empty() {
         ctx.unknown_cluster_hint = None;
         let hint = match ctx.configured_scope()? {
-            _ if !named.cluster.members.is_empty() => format!("no member has the role {role_label}"),
+            _ if groups.iter().any(|named| !named.cluster.members.is_empty()) => {
+                format!("no member has the role {role_label}")
+            }
             Some(own) if own != scope => {
                 format!("the first argument is the cluster name; the configured one is '{own}'")
             }
@@ -39,7 +41,7 @@ pub async fn choose(
         };
         return Err(Failure::Command(format!("{scope} cluster doesn't have any members\nHint: {hint}")));
     }
-    members::show(&mut ctx.console, &named, Format::Pretty, Columns::AsNeeded);
+    members::show_groups(ctx, args, &groups, Format::Pretty, Columns::AsNeeded);
     let names = args.texts(MEMBERS);
     if !names.is_empty() {
         members.retain(|member| names.iter().any(|name| name == member.as_str()));
@@ -47,7 +49,7 @@ pub async fn choose(
             return Err(Failure::Command(format!("No {role_label} among provided members")));
         }
     }
-    Ok(Selection { named, members })
+    Ok(Selection { named: formation::merge(groups, filter, &members)?, members })
 }
 
 /// Selects by `--role`; without it, any role matches.

@@ -122,8 +122,8 @@ impl Setup {
         self.checked().ok()?.member.clone()
     }
 
-    pub fn key_prefix(&mut self, cluster: &str) -> Result<String, Failure> {
-        Ok(self.checked()?.dcs_scope(cluster).base)
+    pub fn key_prefix(&mut self, cluster: &str, group: Option<i64>) -> Result<String, Failure> {
+        Ok(self.checked()?.dcs_scope(cluster, group).base)
     }
 
     /// A DCS client for one cluster, or for one of its Citus groups.
@@ -134,8 +134,7 @@ impl Setup {
     /// Like [`Self::open`], but the client acts under this member's name.
     pub fn open_as(&mut self, cluster: &str, group: Option<i64>, name: &MemberName) -> Result<Arc<dyn Dcs>, Failure> {
         let checked = self.checked()?;
-        let mut scope = checked.dcs_scope(cluster);
-        scope.base.extend(group.map(|group| format!("/{group}")));
+        let mut scope = checked.dcs_scope(cluster, group);
         scope.name = name.clone();
         tamada_dcs_backends::open(&checked.dcs, scope).map_err(|error| Failure::Command(error.to_string()))
     }

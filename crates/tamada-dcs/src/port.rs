@@ -33,10 +33,12 @@
 //!
 //! Each backend declares its level to the conformance suite. `docs/guarantees.md` lists what is weaker on each DCS.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
+use tamada_model::citus::{COORDINATOR, Group};
 use tamada_model::{
     AgentId, Cluster, DcsConfig, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, LostLock, Member,
     Operation, ShutdownPosition, Status, SyncState, SystemId, Takeover, Versioned,
@@ -159,7 +161,8 @@ impl AuxiliaryKey {
 pub trait Dcs: Send + Sync {
     fn read(&self, freshness: Freshness, timeout: Duration) -> BoxFuture<'_, Result<Cluster, DcsError>>;
 
-    /// The names of the other clusters that share this one's namespace, for the message about a mistyped name.
+    /// The names of the other clusters that share this one's namespace, for the message about a mistyped name. For a
+    /// Citus group, these are the numbers of the other groups.
     fn other_clusters(&self, timeout: Duration) -> BoxFuture<'_, Result<Vec<String>, DcsError>> {
         let _ = timeout;
         Box::pin(std::future::ready(Ok(Vec::new())))
@@ -287,4 +290,10 @@ pub trait Dcs: Send + Sync {
 
     /// Applies the settings of a reloaded configuration that this DCS can change without a restart.
     fn reconfigure(&self, _config: &DcsConfig) {}
+}
+
+/// The groups of a Citus formation, from a client of its coordinator: the coordinator, and each initialized worker.
+pub async fn citus_groups(coordinator: &dyn Dcs, timeout: Duration) -> Result<BTreeSet<Group>, DcsError> {
+    let names = coordinator.other_clusters(timeout).await?;
+    Ok(names.iter().filter_map(|name| name.parse().ok()).chain([COORDINATOR]).collect())
 }

@@ -65,10 +65,7 @@ pub fn citus_group(local: &LocalConfig) -> Option<i64> {
 
 /// A DCS client for one cluster, or for one of its Citus groups.
 pub fn open_dcs(checked: &CtlSettings, cluster: &str, group: Option<i64>) -> Result<Arc<dyn Dcs>, String> {
-    let mut scope = checked.dcs_scope(cluster);
-    if let Some(group) = group {
-        scope.base = format!("{}/{group}", scope.base);
-    }
+    let scope = checked.dcs_scope(cluster, group);
     tamada_dcs_backends::open(&checked.dcs, scope).map_err(|error| match error {
         DcsError::Unreachable(why) | DcsError::Refused(why) => why.text,
     })

@@ -51,7 +51,7 @@ impl Backups {
 /// The lines of `bootstrap.dcs`.
 pub fn dynamic_lines(options: &Options) -> String {
     let Some(repository) = &options.backups.repository else { return String::new() };
-    let text = tamada_config::yaml::dump(&set_up(&Document::new(), &options.name, Some(repository)).into());
+    let text = tamada_config::yaml::dump(&set_up(&Document::new(), &options.name, None, Some(repository)).into());
     text.lines().map(|line| format!("    {line}\n")).collect()
 }
 

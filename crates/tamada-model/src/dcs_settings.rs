@@ -340,7 +340,8 @@ impl RaftConfig {
 /// The settings that every DCS backend needs in addition to its own section.
 #[derive(Clone, PartialEq, Debug)]
 pub struct DcsScope {
-    /// `/service/batman` – without trailing slash. On Kubernetes the prefix has no namespace: `/batman`.
+    /// `/service/batman` – without trailing slash. On Kubernetes the prefix has no namespace: `/batman`. A Citus group
+    /// adds its number: `/service/batman/1`.
     pub base: String,
     pub name: MemberName,
     pub timeouts: DcsTimeouts,

@@ -4,6 +4,7 @@
 pub mod backup;
 pub mod bin_dir;
 pub mod candidate;
+pub mod citus;
 pub mod cluster;
 pub mod controlled;
 pub mod dcs_settings;

@@ -222,6 +222,7 @@ pub struct PostgresConfig {
     pub synchronous_mode: SynchronousMode,
     pub bootstrap: BootstrapConfig,
     pub pgbackrest: Option<PgBackRestConfig>,
+    pub citus: Option<crate::citus::CitusConfig>,
 }
 
 /// The `backup.pgbackrest` section. Only the local configuration can name the program and its file.

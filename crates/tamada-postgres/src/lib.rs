@@ -17,6 +17,7 @@ mod address;
 mod adopt;
 mod bootstrap_record;
 mod callbacks;
+mod citus;
 mod client;
 mod configure;
 mod connect;
@@ -59,6 +60,7 @@ mod wal;
 mod watch;
 
 pub use callbacks::Callback;
+pub use citus::CitusSession;
 pub use client::{ResultColumn, ResultSet, Session};
 pub use configure::files::setting as append_setting;
 pub use conninfo::{ConnInfo, ConnInfoError};

@@ -48,7 +48,7 @@ impl Postgres {
 
     async fn apply_slot_plan(&self, plan: &SlotPlan) -> Result<bool, PgError> {
         let seen = self.shared().slots.clone();
-        if seen.is_some_and(|existing| plan_actions(plan, &existing).is_empty()) {
+        if seen.is_some_and(|existing| plan_actions(plan, &self.without_citus_slots(plan, &existing)).is_empty()) {
             return Ok(false);
         }
         let Some(postmaster) = self.postmaster() else { return Ok(false) };
@@ -56,7 +56,7 @@ impl Postgres {
         let existing = monitor::slots(&mut turn.client).await?;
         self.shared().slots = None;
         let mut created = false;
-        for action in plan_actions(plan, &existing) {
+        for action in plan_actions(plan, &self.without_citus_slots(plan, &existing)) {
             created |= self.perform(&mut turn.client, action, &plan.place).await?;
         }
         turn.keep();

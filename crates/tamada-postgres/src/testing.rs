@@ -51,6 +51,7 @@ pub(crate) fn config() -> PostgresConfig {
         retry_timeout: Duration::from_secs(10),
         synchronous_mode: SynchronousMode::Off,
         pgbackrest: None,
+        citus: None,
         bootstrap: BootstrapConfig::default(),
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tamada_api::client::Client;
 use tamada_api::metrics::{self, Page};
 use tamada_api::server::{
-    AgentHandle, CatalogFuture, CheckFuture, DashboardReply, EventsRequest, Inquiry, ReplyFuture,
+    AgentHandle, CatalogFuture, CheckFuture, CitusView, DashboardReply, EventsRequest, Inquiry, ReplyFuture,
 };
 use tamada_clock as clock;
 use tamada_dashboard::Dashboard;
@@ -38,6 +38,7 @@ pub struct ChannelHandle {
     pub vip: VipStatus,
     pub embedded_store: Option<tamada_raft::Client>,
     pub beside: crate::beside::Beside,
+    pub citus: Option<tamada_citus::Citus>,
     pub dashboard: Dashboard,
     pub agent_metrics: AgentMetrics,
     /// What the optional parts add to `GET /metrics`.
@@ -128,6 +129,15 @@ impl AgentHandle for ChannelHandle {
 
     fn voter_problem(&self) -> Option<String> {
         self.embedded_store.as_ref()?.local_problem()
+    }
+
+    fn citus(&self) -> Option<CitusView> {
+        self.citus.as_ref().map(crate::citus::view)
+    }
+
+    fn citus_event(&self, body: Document) -> ReplyFuture {
+        let Some(citus) = self.citus.clone() else { return Box::pin(std::future::ready(Reply::page(501))) };
+        Box::pin(async move { citus.receive(&body).await })
     }
 
     fn add_metrics(&self, page: &mut Page) {

@@ -192,6 +192,8 @@ fn start_executor(
         reports: reports.subscribe(),
         has_addresses: vips.status().has_primary_addresses(),
     });
+    let client = Client::for_agent(&checked.ctl);
+    let citus = crate::citus::start(configuration, embedded.as_ref(), &postgres, &client, reports.subscribe());
     Ok(Executor {
         name: checked.me.name.clone(),
         claim: name,
@@ -201,7 +203,8 @@ fn start_executor(
         recovery_changes: Default::default(),
         slow_comparisons: Default::default(),
         watched: Default::default(),
-        client: Client::for_agent(&checked.ctl),
+        client,
+        citus,
         events,
         panicked: Default::default(),
         reports,
@@ -238,7 +241,9 @@ fn start_services(
         .set_manifest_source(crate::manifest_source::over_rest(executor.client.clone(), executor.name.clone()));
     let vip = executor.vips.status();
     let router = MemberRouter::start(configuration.layers(), latest.borrow().scope.clone(), client.clone());
-    let problems: Vec<ProblemSource> = vec![vip.problems(), router.problems(), pgbouncer::problems(pgbouncers.clone())];
+    let mut problems: Vec<ProblemSource> =
+        vec![vip.problems(), router.problems(), pgbouncer::problems(pgbouncers.clone())];
+    problems.extend(executor.citus.clone().map(crate::citus::problems));
     let diagnostics = Arc::new(Collector::new(
         executor.postgres.clone(),
         client.clone(),
@@ -254,6 +259,7 @@ fn start_services(
     Ok(ChannelHandle {
         dashboard: Dashboard::new(configuration.layers(), latest.clone(), events.list()),
         beside: crate::beside::Beside::start(postgres.clone()),
+        citus: executor.citus.clone(),
         agent_metrics: executor.metrics.clone(),
         embedded_store: embedded.map(EmbeddedNode::client),
         events,

@@ -17,7 +17,7 @@ use tamada_model::{
     Cluster, FailoverRequest, Job, JobEnd, MemberName, Mono, Reply, Report, Role, Severity, SlotPlan, State,
     UpgradeTask, Upstream,
 };
-use tamada_pgbouncer::{Pause, PgBouncers};
+use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, PgError, Postgres};
 use tamada_wire::keys::failsafe_document;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -25,10 +25,11 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use crate::detach::{RecoveryChanges, await_or_detach};
 use crate::metrics::{AgentMetrics, DcsOperation};
 use crate::name::{DuplicateLog, Name};
+use crate::planned_stop::{self, Pauses, PlannedStop};
 use crate::silence::WatchedHosts;
 use crate::slow_comparison::SlowComparisons;
 use crate::vip::Vips;
-use crate::{gather, pgbouncer, process};
+use crate::{gather, process};
 
 /// How long an HA cycle waits for a command, at most.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,6 +52,7 @@ pub struct Executor {
     pub guard: GuardController,
     pub watchdog: Watchdog,
     pub pgbouncers: PgBouncers,
+    pub citus: Option<tamada_citus::Citus>,
     pub vips: Vips,
     pub running: BTreeMap<JobId, (String, CancelToken)>,
     pub replies: BTreeMap<RequestId, oneshot::Sender<Reply>>,
@@ -169,7 +171,7 @@ impl Executor {
         self.running.insert(id, (job.text(), handle.cancel.clone()));
         let ends_postgres = matches!(job, Job::Stop(_) | Job::AbandonBootstrap);
         self.follow_progress(id, handle.progress.subscribe(), ends_postgres);
-        let (postgres, pause) = (self.postgres.clone(), self.pgbouncer_pause(&job));
+        let (postgres, pauses) = (self.postgres.clone(), self.pauses(&job));
         let changes = self.recovery_changes.clone();
         self.spawn(async move {
             // A stop does not wait, because it must end even while the disk hangs.
@@ -180,8 +182,8 @@ impl Executor {
                     () = handle.cancel.cancelled() => return Event::JobEnded { id, end: JobEnd::Cancelled },
                 }
             }
-            let end = match pause {
-                Some(pause) => pgbouncer::run(pause, &postgres, job, handle).await,
+            let end = match pauses {
+                Some(pauses) => pauses.run(&postgres, job, handle).await,
                 None => postgres.run(job, handle).await,
             };
             Event::JobEnded { id, end }
@@ -197,10 +199,14 @@ impl Executor {
         });
     }
 
-    fn pgbouncer_pause(&self, job: &Job) -> Option<Pause> {
+    fn pauses(&self, job: &Job) -> Option<Pauses> {
         let serves_clients = self.postgres.role() == Role::Primary && self.postgres.state() == State::Running;
-        let is_planned = pgbouncer::is_planned(job, &self.name, &self.cluster, *self.shutdown.borrow());
-        (self.pgbouncers.is_configured() && serves_clients && is_planned).then(|| self.pgbouncers.prepare_pause())
+        let stop = planned_stop::classify(job, &self.name, &self.cluster, *self.shutdown.borrow())
+            .filter(|_| serves_clients)?;
+        let pgbouncer = (self.pgbouncers.is_configured() && stop == PlannedStop::PrimaryFollows)
+            .then(|| self.pgbouncers.prepare_pause());
+        let citus = self.citus.clone().filter(|citus| citus.is_worker());
+        (pgbouncer.is_some() || citus.is_some()).then_some(Pauses { citus, pgbouncer })
     }
 
     fn follow_progress(&self, id: JobId, mut progress: watch::Receiver<JobProgress>, ends_postgres: bool) {

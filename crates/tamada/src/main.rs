@@ -4,6 +4,7 @@
 mod agent_handle;
 mod backups;
 mod beside;
+mod citus;
 mod configuration;
 mod daemon;
 mod data_dir_lock;
@@ -23,6 +24,7 @@ mod name;
 mod operation_requests;
 mod orphaned_primary;
 mod pgbouncer;
+mod planned_stop;
 mod process;
 mod roster;
 mod router;

@@ -1,49 +1,12 @@
-//! Connects `tamada-pgbouncer` to the agent: which jobs get a pause, its metrics, and its findings for `doctor`.
+//! Connects `tamada-pgbouncer` to the agent: its metrics, and its findings for `doctor`.
 
 use std::sync::Arc;
 
 use tamada_api::metrics::{self, Kind, Page};
-use tamada_model::{CheckpointFirst, Cluster, FailoverKind, Job, JobEnd, MemberName, StopMode, UpgradePhase};
-use tamada_pgbouncer::{ConsoleError, Finding, Outcome, Pause, PgBouncers};
-use tamada_postgres::{JobHandle, Postgres};
+use tamada_pgbouncer::{ConsoleError, Finding, Outcome, PgBouncers};
 use tamada_wire::diagnostics::Problem;
 
 use crate::diagnostics::ProblemSource;
-
-/// Whether the job takes the leader's server away by plan, with a primary to follow soon. A failover, even a manual one,
-/// and a demotion without the lock must not wait for clients.
-pub fn is_planned(job: &Job, me: &MemberName, cluster: &Cluster, is_shutting_down: bool) -> bool {
-    if cluster.leader_name() != Some(me) {
-        return false;
-    }
-    let Job::Stop(stop) = job else { return matches!(job, Job::Restart { .. }) };
-    // Only a stop that hands the lock over reports its shutdown checkpoint.
-    let hands_over = stop.mode == StopMode::Fast && stop.report_shutdown;
-    let is_switchover = cluster.failover.as_ref().is_some_and(|key| key.value.kind() == FailoverKind::Switchover);
-    let is_upgrade = cluster.upgrade.as_ref().is_some_and(|key| key.value.phase == UpgradePhase::Stopping);
-    let mut others = cluster.members.iter().filter(|(name, _)| *name != me);
-    let has_successor = others.any(|(_, member)| member.is_running() && !member.tags.nofailover());
-    match stop.checkpoint {
-        CheckpointFirst::Yes => hands_over && is_switchover || is_upgrade,
-        CheckpointFirst::No => hands_over && is_shutting_down && has_successor,
-    }
-}
-
-/// Runs a planned job while PgBouncer is paused. The checkpoint comes before the pause, so that clients do not wait for
-/// it.
-pub async fn run(mut pause: Pause, postgres: &Postgres, mut job: Job, handle: JobHandle) -> JobEnd {
-    let mut timeout = None;
-    if let Job::Stop(stop) = &mut job {
-        (timeout, stop.checkpoint) = (stop.timeout, CheckpointFirst::No);
-    }
-    tokio::select! {
-        () = postgres.prepare_stop(timeout, pause.drain()) => {}
-        () = handle.cancel.cancelled() => {}
-    }
-    let end = postgres.run(job, handle.after_checkpoint()).await;
-    drop(pause);
-    end
-}
 
 /// What `tamadactl doctor` reports. The consoles are contacted only when it asks.
 pub fn problems(pgbouncers: PgBouncers) -> ProblemSource {
@@ -129,17 +92,7 @@ pub fn metrics(pgbouncers: PgBouncers) -> metrics::Source {
 
 #[cfg(test)]
 mod tests {
-    use tamada_model::{FailoverRequest, KeyVersion, Member, Stop, Versioned};
-
     use super::*;
-
-    fn stop(mode: StopMode, checkpoint: CheckpointFirst, report_shutdown: bool) -> Job {
-        Job::Stop(Stop { mode, checkpoint, timeout: None, report_shutdown, purpose: String::new() })
-    }
-
-    fn versioned<T>(value: T) -> Option<Versioned<T>> {
-        Some(Versioned { version: KeyVersion::new("1"), value })
-    }
 
     #[test]
     fn an_unusable_console_is_reported_with_its_user_and_one_remedy() {
@@ -152,38 +105,6 @@ mod tests {
         ] {
             let found = problem(("pool:6432".to_owned(), Finding::Unusable { user: Some("bob".to_owned()), error }));
             assert!(found.message.contains("the user bob") && found.hint.contains(remedy), "{found:?}");
-        }
-    }
-
-    #[test]
-    fn only_planned_stops_of_the_leader_get_a_pause() {
-        let (a, b) = (MemberName::new("a"), MemberName::new("b"));
-        let alone = Cluster { leader: versioned(a.clone()), ..Cluster::default() };
-        let replica = Arc::new(Member { state: Some("running".into()), ..Member::default() });
-        let pair = Cluster { members: [(b.clone(), replica)].into(), ..alone.clone() };
-        let request = |leader| Cluster {
-            failover: versioned(FailoverRequest { leader, candidate: Some(b.clone()), scheduled_at: None }),
-            ..pair.clone()
-        };
-        let (switchover, failover) = (request(Some(a.clone())), request(None));
-        let graceful = stop(StopMode::Fast, CheckpointFirst::Yes, true);
-        let shutdown = stop(StopMode::Fast, CheckpointFirst::No, true);
-        let offline = stop(StopMode::Fast, CheckpointFirst::No, false);
-        let crashed = stop(StopMode::Immediate, CheckpointFirst::No, true);
-        let restart = Job::Restart { timeout: None };
-        for (case, job, me, cluster, is_shutting_down, expected) in [
-            ("switchover", &graceful, &a, &switchover, false, true),
-            ("restart", &restart, &a, &alone, false, true),
-            ("shutdown", &shutdown, &a, &pair, true, true),
-            ("shutdown of the only member", &shutdown, &a, &alone, true, false),
-            ("restart of a replica", &restart, &b, &pair, false, false),
-            ("manual failover", &graceful, &a, &failover, false, false),
-            ("required guard is missing", &graceful, &a, &pair, false, false),
-            ("point-in-time recovery", &shutdown, &a, &pair, false, false),
-            ("DCS unreachable", &offline, &a, &switchover, true, false),
-            ("failover after a crash", &crashed, &a, &switchover, true, false),
-        ] {
-            assert_eq!(is_planned(job, me, cluster, is_shutting_down), expected, "{case}");
         }
     }
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use hyper::header::AUTHORIZATION;
 use hyper::{HeaderMap, StatusCode};
 use subtle::ConstantTimeEq;
-use tamada_model::Report;
 use tokio::time::timeout;
 
+use super::AgentHandle;
 use super::policy::Policy;
 use super::response::ApiResponse;
 use super::route::Write;
@@ -32,23 +32,23 @@ pub(super) struct Peer {
 /// they must).
 pub(super) async fn check(
     policy: &Policy,
-    report: &Report,
+    agent: &impl AgentHandle,
     peer: Peer,
     headers: &HeaderMap,
     change: Write,
 ) -> Result<(), ApiResponse> {
     let checks_address = if change == Write::Failsafe { policy.lists_addresses() } else { policy.has_allowlist() };
-    check_client(policy, report, peer, headers, checks_address).await
+    check_client(policy, agent, peer, headers, checks_address).await
 }
 
 /// The same for a read that is as costly as a write, or that shows what only operators should know.
 pub(super) async fn check_costly_read(
     policy: &Policy,
-    report: &Report,
+    agent: &impl AgentHandle,
     peer: Peer,
     headers: &HeaderMap,
 ) -> Result<(), ApiResponse> {
-    check_client(policy, report, peer, headers, policy.has_allowlist()).await
+    check_client(policy, agent, peer, headers, policy.has_allowlist()).await
 }
 
 /// The same for the dashboard, except that a password makes the client certificate unnecessary. A browser would present
@@ -56,33 +56,33 @@ pub(super) async fn check_costly_read(
 /// `verify_client: required`, the TLS handshake still demands one.
 pub(super) async fn check_dashboard(
     policy: &Policy,
-    report: &Report,
+    agent: &impl AgentHandle,
     peer: Peer,
     headers: &HeaderMap,
 ) -> Result<(), ApiResponse> {
     if policy.expected_auth.is_none() {
-        return check_costly_read(policy, report, peer, headers).await;
+        return check_costly_read(policy, agent, peer, headers).await;
     }
     if policy.has_allowlist() {
-        check_address(policy, report, peer).await?;
+        check_address(policy, agent, peer).await?;
     }
     check_password(policy, headers)
 }
 
-async fn check_address(policy: &Policy, report: &Report, peer: Peer) -> Result<(), ApiResponse> {
-    let is_allowed = policy.allows(peer.address.ip()) || is_member(policy, report, peer.address.ip()).await;
+async fn check_address(policy: &Policy, agent: &impl AgentHandle, peer: Peer) -> Result<(), ApiResponse> {
+    let is_allowed = policy.allows(peer.address.ip()) || is_member(policy, agent, peer.address.ip()).await;
     if is_allowed { Ok(()) } else { Err(ApiResponse::text(StatusCode::FORBIDDEN, "Access is denied")) }
 }
 
 async fn check_client(
     policy: &Policy,
-    report: &Report,
+    agent: &impl AgentHandle,
     peer: Peer,
     headers: &HeaderMap,
     checks_address: bool,
 ) -> Result<(), ApiResponse> {
     if checks_address {
-        check_address(policy, report, peer).await?;
+        check_address(policy, agent, peer).await?;
     }
     if policy.requires_certificate() && !peer.has_certificate {
         return Err(ApiResponse::text(StatusCode::FORBIDDEN, "client certificate required"));
@@ -93,13 +93,15 @@ async fn check_client(
 /// Whether `allowlist_include_members` is on and `peer` is the host of a member's `api_url`. The members in `/failsafe`
 /// count too: the member key of a primary that cannot reach the DCS expires, and it must still be able to send `POST
 /// /failsafe`.
-async fn is_member(policy: &Policy, report: &Report, peer: IpAddr) -> bool {
+async fn is_member(policy: &Policy, agent: &impl AgentHandle, peer: IpAddr) -> bool {
+    let report = agent.report();
     let Some(cluster) = report.cluster.as_ref().filter(|_| policy.config.allowlist_include_members) else {
         return false;
     };
     let known = cluster.members.values().filter_map(|member| member.api_url.as_ref());
     let in_failsafe = cluster.failsafe.iter().flat_map(|members| members.values());
-    let hosts: Vec<String> = known.chain(in_failsafe).filter_map(|url| host(url)).collect();
+    let in_formation = agent.citus().unwrap_or_default().api_urls;
+    let hosts: Vec<String> = known.chain(in_failsafe).chain(&in_formation).filter_map(|url| host(url)).collect();
     let is_literal = |host: &String| host.parse().is_ok_and(|address: IpAddr| same_address(address, peer));
     if hosts.iter().any(is_literal) {
         return true;

@@ -112,6 +112,16 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
         None
     }
 
+    /// `None` unless the member is part of a Citus formation. Never blocks.
+    fn citus(&self) -> Option<super::CitusView> {
+        None
+    }
+
+    /// Handles a Citus worker's event, within the event's own timeout.
+    fn citus_event(&self, _body: Document) -> ReplyFuture {
+        Box::pin(std::future::ready(Reply::page(501)))
+    }
+
     /// Adds the metrics that are not part of the report. Never blocks.
     fn add_metrics(&self, _page: &mut Page) {}
 

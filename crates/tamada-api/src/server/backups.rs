@@ -27,8 +27,8 @@ impl<D: AgentHandle> Server<D> {
             Some(_) | None => CatalogDepth::WithArchive,
         };
         if depth == CatalogDepth::WithArchive {
-            let (policy, report) = (self.policy(), self.agent.report());
-            if let Err(refusal) = access::check_costly_read(&policy, &report, peer, headers).await {
+            let policy = self.policy();
+            if let Err(refusal) = access::check_costly_read(&policy, &self.agent, peer, headers).await {
                 return refusal;
             }
         }

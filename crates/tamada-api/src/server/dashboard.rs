@@ -40,7 +40,7 @@ impl<D: AgentHandle> Server<D> {
             // The location is relative, so that it also works behind a proxy that adds a prefix.
             return ApiResponse::text(StatusCode::FOUND, "").with_headers(&[("location", "ui/")]);
         };
-        let response = match access::check_dashboard(&self.policy(), &self.agent.report(), peer, headers).await {
+        let response = match access::check_dashboard(&self.policy(), &self.agent, peer, headers).await {
             Err(refusal @ ApiResponse::Unauthorized(_)) => refusal.with_headers(CHALLENGE),
             Err(refusal) => refusal,
             Ok(()) => match self.agent.dashboard(file) {

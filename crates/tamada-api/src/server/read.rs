@@ -46,8 +46,7 @@ impl<D: AgentHandle> Server<D> {
             Route::Dashboard => self.dashboard(peer, request.uri().path(), request.headers()).await,
             Route::Unsupported => ApiResponse::ErrorPage(StatusCode::NOT_IMPLEMENTED),
             Route::Write(endpoint) => {
-                let report = self.agent.report();
-                match access::check(&policy, &report, peer, request.headers(), endpoint).await {
+                match access::check(&policy, &self.agent, peer, request.headers(), endpoint).await {
                     Ok(()) => Box::pin(self.handle_write(endpoint, request)).await,
                     Err(refusal) => refusal,
                 }
@@ -90,7 +89,9 @@ impl<D: AgentHandle> Server<D> {
             Read::History => history(&report),
             Read::Config => config(&report),
             Read::Failsafe => failsafe(&report),
-            Read::Why => super::why::respond(&report, self.agent.progress(), self.agent.voter_problem(), now),
+            Read::Why => {
+                super::why::respond(&report, self.agent.progress(), self.agent.voter_problem(), self.agent.citus(), now)
+            }
             Read::OpenApi => {
                 let body = Bytes::from_static(OPENAPI.as_bytes());
                 ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Other("application/yaml"), body }

@@ -59,6 +59,7 @@ pub(super) enum Write {
     /// Changes nothing, but reveals what only operators should know.
     Inquire(Inquiry),
     Failsafe,
+    Citus,
     Pitr,
     Upgrade,
     MergeEvents,
@@ -96,6 +97,7 @@ impl Route {
             ("DELETE", "switchover") => Write::CancelSwitchover,
             ("POST", "failover") => Write::Failover,
             ("POST", "tamada") if path.trim_matches('/') == "tamada/beside" => Write::Beside,
+            ("POST", "citus" | "mpp") => Write::Citus,
             ("POST", "failsafe") => Write::Failsafe,
             ("POST", "tamada") if path.trim_matches('/') == "tamada/pitr" => Write::Pitr,
             ("POST", "tamada") if path.trim_matches('/') == "tamada/upgrade" => Write::Upgrade,

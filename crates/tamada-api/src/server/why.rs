@@ -10,10 +10,11 @@ pub(super) fn respond(
     report: &Report,
     progress: Option<Progress>,
     voter_problem: Option<String>,
+    citus: Option<super::CitusView>,
     now: Now,
 ) -> ApiResponse {
     let diagnosis = stalled(report, now).unwrap_or_else(|| with_unapplied_configuration(report));
-    let diagnosis = with_voter_problem(diagnosis, voter_problem);
+    let diagnosis = citus.unwrap_or_default().extend(with_voter_problem(diagnosis, voter_problem));
     ApiResponse::json(StatusCode::OK, &serde_json::json!(WhyDocument::new(report, &diagnosis, progress, now.mono)))
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use hyper::body::Incoming;
 use hyper::{Request as HttpRequest, StatusCode};
 use serde_json::Value;
+use tamada_model::citus::{NO_PITR, NO_UPGRADE};
 use tamada_model::document::{boolean, scalar_text};
 use tamada_model::{
     Document, FailoverKind, Reinitialize, Reply, Request, RestartConditions, Role, Schedule, Wall, units,
@@ -52,6 +53,15 @@ impl<D: AgentHandle> Server<D> {
             Write::Failover => {
                 let fields = body::read(request, Presence::Required).await?;
                 return self.change_leader(FailoverKind::ManualFailover, &fields).await;
+            }
+            Write::Citus => {
+                return Ok(self.agent.citus_event(body::read(request, Presence::Optional).await?).await.into());
+            }
+            Write::Upgrade if self.agent.citus().is_some() => {
+                return Err(ApiResponse::text(StatusCode::CONFLICT, NO_UPGRADE));
+            }
+            Write::Pitr if self.agent.citus().is_some() => {
+                return Err(ApiResponse::text(StatusCode::CONFLICT, NO_PITR));
             }
             Write::Upgrade => return self.upgrade(&body::read(request, Presence::Required).await?).await,
             Write::Pitr => return self.pitr(&body::read(request, Presence::Required).await?).await,

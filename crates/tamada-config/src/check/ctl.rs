@@ -26,10 +26,10 @@ pub struct CtlSettings {
 }
 
 impl CtlSettings {
-    /// The key prefix and timeouts for one cluster in the DCS.
-    pub fn dcs_scope(&self, cluster: &str) -> DcsScope {
+    /// The key prefix and timeouts for one cluster, or one of its Citus groups, in the DCS.
+    pub fn dcs_scope(&self, cluster: &str, group: Option<i64>) -> DcsScope {
         DcsScope {
-            base: dcs::base(&self.namespace, cluster),
+            base: dcs::base(&self.namespace, cluster, group),
             name: MemberName::new(""),
             timeouts: Settings::default().dcs_timeouts(),
         }

@@ -82,10 +82,16 @@ pub fn fixed_part(dcs: &DcsConfig) -> DcsConfig {
 
 pub fn scope(effective: &Document, settings: &Settings) -> DcsScope {
     DcsScope {
-        base: base(&namespace(effective), &text(effective, key!("scope")).unwrap_or_default()),
+        base: own_base(effective).unwrap_or_default(),
         name: MemberName::new(text(effective, key!("name")).unwrap_or_default()),
         timeouts: settings.dcs_timeouts(),
     }
+}
+
+/// The key prefix of the cluster or the Citus group that the document belongs to.
+pub fn own_base(document: &Document) -> Option<String> {
+    let group = super::citus::citus(document).map(|citus| citus.group.into());
+    Some(base(&namespace(document), &text(document, key!("scope"))?, group))
 }
 
 /// The start of the key prefix. A Kubernetes namespace is not part of it.
@@ -97,7 +103,8 @@ pub fn namespace(document: &Document) -> String {
 }
 
 /// The key prefix, such as `/service/batman`, without repeated or trailing slashes.
-pub fn base(namespace: &str, scope: &str) -> String {
-    let parts = [namespace, scope].into_iter().flat_map(|part| part.split('/')).filter(|part| !part.is_empty());
+pub fn base(namespace: &str, scope: &str, group: Option<i64>) -> String {
+    let group = group.map(|group| group.to_string()).unwrap_or_default();
+    let parts = [namespace, scope, &group].into_iter().flat_map(|part| part.split('/')).filter(|part| !part.is_empty());
     parts.fold(String::new(), |path, part| path + "/" + part)
 }

@@ -19,7 +19,7 @@ pub fn local_member(effective: &Document, restapi: &RestApiConfig, postgres: &Po
         conn_url: conn_url(host, *port),
         api_url: api_url(restapi),
         proxy_url: proxy.map(|(host, port)| conn_url(&host, port)),
-        may_bootstrap: effective.contains_key("bootstrap"),
+        may_bootstrap: effective.contains_key("bootstrap") || postgres.citus.is_some(),
         has_leaderless_method: postgres
             .create_replica_methods
             .iter()

@@ -5,6 +5,7 @@
 //! value in the dynamic configuration never does: it is skipped with a warning.
 
 mod authentication;
+mod citus;
 mod consul;
 mod ctl;
 mod dcs;
@@ -47,6 +48,7 @@ use crate::secrets::{Keys, overlay};
 use crate::{effective, keys, last_valid, rows, timing};
 
 pub use authentication::credentials;
+pub(crate) use citus::IMPLIED_PARAMETERS as CITUS_PARAMETERS;
 pub use ctl::{CtlSettings, check_for_ctl, ctl as ctl_config};
 pub use dcs::dcs_servers;
 pub use dcs_url::{DcsUrlError, dcs_from_url};
@@ -80,7 +82,7 @@ pub struct CheckedConfig {
     pub vip: VipConfig,
     /// Values that were adjusted or ignored, as lines for the log.
     pub warnings: Vec<String>,
-    /// The first dynamic configuration of a new cluster: `bootstrap.dcs` as written.
+    /// The first dynamic configuration of a new cluster: `bootstrap.dcs`, and what Citus implies.
     pub bootstrap_dcs: Document,
     /// For [`check_running`].
     pub start_values: StartValues,
@@ -107,7 +109,8 @@ fn check_with(
     start_values: Option<&StartValues>,
 ) -> Result<CheckedConfig, Vec<ValidationError>> {
     let mut errors = required::invalid_local_values(local);
-    let initial = bootstrap_dcs(local.document());
+    let mut initial = bootstrap_dcs(local.document());
+    citus::imply_synchronous_mode(local.document(), &mut initial);
     if stored.is_none() {
         errors.extend(initial_errors(local, &initial));
     }
@@ -126,6 +129,7 @@ fn check_with(
     errors.extend(router::problems(local, &effective));
     errors.extend(authentication::errors(local, &effective));
     errors.extend(hba::partial_list(local, &initial));
+    errors.extend(citus::error(local, &effective));
     errors.extend(notify::errors(local, &effective));
     errors.extend(secrets::errors(local, &effective));
     errors.extend(pgbouncer::errors(local, &effective));
@@ -143,6 +147,8 @@ fn check_with(
     warnings.extend(restapi::warnings(&effective));
     let mut postgres = postgres::postgres(&effective, &settings, local.environment(), &mut warnings);
     warnings.extend(crate::backup_repository::apply(&mut postgres, &dynamic_in_force, &effective));
+    citus::imply_parameters(&mut postgres);
+    warnings.extend(citus::warning(&effective));
     warnings.extend(authentication::warnings(&effective));
     let me = member::local_member(&effective, &restapi, &postgres);
     warnings.extend(member::tag_conflicts(&me));
@@ -186,7 +192,7 @@ fn initial_errors(local: &LocalConfig, initial: &Document) -> Vec<ValidationErro
     errors.map(|(path, problem)| required::error_at(local, &format!("bootstrap.dcs.{path}"), problem)).collect()
 }
 
-fn bootstrap_dcs(local: &Document) -> Document {
+pub(crate) fn bootstrap_dcs(local: &Document) -> Document {
     match at(local, key!("bootstrap.dcs")) {
         Some(Value::Object(dcs)) => dcs.clone(),
         Some(_) | None => Document::new(),

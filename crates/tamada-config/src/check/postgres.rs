@@ -91,6 +91,7 @@ pub fn postgres(
         synchronous_mode: settings.synchronous_mode,
         bootstrap: bootstrap(effective),
         pgbackrest: pgbackrest(effective),
+        citus: super::citus::citus(effective),
     }
 }
 
@@ -107,7 +108,7 @@ fn pgbackrest(effective: &Document) -> Option<PgBackRestConfig> {
 }
 
 /// The host name that the agent uses to connect to its own PostgreSQL.
-fn local_host(listen_addresses: &str) -> String {
+pub(super) fn local_host(listen_addresses: &str) -> String {
     let mut hosts = listen_addresses.split(',').map(str::trim);
     let is_local = |host: &str| ["*", "localhost", "0.0.0.0", "127.0.0.1"].contains(&host.to_lowercase().as_str());
     if hosts.clone().any(is_local) {

@@ -20,7 +20,7 @@ pub fn raft(effective: &Document) -> RaftConfig {
     RaftConfig {
         voter: address(effective, key!("raft.self_addr")).map(|self_addr| RaftVoter {
             name: text(effective, key!("name")).filter(|name| !name.is_empty()),
-            key_prefix: text(effective, key!("scope")).map(|scope| dcs::base(&dcs::namespace(effective), &scope)),
+            key_prefix: dcs::own_base(effective),
             join_id: text(effective, key!("raft.join")).filter(|id| !id.is_empty()),
             never_bootstraps: at(effective, key!("raft.bootstrap")).is_some_and(|value| !value.is_null())
                 && !flag(effective, key!("raft.bootstrap")),

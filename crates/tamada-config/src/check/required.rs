@@ -67,9 +67,6 @@ pub fn missing_or_conflicting(local: &LocalConfig, effective: &Document) -> Vec<
     errors.extend(name_is_reserved(local, effective));
     errors.extend(name_is_no_key(local, effective));
     errors.extend(dcs_errors(local, effective));
-    if at(effective, key!("citus.group")).is_some() && at(effective, key!("citus.database")).is_some() {
-        errors.push(error_at(local, "citus", "is not supported: remove the section".to_owned()));
-    }
     errors
 }
 

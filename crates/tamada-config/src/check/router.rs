@@ -63,7 +63,7 @@ pub fn check_for_router(local: &LocalConfig) -> Result<RouterSettings, Vec<Valid
     if document.is_empty() {
         return Err(vec![required::empty(local)]);
     }
-    let is_used = |path: &str| ["router", "log"].contains(&path.split('.').next().unwrap_or_default());
+    let is_used = |path: &str| ["router", "log", "citus"].contains(&path.split('.').next().unwrap_or_default());
     let mut errors = required::invalid_values(local, document, is_used);
     errors.extend(problems(local, document));
     let needed = [
@@ -80,7 +80,7 @@ pub fn check_for_router(local: &LocalConfig) -> Result<RouterSettings, Vec<Valid
     };
     let mut warnings = local.warnings().to_vec();
     warnings.extend(crate::keys::in_sections(local, &[&["router", "log", "ctl"][..], &DCS_SECTIONS].concat()));
-    let (dcs_scope, log) = (access.dcs_scope(&scope), log::log(document, &mut warnings));
+    let (dcs_scope, log) = (access.dcs_scope(&scope, access.group), log::log(document, &mut warnings));
     Ok(RouterSettings { scope, dcs: access.dcs, dcs_scope, ctl: access.ctl, router, log, warnings })
 }
 

@@ -198,7 +198,6 @@ impl Search<'_> {
             // Generated files spell out the defaults, which must not cause warnings.
             _ if row.takes_effect == TakesEffect::Never && scalar_text(value) == row.default_text() => {}
             _ if row.takes_effect == TakesEffect::Never => self.report(path, "has no effect in Tamada, ignored"),
-            _ if row.is_unsupported() => self.report(path, "is not supported, ignored"),
             // `ineffective` names the section as a whole.
             _ if row.is_of_unused_dcs(self.root) => {}
             _ if row.path == "bootstrap.dcs" => {}

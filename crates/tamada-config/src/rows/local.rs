@@ -180,11 +180,11 @@ pub(super) const BOOTSTRAP: &[Row] = table![
 ];
 
 pub(super) const CITUS: &[Row] = table![
-    /// Citus clusters. Not supported.
+    /// Makes the member part of a Citus formation. All groups have the same `scope`.
     local("citus", Kind::Section).restart(),
-    /// Not supported.
+    /// The database with the extension, the same in all groups. The primary creates both.
     local("citus.database", Kind::Text).required().restart().env("PATRONI_CITUS_DATABASE"),
-    /// Not supported.
+    /// The member's group: 0 for the coordinator, any other number for a worker.
     local("citus.group", Kind::Integer(Range::from(0).typed())).required().restart().env("PATRONI_CITUS_GROUP"),
 ];
 

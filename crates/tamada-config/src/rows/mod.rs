@@ -366,11 +366,6 @@ impl Row {
         !self.path.contains('<')
     }
 
-    /// Whether the row belongs to a section that Patroni has and Tamada does not implement.
-    pub fn is_unsupported(&self) -> bool {
-        self.top_section() == "citus"
-    }
-
     /// The first part of the path.
     pub fn top_section(&self) -> &'static str {
         self.path.split('.').next().unwrap_or_default()

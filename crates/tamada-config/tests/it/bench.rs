@@ -75,5 +75,5 @@ fn tamadactl_accepts_it_too() {
     let local = TempDir::new().load(BENCH);
     let checked = check_for_ctl(&local, None).expect("the configuration is valid");
     assert_eq!(checked.scope.as_deref(), Some("bench"));
-    assert_eq!(checked.dcs_scope("other").base, "/service/other");
+    assert_eq!(checked.dcs_scope("other", None).base, "/service/other");
 }

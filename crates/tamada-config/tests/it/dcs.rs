@@ -92,7 +92,7 @@ fn tamadactl_needs_only_the_dcs() {
     assert_eq!(checked.namespace, "service");
     assert!(checked.ctl.insecure);
     assert_eq!(checked.ctl.authentication.as_ref().expect("from restapi").username, "u");
-    assert_eq!(checked.dcs_scope("x").base, "/service/x");
+    assert_eq!(checked.dcs_scope("x", None).base, "/service/x");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn the_dcs_url_replaces_the_configured_dcs() {
     let DcsConfig::Etcd3(etcd) = &checked.dcs else { panic!("{:?}", checked.dcs) };
     assert_eq!(etcd.endpoints.hosts, [("h".to_owned(), 1)]);
     assert_eq!(checked.namespace, "/other");
-    assert_eq!(checked.dcs_scope("s").base, "/other/s");
+    assert_eq!(checked.dcs_scope("s", None).base, "/other/s");
     let messages = |url| {
         check_for_ctl(&local, Some(url))
             .expect_err("not supported")

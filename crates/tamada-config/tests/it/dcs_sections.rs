@@ -128,7 +128,10 @@ fn tamadactl_registers_no_service_and_does_not_bypass_the_api_service() {
     ));
     let settings = for_ctl("kubernetes: {labels: {}, bypass_api_service: true}\nnamespace: db");
     assert!(!kubernetes(&settings.dcs).bypass_api_service);
-    assert_eq!((kubernetes(&settings.dcs).namespace.as_str(), settings.dcs_scope("x").base.as_str()), ("db", "/x"));
+    assert_eq!(
+        (kubernetes(&settings.dcs).namespace.as_str(), settings.dcs_scope("x", None).base.as_str()),
+        ("db", "/x")
+    );
 }
 
 #[test]

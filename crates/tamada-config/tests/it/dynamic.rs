@@ -79,7 +79,7 @@ fn a_shared_parameter_keeps_its_last_valid_value() {
 #[test]
 fn a_backup_setup_keeps_the_operators_choices_and_its_removal_is_named() {
     let before = document("{backup: {retention: {full: 5}}}");
-    let after = tamada_config::backup_repository::set_up(&before, "main", Some(&"/mnt/b".parse().unwrap()));
+    let after = tamada_config::backup_repository::set_up(&before, "main", None, Some(&"/mnt/b".parse().unwrap()));
     assert_eq!(after["backup"]["retention"]["full"], 5);
     assert_eq!(review_change(&before, &after, "etcd3").warnings, [""; 0]);
     let warnings = review_change(&after, &document("{ttl: 30}"), "etcd3").warnings.concat();

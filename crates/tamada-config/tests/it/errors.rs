@@ -77,12 +77,6 @@ fn the_reserved_name_is_refused() {
 }
 
 #[test]
-fn citus_is_refused() {
-    let text = with("citus: {group: 0, database: d}\n");
-    assert_eq!(errors_of(&text, None), ["patroni.yml:11: citus: is not supported: remove the section"]);
-}
-
-#[test]
 fn errors_in_bootstrap_dcs_have_a_line_number() {
     let text = with("bootstrap:\n  dcs:\n    ttl: soon\n    standby_cluster: x\n");
     assert_eq!(

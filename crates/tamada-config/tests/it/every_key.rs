@@ -89,6 +89,7 @@ fn fixture(path: &str) -> (Document, Document) {
         _ if path.starts_with("exhibitor.") => "{etcd3: null, exhibitor: {hosts: [h], port: 1}}".to_owned(),
         _ if path.starts_with("kubernetes.") => "{etcd3: null, kubernetes: {labels: {a: b}}}".to_owned(),
         _ if path.starts_with("zookeeper.") => "{etcd3: null, zookeeper: {hosts: h}}".to_owned(),
+        _ if path.starts_with("citus.") => "{citus: {group: 1, database: d}}".to_owned(),
         _ if path.starts_with("router.") => "{router: {read_write: 'h:8'}}".to_owned(),
         _ if path.starts_with("vip.") => "{vip: {addresses: []}}".to_owned(),
         _ if path.starts_with("backup.") => "{backup: {pgbackrest: {stanza: s}}}".to_owned(),
@@ -177,7 +178,7 @@ fn every_key_is_obeyed_or_named_wherever_it_is_set() {
 #[test]
 fn every_key_is_obeyed_where_the_table_says() {
     let mut unread = Vec::new();
-    for row in keys().filter(|row| row.takes_effect != rows::TakesEffect::Never && row.section() != "citus") {
+    for row in keys().filter(|row| row.takes_effect != rows::TakesEffect::Never) {
         let sources = [(Source::File, row.is_local()), (Source::Dynamic, row.is_dynamic())];
         let ignoring = sources.into_iter().filter(|(source, applies)| *applies && !is_obeyed(row, *source));
         unread.extend(ignoring.map(|(source, _)| format!("{} in {source:?}", row.path)));

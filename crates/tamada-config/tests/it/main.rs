@@ -2,6 +2,7 @@
 
 mod authentication;
 mod bench;
+mod citus;
 mod dcs;
 mod dcs_sections;
 mod dynamic;

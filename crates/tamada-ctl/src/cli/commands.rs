@@ -254,13 +254,13 @@ fn cluster_actions() -> Vec<Command> {
             option(REPLACE, "FILE", "Replace the configuration with this YAML file; - is standard input"),
             flag(QUIET, "Do not show the diff").short('q'),
         ]),
-        command("demote-cluster", "Turn the cluster into a standby cluster", [cluster(), force()]).args([
+        command("demote-cluster", "Turn the cluster into a standby cluster", [cluster(), group(), force()]).args([
             option(HOST, "HOST", "The host to stream from; separate several with commas"),
             option(PORT, "PORT", "The port to stream from").value_parser(Kind::Integer),
             option(RESTORE_COMMAND, "COMMAND", "The command that fetches WAL from the source's archive"),
             option(PRIMARY_SLOT_NAME, "NAME", "The replication slot to use on the source; it must exist"),
         ]),
-        command("promote-cluster", "Turn a standby cluster into a primary cluster", [cluster(), force()]),
+        command("promote-cluster", "Turn a standby cluster into a primary cluster", [cluster(), group(), force()]),
         command("remove", "Delete a cluster's keys from the DCS", [required_cluster(), group(), format()]),
     ]
 }

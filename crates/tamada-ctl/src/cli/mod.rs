@@ -33,6 +33,11 @@ impl Args {
         self
     }
 
+    pub fn with_group(mut self, group: Option<i64>) -> Self {
+        self.0.extend(group.map(|group| (GROUP.to_owned(), vec![group.to_string()])));
+        self
+    }
+
     pub fn flag(&self, id: &str) -> bool {
         self.0.contains_key(id)
     }

@@ -65,7 +65,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     store(ctx, &named, repository.as_ref()).await?;
     if needs_restart {
         await_pending_restarts(ctx, &named, &trials).await?;
-        restart::run(ctx, &args.clone().with_flag(ROLLING).with_flag(FORCE)).await?;
+        restart::run(ctx, &args.clone().with_group(named.group).with_flag(ROLLING).with_flag(FORCE)).await?;
     }
     let named = ctx.read_again(&named).await?;
     // Old backups count only after the leader has checked that their WAL reaches the present.
@@ -189,7 +189,7 @@ async fn store(ctx: &mut Context, named: &NamedCluster, repository: Option<&Repo
     for _ in 0..ATTEMPTS {
         let named = ctx.read_again(named).await?;
         let before = named.config_in_force();
-        let after = set_up(&before, &named.scope, repository);
+        let after = set_up(&before, &named.scope, named.group, repository);
         let section: Value = json!({"backup": after.get("backup")});
         if after == before || hba::write(ctx, &named, &section).await? {
             ctx.console

@@ -74,7 +74,7 @@ pub async fn promote(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 
 async fn change_role(ctx: &mut Context, args: &Args, action: Action, patch: &Value) -> Result<(), Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
-    let named = ctx.read(&scope, None).await?;
+    let named = ctx.read(&scope, ctx.group(args)?).await?;
     let (verb, noun) = (action.verb(), action.noun());
     let Some(leader) = named.cluster.leader_name().cloned() else {
         return Err(Failure::Command(format!("Cluster has no leader, {noun} is not possible")));

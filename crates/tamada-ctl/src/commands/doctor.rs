@@ -12,28 +12,37 @@ use crate::cli::{Args, CLUSTER, IGNORE, MAX_BACKUP_AGE};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::{EmptyCells, Format, Sheet};
+use crate::formation;
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let ignored = args.texts(IGNORE).iter().map(|text| code(text)).collect::<Result<Vec<_>, _>>()?;
     let limits = Limits { backup_age: args.text(MAX_BACKUP_AGE).map_or(Ok(DEFAULT_MAX_BACKUP_AGE), backup_age)? };
-    let (scope, group) = (ctx.scope(args.text(CLUSTER))?, ctx.group_or_own(args));
-    let (observed, mut outcomes) = check_when_settled(&ctx.target(&scope, group)?, limits).await;
-    match &observed.cluster {
-        Ok(facts) => ctx.check_cluster_name(&scope, &facts.keys),
-        Err(error) => ctx.record_failure(error),
+    let scope = ctx.scope(args.text(CLUSTER))?;
+    let (mut verdict, mut texts, mut results) = (Status::Ok, Vec::new(), Vec::new());
+    for group in formation::groups_to_diagnose(ctx, args, &scope).await? {
+        let (observed, mut outcomes) = check_when_settled(&ctx.target(&scope, group)?, limits).await;
+        match &observed.cluster {
+            Ok(facts) => ctx.check_cluster_name(&scope, &facts.keys),
+            Err(error) => ctx.record_failure(error),
+        }
+        for outcome in outcomes.iter_mut().filter(|outcome| outcome.code.is_some_and(|code| ignored.contains(&code))) {
+            outcome.status = Status::Ignored;
+        }
+        outcomes.sort_by_key(|outcome| outcome.status);
+        let worst = outcomes.first().map_or(Status::Ok, |worst| worst.status.verdict());
+        verdict = verdict.min(worst);
+        texts.push((worst, text(&formation::label(&scope, group), worst, &outcomes)));
+        results.extend(outcomes.iter().flat_map(Outcome::results).map(|result| formation::with_group(result, group)));
     }
-    for outcome in outcomes.iter_mut().filter(|outcome| outcome.code.is_some_and(|code| ignored.contains(&code))) {
-        outcome.status = Status::Ignored;
-    }
-    outcomes.sort_by_key(|outcome| outcome.status);
-    let verdict = outcomes.first().map_or(Status::Ok, |worst| worst.status.verdict());
-    let document = || {
-        let results: Vec<Value> = outcomes.iter().flat_map(Outcome::results).collect();
-        json!({"cluster": scope, "status": verdict.text(), "results": results})
-    };
+    // A monitoring system shows the first line, so the worst group comes first.
+    texts.sort_by_key(|(worst, _)| *worst);
+    let hint = ctx.group_or_own(args).filter(|_| verdict != Status::Ok).map(|_| formation::GROUP_HINT);
+    let document = || json!({"cluster": scope, "status": verdict.text(), "results": results});
     ctx.console.print(match Format::from_args(args) {
-        Format::Pretty | Format::Topology => text(&scope, verdict, &outcomes),
-        Format::Tsv => sheet(&outcomes).text(Format::Tsv),
+        Format::Pretty | Format::Topology => {
+            texts.iter().map(|(_, text)| text.as_str()).chain(hint).collect::<Vec<_>>().join("\n\n")
+        }
+        Format::Tsv => sheet(&results).text(Format::Tsv),
         Format::Json => json::spaced(&document()),
         Format::Yaml => yaml::dump(&document()),
     });
@@ -60,10 +69,13 @@ fn backup_age(text: &str) -> Result<Duration, Failure> {
     })
 }
 
-fn sheet(outcomes: &[Outcome]) -> Sheet {
-    let columns = vec!["status", "check", "code", "member", "message", "hint"];
-    let cell = |value: &Value| Value::from(value.as_str().unwrap_or_default().replace(['\t', '\n'], " "));
-    let row = |object: Value| columns.iter().map(|column| cell(&object[column])).collect();
-    let rows = outcomes.iter().flat_map(Outcome::results).map(row).collect();
+fn sheet(results: &[Value]) -> Sheet {
+    let mut columns = vec!["status", "check", "code", "member", "message", "hint"];
+    columns.extend(results.iter().any(|result| result.get("group").is_some()).then_some("group"));
+    let cell = |value: &Value| match value {
+        Value::Number(_) => value.clone(),
+        _ => value.as_str().unwrap_or_default().replace(['\t', '\n'], " ").into(),
+    };
+    let rows = results.iter().map(|result| columns.iter().map(|column| cell(&result[column])).collect()).collect();
     Sheet { title: None, columns, rows, empty: EmptyCells::Kept }
 }

@@ -5,15 +5,15 @@ use tamada_model::{Member, MemberName};
 use crate::cli::{Args, CLUSTER, MEMBER};
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::formation;
 use crate::roles::{self, RoleFilter};
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let wanted = RoleFilter::from_args(args);
     let name = args.text(MEMBER).map(MemberName::new);
     roles::refuse_role_with_member(args)?;
-    let group = ctx.group(args)?;
     let scope = ctx.scope(args.text(CLUSTER))?;
-    let cluster = ctx.read(&scope, group).await?.cluster;
+    let cluster = formation::read_for_client(ctx, args, &scope).await?;
     let candidates = match name {
         Some(name) => vec![name],
         None => roles::members_with(&cluster, wanted.unwrap_or(RoleFilter::Leader)),

@@ -11,7 +11,8 @@ use crate::clock;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::Format;
-use crate::members::{self, Columns};
+use crate::formation;
+use crate::members::{self, Columns, NamedCluster};
 
 pub async fn list(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let columns = if args.flag(EXTENDED) { Columns::All } else { Columns::AsNeeded };
@@ -31,40 +32,45 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
         ctx.console.warn("Listing members: No cluster names were provided");
         return Ok(());
     }
-    let group = ctx.group(args)?;
     loop {
         if args.flag(TIMESTAMP) {
             ctx.console.print(clock::timestamp());
         }
         for scope in &scopes {
-            let named = ctx.read(scope, group).await?;
-            members::show(&mut ctx.console, &named, format, columns);
-            if let Some(key) = named.cluster.active_pitr().filter(|_| format == Format::Pretty) {
-                let Pitr { member, plan, phase, .. } = &key.value;
-                let (target, phase) = (&plan.target, phase.text());
-                ctx.console.print(format_args!(" Point-in-time recovery of {member} to {target}: {phase}"));
-            }
-            if let Some(upgrade) = upgrade::unfinished(&named.cluster).filter(|_| format == Format::Pretty) {
-                ctx.console.print(format_args!(" {}", upgrade::headline(upgrade)));
-            }
-            let now = clock::now();
-            for refused in named.cluster.duplicate_names(now).filter(|_| format == Format::Pretty) {
-                ctx.console.print(format_args!(" Warning: {}", refused.describe(now)));
-            }
-            ctx.console.flush();
-            if format.is_table() && ctx.console.is_terminal() {
-                for (name, _) in named.cluster.lost_members() {
-                    ctx.console
-                        .print(format_args!(" Absent: {name} has no member key; see: {} doctor {scope}", ctx.prog));
-                }
-                ctx.console.flush();
-                show_virtual_ips(ctx, &named.cluster).await;
+            let groups = formation::read(ctx, args, scope).await?;
+            members::show_groups(ctx, args, &groups, format, columns);
+            for named in &groups {
+                show_notes(ctx, named, format).await;
             }
             ctx.print_dcs_advice();
         }
         let Some(interval) = interval(args).filter(|_| !ctx.console.is_broken()) else { return Ok(()) };
         tokio::time::sleep(interval).await;
         ctx.console.clear_screen();
+    }
+}
+
+async fn show_notes(ctx: &mut Context, named: &NamedCluster, format: Format) {
+    let scope = &named.scope;
+    if let Some(key) = named.cluster.active_pitr().filter(|_| format == Format::Pretty) {
+        let Pitr { member, plan, phase, .. } = &key.value;
+        let (target, phase) = (&plan.target, phase.text());
+        ctx.console.print(format_args!(" Point-in-time recovery of {member} to {target}: {phase}"));
+    }
+    if let Some(upgrade) = upgrade::unfinished(&named.cluster).filter(|_| format == Format::Pretty) {
+        ctx.console.print(format_args!(" {}", upgrade::headline(upgrade)));
+    }
+    let now = clock::now();
+    for refused in named.cluster.duplicate_names(now).filter(|_| format == Format::Pretty) {
+        ctx.console.print(format_args!(" Warning: {}", refused.describe(now)));
+    }
+    ctx.console.flush();
+    if format.is_table() && ctx.console.is_terminal() {
+        for (name, _) in named.cluster.lost_members() {
+            ctx.console.print(format_args!(" Absent: {name} has no member key; see: {} doctor {scope}", ctx.prog));
+        }
+        ctx.console.flush();
+        show_virtual_ips(ctx, &named.cluster).await;
     }
 }
 

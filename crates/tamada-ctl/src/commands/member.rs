@@ -55,7 +55,7 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let repeat = [format!("to complete the removal, run: {} member remove {scope} {}", ctx.prog, target.name)];
     ctx.if_interrupted = Some(Failure::command("Interrupted").with_hints(repeat.clone()));
     perform(ctx, &mut named, &target).await.map_err(|failure| failure.with_hints(repeat))?;
-    let nodes = settled_nodes(ctx, &scope, &nodes).await?;
+    let nodes = settled_nodes(ctx, &named, &nodes).await?;
     ctx.console.print(format_args!("Success: {} is removed from cluster {scope}", target.name));
     print_warnings(ctx, &named, &nodes, &target);
     Ok(())
@@ -74,7 +74,7 @@ fn progress(ctx: &mut Context, line: impl std::fmt::Display) {
 
 /// Everything that can refuse the removal. It changes nothing.
 async fn check(ctx: &mut Context, named: &mut NamedCluster, word: &str) -> Result<(Target, Vec<Node>), Failure> {
-    let nodes = nodes(ctx, &named.scope).await?;
+    let nodes = nodes(ctx, named).await?;
     let target = plan::find(named, &nodes, word)?;
     if target.is_database {
         wait(ctx, named, SETTLE_TIMEOUT, plan::leader_change).await?;
@@ -212,18 +212,18 @@ async fn record(ctx: &mut Context, named: &mut NamedCluster, target: &Target) ->
 }
 
 /// Empty unless the DCS is the embedded store.
-async fn nodes(ctx: &mut Context, scope: &str) -> Result<Vec<Node>, Failure> {
+async fn nodes(ctx: &mut Context, named: &NamedCluster) -> Result<Vec<Node>, Failure> {
     if ctx.dcs_config()?.raft().is_none() {
         return Ok(Vec::new());
     }
-    Ok(Node::all(&ctx.store_with_majority().await?, &ctx.key_prefix(scope)?))
+    Ok(Node::all(&ctx.store_with_majority().await?, &ctx.key_prefix(named)?))
 }
 
 /// The nodes after the election that the removal of the Raft leader causes. During it, no voter reports a majority.
-async fn settled_nodes(ctx: &mut Context, scope: &str, before: &[Node]) -> Result<Vec<Node>, Failure> {
+async fn settled_nodes(ctx: &mut Context, named: &NamedCluster, before: &[Node]) -> Result<Vec<Node>, Failure> {
     let deadline = Deadline::after(SETTLE_TIMEOUT);
     loop {
-        let now = nodes(ctx, scope).await;
+        let now = nodes(ctx, named).await;
         if deadline.has_passed() || now.as_ref().is_ok_and(|now| plan::has_settled(before, now)) {
             return now;
         }

@@ -6,6 +6,7 @@ use tamada_diagnose::secrets::{in_dcs, on_this_host};
 use crate::cli::{Args, CLUSTER, NAME, STDIN};
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::formation;
 use crate::secrets::{self, scope};
 
 /// Former passwords are part of every read of the cluster.
@@ -13,6 +14,7 @@ const MAX_LENGTH: usize = 200;
 
 pub async fn rotate(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let (name, scope) = (name(args)?, scope(ctx, args.text(CLUSTER))?);
+    formation::refuse(ctx, args, "the groups of a Citus formation share their passwords; change them by hand")?;
     let user = user(ctx, name)?;
     let password = match args.flag(STDIN) {
         true => given_password(ctx).await?,

@@ -19,14 +19,18 @@ use crate::cli::{
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::Format;
+use crate::formation;
 use crate::members::{self, Columns, NamedCluster};
 use crate::selection::{self, join_names};
 
 const ENDPOINT: Endpoint<Pitr> = Endpoint { path: "/tamada/pitr", parse: parse_pitr };
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    let group = ctx.group(args)?;
     let scope = ctx.scope(args.text(CLUSTER))?;
+    if !args.flag(BESIDE) && !args.flag(DISCARD) {
+        formation::refuse(ctx, args, tamada_model::citus::NO_PITR)?;
+    }
+    let group = ctx.group(args)?;
     let named = ctx.read(&scope, group).await?;
     if args.flag(DISCARD) {
         return beside::discard(ctx, args, &named).await;

@@ -14,6 +14,7 @@ use crate::console::Console;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::Format;
+use crate::formation;
 use crate::roles::{self, RoleFilter};
 use crate::table::{Align, Column, Table};
 
@@ -30,13 +31,12 @@ enum QueryError {
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let sql = read_sql(ctx, args).await?;
     let output = Output { format: format(args)?, delimiter: args.text(DELIMITER).unwrap_or("\t") };
-    let group = ctx.group(args)?;
     let scope = ctx.scope(args.text(CLUSTER))?;
     roles::refuse_role_with_member(args)?;
     let info = connection_parameters(ctx, args).await?;
     loop {
         // Each round reads the DCS again, so that a watch follows the role through a failover.
-        let cluster = ctx.read(&scope, group).await?.cluster;
+        let cluster = formation::read_for_client(ctx, args, &scope).await?;
         match execute(&mut ctx.console, &cluster, args, &info, &sql).await {
             Ok(Some(result)) => output.print_result(&mut ctx.console, result),
             Ok(None) => {}

@@ -13,12 +13,13 @@ use tamada_api::client::{CallError, Response};
 use tamada_diagnose::vip::PrimaryAddresses;
 use tamada_model::{CandidateRule, Cluster, FailoverRequest, MemberName, Obstacle};
 
-use crate::cli::{Args, CANDIDATE, CLUSTER, FORCE, GROUP, LEADER, SCHEDULED};
+use crate::cli::{Args, CANDIDATE, CLUSTER, FORCE, LEADER, SCHEDULED};
 use crate::clock::{self, When};
 use crate::commands::reload::loop_wait;
 use crate::context::{Context, Request, require_done};
 use crate::failure::Failure;
 use crate::format::Format;
+use crate::formation;
 use crate::members::{self, Columns, NamedCluster};
 use crate::selection;
 
@@ -70,16 +71,14 @@ pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), F
 /// With Citus configured and no `--group`, prompts for the group.
 async fn read_group(ctx: &mut Context, args: &Args) -> Result<NamedCluster, Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
-    let group = match ctx.group(args) {
-        Err(_) if args.integer(GROUP).is_none() && !args.flag(FORCE) => {
-            Some(ctx.console.prompt_number("Citus group").await?)
-        }
-        group => group?,
-    };
-    let named = ctx.read(&scope, group).await?;
+    let mut groups = formation::read(ctx, args, &scope).await?;
     ctx.console.print("Current cluster topology");
-    members::show(&mut ctx.console, &named, Format::Pretty, Columns::AsNeeded);
-    Ok(named)
+    members::show_groups(ctx, args, &groups, Format::Pretty, Columns::AsNeeded);
+    if ctx.covers_all_groups(args) && !args.flag(FORCE) {
+        let group = ctx.console.prompt_number("Citus group").await?;
+        return ctx.read(&scope, Some(group)).await;
+    }
+    ctx.group(args).map(|_| groups.remove(0))
 }
 
 async fn make_plan(ctx: &mut Context, args: &Args, named: &NamedCluster, action: Action) -> Result<Plan, Failure> {

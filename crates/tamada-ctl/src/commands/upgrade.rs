@@ -18,15 +18,16 @@ use crate::cli::{
 };
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::formation;
 use crate::members::NamedCluster;
 use crate::selection;
 
 const ENDPOINT: Endpoint<Upgrade> = Endpoint { path: "/tamada/upgrade", parse: parse_upgrade };
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    let group = ctx.group(args)?;
     let scope = ctx.scope(args.text(CLUSTER))?;
-    let named = ctx.read(&scope, group).await?;
+    formation::refuse(ctx, args, tamada_model::citus::NO_UPGRADE)?;
+    let named = ctx.read(&scope, None).await?;
     if let Some(to) = args.integer(TO) {
         return start(ctx, args, &named, to).await;
     }

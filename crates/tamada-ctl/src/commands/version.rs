@@ -10,6 +10,7 @@ use tamada_model::{AgentVersion, Member, PgVersion};
 use crate::cli::{Args, CLUSTER, MEMBERS};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
+use crate::formation;
 
 /// A healthy member responds at once.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,11 +23,10 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     };
     ctx.console.print(format_args!("{name} version {version}"));
     let Some(scope) = args.text(CLUSTER) else { return Ok(()) };
-    let group = ctx.group(args)?;
     ctx.console.print("");
-    let cluster = ctx.read(scope, group).await?.cluster;
+    let groups = formation::read(ctx, args, scope).await?;
     let wanted = args.texts(MEMBERS);
-    for (name, member) in &cluster.members {
+    for (name, member) in groups.iter().flat_map(|named| &named.cluster.members) {
         if member.api_url.is_none() || !(wanted.is_empty() || wanted.iter().any(|wanted| wanted == name.as_str())) {
             continue;
         }

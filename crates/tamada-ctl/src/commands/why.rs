@@ -7,7 +7,7 @@ use tamada_api::client::member::endpoint;
 use tamada_config::yaml;
 use tamada_diagnose::dcs_hint;
 use tamada_diagnose::why::{Problem, Survey, infer};
-use tamada_model::{Wall, rough_duration};
+use tamada_model::{MemberName, Wall, rough_duration};
 use tamada_wire::json;
 use tamada_wire::rest::MemberWhy;
 use tamada_wire::time::ZonedTime;
@@ -16,29 +16,67 @@ use crate::cli::{Args, CLUSTER, MEMBERS, URL};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::format::Format;
+use crate::formation;
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    let (scope, group) = (ctx.scope(args.text(CLUSTER))?, ctx.group(args)?);
-    let wanted = args.texts(MEMBERS);
+    let scope = ctx.scope(args.text(CLUSTER))?;
     if let Some(url) = args.text(URL).filter(|url| endpoint(url, "").is_none()) {
         return Err(Failure::Command(format!("--url {url} is not a URL such as http://db1:8008")));
     }
-    let survey = Survey::take(&ctx.target(&scope, group)?, wanted, args.text(URL)).await;
-    if let Err(error) = &survey.dcs {
-        ctx.record_failure(error);
-    }
-    let members = infer::members(&survey, wanted).map_err(Failure::Command)?;
-    let problem = infer::problem(&survey, &ctx.prog, dcs_hint::THIS_COMMAND);
-    match Format::from_args(args) {
-        Format::Json => ctx.console.print(json::spaced(&document(&survey, problem.as_ref(), &members))),
-        Format::Yaml => ctx.console.print(yaml::dump(&document(&survey, problem.as_ref(), &members))),
-        Format::Pretty | Format::Topology | Format::Tsv => {
-            let paragraphs =
-                [summary(&survey, problem.as_ref(), &members)].into_iter().chain(members.iter().map(paragraph));
-            ctx.console.print(paragraphs.collect::<Vec<_>>().join("\n\n"));
+    let (mut documents, mut paragraphs, mut has_members, mut has_hint) = (Vec::new(), Vec::new(), false, false);
+    for (group, wanted) in members_by_group(ctx, args, &scope).await? {
+        let survey = Survey::take(&ctx.target(&scope, group)?, &wanted, args.text(URL)).await;
+        if let Err(error) = &survey.dcs {
+            ctx.record_failure(error);
         }
+        let members = infer::members(&survey, &wanted).map_err(Failure::Command)?;
+        let problem = infer::problem(&survey, &ctx.prog, dcs_hint::THIS_COMMAND);
+        documents.push(formation::with_group(document(&survey, problem.as_ref(), &members), group));
+        paragraphs.push(summary(&survey, group, problem.as_ref(), &members));
+        paragraphs.extend(members.iter().map(paragraph));
+        has_members |= !members.is_empty();
+        has_hint |= problem.is_some() || members.iter().any(|member| member.hint.is_some());
     }
-    if members.is_empty() { Err(Failure::Reported) } else { Ok(()) }
+    paragraphs.extend(ctx.group_or_own(args).filter(|_| has_hint).map(|_| formation::GROUP_HINT.to_owned()));
+    let document = match ctx.covers_all_groups(args) {
+        true => json!({"cluster": scope, "groups": documents}),
+        false => documents.pop().unwrap_or_default(),
+    };
+    ctx.console.print(match Format::from_args(args) {
+        Format::Json => json::spaced(&document),
+        Format::Yaml => yaml::dump(&document),
+        Format::Pretty | Format::Topology | Format::Tsv => paragraphs.join("\n\n"),
+    });
+    if has_members { Ok(()) } else { Err(Failure::Reported) }
+}
+
+/// The groups to show, each with its share of the named members.
+async fn members_by_group(
+    ctx: &mut Context,
+    args: &Args,
+    scope: &str,
+) -> Result<Vec<(Option<i64>, Vec<String>)>, Failure> {
+    let wanted = args.texts(MEMBERS);
+    let groups = match args.text(URL) {
+        Some(_) => vec![ctx.group(args)?],
+        None => formation::groups_to_diagnose(ctx, args, scope).await?,
+    };
+    if wanted.is_empty() || groups.len() == 1 {
+        return Ok(groups.into_iter().map(|group| (group, wanted.to_vec())).collect());
+    }
+    let mut shares = Vec::new();
+    for group in groups {
+        let cluster = ctx.read(scope, group).await?.cluster;
+        let has = |name: MemberName| {
+            cluster.member(&name).is_some() || cluster.absent_members().any(|slot| name.slot_name() == slot)
+        };
+        let share: Vec<_> = wanted.iter().filter(|name| has(name.as_str().into())).cloned().collect();
+        shares.extend((!share.is_empty()).then_some((group, share)));
+    }
+    match wanted.iter().find(|name| shares.iter().all(|(_, share)| !share.contains(name))) {
+        Some(name) => Err(Failure::Command(format!("No Citus group of {scope} has a member {name}"))),
+        None => Ok(shares),
+    }
 }
 
 fn document(survey: &Survey, problem: Option<&Problem>, members: &[MemberWhy]) -> Value {
@@ -53,8 +91,8 @@ fn document(survey: &Survey, problem: Option<&Problem>, members: &[MemberWhy]) -
     })
 }
 
-fn summary(survey: &Survey, problem: Option<&Problem>, members: &[MemberWhy]) -> String {
-    let mut text = format!("Cluster {}: ", survey.scope);
+fn summary(survey: &Survey, group: Option<i64>, problem: Option<&Problem>, members: &[MemberWhy]) -> String {
+    let mut text = format!("Cluster {}: ", formation::label(&survey.scope, group));
     match &survey.dcs {
         Ok(named) => {
             text += &named.cluster.leader_name().map_or("no leader".into(), |leader| format!("the leader is {leader}"));

@@ -12,7 +12,7 @@ use crate::kubernetes::annotations::{self, version_of};
 use crate::kubernetes::api::{self, encoded};
 use crate::kubernetes::backend::{Collection, Kubernetes};
 use crate::kubernetes::member;
-use crate::kubernetes::names::selector;
+use crate::kubernetes::names::{GROUP_LABEL, selector};
 use crate::kubernetes::object::Object;
 use crate::kubernetes::update::{Basis, Change, Plan, write_result};
 
@@ -87,8 +87,9 @@ impl KeyOps for Kubernetes {
     }
 
     async fn other_clusters(&self, deadline: Deadline) -> Result<Vec<String>, DcsError> {
-        let (label, mut labels) = (&self.config.scope_label, self.config.labels.clone());
-        labels.remove(label);
+        let mut labels = self.names.labels.clone();
+        let label = if labels.contains_key(GROUP_LABEL) { GROUP_LABEL } else { &self.config.scope_label };
+        let own = labels.remove(label);
         let selector = encoded(format!("{label},{}", selector(&labels)).trim_end_matches(','));
         let collection = self.names.collection_path(self.names.resource);
         let path = format!("{collection}?labelSelector={selector}&limit={NAMESPACE_SEARCH_LIMIT}");
@@ -96,7 +97,7 @@ impl KeyOps for Kubernetes {
         let objects = list["items"].as_array().into_iter().flatten().filter_map(Object::parse);
         let initialized = objects.filter(|object| object.annotation(INITIALIZE).is_some());
         let mut scopes: Vec<_> = initialized.filter_map(|mut object| object.labels.remove(label)).collect();
-        scopes.retain(|scope| *scope != self.names.scope);
+        scopes.retain(|scope| Some(scope) != own.as_ref());
         scopes.sort();
         scopes.dedup();
         Ok(scopes)

@@ -7,7 +7,7 @@ use tamada_model::KubernetesConfig;
 use crate::kubernetes::api::encoded;
 
 /// The label of a Citus group.
-const GROUP_LABEL: &str = "citus-group";
+pub const GROUP_LABEL: &str = "citus-group";
 
 /// The objects that hold all keys except the members'.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,7 +26,6 @@ pub struct Names {
     namespace: String,
     /// `configmaps` or `endpoints`
     pub resource: &'static str,
-    pub scope: String,
     /// The scope and the sub-scope, joined with hyphens.
     prefix: String,
     /// The labels of the cluster's objects and pods. The lock of a virtual IP has them too, and is removed with them.
@@ -38,21 +37,18 @@ pub struct Names {
 }
 
 impl Names {
-    /// `base` is `/<scope>`, `/<scope>/<Citus group>` or `/<scope>/vip/<address>`.
+    /// `base` is `/<scope>`, `/<scope>/<Citus group>` or either with `/vip/<address>`.
     pub fn new(config: &KubernetesConfig, base: &str) -> Self {
         let base = base.trim_matches('/');
         let (scope, sub_scope) = base.split_once('/').unwrap_or((base, ""));
         let mut labels = config.labels.clone();
         labels.insert(config.scope_label.clone(), scope.to_owned());
-        let is_group = sub_scope.parse::<u32>().is_ok();
-        if is_group {
-            labels.insert(GROUP_LABEL.to_owned(), sub_scope.to_owned());
-        }
-        let has_members = is_group || sub_scope.is_empty();
+        let group = sub_scope.split('/').next().filter(|group| group.parse::<u32>().is_ok());
+        labels.extend(group.map(|group| (GROUP_LABEL.to_owned(), group.to_owned())));
+        let has_members = sub_scope == group.unwrap_or_default();
         Self {
             namespace: config.namespace.clone(),
             resource: if config.use_endpoints { "endpoints" } else { "configmaps" },
-            scope: scope.to_owned(),
             prefix: match sub_scope {
                 "" => scope.to_owned(),
                 sub_scope => format!("{scope}-{}", sub_scope.replace(['/', '.', ':'], "-")),
@@ -109,6 +105,7 @@ mod tests {
             ("/db", false, "db-leader", "cluster-name=db"),
             ("/db", true, "db", "cluster-name=db"),
             ("/db/1", true, "db-1", "citus-group=1,cluster-name=db"),
+            ("/db/1/vip/10.0.0.7", true, "db-1-vip-10-0-0-7-leader", "citus-group=1,cluster-name=db"),
             ("/db/vip/10.0.0.7", true, "db-vip-10-0-0-7-leader", "cluster-name=db"),
             ("/db/vip/fd00::", false, "db-vip-fd00---leader", "cluster-name=db"),
         ] {

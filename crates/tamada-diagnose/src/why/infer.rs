@@ -111,6 +111,10 @@ pub fn problem(survey: &Survey, prog: &str, reader: &str) -> Option<Problem> {
         _ if cluster.initialize.is_some() => {
             (format!("cluster {scope} exists in the DCS, but no agent is running"), "start the agents".into())
         }
+        _ if let Some(group) = survey.dcs.as_ref().ok().and_then(|named| named.group) => (
+            format!("the DCS has no Citus group {group} of cluster {scope}"),
+            "start its agents, or check the cluster's name and --group".into(),
+        ),
         [] => (
             format!("the DCS has no cluster {scope}, and no other in this namespace"),
             format!("start the agents, or check the namespace and the DCS addresses{}", hidden_keys(survey.dcs_kind)),

@@ -72,6 +72,12 @@ impl RestoredCopy {
             let highest = values.iter().flatten().filter_map(|value| value.parse().ok()).fold(minimum, u32::max);
             set(name, &highest.to_string());
         }
+        if self.member.config().citus.is_some() {
+            // The copy's `pg_dist_node` lists the live servers. Citus now writes to none, and finds none to read from.
+            set("citus.use_secondary_nodes", "always");
+            set("citus.cluster_name", "tamada-copy");
+            set("citus.enable_ddl_propagation", "off");
+        }
         if self.own.major() >= PgMajor::of(17) {
             // A login trigger would run in the agent's sessions.
             set("event_triggers", "off");

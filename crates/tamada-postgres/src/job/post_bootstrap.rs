@@ -51,6 +51,11 @@ impl Postgres {
             );
         }
         drop(client);
+        // The extension may turn TLS on, with files that the replicas get only with their clone. Restored data may
+        // need a restart before Citus is loaded, so it is prepared later.
+        if self.shared().custom_bootstrap.is_none() {
+            self.prepare_citus().await?;
+        }
         self.files(bootstrap_record::clear_post_bootstrap).await?;
         if self.shared().custom_bootstrap.is_some() { self.finish_custom_bootstrap(handle).await } else { Ok(()) }
     }

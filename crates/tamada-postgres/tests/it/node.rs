@@ -117,6 +117,7 @@ pub fn config(name: &str) -> (PostgresConfig, PathBuf) {
         retry_timeout: Duration::from_secs(10),
         synchronous_mode: SynchronousMode::Off,
         pgbackrest: None,
+        citus: None,
         bootstrap: BootstrapConfig {
             method: None,
             major: None,

@@ -33,7 +33,8 @@ impl Collector {
         if request.secrets.is_some() && secrets.get(Name::S3).is_none() {
             return Err(Refusal::OtherKey);
         }
-        let dynamic = backup_repository::set_up(dynamic, &checked.postgres.scope, url.as_ref());
+        let group = checked.postgres.citus.as_ref().map(|citus| citus.group.into());
+        let dynamic = backup_repository::set_up(dynamic, &checked.postgres.scope, group, url.as_ref());
         let proposed = check_running(&local.with_secrets(secrets), &dynamic, &checked.start_values);
         let proposed = proposed.map_err(|errors| Refusal::Invalid(format_errors(&errors)))?.postgres;
         let config_file =

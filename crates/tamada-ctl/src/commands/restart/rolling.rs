@@ -43,6 +43,8 @@ const RECONNECT_TIME: Duration = Duration::from_secs(6);
 type Statuses = BTreeMap<MemberName, Status>;
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
+    // A rolling restart covers one Citus group.
+    ctx.group(args)?;
     let Selection { named, .. } = selection::choose_by_role(ctx, args).await?;
     let refused = |reason| Failure::Command(format!("No member was restarted: {reason}"));
     let leader = undisturbed_leader(&named).map_err(refused)?.clone();

@@ -135,6 +135,23 @@ pub async fn an_object_without_the_labels_is_reported(shared: &Shared) {
     assert_eq!(leader(&open(&shared.config(ConfigMaps, NAMESPACE), "b")).await.as_deref(), Some("a"));
 }
 
+pub async fn citus_groups_have_their_own_objects_and_find_each_other(shared: &Shared) {
+    const NAMESPACE: &str = "citus";
+    shared.add_pod(NAMESPACE, "db", "a");
+    shared.send("PATCH", NAMESPACE, "pods/a", json!({"metadata": {"labels": {"citus-group": "1"}}}));
+    let config = shared.config(ConfigMaps, NAMESPACE);
+    let [worker, coordinator, foreign] =
+        [("/db/1", "a"), ("/db/0", ""), ("/db2/7", "")].map(|(base, name)| open_at(&config, base, name, LONG_TTL));
+    done(worker.begin_bootstrap(TIMEOUT).await);
+    done(foreign.begin_bootstrap(TIMEOUT).await);
+    done(worker.touch_member(&member(Role::Primary, State::Running), TIMEOUT).await);
+    done(worker.acquire_leader(TIMEOUT).await);
+    assert_eq!(shared.get(NAMESPACE, "configmaps/db-1-leader")["metadata"]["labels"]["citus-group"], "1");
+    assert_eq!(tamada_dcs::citus_groups(&*coordinator, TIMEOUT).await.unwrap(), [0, 1].into());
+    assert!(read(&coordinator).await.members.is_empty());
+    assert!(read(&open_at(&config, "/db/1", "", LONG_TTL)).await.running_leader().is_some());
+}
+
 pub async fn removal_includes_tamadas_own_objects_and_spares_other_clusters(shared: &Shared) {
     const NAMESPACE: &str = "removal";
     shared.add_pod(NAMESPACE, "db", "a");

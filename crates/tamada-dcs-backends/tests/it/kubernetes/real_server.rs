@@ -20,6 +20,7 @@ async fn the_backend_works_on_a_real_server() {
         credentials::the_service_is_bypassed_and_remains_the_last_resort(&shared),
         objects::patronis_annotations_are_read_and_kept(&shared),
         objects::the_endpoints_lead_to_the_leader(&shared),
+        objects::citus_groups_have_their_own_objects_and_find_each_other(&shared),
         objects::a_pods_labels_are_repaired(&shared),
         objects::an_object_without_the_labels_is_reported(&shared),
         objects::removal_includes_tamadas_own_objects_and_spares_other_clusters(&shared),

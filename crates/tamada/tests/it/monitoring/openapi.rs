@@ -120,6 +120,7 @@ pub fn check_writes(leader: u16, replica: u16) {
     let later = "2099-01-01T00:00:00+00:00";
     let claim =
         json!({"name": "a", "conn_url": "postgres://127.0.0.1/postgres", "api_url": "http://127.0.0.1/patroni"});
+    let event = json!({"type": "after_promote", "group": 1, "leader": "a", "timeout": 30, "cooldown": 10});
     let calls = [
         (leader, "PATCH", "/config", json!({"no_such_key": null}), 200),
         (leader, "PUT", "/config", get(leader, "/config").expect("it responds").json(), 200),
@@ -138,6 +139,8 @@ pub fn check_writes(leader: u16, replica: u16) {
         (leader, "DELETE", "/switchover", Value::Null, 404),
         (leader, "POST", "/failover", json!({"candidate": "no-such-member"}), 412),
         (leader, "POST", "/failover", Value::Null, 400),
+        (leader, "POST", "/citus", event.clone(), 501),
+        (leader, "POST", "/mpp", event, 501),
         (replica, "POST", "/failsafe", claim, 502),
         (leader, "POST", "/tamada/pitr", json!({"action": "start", "target_name": "x", "dry_run": true}), 409),
         (leader, "POST", "/tamada/upgrade", json!({"action": "abort", "id": 1}), 409),

@@ -1,0 +1,23 @@
+//! What the REST API shows of a Citus formation.
+
+use tamada_model::Diagnosis;
+use tamada_wire::diagnostics::Problem;
+
+#[derive(Default)]
+pub struct CitusView {
+    /// What the member waits for, or fails to do.
+    pub problems: Vec<Problem>,
+    /// Of the members of all groups, for `allowlist_include_members`.
+    pub api_urls: Vec<String>,
+}
+
+impl CitusView {
+    /// Citus changes no decision, so the agent's diagnosis does not mention it.
+    pub(super) fn extend(self, mut diagnosis: Diagnosis) -> Diagnosis {
+        for Problem { message, hint, .. } in self.problems {
+            diagnosis.cause = Some(diagnosis.cause.take().map(|cause| cause + "; ").unwrap_or_default() + &message);
+            diagnosis.hint.get_or_insert(hint);
+        }
+        diagnosis
+    }
+}

@@ -1,0 +1,92 @@
+//! Commands without `--group` that cover all groups of a Citus formation.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tamada_dcs::DcsError;
+use tamada_model::citus::COORDINATOR;
+use tamada_model::{Cluster, MemberName};
+
+use crate::cli::{Args, MEMBER};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::members::NamedCluster;
+use crate::roles::{self, RoleFilter};
+
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The members' hints do not name their group.
+pub const GROUP_HINT: &str =
+    "A command in a hint needs --group, with the number of the group under which it is listed.";
+
+async fn list(ctx: &mut Context, scope: &str) -> Result<Result<Vec<Option<i64>>, DcsError>, Failure> {
+    let coordinator = ctx.dcs(scope, Some(COORDINATOR.into()))?;
+    let groups = tamada_dcs::citus_groups(&*coordinator, LIST_TIMEOUT).await;
+    Ok(groups.map(|groups| groups.into_iter().map(|group| Some(group.into())).collect()))
+}
+
+/// The groups for `why` and `doctor`, which must also work without the DCS.
+pub async fn groups_to_diagnose(ctx: &mut Context, args: &Args, scope: &str) -> Result<Vec<Option<i64>>, Failure> {
+    if ctx.covers_all_groups(args) {
+        match list(ctx, scope).await? {
+            Ok(groups) => return Ok(groups),
+            Err(error) => ctx.console.warn(format_args!("Only the configured Citus group is shown: {error}")),
+        }
+    }
+    Ok(vec![ctx.group_or_own(args)])
+}
+
+/// Reads the cluster, the selected group, or all groups with the coordinator first.
+pub async fn read(ctx: &mut Context, args: &Args, scope: &str) -> Result<Vec<NamedCluster>, Failure> {
+    if !ctx.covers_all_groups(args) {
+        return Ok(vec![ctx.read(scope, ctx.group(args)?).await?]);
+    }
+    // This read waits for a DCS that is unreachable, and explains a failure.
+    let mut groups = vec![ctx.read(scope, Some(COORDINATOR.into())).await?];
+    let listed = list(ctx, scope).await?;
+    let listed = listed.map_err(|error| Failure::Command(format!("The Citus groups cannot be listed: {error}")))?;
+    for group in listed.into_iter().skip(1) {
+        groups.push(ctx.read(scope, group).await?);
+    }
+    Ok(groups)
+}
+
+/// The group that has `--member`. A role alone means the coordinator, because a worker cannot stand in for it.
+pub async fn read_for_client(ctx: &mut Context, args: &Args, scope: &str) -> Result<Cluster, Failure> {
+    let name = args.text(MEMBER).map(MemberName::new);
+    let mut clusters = read(ctx, args, scope).await?.into_iter().map(|named| named.cluster);
+    Ok(clusters.find(|cluster| name.iter().all(|name| cluster.member(name).is_some())).unwrap_or_default())
+}
+
+/// The first group that has a selected member, with the keys of the selected members of the other groups added.
+pub fn merge(groups: Vec<NamedCluster>, filter: RoleFilter, selected: &[MemberName]) -> Result<NamedCluster, Failure> {
+    if let Some(name) = selected.iter().find(|name| selected.iter().filter(|other| other == name).count() > 1) {
+        return Err(Failure::Command(format!("Several Citus groups have a member {name}; choose one with --group")));
+    }
+    let mut merged: Option<NamedCluster> = None;
+    for named in groups {
+        for name in roles::members_with(&named.cluster, filter).into_iter().filter(|name| selected.contains(name)) {
+            let key = named.cluster.members[&name].clone();
+            merged.get_or_insert_with(|| named.clone()).cluster.members.insert(name, key);
+        }
+    }
+    merged.ok_or_else(|| Failure::command("No member is selected"))
+}
+
+/// Fails with this reason if the command is aimed at a formation.
+pub fn refuse(ctx: &Context, args: &Args, reason: &str) -> Result<(), Failure> {
+    ctx.group_or_own(args).map_or(Ok(()), |_| Err(Failure::Command(format!("Nothing was changed: {reason}"))))
+}
+
+/// `main`, or `main, group 1`
+pub fn label(scope: &str, group: Option<i64>) -> String {
+    group.map_or_else(|| scope.to_owned(), |group| format!("{scope}, group {group}"))
+}
+
+/// Adds the field `group` to an object that describes one.
+pub fn with_group(mut object: Value, group: Option<i64>) -> Value {
+    if let Some(group) = group {
+        object["group"] = group.into();
+    }
+    object
+}

@@ -1,0 +1,73 @@
+//! Connects `tamada-citus` to the agent: its start, and its findings for `why` and `doctor`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_api::client::Client;
+use tamada_api::server::CitusView;
+use tamada_citus::{Citus, Finding, Inputs, Topic};
+use tamada_model::Report;
+use tamada_postgres::Postgres;
+use tamada_wire::diagnostics::Problem;
+use tokio::sync::watch;
+
+use crate::configuration::Configuration;
+use crate::dcs::{EmbeddedNode, Opener};
+use crate::diagnostics::ProblemSource;
+
+/// Every switchover causes findings for a moment, which `doctor` does not report.
+const TRANSIENT: Duration = Duration::from_secs(10);
+
+/// `None` without a `citus` section.
+pub fn start(
+    configuration: &Configuration,
+    embedded: Option<&EmbeddedNode>,
+    postgres: &Postgres,
+    client: &Client,
+    reports: watch::Receiver<Arc<Report>>,
+) -> Option<Citus> {
+    let checked = configuration.checked();
+    let config = checked.postgres.citus.clone()?;
+    let opener = Opener::new(&checked.dcs, embedded);
+    Some(Citus::start(Inputs {
+        config,
+        postgres: postgres.clone(),
+        client: client.clone(),
+        open_dcs: Box::new(move |scope| opener.open(scope)),
+        configuration: configuration.layers(),
+        reports,
+    }))
+}
+
+pub fn view(citus: &Citus) -> CitusView {
+    CitusView { problems: citus.findings().into_iter().map(problem).collect(), api_urls: citus.api_urls() }
+}
+
+pub fn problems(citus: Citus) -> ProblemSource {
+    Arc::new(move || {
+        let lasting =
+            citus.findings().into_iter().filter(|finding| tamada_clock::mono().since(finding.since) >= TRANSIENT);
+        Box::pin(std::future::ready(lasting.map(problem).collect::<Vec<_>>()))
+    })
+}
+
+fn problem(Finding { topic, message, .. }: Finding) -> Problem {
+    let (code, hint) = match topic {
+        Topic::Pause => ("citus-paused", "the wait ends by itself; tamadactl why shows the other groups"),
+        Topic::Database => {
+            ("citus-not-set-up", "install Citus on every member, and restart PostgreSQL if a restart is pending")
+        }
+        Topic::Groups => ("citus-metadata-outdated", "the coordinator needs read access to the keys of all groups"),
+        Topic::Change | Topic::Metadata => (
+            "citus-metadata-outdated",
+            "each group needs a primary that admits the coordinator's superuser; see tamadactl why, and PostgreSQL's log \
+             on the coordinator",
+        ),
+        Topic::Coordinator => (
+            "citus-coordinator-unreachable",
+            "group 0 needs a primary whose REST API accepts this member's address and credentials; see tamadactl why \
+             --group 0",
+        ),
+    };
+    Problem { code: code.to_owned(), message, hint: hint.to_owned() }
+}
