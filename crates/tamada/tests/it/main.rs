@@ -23,6 +23,7 @@ macro_rules! over_each_store {
 mod backends;
 mod backups;
 mod chaos;
+mod citus;
 mod client_routing;
 mod cluster;
 mod command_line;
