@@ -10,6 +10,8 @@ mod api;
 mod backend;
 mod bypass;
 mod cache;
+mod credentials;
+mod exec;
 mod expiry;
 mod keys;
 mod kubeconfig;

@@ -11,7 +11,7 @@ use tamada_net::address::host_header;
 use tamada_net::clock::{Deadline, boottime};
 use tamada_net::error_chain::chain;
 use tamada_net::resolver::Dial;
-use tamada_net::tls::{ClientOptions, PeerAlert, Reloading, TlsClient};
+use tamada_net::tls::{ClientOptions, PeerAlert, PemIdentity, Reloading, TlsClient};
 use tamada_net::{Detail, Stream, locked};
 use tokio::sync::watch;
 use tracing::{debug, info};
@@ -47,7 +47,7 @@ pub struct Client(Arc<Shared>);
 struct Shared {
     name: &'static str,
     server_name: Option<String>,
-    tls: Reloading<TlsClient>,
+    tls: Mutex<Tls>,
     endpoints: Mutex<Endpoints>,
     /// Each with the time of its last use; the most recent is last.
     idle: Mutex<Vec<(Connection, Duration)>>,
@@ -55,6 +55,13 @@ struct Shared {
     failures: watch::Sender<()>,
     /// The endpoint that the log last named as being in use.
     announced: Mutex<Option<Endpoint>>,
+}
+
+#[derive(Clone)]
+struct Tls {
+    config: Reloading<TlsClient>,
+    /// Counts the changes by [`Client::set_identity`].
+    generation: u64,
 }
 
 /// Where one attempt goes.
@@ -111,7 +118,7 @@ impl Client {
         Self(Arc::new(Shared {
             name: options.name,
             server_name: options.server_name,
-            tls: Reloading::lazy(options.tls),
+            tls: Mutex::new(Tls { config: Reloading::lazy(options.tls), generation: 0 }),
             endpoints: Mutex::new(Endpoints::new(options.endpoints)),
             idle: Mutex::default(),
             failures: watch::Sender::new(()),
@@ -122,6 +129,15 @@ impl Client {
     /// The list of endpoints, which discovery may change.
     pub fn endpoints(&self) -> MutexGuard<'_, Endpoints> {
         locked(&self.0.endpoints)
+    }
+
+    /// Replaces the client certificate in memory. Connections that presented another one take no further requests.
+    pub fn set_identity(&self, identity: Option<&PemIdentity>) {
+        let mut tls = locked(&self.0.tls);
+        if tls.config.options().identity_pem.as_ref() != identity {
+            let options = ClientOptions { identity_pem: identity.cloned(), ..tls.config.options().clone() };
+            *tls = Tls { config: Reloading::lazy(options), generation: tls.generation + 1 };
+        }
     }
 
     /// Makes one attempt on the given endpoint. A failure does not change which endpoint is in use.
@@ -223,10 +239,11 @@ impl Client {
             Repeat::Read | Repeat::Allowed => MAX_IDLE,
             Repeat::Never => MAX_IDLE_WITHOUT_REPEAT,
         };
+        let generation = locked(&self.0.tls).generation;
         loop {
             let (mut connection, _) = {
                 let (mut idle, now) = (locked(&self.0.idle), boottime());
-                idle.retain(|(_, since)| now < *since + MAX_IDLE);
+                idle.retain(|(connection, since)| now < *since + MAX_IDLE && connection.tls_generation >= generation);
                 let fits = |(idle, since): &(Connection, _)| idle.endpoint == *endpoint && now < *since + max_idle;
                 let index = idle.iter().rposition(fits)?;
                 idle.remove(index)
@@ -242,8 +259,9 @@ impl Client {
         Route { endpoint, dial }: &Route,
         connect_by: Deadline,
     ) -> Result<Connection, AttemptError> {
+        let Tls { config, generation } = locked(&self.0.tls).clone();
         let tls = match endpoint.https {
-            true => Some(self.0.tls.get().await.map_err(|error| AttemptError::Impossible(error.to_string()))?),
+            true => Some(config.get().await.map_err(|error| AttemptError::Impossible(error.to_string()))?),
             false => None,
         };
         let limit = connect_by.min(Deadline::after(CONNECT_TIMEOUT));
@@ -256,7 +274,7 @@ impl Client {
             ),
             None => Box::new(tcp),
         };
-        Connection::new(endpoint.clone(), stream, socket).await.map_err(|error| failure(endpoint, error))
+        Connection::new(endpoint.clone(), stream, socket, generation).await.map_err(|error| failure(endpoint, error))
     }
 }
 

@@ -29,6 +29,8 @@ type Driver = http1::Connection<TokioIo<Box<dyn Stream>>, Full<Bytes>>;
 
 pub struct Connection {
     pub endpoint: Endpoint,
+    /// Which of the client's successive certificates it has presented.
+    pub tls_generation: u64,
     sender: http1::SendRequest<Full<Bytes>>,
     /// `None` once the connection has ended.
     driver: Option<Pin<Box<Driver>>>,
@@ -46,9 +48,14 @@ pub fn prepare(stream: &TcpStream) -> std::io::Result<Socket> {
 }
 
 impl Connection {
-    pub async fn new(endpoint: Endpoint, stream: Box<dyn Stream>, socket: Socket) -> hyper::Result<Self> {
+    pub async fn new(
+        endpoint: Endpoint,
+        stream: Box<dyn Stream>,
+        socket: Socket,
+        tls_generation: u64,
+    ) -> hyper::Result<Self> {
         let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
-        Ok(Self { endpoint, sender, driver: Some(Box::pin(driver)), socket, awaits_response: false })
+        Ok(Self { endpoint, tls_generation, sender, driver: Some(Box::pin(driver)), socket, awaits_response: false })
     }
 
     pub fn peer(&self) -> Option<IpAddr> {

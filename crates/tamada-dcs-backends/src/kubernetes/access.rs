@@ -7,9 +7,9 @@ use tamada_model::KubernetesAccess;
 use tamada_net::tls::{ClientOptions, Roots};
 
 use crate::http::{Endpoint, HeaderValue};
+use crate::kubernetes::exec::ExecConfig;
 use crate::kubernetes::kubeconfig::{self, KubeconfigError};
 
-#[derive(Clone, Debug)]
 pub struct Access {
     pub endpoint: Endpoint,
     /// The path of the server's URL, without a trailing slash. A gateway for several clusters has one.
@@ -18,6 +18,8 @@ pub struct Access {
     /// The name that the server's certificate must have, if that is not its host.
     pub server_name: Option<String>,
     pub authorization: Option<HeaderValue>,
+    /// The plugin that supplies the credentials, if the user has no others.
+    pub exec: Option<ExecConfig>,
     /// Where the credentials come from, for messages.
     pub origin: String,
 }
@@ -69,6 +71,7 @@ fn service_account(settings: &KubernetesAccess, (host, port): &(String, u16)) ->
         tls: ClientOptions { roots: Roots::File(ca), ..ClientOptions::default() },
         server_name: None,
         authorization,
+        exec: None,
         origin: token.display().to_string(),
     })
 }

@@ -1,16 +1,14 @@
 //! Requests to the API server: credentials, retries, and what its errors mean.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tamada_dcs::DcsError;
-use tamada_model::{KubernetesAccess, KubernetesConfig, Mono, Wall};
-use tamada_net::clock::mono;
+use tamada_model::{KubernetesConfig, Wall};
 use tamada_net::locked;
 use tamada_net::tls::TlsClient;
-use tracing::warn;
 
 use crate::http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE};
 use crate::http::{
@@ -18,11 +16,9 @@ use crate::http::{
     Verdict,
 };
 use crate::kubernetes::access::Access;
+use crate::kubernetes::credentials::{Credential, Source};
+use crate::kubernetes::exec::Caller;
 
-/// The kubelet replaces a service account's token at least two minutes before it expires.
-const CREDENTIALS_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a request waits for the files before it uses the known credentials. Their volume may hang.
-const CREDENTIALS_TIMEOUT: Duration = Duration::from_millis(500);
 const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 pub struct Api {
@@ -31,18 +27,8 @@ pub struct Api {
     pub endpoint: Endpoint,
     prefix: String,
     origin: String,
-    settings: KubernetesAccess,
-    credentials: Mutex<Credentials>,
-    /// Held while the files are read, so that a hanging volume blocks one thread only.
-    reading: Arc<tokio::sync::Mutex<()>>,
+    credentials: Source,
     retriable_codes: Mutex<Vec<u16>>,
-}
-
-struct Credentials {
-    authorization: Option<HeaderValue>,
-    read_at: Mono,
-    /// Why the last read failed. Each error is logged once.
-    error: Option<String>,
 }
 
 /// A response with a status of 2xx.
@@ -54,9 +40,9 @@ pub struct Reply {
 
 impl Api {
     /// Reads the credentials and checks the TLS files.
-    pub fn open(config: &KubernetesConfig) -> Result<Self, DcsError> {
-        let Access { endpoint, prefix, tls, server_name, authorization, origin } =
-            Access::load(&config.access).map_err(|error| DcsError::refused(error.to_string()))?;
+    pub fn open(config: &KubernetesConfig, caller: Caller) -> Result<Self, DcsError> {
+        let access = Access::load(&config.access).map_err(|error| DcsError::refused(error.to_string()))?;
+        let (endpoint, tls, server_name) = (access.endpoint.clone(), access.tls.clone(), access.server_name.clone());
         if endpoint.https {
             TlsClient::load(&tls).map_err(|error| DcsError::refused(format!("kubernetes: {error}")))?;
         }
@@ -66,11 +52,9 @@ impl Api {
         Ok(Self {
             client: Client::new(options),
             endpoint,
-            prefix,
-            origin,
-            settings: config.access.clone(),
-            credentials: Mutex::new(Credentials { authorization, read_at: mono(), error: None }),
-            reading: Arc::default(),
+            prefix: access.prefix.clone(),
+            origin: access.origin.clone(),
+            credentials: Source::open(&config.access, access, caller)?,
             retriable_codes: Mutex::new(config.retriable_http_codes.clone()),
         })
     }
@@ -79,24 +63,25 @@ impl Api {
         *locked(&self.retriable_codes) = codes.to_vec();
     }
 
-    /// If the server rejects the credentials and the files have newer ones, the request is repeated with those.
+    /// If the server rejects the credentials and there are newer ones, the request is repeated with those.
     pub async fn send(&self, request: Request, deadline: Deadline) -> Result<Reply, ApiError> {
-        let used = self.authorization(CREDENTIALS_INTERVAL, deadline).await;
-        let rejection = match self.send_with(&request, used.clone(), deadline).await {
+        let used = self.credential(None, deadline).await?;
+        let rejection = match self.send_with(&request, used.authorization.clone(), deadline).await {
             Err(error) if error.status == Some(401) => error,
             result => return result,
         };
-        let current = self.authorization(Duration::ZERO, deadline).await;
+        let current = self.credential(Some(&used), deadline).await;
+        let current = current.map_err(|error| ApiError::from(error).after_write(rejection.maybe_applied))?;
         if current == used {
             return Err(rejection);
         }
-        let result = self.send_with(&request, current, deadline).await;
+        let result = self.send_with(&request, current.authorization, deadline).await;
         result.map_err(|error| error.after_write(rejection.maybe_applied))
     }
 
     /// Starts a watch. The deadline is for the head of the response.
     pub async fn stream(&self, request: Request, deadline: Deadline) -> Result<Lines, DcsError> {
-        let request = self.complete(&request, self.authorization(CREDENTIALS_INTERVAL, deadline).await);
+        let request = self.complete(&request, self.credential(None, deadline).await?.authorization);
         match self.client.stream(&request, deadline, |response| self.classify(response)).await? {
             Opened::Lines(lines) => Ok(lines),
             Opened::Response(response) => Err(self.refusal(&response)),
@@ -158,36 +143,13 @@ impl Api {
         })
     }
 
-    /// The credentials, read again if they are older than `max_age`. Unreadable files leave the known ones in use.
-    async fn authorization(&self, max_age: Duration, deadline: Deadline) -> Option<HeaderValue> {
-        if mono().since(locked(&self.credentials).read_at) >= max_age {
-            let read = deadline.min(Deadline::after(CREDENTIALS_TIMEOUT)).limit(self.read_credentials()).await;
-            let mut known = locked(&self.credentials);
-            known.read_at = mono();
-            match read.unwrap_or_else(|| Err("reading them timed out".to_owned())) {
-                Ok(authorization) => (known.authorization, known.error) = (authorization, None),
-                Err(error) if known.error.as_ref() == Some(&error) => {}
-                Err(error) => {
-                    warn!("could not refresh the Kubernetes credentials: {error}; the previous ones stay in use");
-                    known.error = Some(error);
-                }
-            }
+    async fn credential(&self, rejected: Option<&Credential>, deadline: Deadline) -> Result<Credential, DcsError> {
+        let credential = self.credentials.get(rejected, deadline).await?;
+        match self.credentials {
+            Source::Plugin(_) => self.client.set_identity(credential.identity.as_ref()),
+            Source::Files(_) => {}
         }
-        locked(&self.credentials).authorization.clone()
-    }
-
-    async fn read_credentials(&self) -> Result<Option<HeaderValue>, String> {
-        let (settings, guard) = (self.settings.clone(), self.reading.clone().lock_owned().await);
-        let task = tokio::task::spawn_blocking(move || {
-            let _guard = guard;
-            Access::load(&settings)
-        });
-        let access = task.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        // Another cluster's credentials must not be sent to this one.
-        if access.endpoint != self.endpoint || access.prefix != self.prefix {
-            return Err(format!("{} is now for {}, which needs a restart", access.origin, access.endpoint));
-        }
-        Ok(access.authorization)
+        Ok(credential)
     }
 }
 

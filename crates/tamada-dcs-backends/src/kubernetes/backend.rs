@@ -17,6 +17,7 @@ use tracing::warn;
 use crate::kubernetes::api::Api;
 use crate::kubernetes::bypass::Bypass;
 use crate::kubernetes::cache::Cache;
+use crate::kubernetes::exec::Caller;
 use crate::kubernetes::expiry::{LockObserver, Sighting};
 use crate::kubernetes::listing::PodFreshness;
 use crate::kubernetes::lock::Tenure;
@@ -74,7 +75,7 @@ impl Kubernetes {
     pub fn open(config: &KubernetesConfig, scope: DcsScope) -> Result<KvDcs<Self>, DcsError> {
         let names = Names::new(config, &scope.base);
         Ok(KvDcs::new(Self {
-            api: Api::open(config)?,
+            api: Api::open(config, if scope.name.as_str().is_empty() { Caller::Tool } else { Caller::Agent })?,
             bypass: Bypass::new(config.bypass_api_service),
             config: config.clone(),
             needs_config_service: names.routes_to_leader.into(),

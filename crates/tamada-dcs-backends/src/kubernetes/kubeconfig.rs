@@ -8,15 +8,19 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
 use tamada_config::yaml;
 use tamada_net::tls::{ClientOptions, Identity, PemIdentity, Roots, Verify};
 
 use crate::http::{Endpoint, HeaderValue};
 use crate::kubernetes::access::{Access, FileError, authorization, token_from_file};
+use crate::kubernetes::exec::ExecConfig;
 
 /// The context that Patroni uses if none is configured.
 const PATRONI_CONTEXT: &str = "kind-kind";
+/// The extension of a cluster that is meant for its plugin.
+const EXEC_EXTENSION: &str = "client.authentication.k8s.io/exec";
 
 #[derive(Debug, thiserror::Error)]
 pub enum KubeconfigError {
@@ -39,16 +43,15 @@ pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Access, Kubeconf
     let prefix = server.splitn(4, '/').nth(3).map(|path| format!("/{path}")).unwrap_or_default();
     let (tls, authorization) = (tls(&cluster, &user)?, user_authorization(&user)?);
     let has_credentials = authorization.is_some() || tls.identity.is_some() || tls.identity_pem.is_some();
-    if let Some(plugin) = ["exec", "auth-provider"].iter().find(|key| user.value[key].is_object() && !has_credentials) {
-        let remedy = "give the user a `token`, a `tokenFile` or a client certificate";
-        return Err(user.invalid(format!("needs an `{plugin}` plugin, which is not supported; {remedy}")));
-    }
+    // As in kubectl, any other credential takes precedence over a plugin.
+    let exec = if has_credentials { None } else { exec(&cluster, &user)? };
     Ok(Access {
         endpoint,
         prefix: prefix.trim_end_matches('/').to_owned(),
         tls,
         server_name: cluster.text("tls-server-name").map(str::to_owned),
         authorization,
+        exec,
         origin: format!("{} in {}", user.title, user.file.display()),
     })
 }
@@ -86,6 +89,33 @@ fn user_authorization(user: &Entry) -> Result<Option<HeaderValue>, KubeconfigErr
     }
     let basic = user.text("username").zip(user.text("password"));
     Ok(basic.and_then(|(name, password)| authorization("Basic", &STANDARD.encode(format!("{name}:{password}")))))
+}
+
+fn exec(cluster: &Entry, user: &Entry) -> Result<Option<ExecConfig>, KubeconfigError> {
+    let exec = Option::<ExecConfig>::deserialize(&user.value["exec"]);
+    let Some(mut exec) = exec.map_err(|error| user.invalid(format!("has an invalid `exec`: {error}")))? else {
+        let problem = "needs an `auth-provider`, which is not supported; use the provider's `exec` plugin";
+        return if user.value["auth-provider"].is_object() { Err(user.invalid(problem)) } else { Ok(None) };
+    };
+    // A bare name is looked for in `PATH`.
+    if exec.command.components().count() > 1 {
+        exec.command = user.file.with_file_name(&exec.command);
+    }
+    exec.cluster = exec.provide_cluster_info.then(|| cluster_info(cluster)).transpose()?;
+    Ok(Some(exec))
+}
+
+fn cluster_info(cluster: &Entry) -> Result<Value, KubeconfigError> {
+    let copied = ["server", "tls-server-name", "insecure-skip-tls-verify", "proxy-url", "disable-compression"];
+    let mut info: Value = copied.into_iter().filter_map(|key| Some((key, cluster.value.get(key)?.clone()))).collect();
+    if let Some(ca) = cluster.pem("certificate-authority")? {
+        info["certificate-authority-data"] = json!(STANDARD.encode(ca.bytes()?));
+    }
+    let mut extensions = cluster.value["extensions"].as_array().into_iter().flatten();
+    if let Some(found) = extensions.find(|extension| extension["name"] == EXEC_EXTENSION) {
+        info["config"] = found["extension"].clone();
+    }
+    Ok(info)
 }
 
 /// The files that exist, each with its content.

@@ -2,6 +2,7 @@
 
 mod conformance;
 mod credentials;
+mod exec;
 mod kubeconfig;
 mod objects;
 mod real_server;

@@ -19,7 +19,13 @@ fn error(access: KubernetesAccess) -> String {
 fn unusable_credentials_are_explained() {
     let (dir, server) = (TempDir::new("kubeconfig"), json!({"server": "https://127.0.0.1:1"}));
     for (cluster, user, message) in [
-        (&server, json!({"exec": {"command": "aws"}}), "user \"test\" needs an `exec` plugin, which is not supported"),
+        (
+            &server,
+            json!({"exec": {"command": "aws"}}),
+            "user \"test\" has an invalid `exec`: missing field `apiVersion`",
+        ),
+        (&server, json!({"exec": {"apiVersion": "v1alpha1"}}), "expected `client.authentication.k8s.io/v1` or"),
+        (&server, json!({"auth-provider": {"name": "gcp"}}), "needs an `auth-provider`, which is not supported"),
         (&server, json!({"tokenFile": "missing"}), "missing: No such file"),
         (&server, json!({"token": "two\nlines"}), "user \"test\" has a malformed `token`"),
         (&server, json!({"client-key": "key"}), "has a client key, but no `client-certificate`"),
@@ -50,7 +56,7 @@ async fn the_context_is_the_configured_one_then_patronis_then_the_current_one() 
         "current-context: current
 contexts: [{{name: current, context: {{cluster: c, user: current}}}}]
 clusters: [{{name: c, cluster: {{server: '{}/k8s/clusters/c/'}}}}]
-users: [{{name: current, user: {{token: one}}}}]",
+users: [{{name: current, user: {{token: one, exec: unused}}}}]",
         server.url
     );
     let more = "contexts: [{name: kind-kind, context: {cluster: c, user: kind}}]

@@ -9,7 +9,7 @@ use tamada_testing::servers::KubernetesKind;
 
 use crate::kubernetes::conformance::Suite;
 use crate::kubernetes::support::Shared;
-use crate::kubernetes::{credentials, objects, stored_formats};
+use crate::kubernetes::{credentials, exec, objects, stored_formats};
 
 #[tokio::test]
 async fn the_backend_works_on_a_real_server() {
@@ -18,6 +18,7 @@ async fn the_backend_works_on_a_real_server() {
         credentials::a_service_accounts_token_is_rotated(&shared),
         credentials::a_kubeconfig_has_certificates_as_files_or_as_data(&shared),
         credentials::the_service_is_bypassed_and_remains_the_last_resort(&shared),
+        exec::a_plugins_tokens_and_certificates_are_replaced(&shared),
         objects::patronis_annotations_are_read_and_kept(&shared),
         objects::the_endpoints_lead_to_the_leader(&shared),
         objects::citus_groups_have_their_own_objects_and_find_each_other(&shared),
