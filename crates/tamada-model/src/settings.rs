@@ -50,6 +50,8 @@ pub struct Settings {
     pub failsafe_mode: FailsafeMode,
     /// The setting is on, and the DCS supports a takeover of the lock.
     pub fast_failover: bool,
+    /// The setting is on, and so are a synchronous mode and `use_slots`.
+    pub manage_synchronized_standby_slots: bool,
     pub member_slots_ttl: Duration,
     pub standby_cluster: Option<RemoteMember>,
     pub use_slots: bool,
@@ -105,6 +107,7 @@ impl Default for Settings {
             synchronous_node_count: 1,
             failsafe_mode: FailsafeMode::Off,
             fast_failover: false,
+            manage_synchronized_standby_slots: false,
             member_slots_ttl: Duration::from_secs(1800),
             standby_cluster: None,
             use_slots: true,
@@ -189,6 +192,7 @@ pub struct PostgresConfig {
     pub use_unix_socket: bool,
     pub use_unix_socket_repl: bool,
     pub use_slots: bool,
+    pub manage_synchronized_standby_slots: bool,
     pub use_pg_rewind: bool,
     /// The wanted parameters, as configured. Local values override dynamic ones, except for parameters that must be
     /// equal on all members.

@@ -69,6 +69,15 @@ impl SyncNames {
         }
     }
 
+    /// The value of `synchronized_standby_slots` that makes logical consumers wait for these standbys. It has no quorum,
+    /// so all are listed. While commits wait for an unnamed standby, it names a slot that does not exist.
+    pub fn slots(&self) -> String {
+        if self.holds_commits() && (self.names.is_empty() || self.names.contains(&MemberName::new("*"))) {
+            return PLACEHOLDER.to_owned();
+        }
+        self.names.iter().map(MemberName::slot_name).collect::<Vec<_>>().join(",")
+    }
+
     pub fn holds_commits(&self) -> bool {
         self.method != SyncMethod::Off
     }

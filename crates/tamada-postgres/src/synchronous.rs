@@ -134,7 +134,11 @@ impl Postgres {
 
     fn record_aliases<'a>(&self, names: impl IntoIterator<Item = &'a MemberName>) {
         for name in names.into_iter().filter(|name| name.application_name() != name.as_str()) {
-            self.shared().aliases.insert(name.alias(), name.clone());
+            let mut shared = self.shared();
+            if shared.aliases.insert(name.alias(), name.clone()).is_none() {
+                // A slot in `synchronized_standby_slots` is named after the member, not after its alias.
+                shared.schedule.run_within(Duration::ZERO);
+            }
         }
     }
 

@@ -28,6 +28,7 @@ pub(crate) fn config() -> PostgresConfig {
         use_unix_socket: false,
         use_unix_socket_repl: false,
         use_slots: true,
+        manage_synchronized_standby_slots: false,
         use_pg_rewind: false,
         parameters: Document::new(),
         role_parameters: Default::default(),

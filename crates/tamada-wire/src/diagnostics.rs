@@ -85,6 +85,9 @@ pub struct Server {
     pub failed_archive: Option<String>,
     pub max_wal_bytes: u64,
     pub slots: Vec<Slot>,
+    /// The slots in `synchronized_standby_slots` that no standby uses, on a primary that has a failover slot.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blocking_slots: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -173,14 +173,14 @@ impl Collector {
     }
 }
 
-fn server(Upkeep { archives, failed_archive, max_wal_bytes, slots, .. }: Upkeep) -> Server {
+fn server(Upkeep { archives, failed_archive, max_wal_bytes, slots, blocking_slots, .. }: Upkeep) -> Server {
     let slots = slots.into_iter().map(|slot| Slot {
         name: slot.name,
         active: slot.active,
         retained_bytes: slot.retained_bytes,
         lost: slot.lost,
     });
-    Server { archives, failed_archive, max_wal_bytes, slots: slots.collect() }
+    Server { archives, failed_archive, max_wal_bytes, slots: slots.collect(), blocking_slots }
 }
 
 fn settings(layers: &Layers, report: &Report) -> Settings {

@@ -58,6 +58,7 @@ pub use pgbouncer::PgBouncerConfig;
 pub use required::RESERVED_NAME;
 pub use router::{RouterConfig, RouterSettings, check_for_router};
 pub use settings::settings;
+pub(crate) use settings::standby_slots_obstacle;
 pub use slots::permanent as permanent_slots;
 pub use vip::{VipAddress, VipConfig, VipRole, listen_warning};
 pub use voter::{VoterSettings, check_for_voter};

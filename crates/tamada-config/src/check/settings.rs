@@ -34,6 +34,9 @@ pub fn settings(dynamic: &Document, effective: &Document, timing: Timing, warnin
         synchronous_node_count: node_count(dynamic, strict),
         failsafe_mode: failsafe_mode(dynamic),
         fast_failover: row!("fast_failover").flag(dynamic),
+        manage_synchronized_standby_slots: standby_cluster.is_none()
+            && row!("manage_synchronized_standby_slots").flag(dynamic)
+            && standby_slots_obstacle(dynamic).is_none(),
         member_slots_ttl: row!("member_slots_ttl").whole_seconds(dynamic),
         standby_cluster,
         use_slots: row!("postgresql.use_slots").flag(dynamic),
@@ -66,6 +69,15 @@ fn synchronous_mode(dynamic: &Document) -> SynchronousMode {
         (true, _) => SynchronousMode::Quorum,
         (false, true) => SynchronousMode::On,
         (false, false) => SynchronousMode::Off,
+    }
+}
+
+/// The setting that `manage_synchronized_standby_slots` needs, and that is off.
+pub(crate) fn standby_slots_obstacle(dynamic: &Document) -> Option<&'static str> {
+    let use_slots = row!("postgresql.use_slots");
+    match synchronous_mode(dynamic) {
+        SynchronousMode::Off => Some(key!("synchronous_mode")),
+        SynchronousMode::On | SynchronousMode::Quorum => (!use_slots.flag(dynamic)).then_some(use_slots.path),
     }
 }
 

@@ -5,6 +5,7 @@ use tamada_model::Document;
 use tamada_model::document::{boolean, scalar_text, truthy};
 
 use super::{DYNAMIC_ONLY, Finding, Hint, MAX_WARNINGS, Problem, finding};
+use crate::check::standby_slots_obstacle;
 use crate::nearest::nearest;
 use crate::path::{at, flag, section, text};
 use crate::rows::{self, Kind, Layer, key};
@@ -53,7 +54,10 @@ pub(super) fn find(document: &Document, layer: Layer) -> Vec<Finding> {
             findings.extend(tag_values(document));
             findings.extend(placeholders(document));
         }
-        Layer::Dynamic | Layer::Both => findings.extend(slot_keys(document).take(MAX_WARNINGS + 1)),
+        Layer::Dynamic | Layer::Both => {
+            findings.extend(slot_keys(document).take(MAX_WARNINGS + 1));
+            findings.extend(standby_slots(document));
+        }
     }
     findings
 }
@@ -140,6 +144,12 @@ fn placeholders(local: &Document) -> impl Iterator<Item = Finding> {
     let is_placeholder = |value: String| value.split(':').next() == Some(PLACEHOLDER);
     let unfilled = rows::all().filter(move |row| text(local, row.path).is_some_and(is_placeholder));
     unfilled.map(|row| finding(row.path, format!("is still the placeholder {PLACEHOLDER}; replace it")))
+}
+
+fn standby_slots(dynamic: &Document) -> Option<Finding> {
+    let path = key!("manage_synchronized_standby_slots");
+    let obstacle = flag(dynamic, path).then(|| standby_slots_obstacle(dynamic))??;
+    Some(finding(path, format!("has no effect while {obstacle} is off")))
 }
 
 /// Unknown properties of permanent slots and of the entries of `ignore_slots`.

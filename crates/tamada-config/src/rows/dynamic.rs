@@ -89,6 +89,9 @@ pub(super) const ROWS: &[Row] = table![
     /// Slots that are never dropped. A slot must match all of `name`, `type`, `database` and `plugin` that an entry
     /// has.
     dynamic("ignore_slots", Kind::Maps).default("[]"),
+    /// In a synchronous mode on PostgreSQL 17 or later, keep `synchronized_standby_slots` equal to the slots of the
+    /// synchronous standbys.
+    dynamic("manage_synchronized_standby_slots", Kind::Bool).default("false"),
     /// Makes this a standby cluster, which replicates from another cluster. Needs `host`, `port` or `restore_command`.
     dynamic("standby_cluster", Kind::Section),
     /// Host of the remote primary, or several hosts separated by commas.

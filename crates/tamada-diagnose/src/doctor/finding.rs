@@ -115,6 +115,7 @@ codes! {
     SlotRetainsWal = "slot-retains-wal",
     SlotLost = "slot-lost",
     SlotNotCopied = "slot-not-copied",
+    SlotBlocksConsumers = "slot-blocks-consumers",
     DiskSpaceLow = "disk-space-low",
     CertificateExpiring = "certificate-expiring",
     CertificateUnreadable = "certificate-unreadable",

@@ -13,6 +13,7 @@ pub(crate) mod pending;
 pub(crate) mod recovery;
 pub(crate) mod reload;
 pub(crate) mod source_name;
+pub(crate) mod standby_slots;
 pub(crate) mod upstream;
 pub(crate) mod validate;
 pub(crate) mod verify;

@@ -37,6 +37,9 @@ impl Postgres {
         if manages_sync_names(config) {
             parameters.insert(SYNC_NAMES.to_owned(), self.sync_names().await?);
         }
+        if config.manage_synchronized_standby_slots {
+            self.derive_standby_slots(&mut parameters, &mut problems);
+        }
         if self.needs_feedback().await {
             parameters.insert(FEEDBACK.to_owned(), "on".to_owned());
         }

@@ -18,6 +18,13 @@ const SLOTS: &str = "SELECT slot_name, active, \
         restart_lsn), \
     to_json(slot) ->> 'wal_status' = 'lost' FROM pg_catalog.pg_replication_slots AS slot ORDER BY 1";
 
+/// The parameter and the column `failover` exist from PostgreSQL 17.
+const BLOCKING_SLOTS: &str = "SELECT listed[1] \
+    FROM regexp_matches(lower(current_setting('synchronized_standby_slots', true)), '[a-z0-9_]+', 'g') AS listed \
+    WHERE NOT pg_is_in_recovery() \
+    AND EXISTS (SELECT FROM pg_catalog.pg_replication_slots AS slot WHERE to_json(slot) ->> 'failover' = 'true') \
+    AND listed[1] NOT IN (SELECT slot_name FROM pg_catalog.pg_replication_slots WHERE active AND slot_type = 'physical')";
+
 const TLS_FILES: &str = "SELECT name, setting FROM pg_catalog.pg_settings \
     WHERE name IN ('ssl_cert_file', 'ssl_ca_file') AND setting <> '' AND current_setting('ssl')::boolean";
 
@@ -28,6 +35,8 @@ pub struct Upkeep {
     pub failed_archive: Option<String>,
     pub max_wal_bytes: u64,
     pub slots: Vec<SlotUsage>,
+    /// The slots in `synchronized_standby_slots` that no standby uses, on a primary that has a failover slot.
+    pub blocking_slots: Vec<String>,
     /// The certificate files in use, by parameter.
     pub tls_files: Vec<(String, PathBuf)>,
 }
@@ -49,6 +58,7 @@ impl Postgres {
             failed_archive: server.get(1).map(str::to_owned),
             max_wal_bytes: server.number(2).unwrap_or_default(),
             slots: slots(&mut client).await?,
+            blocking_slots: client.query(BLOCKING_SLOTS).await?.iter().flatten().map(|row| row.text(0)).collect(),
             tls_files: tls_files.iter().map(|row| (row.text(0), self.data_dir().join(row.text(1)))).collect(),
         })
     }

@@ -14,7 +14,8 @@ use super::start::Started;
 use super::start_failure::CapturedOutput;
 use super::stop::RunCallback;
 use crate::configure::access::AccessFile;
-use crate::configure::parameters::Parameters;
+use crate::configure::parameters::{Parameters, SYNC_NAMES};
+use crate::configure::standby_slots::STANDBY_SLOTS;
 use crate::{PgError, Postgres};
 
 /// A bad value stops the server before recovery. A server that ran for longer has failed for another reason.
@@ -134,7 +135,8 @@ impl Postgres {
         let mut names: Parameters = good.parameters.clone();
         names.extend(wanted.clone());
         let differs = |name: &String| !good.parameters.is_empty() && good.parameters.get(name) != wanted.get(name);
-        let parameters = names.into_keys().filter(|name| differs(name) && name != "synchronous_standby_names");
+        let parameters =
+            names.into_keys().filter(|name| differs(name) && ![SYNC_NAMES, STANDBY_SLOTS].contains(&name.as_str()));
         let parameters = parameters.map(|name| Change::Parameter(name.clone(), wanted.get(&name).cloned()));
         parameters.chain(hba.map(|(_, text)| Change::Hba(text))).collect()
     }

@@ -88,3 +88,35 @@ async fn failover_slots_are_left_to_postgresql() {
     standby.postgres.sync_slots(&SlotPlan { keep_unknown: false, ..SlotPlan::default() }).await.unwrap();
     assert!(standby.slot_is("failover").await, "its consumer finds it");
 }
+
+#[tokio::test]
+async fn synchronized_standby_slots_follows_the_synchronous_standbys() {
+    let Some(bin_dir) = release_17() else { return };
+    let leader = Node::with("a", |config, _| {
+        configure(config, &bin_dir);
+        (config.synchronous_mode, config.manage_synchronized_standby_slots) = (SynchronousMode::Quorum, true);
+        config.parameters.insert("synchronized_standby_slots".into(), "fixed".into());
+    })
+    .await;
+    leader.bootstrap().await;
+    leader.sql("SELECT pg_create_logical_replication_slot('cdc', 'pgoutput', false, false, true)").await;
+    for (count, names, slots) in [
+        (1, &["münchen"][..], "mu0252nchen"),
+        (0, &[], ""),
+        (1, &[], "__patroni_strict_sync_replica_placeholder__"),
+        (1, &["1", "DB-2"], "1,db_2"),
+    ] {
+        let names = SyncNames::new(SyncMethod::Quorum, count, names.iter().map(MemberName::new).collect());
+        leader.postgres.set_sync_names(names).await.unwrap();
+        assert_eq!(leader.sql("SHOW synchronized_standby_slots").await.unwrap(), slots);
+        assert_eq!(leader.postgres.upkeep().await.unwrap().blocking_slots.join(","), slots);
+    }
+
+    let restarted = leader.restarted_agent().await;
+    for (manage_synchronized_standby_slots, slots) in [(false, "fixed"), (true, "1,db_2")] {
+        restarted
+            .reconfigure(PostgresConfig { manage_synchronized_standby_slots, ..leader.config.clone() }, false)
+            .await;
+        assert_eq!(leader.sql("SHOW synchronized_standby_slots").await.unwrap(), slots);
+    }
+}

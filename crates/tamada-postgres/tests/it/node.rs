@@ -90,6 +90,7 @@ pub fn config(name: &str) -> (PostgresConfig, PathBuf) {
         use_unix_socket: false,
         use_unix_socket_repl: false,
         use_slots: true,
+        manage_synchronized_standby_slots: false,
         use_pg_rewind: true,
         parameters: document(json!({
             "unix_socket_directories": dir.display().to_string(), "fsync": "off", "shared_buffers": "16MB",

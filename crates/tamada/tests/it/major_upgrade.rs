@@ -7,7 +7,7 @@ mod command;
 mod interrupted;
 mod operator;
 mod setups;
-mod three_members;
+pub mod three_members;
 
 use std::fs;
 use std::path::{Path, PathBuf};

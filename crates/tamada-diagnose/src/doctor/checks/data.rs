@@ -207,6 +207,7 @@ pub fn slots(input: &Input<'_>, findings: &mut Findings) -> String {
     slot_copies(input, findings);
     let mut most = 0;
     for (name, server) in input.each(findings, server) {
+        blocked_consumers(input, name, &server.blocking_slots, findings);
         for slot in &server.slots {
             most = most.max(slot.retained_bytes);
             let owner = input.cluster.members.iter().find(|member| member.name.slot_name() == slot.name);
@@ -237,4 +238,23 @@ pub fn slots(input: &Input<'_>, findings: &mut Findings) -> String {
         }
     }
     format!("no slot retains more than {} of WAL", WalBytes::new(most).pretty())
+}
+
+fn blocked_consumers(input: &Input<'_>, name: &str, slots: &[String], findings: &mut Findings) {
+    if slots.is_empty() {
+        return;
+    }
+    let message = format!(
+        "consumers of failover slots on {name} get no changes: synchronized_standby_slots lists {}, which no standby uses",
+        slots.join(", ")
+    );
+    let hint = match input.cluster.settings.manage_synchronized_standby_slots {
+        true => format!("a synchronous standby is missing: tamadactl why {}", input.scope),
+        false => format!(
+            "correct the parameter, or in a synchronous mode: tamadactl edit-config {} -s \
+             manage_synchronized_standby_slots=true",
+            input.scope
+        ),
+    };
+    findings.add(Status::Warning, Code::SlotBlocksConsumers, message).on(name).hint(hint);
 }

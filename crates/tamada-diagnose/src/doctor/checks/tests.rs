@@ -45,7 +45,13 @@ fn member(name: &str) -> MemberFacts {
         unapplied: Vec::new(),
         secrets: None,
         stalled_step: None,
-        server: Ok(Server { archives: name == "a", failed_archive: None, max_wal_bytes: 1 << 30, slots: Vec::new() }),
+        server: Ok(Server {
+            archives: name == "a",
+            failed_archive: None,
+            max_wal_bytes: 1 << 30,
+            slots: Vec::new(),
+            blocking_slots: Vec::new(),
+        }),
         host: Ok(Host {
             volumes: Vec::new(),
             certificates: Vec::new(),
