@@ -116,9 +116,10 @@ fn standby(row: &Row) -> Standby {
     }
 }
 
-/// Whether the startup process, with this wait event, waits for a session.
+/// Whether the startup process, with this wait event, waits for a session. `BufferPin` is `BufferCleanup` from
+/// PostgreSQL 19.
 pub(crate) fn is_conflict(wait_event: &str) -> bool {
-    wait_event.starts_with("RecoveryConflict") || ["relation", "BufferPin"].contains(&wait_event)
+    wait_event.starts_with("RecoveryConflict") || ["relation", "BufferPin", "BufferCleanup"].contains(&wait_event)
 }
 
 /// The receiver's timeline is valid only after the first message from the upstream, which may take long if that is

@@ -33,7 +33,7 @@ pub(crate) mod stale_histories;
 mod start;
 mod start_failure;
 mod start_fallback;
-mod stop;
+pub(crate) mod stop;
 mod unreached_timeline;
 
 use tamada_model::{Job, JobEnd, State};

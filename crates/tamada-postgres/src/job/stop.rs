@@ -7,7 +7,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tamada_model::{CheckpointFirst, ControlState, JobEnd, Role, ShutdownPosition, State, Stop, StopMode, Wait};
+use tamada_model::{
+    CheckpointFirst, ControlState, JobEnd, PgMajor, Role, ShutdownPosition, State, Stop, StopMode, Wait,
+};
 use tamada_net::clock::Deadline;
 
 use super::{JobHandle, JobProgress, Outcome};
@@ -92,7 +94,7 @@ impl Postgres {
     async fn checkpoint_before_stop(&self, timeout: Option<Duration>, postmaster: &Postmaster) {
         let checkpoint = async {
             let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
-            self.await_checkpoint(client.query("CHECKPOINT")).await
+            self.await_checkpoint(client.query(checkpoint_before_shutdown(self.major()))).await
         };
         let limited = async {
             match timeout {
@@ -241,6 +243,11 @@ const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// pg_control is one small file.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A shutdown also writes unlogged tables, which a plain `CHECKPOINT` skips.
+pub(crate) fn checkpoint_before_shutdown(major: PgMajor) -> &'static str {
+    if major >= PgMajor::of(19) { "CHECKPOINT (FLUSH_UNLOGGED)" } else { "CHECKPOINT" }
+}
+
 pub(super) fn send(postmaster: &Postmaster, signal: Signal) -> Result<(), PgError> {
     postmaster.signal(signal).map_err(|error| {
         tracing::warn!("pg_ctl stop failed");
@@ -249,13 +256,14 @@ pub(super) fn send(postmaster: &Postmaster, signal: Signal) -> Result<(), PgErro
 }
 
 /// Process titles of the server's auxiliary processes. Any other process serves a client.
-const AUXILIARY: [&str; 17] = [
+const AUXILIARY: [&str; 18] = [
     "archiver",
     "startup",
     "autovacuum launcher",
     "autovacuum worker",
     "checkpointer",
     "logger",
+    "syslogger",
     "stats collector",
     "walreceiver",
     "walwriter",
@@ -301,6 +309,7 @@ mod tests {
     fn auxiliary_processes_are_not_clients() {
         assert!(!is_client("postgres: batman: checkpointer "));
         assert!(!is_client("postgres: walwriter"));
+        assert!(!is_client("postgres: batman: syslogger "));
         assert!(!is_client("postgres: batman: walsender repl 127.0.0.1(4711) streaming 0/3000060"));
         assert!(!is_client("postgres: batman: logical replication launcher"));
         assert!(!is_client("/usr/lib/postgresql/15/bin/postgres -D /data"));

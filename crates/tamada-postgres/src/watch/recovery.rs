@@ -34,7 +34,7 @@ SELECT count(pg_catalog.pg_terminate_backend(session.pid))
                  SELECT held.pid
                    FROM pg_catalog.pg_locks AS wanted JOIN pg_catalog.pg_locks AS held USING (database, relation)
                   WHERE wanted.pid = startup.pid AND NOT wanted.granted AND held.granted)
-            WHEN startup.wait_event ~ '^(RecoveryConflict|BufferPin)'
+            WHEN startup.wait_event ~ '^(RecoveryConflict|BufferPin|BufferCleanup)'
             THEN session.xact_start < pg_catalog.now() - interval '1 s' OR session.backend_xmin IS NOT NULL END";
 
 pub(super) struct RecoveryProgress {

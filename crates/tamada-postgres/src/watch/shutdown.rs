@@ -19,8 +19,9 @@ use crate::process::activity::{Activity, Work};
 use crate::process::postmaster::Postmaster;
 use crate::process::sockets;
 
-/// The processes that outlast the backends.
-const LATE: [&str; 6] = ["checkpointer", "walsender", "archiver", "logger", "stats collector", "io worker"];
+/// The processes that outlast the backends. The logger is called `syslogger` from PostgreSQL 19.
+const LATE: [&str; 7] =
+    ["checkpointer", "walsender", "archiver", "logger", "syslogger", "stats collector", "io worker"];
 
 /// Decoding spills a segment's changes to a file that may be a few times as large.
 const MAX_SEGMENTS_PER_FILE: u64 = 4;
@@ -238,6 +239,7 @@ mod tests {
             "postgres: main: archiver archiving 000000010000000000000003",
             "/usr/bin/postgres -D /data",
             "postgres: main: logger",
+            "postgres: main: syslogger",
         ];
         let standbys = [(12, Lsn::new(0x1000)), (13, Lsn::new(0x9000))].into();
         let after = |exits: usize, state| {

@@ -311,6 +311,31 @@ async fn a_promotion_ends_the_queries_in_its_way_and_overrides_a_pause_and_a_del
     idle.simple_query("TABLE last").await.unwrap();
 }
 
+/// The name of this wait event differs between versions. Removing aborted rows conflicts with no snapshot.
+#[tokio::test]
+async fn a_promotion_ends_a_query_that_pins_a_buffer() {
+    let a = Node::primary("a").await;
+    a.sql("CREATE TABLE pinned WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 10)").await;
+    a.sql("VACUUM FREEZE pinned").await;
+    a.sql("BEGIN; INSERT INTO pinned VALUES (0); ROLLBACK").await;
+    let b = Node::standby_with(&a, "b", |config, _| {
+        config.parameters.insert("max_standby_streaming_delay".into(), json!(-1));
+    })
+    .await;
+    let reader = b.connect().await;
+    reader.simple_query("BEGIN; DECLARE open CURSOR FOR TABLE pinned; FETCH open").await.unwrap();
+    a.sql("VACUUM FREEZE pinned").await;
+    a.sql("CREATE TABLE last ()").await;
+    b.until("replay waits for the pin", |facts| {
+        let Probe::Live(live) = &facts.probe else { return false };
+        live.standby().and_then(|it| it.replay_conflict.as_ref()).is_some_and(|event| event.starts_with("Buffer"))
+    })
+    .await;
+    let (end, seen) = run_watched(&b, Job::Promote { wait: TIMEOUT }).await;
+    assert_eq!(end, JobEnd::Done, "{seen}");
+    assert!(reader.simple_query("SELECT 1").await.is_err());
+}
+
 #[tokio::test]
 #[ignore = "make test-all"]
 async fn a_standby_whose_restore_command_hangs_starts_without_it() {
