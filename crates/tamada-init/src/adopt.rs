@@ -35,7 +35,7 @@ use crate::install::is_own_address;
 use crate::record::{AUTHORITY_DIR, Record};
 use changes::{Changes, Plan};
 pub use error::AdoptError;
-pub use installation::Installation;
+pub use installation::{Installation, major};
 use postmaster::Postmaster;
 pub use roles::ROLES;
 use server::Server;

@@ -221,7 +221,7 @@ fn output_option(help: &'static str) -> Arg {
 }
 
 fn bin_dir_option() -> Arg {
-    option(BIN_DIR, "DIR", "The directory of PostgreSQL's programs; default: the newest version on the host")
+    option(BIN_DIR, "DIR", "The directory of PostgreSQL's programs; default: the newest tested version on the host")
         .value_parser(|text: &str| {
             absolute_path(&text.replace("{major}", "0")).map(|_| text.trim_end_matches('/').to_owned())
         })

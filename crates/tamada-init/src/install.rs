@@ -58,6 +58,8 @@ pub enum HostError {
     Invalid { path: PathBuf, errors: String },
     #[error("PostgreSQL's server programs are not installed\nHint: install the server package, or give --bin-dir.")]
     NoPostgres,
+    #[error("{warning}\nHint: install a tested version, or accept this one with --bin-dir {bin_dir}")]
+    Untested { warning: String, bin_dir: String },
     #[error("{0} does not contain the programs postgres and initdb")]
     NotBinDir(String),
     #[error("there is no user {0}\nHint: {hint}, or name the service's user with --user.", hint = user::how_to_create(.0))]
@@ -138,6 +140,10 @@ fn install_files(options: &InstallOptions, service: Service, adoption: Option<&I
     let local = parse(&text)?;
     let document = local.document();
     let user = User::find(options.user.as_deref().unwrap_or(default_user))?;
+    let is_chosen =
+        options.bin_dir.is_some() || setting(parse(&generated)?.document(), "postgresql.bin_dir") == bin_dir.as_deref();
+    let untested =
+        bin_dir.as_deref().map(|bin_dir| programs::check_version(bin_dir, user.account(), is_chosen)).transpose()?;
 
     let target = Path::new(&options.config_dir);
     let mut batch = Batch::default();
@@ -175,11 +181,12 @@ fn install_files(options: &InstallOptions, service: Service, adoption: Option<&I
     let bin_dir = bin_dir.as_deref();
     let programs = bin_dir.map(|directory| format!(", with PostgreSQL in {directory}"));
     Ok(format!(
-        "Installed {}{}.\nThe copy in {} contains passwords and is no longer needed.{}",
+        "Installed {}{}.\nThe copy in {} contains passwords and is no longer needed.{}{}",
         target.join(file_name).display(),
         programs.unwrap_or_default(),
         options.source.display(),
         bin_dir.and_then(programs::warning).unwrap_or_default(),
+        untested.flatten().unwrap_or_default(),
     ))
 }
 

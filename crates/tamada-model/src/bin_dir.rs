@@ -16,9 +16,12 @@ pub fn fill(bin_dir: &Path, major: PgMajor) -> PathBuf {
     bin_dir.to_str().map_or_else(|| bin_dir.to_owned(), |text| text.replace(PLACEHOLDER, &major.to_string()).into())
 }
 
-/// The version for a host without data: the preferred one if it is installed, or else the newest.
+/// The version for a host without data: the preferred one if it is installed, or else the newest tested one, or else
+/// the oldest untested one.
 pub fn installed(bin_dir: &Path, preferred: Option<PgMajor>, has_server: impl Fn(&Path) -> bool) -> Option<PgMajor> {
-    preferred.into_iter().chain(MAJORS.rev().map(PgMajor::of)).find(|major| has_server(&fill(bin_dir, *major)))
+    let (untested, tested): (Vec<_>, Vec<_>) = MAJORS.map(PgMajor::of).partition(|major| major.is_untested());
+    let mut majors = preferred.into_iter().chain(tested.into_iter().rev()).chain(untested);
+    majors.find(|major| has_server(&fill(bin_dir, *major)))
 }
 
 /// Puts the placeholder into a directory that is named as packages name it, and returns the version that it replaces.
@@ -33,6 +36,17 @@ pub fn generalize(bin_dir: &str) -> Option<(String, u32)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_untested_version_is_the_last_choice() {
+        let choice = |preferred, versions: &[&str]| {
+            installed("{major}".as_ref(), preferred, |directory| versions.iter().any(|it| directory == Path::new(it)))
+        };
+        let [tested, untested] = [17, 98].map(|major| Some(PgMajor::of(major)));
+        assert_eq!(choice(None, &["15", "17", "98"]), tested);
+        assert_eq!(choice(untested, &["15", "17", "98"]), untested);
+        assert_eq!(choice(None, &["98", "99"]), untested);
+    }
 
     #[test]
     fn only_a_major_version_becomes_the_placeholder() {

@@ -45,6 +45,9 @@ impl fmt::Display for PgVersion {
 pub struct PgMajor(u32);
 
 impl PgMajor {
+    /// A later version runs with a warning, and is not chosen while a tested one is installed.
+    pub const NEWEST_TESTED: Self = Self::of(19);
+
     /// `PgMajor::of(15)`
     pub const fn of(major: u32) -> Self {
         Self(major * 10_000)
@@ -53,6 +56,16 @@ impl PgMajor {
     /// Before 10 two numbers made a major version: `PgMajor::of_old(9, 6)`.
     pub const fn of_old(first: u32, second: u32) -> Self {
         Self(first * 10_000 + second * 100)
+    }
+
+    pub fn is_untested(self) -> bool {
+        self > Self::NEWEST_TESTED
+    }
+
+    pub fn untested_warning(self) -> Option<String> {
+        let newest = Self::NEWEST_TESTED;
+        self.is_untested()
+            .then(|| format!("this release of Tamada is not tested with PostgreSQL {self}, only up to {newest}"))
     }
 
     /// Parses the content of `PG_VERSION`.

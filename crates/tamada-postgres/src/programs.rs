@@ -24,6 +24,7 @@ impl Postgres {
     pub(crate) fn use_programs(&self, major: Option<PgMajor>) {
         if major.is_some_and(|major| self.tools().select(major)) {
             tracing::info!("using PostgreSQL's programs in {}", self.tools().location());
+            setup::warn_if_untested(self.tools().major());
             self.shared().rewind_works = None;
         }
     }

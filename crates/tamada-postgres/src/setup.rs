@@ -22,6 +22,7 @@ impl Postgres {
             return Err(SetupError::RunsAsRoot);
         }
         let version = Self::check_setup(&config).await?;
+        warn_if_untested(version.major());
         Ok(Self::new(config, version.major()))
     }
 
@@ -40,6 +41,12 @@ impl Postgres {
             checked?;
         }
         Ok(version)
+    }
+}
+
+pub(crate) fn warn_if_untested(major: PgMajor) {
+    if let Some(warning) = major.untested_warning() {
+        tracing::warn!("{warning}; upgrade Tamada");
     }
 }
 

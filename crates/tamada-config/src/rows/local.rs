@@ -153,7 +153,7 @@ pub(super) const BOOTSTRAP: &[Row] = table![
     local("bootstrap.dcs", Kind::Section).required().bootstrap(),
     /// Options of initdb.
     local("bootstrap.initdb", Kind::Options).bootstrap(),
-    /// Major version of a new cluster, if `postgresql.bin_dir` has `{major}`; unset: the newest on the host.
+    /// Major version of a new cluster, if `postgresql.bin_dir` has `{major}`; unset: the newest tested one on the host.
     local("bootstrap.major_version", Kind::Integer(Range::from(13).to(99))).bootstrap(),
     /// `initdb`, or the name of a custom method's section.
     local("bootstrap.method", Kind::Text).bootstrap().default("initdb"),

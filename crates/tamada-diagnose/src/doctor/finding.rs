@@ -101,6 +101,7 @@ codes! {
     ReloadRejected = "reload-rejected",
     ReplicaMethodMissing = "replica-method-missing",
     WaldumpMissing = "pg-waldump-missing",
+    PostgresUntested = "postgres-untested",
     ArchivingFails = "archiving-fails",
     ArchivingWouldFail = "archiving-would-fail",
     ArchivingOff = "archiving-off",

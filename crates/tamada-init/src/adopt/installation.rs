@@ -120,7 +120,7 @@ fn user(options: &InstallOptions) -> Result<(&str, Account), HostError> {
 }
 
 /// From `postgres (PostgreSQL) 15.18`.
-fn major(bin_dir: &Path, user: Account) -> Option<u32> {
+pub fn major(bin_dir: &Path, user: Account) -> Option<u32> {
     let line = program::output(program::as_user(&bin_dir.join("postgres"), user).arg("--version"), "").ok()?;
     line.split(' ').nth(2)?.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }

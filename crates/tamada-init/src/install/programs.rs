@@ -10,7 +10,8 @@ use tamada_config::yaml;
 use tamada_model::{PgMajor, bin_dir};
 
 use super::HostError;
-use crate::yaml_text;
+use crate::system::Account;
+use crate::{adopt, yaml_text};
 
 /// Where packages put each major version: a directory, and what precedes the number in the name of its entry.
 const PACKAGED: [(&str, &str); 3] = [("/usr/lib/postgresql", ""), ("/usr", "pgsql-"), ("/usr/lib", "postgresql")];
@@ -55,25 +56,35 @@ pub fn warning(bin_dir: &str) -> Option<String> {
     })
 }
 
-/// The programs of the newest packaged version, else the first in `PATH`.
+/// Refuses an untested version unless the operator has chosen the directory, and then returns a line for the report.
+pub fn check_version(bin_dir: &str, user: Account, is_chosen: bool) -> Result<Option<String>, HostError> {
+    match adopt::major(&newest_in(bin_dir), user).and_then(|major| PgMajor::of(major).untested_warning()) {
+        Some(warning) if !is_chosen => Err(HostError::Untested { warning, bin_dir: bin_dir.to_owned() }),
+        warning => Ok(warning.map(|warning| format!("\nWarning: {warning}."))),
+    }
+}
+
+/// The first of [`bin_dirs`].
 pub fn newest_bin_dir() -> Option<PathBuf> {
     bin_dirs().into_iter().next()
 }
 
-/// The packaged versions, newest first, and then those in `PATH`.
+/// The tested packaged versions, newest first, then those in `PATH`, and then the untested packaged ones.
 pub fn bin_dirs() -> Vec<PathBuf> {
     let mut packaged: Vec<_> =
         PACKAGED.iter().flat_map(|(parent, prefix)| versions(Path::new(parent), prefix)).collect();
     packaged.sort();
+    let untested = packaged.split_off(packaged.partition_point(|(major, _)| !major.is_untested()));
+    let directory = |(_, directory)| directory;
     let search_path = std::env::var_os("PATH").unwrap_or_default();
     let in_path = std::env::split_paths(&search_path).filter(|path| path.is_absolute() && has_server(path));
-    packaged.into_iter().rev().map(|(_, directory)| directory).chain(in_path).collect()
+    packaged.into_iter().rev().map(directory).chain(in_path).chain(untested.into_iter().map(directory)).collect()
 }
 
-fn versions(parent: &Path, prefix: &str) -> Vec<(u32, PathBuf)> {
+fn versions(parent: &Path, prefix: &str) -> Vec<(PgMajor, PathBuf)> {
     let version = |entry: fs::DirEntry| {
-        let major = entry.file_name().to_str()?.strip_prefix(prefix)?.parse().ok()?;
-        Some((major, entry.path().join("bin"))).filter(|(_, directory)| has_server(directory))
+        let major: u16 = entry.file_name().to_str()?.strip_prefix(prefix)?.parse().ok()?;
+        Some((PgMajor::of(major.into()), entry.path().join("bin"))).filter(|(_, directory)| has_server(directory))
     };
     fs::read_dir(parent).into_iter().flatten().flatten().filter_map(version).collect()
 }

@@ -21,6 +21,10 @@ impl User {
         }
     }
 
+    pub fn account(&self) -> Account {
+        Account { uid: self.uid, gid: self.gid }
+    }
+
     pub fn owns(&self, mode: u32) -> Access {
         Access { mode, uid: Some(self.uid), gid: Some(self.gid) }
     }

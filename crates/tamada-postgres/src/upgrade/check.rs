@@ -8,6 +8,7 @@ use super::marker::Marker;
 use super::programs::{Program, isolated, quote};
 use super::refused;
 use super::trial::Trial;
+use crate::job::stop::checkpoint_before_shutdown;
 use crate::storage::{self, tree};
 use crate::tools::{self, Tool};
 use crate::{CancelToken, PgError, Postgres, setup};
@@ -20,6 +21,13 @@ const ARCHIVE_BACKLOG: &str = "SELECT count(*) FROM pg_ls_archive_statusdir() WH
     AND current_setting('archive_command') NOT IN ('', '(disabled)') HAVING count(*) > 16";
 const REPLAY: &str = "SELECT pg_is_wal_replay_paused(), current_setting('recovery_min_apply_delay') <> '0' \
     OR coalesce(pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn(), 0) > pg_size_bytes('256MB')";
+
+fn version_warnings(plan: &UpgradePlan) -> impl Iterator<Item = String> {
+    let has_fewer_locks = plan.from < PgMajor::of(19) && plan.to >= PgMajor::of(19);
+    let locks = "from PostgreSQL 19 the same number of locks needs twice the max_locks_per_transaction; double it, unless \
+                 you have done so";
+    plan.to.untested_warning().into_iter().chain(has_fewer_locks.then(|| locks.to_owned()))
+}
 
 impl Postgres {
     pub(super) async fn check_upgrade(
@@ -40,7 +48,7 @@ impl Postgres {
             let mut client = self.upgrade_session(None).await?;
             client.timeout = None;
             tokio::select! {
-                done = self.await_checkpoint(client.query("CHECKPOINT")) => done?,
+                done = self.await_checkpoint(client.query(checkpoint_before_shutdown(plan.from))) => done?,
                 () = cancel.cancelled() => return Err(PgError::Cancelled),
             };
         }
@@ -60,6 +68,7 @@ impl Postgres {
         let inventory = self.inventory().await?;
         if is_leader {
             self.check_primary(&plan, &mut warnings).await?;
+            warnings.extend(version_warnings(&plan));
         } else {
             warnings.extend(self.check_replay().await?);
         }

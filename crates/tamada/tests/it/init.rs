@@ -38,6 +38,35 @@ fn refused(hosts: &Hosts, command: &str, expected: &str) {
 }
 
 #[test]
+fn an_untested_postgresql_is_installed_only_on_request() {
+    on_hosts(1, |hosts| {
+        let packages = Path::new("/usr/lib/postgresql");
+        if !packages.exists() {
+            return tamada_testing::skip("PostgreSQL is not installed from Debian's packages");
+        }
+        hosts.cluster.testbed.machine(0).mount(packages, 1 << 20);
+        let add_version = |major: u32| {
+            let directory = format!("{}/{major}/bin", packages.display());
+            let script = format!(r#"printf '#!/bin/sh\necho "postgres (PostgreSQL) {major}.1"'"#);
+            hosts.succeeds(
+                0,
+                &format!("mkdir -p {directory} && cd {directory} && {script} | tee postgres initdb && chmod +x *"),
+            );
+            directory
+        };
+        hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3");
+        let install = hosts.install_command(0, "main/db1");
+        let install = format!("PATH=..:/usr/bin {}", install.split_once(" --bin-dir").unwrap().0);
+        let untested = add_version(99);
+        refused(&hosts, &install, &format!("accept this one with --bin-dir {untested}"));
+        let report = hosts.succeeds(0, &format!("{install} --bin-dir {untested} && rm -r etc"));
+        assert!(report.contains("Warning: this release of Tamada is not tested with PostgreSQL 99"), "{report}");
+        let (tested, report) = (add_version(17), hosts.succeeds(0, &install));
+        assert!(report.contains(&tested) && !report.contains("not tested"), "{report}");
+    });
+}
+
+#[test]
 fn nothing_is_overwritten_or_left_half_written() {
     on_hosts(1, |hosts| {
         let home = hosts.home(0);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tamada_config::is_misplaced_setting;
-use tamada_model::Unverified;
+use tamada_model::{PeerResponse, PgVersion, Unverified};
 
 use super::{Input, facts, restricted};
 use crate::doctor::finding::{Code, Findings, Status};
@@ -84,6 +84,7 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
         let hint = "install it in postgresql.bin_dir; on RHEL and Fedora it is in postgresql-contrib";
         findings.add(Status::Warning, Code::WaldumpMissing, message).on_members(&without_waldump).hint(hint);
     }
+    untested_versions(input, findings);
     let edit = format!("tamadactl edit-config {}", input.scope);
     for (text, mut names) in unapplied {
         let item = text.split_once(": ").map_or(text, |(item, _)| item);
@@ -109,6 +110,23 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
         findings.add(Status::Warning, Code::SettingIgnored, message).on_members(&names).hint(hint);
     }
     "no member ignores a key or has failed to apply one".to_owned()
+}
+
+fn untested_versions(input: &Input<'_>, findings: &mut Findings) {
+    let mut untested: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for member in &input.cluster.members {
+        if let PeerResponse::Answered(status) = &member.status
+            && let Some(Ok(number)) = status.body["server_version"].as_u64().map(u32::try_from)
+            && let Some(warning) = PgVersion::from_number(number).major().untested_warning()
+        {
+            untested.entry(warning).or_default().push(member.name.as_str());
+        }
+    }
+    for (warning, names) in untested {
+        let message = format!("{}: {warning}", names.join(", "));
+        let hint = "upgrade Tamada, or accept it with --ignore postgres-untested";
+        findings.add(Status::Warning, Code::PostgresUntested, message).on_members(&names).hint(hint);
+    }
 }
 
 pub fn access(input: &Input<'_>, findings: &mut Findings) -> String {

@@ -180,6 +180,14 @@ fn a_name_on_two_connections_is_found_on_a_leader_that_reports_no_conflicts() {
 }
 
 #[test]
+fn an_untested_major_version_is_a_warning() {
+    let newest = tamada_model::PgMajor::NEWEST_TESTED.number();
+    let with = |version: u32| findings(|case| case.status(1).body["server_version"] = json!(version));
+    assert!(with(newest + 99).is_empty());
+    assert_eq!(with(newest + 10_000), ["warning postgres-untested"]);
+}
+
+#[test]
 fn a_resume_is_not_advised_while_a_primary_lacks_the_lock() {
     let mut case = Case::healthy();
     case.cluster().settings.pause = true;
