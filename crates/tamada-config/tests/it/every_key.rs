@@ -110,6 +110,9 @@ fn fixture(path: &str) -> (Document, Document) {
     if path.starts_with("standby_cluster.") {
         patch(&mut dynamic, &document("{standby_cluster: {host: h}}"));
     }
+    if path == "manage_synchronized_standby_slots" {
+        patch(&mut dynamic, &document("{synchronous_mode: on}"));
+    }
     if path.starts_with("postgresql.custom") {
         patch(&mut dynamic, &document("{postgresql: {create_replica_methods: [custom]}}"));
     }
