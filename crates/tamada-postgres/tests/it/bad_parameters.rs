@@ -25,7 +25,7 @@ async fn values_are_read_as_postgresql_reads_them() {
         ("commit_delay", json!(2.5), "2"),
         ("enable_sort", json!("of"), "off"),
         ("track_commit_timestamp", json!("t"), "on"),
-        ("Log_Min_Messages", json!("NOTICE"), "notice"),
+        ("Log_Min_Error_Statement", json!("NOTICE"), "notice"),
         ("archive_mode", json!(true), "on"),
         ("archive_command", json!(true), "true"),
     ];

@@ -67,7 +67,9 @@ async fn a_stop_ends_a_consumer_and_a_half_open_connection_and_the_standby_gets_
     a.sql("CREATE TABLE t AS SELECT 1").await;
     consume_without_confirming(a.dir(), a.config.port);
     let consumes = |live: &Live| live.replication.iter().any(|sender| sender.is_logical);
-    a.until("the consumer streams", |facts| facts.probe.live().is_some_and(consumes)).await;
+    let facts = a.until("the consumer streams", |facts| facts.probe.live().is_some_and(consumes)).await;
+    // From version 18 the postmaster ends a half-open connection itself.
+    let awaits_handshakes = facts.probe.live().unwrap().server_version.major() < PgMajor::of(18);
 
     let connects_late = async {
         a.until("the stop waits", |facts| facts.waits.iter().any(|waiting| waiting.wait == Wait::Consumers)).await;
@@ -75,7 +77,8 @@ async fn a_stop_ends_a_consumer_and_a_half_open_connection_and_the_standby_gets_
     };
     let ((end, seen), _half_open) = tokio::join!(run_watched(&a, Job::Stop(fast_stop())), connects_late);
     let JobEnd::Stopped(Some(position)) = end else { panic!("{end:?}\n{seen}") };
-    assert!(seen.contains("for walsender postgres") && seen.contains("Handshakes: the stop has waited"), "{seen}");
+    assert!(seen.contains("for walsender postgres"), "{seen}");
+    assert_eq!(seen.contains("Handshakes: the stop has waited"), awaits_handshakes, "{seen}");
     let has_it = |live: &Live| live.wal_position() > position.checkpoint;
     b.until("it has the shutdown checkpoint", |facts| facts.probe.live().is_some_and(has_it)).await;
 }

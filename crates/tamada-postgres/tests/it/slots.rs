@@ -39,7 +39,10 @@ async fn slots_follow_the_plan() {
 #[tokio::test]
 async fn refused_logical_slot_is_pending_until_it_leaves_the_plan() {
     let node = Node::primary("a").await;
-    for (name, database, cause) in [("one", "postgres", "wal_level"), ("two", "nodb", "nodb")] {
+    // From version 19 a logical slot raises the WAL level by itself.
+    let needs_wal_level = node.probe().await.probe.live().unwrap().server_version.major() < PgMajor::of(19);
+    let low_level = needs_wal_level.then_some(("one", "postgres", "wal_level"));
+    for (name, database, cause) in low_level.into_iter().chain([("two", "nodb", "nodb")]) {
         let slot = LogicalSlot { name: name.into(), database: database.into(), plugin: "pgoutput".into(), lsn: None };
         let plan = SlotPlan { logical: vec![slot], ..SlotPlan::default() };
         node.probe().await;

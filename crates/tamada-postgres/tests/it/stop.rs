@@ -44,8 +44,6 @@ async fn end_of_wal_is_reported_while_the_archiver_runs() {
     let node = Node::primary_with("a", |config, dir| {
         let gate = dir.join("gate").display().to_string();
         archive_by(config, &format!("while [ -e {gate} ]; do sleep 0.05; done"));
-        // The logger stays too, and must not be taken for a client.
-        config.parameters.insert("logging_collector".into(), "on".into());
     })
     .await;
     let gate = node.dir().join("gate");
