@@ -11,6 +11,7 @@ use tamada_model::{
     CheckpointFirst, ControlState, JobEnd, PgMajor, Role, ShutdownPosition, State, Stop, StopMode, Wait,
 };
 use tamada_net::clock::Deadline;
+use tokio::time::Instant;
 
 use super::{JobHandle, JobProgress, Outcome};
 use crate::callbacks::Callback;
@@ -187,10 +188,10 @@ impl Postgres {
 
     /// Never returns; the caller drops it when the server has exited.
     async fn watch_shutdown(&self, stop: &Stop, postmaster: &Postmaster, handle: &JobHandle) -> Infallible {
-        let pid = postmaster.pid;
+        let (pid, since) = (postmaster.pid, Instant::now());
         // Reading the title of a process that waits for a hung disk can block too. Clients are then assumed to remain.
         while self.0.disk.samples.run(READ_TIMEOUT, move || has_clients(pid)).await.unwrap_or(true) {
-            tokio::time::sleep(CLIENT_POLL_INTERVAL).await;
+            tokio::time::sleep(poll_interval(since)).await;
         }
         handle.report(JobProgress::NoClients);
         if stop.report_shutdown && stop.mode == StopMode::Fast {
@@ -202,6 +203,7 @@ impl Postgres {
 
     /// Waits until `pg_control` says "shut down", after which no WAL is written. On a standby this never happens.
     pub(super) async fn await_shut_down(&self) -> ShutdownPosition {
+        let since = Instant::now();
         loop {
             let data_dir = self.data_dir();
             let state = self.0.disk.polls.run(READ_TIMEOUT, move || control::read_state(&data_dir)).await;
@@ -210,7 +212,7 @@ impl Postgres {
             {
                 return position;
             }
-            tokio::time::sleep(CONTROL_POLL_INTERVAL).await;
+            tokio::time::sleep(poll_interval(since)).await;
         }
     }
 
@@ -235,8 +237,11 @@ impl Postgres {
     }
 }
 
-const CLIENT_POLL_INTERVAL: Duration = Duration::from_millis(20);
-const CONTROL_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A switchover's clients wait for each step of the shutdown, which usually takes tens of milliseconds.
+fn poll_interval(since: Instant) -> Duration {
+    (since.elapsed() / 16).clamp(Duration::from_millis(2), Duration::from_millis(20))
+}
+
 /// How long an immediate shutdown may take before the postmaster and its children are killed. The backends of a frozen
 /// postmaster would keep writing forever. Crash recovery follows either way.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
