@@ -85,22 +85,23 @@ find_patroni() {
 }
 
 # Sets TAMADA_TEST_MAJORS to a directory with 15/bin, 17/bin and 18/bin, or else adds the upgrade's tests to `skipped`.
+# All come from one source, because pg_upgrade can fail if the old version has a more recent minor release than the new.
 find_postgres_majors() {
-  local major place
+  local major packaged=/usr/lib/postgresql
   if [ -n "${TAMADA_TEST_MAJORS:-}" ]; then return; fi
+  if ls "$packaged"/{15,17,18}/bin/postgres >/dev/null 2>&1; then
+    export TAMADA_TEST_MAJORS=$packaged
+    return
+  fi
+  if ! conda_program >/dev/null; then
+    not_tested "neither PostgreSQL 15, 17 and 18 nor micromamba is installed" "major upgrades"
+    skipped+=(--skip major_upgrade)
+    return
+  fi
   mkdir -p "$cache/majors"
   for major in 15 17 18; do
-    place=/usr/lib/postgresql/$major
-    if ! [ -x "$place/bin/postgres" ]; then
-      if ! conda_program >/dev/null; then
-        not_tested "neither PostgreSQL $major nor micromamba is installed" "major upgrades"
-        skipped+=(--skip major_upgrade)
-        return
-      fi
-      conda_install "postgresql-$major" "postgresql=$major"
-      place=$cache/postgresql-$major
-    fi
-    ln -sfn "$place" "$cache/majors/$major"
+    conda_install "postgresql-$major" "postgresql=$major"
+    ln -sfn "$cache/postgresql-$major" "$cache/majors/$major"
   done
   chmod a+rx "$cache" "$cache/majors"
   export TAMADA_TEST_MAJORS=$cache/majors

@@ -20,27 +20,6 @@ if [ -z "${TMPDIR:-}" ] && [ -w /dev/shm ] && ! findmnt --mountpoint /dev/shm --
 fi
 tests_environment
 
-# Another major version than the packaged one; conda-forge has them for everybody.
-find_postgres() { # MAJOR VARIABLE WHAT
-  local place=$cache/postgresql-$1 conda
-  # Its programs know the place that they were installed in: it is not moved there when it is complete, but marked.
-  if ! [ -e "$place/complete" ]; then
-    conda=$(command -v micromamba || command -v mamba || command -v conda || true)
-    if [ -z "$conda" ]; then
-      not_tested "micromamba is not installed" "$3"
-      return
-    fi
-    rm -rf "$place"
-    mkdir -p "$cache"
-    if ! fetch "$3" "$conda" create --yes --prefix "$place" --override-channels --channel conda-forge "postgresql=$1"; then
-      return
-    fi
-    chmod -R a+rX "$cache"
-    touch "$place/complete"
-  fi
-  export "$2=$place/bin"
-}
-
 step() { printf '\n== %s\n' "$*"; "$@"; }
 
 run_tests() {
@@ -77,14 +56,12 @@ doc_tests() {
 }
 
 say "PostgreSQL: $("$TAMADA_TEST_PG_BIN/postgres" --version), $TAMADA_TEST_PG_BIN"
-if [ -z "${TAMADA_TEST_PG17_BIN:-}" ]; then find_postgres 17 TAMADA_TEST_PG17_BIN "failover slots of PostgreSQL 17"; fi
-if [ -z "${TAMADA_TEST_OLD_PG_BIN:-}" ] && [[ $("$TAMADA_TEST_PG_BIN/postgres" --version) =~ \)\ ([0-9]+) ]] &&
-  [ "${BASH_REMATCH[1]}" -ge 17 ]; then
-  find_postgres 16 TAMADA_TEST_OLD_PG_BIN "a major upgrade"
-fi
 say "etcd:       $(etcd --version | head -n 1)"
 start_installing_dcs_servers
 find_postgres_majors
+if [ -n "${TAMADA_TEST_MAJORS:-}" ]; then
+  export TAMADA_TEST_PG17_BIN=${TAMADA_TEST_PG17_BIN:-$TAMADA_TEST_MAJORS/17/bin}
+fi
 ignored=()
 if [ "${1:-}" = --all ]; then
   ignored=(--include-ignored)

@@ -45,13 +45,10 @@ fn major(programs: &Path) -> u32 {
     text.split(|c: char| !c.is_ascii_digit()).find_map(|word| word.parse().ok()).unwrap()
 }
 
-/// The old and the new programs. One of them is the version that the other tests use.
+/// The old and the new programs.
 fn programs() -> Option<(PathBuf, PathBuf)> {
-    let other = |variable| std::env::var_os(variable).map(PathBuf::from);
-    match major(&pg_bin()) {
-        ..17 => Some((pg_bin(), other("TAMADA_TEST_PG17_BIN")?)),
-        17.. => Some((other("TAMADA_TEST_OLD_PG_BIN")?, pg_bin())),
-    }
+    let majors = PathBuf::from(std::env::var_os("TAMADA_TEST_MAJORS")?);
+    Some((majors.join("15/bin"), majors.join("17/bin")))
 }
 
 fn change_programs(cluster: &TestCluster, from: &Path, to: &Path) {
@@ -101,7 +98,7 @@ fn upgrade_data(cluster: &TestCluster, old_programs: &Path, programs: &Path) {
 
 fn upgrade(mut cluster: TestCluster) {
     let Some((old_programs, programs)) = programs() else {
-        return tamada_testing::skip("set TAMADA_TEST_PG17_BIN, or with PostgreSQL 17 or later TAMADA_TEST_OLD_PG_BIN");
+        return tamada_testing::skip("set TAMADA_TEST_MAJORS");
     };
     pgbackrest::configure(&mut cluster);
     change_programs(&cluster, &pg_bin(), &old_programs);
