@@ -1068,6 +1068,7 @@ components:
           type: object
           required: [at]
           properties:
+            site: {type: string}
             at: {$ref: "#/components/schemas/Time"}
             from: {type: string}
             to: {type: string}
@@ -1095,6 +1096,7 @@ components:
         stuck: {type: string}
         stalled: {type: string}
         primary_without_lock: {type: boolean}
+        site: {type: string}
     History:
       type: array
       items:
@@ -1233,6 +1235,7 @@ components:
       properties:
         leader: {type: string}
         candidate: {type: string, description: Required while the cluster is paused}
+        site: {type: string, description: Any member in this site; ignored with candidate}
         scheduled_at: {$ref: "#/components/schemas/Time"}
     Failover:
       type: object

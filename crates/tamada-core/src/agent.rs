@@ -425,6 +425,7 @@ impl Agent {
             }
         };
         self.update_from_postgres(&postgres, now);
+        self.track_switchback(&cluster, &postgres, now);
         self.fencing.promotion_unobserved = false;
         if let Some(last) = &self.observed {
             self.cycle.known_facts.on_read(&last.cluster, &cluster, self.max_view_age());
@@ -677,8 +678,11 @@ fn log_before_write(write: &DcsWrite, essential: bool) -> Option<Note> {
         DcsWrite::ClearFailover(_) if essential => {
             Some(Note::info("Cleaning up failover key after acquiring leader lock..."))
         }
-        DcsWrite::SetFailover { .. } => Some(Note::info("Updating failover key after acquiring leader lock...")),
+        DcsWrite::SetFailover { expected_version: Some(_), .. } => {
+            Some(Note::info("Updating failover key after acquiring leader lock..."))
+        }
         DcsWrite::ClearFailover(_)
+        | DcsWrite::SetFailover { .. }
         | DcsWrite::Acquire
         | DcsWrite::Renew { .. }
         | DcsWrite::Take

@@ -80,6 +80,7 @@ fn sheet(named: &NamedCluster, document: &Value, table: &[&Value], format: Forma
         names.push("Cluster");
         names.extend(named.group.map(|_| "Group"));
     }
+    names.extend(members.iter().any(|member| member.0.contains_key("site")).then_some("Site"));
     names.extend(BASIC);
     names.extend(OPTIONAL.iter().filter(|name| columns == Columns::All || all.iter().any(|m| m.needs_column(name))));
     let indents = match format {
@@ -156,6 +157,7 @@ impl<'a> Member<'a> {
         match column {
             "Cluster" => named.scope.clone().into(),
             "Group" => named.group.into(),
+            "Site" => self.text("site").into(),
             "Member" => format!("{indent}{}", self.text("name")).into(),
             "Host" => self.address(ports).into(),
             // The formats for programs keep Patroni's roles, and so does any state that Patroni knows.
@@ -272,7 +274,7 @@ fn footer(document: &Value) -> Vec<String> {
     if let Some(switchover) = document.get("scheduled_switchover") {
         let part = |key: &str| switchover.get(key).map(scalar_text);
         lines.push(format!(" Switchover scheduled at: {}", part("at").unwrap_or_default()));
-        lines.extend(["from", "to"].into_iter().filter_map(|key| Some(format!("{key:>24}: {}", part(key)?))));
+        lines.extend(["from", "to", "site"].into_iter().filter_map(|key| Some(format!("{key:>24}: {}", part(key)?))));
     }
     let scope = document.get("scope").map(scalar_text).unwrap_or_default();
     for member in items(document).map(Member) {

@@ -1,8 +1,10 @@
 //! Selects the members for an action, and asks for confirmation.
 
-use tamada_model::{Cluster, Member, MemberName};
+use std::collections::BTreeSet;
 
-use crate::cli::{Args, CLUSTER, FORCE, MEMBERS, ROLE};
+use tamada_model::{Cluster, Member, MemberName, Site};
+
+use crate::cli::{Args, CLUSTER, FORCE, MEMBERS, ROLE, SITE};
 use crate::console::Confirmation;
 use crate::context::Context;
 use crate::failure::Failure;
@@ -76,4 +78,19 @@ pub async fn confirm(ctx: &mut Context, args: &Args, question: &str, refusal: &s
 
 pub fn member<'c>(cluster: &'c Cluster, name: &MemberName) -> Result<&'c Member, Failure> {
     cluster.member(name).ok_or_else(|| Failure::Command(format!("Member {name} has left the cluster")))
+}
+
+/// The site of `--site`, which must have a member.
+pub fn site(args: &Args, groups: &[NamedCluster]) -> Result<Option<Site>, Failure> {
+    let Some(wanted) = args.text(SITE) else { return Ok(None) };
+    let mut known = BTreeSet::new();
+    for NamedCluster { cluster, .. } in groups {
+        let names = cluster.members.keys().chain(cluster.lost_members().map(|(name, _)| name));
+        known.extend(names.filter_map(|name| cluster.site_of(name)).map(Site::as_str));
+    }
+    if known.contains(wanted) {
+        return Ok(Site::new(wanted));
+    }
+    let known = if known.is_empty() { "none".to_owned() } else { Vec::from_iter(known).join(", ") };
+    Err(Failure::Command(format!("No member is in site '{wanted}'; the cluster's sites: {known}")))
 }

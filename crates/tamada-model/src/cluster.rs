@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use crate::{
     Document, Duplicate, Loss, Lsn, Member, MemberName, Mono, Pitr, ReferenceHistory, ReportedWal, Role, Roster,
-    ShutdownPosition, SystemId, Timeline, Wall,
+    ShutdownPosition, Site, SystemId, Timeline, Wall,
 };
 
 /// The version of a key in the DCS (in etcd, `mod_revision`). It is compared for equality only: a conditional write
@@ -138,6 +138,11 @@ impl Cluster {
         self.pitr.as_ref().filter(|key| key.value.phase.is_active())
     }
 
+    /// Whether a point-in-time recovery or a major upgrade is in progress.
+    pub fn has_active_operation(&self) -> bool {
+        self.active_pitr().is_some() || self.upgrade.as_ref().is_some_and(|key| key.value.phase.is_active())
+    }
+
     pub fn is_unlocked(&self) -> bool {
         self.leader.is_none()
     }
@@ -216,10 +221,18 @@ pub enum Initialize {
 pub struct FailoverRequest {
     pub leader: Option<MemberName>,
     pub candidate: Option<MemberName>,
+    /// Limits a switchover without a candidate to the members in this site.
+    pub site: Option<Site>,
     pub scheduled_at: Option<Schedule>,
 }
 
 impl FailoverRequest {
+    /// Whether this member is the candidate, or in the site, that the request names. True if it names neither.
+    pub fn is_for(&self, name: &MemberName, cluster: &Cluster) -> bool {
+        self.candidate.as_ref().is_none_or(|candidate| candidate == name)
+            && self.site.as_ref().is_none_or(|site| cluster.site_of(name) == Some(site))
+    }
+
     pub fn kind(&self) -> FailoverKind {
         if self.leader.is_some() { FailoverKind::Switchover } else { FailoverKind::ManualFailover }
     }
@@ -315,6 +328,11 @@ pub struct Status {
     pub fingerprint: Option<TimelineFingerprint>,
     /// The leader shut down at `optime` and wrote nothing after it. Patroni does not write this field.
     pub ended: bool,
+    /// The leader's site.
+    pub current_site: Option<Site>,
+    /// The target of the last automatic switchback, until it has stayed the leader for a while. Patroni does not write
+    /// this field.
+    pub switchback: Option<MemberName>,
 }
 
 impl Status {

@@ -144,6 +144,8 @@ codes! {
     OtherPrimary "other-primary" Warning,
     OtherAhead "other-ahead" Warning,
     OtherPriority "other-priority" Info,
+    OtherPreferred "other-preferred" Info,
+    SwitchbackSuspended "switchback-suspended" Warning,
     OtherCandidate "other-candidate" Info,
     NotSynchronous "not-synchronous" Warning,
     NoQuorum "no-quorum" Warning,

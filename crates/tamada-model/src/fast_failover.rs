@@ -105,8 +105,7 @@ impl Cluster {
         }
         let Ok(sync) = self.trusted_sync() else { return Some(FastFailoverObstacle::OutdatedSync) };
         let has_primary = self.leader_member().is_some_and(|leader| leader.role == Some(Role::Primary));
-        let has_operation = self.active_pitr().is_some()
-            || self.upgrade.as_ref().is_some_and(|key| key.value.phase.is_active())
+        let has_operation = self.has_active_operation()
             || self.failover.as_ref().is_some_and(|request| request.value.scheduled_at.is_none());
         let is_enabled = sync.leader.as_ref() == self.leader_name()
             && self.config.as_ref().is_some_and(|key| sync.fast_failover.config.as_ref() == Some(&key.version));

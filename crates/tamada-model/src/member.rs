@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::document::{boolean, scalar_text, truthy};
 use crate::{
-    AgentId, AgentVersion, Discarded, Document, Lsn, MemberName, Obstacle, Timeline, TimelineFingerprint, Wall,
+    AgentId, AgentVersion, Discarded, Document, Lsn, MemberName, Obstacle, Site, Timeline, TimelineFingerprint, Wall,
 };
 
 /// PostgreSQL's default port.
@@ -23,6 +23,7 @@ pub struct Member {
     pub role: Option<Role>,
     pub version: Option<String>,
     pub tags: Tags,
+    pub site: Option<Site>,
     pub checkpoint_after_promote: Option<bool>,
     pub pending_restart: bool,
     pub pending_restart_reason: PendingRestart,
@@ -53,6 +54,8 @@ pub struct Member {
     pub supports_upgrade: bool,
     /// The member runs with `fast_failover`, on a DCS that supports it.
     pub supports_fast_failover: bool,
+    /// The member runs with `switchback_after`, and keeps [`crate::Status::switchback`] when it is the leader.
+    pub supports_switchback: bool,
     /// The [`crate::Cluster::sync_version`] that this member found after the DCS had lost data. It informs the members
     /// that could not notice the loss.
     pub outdated_sync: Option<crate::KeyVersion>,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{Cluster, MemberName, Wall};
+use crate::{Cluster, MemberName, Site, Wall};
 
 /// The `roster` key. A name is in at most one of the two maps.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -18,6 +18,7 @@ pub struct RosterEntry {
     /// The host of its last `conn_url`: an IP address or a DNS name, as the member published it.
     pub host: Option<String>,
     pub api_url: Option<String>,
+    pub site: Option<Site>,
     /// Later than any earlier removal of the name.
     pub joined_at: Wall,
     /// Since when it has no member key.

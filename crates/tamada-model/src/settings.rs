@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::{DcsTimeouts, Document, MemberName, RemoteMember, Secret, Tags, WalBytes};
+use crate::{CrossSite, DcsTimeouts, Document, MemberName, RemoteMember, Secret, Site, Tags, WalBytes};
 
-/// This member's identity. Tags and addresses follow a reload; the rest is fixed for the life of the process.
+/// This member's identity. Tags, site and addresses follow a reload; the rest is fixed for the life of the process.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Me {
     pub name: MemberName,
     pub scope: String,
     /// As configured, unfiltered.
     pub tags: Tags,
+    pub site: Option<Site>,
     pub conn_url: String,
     pub api_url: String,
     pub proxy_url: Option<String>,
@@ -47,6 +48,12 @@ pub struct Settings {
     pub synchronous_mode: SynchronousMode,
     pub synchronous_mode_strict: bool,
     pub synchronous_node_count: u32,
+    pub synchronous_cross_site: CrossSite,
+    pub preferred_leader: Option<MemberName>,
+    /// Zero: no automatic switchback.
+    pub switchback_after: Duration,
+    /// The name or host of a DCS voter → its site.
+    pub voter_sites: BTreeMap<String, Site>,
     pub failsafe_mode: FailsafeMode,
     /// The setting is on, and the DCS supports a takeover of the lock.
     pub fast_failover: bool,
@@ -77,6 +84,11 @@ impl Settings {
         self.ttl.saturating_sub(Duration::from_secs(1)).max(self.ttl.min(Duration::from_secs(4)))
     }
 
+    /// The preferred leader, if the automatic switchback is on.
+    pub fn switchback_target(&self) -> Option<&MemberName> {
+        self.preferred_leader.as_ref().filter(|_| !self.switchback_after.is_zero())
+    }
+
     pub fn dcs_timeouts(&self) -> DcsTimeouts {
         DcsTimeouts { ttl: self.ttl, lock_ttl: self.lock_ttl(), retry_timeout: self.retry_timeout }
     }
@@ -105,6 +117,10 @@ impl Default for Settings {
             synchronous_mode: SynchronousMode::Off,
             synchronous_mode_strict: false,
             synchronous_node_count: 1,
+            synchronous_cross_site: CrossSite::Any,
+            preferred_leader: None,
+            switchback_after: Duration::ZERO,
+            voter_sites: BTreeMap::new(),
             failsafe_mode: FailsafeMode::Off,
             fast_failover: false,
             manage_synchronized_standby_slots: false,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::FailsafeMode;
+use tamada_model::{CrossSite, FailsafeMode};
 
 use crate::Host;
 use crate::fault::{DeletedKey, Fault, Operation, PlannedFault};
@@ -20,6 +20,7 @@ pub struct Script {
     pub synchronous: Synchronous,
     pub failsafe: FailsafeMode,
     pub fast_failover: bool,
+    pub sites: Option<Sites>,
     pub nofailover: Vec<Host>,
     /// The members' other tags.
     pub tags: Vec<(Host, Tag)>,
@@ -42,6 +43,21 @@ pub struct Script {
     /// How long the cluster may take to become healthy after that.
     pub recovery_timeout: Duration,
     pub faults: Vec<PlannedFault>,
+}
+
+/// The members are in two sites, and the DCS is in neither.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Sites {
+    pub cross_site: CrossSite,
+    pub preferred_leader: Option<Host>,
+    /// In seconds.
+    pub switchback_after: u64,
+}
+
+impl Sites {
+    pub fn of(host: Host) -> &'static str {
+        ["even", "odd"][host.0 % 2]
+    }
 }
 
 /// The DCS's limit on the ttl of a lease, such as ZooKeeper's `maxSessionTimeout` or Consul's `session_ttl_min`.
@@ -156,6 +172,7 @@ impl Script {
             synchronous: Synchronous::Off,
             failsafe: FailsafeMode::Off,
             fast_failover: false,
+            sites: None,
             nofailover: Vec::new(),
             tags: Vec::new(),
             maximum_lag_on_syncnode: -1,

@@ -7,6 +7,7 @@ mod fast_failover;
 mod lost_locks;
 mod rare;
 mod sites;
+pub mod two_sites;
 
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ use crate::{Host, Rng};
 
 /// The bit of a seed that enables `fast_failover`, and adds faults for it.
 pub const FAST_FAILOVER: u64 = 1 << 48;
+/// The bit that puts the members into two sites. [`seed_for`] never sets it.
+pub const TWO_SITES: u64 = 1 << 49;
 
 /// A family of faults that a seed can enable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -126,6 +129,9 @@ pub fn script(seed: u64) -> Script {
     }
     if seed >> 45 & 1 == 1 {
         rare::add(seed, &mut script);
+    }
+    if seed & TWO_SITES != 0 {
+        two_sites::add(seed, &mut script);
     }
     script.faults.extend(lost_locks::faults(seed, &script));
     script.faults.retain(|planned| planned.at < faults_end);

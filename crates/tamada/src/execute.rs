@@ -463,7 +463,7 @@ async fn write_to_dcs(
             dcs.set_failover(&FailoverRequest::default(), Some(&expected_version), timeout).await
         }
         DcsWrite::SetFailover { request, expected_version } => {
-            dcs.set_failover(&request, Some(&expected_version), timeout).await
+            dcs.set_failover(&request, expected_version.as_ref(), timeout).await
         }
         DcsWrite::SetSync { sync, expected_version } => dcs.set_sync(&sync, expected_version.as_ref(), timeout).await,
         DcsWrite::DeleteSync(expected_version) => dcs.delete_sync(&expected_version, timeout).await,

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{
     CandidateLimits, CandidateRule, Cluster, Document, FailoverKind, FailoverRequest, Member, MemberName, Mono,
-    Obstacle, PeerResponse, Reply, ReplyBody, Report, Request, WalBytes, Wall,
+    Obstacle, PeerResponse, Reply, ReplyBody, Report, Request, Site, WalBytes, Wall,
 };
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -53,6 +53,10 @@ impl<D: AgentHandle> Server<D> {
         if kind == FailoverKind::Switchover && cluster.exclusive_upgrade().is_some() {
             return Err(ApiResponse::text(StatusCode::PRECONDITION_FAILED, "a major upgrade is in progress"));
         }
+        if let Some(Err(obstacle)) = request.site.as_ref().map(|site| cluster.check_switchover_to(site)) {
+            let refusal = format!("switchover is not possible: {obstacle}");
+            return Err(ApiResponse::text(StatusCode::PRECONDITION_FAILED, refusal));
+        }
         if immediate {
             self.check_feasible(kind, &request, &report, &cluster).await?;
         }
@@ -72,6 +76,12 @@ impl<D: AgentHandle> Server<D> {
             return Ok(ApiResponse::text(StatusCode::ACCEPTED, format!("{} scheduled", title(kind))));
         }
         Ok(match pending.outcome(reports, self.agent.now().mono).await {
+            Outcome::NewLeader(leader)
+                if let Some(site) = &request.site
+                    && !request.is_for(&leader, &cluster) =>
+            {
+                ApiResponse::text(StatusCode::OK, format!("Switched over to \"{leader}\" instead of site \"{site}\""))
+            }
             Outcome::NewLeader(leader) => ApiResponse::text(StatusCode::OK, pending.success(&leader)),
             Outcome::Withdrawn => self.explain_failure(&request, &cluster).await,
             Outcome::Pending => ApiResponse::text(StatusCode::SERVICE_UNAVAILABLE, pending.unknown()).indeterminate(),
@@ -132,6 +142,7 @@ impl<D: AgentHandle> Server<D> {
 struct RequestBody {
     leader: Option<MemberName>,
     candidate: Option<MemberName>,
+    site: Option<Site>,
     scheduled_at: Option<Value>,
 }
 
@@ -142,6 +153,7 @@ impl RequestBody {
         Self {
             leader: name("leader"),
             candidate: name("candidate").or_else(|| name("member")),
+            site: given("site").map(scalar_text).and_then(Site::new),
             scheduled_at: given("scheduled_at").cloned(),
         }
     }
@@ -181,7 +193,9 @@ impl RequestBody {
         if pause && self.candidate.is_none() {
             return bad("Switchover is possible only to a specific candidate in a paused state");
         }
-        let request = FailoverRequest { leader: self.leader, candidate: self.candidate, scheduled_at: at };
+        // As in Patroni, a candidate overrides the site.
+        let site = self.site.filter(|_| self.candidate.is_none());
+        let request = FailoverRequest { leader: self.leader, candidate: self.candidate, site, scheduled_at: at };
         if requested == FailoverKind::ManualFailover && request.kind() == FailoverKind::Switchover {
             warn!("received failover request with leader specified - performing switchover instead");
         }
@@ -216,7 +230,10 @@ fn candidates(
             return Err("candidate name does not match with sync_standby".into());
         }
         Some(name) if !cluster.members.contains_key(name) => return Err("candidate does not exists".into()),
-        None if rule.listed_in.is_some_and(|sync| !cluster.members.keys().any(|name| sync.lists(name))) => {
+        None if rule
+            .listed_in
+            .is_some_and(|sync| !requested_members(request, cluster).any(|(name, _)| sync.lists(name))) =>
+        {
             return Err(not_possible("can not find sync_standby"));
         }
         Some(_) | None => {}
@@ -233,12 +250,12 @@ fn candidates(
     Ok(with_url)
 }
 
-/// The named candidate, or all members if the request names none.
+/// The named candidate, the members in the named site, or all members.
 fn requested_members<'a>(
     request: &'a FailoverRequest,
     cluster: &'a Cluster,
 ) -> impl Iterator<Item = (&'a MemberName, &'a Arc<Member>)> {
-    cluster.members.iter().filter(|(name, _)| request.candidate.as_ref().is_none_or(|named| named == *name))
+    cluster.members.iter().filter(|(name, _)| request.is_for(name, cluster))
 }
 
 /// The rule that the leader applies, as far as this member's report shows it. Without a leader, a named candidate is
@@ -462,7 +479,8 @@ mod tests {
 
     fn feasible(kind: FailoverKind, leader: &str, candidate: &str, report: &Report, cluster: &Cluster) -> String {
         let name = |name: &str| (!name.is_empty()).then(|| MemberName::new(name));
-        let request = FailoverRequest { leader: name(leader), candidate: name(candidate), scheduled_at: None };
+        let request =
+            FailoverRequest { leader: name(leader), candidate: name(candidate), site: None, scheduled_at: None };
         match candidates(kind, &request, report, cluster) {
             Ok(members) => members.iter().map(|(name, _)| format!("{name} ")).collect(),
             Err(text) => text,
@@ -536,7 +554,8 @@ mod tests {
     fn a_candidate_outside_sync_is_refused_for_its_failure_or_else_with_a_hint() {
         let mut cluster = fixture::three_members();
         let report = Report { is_synchronous_mode: true, ..fixture::leader() };
-        let request = FailoverRequest { leader: Some("a".into()), candidate: Some("c".into()), scheduled_at: None };
+        let request =
+            FailoverRequest { leader: Some("a".into()), candidate: Some("c".into()), site: None, scheduled_at: None };
         let after = |response| reasons(&request, &report, &cluster, &BTreeMap::from([("c".into(), response)]));
         let status =
             |stalled| PeerResponse::Answered(Box::new(tamada_model::PeerStatus { stalled, ..Default::default() }));

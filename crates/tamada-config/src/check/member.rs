@@ -1,7 +1,7 @@
 //! This member's name, tags and published addresses.
 
 use tamada_model::document::scalar_text;
-use tamada_model::{Document, Me, MemberName, PostgresConfig, RestApiConfig, Tags};
+use tamada_model::{Document, Me, MemberName, PostgresConfig, RestApiConfig, Site, Tags};
 
 use crate::address::{authority, hosts_and_port};
 use crate::path::{section, text};
@@ -16,6 +16,7 @@ pub fn local_member(effective: &Document, restapi: &RestApiConfig, postgres: &Po
         name: MemberName::new(text(effective, key!("name")).unwrap_or_default()),
         scope: postgres.scope.clone(),
         tags: Tags(section(effective, key!("tags")).cloned().unwrap_or_default()),
+        site: text(effective, key!("site")).and_then(Site::new),
         conn_url: conn_url(host, *port),
         api_url: api_url(restapi),
         proxy_url: proxy.map(|(host, port)| conn_url(&host, port)),

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{CtlConfig, DcsConfig, DcsScope, Document, LogConfig, WalBytes};
+use tamada_model::{CtlConfig, DcsConfig, DcsScope, Document, LogConfig, Site, WalBytes};
 
 use crate::address::hosts_and_port;
 use crate::error::ValidationError;
@@ -33,6 +33,8 @@ pub struct RouterConfig {
     pub read_write: Option<String>,
     pub read_only: Option<String>,
     pub http_listen: Option<String>,
+    /// The top-level `site`.
+    pub site: Option<Site>,
     pub max_lag: WalBytes,
     pub fallback_to_primary: bool,
     pub read_only_affinity: bool,
@@ -63,7 +65,7 @@ pub fn check_for_router(local: &LocalConfig) -> Result<RouterSettings, Vec<Valid
     if document.is_empty() {
         return Err(vec![required::empty(local)]);
     }
-    let is_used = |path: &str| ["router", "log", "citus"].contains(&path.split('.').next().unwrap_or_default());
+    let is_used = |path: &str| ["router", "log", "citus", "site"].contains(&path.split('.').next().unwrap_or_default());
     let mut errors = required::invalid_values(local, document, is_used);
     errors.extend(problems(local, document));
     let needed = [
@@ -100,6 +102,7 @@ pub fn router(document: &Document) -> Option<RouterConfig> {
         read_write: text(document, key!("router.read_write")),
         read_only: text(document, key!("router.read_only")),
         http_listen: text(document, key!("router.http_listen")),
+        site: text(document, key!("site")).and_then(Site::new),
         max_lag: WalBytes::new(row!("router.max_lag").clamped(document)),
         fallback_to_primary: row!("router.fallback_to_primary").flag(document),
         read_only_affinity: row!("router.read_only_affinity").flag(document),

@@ -1,10 +1,13 @@
 //! The settings that the HA cycle's decisions depend on. Most come from the dynamic configuration.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::Value;
 use tamada_model::document::{scalar_text, truthy};
-use tamada_model::{Document, FailsafeMode, RemoteMember, Settings, SynchronousMode, WalBytes};
+use tamada_model::{
+    CrossSite, Document, FailsafeMode, MemberName, RemoteMember, Settings, Site, SynchronousMode, WalBytes,
+};
 
 use crate::path::{integer, section, text, texts};
 use crate::rows::{Row, key, row};
@@ -32,6 +35,10 @@ pub fn settings(dynamic: &Document, effective: &Document, timing: Timing, warnin
         synchronous_mode: if standby_cluster.is_some() { SynchronousMode::Off } else { synchronous_mode(dynamic) },
         synchronous_mode_strict: strict,
         synchronous_node_count: node_count(dynamic, strict),
+        synchronous_cross_site: row!("synchronous_cross_site").read(dynamic, CrossSite::parse),
+        preferred_leader: text(dynamic, key!("preferred_leader")).map(MemberName::new),
+        switchback_after: row!("switchback_after").whole_seconds(dynamic),
+        voter_sites: voter_sites(dynamic),
         failsafe_mode: failsafe_mode(dynamic),
         fast_failover: row!("fast_failover").flag(dynamic),
         manage_synchronized_standby_slots: standby_cluster.is_none()
@@ -50,6 +57,16 @@ pub fn settings(dynamic: &Document, effective: &Document, timing: Timing, warnin
         ignore_slots: slots::ignored(dynamic),
         guard: watchdog::guard_mode(effective),
     }
+}
+
+/// A site has one voter or a list of them.
+fn voter_sites(dynamic: &Document) -> BTreeMap<String, Site> {
+    let mut sites = BTreeMap::new();
+    for (site, voters) in section(dynamic, key!("voter_sites")).into_iter().flatten() {
+        let voters = voters.as_array().map_or(std::slice::from_ref(voters), Vec::as_slice);
+        sites.extend(voters.iter().filter_map(|voter| Some((scalar_text(voter), Site::new(site)?))));
+    }
+    sites
 }
 
 fn stall_timeout(dynamic: &Document, ttl: Duration) -> Duration {

@@ -2,9 +2,9 @@
 //!
 //! The paths are those in `/config`. In a configuration file they are under `bootstrap.dcs`.
 
-use tamada_model::Settings;
+use tamada_model::{CrossSite, Settings};
 
-use super::{DefaultValue, Kind, Range, Row, Timer, dynamic, table};
+use super::{Case, DefaultValue, Kind, Range, Row, Timer, dynamic, table};
 
 const fn at_least(min: i64) -> Kind {
     Kind::Integer(Range::from(min))
@@ -69,6 +69,14 @@ pub(super) const ROWS: &[Row] = table![
     /// Number of standbys that must acknowledge a commit.
     dynamic("synchronous_node_count", at_least(1))
         .default_of(|| Settings::default().synchronous_node_count.to_string()),
+    /// The [sites](../operate/sites.md) from which synchronous standbys are chosen, relative to the primary's.
+    dynamic("synchronous_cross_site", Kind::Choice(&CrossSite::NAMES, Case::Any)).default("any"),
+    /// The member that wins a leader race unless another has more WAL.
+    dynamic("preferred_leader", Kind::Text),
+    /// Switch over to `preferred_leader` once it has been healthy for this long; 0: never.
+    dynamic("switchback_after", TIMEOUT).default("0"),
+    /// For each site, the names or hosts of the DCS voters in it that are not on a member's host. Used by `doctor`.
+    dynamic("voter_sites", Kind::Map).default("{}"),
     /// In a synchronous mode, replace a primary whose host is silent within a second, without waiting for `ttl`. Needs
     /// the embedded store or etcd v3.
     dynamic("fast_failover", Kind::Bool).default("false"),

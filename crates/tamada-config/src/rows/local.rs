@@ -15,6 +15,8 @@ pub(super) const ROOT: &[Row] = table![
     local("scope", Kind::Text).required().restart().env("PATRONI_SCOPE"),
     /// Prefix of the keys in the DCS: `/<namespace>/<scope>/`.
     local("namespace", Kind::Scalar).restart().default("service").env("PATRONI_NAMESPACE"),
+    /// The data centre or availability zone of this member or router; see [Sites](../operate/sites.md).
+    local("site", Kind::Text).env("PATRONI_SITE"),
     /// Accepted for compatibility; there is no thread pool.
     local("thread_pool_size", THREADS).ignored().default("5").env("PATRONI_THREAD_POOL_SIZE"),
     /// Accepted for compatibility; there is no thread pool.

@@ -238,7 +238,7 @@ fn acquire(view: &View<'_>, lock: DcsWrite) -> Vec<Action> {
         match &value.candidate {
             Some(_) if view.settings.pause && value.leader.is_some() => {
                 let request = FailoverRequest { leader: None, ..value.clone() };
-                Some(DcsWrite::SetFailover { request, expected_version: version })
+                Some(DcsWrite::SetFailover { request, expected_version: Some(version) })
             }
             Some(candidate) if needs_request && *candidate == view.me.name => None,
             Some(_) | None => Some(DcsWrite::ClearFailover(version)),
@@ -319,6 +319,9 @@ fn requested_by(view: &View<'_>) -> String {
 fn housekeeping_action(wanted: &Housekeeping, view: &View<'_>) -> Action {
     match wanted {
         Housekeeping::ClearFailover(version) => Action::Dcs(DcsWrite::ClearFailover(version.clone())),
+        Housekeeping::RequestSwitchover(request) => {
+            Action::Dcs(DcsWrite::SetFailover { request: request.clone(), expected_version: None })
+        }
         Housekeeping::WriteHistory(entries) => Action::Dcs(DcsWrite::SetHistory(entries.clone())),
         Housekeeping::RepairInitialize(id) => set_initialize(view, *id),
         Housekeeping::RepairConfig(config) => Action::Dcs(DcsWrite::SetConfig(config.clone())),

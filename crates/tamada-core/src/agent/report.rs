@@ -176,11 +176,13 @@ impl Setup {
             state: Some(State::Stopped.text().to_owned()),
             version: Some(AgentVersion::COMPATIBLE.to_owned()),
             tags: Tags(self.me.tags.published()),
+            site: self.me.site.clone(),
             pause: self.settings.pause,
             supports_quorum_failsafe: self.settings.failsafe_mode == FailsafeMode::Quorum,
             supports_pitr: self.me.has_backups,
             supports_upgrade: true,
             supports_fast_failover: self.settings.fast_failover,
+            supports_switchback: self.settings.switchback_target().is_some(),
             ..Member::default()
         }
     }

@@ -8,13 +8,14 @@ use tamada_model::{
     Probe,
 };
 
-use crate::rules::{bootstrap, slots, stall, synchronous};
+use crate::rules::{bootstrap, slots, stall, switchback, synchronous};
 use crate::types::action::{DcsWrite, WriteOutcome};
 use crate::types::decision::{Exit, Note, Reason};
 use crate::types::lease::HeldLease;
 use crate::types::state::complete_standbys::CompleteStandbys;
 use crate::types::state::copy_backoff::CopyBackoff;
 use crate::types::state::standby_progress::StandbyProgress;
+use crate::types::state::switchback::Switchback;
 use crate::types::state::sync_proof::Proof;
 use crate::types::state::{
     Bootstrap, CaughtUp, DemotionMode, Leaderless, RestartAs, Rewind, SlotCopies, StartAttempt, Tenure,
@@ -155,6 +156,16 @@ impl Agent {
             self.state.sync.names_not_reloaded_since = (shown.pending == PendingNames::NotReloaded).then_some(unread);
             self.state.sync.names_requested.take_if(|(names, _)| !shown.may_change() && *names == shown.names);
         }
+    }
+
+    pub(super) fn track_switchback(&mut self, read: &DcsRead<Arc<Cluster>>, postgres: &PostgresFacts, now: Now) {
+        let (me, settings, state) = (&self.setup.me.name, &self.setup.settings, &mut self.state.leader.switchback);
+        *state = match (read, postgres.probe.live()) {
+            (DcsRead::Fresh { fact, .. }, live) => {
+                switchback::observe(state.take(), me, settings, fact, live, now.mono)
+            }
+            (DcsRead::Unreachable { .. }, _) => state.take().map(|state| Switchback { healthy_since: None, ..state }),
+        };
     }
 
     fn track_blocked_wal(&mut self, live: Option<&Live>, now: Mono) {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tamada_model::{
     Cluster, ConfiguredUpstream, DataDir, Divergence, Document, FailoverRequest, FailsafeResponse, HistoryEntry,
     HistoryFile, Initialize, KeyVersion, Me, MemberName, Members, Mono, Now, PeerResponse, PostgresFacts, Probe,
-    RecoveryMatch, RecoveryStatus, Schedule, Settings, Tags, TimelineFingerprint, Upstream, Versioned, Wait, Waiting,
-    WalSender, Wall,
+    RecoveryMatch, RecoveryStatus, Schedule, Settings, Site, Tags, TimelineFingerprint, Upstream, Versioned, Wait,
+    Waiting, WalSender, Wall,
 };
 
 use super::parse_postgres::{local_postgres, other_system_id, our_system_id, peer};
@@ -60,6 +60,7 @@ impl Default for Fixture {
             name: "me".into(),
             scope: "batman".into(),
             tags: Tags::default(),
+            site: None,
             conn_url: String::new(),
             api_url: String::new(),
             proxy_url: None,
@@ -140,6 +141,8 @@ impl Fixture {
                 self.cluster.status.timeline = Some(origin.timeline);
                 self.cluster.status.fingerprint = Some(origin);
             }
+            ("published", "site") => self.cluster.status.current_site = Site::new(tokens.word()),
+            ("published", "switchback") => self.cluster.status.switchback = Some(tokens.member()),
             ("published", "") => {
                 self.cluster.status.optime = tokens.lsn();
                 if tokens.eat("on tl") {
@@ -261,6 +264,8 @@ impl Fixture {
         while !tokens.is_empty() {
             if tokens.eat("from") {
                 request.leader = Some(tokens.member());
+            } else if tokens.eat("to site") {
+                request.site = Site::new(tokens.word());
             } else if tokens.eat("to") {
                 request.candidate = Some(tokens.member());
             } else if tokens.eat("again") {

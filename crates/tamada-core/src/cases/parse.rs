@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    CheckpointFirst, CloneSource, CommonTimeline, Comparison, ConfiguredUpstream, Divergence, FailsafeMode,
+    CheckpointFirst, CloneSource, CommonTimeline, Comparison, ConfiguredUpstream, CrossSite, Divergence, FailsafeMode,
     FailsafeRequest, GuardMode, HistoryFile, Job, KeyVersion, LeaderTimeline, Lineage, Live, Lsn, Me, MemberName, Now,
     PendingNames, PermanentSlot, PostgresFacts, Probe, ReadError, RecoveryMatch, RemoteMember, RestartConditions, Role,
     Schedule, ScheduledRestart, Settings, ShutdownPosition, StaleHistoryFile, Stop, StopMode, SyncNames, SyncState,
@@ -46,6 +46,8 @@ fn durations(tokens: &mut Tokens<'_>, settings: &mut Settings) -> bool {
         &mut settings.primary_stall_timeout
     } else if tokens.eat("primary_race_backoff") {
         &mut settings.primary_race_backoff
+    } else if tokens.eat("switchback_after") {
+        &mut settings.switchback_after
     } else if tokens.eat("member_slots_ttl") {
         &mut settings.member_slots_ttl
     } else {
@@ -80,6 +82,10 @@ fn switches(tokens: &mut Tokens<'_>, settings: &mut Settings) -> bool {
         settings.synchronous_mode_strict = true;
     } else if tokens.eat("synchronous_node_count") {
         settings.synchronous_node_count = tokens.number() as u32;
+    } else if tokens.eat("synchronous_cross_site") {
+        settings.synchronous_cross_site = CrossSite::parse(tokens.word()).expect("a mode");
+    } else if tokens.eat("preferred_leader") {
+        settings.preferred_leader = Some(tokens.member());
     } else if tokens.eat("maximum_lag_on_syncnode") {
         settings.maximum_lag_on_syncnode = tokens.number() as i64;
     } else if tokens.eat("ignored slot") {

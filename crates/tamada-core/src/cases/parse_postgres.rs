@@ -4,8 +4,8 @@
 use tamada_model::{
     BootstrapMethod, ChangedValue, Control, ControlState, CopiedSlots, DataDir, DataDirInfo, Discarded, Live, Lsn, Me,
     Member, MemberName, MethodStatus, Mono, PeerResponse, PeerStatus, PgMajor, PgVersion, PostgresFacts, Probe,
-    Process, RecoveryStatus, Role, Slot, Standby, Standstill, State, StoppedRecovery, Stuck, SystemId, Tags, Timeline,
-    TimelineFingerprint, WalReceiver, WalSource, Wall,
+    Process, RecoveryStatus, Role, Site, Slot, Standby, Standstill, State, StoppedRecovery, Stuck, SystemId, Tags,
+    Timeline, TimelineFingerprint, WalReceiver, WalSource, Wall,
 };
 
 use super::parse;
@@ -146,6 +146,10 @@ fn overdue(tokens: &mut Tokens<'_>) -> tamada_model::Overdue {
 }
 
 fn tags(tokens: &mut Tokens<'_>, me: &mut Me) -> bool {
+    if tokens.eat("site") {
+        me.site = Site::new(tokens.word());
+        return true;
+    }
     tag(tokens, &mut me.tags)
 }
 
@@ -559,6 +563,10 @@ fn member_fields(tokens: &mut Tokens<'_>, record: &mut Member) -> bool {
         record.conn_url = None;
     } else if tokens.eat("fast") {
         record.supports_fast_failover = true;
+    } else if tokens.eat("site") {
+        record.site = Site::new(tokens.word());
+    } else if tokens.eat("switchback") {
+        record.supports_switchback = true;
     } else if tokens.eat("without api") {
         record.api_url = None;
     } else if tokens.eat("checkpoint pending") {

@@ -143,7 +143,10 @@ pub fn write(write: &DcsWrite) -> String {
         DcsWrite::DeleteInitialize(_) => "delete the initialize key".into(),
         DcsWrite::SetConfig(config) => format!("write the config key: {} settings", config.len()),
         DcsWrite::ClearFailover(version) => format!("clear the failover key read as {}", version.as_str()),
-        DcsWrite::SetFailover { request, expected_version } => {
+        DcsWrite::SetFailover { request, expected_version: None } => {
+            format!("request a switchover to {:?}", request.candidate)
+        }
+        DcsWrite::SetFailover { request, expected_version: Some(expected_version) } => {
             format!(
                 "reduce the failover key read as {} to candidate {:?}",
                 expected_version.as_str(),
@@ -195,7 +198,8 @@ pub fn write(write: &DcsWrite) -> String {
 
 fn status(status: &Status) -> String {
     let slots: Vec<String> = status.slots.iter().map(|(name, lsn)| format!("{name} {lsn}")).collect();
-    format!("at {}, slots [{}], kept [{}]", status.optime, slots.join(", "), status.retain_slots.join(", "))
+    let switchback = status.switchback.as_ref().map(|name| format!(", switchback to {name}")).unwrap_or_default();
+    format!("at {}, slots [{}], kept [{}]{switchback}", status.optime, slots.join(", "), status.retain_slots.join(", "))
 }
 
 pub fn command(command: &Command) -> String {

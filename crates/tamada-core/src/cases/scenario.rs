@@ -492,7 +492,9 @@ impl Scenario {
             DcsWrite::DeleteInitialize(expected_version) => {
                 cluster.initialize.as_ref().is_some_and(|key| key.version == *expected_version)
             }
-            DcsWrite::ClearFailover(expected_version) | DcsWrite::SetFailover { expected_version, .. } => {
+            DcsWrite::SetFailover { expected_version: None, .. } => true,
+            DcsWrite::ClearFailover(expected_version)
+            | DcsWrite::SetFailover { expected_version: Some(expected_version), .. } => {
                 cluster.failover.as_ref().is_some_and(|request| request.version == *expected_version)
             }
             DcsWrite::SetSync { expected_version, .. } => {

@@ -17,6 +17,7 @@ pub mod restart;
 pub mod schedule;
 pub mod slots;
 pub mod stall;
+pub mod switchback;
 pub mod switchover;
 pub mod synchronous;
 pub mod upgrade;

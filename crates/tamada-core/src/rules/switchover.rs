@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tamada_model::{
     CandidateRule, Cluster, FailoverKind, FailoverRequest, FinalPosition, Live, Lsn, MAX_SHUTDOWN_RECORD, Member,
-    MemberName, Members, Obstacle, PeerResponse, PeerStatus, RequiredWal, Timeline, Versioned, Wait, WalBytes,
+    MemberName, Members, Obstacle, PeerResponse, PeerStatus, RequiredWal, Site, Timeline, Versioned, Wait, WalBytes,
 };
 
 use crate::rules::race::{Candidacy, Election};
@@ -66,7 +66,12 @@ pub fn on_leader(view: &View<'_>, cluster: &Cluster) -> Handling {
             "switchover: waiting until this leader has been promoted (a manual failover does not wait)",
         ));
     }
-    let wanted = SuccessorQuery { candidate: request.value.candidate.as_ref(), must_have: None, kind };
+    let wanted = SuccessorQuery {
+        candidate: request.value.candidate.as_ref(),
+        site: request.value.site.as_ref(),
+        must_have: None,
+        kind,
+    };
     match find_successors(view, cluster, wanted) {
         Successors::Ask(fact) => Handling::Ask(fact),
         Successors::Yes(found) => {
@@ -122,7 +127,7 @@ fn await_streaming(
 fn slow_candidate<'v>(view: &View<'v>, cluster: &Cluster, request: &FailoverRequest) -> Option<&'v MemberName> {
     let responses = view.observed.gathered.peers.as_ref().filter(|_| !has_timed_out(view, request))?;
     responses.iter().find_map(|(name, response)| {
-        let is_wanted = request.candidate.as_ref().is_none_or(|candidate| candidate == name);
+        let is_wanted = request.is_for(name, cluster);
         let may_stream = view.live().map_or(view.is_primary(), |live| streams(live, cluster, name));
         (is_wanted && may_stream && matches!(response, PeerResponse::Unreachable { .. })).then_some(name)
     })
@@ -379,6 +384,7 @@ fn without_candidate(view: &View<'_>, cluster: &Cluster, request: &FailoverReque
     if request.leader.as_ref() == Some(&view.me.name) {
         let wanted = SuccessorQuery {
             candidate: None,
+            site: None,
             must_have: wal_required_of_successor(view, cluster),
             kind: request.kind(),
         };
@@ -500,9 +506,22 @@ pub struct Found {
 #[derive(Clone, Copy, Debug)]
 pub struct SuccessorQuery<'a> {
     pub candidate: Option<&'a MemberName>,
+    pub site: Option<&'a Site>,
     /// The WAL that a successor must have; `None`: `maximum_lag_on_failover` applies.
     pub must_have: Option<FinalPosition>,
     pub kind: FailoverKind,
+}
+
+impl<'a> SuccessorQuery<'a> {
+    /// A member that the request allows, with all WAL of the stopped leader.
+    pub fn after_shutdown(request: Option<&'a Versioned<FailoverRequest>>, end: FinalPosition) -> Self {
+        Self {
+            candidate: request.and_then(|request| request.value.candidate.as_ref()),
+            site: request.and_then(|request| request.value.site.as_ref()),
+            must_have: Some(end),
+            kind: FailoverKind::Switchover,
+        }
+    }
 }
 
 pub fn find_successors(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuery<'_>) -> Successors {
@@ -512,7 +531,9 @@ pub fn find_successors(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuer
     let rule = CandidateRule { slots: &slots, ..candidate_rule(view, cluster, wanted.must_have) };
     let mut candidates: Members = cluster.members.clone();
     candidates.retain(|name, member| {
-        wanted.candidate.is_none_or(|named| named == name) && rule.obstacles_in_keys(name, member).next().is_none()
+        wanted.candidate.is_none_or(|named| named == name)
+            && wanted.site.is_none_or(|site| member.site.as_ref() == Some(site))
+            && rule.obstacles_in_keys(name, member).next().is_none()
     });
     if candidates.is_empty() {
         let note = Note::warning(format!("{}: candidates list is empty", wanted.kind.full_name()));
@@ -573,8 +594,8 @@ pub fn successors_of_stalled(view: &View<'_>, cluster: &Cluster) -> Successors {
 
 /// Too few members are left to reach the quorum.
 fn quorum_missed(view: &View<'_>, cluster: &Cluster, wanted: SuccessorQuery<'_>, successors: usize) -> Option<Note> {
-    let voters =
-        Election::of(view, cluster).voters().filter(|voters| voters.is_quorum() && wanted.candidate.is_none())?;
+    let is_open = wanted.candidate.is_none() && wanted.site.is_none();
+    let voters = Election::of(view, cluster).voters().filter(|voters| voters.is_quorum() && is_open)?;
     (successors <= voters.quorum())
         .then(|| Note::info(format!("Quorum requirement {} can not be reached", voters.quorum())))
 }

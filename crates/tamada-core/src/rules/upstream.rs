@@ -120,7 +120,7 @@ fn member(cluster: &Cluster, name: &MemberName) -> Option<UpstreamMember> {
 }
 
 /// A running replica with the tag `clonefrom`, otherwise the leader. A hash of this member's name picks among several,
-/// which spreads concurrent clones without randomness.
+/// which spreads concurrent clones without randomness. Sources in this member's site come first.
 ///
 /// A replica that may have diverged from the leader is skipped, because its clone would be unusable too.
 pub fn clone_source(view: &View<'_>, cluster: &Cluster) -> Option<CloneSource> {
@@ -128,7 +128,7 @@ pub fn clone_source(view: &View<'_>, cluster: &Cluster) -> Option<CloneSource> {
         return None;
     }
     let empty = Follower { name: &view.me.name, tags: &view.me.tags, timeline: None, fingerprint: None };
-    let offers: Vec<UpstreamMember> = cluster
+    let mut offers: Vec<UpstreamMember> = cluster
         .members
         .iter()
         .filter(|(name, member)| {
@@ -141,6 +141,10 @@ pub fn clone_source(view: &View<'_>, cluster: &Cluster) -> Option<CloneSource> {
         })
         .filter_map(|(name, _)| self::member(cluster, name))
         .collect();
+    let is_local = |name: &MemberName| view.me.site.is_some() && cluster.site_of(name) == view.me.site.as_ref();
+    if offers.iter().chain(&leader(view, cluster)).any(|source| is_local(&source.name)) {
+        offers.retain(|offer| is_local(&offer.name));
+    }
     match offers.len() {
         0 => leader(view, cluster).map(|member| CloneSource::Member { member, is_leader: true }),
         n => Some(CloneSource::Member { member: offers[spread(view.me.name.as_str(), n)].clone(), is_leader: false }),

@@ -81,7 +81,8 @@ pub fn renew(view: &View<'_>) -> Option<Renewal> {
 fn with_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step {
     let elapsed = view.now.mono.since(work.since);
     if *work.job == Job::CrashRecovery && elapsed >= view.settings.primary_start_timeout {
-        let wanted = SuccessorQuery { candidate: None, must_have: None, kind: FailoverKind::ManualFailover };
+        let wanted =
+            SuccessorQuery { candidate: None, site: None, must_have: None, kind: FailoverKind::ManualFailover };
         match find_successors(view, cluster, wanted) {
             Successors::Ask(fact) => return Step::gather(fact),
             Successors::Yes(found) => {
@@ -168,9 +169,8 @@ pub fn stopping(view: &View<'_>, cluster: Option<&Arc<Cluster>>, work: Option<Ac
     let Some(position) = position else {
         return Decision::stay(Reason::LockRenewedDuring { action }).into();
     };
-    let named = request_for_now(view, cluster).and_then(|request| request.value.candidate.as_ref());
-    let candidate = named.filter(|_| demotion.mode == DemotionMode::Graceful);
-    let wanted = SuccessorQuery { candidate, must_have: Some(position.into()), kind: FailoverKind::Switchover };
+    let request = request_for_now(view, cluster).filter(|_| demotion.mode == DemotionMode::Graceful);
+    let wanted = SuccessorQuery::after_shutdown(request, position.into());
     match find_successors(view, cluster, wanted) {
         Successors::Ask(fact) => Step::gather(fact),
         Successors::Yes(_) => Decision::new(Verdict::Release(Some(position)), Reason::ReleasingKey)

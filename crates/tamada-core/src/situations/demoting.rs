@@ -59,8 +59,7 @@ fn hand_over(view: &View<'_>, cluster: &Cluster, demotion: &Demotion) -> Step {
             None => release(Vec::new()),
         };
     };
-    let candidate = request.and_then(|request| request.value.candidate.as_ref());
-    let wanted = SuccessorQuery { candidate, must_have: Some(position.into()), kind: FailoverKind::Switchover };
+    let wanted = SuccessorQuery::after_shutdown(request, position.into());
     let within_timeout = demotion.successor_until.is_none_or(|until| view.now.mono < until);
     // A standby may still receive the rest, and a guard that is starting may allow this member to stay the leader.
     let keeps_waiting = within_timeout || fencing_status(view) == Fencing::Pending;
@@ -87,7 +86,7 @@ fn after_unclean_stop(view: &View<'_>, cluster: &Cluster, request: &Versioned<Fa
     if kind == FailoverKind::Switchover || candidate == Some(&view.me.name) {
         return abandon(None, Some(request), Vec::new());
     }
-    match find_successors(view, cluster, SuccessorQuery { candidate, must_have: None, kind }) {
+    match find_successors(view, cluster, SuccessorQuery { candidate, site: None, must_have: None, kind }) {
         Successors::Ask(fact) => Step::gather(fact),
         Successors::Yes(found) => release(view, None, found.notes),
         Successors::No(notes) => abandon(None, Some(request), notes),

@@ -123,7 +123,8 @@ fn with_lock(view: &View<'_>, cluster: &Cluster, present: &DataDirInfo) -> Step 
     let was_stopped = view.state.start.restart_as == RestartAs::Standby || view.state.divergence.rewind == Rewind::Done;
     let has_crashed = view.state.start.restart_as != RestartAs::Leader && (is_primary_cluster || !was_stopped);
     if timeout.is_zero() && has_crashed {
-        let wanted = SuccessorQuery { candidate: None, must_have: None, kind: FailoverKind::ManualFailover };
+        let wanted =
+            SuccessorQuery { candidate: None, site: None, must_have: None, kind: FailoverKind::ManualFailover };
         match find_successors(view, cluster, wanted) {
             Successors::Ask(fact) => return Step::gather(fact),
             Successors::Yes(found) => {

@@ -220,6 +220,7 @@ fn race_outlook(reason: &Ineligible) -> RaceOutlook {
         | Ineligible::OutrankedByTimeline { .. }
         | Ineligible::OutrankedByPosition { .. }
         | Ineligible::OutrankedByPriority { .. }
+        | Ineligible::OtherPreferred { .. }
         | Ineligible::NotSynchronous { .. }
         | Ineligible::NotCaughtUpSinceClone
         | Ineligible::QuorumNotReached { .. }

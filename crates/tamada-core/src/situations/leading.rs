@@ -12,7 +12,7 @@ use crate::rules::race::Candidacy;
 use crate::rules::restart::ScheduledRestartStep;
 use crate::rules::switchover::{Handling, on_leader};
 use crate::rules::upstream::leads_standby_cluster;
-use crate::rules::{failsafe, fast_failover, history, race, restart, slots, synchronous};
+use crate::rules::{failsafe, fast_failover, history, race, restart, slots, switchback, synchronous};
 use crate::types::decision::{
     Decision, Fact, Housekeeping, Ineligible, Note, Reason, Step, Verdict, needs_immediate_cycle,
 };
@@ -364,7 +364,7 @@ pub fn lead(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
         }
         CheckpointAfterPromote::Requested | CheckpointAfterPromote::Done => {}
     }
-    decision.into()
+    switchback::add_to(decision, view, cluster)
 }
 
 /// pg_control shows a checkpoint on the current timeline. An old reading is good enough, because timelines only

@@ -52,7 +52,7 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
 }
 
 fn timed_out(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
-    let wanted = SuccessorQuery { candidate: None, must_have: None, kind: FailoverKind::ManualFailover };
+    let wanted = SuccessorQuery { candidate: None, site: None, must_have: None, kind: FailoverKind::ManualFailover };
     match find_successors(view, cluster, wanted) {
         Successors::Ask(fact) => Step::gather(fact),
         Successors::Yes(found) => Decision::new(Verdict::Demote(DemotionMode::Immediate), Reason::StartTimedOut)

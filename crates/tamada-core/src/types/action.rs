@@ -32,7 +32,7 @@ pub enum DcsWrite {
     ClearFailover(KeyVersion),
     SetFailover {
         request: FailoverRequest,
-        expected_version: KeyVersion,
+        expected_version: Option<KeyVersion>,
     },
     SetHistory(Vec<HistoryEntry>),
     SetSync {

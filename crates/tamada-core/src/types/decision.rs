@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{
-    Document, FailoverKind, HistoryEntry, Job, KeyVersion, Lsn, MemberName, Operation, Role, ShutdownPosition,
-    SlotPlan, SyncNames, SyncState, SystemId, Takeover, Timeline, Upstream, WalBytes,
+    Document, FailoverKind, FailoverRequest, HistoryEntry, Job, KeyVersion, Lsn, MemberName, Operation, Preference,
+    Role, ShutdownPosition, SlotPlan, SyncNames, SyncState, SystemId, Takeover, Timeline, Upstream, WalBytes,
 };
 
 use crate::types::action::DcsWrite;
@@ -192,6 +192,8 @@ pub enum Exit {
 #[derive(Clone, PartialEq, Debug)]
 pub enum Housekeeping {
     ClearFailover(KeyVersion),
+    /// Write the request, which a later cycle handles like an operator's.
+    RequestSwitchover(FailoverRequest),
     WriteHistory(Vec<HistoryEntry>),
     /// Replace a missing or invalid `/initialize` key with the system identifier.
     RepairInitialize(SystemId),
@@ -693,6 +695,10 @@ pub enum Ineligible {
         theirs: i64,
         mine: i64,
     },
+    OtherPreferred {
+        member: MemberName,
+        why: Preference,
+    },
     // This member is not a synchronous standby.
     NotSynchronous {
         standbys: Vec<MemberName>,
@@ -726,6 +732,7 @@ pub fn needs_immediate_cycle(task: &Housekeeping) -> bool {
         Housekeeping::SetSync { .. }
         | Housekeeping::DeleteSync(_)
         | Housekeeping::SetSyncNames(_)
+        | Housekeeping::RequestSwitchover(_)
         | Housekeeping::FireRoleChange(_) => true,
         Housekeeping::ClearFailover(_)
         | Housekeeping::WriteHistory(_)

@@ -63,6 +63,7 @@ pub const ROLLING: &str = "rolling";
 pub const S3_KEY: &str = "s3-key";
 pub const SCHEDULED: &str = "scheduled";
 pub const SET: &str = "set";
+pub const SITE: &str = "site";
 pub const SKIP_ARCHIVING: &str = "skip-archiving";
 pub const STDIN: &str = "stdin";
 pub const TARGET_LSN: &str = "target-lsn";
@@ -123,6 +124,7 @@ fn inspection() -> Vec<Command> {
         command("list", "List the members of a cluster", [clusters(), group(), format()]).args(watch()).args([
             flag(EXTENDED, "Show all optional columns").short('e'),
             flag(TIMESTAMP, "Print the current time first").short('t'),
+            option(SITE, "SITE", "List only the members in this site"),
         ]),
         command("topology", "List the members as a replication tree", [clusters(), group()]).args(watch()),
         command("backups", "List the pgBackRest backups and what can be restored", [cluster(), group(), format()])
@@ -241,10 +243,11 @@ fn cluster_actions() -> Vec<Command> {
         command("switchover", "Make a replica the leader of a healthy cluster", [cluster(), group(), force()]).args([
             option(LEADER, "NAME", "The current leader").visible_alias("primary"),
             candidate(),
+            option(SITE, "SITE", "Promote any member in this site").conflicts_with(CANDIDATE),
             scheduled(),
         ]),
         command("failover", "Promote a replica, even if there is no leader", [cluster(), group(), force()])
-            .arg(candidate()),
+            .args([candidate(), option(SITE, "SITE", "Accept only a candidate in this site")]),
         command("pause", "Turn automatic failover off (maintenance mode)", [cluster(), group(), wait()]),
         command("resume", "Turn automatic failover on again", [cluster(), group(), wait()]),
         command("edit-config", "Change the dynamic configuration", [cluster(), group(), force()]).args([

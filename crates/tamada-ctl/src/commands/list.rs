@@ -13,6 +13,7 @@ use crate::failure::Failure;
 use crate::format::Format;
 use crate::formation;
 use crate::members::{self, Columns, NamedCluster};
+use crate::selection;
 
 pub async fn list(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let columns = if args.flag(EXTENDED) { Columns::All } else { Columns::AsNeeded };
@@ -38,7 +39,7 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
         }
         for scope in &scopes {
             let groups = formation::read(ctx, args, scope).await?;
-            members::show_groups(ctx, args, &groups, format, columns);
+            members::show_groups(ctx, args, &in_site(args, &groups)?, format, columns);
             for named in &groups {
                 show_notes(ctx, named, format).await;
             }
@@ -48,6 +49,17 @@ async fn show_clusters(ctx: &mut Context, args: &Args, format: Format, columns: 
         tokio::time::sleep(interval).await;
         ctx.console.clear_screen();
     }
+}
+
+/// The groups without the members outside `--site`.
+fn in_site(args: &Args, groups: &[NamedCluster]) -> Result<Vec<NamedCluster>, Failure> {
+    let site = selection::site(args, groups)?;
+    let narrow = |named: &NamedCluster| {
+        let mut cluster = named.cluster.clone();
+        cluster.members.retain(|_, member| site.is_none() || member.site == site);
+        NamedCluster { scope: named.scope.clone(), group: named.group, cluster }
+    };
+    Ok(groups.iter().map(narrow).collect())
 }
 
 async fn show_notes(ctx: &mut Context, named: &NamedCluster, format: Format) {

@@ -11,7 +11,7 @@ use hyper::Method;
 use serde_json::{Map, Value};
 use tamada_api::client::{CallError, Response};
 use tamada_diagnose::vip::PrimaryAddresses;
-use tamada_model::{CandidateRule, Cluster, FailoverRequest, MemberName, Obstacle};
+use tamada_model::{CandidateRule, Cluster, FailoverRequest, MemberName, Obstacle, Site};
 
 use crate::cli::{Args, CANDIDATE, CLUSTER, FORCE, LEADER, SCHEDULED};
 use crate::clock::{self, When};
@@ -58,6 +58,8 @@ struct Plan {
     /// Set only for a switchover.
     leader: Option<MemberName>,
     candidate: Option<MemberName>,
+    /// Set only without a candidate.
+    site: Option<Site>,
     when: When,
 }
 
@@ -86,12 +88,20 @@ async fn make_plan(ctx: &mut Context, args: &Args, named: &NamedCluster, action:
         Action::Switchover => Some(choose_leader(ctx, args, named).await?),
         Action::Failover => None,
     };
-    let candidate = choose_candidate(ctx, args, named, action).await?;
+    let site = selection::site(args, std::slice::from_ref(named))?;
+    if let (Action::Switchover, Some(site)) = (action, &site) {
+        named
+            .cluster
+            .check_switchover_to(site)
+            .map_err(|why| Failure::Command(format!("Cannot switch over: {why}")))?;
+    }
+    let candidate = choose_candidate(ctx, args, named, action, site.as_ref()).await?;
+    let site = site.filter(|_| candidate.is_none());
     let when = match action {
         Action::Switchover => choose_time(ctx, args, named).await?,
         Action::Failover => When::Now,
     };
-    Ok(Plan { action, leader, candidate, when })
+    Ok(Plan { action, leader, candidate, site, when })
 }
 
 async fn choose_leader(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<MemberName, Failure> {
@@ -115,8 +125,10 @@ async fn choose_candidate(
     args: &Args,
     named: &NamedCluster,
     action: Action,
+    site: Option<&Site>,
 ) -> Result<Option<MemberName>, Failure> {
-    let candidates = candidates(&named.cluster);
+    let mut candidates = candidates(&named.cluster);
+    candidates.retain(|name| site.is_none() || named.cluster.site_of(name) == site);
     if candidates.is_empty() {
         for (name, obstacle) in obstacles(&named.cluster) {
             if let Some(obstacle) = obstacle.filter(|obstacle| *obstacle != Obstacle::IsLeader) {
@@ -127,7 +139,7 @@ async fn choose_candidate(
     }
     let entered = match args.text(CANDIDATE) {
         Some(name) => name.to_owned(),
-        None if args.flag(FORCE) => String::new(),
+        None if args.flag(FORCE) || site.is_some() && action == Action::Switchover => String::new(),
         None => {
             let quoted: Vec<String> = candidates.iter().map(|name| format!("'{name}'")).collect();
             ctx.console.prompt_or(&format!("Candidate [{}]", quoted.join(", ")), "").await?
@@ -143,6 +155,9 @@ async fn choose_candidate(
         };
     }
     let candidate = MemberName::new(&entered);
+    if let Some(site) = site.filter(|site| named.cluster.site_of(&candidate) != Some(*site)) {
+        return Err(Failure::Command(format!("Member {candidate} is not in site {site}")));
+    }
     check_candidate(named, &candidate, &candidates)?;
     warn_about_addresses(ctx, &named.cluster, action, std::slice::from_ref(&candidate)).await;
     if action == Action::Failover {
@@ -294,6 +309,9 @@ fn body(plan: &Plan) -> Value {
     if plan.action == Action::Switchover {
         body.insert("leader".into(), name(&plan.leader));
     }
+    if let Some(site) = &plan.site {
+        body.insert("site".into(), site.as_str().into());
+    }
     if let Some(at) = plan.when.iso() {
         body.insert("scheduled_at".into(), at.into());
     }
@@ -317,7 +335,12 @@ async fn fall_back_to_dcs(
         When::Now => None,
         When::At(moment) => Some(moment.schedule()),
     };
-    let request = FailoverRequest { leader: plan.leader.clone(), candidate: plan.candidate.clone(), scheduled_at };
+    let request = FailoverRequest {
+        leader: plan.leader.clone(),
+        candidate: plan.candidate.clone(),
+        site: plan.site.clone(),
+        scheduled_at,
+    };
     let written =
         ctx.write(named, |dcs, timeout| Box::pin(async move { dcs.set_failover(&request, None, timeout).await }));
     require_done(written.await?, plan.action.title())

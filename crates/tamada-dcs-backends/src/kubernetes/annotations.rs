@@ -46,7 +46,7 @@ const WRITE_IDS: &str = "tamada-writes";
 
 const STATUS_FIELDS: [&str; 3] = ["optime", "slots", "retain_slots"];
 const SYNC_FIELDS: [&str; 3] = ["leader", "quorum", "sync_standby"];
-const FAILOVER_FIELDS: [&str; 3] = ["leader", "member", "scheduled_at"];
+const FAILOVER_FIELDS: [&str; 4] = ["leader", "member", "site", "scheduled_at"];
 
 /// Annotations to set, and with `null` those to remove.
 pub type Patch = Document;
@@ -141,11 +141,11 @@ fn read_sync(object: &Object) -> Option<String> {
     Some(json::compact(&own.unwrap_or(sync).into()))
 }
 
-fn fields(object: &Object, names: [&str; 3]) -> Document {
+fn fields<const N: usize>(object: &Object, names: [&str; N]) -> Document {
     names.iter().filter_map(|name| Some(((*name).to_owned(), object.annotation(name)?.into()))).collect()
 }
 
-fn spread(document: &Document, names: [&str; 3]) -> Patch {
+fn spread<const N: usize>(document: &Document, names: [&str; N]) -> Patch {
     names.iter().map(|name| ((*name).to_owned(), document.get(*name).and_then(to_text).into())).collect()
 }
 
@@ -199,7 +199,7 @@ mod tests {
         assert_eq!(Value::from(write(STATUS, Some(STATUS_VALUE))), status);
         let sync = json!({"leader": "a", "quorum": "1", "sync_standby": "b,c", "tamada-sync": null});
         assert_eq!(Value::from(write(SYNC, Some(r#"{"leader":"a","quorum":1,"sync_standby":"b,c"}"#))), sync);
-        let failover = json!({"leader": null, "member": "b", "scheduled_at": null});
+        let failover = json!({"leader": null, "member": "b", "site": null, "scheduled_at": null});
         assert_eq!(Value::from(write(FAILOVER, Some(r#"{"member":"b"}"#))), failover);
     }
 

@@ -63,6 +63,7 @@ pub async fn failover_is_compared_and_swapped_and_cleared(fixture: Fixture) -> C
     let request = |candidate: &str| FailoverRequest {
         leader: Some(MemberName::from("a")),
         candidate: Some(MemberName::from(candidate)),
+        site: None,
         scheduled_at: None,
     };
     let first = done(a.set_failover(&request("b"), None, TIMEOUT).await)?;

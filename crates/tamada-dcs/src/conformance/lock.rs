@@ -249,6 +249,8 @@ pub fn status(position: u64) -> Status {
         timeline: Timeline::new(2),
         fingerprint: Some(TimelineFingerprint { timeline: Timeline::FIRST.next(), checksum: 0xC0FFEE }),
         ended: false,
+        current_site: tamada_model::Site::new("dc1"),
+        switchback: Some("b".into()),
     }
 }
 

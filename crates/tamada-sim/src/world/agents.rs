@@ -6,15 +6,15 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tamada_core::{Agent, Arm, Effect, Event, Exit, Grantor, HeldLease, Setup};
 use tamada_model::{
-    CheckpointFirst, Cluster, Document, FailsafeMode, Job, Me, Mono, Now, PermanentSlot, RemoteMember, Settings, Stop,
-    StopMode, SynchronousMode, Tags, WalBytes,
+    CheckpointFirst, Cluster, CrossSite, Document, FailsafeMode, Job, Me, Mono, Now, PermanentSlot, RemoteMember,
+    Settings, Site, Stop, StopMode, SynchronousMode, Tags, WalBytes,
 };
 
 use super::{SimEvent, World, backup, consumer};
 use crate::dcs::Client;
 use crate::fault::Cue;
 use crate::member::{AgentEvent, AgentProcess, Guard, Member, ORPHAN, PendingProbe, RequestKind, RunState, Starting};
-use crate::script::{Script, Synchronous};
+use crate::script::{Script, Sites, Synchronous};
 use crate::{Clock, Host, Moment};
 
 /// As in the real driver, PostgreSQL counts as unresponsive after this time.
@@ -30,6 +30,7 @@ pub(super) fn new_member(host: Host, clock: Clock, tags: Tags, script: &Script) 
         name: name.into(),
         scope: "sim".into(),
         tags,
+        site: script.sites.and(Site::new(Sites::of(host))),
         conn_url: format!("postgres://{name}:5432/postgres"),
         api_url: format!("http://{name}:8008/patroni"),
         proxy_url: None,
@@ -81,8 +82,17 @@ pub(super) fn initial_config(script: &Script) -> Document {
     .chain(synchronous(script.synchronous).into_iter().map(|(key, value)| (key.to_owned(), value)))
     .chain(script.has_remote_site.then(|| ("standby_cluster".to_owned(), super::remote_site::source(script))))
     .chain(script.fast_failover.then(|| ("fast_failover".to_owned(), true.into())))
+    .chain(script.sites.into_iter().flat_map(sites))
     .chain(permanent_slots(script).map(|slots| ("slots".to_owned(), slots)))
     .collect()
+}
+
+fn sites(sites: Sites) -> [(String, Value); 3] {
+    [
+        ("synchronous_cross_site".to_owned(), sites.cross_site.text().into()),
+        ("preferred_leader".to_owned(), sites.preferred_leader.map(Host::name).into()),
+        ("switchback_after".to_owned(), sites.switchback_after.into()),
+    ]
 }
 
 fn permanent_slots(script: &Script) -> Option<Value> {
@@ -120,6 +130,7 @@ pub(super) fn settings(dynamic: &Document) -> Settings {
         Duration::from_secs_f64(dynamic.get(key).and_then(Value::as_f64).unwrap_or(default_seconds))
     };
     let flag = |key: &str| dynamic.get(key).and_then(Value::as_bool).unwrap_or(false);
+    let text = |key: &str| dynamic.get(key).and_then(Value::as_str);
     let slots = dynamic.get("slots").and_then(Value::as_object);
     let lag_on_syncnode = dynamic.get("maximum_lag_on_syncnode").and_then(Value::as_i64);
     let lag = dynamic.get("maximum_lag_on_failover").and_then(Value::as_u64).unwrap_or(1_048_576);
@@ -138,6 +149,9 @@ pub(super) fn settings(dynamic: &Document) -> Settings {
         },
         pause: flag("pause"),
         fast_failover: flag("fast_failover"),
+        synchronous_cross_site: text("synchronous_cross_site").and_then(CrossSite::parse).unwrap_or_default(),
+        preferred_leader: text("preferred_leader").map(Into::into),
+        switchback_after: seconds("switchback_after", 0.0),
         synchronous_mode: match dynamic.get("synchronous_mode") {
             Some(mode) if mode.as_bool() == Some(true) => SynchronousMode::On,
             Some(mode) if mode.as_str() == Some("quorum") => SynchronousMode::Quorum,

@@ -21,7 +21,12 @@ impl World {
                 // The tools refuse a switchover if there is no leader.
                 if let Some(leader) = leader {
                     let candidate = to.map(|host| host.name().into());
-                    self.request_failover(FailoverRequest { leader: Some(leader), candidate, scheduled_at: None });
+                    self.request_failover(FailoverRequest {
+                        leader: Some(leader),
+                        candidate,
+                        site: None,
+                        scheduled_at: None,
+                    });
                 }
             }
             // A failover to a member tagged `nofailover` would leave the cluster without a leader.
@@ -32,6 +37,7 @@ impl World {
             Operation::Failover { to } => self.request_failover(FailoverRequest {
                 leader: None,
                 candidate: Some(to.name().into()),
+                site: None,
                 scheduled_at: None,
             }),
             Operation::Restart(host) => {

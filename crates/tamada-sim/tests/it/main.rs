@@ -5,6 +5,7 @@ mod fast_failover;
 mod partitions;
 mod promotions;
 mod seeds;
+mod sites;
 mod stalled_standbys;
 mod stalls;
 

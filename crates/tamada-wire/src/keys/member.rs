@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use tamada_model::document::{scalar_text, truthy};
 use tamada_model::{
     AgentId, ChangedValue, Discarded, Document, Lsn, Member, PendingRestart, RestartConditions, Role, ScheduledRestart,
-    Tags, Timeline,
+    Site, Tags, Timeline,
 };
 
 use super::values::{fingerprint_object, lsn, parse_fingerprint, parse_timeline};
@@ -25,6 +25,7 @@ fn read_field(member: &mut Member, key: &str, value: Value) {
         "role" => member.role = value.as_str().and_then(Role::parse),
         "version" => member.version = text(value),
         "tags" => member.tags = parse_tags(value),
+        "site" => member.site = value.as_str().and_then(Site::new),
         "checkpoint_after_promote" => member.checkpoint_after_promote = value.as_bool(),
         "pending_restart" => member.pending_restart = truthy(&value),
         "pending_restart_reason" => member.pending_restart_reason = parse_reasons(&value),
@@ -44,6 +45,7 @@ fn read_field(member: &mut Member, key: &str, value: Value) {
         "stopped_for_pitr" => member.stopped_for_pitr = value.as_u64(),
         "upgrade" => member.supports_upgrade = truthy(&value),
         "fast_failover" => member.supports_fast_failover = truthy(&value),
+        "switchback" => member.supports_switchback = truthy(&value),
         "outdated_sync" => member.outdated_sync = value.as_str().map(tamada_model::KeyVersion::new),
         "agent" => member.agent = value.as_str().and_then(AgentId::parse),
         _ => {}
@@ -110,6 +112,7 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_some("role", member.role.map(Role::text));
     fields.put_some("version", member.version.as_deref());
     fields.put_some("proxy_url", member.proxy_url.as_deref());
+    fields.put_some("site", member.site.as_ref().map(Site::as_str));
     fields.put_some("checkpoint_after_promote", member.checkpoint_after_promote);
     fields.put_some("tags", (!member.tags.0.is_empty()).then(|| member.tags.0.clone()));
     fields.put_flag("pending_restart", member.pending_restart);
@@ -130,6 +133,7 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_some("stopped_for_pitr", member.stopped_for_pitr);
     fields.put_flag("upgrade", member.supports_upgrade);
     fields.put_flag("fast_failover", member.supports_fast_failover);
+    fields.put_flag("switchback", member.supports_switchback);
     fields.put_some("outdated_sync", member.outdated_sync.as_ref().map(tamada_model::KeyVersion::as_str));
     fields.put_some("agent", member.agent.map(|agent| agent.to_string()).as_deref());
 }

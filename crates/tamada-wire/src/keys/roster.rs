@@ -1,7 +1,7 @@
 //! The `roster` key: the members that have joined, and those that were removed. Patroni ignores it.
 
 use serde_json::{Value, json};
-use tamada_model::{Document, MemberName, Removal, Roster, RosterEntry, Wall};
+use tamada_model::{Document, MemberName, Removal, Roster, RosterEntry, Site, Wall};
 
 use crate::{json, time};
 
@@ -15,6 +15,7 @@ pub fn parse_roster(value: &[u8]) -> Roster {
         let entry = RosterEntry {
             host: text(&entry["host"]),
             api_url: text(&entry["api_url"]),
+            site: entry["site"].as_str().and_then(Site::new),
             joined_at: instant(&entry["joined_at"]).unwrap_or_default(),
             lost_since: instant(&entry["lost_since"]),
         };
@@ -35,6 +36,7 @@ pub fn roster_json(roster: &Roster) -> String {
         let fields = [
             ("host", entry.host.clone()),
             ("api_url", entry.api_url.clone()),
+            ("site", entry.site.as_ref().map(Site::to_string)),
             ("joined_at", instant(entry.joined_at)),
             ("lost_since", entry.lost_since.and_then(instant)),
         ];

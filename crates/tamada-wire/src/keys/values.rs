@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use tamada_model::{
-    Document, FailoverRequest, FastFailover, HistoryEntry, KeyVersion, LeaderTimeline, Lsn, MemberName, Status,
+    Document, FailoverRequest, FastFailover, HistoryEntry, KeyVersion, LeaderTimeline, Lsn, MemberName, Site, Status,
     SyncState, Timeline, TimelineFingerprint, WalPoint,
 };
 
@@ -30,6 +30,8 @@ fn read_status_field(status: &mut Status, key: &str, value: Value) {
         "timeline" => status.timeline = parse_timeline(&value),
         "origin" => status.fingerprint = parse_fingerprint(&value),
         "ended" => status.ended = value == Value::Bool(true),
+        "current_site" => status.current_site = value.as_str().and_then(Site::new),
+        "switchback" => status.switchback = value.as_str().map(MemberName::new),
         _ => {}
     }
 }
@@ -51,6 +53,8 @@ pub fn status_json(status: &Status) -> String {
         object.put_some("timeline", status.timeline.map(Timeline::number));
         object.put_some("origin", status.fingerprint.map(fingerprint_object));
         object.put_some("ended", status.ended.then_some(true));
+        object.put_some("current_site", status.current_site.as_ref().map(Site::as_str));
+        object.put_some("switchback", status.switchback.as_ref().map(MemberName::as_str));
     })
 }
 
@@ -116,6 +120,7 @@ pub fn parse_failover(value: &[u8]) -> Option<FailoverRequest> {
         Ok(Value::Object(object)) => FailoverRequest {
             leader: name(&object, "leader"),
             candidate: name(&object, "member"),
+            site: text(&object, "site").filter(|_| text(&object, "member").is_none()).and_then(Site::new),
             scheduled_at: text(&object, "scheduled_at").map(time::schedule),
         },
         Ok(_) => FailoverRequest::default(),
@@ -128,7 +133,7 @@ fn legacy_failover(value: &[u8]) -> Option<FailoverRequest> {
     let (leader, candidate) = std::str::from_utf8(value).ok()?.split_once(':')?;
     let is_name = |name: &&str| !name.is_empty() && !name.contains(['{', '}', '"', ':']);
     let name = |text: &str| Some(text.trim()).filter(is_name).map(MemberName::from);
-    Some(FailoverRequest { leader: name(leader), candidate: name(candidate), scheduled_at: None })
+    Some(FailoverRequest { leader: name(leader), candidate: name(candidate), site: None, scheduled_at: None })
 }
 
 /// An empty request becomes `{}`, which means no request.
@@ -139,6 +144,9 @@ pub fn failover_json(request: &FailoverRequest) -> String {
     }
     if let Some(candidate) = &request.candidate {
         object.insert("member".into(), candidate.as_str().into());
+    }
+    if let Some(site) = &request.site {
+        object.insert("site".into(), site.as_str().into());
     }
     if let Some(schedule) = &request.scheduled_at {
         object.insert("scheduled_at".into(), schedule.text.as_str().into());

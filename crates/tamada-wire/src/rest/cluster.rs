@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{
-    Cluster, Document, FailoverRequest, Lsn, Member, MemberName, Obstacle, Report, Role, Schedule, Timeline,
+    Cluster, Document, FailoverRequest, Lsn, Member, MemberName, Obstacle, Report, Role, Schedule, Site, Timeline,
 };
 
 use crate::json::Fields;
@@ -61,6 +61,7 @@ fn scheduled_switchover(request: &FailoverRequest) -> Option<Value> {
     fields.put("at", iso(request.scheduled_at.as_ref()?));
     fields.put_some("from", request.leader.as_ref().map(MemberName::as_str));
     fields.put_some("to", request.candidate.as_ref().map(MemberName::as_str));
+    fields.put_some("site", request.site.as_ref().map(Site::as_str));
     Some(fields.into_value())
 }
 
@@ -84,6 +85,7 @@ fn member_document(cluster: &Cluster, mode: ClusterMode, name: &MemberName, memb
         fields.put("port", port);
     }
     fields.put_some("timeline", member.timeline.map(Timeline::number));
+    fields.put_some("site", member.site.as_ref().map(Site::as_str));
     fields.put_flag("pending_restart", member.pending_restart);
     fields.put_some("pending_restart_reason", keys::reasons_object(&member.pending_restart_reason));
     fields.put_some("scheduled_restart", member.scheduled_restart.as_ref().map(keys::scheduled_restart_object));

@@ -78,6 +78,7 @@ fn follow_member_keys(roster: &mut Roster, cluster: &Cluster, pod_ttl: Option<Du
             let entry = roster.admit(name, now);
             entry.host = member.address().map(|(host, _)| host).filter(fits).or(entry.host.take());
             entry.api_url = member.api_url.clone().filter(fits).or(entry.api_url.take());
+            entry.site = member.site.clone().filter(|site| site.as_str().len() <= TEXT_LENGTH_MAX);
             entry.lost_since = None;
         }
     }

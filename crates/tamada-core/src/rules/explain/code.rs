@@ -131,6 +131,7 @@ pub(super) fn ineligible(reason: &Ineligible, view: &View<'_>) -> Code {
         I::PeersMayReturn { .. } => Code::RaceBackoff,
         I::OutrankedByTimeline { .. } | I::OutrankedByPosition { .. } => Code::OtherAhead,
         I::OutrankedByPriority { .. } => Code::OtherPriority,
+        I::OtherPreferred { .. } => Code::OtherPreferred,
         I::NotSynchronous { .. } => Code::NotSynchronous,
         I::SyncKeyOutdated { .. } => Code::SyncKeyOutdated,
         I::QuorumNotReached { .. } => Code::NoQuorum,

@@ -15,6 +15,7 @@ mod replica;
 mod stall;
 mod standbys;
 mod standstill;
+mod switchback;
 mod upgrade;
 mod waits;
 
@@ -52,7 +53,8 @@ pub fn diagnose(reason: &Reason, view: &View<'_>) -> Option<Diagnosis> {
             .or_else(|| leader::name_conflict(view))
             .or_else(|| standbys::stalled(view))
             .or_else(|| standbys::missing(view))
-            .or_else(|| standstill::not_replaying(view)),
+            .or_else(|| standstill::not_replaying(view))
+            .or_else(|| switchback::pending(code, view)),
         Severity::Info => postgres::retried_failure(view),
         Severity::Warning | Severity::Fatal => None,
     };

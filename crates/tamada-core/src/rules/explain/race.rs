@@ -144,6 +144,7 @@ pub(super) fn cause(reason: &Ineligible, view: &View<'_>) -> String {
         I::OutrankedByPriority { member, theirs, mine } => {
             format!("{member} has the same WAL position and a higher failover_priority ({theirs} > {mine})")
         }
+        I::OtherPreferred { member, why } => format!("{member} goes first, because it {}", why.text()),
         I::NotSynchronous { standbys } => {
             format!("this member is not a synchronous standby (/sync lists [{}]) and may lack commits", list(standbys))
         }
@@ -259,6 +260,7 @@ fn hint(reason: &Ineligible, view: &View<'_>) -> Option<String> {
         | I::LeaseMayRun { .. }
         | I::PeersMayReturn { .. }
         | I::OutrankedByPriority { .. }
+        | I::OtherPreferred { .. }
         | I::OldLeaderOfSwitchover { .. }
         | I::BehindPublishedPosition { .. } => return None,
     })

@@ -1,6 +1,6 @@
 //! Explains why a healthy leader lacks a synchronous standby, or does not use one that is connected.
 
-use tamada_model::{Code, MemberName};
+use tamada_model::{Code, CrossSite, MemberName};
 
 use crate::types::state::standby_progress::Progress;
 use crate::types::view::View;
@@ -23,7 +23,12 @@ pub(super) fn missing(view: &View<'_>) -> Option<(Code, Text)> {
         ),
         false => String::new(),
     };
-    let hint = format!("start or repair a standby (tamadactl why {}){otherwise}", view.me.scope);
+    let place = match (view.settings.synchronous_cross_site, &view.me.site) {
+        (CrossSite::LocalOnly, Some(site)) => format!(" in site {site}, as synchronous_cross_site requires"),
+        (CrossSite::RemoteOnly, Some(site)) => format!(" outside site {site}, as synchronous_cross_site requires"),
+        (_, _) => String::new(),
+    };
+    let hint = format!("start or repair a standby{place} (tamadactl why {}){otherwise}", view.me.scope);
     Some((Code::StandbyStalled, why(cause).hint(hint).lasted(lasted)))
 }
 

@@ -8,6 +8,7 @@ mod election;
 mod eligibility;
 mod lost_lock;
 pub mod outdated_sync;
+mod preference;
 mod timelines;
 mod votes;
 

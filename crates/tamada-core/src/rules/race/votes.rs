@@ -17,9 +17,9 @@ use crate::types::view::{DcsRead, PeerQuery, View};
 
 use super::backoff::grace_seconds_left;
 use super::eligibility::{check_timeline_behind, check_timeline_collision, is_excluded_by_fork, is_named};
-use super::lost_lock;
 use super::timelines::{checks_timeline, reference_history};
 use super::{Candidacy, Election};
+use super::{lost_lock, preference};
 
 /// The timeout for a member that is probably down.
 pub(super) const BRIEF_QUERY: Duration = Duration::from_millis(100);
@@ -94,7 +94,8 @@ pub fn health_check(view: &View<'_>, cluster: &Cluster, excluded: Option<&Member
     if let Some(seconds_left) = grace_seconds_left(view).filter(|_| peer_is_starting && may_lack) {
         return Candidacy::Ineligible(Ineligible::PeersMayReturn { seconds_left }, notes);
     }
-    match election.voters().and_then(|voters| voters.check_votes(&view.me.name, votes, peer_is_ahead)) {
+    let lacks_votes = election.voters().and_then(|voters| voters.check_votes(&view.me.name, votes, peer_is_ahead));
+    match lacks_votes.or_else(|| members.keys().find_map(|name| race.preferred(name, answers.get(name)?))) {
         Some(ineligible) => Candidacy::Ineligible(ineligible, notes),
         None => Candidacy::Eligible(notes),
     }
@@ -161,7 +162,9 @@ pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&Memb
     // active. After a loss of DCS data, the same responses must give the position of every member.
     let asks_all = is_unlisted && (is_named(view, cluster) || cluster.is_sync_outdated());
     members.retain(|name, member| {
-        let is_relevant = election.counts(name) || is_unlisted && may_be_failsafe_leader(name);
+        let is_relevant = election.counts(name)
+            || is_unlisted && may_be_failsafe_leader(name)
+            || preference::goes_first(view, cluster, name);
         let may_lead = !member.tags.nofailover() || votes || may_be_failsafe_leader(name);
         // Under quorum commit the former leader of a switchover votes like any other member.
         let is_excluded = Some(name) == excluded && !votes;
@@ -299,6 +302,18 @@ impl<'a> Race<'a> {
         }
     }
 
+    /// A peer that is not behind this member gets the same votes, and this member's too.
+    fn preferred(&self, peer: &MemberName, response: &PeerResponse) -> Option<Ineligible> {
+        let Self { view, cluster, mine, .. } = *self;
+        let PeerResponse::Answered(status) = response else { return None };
+        let goes_first = preference::goes_first(view, cluster, peer)
+            && former_leader(view, cluster) != Some(peer)
+            && status.promotion_obstacle(false).is_none()
+            && self.reference.rank(self.reference.without_unelected(status.wal())?, mine) != Rank::Lower;
+        goes_first
+            .then(|| Ineligible::OtherPreferred { member: peer.clone(), why: preference::of(view, cluster, peer) })
+    }
+
     /// Under quorum commit a peer that cannot be promoted still votes, but cannot veto. Patroni ignores its response,
     /// and elects no leader if a `nofailover` member's vote is needed.
     fn vote_of_ineligible(&self, peer: &MemberName, status: &PeerStatus) -> Vote {
@@ -345,7 +360,7 @@ fn outranked_by_priority(
 ) -> Option<Ineligible> {
     let theirs = status.tags.failover_priority();
     let own = view.me.tags.failover_priority();
-    if own >= theirs {
+    if own >= theirs || preference::of(view, cluster, &view.me.name) > preference::of(view, cluster, peer) {
         return None;
     }
     if former_leader(view, cluster) == Some(peer) {

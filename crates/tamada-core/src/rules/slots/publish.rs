@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use tamada_model::{Cluster, Lsn, Mono, Slot, Status};
 
 use crate::rules::divergence::timelines_collide;
+use crate::rules::switchback;
 use crate::types::view::View;
 
 use super::{can_advance_slots, others, retains_member_slots, survival};
@@ -19,7 +20,17 @@ pub fn status(view: &View<'_>, cluster: &Cluster) -> Option<Status> {
     // A standby leader may have received WAL on a later timeline than it has replayed, so it publishes no timeline.
     let timeline = view.timeline().filter(|_| view.is_primary());
     let (retain_slots, logical_slots) = (retained(view, cluster), survival::published(view, cluster));
-    Some(Status { optime, slots, retain_slots, logical_slots, timeline, fingerprint: origin, ended: false })
+    Some(Status {
+        optime,
+        slots,
+        retain_slots,
+        logical_slots,
+        timeline,
+        fingerprint: origin,
+        ended: false,
+        current_site: view.me.site.clone(),
+        switchback: switchback::record(view, cluster),
+    })
 }
 
 /// Whether the leader has to write `/status` in this cycle, although its lease needs no renewal yet.

@@ -16,7 +16,8 @@ pub struct Candidate<'a> {
     lsn: Lsn,
 }
 
-/// The candidates, best first. A synchronous standby keeps its place unless another has a higher `sync_priority`.
+/// The candidates, best first. A synchronous standby keeps its place unless another has a higher `sync_priority`,
+/// is in a better site, or is the preferred leader, which can take over only as a synchronous standby.
 pub fn of<'a>(view: &View<'a>, cluster: &'a Cluster) -> Vec<Candidate<'a>> {
     let Some(live) = view.live() else { return Vec::new() };
     let mut found: Vec<(i64, &str, Candidate<'a>)> =
@@ -28,8 +29,10 @@ pub fn of<'a>(view: &View<'a>, cluster: &'a Cluster) -> Vec<Candidate<'a>> {
     if !view.settings.synchronous_mode_strict || found.iter().any(is_reliable) {
         found.retain(is_reliable);
     }
+    let is_preferred = |name| view.settings.preferred_leader.as_ref() == Some(name);
     found.sort_by(|(priority_a, state_a, a), (priority_b, state_b, b)| {
-        let (a, b) = ((priority_a, state_a, a.lsn), (priority_b, state_b, b.lsn));
+        let (a, b) =
+            ((priority_a, is_preferred(a.name), state_a, a.lsn), (priority_b, is_preferred(b.name), state_b, b.lsn));
         b.cmp(&a)
     });
     let newest = found.iter().map(|(_, _, candidate)| candidate.lsn).max().filter(|_| found.len() > 1);
@@ -39,6 +42,8 @@ pub fn of<'a>(view: &View<'a>, cluster: &'a Cluster) -> Vec<Candidate<'a>> {
         candidates.retain(|candidate| reference - candidate.lsn <= tamada_model::WalBytes::new(most));
     }
     candidates.sort_by_key(|candidate| candidate.nofailover);
+    let (mode, count) = (view.settings.synchronous_cross_site, view.settings.synchronous_node_count as usize);
+    mode.select(view.me.site.as_ref(), count, &mut candidates, |candidate| cluster.site_of(candidate.name));
     candidates
 }
 
@@ -57,6 +62,7 @@ fn candidate<'a>(
     if *name == view.me.name
         || live.has_name_conflict(name)
         || !is_eligible(member)
+        || !view.settings.synchronous_cross_site.allows(view.me.site.as_ref(), member.site.as_ref())
         || cascades(view, cluster, live, member)
     {
         return None;

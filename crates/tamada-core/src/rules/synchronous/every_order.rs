@@ -1,5 +1,6 @@
 //! An exhaustive check of synchronous replication: one commit, three standbys, and every order in which they receive
-//! it, connect and disconnect, while an operator changes the mode, the count and the priorities.
+//! it, connect and disconnect, while an operator changes the mode, the count, the priorities and
+//! `synchronous_cross_site`. The leader and b share a site, and c and d share another.
 //!
 //! In every reachable state, each electable standby has the commit if it was acknowledged, and the leader converges to
 //! the configuration. The leader runs the production [`next_step`]. The search starts from a new cluster and from each
@@ -14,8 +15,8 @@ use std::sync::{Arc, RwLock};
 use std::thread;
 
 use tamada_model::{
-    Cluster, Lsn, MemberName, PostgresFacts, RecoveryStatus, SyncMethod, SyncNames, SyncState, SynchronousMode, Tags,
-    Timeline, WalSender,
+    Cluster, CrossSite, Lsn, MemberName, PostgresFacts, RecoveryStatus, SyncMethod, SyncNames, SyncState,
+    SynchronousMode, Tags, Timeline, WalSender,
 };
 
 use crate::cases::fixture::{Fixture, versioned};
@@ -55,18 +56,64 @@ pub struct Config {
     /// The standby with a higher `sync_priority`.
     preferred: Option<usize>,
     pub strict: bool,
+    cross_site: CrossSite,
+}
+
+const LOCAL: StandbySet = 0b001;
+const REMOTE: StandbySet = 0b110;
+
+impl Config {
+    /// The connected standbys that may be synchronous, and whether only `count` of them are listed.
+    fn choice(self, connected: StandbySet) -> (StandbySet, bool) {
+        let preferring = |site: StandbySet| match (connected & site).count_ones() >= self.count {
+            true => (connected & site, false),
+            false => (connected, true),
+        };
+        let (standbys, is_exact) = match self.cross_site {
+            CrossSite::Any => (connected, false),
+            CrossSite::LocalOnly => (connected & LOCAL, false),
+            CrossSite::RemoteOnly => (connected & REMOTE, false),
+            CrossSite::PreferLocal => preferring(LOCAL),
+            CrossSite::PreferRemote => preferring(REMOTE),
+            CrossSite::Balanced => (connected, true),
+        };
+        (standbys, is_exact || self.mode == SynchronousMode::On)
+    }
+
+    /// In strict mode, every commit waits for a standby in an allowed site.
+    pub fn is_enforced_by(self, parameter: &SyncNames) -> bool {
+        !self.strict || parameter.holds_commits() && listed_in(parameter) & !self.choice(LOCAL | REMOTE).0 == 0
+    }
+}
+
+fn listed_in(parameter: &SyncNames) -> StandbySet {
+    (0..3).filter(|index| parameter.names.contains(&STANDBYS[*index].into())).map(|index| 1 << index).sum()
 }
 
 pub fn all_configs() -> Vec<Config> {
-    let config = |mode, preferred| (1..=3).map(move |count| Config { mode, count, preferred, strict: false });
+    let config = |mode, preferred| {
+        (1..=3).map(move |count| Config { mode, count, preferred, strict: false, cross_site: CrossSite::Any })
+    };
     let by_name = [None, Some(0), Some(1), Some(2)].into_iter().flat_map(|peer| config(SynchronousMode::On, peer));
-    let strict = [SynchronousMode::Quorum, SynchronousMode::On].map(|mode| Config {
-        mode,
-        count: 1,
-        preferred: None,
-        strict: true,
+    let in_both_modes = [
+        (CrossSite::Any, 1, true),
+        (CrossSite::RemoteOnly, 1, true),
+        (CrossSite::LocalOnly, 1, true),
+        (CrossSite::RemoteOnly, 2, false),
+        (CrossSite::PreferRemote, 1, false),
+        (CrossSite::PreferLocal, 2, false),
+        (CrossSite::Balanced, 2, false),
+    ];
+    let others = in_both_modes.into_iter().flat_map(|(cross_site, count, strict)| {
+        [SynchronousMode::Quorum, SynchronousMode::On].map(|mode| Config {
+            mode,
+            count,
+            preferred: None,
+            strict,
+            cross_site,
+        })
     });
-    config(SynchronousMode::Quorum, None).chain(by_name).chain(strict).collect()
+    config(SynchronousMode::Quorum, None).chain(by_name).chain(others).collect()
 }
 
 impl State {
@@ -188,8 +235,10 @@ pub struct Leader {
 impl Leader {
     pub fn new() -> Self {
         let mut fixture = Fixture::default();
-        ["me a: primary tl 1 at 0/1", "leader: a"].iter().for_each(|line| fixture.apply(line));
-        STANDBYS.iter().for_each(|name| fixture.apply(&format!("peer {name}: standby tl 1 at 0/1")));
+        ["me a: primary tl 1 at 0/1 site x", "leader: a"].iter().for_each(|line| fixture.apply(line));
+        for (name, site) in STANDBYS.iter().zip(["x", "y", "y"]) {
+            fixture.apply(&format!("peer {name}: standby tl 1 at 0/1 site {site}"));
+        }
         let clusters = [None, Some("b"), Some("c"), Some("d")].map(|preferred| {
             let mut cluster = fixture.cluster.clone();
             if let Some(member) = preferred.and_then(|name| cluster.members.get_mut(&MemberName::new(name))) {
@@ -209,6 +258,9 @@ impl Leader {
         let (mut writes, mut by_config) = (Vec::new(), Vec::new());
         for config in all_configs() {
             let write = self.ask(&probed, config, |view, cluster| next_step(view, cluster).write);
+            if let Some(Write::Parameter(names)) = &write {
+                assert!(config.is_enforced_by(names), "{names} with {config:?}: {state:?}");
+            }
             let index = writes.iter().position(|known| *known == write).unwrap_or(writes.len());
             if index == writes.len() {
                 writes.push(write);
@@ -257,6 +309,7 @@ impl Leader {
         settings.synchronous_mode = config.mode;
         settings.synchronous_node_count = config.count;
         settings.synchronous_mode_strict = config.strict;
+        settings.synchronous_cross_site = config.cross_site;
         let view = View {
             me: &self.fixture.me,
             settings,
@@ -365,8 +418,8 @@ fn no_acknowledged_commit_is_lost_and_every_state_converges() {
         for turn in at * 5..at * 5 + 5 {
             let (connected, index) = (turn % 8, turn / 8 % configs.len());
             let config = configs[index];
-            // With `synchronous_mode: on`, a lagging standby blocks commits by design.
-            let lagging = if config.mode == SynchronousMode::On { 0 } else { turn / 8 / configs.len() % 8 };
+            // If commits wait for all listed standbys, a lagging one blocks commits by design.
+            let lagging = if config.choice(connected).1 { 0 } else { turn / 8 / configs.len() % 8 };
             let context = || format!("{connected:03b} without {lagging:03b}, {config:?}:\n{}", path_to(&states, at));
             let end = leader.settle(&cache, &states[at].0, connected, lagging, index);
             let end = end.unwrap_or_else(|| panic!("does not converge: {}", context()));
@@ -383,9 +436,10 @@ fn check_converged(
     lagging: StandbySet,
     config: Config,
 ) -> Result<(), &'static str> {
+    let (connected, is_exact) = config.choice(connected);
     let (all, healthy) = (connected.count_ones(), (connected & !lagging).count_ones());
     if config.strict && all == 0 {
-        let waits = end.parameter.holds_commits();
+        let waits = config.is_enforced_by(&end.parameter);
         return if waits { Ok(()) } else { Err("strict mode does not block commits") };
     }
     let count = config.count.min(all);
@@ -395,9 +449,9 @@ fn check_converged(
     if healthy < all {
         return Ok(());
     }
-    let (named, votes) = if config.mode == SynchronousMode::On { (count, 0) } else { (all, all - count) };
+    let (named, votes) = if is_exact { (count, 0) } else { (all, all - count) };
     let key = end.key.clone().unwrap_or_default();
     let is_as_configured = (end.parameter.count, end.parameter.names.len() as u32, key.quorum) == (count, named, votes);
-    let key_matches = key.standbys.iter().eq(&end.parameter.names);
+    let key_matches = key.standbys.iter().eq(&end.parameter.names) && listed_in(&end.parameter) & !connected == 0;
     if is_as_configured && key_matches { Ok(()) } else { Err("the final state does not match the settings") }
 }

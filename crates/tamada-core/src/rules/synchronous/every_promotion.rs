@@ -73,6 +73,7 @@ impl Leader {
                 // `/sync` must record the promotion, because a's standbys move to a new timeline.
                 let course = state.key.as_ref().and_then(|key| key.leader_timeline);
                 assert!(course.is_none_or(|course| course.promoted_from.is_some()), "{inherited:?}\n{state:?}");
+                assert!(config.is_enforced_by(&state.parameter), "{config:?}:\n{inherited:?}\n{state:?}");
                 return state;
             };
             state.apply(sync_step.write);

@@ -15,6 +15,7 @@ mod every_promotion;
 pub mod first_standby;
 mod priority;
 pub mod quorum;
+mod sites;
 
 use std::time::Duration;
 
@@ -90,6 +91,7 @@ pub fn active<'c>(settings: &Settings, cluster: &'c Cluster) -> Option<&'c SyncS
 
 struct SyncView<'a> {
     view: &'a View<'a>,
+    cluster: &'a Cluster,
     key: &'a SyncState,
     version: Option<&'a KeyVersion>,
     parameter: &'a SyncNames,
@@ -124,6 +126,7 @@ fn next_change(view: &View<'_>, cluster: &Cluster, live: &Live) -> SyncStep {
     let nothing = SyncState::default();
     let state = SyncView {
         view,
+        cluster,
         key: cluster.sync.as_ref().map_or(&nothing, |sync| &sync.value),
         version: cluster.sync.as_ref().map(|sync| &sync.version),
         parameter: &live.synchronous.names,
@@ -193,6 +196,7 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
             let write = is_unread.then(|| Write::Parameter(shown.names.clone()));
             return Some(SyncStep { write, notes: Vec::new() }.rate_limited(view));
         }
+        _ if let Some(step) = state.without_excluded_sites() => step,
         SynchronousMode::On if !key.needs_votes() => state.preset_for_priority(),
         SynchronousMode::Quorum | SynchronousMode::On => state.preset_for_quorum(),
     };
@@ -215,6 +219,7 @@ fn promotion_view<'a>(
     let revoked = key.fast_failover.revoked.iter().filter(|name| **name != view.me.name).cloned().collect();
     SyncView {
         view,
+        cluster,
         key,
         version: cluster.sync.as_ref().map(|sync| &sync.version),
         parameter,
@@ -420,6 +425,9 @@ impl SyncView<'_> {
     fn strict(&self, way: SyncMethod) -> Option<SyncStep> {
         if !self.view.settings.synchronous_mode_strict || !self.candidates.is_empty() {
             return None;
+        }
+        if let Some(step) = self.without_excluded_sites() {
+            return Some(step);
         }
         let names = self.key_standbys();
         let count = match way {

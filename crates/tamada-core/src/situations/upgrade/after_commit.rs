@@ -101,6 +101,9 @@ fn first_sync(view: &View<'_>, cluster: &Cluster, key: &Key) -> SyncState {
     linked.retain(|(_, member)| are_equal && !member.tags.nosync());
     linked.sort_by_key(|(_, member)| (member.tags.nofailover(), -member.tags.sync_priority()));
     let count = view.settings.synchronous_node_count as usize;
+    view.settings
+        .synchronous_cross_site
+        .select(view.me.site.as_ref(), count, &mut linked, |(name, _)| cluster.site_of(name));
     if synchronous::mode(view.settings) != SynchronousMode::Quorum {
         linked.truncate(count);
     }

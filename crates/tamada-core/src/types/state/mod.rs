@@ -5,6 +5,7 @@ pub mod complete_standbys;
 pub mod copy_backoff;
 pub mod failsafe;
 pub mod standby_progress;
+pub mod switchback;
 pub mod sync_proof;
 pub mod voters;
 
@@ -27,6 +28,7 @@ use complete_standbys::CompleteStandbys;
 use copy_backoff::CopyBackoff;
 use failsafe::{FailsafeGrant, FailsafeMembers};
 use standby_progress::StandbyProgress;
+use switchback::Switchback;
 use sync_proof::Proof;
 use voters::Voters;
 
@@ -104,6 +106,8 @@ pub struct LeaderState {
     /// A release of the lock was sent and may still be applied, so no primary may be started under that lock.
     /// Cleared by a definite response, and when this member leads again.
     pub release_indeterminate: bool,
+    /// Dropped with the lock, and when `preferred_leader` changes.
+    pub switchback: Option<Switchback>,
 }
 
 /// How far this member has got since it last won the leader race.
@@ -487,6 +491,7 @@ pub enum StateUpdate {
     /// Stop PostgreSQL and exit with status 1.
     ExitWithFailure,
     DropScheduledRestart,
+    Switchback(Switchback),
     SyncNamesRequested(SyncNames),
     CopyingSlots,
     /// PostgreSQL is stopped for a point-in-time recovery, and what was known about its data no longer applies. Carries
@@ -609,6 +614,7 @@ impl AgentState {
                 self.slot_copies.backoff = Some(CopyBackoff::one_more(self.slot_copies.backoff, now.mono))
             }
             StateUpdate::DropScheduledRestart => self.scheduled_restart = None,
+            StateUpdate::Switchback(switchback) => self.leader.switchback = Some(switchback.clone()),
             StateUpdate::StoppedForPitr(id) => {
                 self.pitr = PitrState { stopped_for: *id, ..PitrState::default() };
                 self.start = StartAttempt::default();

@@ -1,0 +1,39 @@
+//! Explains why a healthy leader has not switched back to the preferred leader.
+
+use tamada_model::{Code, rough_duration};
+
+use crate::rules::switchback::{Hold, PROBATION, has_replayed, hold};
+use crate::types::state::switchback::Attempt;
+use crate::types::view::View;
+
+use super::{Text, why};
+
+/// A leader that only waits keeps its `code`.
+pub(super) fn pending(code: Code, view: &View<'_>) -> Option<(Code, Text)> {
+    let state = view.state.leader.switchback.as_ref().filter(|state| state.target != view.me.name)?;
+    let (target, cluster, after) = (&state.target, view.cluster()?, view.settings.switchback_after);
+    let is_used_up = match state.attempt {
+        Attempt::None => cluster.status.switchback.as_ref() == Some(target),
+        Attempt::Reserved => false,
+        Attempt::Requested(at) if view.now.mono.since(at) < view.settings.ttl => return None,
+        Attempt::Requested(_) => true,
+    };
+    let cause = match hold(target, view.settings, cluster, view.live().filter(|live| live.is_primary())?) {
+        Some(Hold::Maintenance) => "a pause, a switchover request, a recovery or an upgrade comes first".to_owned(),
+        _ if is_used_up => {
+            let (probation, scope) = (rough_duration(PROBATION), &view.me.scope);
+            let cause =
+                format!("the switchback to {target} is not repeated: it has not led for {probation} since the last");
+            let hint = format!("when {target} is fit to lead: tamadactl switchover {scope} --candidate {target}");
+            return Some((Code::SwitchbackSuspended, why(cause).hint(hint)));
+        }
+        Some(Hold::Unsupported(name)) => format!("{name} does not run with switchback_after"),
+        Some(Hold::NotStreaming) => "it does not stream from this member".to_owned(),
+        Some(Hold::Candidate(obstacle)) => format!("it {obstacle}"),
+        None if state.has_been_healthy_for(after, view.now.mono) && !has_replayed(view, target) => {
+            "its replay lag exceeds maximum_lag_on_failover".to_owned()
+        }
+        None => format!("it must stay healthy for {}", rough_duration(after)),
+    };
+    Some((code, why(format!("the switchback to {target} waits: {cause}"))))
+}

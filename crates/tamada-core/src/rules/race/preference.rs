@@ -1,0 +1,48 @@
+//! A member that has passed every check of the leader race lets a [preferred](Preference) one go first.
+//!
+//! That only delays an eligible member, so it cannot lose a commit. The delay is limited, because the preferred member
+//! may be unable to take the lock, or run a release that knows no preferences and waits for this one.
+
+use std::time::Duration;
+
+use tamada_model::{Cluster, MemberName, Preference};
+
+use crate::rules::{fast_failover, switchover};
+use crate::types::view::View;
+
+use super::Election;
+
+/// Longer than the preferred member's query of an unreachable peer.
+const HEAD_START: Duration = Duration::from_secs(3);
+const FAST_FAILOVER_HEAD_START: Duration = Duration::from_millis(500);
+
+pub(super) fn of(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> Preference {
+    let site = if *name == view.me.name { view.me.site.as_ref() } else { cluster.site_of(name) };
+    Preference::of(name, site, cluster, view.settings)
+}
+
+/// Whether this member waits for the peer, provided that the peer is healthy and not behind. A peer without a member key
+/// has probably lost the DCS.
+pub(super) fn goes_first(view: &View<'_>, cluster: &Cluster, peer: &MemberName) -> bool {
+    of(view, cluster, peer) > of(view, cluster, &view.me.name)
+        && cluster.members.contains_key(peer)
+        && competes(view, cluster, peer)
+        && head_start_lasts(view, cluster)
+}
+
+/// Under quorum commit a member outside `/sync` can win by votes, except in a switchover or a fast failover.
+fn competes(view: &View<'_>, cluster: &Cluster, peer: &MemberName) -> bool {
+    let needs_listing = switchover::is_planned(view, cluster) || !cluster.is_unlocked();
+    Election::of(view, cluster).excludes(peer, needs_listing).is_none()
+}
+
+fn head_start_lasts(view: &View<'_>, cluster: &Cluster) -> bool {
+    if fast_failover::required_detachment(view, cluster).is_some() {
+        let attempt = view.state.fast_failover.attempt.as_ref();
+        return attempt.is_some_and(|attempt| view.now.mono.since(attempt.since) < FAST_FAILOVER_HEAD_START);
+    }
+    let backoff = view.settings.primary_race_backoff;
+    let limit = HEAD_START + if backoff.is_zero() { backoff } else { backoff.max(view.settings.loop_wait) };
+    let is_recent = view.state.leaderless.since.is_none_or(|opened| view.now.mono.since(opened) < limit);
+    is_recent && cluster.is_unlocked() && !cluster.has_active_operation()
+}
