@@ -117,6 +117,7 @@ impl Follower {
         let mut dcs_changed = self.dcs.changed();
         loop {
             let policy = settings.borrow_and_update().policy;
+            self.topology.own_site.clone_from(&settings.borrow().site);
             self.decide(policy, routes);
             let wake = self.start_due(policy);
             tokio::select! {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tamada_api::client::Client;
-use tamada_model::{DcsConfig, DcsScope, WalBytes};
+use tamada_model::{DcsConfig, DcsScope, Site, WalBytes};
 
 use crate::proxy::Options;
 
@@ -22,6 +22,8 @@ pub struct Settings {
     pub read_write: Option<String>,
     pub read_only: Option<String>,
     pub http_listen: Option<String>,
+    /// The read-only port prefers the replicas in this site.
+    pub site: Option<Site>,
     /// The addresses in it are replaced by the resolved ones above.
     pub proxy: Options,
     pub policy: Policy,

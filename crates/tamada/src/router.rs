@@ -118,6 +118,7 @@ fn settings(config: &RouterConfig) -> Settings {
         read_write: config.read_write.clone(),
         read_only: config.read_only.clone(),
         http_listen: config.http_listen.clone(),
+        site: config.site.clone(),
         proxy: Options {
             hold_timeout: config.hold_timeout,
             max_held: config.max_held,

@@ -87,8 +87,19 @@ pub fn decide(topology: &Topology, previous: &Decision, policy: Policy, now: Mon
     if policy.uses_replicas {
         let verdict = |name, node| with_address(of_replica(topology, &decision, name, node, policy), Some(node));
         decision.read_only = topology.nodes.iter().map(|(name, node)| (name.clone(), verdict(name, node))).collect();
+        prefer_own_site(topology, &mut decision.read_only);
     }
     decision
+}
+
+/// Replicas elsewhere get new connections only while none in the router's site does.
+fn prefer_own_site(topology: &Topology, replicas: &mut [(MemberName, Verdict)]) {
+    let is_local = |name: &MemberName| topology.nodes.get(name).is_some_and(|node| node.key.site == topology.own_site);
+    if topology.own_site.is_some() && replicas.iter().any(|(name, verdict)| verdict.routes() && is_local(name)) {
+        for (_, verdict) in replicas.iter_mut().filter(|(name, verdict)| verdict.routes() && !is_local(name)) {
+            *verdict = Verdict::Keep(Reason::OtherSite);
+        }
+    }
 }
 
 fn with_address(verdict: Verdict, node: Option<&Node>) -> Verdict {

@@ -37,6 +37,7 @@ pub enum Reason {
     },
     Stuck,
     NoLoadBalance,
+    OtherSite,
 }
 
 /// The DCS has no key of the cluster, as with a mistyped `scope`.
@@ -94,6 +95,7 @@ impl fmt::Display for Reason {
             Reason::Lags { lag, limit } => write!(f, "is {} behind, and max_lag is {}", lag.pretty(), limit.pretty()),
             Reason::Stuck => f.write_str("cannot catch up with the leader"),
             Reason::NoLoadBalance => f.write_str("is tagged noloadbalance"),
+            Reason::OtherSite => f.write_str("is not in this router's site, which has a usable replica"),
         }
     }
 }

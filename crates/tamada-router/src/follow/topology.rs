@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::document::{boolean, scalar_text, truthy};
-use tamada_model::{Cluster, KeyVersion, Lsn, Member, MemberName, Mono, Role, Settings, State, WalBytes, units};
+use tamada_model::{Cluster, KeyVersion, Lsn, Member, MemberName, Mono, Role, Settings, Site, State, WalBytes, units};
 
 use super::reason::NoCluster;
 
@@ -29,6 +29,8 @@ pub struct Topology {
     pub is_standby_cluster: bool,
     /// The leader's position, as published in the DCS.
     pub optime: Lsn,
+    /// The site of this router.
+    pub own_site: Option<Site>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -137,6 +139,7 @@ impl Topology {
             is_paused: false,
             is_standby_cluster: false,
             optime: Lsn::ZERO,
+            own_site: None,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Each test is a sequence of reads and checks, with the routes that must follow from each step.
 
 use serde_json::{Value, json};
-use tamada_model::{Cluster, FailoverRequest, KeyVersion, Member, Role, Versioned, WalBytes};
+use tamada_model::{Cluster, FailoverRequest, KeyVersion, Member, Role, Site, Versioned, WalBytes};
 
 use super::*;
 use crate::follow::pace::Pace;
@@ -280,4 +280,15 @@ fn a_member_whose_address_leads_to_another_gets_no_connections() {
     assert_eq!(case.check("a", Health::OtherMember("b".to_owned())), "hold");
     case.check("c", Health::OtherMember("a".to_owned()));
     assert_eq!(case.read_only(), ("b".to_owned(), "b".to_owned()));
+}
+
+#[test]
+fn replicas_in_other_sites_get_connections_only_while_no_local_one_does() {
+    let mut case = Case::healthy();
+    case.topology.own_site = Site::new("x");
+    std::sync::Arc::make_mut(case.cluster.members.get_mut(&"b".into()).unwrap()).site = Site::new("x");
+    case.read(Some("a"));
+    assert_eq!(case.read_only(), ("b".into(), "bc".into()));
+    case.check("b", Health::Reported(Status { lag: WalBytes::new(101), ..status(Role::Replica, false) }));
+    assert_eq!(case.read_only(), ("c".into(), "bc".into()));
 }
