@@ -13,6 +13,7 @@ use crate::overview::Facts;
 #[derive(Serialize)]
 pub struct MemberView {
     name: String,
+    site: Option<String>,
     /// It holds the leader lock. False for all members while the DCS cannot be read.
     #[serde(rename = "leader")]
     pub is_leader: bool,
@@ -95,6 +96,7 @@ fn view(why: &MemberWhy, facts: &Facts<'_>, mode: ClusterMode, head: Lsn) -> Mem
     let is_web = |url: &String| url.starts_with("http://") || url.starts_with("https://");
     MemberView {
         name: why.name.clone(),
+        site: keys.site_of(&name).map(ToString::to_string),
         why: why.clone(),
         progress: why.progress.as_ref().map(ToString::to_string),
         is_leader,

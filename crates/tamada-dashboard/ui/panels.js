@@ -86,10 +86,16 @@ export function events({ events }) {
   return html("ul.list", items);
 }
 
-/** The leader comes first. @param {State} state */
+/** Grouped by site. The leader and its site come first. @param {State} state */
 export function members(state) {
   const sorted = [...state.members].sort((a, b) => Number(b.leader) - Number(a.leader));
-  return sorted.map((member) => fill(memberRow(member, state), { "data-key": member.name }));
+  const sites = [...new Set(sorted.map((member) => member.site))];
+  return sites.flatMap((site) => [
+    sites.some(Boolean) && html("h3.site", site ? ["Site ", html("bdi", site)] : "No site"),
+    ...sorted
+      .filter((member) => member.site === site)
+      .map((member) => fill(memberRow(member, state), { "data-key": member.name })),
+  ]);
 }
 
 /**

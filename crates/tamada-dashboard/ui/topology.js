@@ -118,7 +118,7 @@ function memberBox(member, state) {
   const lag = member.replay_lag === null ? "" : ` · ${bytes(member.replay_lag)}`;
   const activity = level(member) === "ok" ? `${member.why.state}${lag}` : member.why.code;
   return {
-    title: member.name,
+    title: member.site ? `${member.name} · ${member.site}` : member.name,
     lines: [role(member, state) + timeline, activity],
     level: level(member),
     kind: member.primary || member.leader ? "leader" : "replica",

@@ -33,6 +33,7 @@
 /**
  * @typedef {object} Member
  * @property {string} name
+ * @property {?string} site
  * @property {boolean} leader It holds the leader lock.
  * @property {boolean} primary Its PostgreSQL responds, and is not in recovery.
  * @property {boolean} responds

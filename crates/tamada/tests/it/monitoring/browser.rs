@@ -85,6 +85,22 @@ fn the_dashboard_follows_a_failover_and_a_dcs_outage() {
     names_are_text_and_secrets_are_absent(&browser);
 }
 
+#[test]
+#[ignore = "make test-all"]
+fn the_dashboard_groups_members_by_site() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 3);
+    for (index, site) in ["west", "east", "west"].into_iter().enumerate() {
+        cluster.write_configuration(index, &format!("site: {site}"));
+        cluster.start(index);
+        cluster.wait_for_cluster(index);
+    }
+    let browser = Browser::start(&cluster.base);
+    open(&browser, &cluster, 0);
+    let name = |index: usize| cluster.members[index].name.as_str();
+    let headings = ["Site west", name(0), name(2), "Site east", name(1)];
+    wait("the groups", || (browser.texts("#members h3") == headings).then_some(()));
+}
+
 fn names_are_text_and_secrets_are_absent(browser: &Browser) {
     browser.wait_for("#members h3", HOSTILE_NAME);
     browser.wait_for("#members .tag", &format!("<b>: {HOSTILE_TAG}"));
