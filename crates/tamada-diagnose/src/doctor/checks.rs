@@ -12,6 +12,7 @@ mod logins;
 mod members;
 mod routing;
 mod secrets;
+mod sites;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -48,6 +49,7 @@ const CLUSTER_CHECKS: &[(&str, Check)] = &[
     ("members", members::states),
     ("pause", members::pause),
     ("failover", failover::failover),
+    ("sites", sites::sites),
     ("network", members::network),
     ("logins", logins::logins),
     ("clients", clients::clients),
@@ -74,7 +76,8 @@ pub fn run(observed: &Observed, limits: Limits) -> Vec<Outcome> {
     let mut findings = Findings::new("dcs");
     let passed = dcs::dcs(observed, &mut findings);
     let mut outcomes = findings.or_passed(passed);
-    for (name, check) in CLUSTER_CHECKS {
+    let has_sites = observed.cluster.as_ref().is_ok_and(sites::are_configured);
+    for (name, check) in CLUSTER_CHECKS.iter().filter(|(name, _)| has_sites || *name != "sites") {
         let mut findings = Findings::new(name);
         let without_dcs = observed.without_dcs.as_ref().filter(|_| WORK_WITHOUT_DCS.contains(name));
         let passed = match observed.cluster.as_ref().ok().or(without_dcs) {

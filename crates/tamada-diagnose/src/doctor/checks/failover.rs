@@ -3,19 +3,19 @@
 use std::net::IpAddr;
 
 use tamada_model::{
-    CandidateRule, FastFailoverObstacle, OutdatedSync, PeerResponse, PeerStatus, Rank, ReferenceHistory, SyncState,
-    SynchronousMode, host_and_port,
+    CandidateRule, FastFailoverObstacle, OutdatedSync, PeerResponse, PeerStatus, Preference, Rank, ReferenceHistory,
+    Site, SyncState, SynchronousMode, host_and_port,
 };
 
 use super::{Input, Limits};
 use crate::dcs_kind::DcsKind;
 use crate::doctor::DEFAULT_MAX_BACKUP_AGE;
 use crate::doctor::finding::{Code, Findings, Status};
-use crate::doctor::observe::{ClusterFacts, DcsNodes, MemberFacts};
+use crate::doctor::observe::{ClusterFacts, DcsNode, DcsNodes, MemberFacts};
 
 /// Why there would be no failover, and what to do.
-struct Impossible {
-    reason: String,
+pub struct Impossible {
+    pub reason: String,
     hint: String,
 }
 
@@ -65,8 +65,19 @@ pub fn failover_obstacle(scope: &str, dcs: &DcsNodes, cluster: &ClusterFacts) ->
     successors(&input, input.leader()?).err().map(|impossible| impossible.reason)
 }
 
-/// The candidates with the most of the cluster's WAL and, among those, the highest `failover_priority`.
 fn successors<'a>(input: &Input<'a>, leader: &MemberFacts) -> Result<Vec<&'a str>, Impossible> {
+    let winners = winners(input, leader, None)?;
+    check_dcs_majority(input, leader)?;
+    Ok(winners.iter().map(|member| member.name.as_str()).collect())
+}
+
+/// The candidates with the most of the cluster's WAL and, among those, the highest preference and `failover_priority`.
+/// The members in `lost_site` fail with the leader.
+pub fn winners<'a>(
+    input: &Input<'a>,
+    leader: &MemberFacts,
+    lost_site: Option<&Site>,
+) -> Result<Vec<&'a MemberFacts>, Impossible> {
     let (scope, cluster) = (input.scope, input.cluster);
     if cluster.settings.pause {
         return Err(Impossible { reason: "the cluster is paused".into(), hint: input.pause_hint() });
@@ -82,13 +93,17 @@ fn successors<'a>(input: &Input<'a>, leader: &MemberFacts) -> Result<Vec<&'a str
     })?;
     let rule = CandidateRule::for_race(&cluster.keys, &cluster.settings, sync);
     let (mut candidates, mut reasons) = (Vec::new(), Vec::new());
-    for member in cluster.members.iter().filter(|member| member.name != leader.name) {
+    let is_lost = |member: &MemberFacts| {
+        member.name == leader.name || lost_site.is_some() && member.key.site.as_ref() == lost_site
+    };
+    let survivors: Vec<_> = cluster.members.iter().filter(|member| !is_lost(member)).collect();
+    for &member in &survivors {
         let name = member.name.as_str();
         let reads_dcs = member.diagnostics.as_ref().map_or(true, |diagnosed| diagnosed.facts.reads_dcs);
         match rule.cause(&member.name, &member.key, Some(&member.status)) {
             Some(obstacle) => reasons.push(format!("{name} {obstacle}")),
             None if !reads_dcs => reasons.push(format!("{name} cannot read the DCS")),
-            None => candidates.extend(answer(member).map(|peer| (peer, name))),
+            None => candidates.extend(answer(member).map(|peer| (peer, member))),
         }
     }
     if candidates.is_empty() {
@@ -97,17 +112,22 @@ fn successors<'a>(input: &Input<'a>, leader: &MemberFacts) -> Result<Vec<&'a str
             false => Impossible { reason: reasons.join("; "), hint: format!("tamadactl why {scope}") },
         });
     }
-    check_votes(input, sync)?;
-    check_dcs_majority(input, leader)?;
+    check_votes(input, sync, &survivors)?;
     let reference = ReferenceHistory::new(&cluster.keys, sync.and_then(|sync| sync.leader_timeline));
-    let wins = |own| !candidates.iter().any(|(peer, _)| outranks(&reference, peer, own));
-    Ok(candidates.iter().filter(|(own, _)| wins(*own)).map(|(_, name)| *name).collect())
+    let wins = |own| !candidates.iter().any(|peer| outranks(cluster, &reference, *peer, own));
+    Ok(candidates.iter().filter(|own| wins(**own)).map(|(_, member)| *member).collect())
 }
 
-fn outranks(reference: &ReferenceHistory, peer: &PeerStatus, own: &PeerStatus) -> bool {
-    let [theirs, mine] = [peer.wal(), own.wal()].map(|wal| reference.without_unelected(wal).unwrap_or_default());
+type Candidate<'a> = (&'a PeerStatus, &'a MemberFacts);
+
+fn outranks(cluster: &ClusterFacts, reference: &ReferenceHistory, peer: Candidate<'_>, own: Candidate<'_>) -> bool {
+    let priority = |(status, member): Candidate<'_>| {
+        let preference = Preference::of(&member.name, member.key.site.as_ref(), &cluster.keys, &cluster.settings);
+        (preference, status.tags.failover_priority())
+    };
+    let [theirs, mine] = [peer.0.wal(), own.0.wal()].map(|wal| reference.without_unelected(wal).unwrap_or_default());
     let rank = reference.rank(theirs, mine);
-    rank.is_higher() || rank == Rank::Equal && peer.tags.failover_priority() > own.tags.failover_priority()
+    rank.is_higher() || rank == Rank::Equal && priority(peer) > priority(own)
 }
 
 /// Without a roster, a member whose key has expired is known only while the leader retains its slot.
@@ -139,10 +159,10 @@ fn sync_state<'a>(input: &Input<'a>) -> Result<Option<&'a SyncState>, OutdatedSy
 }
 
 /// Under quorum commit, `quorum + 1` standbys of `/sync` must take part: only then does one of them have every commit.
-fn check_votes(input: &Input<'_>, sync: Option<&SyncState>) -> Result<(), Impossible> {
+fn check_votes(input: &Input<'_>, sync: Option<&SyncState>, survivors: &[&MemberFacts]) -> Result<(), Impossible> {
     let by_quorum = input.cluster.settings.synchronous_mode == SynchronousMode::Quorum;
     let Some(sync) = sync.filter(|_| by_quorum) else { return Ok(()) };
-    let listed = input.cluster.members.iter().filter(|member| sync.lists(&member.name));
+    let listed = survivors.iter().copied().filter(|member| sync.lists(&member.name));
     let (voters, needed) = (listed.filter_map(answer).filter(|peer| !peer.restored).count(), sync.quorum as usize + 1);
     if voters >= needed {
         return Ok(());
@@ -151,18 +171,23 @@ fn check_votes(input: &Input<'_>, sync: Option<&SyncState>) -> Result<(), Imposs
     Err(Impossible { reason, hint: format!("tamadactl why {}", input.scope) })
 }
 
-/// The voters on the leader's host fail with it. A loopback address does not identify a host.
-fn check_dcs_majority(input: &Input<'_>, leader: &MemberFacts) -> Result<(), Impossible> {
-    let host_of = |url: &str| host_and_port(url).map(|(host, _)| host);
+pub fn host_of(address: &str) -> Option<String> {
+    let url = if address.contains("://") { address.to_owned() } else { format!("raft://{address}") };
+    host_and_port(&url).map(|(host, _)| host)
+}
+
+/// Whether the voter is on the member's host. A loopback address does not identify a host.
+pub fn shares_host(voter: &DcsNode, member: &MemberFacts) -> bool {
     let is_loopback = |host: &String| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    let host = leader.key.api_url.as_deref().and_then(host_of).filter(|host| !is_loopback(host));
-    let own_voter = leader.diagnostics.as_ref().ok().and_then(|diagnosed| diagnosed.facts.voter.as_deref());
-    let fails_too = |address: &str| {
-        let url = if address.contains("://") { address.to_owned() } else { format!("raft://{address}") };
-        own_voter == Some(address) || host.is_some() && host_of(&url) == host
-    };
+    let host = member.key.api_url.as_deref().and_then(host_of).filter(|host| !is_loopback(host));
+    let own_voter = member.diagnostics.as_ref().ok().and_then(|diagnosed| diagnosed.facts.voter.as_ref());
+    own_voter == Some(&voter.address) || host.is_some() && host_of(&voter.address) == host
+}
+
+/// The voters on the leader's host fail with it.
+fn check_dcs_majority(input: &Input<'_>, leader: &MemberFacts) -> Result<(), Impossible> {
     let nodes = &input.dcs.nodes;
-    let left = nodes.iter().filter(|node| node.problem.is_none() && !fails_too(&node.address)).count();
+    let left = nodes.iter().filter(|node| node.problem.is_none() && !shares_host(node, leader)).count();
     if !input.dcs.lists_voters || left > nodes.len() / 2 {
         return Ok(());
     }

@@ -1,5 +1,7 @@
 //! Each test changes a healthy cluster in one way, and names all findings that must result.
 
+mod sites;
+
 use serde_json::json;
 use tamada_dcs::DcsError;
 use tamada_model::{

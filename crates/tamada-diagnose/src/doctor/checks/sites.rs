@@ -1,0 +1,130 @@
+//! Predicts what the loss of each site would do to the DCS and to the cluster, and checks the settings of sites.
+
+use std::collections::BTreeSet;
+
+use tamada_model::{CrossSite, MemberName, Site, SynchronousMode};
+
+use super::Input;
+use super::failover::{host_of, shares_host, winners};
+use crate::doctor::finding::{Code, Findings, Status};
+use crate::doctor::observe::{ClusterFacts, DcsNode, MemberFacts};
+
+pub fn are_configured(cluster: &ClusterFacts) -> bool {
+    let settings = &cluster.settings;
+    cluster.members.iter().any(|member| member.key.site.is_some())
+        || settings.synchronous_cross_site != CrossSite::Any
+        || settings.preferred_leader.is_some()
+        || !settings.switchback_after.is_zero()
+}
+
+pub fn sites(input: &Input<'_>, findings: &mut Findings) -> String {
+    ineffective_settings(input, findings);
+    let members = &input.cluster.members;
+    let mut sites: BTreeSet<&Site> = members.iter().filter_map(|member| member.key.site.as_ref()).collect();
+    if sites.is_empty() && input.cluster.settings.synchronous_cross_site == CrossSite::Any {
+        return "the preferred leader is a member; no member has a site".to_owned();
+    }
+    for MemberFacts { name, .. } in members.iter().filter(|member| member.key.site.is_none()) {
+        findings
+            .add(Status::Warning, Code::SiteMissing, format!("{name} has no site"))
+            .on(name.as_str())
+            .hint("set site in its file and reload it; as the leader, it would ignore synchronous_cross_site");
+    }
+    sites.extend(input.dcs.nodes.iter().filter_map(|voter| site_of(input, voter)));
+    dcs_majority(input, &sites, findings);
+    match input.leader() {
+        Some(leader) => sites.iter().for_each(|site| writes(input, leader, site, findings)),
+        None => findings.not_checked("there is no leader"),
+    }
+    let names: Vec<_> = sites.into_iter().map(Site::as_str).collect();
+    format!("the cluster and the DCS would survive the loss of any one of {}", names.join(", "))
+}
+
+fn ineffective_settings(input: &Input<'_>, findings: &mut Findings) {
+    let ClusterFacts { settings, keys, .. } = input.cluster;
+    let mut report = |message: &str| {
+        findings
+            .add(Status::Warning, Code::SettingIgnored, message)
+            .hint(format!("tamadactl edit-config {}", input.scope));
+    };
+    match &settings.preferred_leader {
+        Some(name) if keys.member(name).is_none() && keys.lost_members().all(|(lost, _)| lost != name) => {
+            report(&format!("preferred_leader is {name}, but the cluster has no such member"));
+        }
+        None if !settings.switchback_after.is_zero() => report("switchback_after needs preferred_leader"),
+        Some(_) | None => {}
+    }
+    let is_asynchronous = settings.synchronous_mode == SynchronousMode::Off && settings.standby_cluster.is_none();
+    if is_asynchronous && settings.synchronous_cross_site != CrossSite::Any {
+        report("synchronous_cross_site needs synchronous_mode");
+    }
+}
+
+fn site_of<'a>(input: &Input<'a>, voter: &DcsNode) -> Option<&'a Site> {
+    let ClusterFacts { settings, keys, members, .. } = input.cluster;
+    let mut names = voter.name.clone().into_iter().chain(host_of(&voter.address));
+    names
+        .find_map(|name| settings.voter_sites.get(&name))
+        .or_else(|| members.iter().find(|member| shares_host(voter, member))?.key.site.as_ref())
+        .or_else(|| keys.site_of(&MemberName::new(voter.name.as_ref()?)))
+}
+
+fn dcs_majority(input: &Input<'_>, sites: &BTreeSet<&Site>, findings: &mut Findings) {
+    if !input.dcs.lists_voters {
+        return findings.cannot_be_checked("the DCS does not list its voters, so their sites are unknown");
+    }
+    let (voters, total) = (&input.dcs.nodes, input.dcs.nodes.len());
+    for voter in voters.iter().filter(|voter| site_of(input, voter).is_none()) {
+        let name = voter.name.clone().or_else(|| host_of(&voter.address)).unwrap_or_default();
+        findings
+            .add(Status::Note, Code::SiteMissing, format!("the DCS voter {name} is assumed to have a site of its own"))
+            .hint(format!("tamadactl edit-config {} -s 'voter_sites.SITE=[{name}]'", input.scope));
+    }
+    for &site in sites {
+        let left = voters.iter().filter(|voter| voter.problem.is_none() && site_of(input, voter) != Some(site)).count();
+        if left <= total / 2 {
+            let message = format!("if site {site} were lost, {left} of {total} DCS voters would be left: no majority");
+            findings
+                .add(Status::Warning, Code::SiteLossStopsDcs, message)
+                .hint("keep a majority of healthy voters outside each site; two sites need a witness in a third");
+        }
+    }
+}
+
+fn writes(input: &Input<'_>, leader: &MemberFacts, site: &Site, findings: &mut Findings) {
+    let ClusterFacts { settings, members, .. } = input.cluster;
+    let is_lost = |member: &MemberFacts| member.key.site.as_ref() == Some(site);
+    let is_synchronous = settings.synchronous_mode != SynchronousMode::Off;
+    let primaries = match is_lost(leader).then(|| winners(input, leader, Some(site))) {
+        None => vec![leader],
+        Some(Ok(winners)) => winners,
+        // The pause has a finding of its own.
+        Some(Err(_)) if settings.pause => return findings.cannot_be_checked("the cluster is paused"),
+        Some(Err(impossible)) => {
+            let message = format!("if site {site} were lost, no member would be promoted: {}", impossible.reason);
+            let setting =
+                if is_synchronous { ", with synchronous_cross_site: prefer_remote or remote_only" } else { "" };
+            return findings
+                .add(Status::Warning, Code::SiteLossStopsWrites, message)
+                .hint(format!("run a healthy replica in another site{setting}"));
+        }
+    };
+    let has_standby = |primary: &MemberFacts| {
+        let mut others = members.iter().filter(|member| member.name != primary.name && !is_lost(member));
+        others.any(|MemberFacts { key, .. }| {
+            !key.tags.nosync() && settings.synchronous_cross_site.allows(primary.key.site.as_ref(), key.site.as_ref())
+        })
+    };
+    if is_synchronous && settings.synchronous_mode_strict && !primaries.into_iter().all(has_standby) {
+        let message = format!("if site {site} were lost, commits would wait: no synchronous standby would be left");
+        findings
+            .add(Status::Note, Code::SiteLossStopsWrites, message)
+            .hint("to write again after that loss, turn synchronous_mode_strict off");
+    }
+    if !is_synchronous && is_lost(leader) && settings.standby_cluster.is_none() {
+        let message = format!("if site {site} were lost, the last commits could be lost with it");
+        findings
+            .add(Status::Note, Code::SiteLossLosesCommits, message)
+            .hint("set synchronous_mode, with synchronous_cross_site: prefer_remote or remote_only");
+    }
+}

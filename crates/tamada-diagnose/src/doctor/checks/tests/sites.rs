@@ -1,0 +1,54 @@
+//! The check of sites.
+
+use tamada_model::{CrossSite, Site};
+
+use super::*;
+
+/// The sites of a, b and c, each with its voter, under quorum commit.
+fn in_sites(sites: [&str; 3], standbys: &[&str]) -> Case {
+    let mut case = Case::healthy();
+    let cluster = case.cluster();
+    cluster.members.iter_mut().zip(sites).for_each(|(member, site)| member.key.site = Site::new(site));
+    cluster.keys.status.current_site = Site::new(sites[0]);
+    cluster.settings.synchronous_mode = SynchronousMode::Quorum;
+    let (quorum, standbys) = (standbys.len() as u32 - 1, standbys.iter().map(|name| (*name).into()).collect());
+    cluster.keys.sync = versioned(SyncState { leader: Some("a".into()), quorum, standbys, ..SyncState::default() });
+    case
+}
+
+#[test]
+fn a_site_with_most_voters_or_a_needed_vote_is_named() {
+    assert!(Case::healthy().outcomes().iter().all(|outcome| outcome.check != "sites"));
+    assert_eq!(in_sites(["x", "y", "z"], &["b", "c"]).findings(), NONE);
+    assert_eq!(in_sites(["x", "x", "y"], &["c"]).findings(), ["warning site-loss-stops-dcs"]);
+    let case = in_sites(["x", "x", "y"], &["b", "c"]);
+    assert_eq!(case.findings(), ["warning site-loss-stops-dcs", "warning site-loss-stops-writes"]);
+    assert!(case.message("sites").starts_with("if site x were lost, 1 of 3 DCS voters"));
+    assert_eq!(case.message("failover"), "if a failed now, b would be promoted");
+}
+
+#[test]
+fn a_witness_helps_only_in_a_third_site() {
+    let mut case = in_sites(["x", "x", "y"], &["c"]);
+    case.0.dcs.nodes[1].address = "http://witness:2379".to_owned();
+    assert_eq!(case.findings(), ["note site-missing"]);
+    case.cluster().settings.voter_sites.insert("witness".to_owned(), Site::new("y").unwrap());
+    assert!(case.message("sites").starts_with("if site y were lost"));
+    case.cluster().settings.voter_sites.insert("witness".to_owned(), Site::new("z").unwrap());
+    assert_eq!(case.findings(), NONE);
+    case.cluster().settings.synchronous_mode_strict = true;
+    case.cluster().settings.synchronous_cross_site = CrossSite::RemoteOnly;
+    assert_eq!(case.findings(), ["note site-loss-stops-writes"; 2]);
+    case.cluster().settings.synchronous_mode = SynchronousMode::Off;
+    assert_eq!(case.findings(), ["warning setting-ignored", "note site-loss-loses-commits"]);
+}
+
+#[test]
+fn a_missing_site_and_an_unknown_preferred_leader_are_found() {
+    assert_eq!(in_sites(["x", "y", ""], &["b"]).findings(), ["warning site-missing", "note site-missing"]);
+    assert_eq!(findings(|case| case.cluster().settings.preferred_leader = Some("b".into())), NONE);
+    assert_eq!(
+        findings(|case| case.cluster().settings.preferred_leader = Some("d".into())),
+        ["warning setting-ignored"]
+    );
+}
