@@ -13,6 +13,7 @@ use crate::generate::{next_steps, write_host};
 use crate::host::{Address, HostArgument};
 use crate::record::Record;
 use crate::render::{self, BOOTSTRAP_ONCE, CONFIG_DIR, MEMBER_FILE, WITNESS_FILE};
+use crate::sites::{self, Placement};
 use crate::system::random_text;
 
 const JOIN_ID_LENGTH: usize = 16;
@@ -20,6 +21,7 @@ const JOIN_ID_LENGTH: usize = 16;
 pub struct Addition {
     pub members: Vec<HostArgument>,
     pub witnesses: Vec<HostArgument>,
+    pub sites: Vec<Placement>,
     pub forgotten: Vec<String>,
 }
 
@@ -61,7 +63,9 @@ pub fn add(directory: &Path, addition: &Addition) -> Result<String, Error> {
         select(&mut host)?;
         hosts.push(host);
     }
-    let (names, steps) = write(&record, record.options.clone(), hosts, directory)?;
+    let mut options = recorded_options(&record, &addition.forgotten);
+    options.sites.extend_from_slice(&addition.sites);
+    let (names, steps) = write(&record, options, hosts, directory)?;
     Ok(format!("Added {names} to {}.{note}\n{steps}", directory.display()))
 }
 
@@ -79,7 +83,7 @@ pub fn replace(directory: &Path, replacement: &Replacement) -> Result<String, Er
             hosts[index].address = address.clone();
         }
     }
-    let mut options = record.options.clone();
+    let mut options = recorded_options(&record, &replacement.forgotten);
     if !replacement.vips.is_empty() {
         let (given, recorded) = (replacement.vips.len(), options.vips.len());
         if given != recorded {
@@ -95,6 +99,12 @@ pub fn replace(directory: &Path, replacement: &Replacement) -> Result<String, Er
         directory.display(),
         rejoin_note("it")
     ))
+}
+
+fn recorded_options(record: &Record, forgotten: &[String]) -> Options {
+    let mut options = record.options.clone();
+    options.sites.retain(|placement| !forgotten.contains(&placement.host));
+    options
 }
 
 fn recorded_hosts(record: &Record, forgotten: &[String]) -> Result<Vec<Host>, ClusterError> {
@@ -138,7 +148,11 @@ fn write(record: &Record, options: Options, hosts: Vec<Host>, directory: &Path) 
         }
         write_host(&cluster, host, record, directory, &mut batch)?;
     }
-    let note = update_first_host(&cluster, directory, &mut batch)?;
+    let mut note = update_first_host(&cluster, directory, &mut batch)?;
+    let before = sites::of_witnesses(&record.cluster()?);
+    if let Some(sites) = sites::of_witnesses(&cluster).filter(|sites| Some(sites) != before.as_ref()) {
+        note += &format!("\n\nThen, for `doctor`: sudo tamadactl edit-config -s 'voter_sites={sites}'");
+    }
     record.write_change(&cluster, &mut batch)?;
     let steps = admission_step(record, &cluster)? + next_steps(selected(), directory).trim_end() + &note;
     batch.skip_identical()?;

@@ -17,6 +17,7 @@ use crate::host::{self, HostArgument};
 use crate::install::InstallOptions;
 use crate::migrate::MigrateOptions;
 use crate::render::{CONFIG_DIR, DEFAULT_INTERFACE};
+use crate::sites::{self, Placement};
 
 pub const INSTALL: &str = "install";
 pub const ADD: &str = "add";
@@ -28,6 +29,7 @@ const NAME: &str = "name";
 const HOSTS: &str = "hosts";
 const FORGET: &str = "forget";
 const WITNESS: &str = "witness";
+const SITE: &str = "site";
 const VIP: &str = "vip";
 const CLIENTS: &str = "clients";
 const PORT: &str = "port";
@@ -65,6 +67,7 @@ pub fn definition() -> Command {
             option(NAME, "NAME", "The name of the cluster").required(true).value_parser(host::name),
             hosts_argument(),
             witness_option(),
+            site_option(),
             vip_option("An unused address that follows the primary"),
             clients.value_parser(network).action(ArgAction::Append),
             option(PORT, "PORT", "PostgreSQL's port")
@@ -103,6 +106,7 @@ pub fn definition() -> Command {
                 cluster_directory(),
                 hosts_argument().required(false).required_unless_present(WITNESS),
                 witness_option(),
+                site_option(),
                 forget_option(),
             ]),
             Command::new(REPLACE).about("Generate hosts' directories again, for a new address, machine or disk").args(
@@ -185,6 +189,16 @@ fn witness_option() -> Arg {
         .action(ArgAction::Append)
 }
 
+fn site_option() -> Arg {
+    option(SITE, "SITE=NAME,...", "A data centre or availability zone, and the hosts and witnesses in it")
+        .value_parser(sites::parse)
+        .action(ArgAction::Append)
+}
+
+fn placements(matches: &ArgMatches) -> Vec<Placement> {
+    all::<Vec<Placement>>(matches, SITE).concat()
+}
+
 fn vip_option(help: &'static str) -> Arg {
     option(VIP, "IP[/PREFIX]", help).value_parser(virtual_ip).action(ArgAction::Append)
 }
@@ -265,6 +279,7 @@ pub fn options(matches: &ArgMatches) -> Options {
         name: one(matches, NAME).unwrap_or_default(),
         members: hosts(matches),
         witnesses: all(matches, WITNESS),
+        sites: placements(matches),
         vips: all(matches, VIP),
         clients: all(matches, CLIENTS),
         port: one(matches, PORT).unwrap_or_default(),
@@ -283,6 +298,7 @@ pub fn arguments(options: &Options) -> Vec<String> {
     let mut words = vec![format!("--{NAME}={}", options.name), format!("--{PORT}={}", options.port)];
     words.extend(options.members.iter().map(HostArgument::to_string));
     words.extend(options.witnesses.iter().map(|host| format!("--{WITNESS}={host}")));
+    words.extend(options.sites.iter().map(|Placement { site, host }| format!("--{SITE}={site}={host}")));
     words.extend(options.vips.iter().map(|net| format!("--{VIP}={net}")));
     words.extend(options.clients.iter().map(|net| format!("--{CLIENTS}={net}")));
     words.extend(options.backups.repository.iter().map(|url| format!("--{BACKUP_REPO}={url}")));
@@ -311,7 +327,12 @@ fn hosts(matches: &ArgMatches) -> Vec<HostArgument> {
 }
 
 pub fn addition(matches: &ArgMatches) -> Addition {
-    Addition { members: hosts(matches), witnesses: all(matches, WITNESS), forgotten: all(matches, FORGET) }
+    Addition {
+        members: hosts(matches),
+        witnesses: all(matches, WITNESS),
+        sites: placements(matches),
+        forgotten: all(matches, FORGET),
+    }
 }
 
 pub fn replacement(matches: &ArgMatches) -> Replacement {

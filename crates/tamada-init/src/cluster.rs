@@ -9,6 +9,7 @@ use crate::adopt::Adopted;
 use crate::host::{Address, HostArgument};
 use crate::record::AUTHORITY_DIR;
 use crate::render::{RAFT_PORT, REST_PORT};
+use crate::sites::{self, Placement};
 
 /// More voters make every write slower, and five already survive two failures.
 const MAX_VOTERS: usize = 5;
@@ -19,6 +20,7 @@ pub struct Options {
     pub name: String,
     pub members: Vec<HostArgument>,
     pub witnesses: Vec<HostArgument>,
+    pub sites: Vec<Placement>,
     pub vips: Vec<IpNet>,
     /// Empty for the subnets that the server is in.
     pub clients: Vec<IpNet>,
@@ -97,6 +99,10 @@ pub enum ClusterError {
     Recorded { conflict: Box<ClusterError>, name: String },
     #[error("the host {0} is given twice")]
     HostTwice(String),
+    #[error("--site names {name}, but the hosts are {known}")]
+    SiteOfUnknownHost { name: String, known: String },
+    #[error("the host {0} cannot be in both sites {1} and {2}")]
+    TwoSites(String, String, String),
     #[error("a new host needs a voter to contact, and none would remain")]
     NoPartner,
     #[error("--vip is given {given} times, but the cluster has {recorded} virtual IPs; `replace` only changes them")]
@@ -141,6 +147,7 @@ impl Cluster {
         let cluster = Self { options, hosts };
         cluster.check_hosts()?;
         cluster.check_vips()?;
+        sites::check(&cluster)?;
         Ok(cluster)
     }
 

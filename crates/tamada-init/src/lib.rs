@@ -22,6 +22,7 @@ mod migrate;
 mod record;
 mod render;
 mod secrets_key;
+mod sites;
 mod system;
 mod yaml_text;
 

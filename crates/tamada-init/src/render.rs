@@ -6,7 +6,7 @@ use tamada_model::bin_dir;
 use crate::cluster::{Cluster, Host, Role};
 use crate::host::Address;
 use crate::record::Secrets;
-use crate::{backups, secrets_key};
+use crate::{backups, secrets_key, sites};
 
 /// Seconds until a lost primary is replaced: twice the shortest that caused no false failover in the benchmark, which
 /// has no network delays. `docs/operate/timeouts.md` has the trade-off.
@@ -41,9 +41,10 @@ pub fn file_name(host: &Host) -> &'static str {
 
 pub fn configuration(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
     let (scope, name) = (&cluster.options.name, &host.name);
+    let site = sites::of(cluster, host).map(|site| format!("site: '{site}'\n")).unwrap_or_default();
     let head = format!(
         "# Host {name} of the cluster {scope}, written by `tamada init`. This file contains passwords.\n\
-         scope: '{scope}'\nname: '{name}'\n"
+         scope: '{scope}'\nname: '{name}'\n{site}"
     );
     match host.role {
         Role::Witness => [
@@ -168,6 +169,7 @@ pub fn bootstrap(cluster: &Cluster) -> String {
     let major = cluster.options.bin_dir.as_deref().and_then(bin_dir::generalize);
     let major = major.map(|(_, major)| format!("  major_version: {major}\n")).unwrap_or_default();
     let (pg_hba, backup) = (pg_hba(cluster), backups::dynamic_lines(&cluster.options));
+    let sites = sites::dynamic_lines(cluster);
     format!(
         "# Used once, when the cluster is created. Later, change `dcs` with `tamadactl edit-config` and `tamadactl hba`.
 bootstrap:
@@ -180,7 +182,7 @@ bootstrap:
     postgresql:
       use_pg_rewind: true
       parameters: {{password_encryption: scram-sha-256}}
-{pg_hba}{synchronous}{fast_failover}{backup}  initdb: [{{encoding: UTF8}}, data-checksums{segment_size}]
+{pg_hba}{synchronous}{sites}{fast_failover}{backup}  initdb: [{{encoding: UTF8}}, data-checksums{segment_size}]
 {major}"
     )
 }
