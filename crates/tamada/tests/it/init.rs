@@ -10,6 +10,7 @@ mod changes;
 mod fast_failover;
 mod hba;
 pub mod hosts;
+mod sites;
 mod standby_slots;
 mod store;
 

@@ -81,6 +81,11 @@ impl Testbed {
         self.cables[host].impair(impair);
     }
 
+    /// Impairs what these hosts exchange with the others.
+    pub fn impair_site(&self, site: &[usize], impair: Impairment) {
+        site.iter().for_each(|host| self.cables[*host].impair_beyond(site, impair));
+    }
+
     pub fn heal_network(&self) {
         self.cables.iter().for_each(|cable| cable.impair(Impairment::NONE));
         if self.hub.is_none() {

@@ -32,7 +32,21 @@ impl Impairment {
 }
 
 pub struct Cable {
-    impairment: Arc<Mutex<Impairment>>,
+    condition: Arc<Mutex<Condition>>,
+}
+
+struct Condition {
+    impairment: Impairment,
+    /// Frames between two of these hosts are not impaired.
+    spared: Vec<usize>,
+}
+
+impl Condition {
+    /// A frame begins with two MAC addresses, each of which ends with the index of its host.
+    fn of(&self, frame: &[u8]) -> Impairment {
+        let is_spared = [frame[5], frame[11]].iter().all(|host| self.spared.contains(&usize::from(*host)));
+        if is_spared { Impairment::NONE } else { self.impairment }
+    }
 }
 
 type End = Arc<AsyncFd<File>>;
@@ -40,19 +54,25 @@ type End = Arc<AsyncFd<File>>;
 impl Cable {
     /// Creates a device on each of the two machines. The link lasts as long as the second machine.
     pub fn between(one: &Machine, its_name: &str, other: &Machine, others_name: &str) -> io::Result<Self> {
-        let impairment = Arc::new(Mutex::new(Impairment::NONE));
+        let condition = Arc::new(Mutex::new(Condition { impairment: Impairment::NONE, spared: Vec::new() }));
         let (near, far) = (device(one, its_name)?, device(other, others_name)?);
-        let carried = impairment.clone();
+        let carried = condition.clone();
         other.start(async move {
             let (near, far) = (end(near), end(far));
             tokio::join!(forward(near.clone(), far.clone(), &carried), forward(far, near, &carried));
         });
-        Ok(Self { impairment })
+        Ok(Self { condition })
     }
 
     /// Applies from now on, in both directions.
     pub fn impair(&self, impair: Impairment) {
-        *self.impairment.lock().unwrap_or_else(PoisonError::into_inner) = impair;
+        self.impair_beyond(&[], impair);
+    }
+
+    /// The same for the frames that enter or leave a site with these hosts.
+    pub fn impair_beyond(&self, site: &[usize], impairment: Impairment) {
+        *self.condition.lock().unwrap_or_else(PoisonError::into_inner) =
+            Condition { impairment, spared: site.to_vec() };
     }
 }
 
@@ -63,14 +83,14 @@ fn end(device: File) -> End {
 }
 
 /// Runs until the machine is dropped.
-async fn forward(from: End, to: End, impairment: &Mutex<Impairment>) {
+async fn forward(from: End, to: End, condition: &Mutex<Condition>) {
     let mut rng = Rng::new();
     let mut frame = [0; FRAME];
     loop {
         let Ok(mut ready) = from.readable().await else { return };
         match ready.try_io(|end| end.get_ref().read(&mut frame)) {
             Ok(Ok(length)) => {
-                let now = *impairment.lock().unwrap_or_else(PoisonError::into_inner);
+                let now = condition.lock().unwrap_or_else(PoisonError::into_inner).of(&frame);
                 deliver(frame[..length].to_vec(), to.clone(), now, &mut rng);
             }
             // The wakeup was spurious, or the device is still down.
