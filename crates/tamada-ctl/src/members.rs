@@ -80,7 +80,7 @@ fn sheet(named: &NamedCluster, document: &Value, table: &[&Value], format: Forma
         names.push("Cluster");
         names.extend(named.group.map(|_| "Group"));
     }
-    names.extend(members.iter().any(|member| member.0.contains_key("site")).then_some("Site"));
+    names.extend(all.iter().any(|member| member.0.contains_key("site")).then_some("Site"));
     names.extend(BASIC);
     names.extend(OPTIONAL.iter().filter(|name| columns == Columns::All || all.iter().any(|m| m.needs_column(name))));
     let indents = match format {
