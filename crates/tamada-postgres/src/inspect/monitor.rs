@@ -110,7 +110,8 @@ fn standby(row: &Row) -> Standby {
         waits_for_delay: row.get(2) == Some("RecoveryApplyDelay") && row.get(9) != Some("streaming"),
         replay_conflict: row.get(2).filter(|event| is_conflict(event)).map(str::to_owned),
         local_wal: row.get(2).filter(|_| row.get(4).is_none()).map_or(LocalWal::Replayed, local_wal::from_wait_event),
-        receiver: row.get(9).map(|_| receiver(row)),
+        // PostgreSQL 19 also shows a receiver that has no connection yet, with the values of the previous one.
+        receiver: row.get(9).filter(|status| *status != "connecting").map(|_| receiver(row)),
         timeline: None,
         stuck: None,
     }
