@@ -38,7 +38,7 @@ impl Postgres {
             parameters.insert(SYNC_NAMES.to_owned(), self.sync_names().await?);
         }
         if config.manage_synchronized_standby_slots {
-            self.derive_standby_slots(&mut parameters, &mut problems);
+            self.derive_standby_slots(&mut parameters, &mut problems).await;
         }
         if self.needs_feedback().await {
             parameters.insert(FEEDBACK.to_owned(), "on".to_owned());

@@ -135,8 +135,9 @@ impl Postgres {
         let mut names: Parameters = good.parameters.clone();
         names.extend(wanted.clone());
         let differs = |name: &String| !good.parameters.is_empty() && good.parameters.get(name) != wanted.get(name);
-        let parameters =
-            names.into_keys().filter(|name| differs(name) && ![SYNC_NAMES, STANDBY_SLOTS].contains(&name.as_str()));
+        let is_derived =
+            |name: &str| name == SYNC_NAMES || name == STANDBY_SLOTS && config.manage_synchronized_standby_slots;
+        let parameters = names.into_keys().filter(|name| differs(name) && !is_derived(name));
         let parameters = parameters.map(|name| Change::Parameter(name.clone(), wanted.get(&name).cloned()));
         parameters.chain(hba.map(|(_, text)| Change::Hba(text))).collect()
     }
