@@ -26,6 +26,8 @@ use protocol::{ExecError, Issued};
 const RENEWAL_LEAD: Duration = Duration::from_secs(60);
 /// The least time between two runs, for a plugin that fails or keeps returning a rejected credential.
 const RUN_INTERVAL: Duration = Duration::from_secs(1);
+/// Each failure adds [`RUN_INTERVAL`] to that time, up to this many: a run may be a login at a cloud provider.
+const MAX_COUNTED_FAILURES: u32 = 10;
 
 static PLUGINS: Mutex<Vec<Arc<Plugin>>> = Mutex::new(Vec::new());
 
@@ -40,6 +42,7 @@ struct State {
     cached: Option<Cached>,
     is_running: bool,
     last_run_ended: Option<Mono>,
+    consecutive_failures: u32,
     /// Why the last run failed.
     error: Option<String>,
 }
@@ -109,7 +112,8 @@ impl Plugin {
     /// Does nothing while the plugin runs, or has just run.
     fn start_run(self: &Arc<Self>) -> Option<JoinHandle<()>> {
         let starts = self.state.send_if_modified(|state| {
-            let is_due = state.last_run_ended.is_none_or(|ended| mono().since(ended) >= RUN_INTERVAL);
+            let interval = RUN_INTERVAL * state.consecutive_failures.clamp(1, MAX_COUNTED_FAILURES);
+            let is_due = state.last_run_ended.is_none_or(|ended| mono().since(ended) >= interval);
             is_due && !std::mem::replace(&mut state.is_running, true)
         });
         let plugin = starts.then(|| self.clone())?;
@@ -122,6 +126,7 @@ impl Plugin {
         let now = tamada_clock::now();
         self.state.send_modify(|state| {
             (state.is_running, state.last_run_ended) = (false, Some(now.mono));
+            state.consecutive_failures = if result.is_ok() { 0 } else { state.consecutive_failures.saturating_add(1) };
             match result {
                 Ok(Issued { credential, expires_at }) => {
                     let lifetime = expires_at.map_or(Duration::MAX, |at| {
