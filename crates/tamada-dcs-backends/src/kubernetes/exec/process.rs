@@ -42,7 +42,8 @@ pub(super) fn run(config: &ExecConfig, caller: Caller) -> Result<Issued, ExecErr
 async fn output(config: &ExecConfig, caller: Caller) -> Result<Vec<u8>, ExecError> {
     let mut child = spawn(config, caller)?;
     let (stderr, mut tail) = (child.stderr.take(), Vec::new());
-    let timeout = if stderr.is_some() { TIMEOUT } else { LOGIN_TIMEOUT };
+    let is_attended = stderr.is_none();
+    let timeout = if is_attended { LOGIN_TIMEOUT } else { TIMEOUT };
     // The end of the standard error is not awaited, because a daemon that the plugin starts may keep it open.
     let finished = tokio::select! {
         biased;
@@ -50,7 +51,7 @@ async fn output(config: &ExecConfig, caller: Caller) -> Result<Vec<u8>, ExecErro
         finished = tokio::time::timeout(timeout, finish(&mut child)) => finished,
     };
     let Ok(finished) = finished else {
-        kill(child, caller).await;
+        kill(child, is_attended).await;
         return Err(ExecError::TimedOut { timeout, stderr: quote(&tail) });
     };
     let (status, stdout) = finished?;
@@ -77,8 +78,8 @@ fn spawn(config: &ExecConfig, caller: Caller) -> Result<Child, ExecError> {
         .stdout(Stdio::piped())
         .stderr(if is_attended { Stdio::inherit() } else { Stdio::piped() })
         .kill_on_drop(true);
-    // A tool's plugin stays in the terminal's process group, where it can read input and gets Ctrl-C.
-    if caller == Caller::Agent {
+    // An attended plugin stays in the terminal's process group, where it can read input and gets Ctrl-C.
+    if !is_attended {
         command.process_group(0);
     }
     command.spawn().map_err(|error| match error.kind() {
@@ -107,9 +108,9 @@ async fn keep_tail(mut stderr: Option<ChildStderr>, tail: &mut Vec<u8>) -> Infal
     std::future::pending().await
 }
 
-async fn kill(mut child: Child, caller: Caller) {
+async fn kill(mut child: Child, is_attended: bool) {
     let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
-    if let Some(group) = group.filter(|_| caller == Caller::Agent) {
+    if let Some(group) = group.filter(|_| !is_attended) {
         let _ = kill_process_group(group, Signal::KILL);
     }
     drop(tokio::time::timeout(KILL_TIMEOUT, child.kill()).await);
