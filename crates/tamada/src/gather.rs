@@ -163,15 +163,16 @@ async fn divergence(
     };
     let is_silent = |silent: &BTreeSet<_>| matches!(upstream, Upstream::Member(to) if silent.contains(&to.name));
     let was_silent = is_silent(&silent.borrow());
-    match target {
-        CompareWith::CascadeUpstream => compare(CASCADE_UPSTREAM_TIMEOUT).await,
-        CompareWith::Leader if was_silent => checks.compare(target, upstream, SILENT_LEADER_TIMEOUT, compare).await,
-        CompareWith::Leader | CompareWith::Source => {
-            let found =
-                silence::unless(silent, is_silent, checks.compare(target, upstream, DIVERGENCE_TIMEOUT, compare));
-            found.await.unwrap_or_else(|| Divergence::ReadError(ReadError::Leader("its host is silent".into())))
+    let found = match target {
+        CompareWith::CascadeUpstream => silence::unless(silent, is_silent, compare(CASCADE_UPSTREAM_TIMEOUT)).await,
+        CompareWith::Leader if was_silent => {
+            Some(checks.compare(target, upstream, SILENT_LEADER_TIMEOUT, compare).await)
         }
-    }
+        CompareWith::Leader | CompareWith::Source => {
+            silence::unless(silent, is_silent, checks.compare(target, upstream, DIVERGENCE_TIMEOUT, compare)).await
+        }
+    };
+    found.unwrap_or_else(|| Divergence::ReadError(ReadError::Leader("its host is silent".into())))
 }
 
 /// Queries all members concurrently, each with its own timeout. A member that does not respond is reported as
