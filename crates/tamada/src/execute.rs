@@ -259,7 +259,9 @@ impl Executor {
             Command::FireRoleChange(role) => self.fire(Callback::OnRoleChange, role),
             Command::FireOnStart => self.fire(Callback::OnStart, postgres.role()),
             Command::ReconnectNow => self.run_command(async move { postgres.wake_startup().await }),
-            Command::TerminateConflicts => self.run_command(async move { postgres.terminate_conflicts().await }),
+            Command::TerminateConflicts => {
+                self.run_command(async move { postgres.terminate_conflicts_until_streaming().await })
+            }
             Command::ResumeReplay => self.change_recovery(async move { postgres.resume_replay().await }),
             Command::MoveHistoryFilesAside => self.change_recovery(async move {
                 if let Err(error) = postgres.put_histories_aside().await {

@@ -27,7 +27,8 @@ impl Agent {
         }
     }
 
-    /// A key that has expired is not brought back, and one whose cycle hangs for `ttl` is left to expire.
+    /// The key is left to expire `ttl` after the last write or the start of the cycle, so a member whose cycle hangs
+    /// stays listed for up to twice `ttl`.
     pub(super) fn member_keepalive_at(&self, now: Now) -> Option<Mono> {
         let is_waiting = match &self.stage {
             Stage::Observing | Stage::Gathering(_) => true,

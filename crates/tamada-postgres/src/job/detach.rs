@@ -49,6 +49,12 @@ impl Postgres {
         Ok(JobEnd::Done)
     }
 
+    /// Terminates the sessions that block replay now, and those that do before the standby streams again.
+    pub async fn terminate_conflicts_until_streaming(&self) {
+        self.terminate_conflicts().await;
+        tokio::spawn(timeout(UNBLOCK_TIMEOUT, self.clone().unblock_replay()));
+    }
+
     /// The next WAL receiver starts only when all received WAL is replayed, and the primary's commits wait for it.
     async fn unblock_replay(self) {
         while let Ok(row) = self.heartbeat_row(REPLAY_WAIT).await

@@ -197,7 +197,7 @@ impl Postgres {
         !shared.reload.paused && shared.custom_bootstrap.is_none() && !postmaster.title.contains(" --restore_command=")
     }
 
-    pub async fn terminate_conflicts(&self) {
+    pub(crate) async fn terminate_conflicts(&self) {
         match self.heartbeat_row(TERMINATE_CONFLICTS).await {
             Ok(row) if row.get(0) == Some("0") => {}
             Ok(row) => tracing::info!("sessions terminated because they block replay: {}", row.text(0)),

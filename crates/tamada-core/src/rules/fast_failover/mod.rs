@@ -37,7 +37,10 @@ pub fn required_detachment<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<
 /// Whether queries keep this member from streaming while the primary has no synchronous standby. PostgreSQL ends the WAL
 /// receiver of the former upstream, and starts the next one, only when replay continues.
 pub fn must_unblock_replay(view: &View<'_>, cluster: &Cluster) -> bool {
-    let Some(live) = view.live() else { return false };
+    let can_follow = cluster.leader_member().is_some_and(Member::is_running)
+        && !forbids_streaming(view, cluster)
+        && !view.state.divergence.rewind.needs_reinitialize();
+    let Some(live) = view.live().filter(|_| can_follow) else { return false };
     let others = cluster.sync.iter().flat_map(|key| &key.value.standbys).filter(|name| **name != view.me.name);
     live.standby().is_some_and(|standby| standby.replay_conflict.is_some())
         && view.settings.fast_failover_obstacle().is_none()
