@@ -93,7 +93,7 @@ impl<'d> Run<'d> {
             let name = format!("db{}", member + 1);
             let file = hosts.home(0).join("main").join(&name).join("tamada.yml");
             let text = fs::read_to_string(&file).expect("init wrote it").replace("synchronous_mode: quorum", &mode);
-            let text = text.replace("  pg_hba:\n", &format!("  pg_hba:\n    - host all all {client}/32 trust\n"));
+            let text = text.replace("  pg_hba:\n", &format!("  pg_hba:\n        - host all all {client}/32 trust\n"));
             fs::write(file, faults::on_disks(&text, hosts, member)).expect("the test directory is writable");
             hosts.cluster.members[member].postgres = POSTGRES_PORT;
             hosts.set_up(member, &name);
