@@ -42,8 +42,24 @@ pub fn hold(target: &MemberName, settings: &Settings, cluster: &Cluster, live: &
     else {
         return Some(Hold::NotStreaming);
     };
-    let rule = CandidateRule::among(cluster, synchronous::active(settings, cluster));
-    rule.obstacles_in_keys(target, member).next().map(Hold::Candidate)
+    let never_synchronous = (synchronous::is_on(settings) && member.tags.nosync()).then_some(Obstacle::NotSynchronous);
+    CandidateRule::new(cluster).obstacles_in_keys(target, member).next().or(never_synchronous).map(Hold::Candidate)
+}
+
+/// The target, from the end of `switchback_after` until the request has been handled.
+pub fn due_target<'v>(view: &View<'v>, cluster: &Cluster) -> Option<&'v MemberName> {
+    let state = view.state.leader.switchback.as_ref()?;
+    let is_due = match state.attempt {
+        Attempt::None if cluster.status.switchback.as_ref() == Some(&state.target) => false,
+        Attempt::None | Attempt::Reserved => state.has_been_healthy_for(view.settings.switchback_after, view.now.mono),
+        Attempt::Requested(at) => view.now.mono.since(at) < view.settings.ttl,
+    };
+    is_due.then_some(&state.target)
+}
+
+/// A switchover in synchronous mode goes only to a member in `/sync`.
+pub fn is_listed(view: &View<'_>, cluster: &Cluster, target: &MemberName) -> bool {
+    synchronous::active(view.settings, cluster).is_none_or(|sync| sync.lists(target))
 }
 
 fn sender<'l>(target: &MemberName, live: &'l Live) -> Option<&'l WalSender> {
@@ -90,7 +106,11 @@ pub fn has_replayed(view: &View<'_>, target: &MemberName) -> bool {
 /// use up the attempt; its time starts again.
 pub fn add_to(decision: Decision, view: &View<'_>, cluster: &Cluster) -> Step {
     let (me, after, now) = (&view.me.name, view.settings.switchback_after, view.now.mono);
-    let is_due = |state: &&Switchback| state.has_been_healthy_for(after, now) && has_replayed(view, &state.target);
+    let is_due = |state: &&Switchback| {
+        state.has_been_healthy_for(after, now)
+            && has_replayed(view, &state.target)
+            && is_listed(view, cluster, &state.target)
+    };
     let Some(state) = view.state.leader.switchback.as_ref().filter(is_due) else { return decision.into() };
     let target = &state.target;
     let attempt = match (state.attempt, cluster.status.switchback.as_ref() == Some(target)) {

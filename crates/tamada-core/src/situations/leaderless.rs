@@ -7,10 +7,12 @@
 
 use std::sync::Arc;
 
-use tamada_model::{Cluster, Live, Lsn, MemberName, PeerResponse, PeerStatus, PotentialLoss, Role, Upstream};
+use tamada_model::{
+    Cluster, CrossSite, Live, Lsn, MemberName, PeerResponse, PeerStatus, PotentialLoss, Role, Upstream,
+};
 
 use crate::rules::divergence::rewind::{timeline_differs, with_findings};
-use crate::rules::race::{Candidacy, backoff, candidacy, own_effective_position};
+use crate::rules::race::{Candidacy, Election, backoff, candidacy, own_effective_position};
 use crate::rules::switchover::request_for_now;
 use crate::rules::{bootstrap, synchronous, upstream};
 use crate::types::decision::{Decision, Exit, Housekeeping, Ineligible, Note, Reason, Step, Verdict};
@@ -54,7 +56,11 @@ fn potential_loss(view: &View<'_>, cluster: &Cluster) -> Option<PotentialLoss> {
     // In a standby cluster the source has all WAL.
     let follows = view.settings.standby_cluster.is_some();
     let is_synchronous = synchronous::active(view.settings, cluster).is_some_and(|sync| sync.includes(&view.me.name));
-    let may_lose = !has_all && !follows && !view.is_primary() && !is_synchronous;
+    // `synchronous_cross_site` keeps healthy members out of `/sync`. The votes for one prove that it has all commits.
+    let has_votes = view.settings.synchronous_cross_site != CrossSite::Any
+        && cluster.failover.is_none()
+        && Election::of(view, cluster).is_quorum();
+    let may_lose = !has_all && !has_votes && !follows && !view.is_primary() && !is_synchronous;
     may_lose.then_some(PotentialLoss { leader, from: mine, last_reported: published })
 }
 

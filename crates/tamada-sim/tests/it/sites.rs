@@ -75,13 +75,20 @@ fn a_failover_stays_in_the_leaders_site() {
 #[test]
 fn a_preferred_leader_that_keeps_failing_gets_the_lock_back_once() {
     let failure = |round: u32| PlannedFault::at_time(FAULT * 3 * round, FAULT, Fault::PowerOff(Host(0)));
-    let outcome = run(&Script {
-        sites: Some(Sites { preferred_leader: Some(Host(0)), switchback_after: 10, ..Sites::default() }),
-        faults: (1..=3).map(failure).collect(),
-        faults_end: FAULT * 12,
-        ..script(QUORUM, CrossSite::Any, Vec::new())
-    });
-    assert_eq!(logged_by(&outcome, "promoted self to leader"), [2, 0, 2].map(|host| Host(host).name()));
+    for cross_site in CrossSite::ALL {
+        for synchronous in
+            [QUORUM, Synchronous::Quorum { strict: true, count: 1 }, Synchronous::On { strict: false, count: 1 }]
+        {
+            let outcome = run(&Script {
+                sites: Some(Sites { cross_site, preferred_leader: Some(Host(0)), switchback_after: 10 }),
+                faults: (1..=3).map(failure).collect(),
+                faults_end: FAULT * 12,
+                ..script(synchronous, cross_site, Vec::new())
+            });
+            let leaders = logged_by(&outcome, "promoted self to leader");
+            assert!(leaders.len() == 3 && leaders[1] == Host(0).name(), "{cross_site:?}, {synchronous:?}: {leaders:?}");
+        }
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use tamada_model::{Code, rough_duration};
 
-use crate::rules::switchback::{Hold, PROBATION, has_replayed, hold};
+use crate::rules::switchback::{Hold, PROBATION, has_replayed, hold, is_listed};
 use crate::types::state::switchback::Attempt;
 use crate::types::view::View;
 
@@ -23,17 +23,19 @@ pub(super) fn pending(code: Code, view: &View<'_>) -> Option<(Code, Text)> {
         _ if is_used_up => {
             let (probation, scope) = (rough_duration(PROBATION), &view.me.scope);
             let cause =
-                format!("the switchback to {target} is not repeated: it has not led for {probation} since the last");
-            let hint = format!("when {target} is fit to lead: tamadactl switchover {scope} --candidate {target}");
+                format!("the switchback to {target} is not repeated, because the last did not hold for {probation}");
+            let hint = format!("to allow another, set switchback_after to 0 and back: tamadactl edit-config {scope}");
             return Some((Code::SwitchbackSuspended, why(cause).hint(hint)));
         }
         Some(Hold::Unsupported(name)) => format!("{name} does not run with switchback_after"),
         Some(Hold::NotStreaming) => "it does not stream from this member".to_owned(),
         Some(Hold::Candidate(obstacle)) => format!("it {obstacle}"),
-        None if state.has_been_healthy_for(after, view.now.mono) && !has_replayed(view, target) => {
-            "its replay lag exceeds maximum_lag_on_failover".to_owned()
+        None if !state.has_been_healthy_for(after, view.now.mono) => {
+            format!("it must stay healthy for {}", rough_duration(after))
         }
-        None => format!("it must stay healthy for {}", rough_duration(after)),
+        None if !is_listed(view, cluster, target) => "it is not a synchronous standby yet".to_owned(),
+        None if !has_replayed(view, target) => "its replay lag exceeds maximum_lag_on_failover".to_owned(),
+        None => "the attempt is being recorded in /status".to_owned(),
     };
     Some((code, why(format!("the switchback to {target} waits: {cause}"))))
 }

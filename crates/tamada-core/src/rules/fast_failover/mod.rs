@@ -42,9 +42,11 @@ pub fn must_unblock_replay(view: &View<'_>, cluster: &Cluster) -> bool {
         && !view.state.divergence.rewind.needs_reinitialize();
     let Some(live) = view.live().filter(|_| can_follow) else { return false };
     let others = cluster.sync.iter().flat_map(|key| &key.value.standbys).filter(|name| **name != view.me.name);
+    let leaders_site = cluster.leader_name().and_then(|leader| cluster.site_of(leader));
     live.standby().is_some_and(|standby| standby.replay_conflict.is_some())
         && view.settings.fast_failover_obstacle().is_none()
         && !(view.me.tags.nosync() || view.me.tags.nostream())
+        && view.settings.synchronous_cross_site.allows(leaders_site, view.me.site.as_ref())
         && (!live.is_streaming() || is_on_other_timeline(view, cluster))
         && !others.filter_map(|name| cluster.member(name)).any(Member::is_streaming)
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, MemberName, Preference};
 
-use crate::rules::{fast_failover, switchover};
+use crate::rules::{failsafe, fast_failover};
 use crate::types::view::View;
 
 use super::Election;
@@ -15,6 +15,7 @@ use super::Election;
 /// Longer than the preferred member's query of an unreachable peer.
 const HEAD_START: Duration = Duration::from_secs(3);
 const FAST_FAILOVER_HEAD_START: Duration = Duration::from_millis(500);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) fn of(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> Preference {
     let site = if *name == view.me.name { view.me.site.as_ref() } else { cluster.site_of(name) };
@@ -30,9 +31,16 @@ pub(super) fn goes_first(view: &View<'_>, cluster: &Cluster, peer: &MemberName) 
         && head_start_lasts(view, cluster)
 }
 
+/// The timeout for a peer that is queried only because it would go first. It may have been lost with the leader's site.
+pub(super) fn query_timeout(view: &View<'_>, cluster: &Cluster, peer: &MemberName) -> Option<Duration> {
+    let is_needed = Election::of(view, cluster).counts(peer) || failsafe::is_unlisted(view, cluster, &view.me.name);
+    (!is_needed && goes_first(view, cluster, peer)).then_some(QUERY_TIMEOUT)
+}
+
 /// Under quorum commit a member outside `/sync` can win by votes, except in a switchover or a fast failover.
 fn competes(view: &View<'_>, cluster: &Cluster, peer: &MemberName) -> bool {
-    let needs_listing = switchover::is_planned(view, cluster) || !cluster.is_unlocked();
+    let needs_listing =
+        cluster.failover.as_ref().is_some_and(|request| request.value.leader.is_some()) || !cluster.is_unlocked();
     Election::of(view, cluster).excludes(peer, needs_listing).is_none()
 }
 

@@ -195,6 +195,7 @@ pub fn peer_queries(view: &View<'_>, cluster: &Cluster, members: &Members) -> BT
         .filter_map(|(name, member)| {
             let may_run = cluster.members.contains_key(name) || may_have_lease(name);
             let timeout = if may_run || failsafe::must_respond(view, cluster, name) { full } else { BRIEF_QUERY };
+            let timeout = preference::query_timeout(view, cluster, name).map_or(timeout, |brief| brief.min(timeout));
             Some(PeerQuery { name: name.clone(), api_url: member.api_url.clone()?, timeout })
         })
         .chain(lost_lock::query(view, cluster).filter(|holder| !members.contains_key(&holder.name)))

@@ -2,8 +2,11 @@
 
 use tamada_model::{Cluster, Live, Lsn, Member, MemberName, WalSender};
 
+use crate::rules::switchback;
 use crate::types::state::standby_progress::Progress;
 use crate::types::view::View;
+
+use super::sites;
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Candidate<'a> {
@@ -17,7 +20,7 @@ pub struct Candidate<'a> {
 }
 
 /// The candidates, best first. A synchronous standby keeps its place unless another has a higher `sync_priority`,
-/// is in a better site, or is the preferred leader, which can take over only as a synchronous standby.
+/// or is the preferred leader, which can take over only as a synchronous standby.
 pub fn of<'a>(view: &View<'a>, cluster: &'a Cluster) -> Vec<Candidate<'a>> {
     let Some(live) = view.live() else { return Vec::new() };
     let mut found: Vec<(i64, &str, Candidate<'a>)> =
@@ -42,8 +45,6 @@ pub fn of<'a>(view: &View<'a>, cluster: &'a Cluster) -> Vec<Candidate<'a>> {
         candidates.retain(|candidate| reference - candidate.lsn <= tamada_model::WalBytes::new(most));
     }
     candidates.sort_by_key(|candidate| candidate.nofailover);
-    let (mode, count) = (view.settings.synchronous_cross_site, view.settings.synchronous_node_count as usize);
-    mode.select(view.me.site.as_ref(), count, &mut candidates, |candidate| cluster.site_of(candidate.name));
     candidates
 }
 
@@ -62,7 +63,7 @@ fn candidate<'a>(
     if *name == view.me.name
         || live.has_name_conflict(name)
         || !is_eligible(member)
-        || !view.settings.synchronous_cross_site.allows(view.me.site.as_ref(), member.site.as_ref())
+        || !sites::allows(view, cluster, name) && switchback::due_target(view, cluster) != Some(name)
         || cascades(view, cluster, live, member)
     {
         return None;

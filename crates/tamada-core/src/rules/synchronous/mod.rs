@@ -124,14 +124,15 @@ fn next_change(view: &View<'_>, cluster: &Cluster, live: &Live) -> SyncStep {
         SynchronousMode::Quorum => SyncMethod::Quorum,
     };
     let nothing = SyncState::default();
+    let (candidates, wanted) = sites::select(view, cluster, candidates::of(view, cluster));
     let state = SyncView {
         view,
         cluster,
         key: cluster.sync.as_ref().map_or(&nothing, |sync| &sync.value),
         version: cluster.sync.as_ref().map(|sync| &sync.version),
         parameter: &live.synchronous.names,
-        candidates: candidates::of(view, cluster),
-        wanted: view.settings.synchronous_node_count as usize,
+        candidates,
+        wanted,
         binds_voters: should_bind(view, cluster),
         course: view
             .timeline()
@@ -196,7 +197,9 @@ pub fn before_promotion(view: &View<'_>, cluster: &Cluster) -> Option<SyncStep> 
             let write = is_unread.then(|| Write::Parameter(shown.names.clone()));
             return Some(SyncStep { write, notes: Vec::new() }.rate_limited(view));
         }
-        _ if let Some(step) = state.without_excluded_sites() => step,
+        _ if let Some(step) = state.without_excluded_sites(key.standbys.len().saturating_sub(key.quorum as usize)) => {
+            step
+        }
         SynchronousMode::On if !key.needs_votes() => state.preset_for_priority(),
         SynchronousMode::Quorum | SynchronousMode::On => state.preset_for_quorum(),
     };
@@ -280,7 +283,7 @@ pub fn names_for_start(view: &View<'_>, cluster: &Cluster) -> Option<SyncNames> 
     let method = if by_quorum { SyncMethod::Quorum } else { SyncMethod::Priority };
     let least = usize::from(view.settings.synchronous_mode_strict);
     let count = key.standbys.len().saturating_sub(key.quorum as usize).max(least);
-    Some(SyncNames::new(method, count, key.standbys.iter().cloned().collect()))
+    Some(sites::parameter(view, cluster, method, count, key.standbys.iter().cloned().collect()))
 }
 
 /// How long a promotion waits for the parameter to come into force. That usually takes milliseconds.
@@ -426,15 +429,15 @@ impl SyncView<'_> {
         if !self.view.settings.synchronous_mode_strict || !self.candidates.is_empty() {
             return None;
         }
-        if let Some(step) = self.without_excluded_sites() {
-            return Some(step);
-        }
         let names = self.key_standbys();
         let count = match way {
             SyncMethod::Quorum => names.len().saturating_sub(self.key.quorum as usize),
             SyncMethod::Priority | SyncMethod::Off => names.len(),
         };
-        let wanted = SyncNames::new(way, count.max(1), names);
+        if let Some(step) = self.without_excluded_sites(count) {
+            return Some(step);
+        }
+        let wanted = sites::parameter(self.view, self.cluster, way, count.max(1), names);
         let kept = match wanted.names.is_empty() {
             true => String::new(),
             false => format!("Continue using old value of synchronous_standby_names=\"{wanted}\". "),
@@ -507,7 +510,7 @@ impl SyncView<'_> {
         let ourselves = usize::from(electing.len() > others.len());
         let count = electing.len().saturating_sub(self.key.quorum as usize + ourselves);
         let least = usize::from(self.view.settings.synchronous_mode_strict);
-        let parameter = SyncNames::new(SyncMethod::Quorum, count.max(least), others.clone());
+        let parameter = sites::parameter(self.view, self.cluster, SyncMethod::Quorum, count.max(least), others.clone());
         if parameter != *self.parameter || !self.view.state.sync.proof.is_in_force() {
             return self.parameter(parameter);
         }

@@ -73,7 +73,15 @@ fn take_over(view: &View<'_>, cluster: &Cluster, key: &Key, id: SystemId, phase:
         return wait(key);
     };
     let retain_slots = cluster.status.retain_slots.clone();
-    let status = Status { optime: control.checkpoint, timeline: control.timeline(), retain_slots, ..Status::default() };
+    let (current_site, switchback) = (view.me.site.clone(), cluster.status.switchback.clone());
+    let status = Status {
+        optime: control.checkpoint,
+        timeline: control.timeline(),
+        retain_slots,
+        current_site,
+        switchback,
+        ..Status::default()
+    };
     let sync_version = cluster.sync.as_ref().map(|sync| sync.version.clone());
     let sync = match synchronous::is_on(view.settings) {
         true => Some(DcsWrite::SetSync { sync: first_sync(view, cluster, key), expected_version: sync_version }),

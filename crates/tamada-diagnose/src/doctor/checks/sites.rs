@@ -37,7 +37,15 @@ pub fn sites(input: &Input<'_>, findings: &mut Findings) -> String {
         None => findings.not_checked("there is no leader"),
     }
     let names: Vec<_> = sites.into_iter().map(Site::as_str).collect();
-    format!("the cluster and the DCS would survive the loss of any one of {}", names.join(", "))
+    findings
+        .pass_if_empty(format!("the cluster and the DCS would survive the loss of any one of {}", names.join(", ")));
+    let settings = &input.cluster.settings;
+    if settings.synchronous_cross_site == CrossSite::RemoteOnly && !settings.synchronous_mode_strict {
+        findings
+            .add(Status::Note, Code::SiteLossLosesCommits, "commits are asynchronous while no remote standby streams")
+            .hint("to block them, set synchronous_mode_strict; to use a local standby, set prefer_remote");
+    }
+    String::new()
 }
 
 fn ineffective_settings(input: &Input<'_>, findings: &mut Findings) {

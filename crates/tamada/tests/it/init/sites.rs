@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::hosts::Hosts;
-use crate::cluster::{LIMIT, clock, poll_for, wait};
+use crate::cluster::{LIMIT, poll_for, wait};
 use crate::testbed::Testbed;
 use crate::testbed::cable::Impairment;
 use crate::testbed::namespaces::with_machines;
@@ -79,8 +79,9 @@ impl ThreeSites {
             sites.heal();
             let first = sites.settled_leader();
             sites.sql(first, "create table t (n bigint)").unwrap();
-            let start = clock();
-            assert!(sites.write(first) && clock() - start >= Duration::from_millis(40), "a commit crosses the link");
+            let timed = sites.hosts.succeeds(first, r"psql -Xq -c '\timing' -c 'insert into t values (1000000)'");
+            let millis: f64 = timed.split_whitespace().find_map(|word| word.parse().ok()).unwrap();
+            assert!(millis >= 40.0, "a commit crosses the link and back: {timed}");
             let switchover = format!("tamadactl switchover --force --site {}", ["b", "a"][first / 2]);
             wait_for_output(&sites.hosts, 0, &switchover, "Successfully switched over");
             assert_ne!(sites.settled_leader() / 2, first / 2);
@@ -180,6 +181,8 @@ fn each_site_is_lost() {
         sites.hosts.cluster.kill_host(old);
         assert_eq!(sites.writable(&[0, 1, 2, 3]), old ^ 1, "the failover stays in the site");
         sites.recover(&[old]);
+        sites.configure(old, &format!("-s preferred_leader={} -s switchback_after=1", NAMES[old]));
+        wait("the switchback within the site", || (sites.settled_leader() == old).then_some(()));
         // The second time, the site has the synchronous standbys.
         for lost in [old / 2, old / 2, WITNESS_SITE] {
             sites.lose(lost);
@@ -195,7 +198,10 @@ fn each_link_is_cut() {
     ThreeSites::run("", |mut sites| {
         for site in 0..3 {
             sites.cut(site, &[(site + 1) % 3]);
-            sites.writable(&[0, 1, 2, 3]);
+            let leader = sites.writable(&[0, 1, 2, 3]);
+            if site == 0 {
+                assert_eq!(sites.sql(leader, "show synchronous_standby_names").unwrap().trim(), "");
+            }
             sites.recover(&[]);
         }
     });

@@ -36,8 +36,9 @@ fn a_witness_helps_only_in_a_third_site() {
     assert!(case.message("sites").starts_with("if site y were lost"));
     case.cluster().settings.voter_sites.insert("witness".to_owned(), Site::new("z").unwrap());
     assert_eq!(case.findings(), NONE);
-    case.cluster().settings.synchronous_mode_strict = true;
     case.cluster().settings.synchronous_cross_site = CrossSite::RemoteOnly;
+    assert_eq!(case.findings(), ["note site-loss-loses-commits"]);
+    case.cluster().settings.synchronous_mode_strict = true;
     assert_eq!(case.findings(), ["note site-loss-stops-writes"; 2]);
     case.cluster().settings.synchronous_mode = SynchronousMode::Off;
     assert_eq!(case.findings(), ["warning setting-ignored", "note site-loss-loses-commits"]);
