@@ -1,4 +1,4 @@
-//! Citus: the coordinator's primary keeps `pg_dist_node` equal to the groups in the DCS, and pauses the queries to a
+//! Citus: the coordinator's primary keeps `pg_dist_node` equal to the groups in the DCS, and pauses the writes to a
 //! worker during its planned stop.
 //!
 //! This crate follows the agent's reports, and no HA cycle waits for it. Only a planned stop does, in [`Citus::pause`].
@@ -60,7 +60,7 @@ impl Citus {
         matches!(self.part, Part::Worker(_))
     }
 
-    /// Asks the coordinator to pause its queries to this worker, and waits at most `ttl`. Drop the result when the stop or
+    /// Asks the coordinator to pause its writes to this worker, and waits at most `ttl`. Drop the result when the stop or
     /// restart has ended.
     pub async fn pause(&self) -> Option<Pause> {
         match &self.part {

@@ -181,6 +181,18 @@ mod tests {
     }
 
     #[test]
+    fn an_active_primary_that_is_down_or_out_of_sync_is_an_obstacle() {
+        let mut nodes = Vec::new();
+        add(&mut nodes, 1, address(1), NodeRole::Primary);
+        let (up, down) = (groups_of(&nodes), Groups::from([(1, Default::default())]));
+        assert_eq!([obstacle(&nodes, &up), obstacle(&nodes, &down)], [None, Some(Obstacle::NoPrimary(1))]);
+        nodes[0].is_out_of_sync = true;
+        assert_eq!(obstacle(&nodes, &up), Some(Obstacle::OutOfSync(1, address(1))));
+        nodes[0].is_active = false;
+        assert_eq!(obstacle(&nodes, &down), None);
+    }
+
+    #[test]
     fn the_operators_rows_are_kept() {
         let mut nodes = layouts().remove(0);
         let groups = groups_of(&nodes);

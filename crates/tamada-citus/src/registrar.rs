@@ -1,9 +1,10 @@
 //! The coordinator's task that changes `pg_dist_node`. Each round reads the table, and does the most urgent thing: it
-//! moves a primary, else serves a pause, else adds and removes rows.
+//! moves a primary, else serves a pause, else repeats a move that has failed, else adds and removes rows.
 //!
 //! A pause is an open transaction that has changed a primary's row, and so holds the locks of its shards. It also locks
 //! the table against other changes, so there is one pause at a time.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tamada_model::citus::{COORDINATOR, Group, Node, NodeChange};
@@ -26,6 +27,8 @@ const SECONDARY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a change may go on when something more urgent waits. Terminating it can leave a prepared transaction on the
 /// workers until Citus recovers that.
 const YIELD_GRACE: Duration = Duration::from_secs(2);
+/// How long a pause may delay the registration of another group's new primary. Most switchovers end within it.
+const PAUSE_GRACE: Duration = Duration::from_secs(5);
 /// By how much PostgreSQL's own limit of a pause is later than the agent's.
 const IDLE_MARGIN: Duration = Duration::from_secs(2);
 
@@ -43,6 +46,8 @@ struct Registrar<'a> {
     formation: &'a watch::Sender<Formation>,
     /// The changes that have failed recently. Each attempt locks the table, so they are not repeated in every round.
     failures: Vec<Failure>,
+    /// The groups whose primary could not be moved, and when to try again. They hold up no other group.
+    failed_moves: BTreeMap<Group, Deadline>,
 }
 
 struct Failure {
@@ -52,7 +57,7 @@ struct Failure {
 }
 
 pub async fn run(member: &LocalMember, formation: &watch::Sender<Formation>) {
-    let mut registrar = Registrar { member, formation, failures: Vec::new() };
+    let mut registrar = Registrar { member, formation, failures: Vec::new(), failed_moves: BTreeMap::new() };
     let mut changes = formation.subscribe();
     loop {
         let Err(error) = registrar.run_session(&mut changes).await else { continue };
@@ -64,11 +69,6 @@ pub async fn run(member: &LocalMember, formation: &watch::Sender<Formation>) {
         }
         Deadline::after(member.loop_wait()).limit(changes.changed()).await;
     }
-}
-
-/// The first group whose primary has moved.
-fn next_move(nodes: &[Node], groups: &Groups) -> Option<(Group, Vec<Update>)> {
-    groups.keys().find_map(|group| Some((*group, plan::move_primary(nodes, groups, *group)?)))
 }
 
 async fn commit(
@@ -104,21 +104,45 @@ impl Registrar<'_> {
     async fn round(&mut self, session: &mut CitusSession) -> Result<Next, PgError> {
         let nodes = session.nodes().await?;
         let groups = self.formation.borrow().groups.clone();
-        if let Some((group, updates)) = next_move(&nodes, &groups) {
-            let timeouts = self.member.timeouts();
-            let cooldown = if group == COORDINATOR { timeouts.retry_timeout } else { FAILOVER_COOLDOWN };
-            let _shown = self
-                .member
-                .status
-                .during(Topic::Change, &format!("registering the new primary of Citus group {group}"));
+        self.failed_moves.retain(|group, _| plan::move_primary(&nodes, &groups, *group).is_some());
+        if let Some(group) = self.new_move(&nodes, &groups) {
+            return Ok(self.move_primary(session, &nodes, &groups, group).await);
+        }
+        if let Some(request) = self.next_request() {
+            return self.pause(session, &nodes, request).await;
+        }
+        Ok(match self.failed_moves.iter().map(|(group, retry)| (*retry, *group)).min() {
+            Some((retry, group)) if retry.has_passed() => self.move_primary(session, &nodes, &groups, group).await,
+            Some(_) => Next::Wait,
+            None => self.add_or_remove(session, &nodes, &groups).await,
+        })
+    }
+
+    /// The first group whose primary has moved, and for which no attempt has failed.
+    fn new_move(&self, nodes: &[Node], groups: &Groups) -> Option<Group> {
+        let mut untried = groups.keys().copied().filter(|group| !self.failed_moves.contains_key(group));
+        untried.find(|group| plan::move_primary(nodes, groups, *group).is_some())
+    }
+
+    async fn move_primary(
+        &mut self,
+        session: &mut CitusSession,
+        nodes: &[Node],
+        groups: &Groups,
+        group: Group,
+    ) -> Next {
+        let (status, timeouts) = (&self.member.status, self.member.timeouts());
+        let cooldown = if group == COORDINATOR { timeouts.retry_timeout } else { FAILOVER_COOLDOWN };
+        let step = format!("registering the new primary of Citus group {group}");
+        let _shown = status.during(Topic::Change, &step);
+        let moved = async {
             session.begin(timeouts.ttl).await?;
-            commit(session, group, &updates, cooldown).await?;
-            return Ok(Next::Repeat);
-        }
-        match self.next_request() {
-            Some(request) => self.pause(session, &nodes, request).await,
-            None => Ok(self.add_or_remove(session, &nodes, &groups).await),
-        }
+            commit(session, group, &plan::move_primary(nodes, groups, group).unwrap_or_default(), cooldown).await
+        };
+        let Err(error) = moved.await else { return Next::Repeat };
+        status.set(Topic::Metadata, Some(format!("{step} fails: {}", error.with_causes())));
+        self.failed_moves.insert(group, Deadline::after(cooldown));
+        Next::Reconnect
     }
 
     /// Skips the requests whose workers have stopped waiting.
@@ -146,7 +170,7 @@ impl Registrar<'_> {
         };
         let limit = rough_duration(timeout);
         let message =
-            format!("queries to Citus group {group} are paused for up to {limit}, while its leader {leader} stops");
+            format!("writes to Citus group {group} are paused for up to {limit}, while its leader {leader} stops");
         let _shown = self.member.status.during(Topic::Pause, &message);
         let (id, parked) = plan::demote(row);
         let locked = async {
@@ -160,10 +184,17 @@ impl Registrar<'_> {
         let has_ended = |formation: &Formation| {
             formation.is_serving(group) || formation.requests.iter().any(|request| request.event.group == group)
         };
-        if Deadline::after(timeout).limit(self.until(has_ended)).await.is_none() {
-            tracing::warn!(
-                "Citus group {group} has reported no primary within {limit}; its queries are no longer paused"
-            );
+        let yielded = async {
+            self.until(|formation| self.new_move(nodes, &formation.groups).is_some_and(|moved| moved != group)).await;
+            tokio::time::sleep(PAUSE_GRACE).await;
+        };
+        let abandoned = tokio::select! {
+            () = self.until(has_ended) => None,
+            () = tokio::time::sleep(timeout) => Some(format!("it has reported no primary within {limit}")),
+            () = yielded => Some("another group's new primary must be registered".to_owned()),
+        };
+        if let Some(cause) = abandoned {
+            tracing::warn!("writes to Citus group {group} are no longer paused, because {cause}");
             return Ok(Next::Reconnect);
         }
         let updates = plan::move_primary(nodes, &self.formation.borrow().groups, group);
@@ -195,7 +226,7 @@ impl Registrar<'_> {
         // The statement hangs if a primary is lost meanwhile, and must not delay the registration of its successor.
         let must_yield = |Formation { groups, requests }: &Formation| {
             !requests.is_empty()
-                || next_move(nodes, groups).is_some()
+                || self.new_move(nodes, groups).is_some()
                 || !plan::changes(nodes, groups).contains(&change)
         };
         let yielded = async {

@@ -63,10 +63,10 @@ impl Worker {
         let (shared, ttl) = (&self.0, self.0.member.timeouts().ttl);
         shared.stop_ended.send_replace(None);
         let pause = Pause(shared.clone());
-        let message = format!("waiting up to {} for the Citus coordinator to pause its queries", rough_duration(ttl));
+        let message = format!("waiting up to {} for the Citus coordinator to pause its writes", rough_duration(ttl));
         let _shown = shared.member.status.during(Topic::Pause, &message);
         if let Err(error) = shared.notify(Kind::BeforeDemote, ttl).await {
-            tracing::warn!("{error}; stopping without a pause, so queries on this group's shards may fail");
+            tracing::warn!("{error}; stopping without a pause, so writes to this group's shards may fail");
         }
         pause
     }

@@ -16,6 +16,8 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(120);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The server's limit ends first, because only that releases the statement's locks.
 const CLIENT_MARGIN: Duration = Duration::from_secs(2);
+/// In its other mode, Citus refuses to change a secondary's row. Old versions lack the parameter.
+const SYNC_MODE: &str = "citus.metadata_sync_mode";
 
 impl Postgres {
     /// Creates what the primary lacks of Citus's database, its extension and the superuser's credentials for other nodes.
@@ -111,7 +113,9 @@ impl CitusSession {
     /// waits for no standby, because it would hold the shards' locks meanwhile; a new primary repeats a lost change.
     pub async fn begin(&mut self, idle_limit: Duration) -> Result<(), PgError> {
         let sql = format!(
-            "BEGIN; SET LOCAL synchronous_commit = local; SET LOCAL idle_in_transaction_session_timeout = {}",
+            "BEGIN; SET LOCAL synchronous_commit = local; SET LOCAL idle_in_transaction_session_timeout = {}; \
+             SELECT set_config('{SYNC_MODE}', 'transactional', true) \
+             WHERE current_setting('{SYNC_MODE}', true) IS NOT NULL",
             idle_limit.as_millis()
         );
         self.run(&sql, READ_TIMEOUT).await.map(drop)

@@ -41,14 +41,17 @@ pub struct Pauses {
 impl Pauses {
     /// Runs the job while the clients are paused. The checkpoint comes first, so that clients do not wait for it. The wait
     /// for a pause ends at once if the server is fenced or the job is cancelled.
-    pub async fn run(mut self, postgres: &Postgres, mut job: Job, handle: JobHandle) -> JobEnd {
+    pub async fn run(mut self, postgres: &Postgres, mut job: Job, mut handle: JobHandle) -> JobEnd {
         let (mut timeout, mut citus_pause) = (None, None);
         if let Job::Stop(stop) = &mut job {
             (timeout, stop.checkpoint) = (stop.timeout, CheckpointFirst::No);
         }
+        let cancel = handle.cancel.clone();
         // Citus comes first, because the coordinator's last transactions may go through PgBouncer.
         let pause = async {
             if let Some(citus) = &self.citus {
+                // A script that drains clients would wait for the paused ones.
+                postgres.run_before_stop(&mut handle).await;
                 citus_pause = citus.pause().await;
             }
             if let Some(pgbouncer) = &mut self.pgbouncer {
@@ -57,7 +60,7 @@ impl Pauses {
         };
         tokio::select! {
             () = postgres.prepare_stop(timeout, pause) => {}
-            () = handle.cancel.cancelled() => {}
+            () = cancel.cancelled() => {}
         }
         let end = postgres.run(job, handle.after_checkpoint()).await;
         drop((self.pgbouncer, citus_pause));

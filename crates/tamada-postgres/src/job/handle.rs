@@ -24,12 +24,13 @@ pub struct JobHandle {
     pub progress: watch::Sender<JobProgress>,
     pub cancel: CancelToken,
     pub(crate) has_checkpointed: bool,
+    pub(crate) has_run_before_stop: bool,
 }
 
 impl JobHandle {
     pub fn new(state: State) -> Self {
         let progress = watch::Sender::new(JobProgress::Working(state));
-        Self { progress, cancel: CancelToken::default(), has_checkpointed: false }
+        Self { progress, cancel: CancelToken::default(), has_checkpointed: false, has_run_before_stop: false }
     }
 
     /// For a restart that follows [`crate::Postgres::prepare_stop`], and so needs no checkpoint of its own.

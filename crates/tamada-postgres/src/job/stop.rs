@@ -115,10 +115,16 @@ impl Postgres {
         }
     }
 
+    /// Runs the `before_stop` script ahead of the job that gets this handle, which then skips it.
+    pub async fn run_before_stop(&self, handle: &mut JobHandle) {
+        self.before_stop(handle).await;
+        handle.has_run_before_stop = true;
+    }
+
     /// Runs the `before_stop` script. The stop continues whatever its result.
     async fn before_stop(&self, handle: &JobHandle) {
         let config = self.config();
-        let Some(line) = &config.before_stop else { return };
+        let Some(line) = config.before_stop.as_ref().filter(|_| !handle.has_run_before_stop) else { return };
         let Some((program, args)) = shell_words::split(line).and_then(|args| Some((args.first()?.clone(), args)))
         else {
             return tracing::error!("before_stop script `{line}` is empty or has an unclosed quote");

@@ -5,11 +5,13 @@ mod formation;
 mod from_init;
 mod stand_in;
 
+use std::fs;
 use std::time::Duration;
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::cluster::{TestCluster, Timing, clock, wait};
+use crate::cluster::{TestCluster, Timing, clock, pg_bin, signal, wait};
 use crate::dcs::{DcsKind, StartServer};
 use crate::fast_failover::{LONG_TTL, isolate};
 use crate::router::{Ports, Standalone};
@@ -18,8 +20,8 @@ use crate::testbed::namespaces::with_machines;
 use formation::Formation;
 
 const EMBEDDED: DcsKind = DcsKind::Embedded { witnesses: 0 };
-const INSERT: &str = "insert into t values (0)";
-const PAUSED: &str = "queries to Citus group 1 are paused";
+const INSERT: &str = "insert into t values (-1)";
+const PAUSED: &str = "writes to Citus group 1 are paused";
 const SWITCHED: &str = "Successfully switched over";
 
 /// No lease and no pause ends by itself while a test waits.
@@ -32,13 +34,24 @@ fn wait_for_primary(cluster: &TestCluster, member: usize) {
     wait("the member is the primary", || cluster.get(member, "/primary").filter(|(code, _)| *code == 200));
 }
 
+/// Returns when the leader waits for the coordinator. It refuses the request until the candidate is a quorum standby.
+fn begin_switchover(formation: &Formation, from: usize, to: usize) {
+    let mut response = formation.cluster.start_switchover(from, to);
+    wait("the leader waits for the coordinator", || {
+        if response.try_recv().is_ok() {
+            response = formation.cluster.start_switchover(from, to);
+        }
+        formation.cause(from).find("for the Citus coordinator to pause")
+    });
+}
+
 fn switch_the_worker_over(formation: &Formation) {
     formation.without_client_errors(|| drop(formation.ctl("switchover --group 1 --candidate c --force", SWITCHED)));
     formation.wait_for_nodes(&[0, 2], &[1]);
 }
 
 #[test]
-fn a_workers_planned_stops_pause_queries_and_every_pause_ends() {
+fn a_workers_planned_stops_pause_writes_and_every_pause_ends() {
     let mut formation = start(EMBEDDED, &[0, 1, 1]);
     assert_eq!(formation.sql(2, "select authinfo from pg_dist_authinfo").unwrap(), "password=x");
     switch_the_worker_over(&formation);
@@ -64,6 +77,7 @@ fn a_workers_planned_stops_pause_queries_and_every_pause_ends() {
     assert!(formation.cause(0).contains(PAUSED), "{}", formation.cause(0));
     formation.cluster.kill_host(2);
     assert!(formation.sql(0, INSERT).unwrap_err().contains("connection"));
+    wait("the agent has ended it", || formation.cluster.log(0).find("has reported no primary within 4"));
 }
 
 #[test]
@@ -74,11 +88,9 @@ fn a_hung_coordinator_delays_no_failover() {
     let cluster = &formation.cluster;
     cluster.freeze_agent(0);
     formation.ctl("failover --group 1 --candidate c --force", "Successfully failed over");
-    wait("b is a quorum standby", || cluster.get(1, "/quorum").filter(|(code, _)| *code == 200));
 
     // A planned stop waits for the coordinator, but not once its server is gone.
-    let _response = cluster.start_switchover(2, 1);
-    wait("c waits for the coordinator", || formation.cause(2).find("for the Citus coordinator to pause"));
+    begin_switchover(&formation, 2, 1);
     cluster.kill_postgres(2);
     wait("c waits no longer", || (!formation.cause(2).contains("to pause")).then_some(()));
     let is_writable = |member: &usize| formation.sql(*member, "select txid_current()").is_ok();
@@ -95,7 +107,7 @@ fn a_hung_coordinator_delays_no_failover() {
 fn a_switchover_goes_on_without_a_hung_coordinator() {
     let formation = start(DcsKind::Etcd, &[0, 1, 1]);
     formation.cluster.freeze_agent(0);
-    let _response = formation.cluster.start_switchover(1, 2);
+    begin_switchover(&formation, 1, 2);
     wait_for_primary(&formation.cluster, 2);
     assert!(formation.cluster.log(1).contains("stopping without a pause"));
     formation.ctl("doctor --group 1", "citus-coordinator-unreachable");
@@ -119,6 +131,31 @@ fn the_table_follows_the_loss_of_both_primaries_during_a_pause() {
     formation.wait_for_nodes(&[1, 3], &[0, 2]);
 }
 
+#[test]
+#[ignore = "make test-all"]
+fn one_worker_does_not_hold_up_another() {
+    let mut formation = start(DcsKind::Etcd, &[0, 1, 1, 2, 2]);
+    formation.pause(1, 600);
+    formation.ctl("failover --group 2 --candidate e --force", "Successfully failed over");
+    formation.wait_for_nodes(&[0, 1, 4], &[2, 3]);
+    assert!(formation.cluster.log(0).contains("another group's new primary must be registered"));
+
+    // The script's own write would wait for the pause, if that came first.
+    let script =
+        format!("{}/psql -d '{}' -c '{INSERT}; delete from t where n = -1'", pg_bin().display(), formation.conninfo(0));
+    let file = fs::read_to_string(formation.cluster.config(1)).unwrap();
+    fs::write(formation.cluster.config(1), file.replace("  pgpass:", &format!("  before_stop: {script}\n  pgpass:")))
+        .unwrap();
+    formation.cluster.post(1, "/reload", "");
+    formation.without_client_errors(|| {
+        signal(formation.cluster.members[1].agent_pid().unwrap(), Signal::TERM);
+        formation.ctl("restart test e --force", "Success: restart on member e");
+        formation.wait_for_nodes(&[0, 2, 4], &[3]);
+    });
+    formation.cluster.wait_for_exit(1);
+    assert_eq!(formation.cluster.log(1).matches("-1'` exited with 0").count(), 1);
+}
+
 /// On separate hosts, the workers' requests also depend on `allowlist_include_members`.
 #[test]
 #[ignore = "make test-all"]
@@ -139,11 +176,12 @@ fn a_fast_failover_of_a_worker_ends_the_queries_that_hang_on_it() {
 #[test]
 #[ignore = "make test-all"]
 fn the_tools_know_the_formation() {
-    let formation = start(EMBEDDED, &[0, 1, 1]);
+    let formation = Formation::start(TestCluster::new(EMBEDDED, 3), &[0, 1, 1]);
     let cluster = &formation.cluster;
     let why: Value = serde_json::from_str(&formation.ctl("why -f json", "groups")).unwrap();
     assert_eq!(json!([why["groups"][0]["leader"], why["groups"][1]["leader"]]), json!(["a", "b"]));
     assert!(!formation.ctl("why test c", "Cluster test, group 1: the leader is b").contains("group 0"));
+    wait("no member has a finding", || (0..3).all(|member| !formation.cause(member).contains("Citus")).then_some(()));
     let doctor = formation.ctl("doctor", "cluster test, group 1");
     assert!(doctor.contains("cluster test, group 0") && !doctor.contains("citus-"), "{doctor}");
     assert!(!formation.ctl("list", "| Group |").contains("Pending restart"));

@@ -11,6 +11,9 @@ use serde_json::{Value, json};
 use super::stand_in;
 use crate::cluster::{LIMIT, TestCluster, pg_bin, wait};
 
+/// As the manual advises. Otherwise Citus sends no metadata while it waits for a host that has gone silent.
+const NODE_CONNINFO: &str = "sslmode=require tcp_user_timeout=10000 keepalives_idle=5 keepalives_interval=2";
+
 pub struct Formation {
     pub cluster: TestCluster,
     groups: Vec<u32>,
@@ -21,6 +24,7 @@ impl Formation {
     pub fn start(mut cluster: TestCluster, groups: &[u32]) -> Self {
         let bin_dir = stand_in::bin_dir(&cluster.base.join("postgresql"));
         for (index, group) in groups.iter().enumerate() {
+            cluster.members[index].parameters += &format!(", citus.node_conninfo: {NODE_CONNINFO}");
             cluster.write_configuration(index, &format!("citus: {{group: {group}, database: shop}}"));
             let text = fs::read_to_string(cluster.config(index)).unwrap();
             let text = text.replace(pg_bin().to_str().unwrap(), bin_dir.to_str().unwrap());
@@ -47,7 +51,7 @@ impl Formation {
         formation
     }
 
-    fn conninfo(&self, member: usize) -> String {
+    pub fn conninfo(&self, member: usize) -> String {
         let (host, port) = (self.cluster.testbed.address(member), self.cluster.members[member].postgres);
         format!("host={host} port={port} user=postgres dbname=shop")
     }

@@ -34,6 +34,7 @@ fn the_groups_share_a_store_and_a_backup_repository() {
         assert_eq!(hosts.succeeds(0, &format!("ls {repository}/backup")), "main-0\nmain-1\n");
         sql(super::INSERT).unwrap();
         assert!(hosts.cluster.log(0).contains(super::PAUSED));
+        // Only real Citus propagates DDL.
         let amcheck = "psql -AtXqc \"select count(*) from pg_extension where extname = 'amcheck'\"";
         assert_eq!(hosts.succeeds(1, amcheck), "0\n", "the coordinator's copy has changed a live worker");
     });
