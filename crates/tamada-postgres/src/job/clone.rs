@@ -232,6 +232,10 @@ impl Postgres {
             match done {
                 Ok(()) => {
                     tracing::info!("replica has been created using {method}");
+                    if let CloneSource::Member { member, is_leader } = source {
+                        let role = if *is_leader { "leader" } else { "replica" };
+                        tracing::info!("bootstrapped from {role} '{}'", member.name);
+                    }
                     return Ok(());
                 }
                 Err(PgError::Cancelled) => return Err(PgError::Cancelled),
