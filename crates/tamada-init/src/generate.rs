@@ -28,12 +28,13 @@ pub fn create(mut options: Options, output: Option<PathBuf>) -> Result<String, E
         write_host(&cluster, host, &record, &directory, &mut batch)?;
     }
     batch.create("to add a host, run `tamada init add`. For a new cluster, choose another directory with --output.")?;
+    let warnings = crate::sites::warnings(&cluster);
     let note = match cluster.hosts.len() {
         1 => "\nA cluster of one host cannot fail over.",
         _ => "\nThe cluster starts when all its voters run.",
     };
     Ok(format!(
-        "Wrote the cluster {} to {}.\n{}{note}\n\n{}\n\n\
+        "Wrote the cluster {} to {}.\n{warnings}{}{note}\n\n{}\n\n\
          Move {} off the hosts, to a private place: it has the CA's key and all passwords.\n\
          It is needed only to add or replace a host, or to renew certificates.",
         cluster.options.name,

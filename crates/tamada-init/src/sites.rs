@@ -37,6 +37,20 @@ pub fn of<'c>(cluster: &'c Cluster, host: &Host) -> Option<&'c str> {
     cluster.options.sites.iter().find(|placement| placement.host == host.name).map(|placement| placement.site.as_str())
 }
 
+/// What `doctor` would find after the installation.
+pub fn warnings(cluster: &Cluster) -> String {
+    let sites: BTreeSet<_> = cluster.hosts.iter().filter_map(|host| of(cluster, host)).collect();
+    let unplaced = cluster.hosts.iter().filter(|host| !sites.is_empty() && of(cluster, host).is_none());
+    let mut lines: Vec<_> = unplaced.map(|host| format!("WARNING: {} is in no --site.\n", host.name)).collect();
+    for site in sites {
+        if cluster.voters().filter(|host| of(cluster, host) != Some(site)).count() <= cluster.voters().count() / 2 {
+            lines
+                .push(format!("WARNING: the loss of site {site} would leave no majority of voters, and no primary.\n"));
+        }
+    }
+    lines.concat()
+}
+
 /// The value of `voter_sites`. A witness has no member key in which to publish its site.
 pub fn of_witnesses(cluster: &Cluster) -> Option<String> {
     let mut sites = BTreeMap::<_, Vec<_>>::new();
@@ -70,6 +84,12 @@ mod tests {
         assert_eq!(lines("a b c --site x=a,b,c"), "");
         assert_eq!(lines("a b c --site x=a,b --site y=c"), "    synchronous_cross_site: prefer_remote\n");
         assert_eq!(lines("a b --witness w --async --site x=a --site y=b,w"), "    voter_sites: {\"y\":[\"w\"]}\n");
+    }
+
+    #[test]
+    fn a_forgotten_host_and_a_site_with_the_majority_get_warnings() {
+        let count = |line| warnings(&cluster(line).unwrap()).lines().count();
+        assert_eq!(["a b c", "a b c --site x=a --site y=b --site z=c", "a b c --site x=a,b"].map(count), [0, 0, 2]);
     }
 
     #[test]

@@ -33,6 +33,9 @@ const READ_LAG: Duration = Duration::from_secs(1);
 const SYNCHRONOUS_HINT: &str = "Hint: name a member that tamadactl list shows as Sync Standby or Quorum Standby; if \
     the replicas or synchronous mode have just started, wait until it shows one, and try again";
 
+const CROSS_SITE_HINT: &str = "Hint: synchronous_cross_site can keep a healthy member from being synchronous; change \
+    it first, or move the leader with preferred_leader and switchback_after";
+
 impl<D: AgentHandle> Server<D> {
     pub(super) async fn change_leader(
         &self,
@@ -317,6 +320,8 @@ fn reasons_under(
     }
     lines.extend(is_blocked.then(|| format!("Hint: {}", Obstacle::SLOTS_HINT)));
     lines.extend((is_unlisted && !is_blocked).then(|| SYNCHRONOUS_HINT.to_owned()));
+    let cross_site = rule.cluster.config.as_ref().and_then(|config| config.value.get("synchronous_cross_site"));
+    lines.extend((is_unlisted && cross_site.is_some_and(|mode| mode != "any")).then(|| CROSS_SITE_HINT.to_owned()));
     lines
 }
 

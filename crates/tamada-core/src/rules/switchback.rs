@@ -77,7 +77,7 @@ pub fn observe(
     now: Mono,
 ) -> Option<Switchback> {
     let target = settings.switchback_target().filter(|_| cluster.leader_name() == Some(me))?;
-    let first = || Switchback { target: target.clone(), healthy_since: None, attempt: Attempt::None };
+    let first = || Switchback { target: target.clone(), healthy_since: None, attempt: Attempt::None, refusal: None };
     let mut state = before.filter(|state| state.target == *target).unwrap_or_else(first);
     let primary = live.filter(|live| live.is_primary());
     let is_healthy = primary.is_some_and(|live| target == me || hold(target, settings, cluster, live).is_none());
@@ -120,11 +120,15 @@ pub fn add_to(decision: Decision, view: &View<'_>, cluster: &Cluster) -> Step {
     };
     let wanted =
         SuccessorQuery { candidate: Some(target), site: None, must_have: None, kind: FailoverKind::Switchover };
-    let advance = StateUpdate::Switchback(Switchback { attempt, ..state.clone() });
+    let advance = StateUpdate::Switchback(Switchback { attempt, refusal: None, ..state.clone() });
     let decision = match find_successors(view, cluster, wanted) {
         Successors::Ask(fact) => return Step::gather(fact),
         Successors::No(notes) => decision
-            .update(StateUpdate::Switchback(Switchback { healthy_since: Some(now), ..state.clone() }))
+            .update(StateUpdate::Switchback(Switchback {
+                healthy_since: Some(now),
+                refusal: notes.first().map(|note| note.text.clone()),
+                ..state.clone()
+            }))
             .notes(notes)
             .note(Note::warning(format!("Postponing the switchback to {target} by {}", rough_duration(after)))),
         Successors::Yes(_) if attempt == Attempt::Reserved => decision.update(advance),

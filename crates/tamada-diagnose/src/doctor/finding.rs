@@ -89,6 +89,7 @@ codes! {
     SiteLossStopsWrites = "site-loss-stops-writes",
     SiteLossLosesCommits = "site-loss-loses-commits",
     SiteMissing = "site-missing",
+    SiteMisspelled = "site-misspelled",
     PeerUnreachable = "peer-unreachable",
     DcsUnreachableFromMember = "dcs-unreachable-from-member",
     LoginFails = "login-fails",

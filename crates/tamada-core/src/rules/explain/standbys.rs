@@ -24,8 +24,12 @@ pub(super) fn missing(view: &View<'_>) -> Option<(Code, Text)> {
         false => String::new(),
     };
     let place = match (view.settings.synchronous_cross_site, &view.me.site) {
-        (CrossSite::LocalOnly, Some(site)) => format!(" in site {site}, as synchronous_cross_site requires"),
-        (CrossSite::RemoteOnly, Some(site)) => format!(" outside site {site}, as synchronous_cross_site requires"),
+        (CrossSite::LocalOnly, Some(site)) => {
+            format!(" in site {site}, as synchronous_cross_site requires, or set it to prefer_local")
+        }
+        (CrossSite::RemoteOnly, Some(site)) => {
+            format!(" outside site {site}, as synchronous_cross_site requires, or set it to prefer_remote")
+        }
         (_, _) => String::new(),
     };
     let hint = format!("start or repair a standby{place} (tamadactl why {}){otherwise}", view.me.scope);

@@ -22,17 +22,20 @@ pub(super) fn pending(code: Code, view: &View<'_>) -> Option<(Code, Text)> {
         Some(Hold::Maintenance) => "a pause, a switchover request, a recovery or an upgrade comes first".to_owned(),
         _ if is_used_up => {
             let (probation, scope) = (rough_duration(PROBATION), &view.me.scope);
-            let cause =
-                format!("the switchback to {target} is not repeated, because the last did not hold for {probation}");
+            let cause = format!(
+                "the switchback to {target} is not repeated, because the last one did not hold for {probation}"
+            );
             let hint = format!("to allow another, set switchback_after to 0 and back: tamadactl edit-config {scope}");
             return Some((Code::SwitchbackSuspended, why(cause).hint(hint)));
         }
         Some(Hold::Unsupported(name)) => format!("{name} does not run with switchback_after"),
+        Some(Hold::NotStreaming) if cluster.member(target).is_none() => "no running member has that name".to_owned(),
         Some(Hold::NotStreaming) => "it does not stream from this member".to_owned(),
         Some(Hold::Candidate(obstacle)) => format!("it {obstacle}"),
-        None if !state.has_been_healthy_for(after, view.now.mono) => {
-            format!("it must stay healthy for {}", rough_duration(after))
-        }
+        None if !state.has_been_healthy_for(after, view.now.mono) => match &state.refusal {
+            Some(refusal) => format!("it is checked every {}, and was last refused: {refusal}", rough_duration(after)),
+            None => format!("it must stay healthy for {}", rough_duration(after)),
+        },
         None if !is_listed(view, cluster, target) => "it is not a synchronous standby yet".to_owned(),
         None if !has_replayed(view, target) => "its replay lag exceeds maximum_lag_on_failover".to_owned(),
         None => "the attempt is being recorded in /status".to_owned(),

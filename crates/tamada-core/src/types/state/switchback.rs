@@ -10,6 +10,8 @@ pub struct Switchback {
     /// Since when the target could have taken over or, if it is this member, has been the primary.
     pub healthy_since: Option<Mono>,
     pub attempt: Attempt,
+    /// Why the last check of the target has postponed the switchback.
+    pub refusal: Option<String>,
 }
 
 /// This leader's attempt to switch back.

@@ -31,6 +31,15 @@ pub fn sites(input: &Input<'_>, findings: &mut Findings) -> String {
             .hint("set site in its file and reload it; as the leader, it would ignore synchronous_cross_site");
     }
     sites.extend(input.dcs.nodes.iter().filter_map(|voter| site_of(input, voter)));
+    for site in &sites {
+        if let Some(other) =
+            sites.iter().find(|other| *other > site && other.as_str().eq_ignore_ascii_case(site.as_str()))
+        {
+            findings
+                .add(Status::Warning, Code::SiteMisspelled, format!("{site} and {other} count as two sites"))
+                .hint("if they are one, spell it the same everywhere");
+        }
+    }
     dcs_majority(input, &sites, findings);
     match input.leader() {
         Some(leader) => sites.iter().for_each(|site| writes(input, leader, site, findings)),
@@ -82,7 +91,8 @@ fn dcs_majority(input: &Input<'_>, sites: &BTreeSet<&Site>, findings: &mut Findi
         return findings.cannot_be_checked("the DCS does not list its voters, so their sites are unknown");
     }
     let (voters, total) = (&input.dcs.nodes, input.dcs.nodes.len());
-    for voter in voters.iter().filter(|voter| site_of(input, voter).is_none()) {
+    let is_members = |voter| input.cluster.members.iter().any(|member| shares_host(voter, member));
+    for voter in voters.iter().filter(|voter| site_of(input, voter).is_none() && !is_members(*voter)) {
         let name = voter.name.clone().or_else(|| host_of(&voter.address)).unwrap_or_default();
         findings
             .add(Status::Note, Code::SiteMissing, format!("the DCS voter {name} is assumed to have a site of its own"))
@@ -127,7 +137,7 @@ fn writes(input: &Input<'_>, leader: &MemberFacts, site: &Site, findings: &mut F
         let message = format!("if site {site} were lost, commits would wait: no synchronous standby would be left");
         findings
             .add(Status::Note, Code::SiteLossStopsWrites, message)
-            .hint("to write again after that loss, turn synchronous_mode_strict off");
+            .hint("to write again after that loss, relax synchronous_cross_site, or else turn strict mode off");
     }
     if !is_synchronous && is_lost(leader) && settings.standby_cluster.is_none() {
         let message = format!("if site {site} were lost, the last commits could be lost with it");

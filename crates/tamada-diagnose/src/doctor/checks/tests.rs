@@ -204,7 +204,9 @@ fn a_check_that_lacks_facts_does_not_pass() {
         case.outcomes().iter().filter(|outcome| outcome.status == Status::Ok).map(|outcome| outcome.check).collect()
     };
     let mut case = Case::healthy();
+    case.cluster().settings.preferred_leader = Some("a".into());
     assert_eq!(passed(&case).len(), CLUSTER_CHECKS.len() + 1);
+    case = Case::healthy();
     case.cluster().members[2].diagnostics = Err("it runs Patroni".to_owned());
     case.cluster().members[2].repository = Err("it runs Patroni".to_owned());
     assert_eq!(passed(&case), ["dcs", "members", "pause", "failover", "timing", "restarts"]);

@@ -46,7 +46,8 @@ fn a_witness_helps_only_in_a_third_site() {
 
 #[test]
 fn a_missing_site_and_an_unknown_preferred_leader_are_found() {
-    assert_eq!(in_sites(["x", "y", ""], &["b"]).findings(), ["warning site-missing", "note site-missing"]);
+    assert_eq!(in_sites(["x", "y", ""], &["b"]).findings(), ["warning site-missing"]);
+    assert_eq!(in_sites(["x", "y", "X"], &["b"]).findings(), ["warning site-misspelled"]);
     assert_eq!(findings(|case| case.cluster().settings.preferred_leader = Some("b".into())), NONE);
     assert_eq!(
         findings(|case| case.cluster().settings.preferred_leader = Some("d".into())),
