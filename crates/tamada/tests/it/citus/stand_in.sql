@@ -26,10 +26,12 @@ ALTER TABLE citus.pg_dist_authinfo SET SCHEMA pg_catalog;
 
 CREATE FUNCTION citus.remote(text, text) RETURNS text LANGUAGE c STRICT AS '$libdir/dblink', 'dblink_exec';
 
+-- Unlike Citus, dblink cannot always be terminated while it waits, so it needs timeouts.
 CREATE FUNCTION citus.write_to_workers() RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM citus.remote(
-        format('host=%s port=%s dbname=%s user=%s %s', nodename, nodeport, current_database(), current_user,
+        format('host=%s port=%s dbname=%s user=%s connect_timeout=15 tcp_user_timeout=15000 %s',
+            nodename, nodeport, current_database(), current_user,
             (SELECT authinfo FROM pg_dist_authinfo)),
         'DO ''BEGIN PERFORM txid_current(); END''')
     FROM pg_dist_node WHERE noderole = 'primary' AND groupid <> 0;
