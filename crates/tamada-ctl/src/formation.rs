@@ -78,6 +78,13 @@ pub fn refuse(ctx: &Context, args: &Args, reason: &str) -> Result<(), Failure> {
     ctx.group_or_own(args).map_or(Ok(()), |_| Err(Failure::Command(format!("Nothing was changed: {reason}"))))
 }
 
+/// For a command that changes only the configured group, although none was selected.
+pub fn note_single_group(ctx: &mut Context, args: &Args) {
+    if let Some(group) = ctx.group_or_own(args).filter(|_| ctx.covers_all_groups(args)) {
+        ctx.console.print_error(&format!("Hint: this applies only to Citus group {group}; --group selects another"));
+    }
+}
+
 /// `main`, or `main, group 1`
 pub fn label(scope: &str, group: Option<i64>) -> String {
     group.map_or_else(|| scope.to_owned(), |group| format!("{scope}, group {group}"))

@@ -27,6 +27,7 @@ use crate::members::NamedCluster;
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let group = ctx.group_or_own(args);
     let scope = ctx.scope(args.text(CLUSTER))?;
+    crate::formation::note_single_group(ctx, args);
     let named = ctx.read(&scope, group).await?;
     let Some(before) = named.cluster.config.as_ref() else {
         return Err(Failure::Command(format!("The config key does not exist in the cluster {scope}")));

@@ -33,6 +33,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(45);
 
 pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
+    crate::formation::note_single_group(ctx, args);
     let mut named = ctx.read(&scope, ctx.group_or_own(args)).await?;
     // In `member remove db1 db2`, the node of db2 would count as a witness of the cluster db1.
     if named.cluster.config.is_none()
