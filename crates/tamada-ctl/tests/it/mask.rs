@@ -18,9 +18,15 @@ const TEMPLATES: [Template; 4] = [
     ("202d-dd-dd dd:dd:dd", "{clock}", |rest| !rest.starts_with(['.', '+'])),
 ];
 
+/// Only a whole number is the port: its digits can also occur within a system identifier.
+fn mask_port(text: &str, port: &str) -> String {
+    let runs = text.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
+    runs.map(|run| if run == port.as_bytes() { "{port}" } else { std::str::from_utf8(run).unwrap() }).collect()
+}
+
 impl Masks {
     pub fn apply(&self, text: &str) -> String {
-        let text = text.replace(&self.directory, "{dir}").replace(&self.port.to_string(), "{port}");
+        let text = mask_port(&text.replace(&self.directory, "{dir}"), &self.port.to_string());
         let text =
             text.replace(concat!("tamadactl version ", env!("CARGO_PKG_VERSION")), "tamadactl version {version}");
         let compatible = format!("patronictl version {}", tamada_model::AgentVersion::COMPATIBLE);
