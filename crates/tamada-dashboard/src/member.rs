@@ -210,7 +210,8 @@ mod tests {
     fn the_page_gets_every_field() {
         let members = views(&facts(&Cluster::default(), &json!({"b": standby(2, 16, 0)})), ClusterMode::default());
         let expected = concat!(
-            r#"{"name":"b","leader":false,"primary":false,"responds":true,"synchronous":null,"upstream":null,"#,
+            r#"{"name":"b","site":null,"leader":false,"primary":false,"responds":true,"synchronous":null,"#,
+            r#""upstream":null,"#,
             r#""address":null,"dashboard_url":null,"timeline":2,"lsn":"0/10","receive_lag":0,"replay_lag":null,"#,
             r#""pending_restart":false,"guard":null,"tags":{},"why":{"name":"b","role":null,"state":null,"code":"","#,
             r#""severity":"","status":null,"since":null,"seconds":null,"cause":null,"hint":null,"progress":null,"#,
