@@ -14,7 +14,7 @@ const SETTING: &str = "manage_synchronized_standby_slots";
 
 /// The parameter is new in 17. Before 17.7 and 18.1, the server can fail while it names a slot that does not exist.
 fn is_supported(version: PgVersion) -> bool {
-    matches!(version.number(), 170_007..180_000 | 180_001..)
+    version.number() >= 170_007 && version.number() != 180_000
 }
 
 impl Postgres {

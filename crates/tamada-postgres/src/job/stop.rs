@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tamada_model::{
-    CheckpointFirst, ControlState, JobEnd, PgMajor, Role, ShutdownPosition, State, Stop, StopMode, Wait,
+    CheckpointFirst, ControlState, JobEnd, Mono, PgMajor, Role, ShutdownPosition, State, Stop, StopMode, Wait,
 };
-use tamada_net::clock::Deadline;
-use tokio::time::Instant;
+use tamada_net::clock::{Deadline, mono};
 
 use super::{JobHandle, JobProgress, Outcome};
 use crate::callbacks::Callback;
@@ -194,7 +193,7 @@ impl Postgres {
 
     /// Never returns; the caller drops it when the server has exited.
     async fn watch_shutdown(&self, stop: &Stop, postmaster: &Postmaster, handle: &JobHandle) -> Infallible {
-        let (pid, since) = (postmaster.pid, Instant::now());
+        let (pid, since) = (postmaster.pid, mono());
         // Reading the title of a process that waits for a hung disk can block too. Clients are then assumed to remain.
         while self.0.disk.samples.run(READ_TIMEOUT, move || has_clients(pid)).await.unwrap_or(true) {
             tokio::time::sleep(poll_interval(since)).await;
@@ -209,7 +208,7 @@ impl Postgres {
 
     /// Waits until `pg_control` says "shut down", after which no WAL is written. On a standby this never happens.
     pub(super) async fn await_shut_down(&self) -> ShutdownPosition {
-        let since = Instant::now();
+        let since = mono();
         loop {
             let data_dir = self.data_dir();
             let state = self.0.disk.polls.run(READ_TIMEOUT, move || control::read_state(&data_dir)).await;
@@ -244,8 +243,8 @@ impl Postgres {
 }
 
 /// A switchover's clients wait for each step of the shutdown, which usually takes tens of milliseconds.
-fn poll_interval(since: Instant) -> Duration {
-    (since.elapsed() / 16).clamp(Duration::from_millis(2), Duration::from_millis(20))
+fn poll_interval(since: Mono) -> Duration {
+    (mono().since(since) / 16).clamp(Duration::from_millis(2), Duration::from_millis(20))
 }
 
 /// How long an immediate shutdown may take before the postmaster and its children are killed. The backends of a frozen
