@@ -4,27 +4,30 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
+from . import chart
 from .model import BenchError
 from .report import Table, lines
 
 
-def publish(docs: Path, tables: Mapping[str, Table], chart: str | None, headline: Table) -> None:
+def publish(docs: Path, tables: Mapping[str, Table], headline: Table) -> None:
     """What was not measured stays as it is."""
     _replace_tables(docs / "performance.md", tables)
-    if chart:
-        (docs / "benchmark.svg").write_text(chart)
-    _replace_tables(docs.parent / "README.md", {"headline": headline})
+    if svg := chart.svg(_replace_tables(docs.parent / "README.md", {"headline": headline})["headline"]):
+        (docs / "benchmark.svg").write_text(svg)
 
 
-def _replace_tables(page: Path, tables: Mapping[str, Table]) -> None:
-    text = page.read_text()
+def _replace_tables(page: Path, tables: Mapping[str, Table]) -> dict[str, Table]:
+    """Returns the tables as the page now has them."""
+    text, merged = page.read_text(), {}
     for section, table in tables.items():
         # The page keeps the header of its table.
         found = re.search(rf"<!-- make bench: {section} -->\n\n[^\n]+\n[-|]+\n(.*?)\n<!-- end -->", text, re.DOTALL)
         if found is None:
             raise BenchError(f"{page} has no marker and header for the table {section}")
-        text = text[: found.start(1)] + lines(_merged(table, found[1])) + text[found.end(1) :]
+        merged[section] = _merged(table, found[1])
+        text = text[: found.start(1)] + lines(merged[section]) + text[found.end(1) :]
     page.write_text(text)
+    return merged
 
 
 def _merged(table: Table, published: str) -> Table:

@@ -41,11 +41,11 @@ class Results:
     def publish(self, docs: Path) -> None:
         samples = self._samples
         tables = report.tables(samples, self._settings)
-        publish(docs, tables, chart.svg(samples), headline.table(samples))
+        publish(docs, tables, headline.table(samples))
 
     def _save(self) -> None:
         content = self._header | {"samples": [asdict(sample) for sample in self._samples], "failures": self.failures}
         (self.directory / "results.json").write_text(json.dumps(content, indent=2, default=str) + "\n")
         (self.directory / "results.md").write_text(self.markdown())
-        if svg := chart.svg(self._samples):
+        if svg := chart.svg(headline.table(self._samples)):
             (self.directory / "chart.svg").write_text(svg)
