@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tamada_model::{Job, PgVersion, RestartConditions};
 
+use crate::rules::fast_failover;
 use crate::rules::schedule::{Due, due, format_timestamp};
 use crate::types::decision::{Decision, Note, Reason};
 use crate::types::state::StateUpdate;
@@ -62,7 +63,9 @@ pub fn scheduled_step(view: &View<'_>) -> ScheduledRestartStep {
 }
 
 fn planned(view: &View<'_>) -> Planned {
-    let Some(plan) = view.state.scheduled_restart.as_ref().filter(|_| !view.settings.pause) else {
+    // A standby that restarts cannot vote in a fast failover.
+    let is_needed = view.cluster().is_some_and(|cluster| fast_failover::standby::takes_part(view, cluster));
+    let Some(plan) = view.state.scheduled_restart.as_ref().filter(|_| !view.settings.pause && !is_needed) else {
         return Planned::Nothing;
     };
     if let (Some(then), Some(now)) = (plan.postmaster_start_time, view.live().map(|live| live.postmaster_start_time))

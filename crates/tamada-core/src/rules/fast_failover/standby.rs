@@ -56,7 +56,8 @@ pub fn step(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     Some(decision.into())
 }
 
-fn takes_part(view: &View<'_>, cluster: &Cluster) -> bool {
+/// Whether the leader is silent to this member, and a takeover is possible.
+pub fn takes_part(view: &View<'_>, cluster: &Cluster) -> bool {
     cluster.leader_name().is_some_and(|leader| view.state.fast_failover.silent.contains_key(leader))
         && view.settings.fast_failover_obstacle().is_none()
         && cluster.fast_failover_obstacle().is_none()
@@ -138,6 +139,26 @@ mod tests {
         }
         assert_eq!(attempts, [0, 1, 2, 4, 8, 16, 32]);
         assert!(may_mark(at(34), Some(at(32)), at(34)));
+    }
+
+    #[test]
+    fn a_scheduled_restart_waits_between_two_attempts() {
+        let restarts = |is_silent: bool| {
+            let mut fixture = Fixture::default();
+            let lines = [
+                "me b: standby tl 1 at 0/5000",
+                "settings: synchronous_mode on, fast_failover",
+                "leader: a",
+                "member a: primary tl 1 fast",
+                "sync: a with b, fast",
+                "state: restart planned 1 s ago",
+            ];
+            lines.into_iter().chain(is_silent.then_some("silent: a")).for_each(|line| fixture.apply(line));
+            fixture.state.fast_failover.cancelled_at = Some(fixture.now.mono);
+            fixture.run().concat().contains("RestartInitiated")
+        };
+        assert!(restarts(false));
+        assert!(!restarts(true));
     }
 
     #[test]
