@@ -79,11 +79,11 @@ impl Executor {
                 self.metrics.cycle_started();
                 let (dcs, postgres, metrics) = (self.dcs.clone(), self.postgres.clone(), self.metrics.clone());
                 let cancelled = gather::shutdown_timeout(self.shutdown.subscribe(), self.dcs_is_readable);
-                let (events, claim, own) = (self.events.clone(), self.claim.clone(), self.reports.subscribe());
+                let (events, claim, reports) = (self.events.clone(), self.claim.clone(), self.reports.clone());
                 self.spawn(async move {
-                    let read = gather::read_cluster(&*dcs, &claim, &own, timeout);
+                    let read = gather::read_cluster(&*dcs, &claim, &reports, timeout);
                     let observed =
-                        gather::observe(read, &postgres, &metrics, timeout, leader_timeline, cancelled).await;
+                        gather::observe(read, &postgres, &reports, &metrics, timeout, leader_timeline, cancelled).await;
                     report_granted_ttl(&events, dcs.granted_ttl()).await;
                     observed
                 });

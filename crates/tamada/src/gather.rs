@@ -10,7 +10,8 @@ use tamada_clock as clock;
 use tamada_core::{CompareWith, Event, Fact, FailsafeAcks, Gathered, PeerQuery};
 use tamada_dcs::{Dcs, Freshness};
 use tamada_model::{
-    Cluster, Divergence, MemberName, PeerResponse, ReadError, RecoveryMatch, Report, Timeline, Upstream,
+    Cluster, Divergence, Live, MemberName, PeerResponse, PostgresFacts, ReadError, RecoveryMatch, Report, Role,
+    Timeline, Upstream,
 };
 use tamada_net::clock::Deadline;
 use tamada_postgres::{Postgres, ProbeOptions};
@@ -49,7 +50,7 @@ pub async fn shutdown_timeout(mut shutdown: watch::Receiver<bool>, dcs_was_reada
 pub async fn read_cluster(
     dcs: &dyn Dcs,
     name: &Name,
-    own: &watch::Receiver<Arc<Report>>,
+    own: &watch::Sender<Arc<Report>>,
     timeout: Duration,
 ) -> Result<Cluster, String> {
     let deadline = Deadline::after(timeout);
@@ -63,6 +64,7 @@ pub async fn read_cluster(
 pub async fn observe(
     read_cluster: impl Future<Output = Result<Cluster, String>>,
     postgres: &Postgres,
+    reports: &watch::Sender<Arc<Report>>,
     metrics: &AgentMetrics,
     timeout: Duration,
     leader: Option<Timeline>,
@@ -79,8 +81,26 @@ pub async fn observe(
         timer.ended(cluster.is_ok());
         cluster
     };
-    let (cluster, facts) = tokio::join!(read, postgres.probe(probe));
-    Event::Observed { asked_at, cluster: cluster.map(Arc::new), postgres: Arc::new(facts) }
+    let probe = async {
+        let facts = Arc::new(postgres.probe(probe).await);
+        reports.send_if_modified(|report| announce_new_primary(report, &facts));
+        facts
+    };
+    let (cluster, facts) = tokio::join!(read, probe);
+    Event::Observed { asked_at, cluster: cluster.map(Arc::new), postgres: facts }
+}
+
+/// Routers and PgBouncer wait for the report, and the HA cycle after a promotion writes the DCS several times before it
+/// publishes one. Returns whether the report has changed.
+fn announce_new_primary(report: &mut Arc<Report>, facts: &Arc<PostgresFacts>) -> bool {
+    let is_primary =
+        |facts: &PostgresFacts| facts.role == Role::Primary && facts.probe.live().is_some_and(Live::is_primary);
+    let is_outdated = |known: &PostgresFacts| !is_primary(known) && known.observed_at <= facts.queried_at;
+    let is_new = is_primary(facts) && report.postgres.as_deref().is_some_and(is_outdated);
+    if is_new {
+        Arc::make_mut(report).update_postgres(facts.clone());
+    }
+    is_new
 }
 
 /// A request for a new probe of PostgreSQL. `done` is signalled when the report contains the result.
