@@ -4,15 +4,19 @@
 //! delay each failover. The command that a `backup` section implies therefore fails at once unless a flag file exists.
 //! A change of the parameter itself would need a restart on PostgreSQL 13.
 
+use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
-use tamada_model::{PostgresConfig, Probe, Role};
+use tamada_model::{PostgresConfig, Probe, Role, SegmentSize, Timeline};
+use tamada_net::file::Replacement;
 
+use crate::inspect::history;
 use crate::process::{child, table};
 use crate::{PgError, Postgres, pgbackrest};
 
-/// Relative to the data directory. Backups and clones leave out the contents of `pg_wal`.
+/// Relative to the data directory. Backups and clones leave out the contents of `pg_wal`. The file lists the
+/// [`superseded_segments`].
 const FLAG: &str = "pg_wal/tamada.wal-missing";
 /// How long a change of the flag waits for an earlier one.
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,7 +46,18 @@ pub(crate) fn repository_command(config: &PostgresConfig) -> Option<String> {
 /// Every failure becomes status 1, because PostgreSQL stops at one above 125, as for a missing or killed program.
 pub(crate) fn implied_restore_command(config: &PostgresConfig) -> Option<String> {
     let command = repository_command(config)?;
-    Some(format!("case %f in *.history) exit 1;; esac; test -e {FLAG} && {command} || exit 1"))
+    Some(format!("case %f in *.history) exit 1;; esac; test -e {FLAG} && ! grep -q %f {FLAG} && {command} || exit 1"))
+}
+
+/// The segments in which the timelines of the local history ended. The repository may have the end that a former primary
+/// wrote after the fork.
+///
+/// PostgreSQL asks for the next timeline's segment first, but takes the older one if that request fails for any reason,
+/// such as a network error or a flag that is just being set. It then replays past the fork, and never recovers.
+fn superseded_segments(data_dir: &Path, replayed: Timeline, size: SegmentSize) -> String {
+    let lineage = history::lineage(data_dir, history::newest(data_dir, replayed));
+    let ended = lineage.iter().flat_map(|lineage| lineage.spans()).filter(|span| span.child.is_some());
+    ended.map(|span| size.file_name(span.timeline, span.end) + "\n").collect()
 }
 
 pub(crate) fn is_implied(restore_command: &str) -> bool {
@@ -95,10 +110,16 @@ impl Postgres {
         let turn = tokio::time::timeout(TURN_TIMEOUT, self.0.changing_wal_flag.clone().lock_owned()).await.ok()?;
         let (postmaster, is_set) = self.flag_change()?;
         let postgres = self.clone();
+        let replayed = self.shared().control.as_ref().and_then(|control| control.timeline());
+        let wal = replayed.zip(self.segment_size().and_then(SegmentSize::new));
         // The thread records the result itself, because it may outlast the timeout.
         let changed = self.files_quick(move |config| {
             let (_turn, path) = (turn, config.data_dir.join(FLAG));
-            match if is_set { fs::write(&path, "") } else { fs::remove_file(&path).map(|()| end_read(postmaster)) } {
+            let set = || {
+                let superseded = wal.map(|(replayed, size)| superseded_segments(&config.data_dir, replayed, size));
+                Replacement { skips_fsync: true, ..Replacement::default() }.write(&path, superseded.unwrap_or_default())
+            };
+            match if is_set { set() } else { fs::remove_file(&path).map(|()| end_read(postmaster)) } {
                 Err(error) if is_set || error.kind() != io::ErrorKind::NotFound => {
                     return Err(PgError::file("updating", &path)(error));
                 }

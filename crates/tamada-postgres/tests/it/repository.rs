@@ -74,3 +74,41 @@ async fn removed_wal_is_read_from_the_repository_until_the_standby_streams_or_is
     b.until("it has left the repository", |_| !b.config.data_dir.join("pg_wal/tamada.wal-missing").exists()).await;
     assert!(!requests(&b).contains(".history"), "{}", requests(&b));
 }
+
+/// The former primary a has archived the segment of the fork, with rows that b never had. The request for b's segment
+/// fails at first, and PostgreSQL then asks for a's.
+#[tokio::test]
+async fn a_former_primarys_last_segment_is_not_taken_for_its_successors() {
+    let a = Node::primary("a").await;
+    let b = Node::standby_with(&a, "b", |config, _| config.use_slots = false).await;
+    let c = Node::standby_with(&a, "c", with_repository).await;
+    // c stops before the fork.
+    for standby in [&c, &b] {
+        a.sql("DROP TABLE IF EXISTS t; CREATE TABLE t (i int)").await;
+        standby.replays_all_of(&a).await;
+        standby.stop_streaming().await;
+    }
+    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    let end_segment = async |node: &Node, row: u8| {
+        node.sql(&format!("INSERT INTO t VALUES ({row})")).await;
+        let segment = node.sql("SELECT pg_walfile_name(pg_switch_wal())").await.unwrap();
+        fs::rename(node.config.data_dir.join("pg_wal").join(&segment), c.dir().join(&segment)).unwrap();
+        segment
+    };
+    let archive = |segment: &str| fs::rename(c.dir().join(segment), c.dir().join("archive").join(segment)).unwrap();
+    let (diverged, wanted) = (end_segment(&a, 1).await, end_segment(&b, 2).await);
+    assert_eq!(diverged[8..], wanted[8..]);
+    archive(&diverged);
+
+    c.postgres.change_upstream_by_reload(&b.upstream(), Role::Replica).await.unwrap();
+    let asks_twice = async {
+        while requests(&c).matches(&wanted).count() < 2 && !requests(&c).contains(&diverged) {
+            tokio::join!(c.probe(), tokio::time::sleep(Duration::from_millis(200)));
+        }
+    };
+    tokio::time::timeout(TIMEOUT, asks_twice).await.expect("c asks the repository");
+    assert!(!requests(&c).contains(&diverged), "{}", requests(&c));
+    archive(&wanted);
+    c.replays_all_of(&b).await;
+    assert_eq!(c.sql("SELECT sum(i) FROM t").await.as_deref(), Some("2"));
+}
