@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Prints the third-party crates that the binary depends on, with their licenses, and then each distinct license text.
+# With --check, it only fails unless each crate can be used under a permissive license.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
@@ -19,7 +20,21 @@ linked_crates() {
     | ["\(.name) \(.version)", .license // "see its text", (.manifest_path | rtrimstr("/Cargo.toml"))] | @tsv'
 }
 
+# Of each term of an SPDX expression, one alternative must be permissive. Older crates write a slash for OR.
+not_permissive() {
+  jq -Rr '
+    ["MIT", "Apache-2.0", "ISC", "BSD-2-Clause", "BSD-3-Clause", "Unicode-3.0", "Zlib"] as $permissive
+    | def is_permissive: [splits(" OR | ?/ ?")] | any(IN($permissive[]));
+      split("\t") | select(.[1] | gsub("[()]"; "") | split(" AND ") | all(is_permissive) | not) | "\(.[0]): \(.[1])"'
+}
+
 crates=$(linked_crates)
+if [ "${1:-}" = --check ]; then
+  refused=$(not_permissive <<<"$crates")
+  [ -z "$refused" ] || fail "These crates have no permissive license:"$'\n'"$refused"
+  say "All $(wc -l <<<"$crates") crates have a permissive license."
+  exit
+fi
 texts=()
 declare -A used_by
 printf 'Tamada is built with these Rust crates. Their sources are at https://crates.io.\n\n'
