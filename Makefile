@@ -13,8 +13,9 @@
 #   make mutants       checks that the simulator detects each deliberate bug in mutants/; MUTANT=name runs only that one
 #   make package-test  installs, upgrades and removes the packages in containers with systemd; builds and runs the image
 #   make upgrade-test  builds the earlier releases, and upgrades a running cluster from each, member by member
+#   make release-check all that a release must pass, for hours, and one table; run again, it skips what has passed
 
-.PHONY: help demo test test-all package-test dist docs bench chaos soak mutants upgrade-test rust rust-if-missing
+.PHONY: help demo test test-all package-test dist docs bench chaos soak mutants upgrade-test release-check rust rust-if-missing
 .DEFAULT_GOAL := help
 
 # The demo's DCS.
@@ -53,6 +54,9 @@ docs: rust-if-missing
 upgrade-test: rust-if-missing
 	@scripts/need.sh rust compiler cluster etcd3
 	@scripts/upgrade-test.sh
+
+release-check: rust-if-missing
+	@scripts/release-check.sh
 
 bench: rust-if-missing
 	@scripts/need.sh rust compiler cluster etcd3 zookeeper routing bench
