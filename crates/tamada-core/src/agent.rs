@@ -678,7 +678,7 @@ fn log_before_write(write: &DcsWrite, essential: bool) -> Option<Note> {
         DcsWrite::ClearFailover(_) if essential => {
             Some(Note::info("Cleaning up failover key after acquiring leader lock..."))
         }
-        DcsWrite::SetFailover { expected_version: Some(_), .. } => {
+        DcsWrite::SetFailover { request, .. } if request.leader.is_none() => {
             Some(Note::info("Updating failover key after acquiring leader lock..."))
         }
         DcsWrite::ClearFailover(_)

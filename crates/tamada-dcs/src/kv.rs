@@ -229,6 +229,10 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
         self.put("set_failover_value", (keys::FAILOVER, keys::failover_json(request)), precondition, timeout)
     }
 
+    fn create_failover(&self, request: &FailoverRequest, timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        self.put("set_failover_value", (keys::FAILOVER, keys::failover_json(request)), Precondition::Absent, timeout)
+    }
+
     fn set_sync(
         &self,
         sync: &SyncState,

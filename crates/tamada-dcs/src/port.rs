@@ -222,6 +222,8 @@ pub trait Dcs: Send + Sync {
         expected_version: Option<&KeyVersion>,
         timeout: Duration,
     ) -> BoxFuture<'_, WriteResult>;
+    /// Writes `/failover` if the key is absent.
+    fn create_failover(&self, request: &FailoverRequest, timeout: Duration) -> BoxFuture<'_, WriteResult>;
     /// Writes `/sync` if it has `expected_version`. With `None`, the key must be absent. The write is never
     /// unconditional: a delayed one could erase the synchronous standbys of a later leader.
     fn set_sync(

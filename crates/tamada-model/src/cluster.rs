@@ -43,6 +43,8 @@ pub struct Cluster {
     pub members: Members,
     /// A request that names a leader, a candidate or both.
     pub failover: Option<Versioned<FailoverRequest>>,
+    /// The version of a `failover` key that holds no request. A handled request is cleared, not deleted.
+    pub cleared_failover: Option<KeyVersion>,
     /// As stored. To learn which members have every commit, use [`Self::trusted_sync`].
     pub sync: Option<Versioned<SyncState>>,
     pub status: Status,

@@ -88,7 +88,10 @@ pub fn parse_cluster<'a>(entries: impl IntoIterator<Item = Entry<'a>>) -> Cluste
             LEADER => cluster.leader = parse_leader(&entry),
             STATUS => status = Some(entry.value).filter(|value| !value.is_empty()),
             LEADER_OPTIME => legacy_optime = Some(entry.value),
-            FAILOVER => cluster.failover = parse_failover(entry.value).map(|request| entry.versioned(request)),
+            FAILOVER => match parse_failover(entry.value) {
+                Some(request) => cluster.failover = Some(entry.versioned(request)),
+                None => cluster.cleared_failover = Some(entry.version),
+            },
             SYNC => cluster.sync = Some(entry.versioned(parse_sync(entry.value))),
             HISTORY => cluster.history = parse_history(entry.value).map(|history| entry.versioned(history)),
             FAILSAFE => cluster.failsafe = parse_failsafe(entry.value),

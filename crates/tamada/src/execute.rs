@@ -464,6 +464,7 @@ async fn write_to_dcs(
         DcsWrite::ClearFailover(expected_version) => {
             dcs.set_failover(&FailoverRequest::default(), Some(&expected_version), timeout).await
         }
+        DcsWrite::SetFailover { request, expected_version: None } => dcs.create_failover(&request, timeout).await,
         DcsWrite::SetFailover { request, expected_version } => {
             dcs.set_failover(&request, expected_version.as_ref(), timeout).await
         }

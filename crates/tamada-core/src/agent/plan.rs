@@ -320,7 +320,8 @@ fn housekeeping_action(wanted: &Housekeeping, view: &View<'_>) -> Action {
     match wanted {
         Housekeeping::ClearFailover(version) => Action::Dcs(DcsWrite::ClearFailover(version.clone())),
         Housekeeping::RequestSwitchover(request) => {
-            Action::Dcs(DcsWrite::SetFailover { request: request.clone(), expected_version: None })
+            let expected_version = view.cluster().and_then(|cluster| cluster.cleared_failover.clone());
+            Action::Dcs(DcsWrite::SetFailover { request: request.clone(), expected_version })
         }
         Housekeeping::WriteHistory(entries) => Action::Dcs(DcsWrite::SetHistory(entries.clone())),
         Housekeeping::RepairInitialize(id) => set_initialize(view, *id),

@@ -15,7 +15,7 @@ use crate::types::lease::HeldLease;
 use crate::types::state::complete_standbys::CompleteStandbys;
 use crate::types::state::copy_backoff::CopyBackoff;
 use crate::types::state::standby_progress::StandbyProgress;
-use crate::types::state::switchback::Switchback;
+use crate::types::state::switchback::{Attempt, Switchback};
 use crate::types::state::sync_proof::Proof;
 use crate::types::state::{
     Bootstrap, CaughtUp, DemotionMode, Leaderless, RestartAs, Rewind, SlotCopies, StartAttempt, Tenure,
@@ -245,6 +245,12 @@ impl Agent {
             DcsWrite::BeginBootstrap => self.update_from_begin_bootstrap(outcome, effects),
             // A new `/initialize` key would belong to another bootstrap, whose timeout starts afresh.
             DcsWrite::DeleteInitialize(_) => self.state.bootstrap_abandoned_since = None,
+            // An operator's request came first. The switchback has not used its attempt, and its time starts again.
+            DcsWrite::SetFailover { request, .. } if request.leader.is_some() && *outcome == WriteOutcome::Conflict => {
+                if let Some(state) = &mut self.state.leader.switchback {
+                    (state.attempt, state.healthy_since) = (Attempt::Reserved, None);
+                }
+            }
             DcsWrite::SetInitialize { .. }
             | DcsWrite::SetConfig(_)
             | DcsWrite::ClearFailover(_)

@@ -258,6 +258,10 @@ impl Fixture {
             self.cluster.failover = None;
             return;
         }
+        if tokens.eat("cleared") {
+            (self.cluster.failover, self.cluster.cleared_failover) = (None, Some(KeyVersion::new("6")));
+            return;
+        }
         let mut request = FailoverRequest::default();
         let mut version = "7";
         assert!(tokens.eat("switchover") || tokens.eat("manual failover"), "switchover or manual failover?");

@@ -146,6 +146,9 @@ pub fn write(write: &DcsWrite) -> String {
         DcsWrite::SetFailover { request, expected_version: None } => {
             format!("request a switchover to {:?}", request.candidate)
         }
+        DcsWrite::SetFailover { request, expected_version: Some(cleared) } if request.leader.is_some() => {
+            format!("request a switchover to {:?} in the key read as {}", request.candidate, cleared.as_str())
+        }
         DcsWrite::SetFailover { request, expected_version: Some(expected_version) } => {
             format!(
                 "reduce the failover key read as {} to candidate {:?}",

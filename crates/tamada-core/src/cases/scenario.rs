@@ -492,9 +492,11 @@ impl Scenario {
             DcsWrite::DeleteInitialize(expected_version) => {
                 cluster.initialize.as_ref().is_some_and(|key| key.version == *expected_version)
             }
-            DcsWrite::SetFailover { expected_version: None, .. } => true,
-            DcsWrite::ClearFailover(expected_version)
-            | DcsWrite::SetFailover { expected_version: Some(expected_version), .. } => {
+            DcsWrite::SetFailover { expected_version, .. } => {
+                let request = cluster.failover.as_ref().map(|request| &request.version);
+                request.or(cluster.cleared_failover.as_ref()) == expected_version.as_ref()
+            }
+            DcsWrite::ClearFailover(expected_version) => {
                 cluster.failover.as_ref().is_some_and(|request| request.version == *expected_version)
             }
             DcsWrite::SetSync { expected_version, .. } => {

@@ -30,6 +30,7 @@ pub enum DcsWrite {
     DeleteInitialize(KeyVersion),
     SetConfig(Document),
     ClearFailover(KeyVersion),
+    /// Without a version, the key must be absent.
     SetFailover {
         request: FailoverRequest,
         expected_version: Option<KeyVersion>,

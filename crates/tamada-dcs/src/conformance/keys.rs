@@ -71,7 +71,19 @@ pub async fn failover_is_compared_and_swapped_and_cleared(fixture: Fixture) -> C
     conflict(a.set_failover(&FailoverRequest::default(), Some(&first), TIMEOUT).await)?;
     expect_eq("failover", read_cluster(&a).await?.failover.map(|read| read.value), Some(request("c")))?;
     done(a.set_failover(&FailoverRequest::default(), Some(&second), TIMEOUT).await)?;
-    expect_eq("failover", read_cluster(&a).await?.failover, None)
+    let cleared = read_cluster(&a).await?;
+    expect_eq("failover", cleared.failover, None)?;
+    expect_eq("a cleared key has a version", cleared.cleared_failover.is_some(), true)?;
+    done(a.set_failover(&request("b"), cleared.cleared_failover.as_ref(), TIMEOUT).await)?;
+    conflict(a.set_failover(&request("c"), cleared.cleared_failover.as_ref(), TIMEOUT).await)
+}
+
+pub async fn failover_is_created_once(fixture: Fixture) -> CheckResult {
+    let a = fixture.open("a");
+    let request = |candidate: &str| FailoverRequest { candidate: Some(candidate.into()), ..FailoverRequest::default() };
+    done(a.create_failover(&request("b"), TIMEOUT).await)?;
+    conflict(a.create_failover(&request("c"), TIMEOUT).await)?;
+    expect_eq("failover", read_cluster(&a).await?.failover.map(|read| read.value), Some(request("b")))
 }
 
 pub async fn sync_is_compared_swapped_and_deleted(fixture: Fixture) -> CheckResult {

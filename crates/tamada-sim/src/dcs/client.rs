@@ -141,7 +141,7 @@ impl Client {
                 self.set_failover(&FailoverRequest::default(), Some(expected_version), now)
             }
             DcsWrite::SetFailover { request, expected_version } => {
-                self.set_failover(request, expected_version.as_ref(), now)
+                self.compare_and_swap(FAILOVER, &keys::failover_json(request), expected_version.as_ref(), now)
             }
             DcsWrite::SetSync { sync, expected_version } => {
                 self.compare_and_swap(SYNC, &keys::sync_json(sync), expected_version.as_ref(), now)

@@ -90,7 +90,7 @@ fn update_key(cluster: &mut Cluster, key: &str, entries: &BTreeMap<Key, Entry>) 
     match key {
         LEADER => cluster.leader = read().leader,
         CONFIG => cluster.config = read().config,
-        FAILOVER => cluster.failover = read().failover,
+        FAILOVER => Cluster { failover: cluster.failover, cleared_failover: cluster.cleared_failover, .. } = read(),
         SYNC => cluster.sync = read().sync,
         HISTORY => cluster.history = read().history,
         FAILSAFE => cluster.failsafe = read().failsafe,

@@ -202,13 +202,14 @@ async fn dcs_model_conforms_with_duplicated_requests() {
     conforms(Model::new(Delivery::Twice), &uses_write_version).await;
 }
 
-/// Skips the checks that create `initialize` or `sync`, because a retry cannot tell which client created the key. Also
-/// skips those that compare the lock's version, which changes when the lease is replaced after an indeterminate
-/// acquire. The embedded store behaves the same way.
+/// Skips the checks that create `initialize`, `failover` or `sync`, because a retry cannot tell which client created
+/// the key. Also skips those that compare the lock's version, which changes when the lease is replaced after an
+/// indeterminate acquire. The embedded store behaves the same way.
 #[tokio::test(start_paused = true)]
 async fn dcs_model_conforms_with_lost_replies() {
     let creates_a_key = [
         "a_bootstrap_begins_once",
+        "failover_is_created_once",
         "sync_is_compared_swapped_and_deleted",
         "initialize_is_compared_and_swapped",
         "relevant_changes_are_notified",

@@ -222,6 +222,11 @@ impl Dcs for Member {
         self.write(|client, now| client.set_failover(wanted, expected_version, now))
     }
 
+    fn create_failover(&self, request: &FailoverRequest, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
+        let write = DcsWrite::SetFailover { request: request.clone(), expected_version: None };
+        self.write(|client, now| client.write(&write, now))
+    }
+
     fn set_sync(
         &self,
         sync: &SyncState,
