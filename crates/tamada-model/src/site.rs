@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use crate::{Cluster, MemberName, Settings};
+use crate::{Cluster, FailoverRequest, MemberName, Settings};
 
 /// The name of a data centre or an availability zone. Case matters.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -109,9 +109,15 @@ pub enum Preference {
 
 impl Preference {
     /// A request that names a candidate or a site replaces the other preferences.
-    pub fn of(name: &MemberName, site: Option<&Site>, cluster: &Cluster, settings: &Settings) -> Self {
+    pub fn of(
+        name: &MemberName,
+        site: Option<&Site>,
+        request: Option<&FailoverRequest>,
+        cluster: &Cluster,
+        settings: &Settings,
+    ) -> Self {
         let is_in = |other: &Option<Site>| site.is_some() && site == other.as_ref();
-        match cluster.failover.as_ref().map(|request| &request.value) {
+        match request {
             Some(request) if request.candidate.is_some() => Self::None,
             Some(request) if is_in(&request.site) => Self::RequestedSite,
             Some(request) if request.site.is_some() => Self::None,

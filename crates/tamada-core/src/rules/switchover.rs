@@ -170,6 +170,20 @@ pub fn request_for_now<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c 
     })
 }
 
+/// The request is not scheduled, or for less than a `loop_wait` from now. That margin also covers the difference
+/// between the members' clocks.
+pub fn is_imminent(view: &View<'_>, request: &FailoverRequest) -> bool {
+    let at = request.scheduled_at.as_ref().and_then(|schedule| schedule.at);
+    at.is_none_or(|at| at.seconds_from(view.now.wall) <= view.settings.loop_wait.as_secs_f64())
+}
+
+/// The request that the leader race follows. A switchover to a site has no part in a failover before its time. Other
+/// scheduled requests do, because members that run Patroni follow them and would wait for a member that does not.
+pub fn request_in_race<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c FailoverRequest> {
+    let request = cluster.failover.as_ref().map(|request| &request.value);
+    request.filter(|request| request.site.is_none() || is_imminent(view, request))
+}
+
 fn drop_request(request: &Versioned<FailoverRequest>, mut notes: Vec<Note>) -> Handling {
     notes.push(Note::info("Cleaning up failover key"));
     Handling::Drop(Housekeeping::ClearFailover(request.version.clone()), notes)

@@ -13,7 +13,7 @@ use tamada_model::{
 
 use crate::rules::divergence::rewind::{timeline_differs, with_findings};
 use crate::rules::race::{Candidacy, Election, backoff, candidacy, own_effective_position};
-use crate::rules::switchover::request_for_now;
+use crate::rules::switchover::{request_for_now, request_in_race};
 use crate::rules::{bootstrap, synchronous, upstream};
 use crate::types::decision::{Decision, Exit, Housekeeping, Ineligible, Note, Reason, Step, Verdict};
 use crate::types::state::{DemotionMode, Rewind, StateUpdate};
@@ -58,7 +58,7 @@ fn potential_loss(view: &View<'_>, cluster: &Cluster) -> Option<PotentialLoss> {
     let is_synchronous = synchronous::active(view.settings, cluster).is_some_and(|sync| sync.includes(&view.me.name));
     // `synchronous_cross_site` keeps healthy members out of `/sync`. The votes for one prove that it has all commits.
     let has_votes = view.settings.synchronous_cross_site != CrossSite::Any
-        && cluster.failover.is_none()
+        && request_in_race(view, cluster).is_none()
         && Election::of(view, cluster).is_quorum();
     let may_lose = !has_all && !has_votes && !follows && !view.is_primary() && !is_synchronous;
     may_lose.then_some(PotentialLoss { leader, from: mine, last_reported: published })

@@ -104,8 +104,8 @@ fn standby(view: &View<'_>, cluster: &Cluster) -> Candidacy {
     if let Some(candidacy) = failsafe::check_failsafe_leader(view, cluster) {
         return candidacy;
     }
-    if let Some(request) = &cluster.failover {
-        match switchover::without_leader(view, cluster, &request.value) {
+    if let Some(request) = switchover::request_in_race(view, cluster) {
+        match switchover::without_leader(view, cluster, request) {
             switchover::RequestEffect::Ignored => {}
             switchover::RequestEffect::Candidacy(candidacy) => return candidacy,
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, MemberName, Preference};
 
+use crate::rules::switchover::request_in_race;
 use crate::rules::{failsafe, fast_failover};
 use crate::types::view::View;
 
@@ -19,7 +20,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) fn of(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> Preference {
     let site = if *name == view.me.name { view.me.site.as_ref() } else { cluster.site_of(name) };
-    Preference::of(name, site, cluster, view.settings)
+    Preference::of(name, site, request_in_race(view, cluster), cluster, view.settings)
 }
 
 /// Whether this member waits for the peer, provided that the peer is healthy and not behind. A peer without a member key
@@ -40,7 +41,7 @@ pub(super) fn query_timeout(view: &View<'_>, cluster: &Cluster, peer: &MemberNam
 /// Under quorum commit a member outside `/sync` can win by votes, except in a switchover or a fast failover.
 fn competes(view: &View<'_>, cluster: &Cluster, peer: &MemberName) -> bool {
     let needs_listing =
-        cluster.failover.as_ref().is_some_and(|request| request.value.leader.is_some()) || !cluster.is_unlocked();
+        request_in_race(view, cluster).is_some_and(|request| request.leader.is_some()) || !cluster.is_unlocked();
     Election::of(view, cluster).excludes(peer, needs_listing).is_none()
 }
 

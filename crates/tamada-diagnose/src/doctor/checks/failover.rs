@@ -122,7 +122,7 @@ type Candidate<'a> = (&'a PeerStatus, &'a MemberFacts);
 
 fn outranks(cluster: &ClusterFacts, reference: &ReferenceHistory, peer: Candidate<'_>, own: Candidate<'_>) -> bool {
     let priority = |(status, member): Candidate<'_>| {
-        let preference = Preference::of(&member.name, member.key.site.as_ref(), &cluster.keys, &cluster.settings);
+        let preference = Preference::of(&member.name, member.key.site.as_ref(), None, &cluster.keys, &cluster.settings);
         (preference, status.tags.failover_priority())
     };
     let [theirs, mine] = [peer.0.wal(), own.0.wal()].map(|wal| reference.without_unelected(wal).unwrap_or_default());
