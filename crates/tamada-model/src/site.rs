@@ -164,6 +164,23 @@ impl Cluster {
         }
     }
 
+    /// `synchronous_cross_site` in `/config`, for a reader without the settings.
+    pub fn cross_site(&self) -> CrossSite {
+        let text = self.config.as_ref().and_then(|config| config.value.get("synchronous_cross_site")?.as_str());
+        text.and_then(CrossSite::parse).unwrap_or_default()
+    }
+
+    /// Whether the leader first makes this member an additional synchronous standby, if the request needs that. The
+    /// sites would otherwise keep it out of `/sync` for good. With `any`, such a switchover is refused, as in Patroni.
+    pub fn adds_to_sync(&self, mode: CrossSite, request: &FailoverRequest, name: &MemberName) -> bool {
+        let leader = request.leader.as_ref().filter(|leader| Some(*leader) == self.leader_name() && *leader != name);
+        mode != CrossSite::Any
+            && leader.is_some_and(|leader| self.site_of(leader).is_some())
+            && (request.candidate.is_some() || request.site.is_some())
+            && request.is_for(name, self)
+            && self.member(name).is_some_and(|member| !member.tags.nosync() && !member.tags.nofailover())
+    }
+
     pub fn check_switchover_to(&self, site: &Site) -> Result<(), SiteObstacle> {
         let leader = self.leader_name();
         if !self.members.keys().any(|name| Some(name) != leader && self.site_of(name) == Some(site)) {

@@ -33,9 +33,6 @@ const READ_LAG: Duration = Duration::from_secs(1);
 const SYNCHRONOUS_HINT: &str = "Hint: name a member that tamadactl list shows as Sync Standby or Quorum Standby; if \
     the replicas or synchronous mode have just started, wait until it shows one, and try again";
 
-const CROSS_SITE_HINT: &str = "Hint: synchronous_cross_site can keep a healthy member from being synchronous; change \
-    it first, or move the leader with preferred_leader and switchback_after";
-
 impl<D: AgentHandle> Server<D> {
     pub(super) async fn change_leader(
         &self,
@@ -226,7 +223,7 @@ fn candidates(
     let sync = sync.transpose().map_err(|outdated| not_possible(&outdated.to_string()))?;
     let rule = CandidateRule {
         leader: cluster.leader_name().filter(|_| !is_named && !synchronous_only),
-        ..CandidateRule::among(cluster, sync.filter(|_| synchronous_only))
+        ..CandidateRule::among(cluster, sync.filter(|_| synchronous_only && !joins_sync(request, cluster)))
     };
     match &request.candidate {
         Some(name) if rule.listed_in.is_some_and(|sync| !sync.lists(name)) => {
@@ -251,6 +248,12 @@ fn candidates(
         return Err(not_possible("cluster does not have members except leader"));
     }
     Ok(with_url)
+}
+
+/// The candidate need not be in `/sync` yet.
+fn joins_sync(request: &FailoverRequest, cluster: &Cluster) -> bool {
+    let mode = cluster.cross_site();
+    cluster.members.keys().any(|name| cluster.adds_to_sync(mode, request, name))
 }
 
 /// The named candidate, the members in the named site, or all members.
@@ -296,6 +299,7 @@ fn reasons_under(
     request: &FailoverRequest,
     responses: &BTreeMap<MemberName, PeerResponse>,
 ) -> Vec<String> {
+    let rule = CandidateRule { listed_in: rule.listed_in.filter(|_| !joins_sync(request, rule.cluster)), ..*rule };
     let obstacles = requested_members(request, rule.cluster);
     let obstacles: Vec<_> = obstacles.map(|(name, key)| (name, rule.cause(name, key, responses.get(name)))).collect();
     let is_blocked = obstacles.iter().flat_map(|(_, obstacle)| obstacle).any(Obstacle::blocks_open_race);
@@ -320,8 +324,6 @@ fn reasons_under(
     }
     lines.extend(is_blocked.then(|| format!("Hint: {}", Obstacle::SLOTS_HINT)));
     lines.extend((is_unlisted && !is_blocked).then(|| SYNCHRONOUS_HINT.to_owned()));
-    let cross_site = rule.cluster.config.as_ref().and_then(|config| config.value.get("synchronous_cross_site"));
-    lines.extend((is_unlisted && cross_site.is_some_and(|mode| mode != "any")).then(|| CROSS_SITE_HINT.to_owned()));
     lines
 }
 
@@ -513,6 +515,28 @@ mod tests {
             (FAILOVER, "", "c", &synchronous, ""),
         ] {
             assert_eq!(feasible(kind, leader, candidate, report, &cluster), expected, "{leader} -> {candidate}");
+        }
+    }
+
+    #[test]
+    fn a_candidate_outside_sync_is_accepted_only_if_sites_choose_the_standbys() {
+        let report = Report { is_synchronous_mode: true, ..fixture::leader() };
+        let refused = "candidate name does not match with sync_standby";
+        for (mode, site, nosync, expected) in [
+            ("prefer_remote", "x", false, "c "),
+            ("any", "x", false, refused),
+            ("prefer_remote", "", false, refused),
+            ("prefer_remote", "x", true, refused),
+        ] {
+            let member = json!({"api_url": "http://h/patroni", "site": site, "tags": {"nosync": nosync}});
+            let cluster = fixture::cluster(&[
+                ("leader", json!("a")),
+                ("config", json!({"synchronous_cross_site": mode})),
+                ("sync", json!({"leader": "a", "sync_standby": "b"})),
+                ("members/a", member.clone()),
+                ("members/c", member),
+            ]);
+            assert_eq!(feasible(SWITCHOVER, "a", "c", &report, &cluster), expected, "{mode} {site} {nosync}");
         }
     }
 

@@ -12,7 +12,7 @@ use tamada_model::{
 };
 
 use crate::rules::switchover::{SuccessorQuery, Successors, find_successors};
-use crate::rules::synchronous;
+use crate::rules::synchronous::{self, sites::is_listed};
 use crate::types::decision::{Decision, Housekeeping, Note, Step};
 use crate::types::state::StateUpdate;
 use crate::types::state::switchback::{Attempt, Switchback};
@@ -55,11 +55,6 @@ pub fn due_target<'v>(view: &View<'v>, cluster: &Cluster) -> Option<&'v MemberNa
         Attempt::Requested(at) => view.now.mono.since(at) < view.settings.ttl,
     };
     is_due.then_some(&state.target)
-}
-
-/// A switchover in synchronous mode goes only to a member in `/sync`.
-pub fn is_listed(view: &View<'_>, cluster: &Cluster, target: &MemberName) -> bool {
-    synchronous::active(view.settings, cluster).is_none_or(|sync| sync.lists(target))
 }
 
 fn sender<'l>(target: &MemberName, live: &'l Live) -> Option<&'l WalSender> {

@@ -11,6 +11,7 @@ use tamada_model::{
 
 use crate::rules::race::{Candidacy, Election};
 use crate::rules::schedule::{Due, due};
+use crate::rules::synchronous::sites;
 use crate::rules::upstream::leads_standby_cluster;
 use crate::rules::{failsafe, race, slots};
 use crate::types::decision::{Fact, Housekeeping, Ineligible, Note};
@@ -66,6 +67,9 @@ pub fn on_leader(view: &View<'_>, cluster: &Cluster) -> Handling {
             "switchover: waiting until this leader has been promoted (a manual failover does not wait)",
         ));
     }
+    if let Some(name) = sites::awaited(view, cluster) {
+        return wait_for(view, request, name.as_str(), "become a synchronous standby", "");
+    }
     let wanted = SuccessorQuery {
         candidate: request.value.candidate.as_ref(),
         site: request.value.site.as_ref(),
@@ -112,14 +116,23 @@ fn await_streaming(
         return None;
     }
     let others = others.into_iter().map(MemberName::as_str).collect::<Vec<_>>().join(", ");
-    Some(match has_timed_out(view, &request.value) {
-        false => Handling::Wait(Note::info(format!("switchover: waiting for {others} to stream from this primary"))),
-        true => {
-            let seconds = Wait::Reconnect.fixed_limit().as_secs();
-            let why = format!("switchover: {others} did not stream within {seconds} s, switchover is not possible");
-            drop_request(request, vec![Note::warning(why)])
-        }
-    })
+    Some(wait_for(view, request, &others, "stream", " from this primary"))
+}
+
+/// Waits until the members have done `what`, or drops the request if that takes too long.
+fn wait_for(
+    view: &View<'_>,
+    request: &Versioned<FailoverRequest>,
+    members: &str,
+    what: &str,
+    detail: &str,
+) -> Handling {
+    if !has_timed_out(view, &request.value) {
+        return Handling::Wait(Note::info(format!("switchover: waiting for {members} to {what}{detail}")));
+    }
+    let seconds = Wait::Reconnect.fixed_limit().as_secs();
+    let why = format!("switchover: {members} did not {what} within {seconds} s, switchover is not possible");
+    drop_request(request, vec![Note::warning(why)])
 }
 
 /// A candidate that may be streaming, and whose agent did not respond in time. It is queried again, because a busy

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tamada_model::CrossSite;
-use tamada_sim::fault::{Fault, PlannedFault};
+use tamada_sim::fault::{Fault, Operation, PlannedFault};
 use tamada_sim::mutant::Mutation;
 use tamada_sim::script::{Script, Sites, Synchronous, Timeouts};
 use tamada_sim::swarm::two_sites::SiteFault;
@@ -69,6 +69,22 @@ fn a_failover_stays_in_the_leaders_site() {
     for (seed, cross_site) in (0..12).zip(CrossSite::ALL.into_iter().cycle()) {
         let outcome = run(&Script { seed, ..script(QUORUM, cross_site, vec![Fault::PowerOff(Host(0))]) });
         assert_eq!(logged_by(&outcome, "promoted self to leader"), [Host(2).name()], "{seed}, {cross_site:?}");
+    }
+}
+
+#[test]
+fn a_switchover_reaches_a_candidate_in_either_site() {
+    for cross_site in CrossSite::ALL.into_iter().filter(|mode| *mode != CrossSite::Any) {
+        for strict in [false, true] {
+            for synchronous in [Synchronous::Quorum { strict, count: 1 }, Synchronous::On { strict, count: 1 }] {
+                for to in (1..4).map(Host) {
+                    let request = Fault::Operator(Operation::Switchover { to: Some(to) });
+                    let outcome = run(&script(synchronous, cross_site, vec![request]));
+                    let leaders = logged_by(&outcome, "promoted self to leader");
+                    assert_eq!(leaders, [to.name()], "{cross_site:?}, {synchronous:?}");
+                }
+            }
+        }
     }
 }
 

@@ -2,7 +2,8 @@
 
 use tamada_model::{Code, rough_duration};
 
-use crate::rules::switchback::{Hold, PROBATION, has_replayed, hold, is_listed};
+use crate::rules::switchback::{Hold, PROBATION, has_replayed, hold};
+use crate::rules::synchronous::sites::is_listed;
 use crate::types::state::switchback::Attempt;
 use crate::types::view::View;
 

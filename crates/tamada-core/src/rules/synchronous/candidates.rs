@@ -2,7 +2,6 @@
 
 use tamada_model::{Cluster, Live, Lsn, Member, MemberName, WalSender};
 
-use crate::rules::switchback;
 use crate::types::state::standby_progress::Progress;
 use crate::types::view::View;
 
@@ -16,7 +15,7 @@ pub struct Candidate<'a> {
     pub ready: bool,
     /// Every commit waits for it: it is synchronous by priority, or in a quorum that needs all members.
     pub is_waited_for: bool,
-    lsn: Lsn,
+    pub lsn: Lsn,
 }
 
 /// The candidates, best first. A synchronous standby keeps its place unless another has a higher `sync_priority`,
@@ -63,7 +62,7 @@ fn candidate<'a>(
     if *name == view.me.name
         || live.has_name_conflict(name)
         || !is_eligible(member)
-        || !sites::allows(view, cluster, name) && switchback::due_target(view, cluster) != Some(name)
+        || !sites::allows(view, cluster, name) && !sites::is_successor(view, cluster, name)
         || cascades(view, cluster, live, member)
     {
         return None;

@@ -15,7 +15,7 @@ mod every_promotion;
 pub mod first_standby;
 mod priority;
 pub mod quorum;
-mod sites;
+pub mod sites;
 
 use std::time::Duration;
 

@@ -5,11 +5,11 @@
 
 use tamada_model::{Cluster, MemberName, SyncMethod, SyncNames};
 
-use crate::rules::switchback;
+use crate::rules::{switchback, switchover};
 use crate::types::decision::Note;
 use crate::types::view::View;
 
-use super::candidates::Candidate;
+use super::candidates::{self, Candidate};
 use super::quorum::Names;
 use super::{SyncStep, SyncView, listed};
 
@@ -17,13 +17,47 @@ pub(super) fn allows(view: &View<'_>, cluster: &Cluster, standby: &MemberName) -
     view.settings.synchronous_cross_site.allows(view.me.site.as_ref(), cluster.site_of(standby))
 }
 
+/// A switchover in synchronous mode goes only to a member in `/sync`.
+pub fn is_listed(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
+    super::active(view.settings, cluster).is_none_or(|sync| sync.lists(name))
+}
+
+/// A switchback or a switchover is about to make this member the leader, so it may be synchronous in any site.
+pub(super) fn is_successor(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
+    is_requested(view, cluster, name) || switchback::due_target(view, cluster) == Some(name)
+}
+
+/// In pause a scheduled request is neither handled nor dropped.
+fn is_requested(view: &View<'_>, cluster: &Cluster, name: &MemberName) -> bool {
+    cluster.failover.as_ref().map(|request| &request.value).is_some_and(|request| {
+        cluster.adds_to_sync(view.settings.synchronous_cross_site, request, name)
+            && switchover::is_imminent(view, request)
+            && !(view.settings.pause && request.scheduled_at.is_some())
+    })
+}
+
+/// The standby that a switchover request needs in `/sync`. Commits will wait for it, so one that is too far behind to
+/// take over is left out.
+fn requested<'c, 'a>(view: &View<'_>, cluster: &Cluster, all: &'c [Candidate<'a>]) -> Option<&'c Candidate<'a>> {
+    let (position, most) = (view.live()?.wal_position(), view.settings.maximum_lag_on_failover);
+    let wanted = all.iter().filter(|it| is_requested(view, cluster, it.name) && position - it.lsn <= most);
+    wanted.min_by_key(|it| !is_listed(view, cluster, it.name))
+}
+
+/// The member that a switchover waits for, because it is not in `/sync` yet.
+pub fn awaited<'a>(view: &View<'a>, cluster: &'a Cluster) -> Option<&'a MemberName> {
+    let name = requested(view, cluster, &candidates::of(view, cluster))?.name;
+    (!is_listed(view, cluster, name)).then_some(name)
+}
+
 /// The candidates to use, and how many of them a commit waits for. A `nofailover` member comes last in any site,
 /// because it cannot take over.
 ///
-/// The target of a switchback must be synchronous wherever it is. It is added to the count, so it replaces no other.
+/// The leader's successor must be synchronous wherever it is. It is added to the count, so it replaces no other.
 pub(super) fn select<'a>(view: &View<'_>, cluster: &Cluster, all: Vec<Candidate<'a>>) -> (Vec<Candidate<'a>>, usize) {
     let (mode, count) = (view.settings.synchronous_cross_site, view.settings.synchronous_node_count as usize);
-    let target = switchback::due_target(view, cluster).and_then(|name| all.iter().find(|it| it.name == name)).cloned();
+    let preferred = switchback::due_target(view, cluster).and_then(|name| all.iter().find(|it| it.name == name));
+    let target = requested(view, cluster, &all).or(preferred).cloned();
     let (mut last, mut chosen): (Vec<_>, Vec<_>) = all.into_iter().partition(|candidate| candidate.nofailover);
     let own = view.me.site.as_ref();
     mode.select(own, count, &mut chosen, |candidate| cluster.site_of(candidate.name));
