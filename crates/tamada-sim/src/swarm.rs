@@ -20,8 +20,10 @@ use crate::{Host, Rng};
 
 /// The bit of a seed that enables `fast_failover`, and adds faults for it.
 pub const FAST_FAILOVER: u64 = 1 << 48;
-/// The bit that puts the members into two sites. [`seed_for`] never sets it.
+/// The bit that puts the members into two sites.
 pub const TWO_SITES: u64 = 1 << 49;
+/// The tests use run numbers below this one. New kinds of cluster start here, so that those runs stay the same.
+const FIRST_FRESH: u64 = 1 << 16;
 
 /// A family of faults that a seed can enable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -145,13 +147,14 @@ pub fn script(seed: u64) -> Script {
 }
 
 /// Maps a run number to a seed whose high bits select the kind of cluster. The kinds alternate, and about half use
-/// synchronous replication. In every second block of 2,048 numbers, those also use `fast_failover`. A number that
-/// already has high bits is its own seed.
+/// synchronous replication. In every second block of 2,048 numbers, those also use `fast_failover`. Every fifth
+/// fresh number has two sites. A number that already has high bits is its own seed.
 pub fn seed_for(number: u64) -> u64 {
     if number >> 40 != 0 {
         return number;
     }
-    let number = number | (number >> 4 & 1) << 45;
+    let sites = if number >= FIRST_FRESH && number.is_multiple_of(5) { TWO_SITES } else { 0 };
+    let number = number | sites | (number >> 4 & 1) << 45;
     let seed = match number % 8 {
         0 => number | 1 << 40,
         2 => number | 1 << 40 | 1 << 41,

@@ -108,6 +108,12 @@ fn a_preferred_leader_that_keeps_failing_gets_the_lock_back_once() {
 }
 
 #[test]
+fn a_fifth_of_the_fresh_seeds_have_sites() {
+    let with_sites = |first: u64| (first..first + 5000).filter(|n| swarm::seed_for(*n) & swarm::TWO_SITES != 0).count();
+    assert_eq!([1, 1 << 39].map(with_sites), [0, 1000]);
+}
+
+#[test]
 fn the_fixed_seeds_violate_no_invariant() {
     let seeds: Vec<u64> = (1900..2200).map(|number| swarm::seed_for(number) | swarm::TWO_SITES).collect();
     let failures = check_in_parallel(&seeds, |seed| {
