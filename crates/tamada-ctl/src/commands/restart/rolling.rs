@@ -365,13 +365,13 @@ impl Rolling<'_> {
         Ok(())
     }
 
-    /// Names no candidate unless logical slots need one, so that positions and `failover_priority` decide. Returns the
+    /// Names no candidate unless sites or logical slots need one, so that positions and `failover_priority` decide. Returns the
     /// new leader.
     async fn switch_over(&self, ctx: &mut Context) -> Result<MemberName, String> {
         self.wait_for_synchronous_candidate(ctx).await?;
         let (mut body, timeout) = (json!({"leader": self.leader.as_str()}), switchover::request_timeout(self.named));
         let now = self.read_unchanged_cluster(ctx).await?;
-        if let Some(candidate) = successor::for_slots(&now, &statuses(ctx, &now).await?) {
+        if let Some(candidate) = successor::choose(&now, &statuses(ctx, &now).await?) {
             body["candidate"] = candidate.as_str().into();
         }
         let response = self.post(ctx, self.leader, "/switchover", &body, timeout).await?;

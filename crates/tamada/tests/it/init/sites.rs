@@ -194,6 +194,19 @@ fn each_site_is_lost() {
 
 #[test]
 #[ignore = "make test-all"]
+fn a_named_switchover_and_a_rolling_restart_stay_in_the_site() {
+    ThreeSites::run("", |sites| {
+        let first = sites.settled_leader();
+        let switchover = format!("tamadactl switchover --force --candidate {}", NAMES[first ^ 1]);
+        wait_for_output(&sites.hosts, 0, &switchover, "Successfully switched over");
+        assert_eq!(sites.settled_leader(), first ^ 1);
+        sites.hosts.succeeds(0, "tamadactl restart --rolling --force");
+        assert_eq!(sites.settled_leader(), first);
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
 fn each_link_is_cut() {
     ThreeSites::run("", |mut sites| {
         for site in 0..3 {

@@ -3,13 +3,37 @@
 //! The leader refuses a switchover without a candidate while any member that could take over lacks a logical slot. Some
 //! members never get a copy: those tagged `nostream`, and for a failover slot the cascading ones.
 
-use tamada_model::{CandidateRule, MemberName};
+use tamada_model::{CandidateRule, FailoverRequest, MemberName};
 
 use super::Statuses;
 use crate::members::NamedCluster;
 
-/// The best member that has every logical slot, if another lacks one. `None` leaves the choice to the leader race.
-pub fn for_slots(named: &NamedCluster, statuses: &Statuses) -> Option<MemberName> {
+/// `None` leaves the choice to the leader race.
+pub fn choose(named: &NamedCluster, statuses: &Statuses) -> Option<MemberName> {
+    in_leaders_site(named, statuses).or_else(|| for_slots(named, statuses))
+}
+
+/// The best member in the leader's site, if the leader would add it to `/sync`. The race is only among the synchronous
+/// standbys, which may all be remote.
+fn in_leaders_site(named: &NamedCluster, statuses: &Statuses) -> Option<MemberName> {
+    let cluster = &named.cluster;
+    let leader = cluster.leader_name().filter(|_| named.mode().synchronous)?;
+    let site = cluster.site_of(leader).cloned();
+    let request = FailoverRequest { leader: Some(leader.clone()), site, ..FailoverRequest::default() };
+    let (mode, slots) = (cluster.cross_site(), &cluster.status.logical_slots);
+    let candidates = statuses.iter().filter_map(|(name, status)| {
+        let tags = &cluster.member(name)?.tags;
+        let can_take_over = cluster.adds_to_sync(mode, &request, name)
+            && status.is_streaming()
+            && tags.replicatefrom().is_none_or(|upstream| upstream == *leader)
+            && status.has_logical_slots(slots).unwrap_or(slots.is_empty());
+        can_take_over.then(|| (tags.failover_priority(), status.position(), name))
+    });
+    candidates.max().map(|(_, _, name)| name.clone())
+}
+
+/// The best member that has every logical slot, if another lacks one.
+fn for_slots(named: &NamedCluster, statuses: &Statuses) -> Option<MemberName> {
     let cluster = &named.cluster;
     let listed_in = if named.mode().synchronous { Some(cluster.trusted_sync().ok()?) } else { None };
     let rule = CandidateRule::among(cluster, listed_in);
@@ -53,6 +77,28 @@ mod tests {
             statuses.insert(MemberName::new(name), Status(json!({"logical_slots": slots})));
         }
         for_slots(&NamedCluster { scope: "demo".into(), group: None, cluster }, &statuses).map(|name| name.to_string())
+    }
+
+    #[test]
+    fn the_leader_stays_in_its_site_if_a_replica_there_can_take_over() {
+        for (mode, state, expected) in [
+            ("prefer_remote", "streaming", Some("b")),
+            ("prefer_remote", "in archive recovery", None),
+            ("any", "streaming", None),
+        ] {
+            let member = |site: &str| json!({"api_url": "http://h/patroni", "site": site});
+            let cluster = fixture::cluster(&[
+                ("leader", json!("a")),
+                ("config", json!({"synchronous_mode": "quorum", "synchronous_cross_site": mode})),
+                ("sync", json!({"leader": "a", "sync_standby": "c"})),
+                ("members/a", member("x")),
+                ("members/b", member("x")),
+                ("members/c", member("y")),
+            ]);
+            let statuses = ["a", "b", "c"].map(|name| (name.into(), Status(json!({"replication_state": state}))));
+            let named = NamedCluster { scope: "demo".into(), group: None, cluster };
+            assert_eq!(choose(&named, &statuses.into()), expected.map(MemberName::new), "{mode}, {state}");
+        }
     }
 
     #[test]
