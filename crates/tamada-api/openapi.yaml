@@ -913,7 +913,7 @@ components:
           properties:
             from: {type: string}
             to: {type: string}
-            cause: {enum: [requested, lock-expired, host-silent, postgres-failed, stalled, shutdown, unknown]}
+            cause: {enum: [requested, switchback, lock-expired, host-silent, postgres-failed, stalled, shutdown, unknown]}
             duration_seconds: {type: [number, "null"]}
             loss: {enum: [none, possible, lost]}
             lost_transactions: {type: [integer, "null"]}

@@ -156,6 +156,8 @@ pub struct LeaderChange {
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {
     Requested,
+    /// The leader requested it itself, for `switchback_after`.
+    Switchback,
     /// The former leader's host, agent or network failed.
     LockExpired,
     /// The standbys took the lock by `fast_failover`.

@@ -22,7 +22,32 @@ pub struct Tracker {
     leader: Option<MemberName>,
     last_read: Option<Mono>,
     handover: Handover,
+    switchback: Switchback,
     unrecorded: Vec<Unrecorded>,
+}
+
+/// A switchback's request looks like an operator's. It is the first for its target after `/status` has recorded the
+/// attempt; the record itself stays much longer.
+#[derive(Clone, Copy, PartialEq, Default)]
+enum Switchback {
+    /// A record, if there is one, may be old.
+    #[default]
+    Unknown,
+    NotRecorded,
+    Recorded,
+    Requested,
+}
+
+impl Switchback {
+    fn next(self, cluster: &Cluster) -> Self {
+        let Some(target) = &cluster.status.switchback else { return Self::NotRecorded };
+        let candidate = cluster.failover.as_ref().and_then(|request| request.value.candidate.as_ref());
+        match (self, candidate == Some(target)) {
+            (Self::Unknown, _) | (Self::Requested, false) => Self::Unknown,
+            (Self::NotRecorded | Self::Recorded, false) => Self::Recorded,
+            (Self::NotRecorded | Self::Recorded | Self::Requested, true) => Self::Requested,
+        }
+    }
 }
 
 struct Unrecorded {
@@ -44,6 +69,7 @@ struct Handover {
     /// When the new leader began to serve.
     up_since: Option<Mono>,
     request: Option<FailoverKind>,
+    is_switchback: bool,
     /// What the leader's key last said while it had the lock.
     symptom: Option<Cause>,
     cause: Option<Cause>,
@@ -108,6 +134,9 @@ impl Tracker {
     fn follow(&mut self, input: &Input<'_>, cluster: &Cluster) {
         let (now, ttl) = (input.now.mono, input.report.ttl);
         self.handover.is_watched &= self.last_read.replace(now).is_some_and(|last| now.since(last) < ttl + MAX_GAP);
+        self.switchback = self.switchback.next(cluster);
+        let is_switchback = self.switchback == Switchback::Requested;
+        self.handover.is_switchback |= is_switchback;
         let serving = cluster.running_leader();
         // The leader after a bootstrap, a recovery or the rollback of an upgrade succeeds no other.
         let phase = cluster.upgrade.as_ref().map(|key| key.value.phase);
@@ -144,7 +173,7 @@ impl Tracker {
         if let Some(leader) = serving {
             self.leader = Some(leader.clone());
             let (history, request) = (last_promotion(cluster).map(place), request(input, cluster, leader));
-            self.handover = Handover { is_watched: true, history, request, ..self.handover.next() };
+            self.handover = Handover { is_watched: true, history, request, is_switchback, ..self.handover.next() };
         }
     }
 
@@ -172,6 +201,7 @@ impl Tracker {
             self.unrecorded.push(Unrecorded { from, began, ended: input.now.mono, event });
         }
         self.handover = Handover { history: entry.map(place).or(handover.history), ..handover.next() };
+        self.switchback = Switchback::Unknown.next(cluster);
     }
 }
 
@@ -275,7 +305,9 @@ impl Handover {
         // A leader may die while a switchover is requested.
         let has_died = seen == Cause::HostSilent || seen == Cause::LockExpired && cluster.member(from).is_none();
         let (kind, cause) = match self.request {
-            Some(FailoverKind::Switchover) if !has_died => (Kind::Switchover, Cause::Requested),
+            Some(FailoverKind::Switchover) if !has_died => {
+                (Kind::Switchover, if self.is_switchback { Cause::Switchback } else { Cause::Requested })
+            }
             Some(FailoverKind::ManualFailover) => (Kind::Failover, Cause::Requested),
             Some(FailoverKind::Switchover) | None => (Kind::Failover, seen),
         };
@@ -315,6 +347,7 @@ impl Handover {
 fn because(cause: Cause, from: &MemberName) -> String {
     match cause {
         Cause::Requested => ", on request".to_owned(),
+        Cause::Switchback => ", as a switchback to the preferred leader".to_owned(),
         Cause::LockExpired => format!(", because {from} stopped renewing the leader lock"),
         Cause::HostSilent => format!(", because the host of {from} went silent"),
         Cause::PostgresFailed => format!(", because PostgreSQL was down on {from}"),

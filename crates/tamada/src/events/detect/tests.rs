@@ -114,6 +114,25 @@ fn the_cause_follows_from_the_keys_without_a_leader() {
 }
 
 #[test]
+fn only_the_first_request_after_its_record_is_a_switchback() {
+    let (record, request) =
+        (("status", json!({"switchback": "b"})), ("failover", json!({"leader": "a", "member": "b"})));
+    for (has_failed_once, text) in
+        [(false, "to b, as a switchback to the preferred leader;"), (true, "to b, on request;")]
+    {
+        let (mut b, both) = (Watcher::new(), [record.clone(), request.clone()]);
+        b.sees(1, cluster("a", "a b", &both[..1]));
+        if has_failed_once {
+            b.sees(1, cluster("a", "a b", &both));
+            b.sees(1, cluster("a", "a b", &both[..1]));
+        }
+        b.sees(1, cluster("", "a:stopped b", &both));
+        b.sees(1, promoted("a:stopped b", "r"));
+        assert!(b.last_text().contains(text), "{}", b.last_text());
+    }
+}
+
+#[test]
 fn a_member_records_what_the_one_before_it_did_not() {
     let mut b = Watcher { rank: 1, ..Watcher::new() };
     assert_eq!(b.sees(60, promoted("b", "r")), "");
