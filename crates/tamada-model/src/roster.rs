@@ -81,6 +81,11 @@ impl Cluster {
         self.roster_entries().filter(|(name, _)| !self.members.contains_key(*name))
     }
 
+    /// Whether the name is that of a member, live or lost.
+    pub fn has_member(&self, name: &MemberName) -> bool {
+        self.members.contains_key(name) || self.roster_entries().any(|(listed, _)| listed == name)
+    }
+
     pub fn roster_entries(&self) -> impl Iterator<Item = (&MemberName, &RosterEntry)> {
         self.roster.iter().flat_map(|roster| &roster.value.members)
     }

@@ -16,13 +16,14 @@ use serde_json::Value;
 use tamada_config::dynamic::{LAST_VALID, Resolved, review_change};
 use tamada_config::yaml;
 use tamada_dcs::WriteResult;
-use tamada_model::{Document, document};
+use tamada_model::{Document, MemberName, document};
 
 use crate::cli::{APPLY, Args, CLUSTER, FORCE, PG, QUIET, REPLACE, SET};
 use crate::console::Confirmation;
 use crate::context::{Context, require_done};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
+use crate::selection::join_names;
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let group = ctx.group_or_own(args);
@@ -37,7 +38,8 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     written.shift_remove(LAST_VALID);
     let after = changed(ctx, args, &scope, &written).await?;
     let dcs = ctx.dcs_config()?.section();
-    let Resolved { to_store, warnings, .. } = review_change(&before.value, &after, dcs);
+    let Resolved { to_store, mut warnings, .. } = review_change(&before.value, &after, dcs);
+    warnings.extend(unknown_preferred_leader(&named, &after));
     if after == written {
         warn(ctx, &warnings);
         if !args.flag(QUIET) {
@@ -66,6 +68,15 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 
 fn warn(ctx: &mut Context, warnings: &[String]) {
     warnings.iter().for_each(|warning| ctx.console.print_error(&format!("Warning: {warning}")));
+}
+
+/// It is no error, because the member may be about to join.
+fn unknown_preferred_leader(named: &NamedCluster, config: &Document) -> Option<String> {
+    let name = config.get("preferred_leader").filter(|name| document::truthy(name)).map(document::scalar_text)?;
+    let members = join_names(&named.cluster.members.keys().cloned().collect::<Vec<_>>());
+    let hint = if members.is_empty() { members } else { format!("; the running members are {members}") };
+    (!named.cluster.has_member(&MemberName::new(&name)))
+        .then(|| format!("preferred_leader is {name}, but the cluster has no such member{hint}"))
 }
 
 /// Applies `--replace`, then `--apply`, then `-s` and `-p`. Without any of them, opens the editor.

@@ -65,7 +65,7 @@ fn ineffective_settings(input: &Input<'_>, findings: &mut Findings) {
             .hint(format!("tamadactl edit-config {}", input.scope));
     };
     match &settings.preferred_leader {
-        Some(name) if keys.member(name).is_none() && keys.lost_members().all(|(lost, _)| lost != name) => {
+        Some(name) if !keys.has_member(name) => {
             report(&format!("preferred_leader is {name}, but the cluster has no such member"));
         }
         None if !settings.switchback_after.is_zero() => report("switchback_after needs preferred_leader"),
