@@ -85,6 +85,7 @@ codes! {
     Paused = "paused",
     FailoverImpossible = "failover-impossible",
     FastFailoverInactive = "fast-failover-inactive",
+    SiteDown = "site-down",
     SiteLossStopsDcs = "site-loss-stops-dcs",
     SiteLossStopsWrites = "site-loss-stops-writes",
     SiteLossLosesCommits = "site-loss-loses-commits",

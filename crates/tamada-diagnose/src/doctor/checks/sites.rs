@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tamada_model::{CrossSite, MemberName, Site, SynchronousMode};
+use tamada_model::{CrossSite, MemberName, PeerResponse, Site, SynchronousMode};
 
 use super::Input;
 use super::failover::{host_of, shares_host, winners};
@@ -30,6 +30,7 @@ pub fn sites(input: &Input<'_>, findings: &mut Findings) -> String {
             .on(name.as_str())
             .hint("set site in its file and reload it; as the leader, it would ignore synchronous_cross_site");
     }
+    sites.extend(input.cluster.keys.lost_members().filter_map(|(_, entry)| entry.site.as_ref()));
     sites.extend(input.dcs.nodes.iter().filter_map(|voter| site_of(input, voter)));
     for site in &sites {
         if let Some(other) =
@@ -40,6 +41,7 @@ pub fn sites(input: &Input<'_>, findings: &mut Findings) -> String {
                 .hint("if they are one, spell it the same everywhere");
         }
     }
+    sites.retain(|site| !report_if_down(input, site, findings));
     dcs_majority(input, &sites, findings);
     match input.leader() {
         Some(leader) => sites.iter().for_each(|site| writes(input, leader, site, findings)),
@@ -86,6 +88,29 @@ fn site_of<'a>(input: &Input<'a>, voter: &DcsNode) -> Option<&'a Site> {
         .or_else(|| keys.site_of(&MemberName::new(voter.name.as_ref()?)))
 }
 
+/// Returns whether no member and no voter in the site responds.
+fn report_if_down(input: &Input<'_>, site: &Site, findings: &mut Findings) -> bool {
+    let ClusterFacts { keys, members, .. } = input.cluster;
+    let members: Vec<_> = members.iter().filter(|member| member.key.site.as_ref() == Some(site)).collect();
+    let voters: Vec<_> = input.dcs.nodes.iter().filter(|voter| site_of(input, voter) == Some(site)).collect();
+    let is_down = members.iter().all(|member| matches!(member.status, PeerResponse::Unreachable { .. }))
+        && voters.iter().all(|voter| !voter.responds);
+    if is_down {
+        let lost = keys.lost_members().filter(|(_, entry)| entry.site.as_ref() == Some(site)).map(|(name, _)| name);
+        let databases = members.iter().map(|member| &member.name).chain(lost).map(MemberName::to_string);
+        let names: BTreeSet<_> = databases.chain(voters.into_iter().map(voter_name)).collect();
+        let message = format!("site {site} is down or cut off: no response from {}", Vec::from_iter(names).join(", "));
+        findings
+            .add(Status::Warning, Code::SiteDown, message)
+            .hint("check its power and its links; if it is lost for good, remove its members: tamadactl member remove");
+    }
+    is_down
+}
+
+fn voter_name(voter: &DcsNode) -> String {
+    voter.name.clone().or_else(|| host_of(&voter.address)).unwrap_or_default()
+}
+
 fn dcs_majority(input: &Input<'_>, sites: &BTreeSet<&Site>, findings: &mut Findings) {
     if !input.dcs.lists_voters {
         return findings.cannot_be_checked("the DCS does not list its voters, so their sites are unknown");
@@ -93,7 +118,7 @@ fn dcs_majority(input: &Input<'_>, sites: &BTreeSet<&Site>, findings: &mut Findi
     let (voters, total) = (&input.dcs.nodes, input.dcs.nodes.len());
     let is_members = |voter| input.cluster.members.iter().any(|member| shares_host(voter, member));
     for voter in voters.iter().filter(|voter| site_of(input, voter).is_none() && !is_members(*voter)) {
-        let name = voter.name.clone().or_else(|| host_of(&voter.address)).unwrap_or_default();
+        let name = voter_name(voter);
         findings
             .add(Status::Note, Code::SiteMissing, format!("the DCS voter {name} is assumed to have a site of its own"))
             .hint(format!("tamadactl edit-config {} -s 'voter_sites.SITE=[{name}]'", input.scope));

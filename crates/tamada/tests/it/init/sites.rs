@@ -186,7 +186,9 @@ fn each_site_is_lost() {
         // The second time, the site has the synchronous standbys.
         for lost in [old / 2, old / 2, WITNESS_SITE] {
             sites.lose(lost);
-            sites.writable(SITES[1 - old / 2]);
+            let survivor = sites.writable(SITES[1 - old / 2]);
+            let finding = format!("site {} is down", ["a", "b", "c"][lost]);
+            wait_for_output(&sites.hosts, survivor, "tamadactl doctor", &finding);
             sites.recover(SITES[lost]);
         }
     });

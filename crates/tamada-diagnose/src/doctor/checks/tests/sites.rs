@@ -54,3 +54,15 @@ fn a_missing_site_and_an_unknown_preferred_leader_are_found() {
         ["warning setting-ignored"]
     );
 }
+
+#[test]
+fn a_site_is_down_if_none_of_its_members_and_voters_responds() {
+    let is_down = |case: &Case| case.findings().iter().any(|finding| finding == "warning site-down");
+    let mut case = in_sites(["x", "y", "z"], &["b", "c"]);
+    case.0.dcs.nodes.iter_mut().for_each(|voter| voter.responds = true);
+    case.cluster().members[2].status = PeerResponse::Unreachable { error: "timed out".into() };
+    assert!(!is_down(&case));
+    case.0.dcs.nodes[2].responds = false;
+    assert!(is_down(&case));
+    assert!(case.message("sites").starts_with("site z is down or cut off: no response from c"));
+}
