@@ -107,6 +107,7 @@ codes! {
     ReloadRejected = "reload-rejected",
     ReplicaMethodMissing = "replica-method-missing",
     WaldumpMissing = "pg-waldump-missing",
+    LocksHalved = "locks-halved",
     PostgresUntested = "postgres-untested",
     ArchivingFails = "archiving-fails",
     ArchivingWouldFail = "archiving-would-fail",

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use tamada_config::is_misplaced_setting;
-use tamada_model::{PeerResponse, PgVersion, Unverified};
+use tamada_model::document::scalar_text;
+use tamada_model::{PeerResponse, PgMajor, PgVersion, Unverified};
 
 use super::{Input, facts, restricted};
 use crate::doctor::finding::{Code, Findings, Status};
@@ -85,6 +86,7 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
         findings.add(Status::Warning, Code::WaldumpMissing, message).on_members(&without_waldump).hint(hint);
     }
     untested_versions(input, findings);
+    halved_locks(input, findings);
     let edit = format!("tamadactl edit-config {}", input.scope);
     for (text, mut names) in unapplied {
         let item = text.split_once(": ").map_or(text, |(item, _)| item);
@@ -112,14 +114,42 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
     "no member ignores a key or has failed to apply one".to_owned()
 }
 
+/// The members that report their major version.
+fn majors<'a>(input: &Input<'a>) -> impl Iterator<Item = (&'a str, PgMajor)> {
+    input.cluster.members.iter().filter_map(|member| {
+        let PeerResponse::Answered(status) = &member.status else { return None };
+        let number = u32::try_from(status.body["server_version"].as_u64()?).ok()?;
+        Some((member.name.as_str(), PgVersion::from_number(number).major()))
+    })
+}
+
+/// PostgreSQL 19 has doubled its default, but the agents always pass a value, and their default is that of Patroni.
+fn halved_locks(input: &Input<'_>, findings: &mut Findings) {
+    const PARAMETER: &str = "max_locks_per_transaction";
+    const DEFAULT_IN_19: u64 = 128;
+    let config = input.cluster.keys.config.as_ref();
+    let parameters = config.and_then(|config| config.value.get("postgresql")?["parameters"].as_object());
+    let written = parameters.into_iter().flatten().rfind(|(name, _)| name.eq_ignore_ascii_case(PARAMETER));
+    let value = written.and_then(|(_, value)| scalar_text(value).trim().parse::<u64>().ok());
+    let names: Vec<_> = majors(input).filter(|(_, major)| *major >= PgMajor::of(19)).map(|(name, _)| name).collect();
+    if !names.is_empty() && value.is_none_or(|value| value < DEFAULT_IN_19) {
+        let message = format!(
+            "{PARAMETER} is below {DEFAULT_IN_19}, the default of PostgreSQL 19, which needs twice the value for the \
+             same number of locks"
+        );
+        let scope = input.scope;
+        let hint = format!(
+            "tamadactl edit-config {scope} -p {PARAMETER}={DEFAULT_IN_19}, then tamadactl restart {scope} --rolling"
+        );
+        findings.add(Status::Warning, Code::LocksHalved, message).on_members(&names).hint(hint);
+    }
+}
+
 fn untested_versions(input: &Input<'_>, findings: &mut Findings) {
     let mut untested: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for member in &input.cluster.members {
-        if let PeerResponse::Answered(status) = &member.status
-            && let Some(Ok(number)) = status.body["server_version"].as_u64().map(u32::try_from)
-            && let Some(warning) = PgVersion::from_number(number).major().untested_warning()
-        {
-            untested.entry(warning).or_default().push(member.name.as_str());
+    for (name, major) in majors(input) {
+        if let Some(warning) = major.untested_warning() {
+            untested.entry(warning).or_default().push(name);
         }
     }
     for (warning, names) in untested {

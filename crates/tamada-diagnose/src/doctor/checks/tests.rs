@@ -186,7 +186,19 @@ fn an_untested_major_version_is_a_warning() {
     let newest = tamada_model::PgMajor::NEWEST_TESTED.number();
     let with = |version: u32| findings(|case| case.status(1).body["server_version"] = json!(version));
     assert!(with(newest + 99).is_empty());
-    assert_eq!(with(newest + 10_000), ["warning postgres-untested"]);
+    assert_eq!(with(newest + 10_000), ["warning postgres-untested", "warning locks-halved"]);
+}
+
+#[test]
+fn postgresql_19_needs_twice_the_locks() {
+    for (version, locks, expected) in [(190_000, 64, true), (190_000, 128, false), (180_001, 64, false)] {
+        let found = findings(|case| {
+            case.status(1).body["server_version"] = json!(version);
+            let config = json!({"postgresql": {"parameters": {"max_locks_per_transaction": locks}}});
+            case.cluster().keys.config = versioned(config.as_object().unwrap().clone().into());
+        });
+        assert_eq!(found.iter().any(|finding| finding == "warning locks-halved"), expected, "{version} {locks}");
+    }
 }
 
 #[test]
