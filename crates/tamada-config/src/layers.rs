@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use tamada_model::Document;
 use tamada_model::document::{same, scalar_text};
+use tamada_model::{Document, SynchronousMode};
 
 use crate::check::CheckedConfig;
 use crate::error::Location;
@@ -87,6 +87,7 @@ impl Layers {
         }
         walk.free_form_sections();
         walk.computed_values();
+        walk.managed_parameters();
         walk.found.into_values().collect()
     }
 
@@ -216,6 +217,29 @@ impl Walk<'_> {
         for (path, layer) in replica_methods.chain(bootstrap).chain([("tags".to_owned(), Layer::Local)]) {
             if let Some(entries) = section(self.running, &path) {
                 self.entries(&path, entries, layer);
+            }
+        }
+    }
+
+    /// The agent replaces the configured values of these parameters, in each role, with the current standbys.
+    fn managed_parameters(&mut self) {
+        let postgres = &self.layers.checked.postgres;
+        for (name, source, is_on, condition) in [
+            ("synchronous_standby_names", "synchronous_mode", postgres.synchronous_mode != SynchronousMode::Off, ""),
+            (
+                "synchronized_standby_slots",
+                "manage_synchronized_standby_slots",
+                postgres.manage_synchronized_standby_slots,
+                " on PostgreSQL 17.7, 18.1 or later",
+            ),
+        ] {
+            let is_managed = |key: &str| {
+                let (section, parameter) = key.rsplit_once('.').unwrap_or_default();
+                is_on && section.starts_with(PARAMETERS) && parameter.eq_ignore_ascii_case(name)
+            };
+            for setting in self.found.values_mut().filter(|setting| is_managed(&setting.key)) {
+                setting.note = Some(format!("overrides the configured '{}'{condition}", scalar_text(&setting.value)));
+                (setting.value, setting.origin) = ("(set by the agent)".into(), Origin::Derived(source));
             }
         }
     }

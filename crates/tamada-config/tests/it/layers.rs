@@ -78,6 +78,24 @@ fn each_value_names_the_layer_that_decided_it() {
 }
 
 #[test]
+fn a_parameter_that_the_agent_manages_is_not_shown_as_configured() {
+    for (is_managed, expected) in [
+        (false, "fixed (dynamic)"),
+        (true, "(set by the agent) (derived, manage_synchronized_standby_slots, overrides"),
+    ] {
+        let (directory, parameters) = (TempDir::new(), json!({"synchronized_standby_slots": "fixed"}));
+        let dynamic = json!({
+            "synchronous_mode": true,
+            "manage_synchronized_standby_slots": is_managed,
+            "postgresql": {"parameters": parameters},
+        });
+        let lines = lines(&directory, &layers(&directory, dynamic));
+        let expected = format!("postgresql.parameters.synchronized_standby_slots = {expected}");
+        assert!(lines.iter().any(|line| line.starts_with(&expected)), "{expected} is missing from {lines:#?}");
+    }
+}
+
+#[test]
 fn a_value_that_needs_an_agent_restart_is_shown_as_it_runs() {
     let directory = TempDir::new();
     let Layers { local, dynamic, checked } = layers(&directory, json!({}));
