@@ -28,7 +28,7 @@ use crate::inspect::sender_names::SenderNames;
 use crate::leader_name::LeaderName;
 use crate::markers::Markers;
 use crate::missing_wal::MissingWal;
-use crate::process::binary::Binary;
+use crate::process::binary::{Binary, Installed};
 use crate::process::postmaster::Postmaster;
 use crate::process::tool_run::CurrentRun;
 use crate::process::watched::ProcessHandle;
@@ -209,6 +209,8 @@ pub(crate) struct SharedState {
     pub server_version: Option<PgVersion>,
     /// Reset when the postmaster changes.
     pub binary: Binary,
+    /// The installed server program, as last examined while no server ran.
+    pub program: Option<Installed>,
     /// Major version of the data directory.
     pub major: Option<PgMajor>,
 }
@@ -300,6 +302,7 @@ impl Postgres {
             rewind_works: None,
             server_version: None,
             binary: Binary::default(),
+            program: None,
             major: None,
         };
         Self(Arc::new(Inner {

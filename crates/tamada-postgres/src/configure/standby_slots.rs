@@ -7,25 +7,23 @@ use tamada_model::{PendingConfiguration, PgVersion, SyncNames};
 
 use super::parameters::{Parameters, SYNC_NAMES};
 use crate::Postgres;
-use crate::setup::program_version;
 
 pub(crate) const STANDBY_SLOTS: &str = "synchronized_standby_slots";
 const SETTING: &str = "manage_synchronized_standby_slots";
 
 /// The parameter is new in 17. Before 17.7 and 18.1, the server can fail while it names a slot that does not exist.
-fn is_supported(version: PgVersion) -> bool {
-    version.number() >= 170_007 && version.number() != 180_000
+fn obstacle(version: Option<PgVersion>) -> Option<&'static str> {
+    match version.map(PgVersion::number) {
+        None => Some("needs the version of PostgreSQL, and `postgres --version` has failed"),
+        Some(..170_007 | 180_000) => Some("needs PostgreSQL 17.7, 18.1 or later"),
+        Some(_) => None,
+    }
 }
 
 impl Postgres {
     pub(super) async fn derive_standby_slots(&self, parameters: &mut Parameters, problems: &mut PendingConfiguration) {
-        let running = self.shared().server_version;
-        let version = match running {
-            Some(_) => running,
-            None => program_version(self.tools()).await.ok(),
-        };
-        if !version.is_some_and(is_supported) {
-            problems.insert(SETTING.to_owned(), format!("{SETTING} needs PostgreSQL 17.7, 18.1 or later"));
+        if let Some(obstacle) = obstacle(self.release().await) {
+            problems.insert(SETTING.to_owned(), format!("{SETTING} {obstacle}"));
         } else if let Some(names) = parameters.get(SYNC_NAMES) {
             let mut names = SyncNames::parse(names);
             self.resolve_aliases(&mut names);
@@ -40,8 +38,9 @@ mod tests {
 
     #[test]
     fn releases_that_fail_on_a_missing_slot_are_not_supported() {
-        let supports = |version| is_supported(PgVersion::parse(version).unwrap());
+        let supports = |version| obstacle(PgVersion::parse(version)).is_none();
         assert!(["17.7", "18.1", "19rc1"].into_iter().all(supports));
         assert!(!["16.11", "17.6", "18.0"].into_iter().any(supports));
+        assert!(obstacle(None).unwrap().contains("has failed"));
     }
 }

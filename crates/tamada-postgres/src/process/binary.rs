@@ -33,7 +33,7 @@ pub(crate) struct Binary {
 }
 
 #[derive(Clone, Copy)]
-struct Installed {
+pub(crate) struct Installed {
     /// Inode and change time.
     file: (u64, i64, i64),
     version: PgVersion,
@@ -73,7 +73,7 @@ impl Postgres {
             binary.next_check = Some(Deadline::after(INTERVAL));
             let (postgres, link, known) = (self.clone(), binary.link.clone(), binary.installed);
             tokio::spawn(async move {
-                let installed = postgres.installed_program(link.as_deref(), running, known).await;
+                let installed = postgres.installed_program(link.as_deref().map(|link| (link, running)), known).await;
                 let is_same_server = postgres.postmaster().is_some_and(|postmaster| postmaster.pid == pid);
                 let binary = &mut postgres.shared().binary;
                 if is_same_server && binary.link == link {
@@ -85,10 +85,25 @@ impl Postgres {
         Some((PARAMETER.to_owned(), binary.change(running)?))
     }
 
+    /// The version of the running server, or else of the one that a start would run. The program is run once for each
+    /// file that is installed. If that fails, the last known version stands.
+    pub(crate) async fn release(&self) -> Option<PgVersion> {
+        let (running, known) = {
+            let shared = self.shared();
+            (shared.server_version, shared.program)
+        };
+        if running.is_some() {
+            return running;
+        }
+        let installed = self.installed_program(None, known).await.or(known);
+        self.shared().program = installed;
+        installed.map(|installed| installed.version)
+    }
+
+    /// `running` is the file and the version of the running server.
     async fn installed_program(
         &self,
-        link: Option<&Path>,
-        running: PgVersion,
+        running: Option<(&Path, PgVersion)>,
         known: Option<Installed>,
     ) -> Option<Installed> {
         let program = self.tools().path(Tool::Postgres);
@@ -99,17 +114,16 @@ impl Postgres {
             Some((path, (metadata.ino(), metadata.ctime(), metadata.ctime_nsec())))
         };
         let (path, file) = self.0.disk.programs.run(TIMEOUT, find).await.ok()??;
-        let is_running = link == Some(path.as_path());
-        let version = match known.filter(|known| known.file == file) {
-            _ if is_running => running,
-            Some(known) => known.version,
+        let running = running.filter(|(link, _)| *link == path).map(|(_, version)| version);
+        let version = match running.or(known.filter(|known| known.file == file).map(|known| known.version)) {
+            Some(version) => version,
             // A spawn waits for the `exec`, so a shell makes the one that can hang.
             None => {
                 let shell = child::with_args(child::command(Path::new("/bin/sh")), ["-c", line.as_str()]);
                 setup::parse_version(&child::output(shell, TIMEOUT).await.ok()?.stdout)?
             }
         };
-        Some(Installed { file, version, is_running })
+        Some(Installed { file, version, is_running: running.is_some() })
     }
 }
 
