@@ -11,6 +11,7 @@ use std::time::Duration;
 use tamada_api::client::{CallError, Client, Response};
 use tamada_config::LocalConfig;
 use tamada_dcs::{Dcs, DcsError, Freshness, WriteResult};
+use tamada_dcs_backends::kubernetes::await_logins;
 use tamada_diagnose::Target;
 use tamada_diagnose::store::NodeStatuses;
 use tamada_model::{Cluster, DcsConfig, Member, MemberName, RaftConfig};
@@ -254,8 +255,8 @@ impl Context {
 
     /// If the DCS is unreachable, warns once and retries until `DCS_TIMEOUT`.
     async fn read_with_retries(&mut self, dcs: &dyn Dcs) -> Result<Cluster, Failure> {
-        let deadline = Deadline::after(DCS_TIMEOUT);
-        let mut timeout = DCS_FIRST_READ_TIMEOUT;
+        let mut has_logged_in = await_logins().await;
+        let (mut deadline, mut timeout) = (Deadline::after(DCS_TIMEOUT), DCS_FIRST_READ_TIMEOUT);
         let (mut warned, mut outage) = (false, None);
         loop {
             let reason = match dcs.read(Freshness::Linearizable, timeout).await {
@@ -263,6 +264,11 @@ impl Context {
                 Err(error @ DcsError::Refused(_)) => return Err(self.read_failure(error, None)),
                 Err(DcsError::Unreachable(reason)) => reason,
             };
+            // The server may have rejected a credential before its expiry.
+            if !has_logged_in && await_logins().await {
+                (has_logged_in, deadline) = (true, Deadline::after(DCS_TIMEOUT));
+                continue;
+            }
             if !warned {
                 // The error names only the last voter that was tried.
                 outage = self.store_statuses().await.ok().and_then(|nodes| nodes.outage());
@@ -298,6 +304,7 @@ impl Context {
         F: for<'s> FnOnce(&'s dyn Dcs, Duration) -> tamada_dcs::BoxFuture<'s, WriteResult>,
     {
         let dcs = self.dcs(&named.scope, named.group)?;
+        await_logins().await;
         let result = write(&*dcs, DCS_WRITE_TIMEOUT).await;
         if let WriteResult::Failed(error) = &result {
             self.setup.record_failure(error);

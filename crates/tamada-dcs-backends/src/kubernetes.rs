@@ -25,3 +25,4 @@ mod update;
 mod watch;
 
 pub use backend::Kubernetes;
+pub use exec::await_logins;

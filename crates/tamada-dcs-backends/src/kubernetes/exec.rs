@@ -41,6 +41,8 @@ pub struct Plugin {
 struct State {
     cached: Option<Cached>,
     is_running: bool,
+    /// A request needs the result of that run.
+    is_awaited: bool,
     last_run_ended: Option<Mono>,
     consecutive_failures: u32,
     /// Why the last run failed.
@@ -51,6 +53,19 @@ struct Cached {
     credential: Credential,
     issued_at: Mono,
     lifetime: Duration,
+}
+
+/// Waits until the plugins of a tool have replaced a credential that has expired or was rejected, and returns whether
+/// there was one. That may be a login, so the tool calls this before the timeout of its requests starts.
+pub async fn await_logins() -> bool {
+    let (plugins, mut has_waited) = (locked(&PLUGINS).clone(), false);
+    for plugin in plugins.iter().filter(|plugin| plugin.caller == Caller::Tool) {
+        if plugin.valid_for(Duration::ZERO).is_none() || plugin.state.borrow().is_awaited {
+            plugin.renew().await;
+            has_waited = true;
+        }
+    }
+    has_waited
 }
 
 impl Plugin {
@@ -75,24 +90,30 @@ impl Plugin {
         rejected: Option<&Credential>,
         deadline: Deadline,
     ) -> Result<Credential, DcsError> {
-        let valid_for = |lead: Duration| {
-            let state = self.state.borrow();
-            let Cached { credential, issued_at, lifetime } = state.cached.as_ref()?;
-            let is_valid = mono().since(*issued_at) + lead.min(*lifetime / 2) < *lifetime;
-            (is_valid && Some(credential) != rejected).then(|| credential.clone())
-        };
-        if let Some(credential) = valid_for(Duration::ZERO) {
+        if let Some(credential) = self.valid_for(Duration::ZERO).filter(|known| Some(known) != rejected) {
             // A plugin in the background must not take the terminal from a prompt or an editor.
-            if valid_for(RENEWAL_LEAD).is_none() && !self.caller.lends_stdin(&self.config) {
+            if self.valid_for(RENEWAL_LEAD).is_none() && !self.caller.lends_stdin(&self.config) {
                 self.start_run();
             }
             return Ok(credential);
         }
-        self.start_run();
-        if deadline.limit(self.state.subscribe().wait_for(|state| !state.is_running)).await.is_none() {
+        if deadline.limit(self.renew()).await.is_none() {
             return Err(self.unfinished());
         }
         self.last_result()
+    }
+
+    fn valid_for(&self, lead: Duration) -> Option<Credential> {
+        let state = self.state.borrow();
+        let Cached { credential, issued_at, lifetime } = state.cached.as_ref()?;
+        (mono().since(*issued_at) + lead.min(*lifetime / 2) < *lifetime).then(|| credential.clone())
+    }
+
+    /// The wait ends, because a plugin that takes too long is killed.
+    async fn renew(self: &Arc<Self>) {
+        self.start_run();
+        self.state.send_modify(|state| state.is_awaited = state.is_running);
+        drop(self.state.subscribe().wait_for(|state| !state.is_running).await);
     }
 
     /// A new credential is used even if it seems to have expired, because this host's clock may be wrong.
@@ -125,7 +146,7 @@ impl Plugin {
     fn record(&self, result: Result<Issued, ExecError>) {
         let now = tamada_clock::now();
         self.state.send_modify(|state| {
-            (state.is_running, state.last_run_ended) = (false, Some(now.mono));
+            (state.is_running, state.is_awaited, state.last_run_ended) = (false, false, Some(now.mono));
             state.consecutive_failures = if result.is_ok() { 0 } else { state.consecutive_failures.saturating_add(1) };
             match result {
                 Ok(Issued { credential, expires_at }) => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tamada_dcs::Freshness;
-use tamada_dcs_backends::kubernetes::Kubernetes;
+use tamada_dcs_backends::kubernetes::{Kubernetes, await_logins};
 use tamada_model::{KubernetesConfig, Wall};
 use tamada_testing::servers::{KubernetesKind, TempDir};
 use tamada_testing::write_script;
@@ -112,6 +112,20 @@ async fn a_tool_fails_at_once_and_an_agent_tries_again() {
     // This host's clock may be ahead.
     plugin.does(&expiring("one", -60));
     eventually("it works", async || dcs.read(Freshness::Linearizable, TIMEOUT).await.is_ok()).await;
+}
+
+#[tokio::test]
+async fn a_tool_waits_for_a_second_login_that_outlasts_a_request() {
+    let (server, plugin) = (Scripted::start(|_| list(1, &[])).await, Plugin::new());
+    plugin.does(&expiring("one", -60));
+    let dcs = open(&plugin.config(json!({"server": server.url}), json!({})), TOOL);
+    plugin.does(&format!("while [ -e body ] && ! [ -e go ]; do sleep 0.1; done; sleep 1; {}", expiring("two", 900)));
+    let read_briefly = async || dcs.read(Freshness::Linearizable, Duration::from_millis(100)).await;
+    eventually("the login starts", async || read_briefly().await.is_err() && plugin.lines("runs").len() == 2).await;
+    fs::write(plugin.0.join("go"), "").unwrap();
+    assert!(await_logins().await);
+    read(&dcs).await;
+    assert!(server.count("Bearer two") > 0 && plugin.lines("runs").len() == 2);
 }
 
 #[tokio::test]
