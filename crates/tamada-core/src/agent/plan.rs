@@ -223,7 +223,7 @@ fn status(view: &View<'_>) -> Option<Status> {
 fn failsafe(view: &View<'_>) -> Option<BTreeMap<MemberName, String>> {
     let is_named = |members: &&BTreeMap<MemberName, String>| !members.is_empty();
     match view.settings.failsafe_mode.is_on() {
-        true => view.cluster().map(|_| view.state.failsafe.members.to_write(view.me, view.settings.ttl, view.now.mono)),
+        true => Some(view.state.failsafe.members.to_write(view.cluster()?, view.me, view.settings.ttl, view.now.mono)),
         false => view.cluster()?.failsafe.as_ref().filter(is_named).map(|_| BTreeMap::new()),
     }
 }

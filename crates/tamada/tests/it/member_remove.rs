@@ -14,7 +14,7 @@ const WITNESS: usize = 2;
 /// A busy machine can make the switchover fail, which changes nothing.
 fn remove(hosts: &Hosts, host: usize, name: &str) -> String {
     wait("the removal succeeds", || {
-        let output = hosts.run(host, &format!("tamadactl member remove {name} --force 2>&1"));
+        let output = hosts.run(host, &format!("timeout 240 tamadactl member remove {name} --force 2>&1"));
         eprintln!("{output:?}");
         output.inspect_err(|error| assert!(error.contains("The switchover from"), "{error}")).ok()
     })
@@ -61,6 +61,8 @@ fn a_running_leader_and_a_running_witness_are_removed() {
         assert_eq!(voters(&hosts, old), 3);
         sql(&hosts, old, "create table kept as select 1 as n");
 
+        // No step for a running member waits for an expiry.
+        hosts.succeeds(old, "tamadactl edit-config --force -s ttl=600 -s failsafe_mode=true");
         let output = remove(&hosts, old, old_name);
         assert!(
             output.contains("tolerates no failure (2 of 2") && output.contains("no replica can take over"),

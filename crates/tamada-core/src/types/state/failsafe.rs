@@ -54,11 +54,12 @@ impl FailsafeMembers {
         self.known.retain(|name, entry| entry.api_url != me.api_url || cluster.members.contains_key(name));
     }
 
-    /// The value that `/failsafe` should have.
-    pub fn to_write(&self, me: &Me, ttl: Duration, now: Mono) -> BTreeMap<MemberName, String> {
+    /// The value that `/failsafe` should have. A removed member will not return, so it leaves with its member key.
+    pub fn to_write(&self, cluster: &Cluster, me: &Me, ttl: Duration, now: Mono) -> BTreeMap<MemberName, String> {
         let there = |entry: &FailsafeMember| now.since(entry.seen) < ttl;
         let there = self.known.iter().filter(|(_, entry)| there(entry));
         let mut members: BTreeMap<_, _> = there.map(|(name, entry)| (name.clone(), entry.api_url.clone())).collect();
+        cluster.removed_members().for_each(|name| drop(members.remove(name)));
         members.insert(me.name.clone(), me.api_url.clone());
         members
     }

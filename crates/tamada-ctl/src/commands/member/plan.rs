@@ -288,7 +288,7 @@ pub fn remainder(named: &NamedCluster, name: &MemberName) -> Option<String> {
     })
 }
 
-/// A member key expires after one `ttl`, and its entry in `/failsafe` after another.
+/// A dead member's key expires after one `ttl`. An older leader keeps its entry in `/failsafe` for another.
 pub fn departure_timeout(named: &NamedCluster) -> Duration {
     let ttl = named.config_in_force().get("ttl").and_then(|ttl| scalar_text(ttl).parse::<u32>().ok());
     let ttl = ttl.map_or(Settings::default().ttl, |seconds| Duration::from_secs(seconds.into()));
