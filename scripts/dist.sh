@@ -5,7 +5,8 @@
 #   DIST_DIR              where to write; default: target/dist
 #   DIST_BINARY           a ready binary to package, instead of a release build
 #   DIST_MANPAGES_BINARY  the same for tamada-manpages, which generates the man pages and completions
-#   DIST_MAINTAINER       the packages' maintainer, as `Name <address>`
+#   DIST_MAINTAINER       the packages' maintainer, as `Name <address>`; default: an address that cannot exist
+#   DIST_HOMEPAGE         the URL of their source; default: none
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
@@ -14,9 +15,9 @@ umask 022
 
 target=${CARGO_TARGET_DIR:-target}
 out=$(realpath -m "${DIST_DIR:-$target/dist}")
-maintainer=${DIST_MAINTAINER:-Tamada developers <tamada@users.noreply.github.com>}
+maintainer=${DIST_MAINTAINER:-Local build <nobody@tamada.invalid>}
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
-homepage=$(sed -n 's/^repository = "\(.*\)"/\1/p' Cargo.toml)
+homepage=${DIST_HOMEPAGE:-}
 # The same commit and binary give the same files.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
 export SOURCE_DATE_EPOCH LC_ALL=C
@@ -63,7 +64,7 @@ stage_compat() { # DIR PATRONI_CONFIGURATION
 fill_in() { # TEMPLATE [SIZE]
   sed -e "s|@VERSION@|$version|; s|@PATRONI_VERSION@|$patroni_version|; s|@ARCHITECTURE@|$(dpkg --print-architecture)|" \
     -e "s|@MAINTAINER@|$maintainer|; s|@HOMEPAGE@|$homepage|; s|@LIBRARIES@|$libraries|; s|@SIZE@|${2:-}|" \
-    -e "s|@HOLDER@|$(sed -n 's/^Copyright (c) //p' LICENSE-MIT)|" "$1"
+    -e "s|@HOLDER@|$(sed -n 's/^Copyright (c) //p' LICENSE-MIT)|" -e '/^\(Homepage\|Source\): $/d' "$1"
 }
 
 debian_libraries() {
@@ -123,7 +124,7 @@ build_rpms() {
     -D '_build_name_fmt %%{NAME}-%%{VERSION}-%%{RELEASE}.%%{ARCH}.rpm' \
     -D 'use_source_date_epoch_as_buildtime 1' -D 'clamp_mtime_to_source_date_epoch 1' \
     -D "tamada_tree $tree" -D "tamada_version $version" -D "tamada_patroni_version $patroni_version" \
-    -D "tamada_homepage $homepage" -D "tamada_maintainer $maintainer" \
+    ${homepage:+-D "tamada_homepage $homepage"} -D "tamada_maintainer $maintainer" \
     -D "tamada_date $(date -u -d "@$SOURCE_DATE_EPOCH" '+%a %b %d %Y')"
 }
 

@@ -10,7 +10,9 @@ Release:        1
 Summary:        High availability for PostgreSQL
 License:        MIT OR Apache-2.0
 Group:          Applications/Databases
+%if 0%{?tamada_homepage:1}
 URL:            %{tamada_homepage}
+%endif
 Packager:       %{tamada_maintainer}
 
 %description
