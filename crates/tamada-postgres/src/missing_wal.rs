@@ -43,10 +43,11 @@ pub(crate) fn repository_command(config: &PostgresConfig) -> Option<String> {
 
 /// History files come only from the upstream: the repository may have one of a member that failed after its promotion.
 ///
-/// Every failure becomes status 1, because PostgreSQL stops at one above 125, as for a missing or killed program.
+/// Only status 1 of grep shows that the flag exists and does not list the segment. Every failure becomes status 1, because
+/// PostgreSQL stops at one above 125, as for a missing or killed program.
 pub(crate) fn implied_restore_command(config: &PostgresConfig) -> Option<String> {
     let command = repository_command(config)?;
-    Some(format!("case %f in *.history) exit 1;; esac; test -e {FLAG} && ! grep -q %f {FLAG} && {command} || exit 1"))
+    Some(format!("case %f in *.history) exit 1;; esac; grep -qs %f {FLAG}; test $? = 1 && {command} || exit 1"))
 }
 
 /// The segments in which the timelines of the local history ended. The repository may have the end that a former primary
@@ -54,10 +55,12 @@ pub(crate) fn implied_restore_command(config: &PostgresConfig) -> Option<String>
 ///
 /// PostgreSQL asks for the next timeline's segment first, but takes the older one if that request fails for any reason,
 /// such as a network error or a flag that is just being set. It then replays past the fork, and never recovers.
-fn superseded_segments(data_dir: &Path, replayed: Timeline, size: SegmentSize) -> String {
-    let lineage = history::lineage(data_dir, history::newest(data_dir, replayed));
-    let ended = lineage.iter().flat_map(|lineage| lineage.spans()).filter(|span| span.child.is_some());
-    ended.map(|span| size.file_name(span.timeline, span.end) + "\n").collect()
+fn superseded_segments(data_dir: &Path, replayed: Timeline, size: SegmentSize) -> Option<String> {
+    let newest = history::newest(data_dir, replayed);
+    // Without any history file, PostgreSQL asks only for its own timeline.
+    let Some(lineage) = history::lineage(data_dir, newest) else { return (newest == replayed).then(String::new) };
+    let ended = lineage.spans().filter(|span| span.child.is_some());
+    Some(ended.map(|span| size.file_name(span.timeline, span.end) + "\n").collect())
 }
 
 pub(crate) fn is_implied(restore_command: &str) -> bool {
@@ -116,8 +119,9 @@ impl Postgres {
         let changed = self.files_quick(move |config| {
             let (_turn, path) = (turn, config.data_dir.join(FLAG));
             let set = || {
-                let superseded = wal.map(|(replayed, size)| superseded_segments(&config.data_dir, replayed, size));
-                Replacement { skips_fsync: true, ..Replacement::default() }.write(&path, superseded.unwrap_or_default())
+                let superseded = wal.and_then(|(replayed, size)| superseded_segments(&config.data_dir, replayed, size));
+                let superseded = superseded.ok_or_else(|| io::Error::other("the timeline's history cannot be read"))?;
+                Replacement { skips_fsync: true, ..Replacement::default() }.write(&path, superseded)
             };
             match if is_set { set() } else { fs::remove_file(&path).map(|()| end_read(postmaster)) } {
                 Err(error) if is_set || error.kind() != io::ErrorKind::NotFound => {
