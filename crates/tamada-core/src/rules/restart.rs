@@ -63,9 +63,7 @@ pub fn scheduled_step(view: &View<'_>) -> ScheduledRestartStep {
 }
 
 fn planned(view: &View<'_>) -> Planned {
-    // A standby that restarts cannot vote in a fast failover.
-    let is_needed = view.cluster().is_some_and(|cluster| fast_failover::standby::takes_part(view, cluster));
-    let Some(plan) = view.state.scheduled_restart.as_ref().filter(|_| !view.settings.pause && !is_needed) else {
+    let Some(plan) = view.state.scheduled_restart.as_ref().filter(|_| !view.settings.pause) else {
         return Planned::Nothing;
     };
     if let (Some(then), Some(now)) = (plan.postmaster_start_time, view.live().map(|live| live.postmaster_start_time))
@@ -79,6 +77,9 @@ fn planned(view: &View<'_>) -> Planned {
         Due::Unscheduled => Planned::Nothing,
         Due::Later(note) => Planned::Later(note),
         Due::Stale(note) => Planned::Cancel(vec![note]),
+        Due::Now(_) if fast_failover::standby::may_have_to_vote(view) => {
+            Planned::Later(Note::info("Postponing the scheduled restart: the leader's host does not answer"))
+        }
         Due::Now(note) => match conditions_hold(view, &plan.conditions) {
             Ok(()) => Planned::Restart(timeout(view, &plan.conditions), note),
             Err(reason) => {

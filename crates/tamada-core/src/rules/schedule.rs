@@ -7,6 +7,10 @@ use tamada_model::{Schedule, Wall};
 
 use crate::types::decision::Note;
 
+/// Patroni allows only one and a half `loop_wait`. If that is short, an action could not wait for its candidate, or for
+/// the end of a false alarm.
+const MIN_LATENESS_SECONDS: f64 = 8.0;
+
 #[derive(Clone, PartialEq, Debug)]
 pub enum Due {
     Unscheduled,
@@ -27,7 +31,7 @@ pub fn due(schedule: Option<&Schedule>, what: &str, now: Wall, loop_wait: Durati
     let seconds = at.seconds_from(now);
     if seconds > 0.0 {
         Due::Later(Note::info(format!("Awaiting {what} at {} (in {seconds:.0} seconds)", schedule.text)))
-    } else if seconds < -(1.5 * loop_wait.as_secs_f64()).trunc().max(1.0) {
+    } else if seconds < -(1.5 * loop_wait.as_secs_f64()).trunc().max(MIN_LATENESS_SECONDS) {
         Due::Stale(Note::warning(format!("Found a stale {what} value, cleaning up: {}", schedule.text)))
     } else {
         Due::Now(Note::info(format!("Manual scheduled {what} at {}", schedule.text)))
@@ -66,6 +70,8 @@ mod tests {
         let note = Note::info("Manual scheduled switchover at t");
         assert_eq!(due(Some(&at(990)), "switchover", now, loop_wait), Due::Now(note));
         assert!(matches!(due(Some(&at(980)), "switchover", now, loop_wait), Due::Stale(_)));
+        let is_due = |seconds| matches!(due(Some(&at(seconds)), "restart", now, Duration::from_secs(1)), Due::Now(_));
+        assert!(is_due(992) && !is_due(991));
         assert!(matches!(
             due(Some(&Schedule { text: "x".into(), at: None }), "restart", now, loop_wait),
             Due::Stale(_)

@@ -56,8 +56,13 @@ pub fn step(view: &View<'_>, cluster: &Cluster) -> Option<Step> {
     Some(decision.into())
 }
 
-/// Whether the leader is silent to this member, and a takeover is possible.
-pub fn takes_part(view: &View<'_>, cluster: &Cluster) -> bool {
+/// Whether the next attempt needs this standby's server.
+pub fn may_have_to_vote(view: &View<'_>) -> bool {
+    let is_listed = |cluster: &Cluster| cluster.sync.as_ref().is_some_and(|key| key.value.lists(&view.me.name));
+    view.cluster().is_some_and(|cluster| is_listed(cluster) && takes_part(view, cluster))
+}
+
+fn takes_part(view: &View<'_>, cluster: &Cluster) -> bool {
     cluster.leader_name().is_some_and(|leader| view.state.fast_failover.silent.contains_key(leader))
         && view.settings.fast_failover_obstacle().is_none()
         && cluster.fast_failover_obstacle().is_none()
