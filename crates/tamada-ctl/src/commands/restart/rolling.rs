@@ -369,9 +369,25 @@ impl Rolling<'_> {
     /// new leader.
     async fn switch_over(&self, ctx: &mut Context) -> Result<MemberName, String> {
         self.wait_for_synchronous_candidate(ctx).await?;
-        let (mut body, timeout) = (json!({"leader": self.leader.as_str()}), switchover::request_timeout(self.named));
         let now = self.read_unchanged_cluster(ctx).await?;
-        if let Some(candidate) = successor::choose(&now, &statuses(ctx, &now).await?) {
+        let statuses = statuses(ctx, &now).await?;
+        let local = successor::in_leaders_site(&now, &statuses);
+        let candidate = successor::for_slots(&now, &statuses);
+        match self.request_switchover(ctx, local.as_ref().or(candidate.as_ref())).await {
+            // Only the leader knows all that can keep the local replica from taking over.
+            Err(refusal) if local.is_some() => {
+                ctx.console.print(format!("{refusal}; switching over to a synchronous standby instead"));
+                self.read_unchanged_cluster(ctx).await?;
+                self.request_switchover(ctx, candidate.as_ref()).await?;
+            }
+            result => result?,
+        }
+        self.read(ctx).await?.cluster.leader_name().cloned().ok_or_else(|| "the cluster has no leader".to_owned())
+    }
+
+    async fn request_switchover(&self, ctx: &mut Context, candidate: Option<&MemberName>) -> Result<(), String> {
+        let (mut body, timeout) = (json!({"leader": self.leader.as_str()}), switchover::request_timeout(self.named));
+        if let Some(candidate) = candidate {
             body["candidate"] = candidate.as_str().into();
         }
         let response = self.post(ctx, self.leader, "/switchover", &body, timeout).await?;
@@ -380,7 +396,7 @@ impl Rolling<'_> {
         }
         ctx.console.print(response.text());
         ctx.console.flush();
-        self.read(ctx).await?.cluster.leader_name().cloned().ok_or_else(|| "the cluster has no leader".to_owned())
+        Ok(())
     }
 
     /// The leader removes a restarting standby from `/sync`, and lists it again one or two HA cycles after its return.

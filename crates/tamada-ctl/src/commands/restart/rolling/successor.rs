@@ -8,14 +8,9 @@ use tamada_model::{CandidateRule, FailoverRequest, MemberName};
 use super::Statuses;
 use crate::members::NamedCluster;
 
-/// `None` leaves the choice to the leader race.
-pub fn choose(named: &NamedCluster, statuses: &Statuses) -> Option<MemberName> {
-    in_leaders_site(named, statuses).or_else(|| for_slots(named, statuses))
-}
-
 /// The best member in the leader's site, if the leader would add it to `/sync`. The race is only among the synchronous
 /// standbys, which may all be remote.
-fn in_leaders_site(named: &NamedCluster, statuses: &Statuses) -> Option<MemberName> {
+pub fn in_leaders_site(named: &NamedCluster, statuses: &Statuses) -> Option<MemberName> {
     let cluster = &named.cluster;
     let leader = cluster.leader_name().filter(|_| named.mode().synchronous)?;
     let site = cluster.site_of(leader).cloned();
@@ -32,8 +27,8 @@ fn in_leaders_site(named: &NamedCluster, statuses: &Statuses) -> Option<MemberNa
     candidates.max().map(|(_, _, name)| name.clone())
 }
 
-/// The best member that has every logical slot, if another lacks one.
-fn for_slots(named: &NamedCluster, statuses: &Statuses) -> Option<MemberName> {
+/// The best member that has every logical slot, if another lacks one. `None` leaves the choice to the leader race.
+pub fn for_slots(named: &NamedCluster, statuses: &Statuses) -> Option<MemberName> {
     let cluster = &named.cluster;
     let listed_in = if named.mode().synchronous { Some(cluster.trusted_sync().ok()?) } else { None };
     let rule = CandidateRule::among(cluster, listed_in);
@@ -97,7 +92,7 @@ mod tests {
             ]);
             let statuses = ["a", "b", "c"].map(|name| (name.into(), Status(json!({"replication_state": state}))));
             let named = NamedCluster { scope: "demo".into(), group: None, cluster };
-            assert_eq!(choose(&named, &statuses.into()), expected.map(MemberName::new), "{mode}, {state}");
+            assert_eq!(in_leaders_site(&named, &statuses.into()), expected.map(MemberName::new), "{mode}, {state}");
         }
     }
 
