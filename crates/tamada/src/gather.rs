@@ -222,3 +222,25 @@ async fn query_peers(
     }
     answers
 }
+
+#[cfg(test)]
+mod tests {
+    use tamada_wire::fixture;
+
+    use super::*;
+
+    #[test]
+    fn only_a_finished_promotion_is_announced_and_not_after_later_facts() {
+        let (standby, leader) = (Arc::new(fixture::standby()), Arc::new(fixture::leader()));
+        let known_at = standby.postgres.as_ref().unwrap().observed_at;
+        let announces = |report: &Arc<Report>, role, queried_at| {
+            let facts = Arc::new(PostgresFacts { role, queried_at, ..(**leader.postgres.as_ref().unwrap()).clone() });
+            let mut report = report.clone();
+            announce_new_primary(&mut report, &facts) && report.role == Role::Primary
+        };
+        assert!(announces(&standby, Role::Primary, known_at));
+        assert!(!announces(&standby, Role::Promoted, known_at));
+        assert!(!announces(&standby, Role::Primary, Default::default()));
+        assert!(!announces(&leader, Role::Primary, known_at));
+    }
+}
