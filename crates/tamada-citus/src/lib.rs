@@ -4,6 +4,7 @@
 //! This crate follows the agent's reports, and no HA cycle waits for it. Only a planned stop does, in [`Citus::pause`].
 
 mod event;
+mod foreign_data;
 mod formation;
 mod member;
 mod observer;
@@ -19,9 +20,10 @@ use tamada_model::{Document, Reply};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use event::{Event, Ignored, Received};
+pub use foreign_data::ForeignData;
 use formation::Formation;
-pub use member::Inputs;
 use member::LocalMember;
+pub use member::{Inputs, scope_of};
 pub use status::{Finding, Topic};
 pub use worker::Pause;
 use worker::Worker;

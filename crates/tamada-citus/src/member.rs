@@ -50,12 +50,9 @@ impl LocalMember {
         self.inputs.configuration.borrow().checked.settings.loop_wait
     }
 
-    /// A client that reads a group's keys, and is no member of it.
     pub fn open(&self, group: Group) -> Result<Arc<dyn Dcs>, DcsError> {
-        let own = self.inputs.configuration.borrow().checked.dcs_scope.clone();
-        let (formation, _) = own.base.rsplit_once('/').unwrap_or_default();
-        let base = format!("{formation}/{group}");
-        (self.inputs.open_dcs)(DcsScope { base, name: MemberName::new(""), timeouts: own.timeouts })
+        let scope = scope_of(group, &self.inputs.configuration.borrow().checked.dcs_scope);
+        (self.inputs.open_dcs)(scope)
     }
 
     /// Gives a client what a reload may have changed, such as Consul's token.
@@ -100,6 +97,12 @@ impl LocalMember {
             }
         }
     }
+}
+
+/// For a client that reads a group's keys, and is no member of it.
+pub fn scope_of(group: Group, own: &DcsScope) -> DcsScope {
+    let (formation, _) = own.base.rsplit_once('/').unwrap_or_default();
+    DcsScope { base: format!("{formation}/{group}"), name: MemberName::new(""), timeouts: own.timeouts }
 }
 
 fn is_running_leader(report: &Report) -> bool {

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use tamada_citus::ForeignData;
 use tamada_dcs::DcsError;
-use tamada_model::citus::COORDINATOR;
-use tamada_model::{Cluster, MemberName};
+use tamada_diagnose::why::Problem;
+use tamada_model::citus::{COORDINATOR, Group};
+use tamada_model::{Cluster, Code, MemberName};
 
 use crate::cli::{Args, MEMBER};
 use crate::context::Context;
@@ -25,15 +27,32 @@ async fn list(ctx: &mut Context, scope: &str) -> Result<Result<Vec<Option<i64>>,
     Ok(groups.map(|groups| groups.into_iter().map(|group| Some(group.into())).collect()))
 }
 
-/// The groups for `why` and `doctor`, which must also work without the DCS.
+/// The groups for `why` and `doctor`, which must also work without the DCS, and for a group that has not come up.
 pub async fn groups_to_diagnose(ctx: &mut Context, args: &Args, scope: &str) -> Result<Vec<Option<i64>>, Failure> {
     if ctx.covers_all_groups(args) {
         match list(ctx, scope).await? {
-            Ok(groups) => return Ok(groups),
+            Ok(mut groups) => {
+                let own = ctx.group_or_own(args);
+                if ctx.configured_scope()?.as_deref() == Some(scope) && !groups.contains(&own) {
+                    groups.push(own);
+                }
+                return Ok(groups);
+            }
             Err(error) => ctx.console.warn(format_args!("Only the configured Citus group is shown: {error}")),
         }
     }
     Ok(vec![ctx.group_or_own(args)])
+}
+
+/// Why this host's agent refuses to join this group. It has exited, so its check is repeated here.
+pub async fn foreign_data(ctx: &mut Context, scope: &str, group: i64, cluster: &Cluster) -> Option<Problem> {
+    let config = tamada_config::check(ctx.local_config(), None).ok()?.postgres;
+    if config.scope != scope || i64::from(config.citus.as_ref()?.group) != group {
+        return None;
+    }
+    let open = |group: Group| ctx.dcs(scope, Some(group.into())).map_err(|_| DcsError::refused("no DCS client"));
+    let data = ForeignData::find(&config, cluster, open, LIST_TIMEOUT).await.ok()??;
+    Some(Problem { code: Code::SystemIdMismatch, cause: format!("on this host, {data}"), hint: data.hint() })
 }
 
 /// Reads the cluster, the selected group, or all groups with the coordinator first.

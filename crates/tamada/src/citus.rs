@@ -1,22 +1,35 @@
-//! Connects `tamada-citus` to the agent: its start, and its findings for `why` and `doctor`.
+//! Connects `tamada-citus` to the agent: the check of its data, its start, and its findings for `why` and `doctor`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::client::Client;
 use tamada_api::server::CitusView;
-use tamada_citus::{Citus, Finding, Inputs, Topic};
-use tamada_model::Report;
+use tamada_citus::{Citus, Finding, ForeignData, Inputs, Topic};
+use tamada_config::CheckedConfig;
+use tamada_dcs::DcsError;
+use tamada_model::{Cluster, Report};
 use tamada_postgres::Postgres;
 use tamada_wire::diagnostics::Problem;
 use tokio::sync::watch;
 
 use crate::configuration::Configuration;
-use crate::dcs::{EmbeddedNode, Opener};
+use crate::dcs::{EmbeddedNode, OpenDcs, Opener};
 use crate::diagnostics::ProblemSource;
 
 /// Every switchover causes findings for a moment, which `doctor` does not report.
 const TRANSIENT: Duration = Duration::from_secs(10);
+
+pub async fn foreign_data(
+    checked: &CheckedConfig,
+    dcs: &OpenDcs,
+    cluster: &Cluster,
+    timeout: Duration,
+) -> Result<Option<ForeignData>, DcsError> {
+    let opener = Opener::new(&checked.dcs, dcs.embedded.as_ref());
+    let open = |group| opener.open(tamada_citus::scope_of(group, &checked.dcs_scope));
+    ForeignData::find(&checked.postgres, cluster, open, timeout).await
+}
 
 /// `None` without a `citus` section.
 pub fn start(

@@ -124,6 +124,17 @@ impl<'a> DcsWait<'a> {
         dcs: &OpenDcs,
         cluster: &Cluster,
     ) -> Result<Option<(Name, Listener)>, FatalError> {
+        match crate::citus::foreign_data(self.checked(), dcs, cluster, self.limit(self.checked().settings.ttl)).await {
+            Ok(None) => {}
+            Ok(Some(data)) => {
+                return Err(FatalError(format!("{data} [{}]\nHint: {}", Code::SystemIdMismatch, data.hint())));
+            }
+            // A worker needs no access to the other workers' keys.
+            Err(DcsError::Refused(why)) => {
+                tracing::warn!("cannot check that the data is not another Citus group's: {why}");
+            }
+            Err(error @ DcsError::Unreachable(_)) => return self.read_failed(error).await.map(|()| None),
+        }
         self.configuration.update_secrets(cluster);
         if let Some(config) = &cluster.config {
             self.configuration.update_from_dcs(config);

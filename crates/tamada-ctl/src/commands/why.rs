@@ -30,7 +30,10 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
             ctx.record_failure(error);
         }
         let members = infer::members(&survey, &wanted).map_err(Failure::Command)?;
-        let problem = infer::problem(&survey, &ctx.prog, dcs_hint::THIS_COMMAND);
+        let mut problem = infer::problem(&survey, &ctx.prog, dcs_hint::THIS_COMMAND);
+        if let Some((group, cluster)) = group.zip(survey.cluster()) {
+            problem = formation::foreign_data(ctx, &scope, group, cluster).await.or(problem);
+        }
         documents.push(formation::with_group(document(&survey, problem.as_ref(), &members), group));
         paragraphs.push(summary(&survey, group, problem.as_ref(), &members));
         paragraphs.extend(members.iter().map(paragraph));

@@ -80,12 +80,22 @@ pub(crate) fn segment_size(control: &Control) -> Option<u64> {
     value(control, "Bytes per WAL segment")?.parse().ok().filter(|size: &u64| size.is_power_of_two())
 }
 
-/// Reads the cluster state directly from the file, which is cheap enough to poll during a shutdown. It is only a hint,
-/// because the checksum is not verified. In every release the file starts with the system identifier, two version
-/// numbers and the state.
-pub(crate) fn read_state(data_dir: &Path) -> io::Result<ControlState> {
-    let mut head = [0; 20];
+/// In every release the file starts with the system identifier, two version numbers and the state.
+fn read_head<const N: usize>(data_dir: &Path) -> io::Result<[u8; N]> {
+    let mut head = [0; N];
     File::open(data_dir.join("global/pg_control"))?.read_exact(&mut head)?;
+    Ok(head)
+}
+
+/// The system identifier, without PostgreSQL's programs. The checksum is not verified.
+pub fn read_system_id(data_dir: &Path) -> Option<tamada_model::SystemId> {
+    tamada_model::SystemId::parse(&u64::from_ne_bytes(read_head(data_dir).ok()?).to_string())
+}
+
+/// Reads the cluster state directly from the file, which is cheap enough to poll during a shutdown. It is only a hint,
+/// because the checksum is not verified.
+pub(crate) fn read_state(data_dir: &Path) -> io::Result<ControlState> {
+    let head = read_head::<20>(data_dir)?;
     Ok(match u32::from_ne_bytes([head[16], head[17], head[18], head[19]]) {
         0 => ControlState::StartingUp,
         1 => ControlState::ShutDown,

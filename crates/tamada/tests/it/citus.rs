@@ -80,11 +80,65 @@ fn a_workers_planned_stops_pause_writes_and_every_pause_ends() {
     wait("the agent has ended it", || formation.cluster.log(0).find("has reported no primary within 4"));
 }
 
+fn renumber(cluster: &TestCluster, member: usize, from: u32, to: u32) {
+    let text = fs::read_to_string(cluster.config(member)).unwrap();
+    fs::write(cluster.config(member), text.replace(&format!("group: {from},"), &format!("group: {to},"))).unwrap();
+}
+
+/// Group 2 is new, and the member's data is group 1's.
+fn refuse_under_a_new_number(cluster: &mut TestCluster, member: usize) {
+    const REFUSAL: &str = "belongs to Citus group 1";
+    cluster.stop(member);
+    renumber(cluster, member, 1, 2);
+    let control_file = cluster.data_dir(member).join("global/pg_control");
+    let before = fs::read(&control_file).unwrap();
+    cluster.start(member);
+    assert_eq!(cluster.wait_for_exit(member), Some(1));
+    assert!(cluster.log(member).contains(REFUSAL));
+    assert!(fs::read(&control_file).unwrap() == before);
+    let (why, _) = cluster.ctl(member, &["why"]);
+    assert!(why.contains(REFUSAL) && why.contains("[system-id-mismatch]"), "{why}");
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn refused_data_returns_to_its_group_or_founds_one_at_the_operators_word() {
+    let mut formation = Formation::start(TestCluster::new(EMBEDDED, 3), &[0, 1, 1]);
+    refuse_under_a_new_number(&mut formation.cluster, 1);
+    renumber(&formation.cluster, 1, 2, 1);
+    formation.cluster.start(1);
+    formation.wait_for_nodes(&[0, 2], &[1]);
+
+    refuse_under_a_new_number(&mut formation.cluster, 1);
+    fs::write(formation.cluster.data_dir(1).join("tamada.citus-group"), "2\n").unwrap();
+    formation.cluster.start(1);
+    wait_for_primary(&formation.cluster, 1);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_plain_cluster_becomes_a_group() {
+    let mut formation = start(DcsKind::Etcd, &[0, 1]);
+    let cluster = &mut formation.cluster;
+    cluster.stop(1);
+    fs::remove_dir_all(cluster.data_dir(1)).unwrap();
+    let text = fs::read_to_string(cluster.config(1)).unwrap();
+    fs::write(cluster.config(1), text.replace("citus: {group: 1, database: shop}", "")).unwrap();
+    cluster.start(1);
+    wait_for_primary(cluster, 1);
+    cluster.stop(1);
+    fs::write(cluster.config(1), text).unwrap();
+    renumber(cluster, 1, 1, 2);
+    cluster.start(1);
+    wait("Citus is set up in the adopted data", || formation.sql(1, "select from pg_dist_node").ok());
+    formation.ctl("why --group 2", "the leader is b");
+}
+
 #[test]
 fn a_hung_coordinator_delays_no_failover() {
     // A request to the coordinator would outlast the test.
     let timing = Timing { ttl: 600, loop_wait: 1, retry_timeout: 200 };
-    let formation = Formation::start(TestCluster::on(Testbed::loopback(), DcsKind::Etcd, 3, timing), &[0, 1, 1]);
+    let mut formation = Formation::start(TestCluster::on(Testbed::loopback(), DcsKind::Etcd, 3, timing), &[0, 1, 1]);
     let cluster = &formation.cluster;
     cluster.freeze_agent(0);
     formation.ctl("failover --group 1 --candidate c --force", "Successfully failed over");
@@ -100,6 +154,8 @@ fn a_hung_coordinator_delays_no_failover() {
     cluster.thaw_agent(0);
     formation.wait_for_nodes(&[0, primary], &[3 - primary]);
     formation.sql(0, INSERT).unwrap();
+
+    refuse_under_a_new_number(&mut formation.cluster, 3 - primary);
 }
 
 #[test]
