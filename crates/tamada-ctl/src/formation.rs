@@ -13,7 +13,6 @@ use crate::cli::{Args, MEMBER};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::members::NamedCluster;
-use crate::roles::{self, RoleFilter};
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -75,21 +74,6 @@ pub async fn read_for_client(ctx: &mut Context, args: &Args, scope: &str) -> Res
     let name = args.text(MEMBER).map(MemberName::new);
     let mut clusters = read(ctx, args, scope).await?.into_iter().map(|named| named.cluster);
     Ok(clusters.find(|cluster| name.iter().all(|name| cluster.member(name).is_some())).unwrap_or_default())
-}
-
-/// The first group that has a selected member, with the keys of the selected members of the other groups added.
-pub fn merge(groups: Vec<NamedCluster>, filter: RoleFilter, selected: &[MemberName]) -> Result<NamedCluster, Failure> {
-    if let Some(name) = selected.iter().find(|name| selected.iter().filter(|other| other == name).count() > 1) {
-        return Err(Failure::Command(format!("Several Citus groups have a member {name}; choose one with --group")));
-    }
-    let mut merged: Option<NamedCluster> = None;
-    for named in groups {
-        for name in roles::members_with(&named.cluster, filter).into_iter().filter(|name| selected.contains(name)) {
-            let key = named.cluster.members[&name].clone();
-            merged.get_or_insert_with(|| named.clone()).cluster.members.insert(name, key);
-        }
-    }
-    merged.ok_or_else(|| Failure::command("No member is selected"))
 }
 
 /// Fails with this reason if the command is aimed at a formation.

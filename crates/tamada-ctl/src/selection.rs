@@ -1,6 +1,7 @@
 //! Selects the members for an action, and asks for confirmation.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use tamada_model::{Cluster, Member, MemberName, Site};
 
@@ -13,10 +14,37 @@ use crate::formation;
 use crate::members::{self, Columns, NamedCluster};
 use crate::roles::{self, RoleFilter};
 
-/// The selected members, and their cluster.
 pub struct Selection {
-    pub named: NamedCluster,
+    pub clusters: Clusters,
+    /// At least one.
     pub members: Vec<MemberName>,
+}
+
+/// The cluster of each selected member. In a Citus formation that is its group, which has its own settings.
+pub struct Clusters(BTreeMap<MemberName, Rc<NamedCluster>>);
+
+impl Clusters {
+    fn new(groups: Vec<NamedCluster>, filter: RoleFilter, selected: &[MemberName]) -> Result<Self, Failure> {
+        let mut clusters = BTreeMap::new();
+        for named in groups.into_iter().map(Rc::new) {
+            for name in roles::members_with(&named.cluster, filter).into_iter().filter(|name| selected.contains(name)) {
+                if clusters.insert(name.clone(), named.clone()).is_some() {
+                    let message = format!("Several Citus groups have a member {name}; choose one with --group");
+                    return Err(Failure::Command(message));
+                }
+            }
+        }
+        Ok(Self(clusters))
+    }
+
+    /// `name` must be one of the selected members.
+    pub fn of(&self, name: &MemberName) -> &NamedCluster {
+        &self.0[name]
+    }
+
+    pub fn member(&self, name: &MemberName) -> &Member {
+        &self.of(name).cluster.members[name]
+    }
 }
 
 /// Reads and prints the cluster, then selects the named members that match `filter`, or all that match if none is
@@ -51,7 +79,7 @@ pub async fn choose(
             return Err(Failure::Command(format!("No {role_label} among provided members")));
         }
     }
-    Ok(Selection { named: formation::merge(groups, filter, &members)?, members })
+    Ok(Selection { clusters: Clusters::new(groups, filter, &members)?, members })
 }
 
 /// Selects by `--role`; without it, any role matches.

@@ -24,12 +24,12 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 }
 
 async fn flush_restarts(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    let Selection { named, members } = choose_by_role(ctx, args).await?;
+    let Selection { clusters, members } = choose_by_role(ctx, args).await?;
     let question = format!("Are you sure you want to flush members {}?", join_names(&members));
     selection::confirm(ctx, args, &question, "Aborted flush").await?;
     let mut outcomes = Outcomes::of("flush scheduled restart");
     for name in &members {
-        let member = selection::member(&named.cluster, name)?;
+        let member = clusters.member(name);
         if member.scheduled_restart.is_none() {
             ctx.console.print(format_args!("No scheduled restart for member {name}"));
             continue;

@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::json;
-use tamada_model::MemberName;
+use tamada_model::{Member, MemberName};
 
 use crate::cli::{Args, FORCE, FROM_LEADER, MEMBERS, WAIT};
 use crate::console::Confirmation;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
-use crate::members::NamedCluster;
 use crate::outcome::Outcomes;
 use crate::roles::RoleFilter;
 use crate::selection::{self, Selection, choose, join_names};
@@ -22,7 +21,7 @@ use crate::selection::{self, Selection, choose, join_names};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    let Selection { named, members } = choose(ctx, args, RoleFilter::Replica, "replica").await?;
+    let Selection { clusters, members } = choose(ctx, args, RoleFilter::Replica, "replica").await?;
     let chosen = match args.texts(MEMBERS) {
         [] if args.flag(FORCE) => Vec::new(),
         [] => vec![ask_member(ctx, members).await?],
@@ -35,13 +34,13 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let mut outcomes = Outcomes::of("reinitialize");
     let mut started = Vec::new();
     for name in &chosen {
-        let member = selection::member(&named.cluster, name)?;
+        let member = clusters.member(name);
         let watched = if args.flag(WAIT) { Some(wait::Watched::new(ctx, name, member).await) } else { None };
-        if reinitialize(ctx, args, &named, name, &mut outcomes).await? == Started::Yes {
+        if reinitialize(ctx, args, member, name, &mut outcomes).await? == Started::Yes {
             started.extend(watched);
         }
     }
-    let completed = wait::until_finished(ctx, &named, started).await?;
+    let completed = wait::until_finished(ctx, &clusters, started).await?;
     outcomes.finish()?;
     if args.flag(WAIT) && completed < chosen.len() {
         return Err(Failure::Reported);
@@ -68,7 +67,7 @@ enum Started {
 async fn reinitialize(
     ctx: &mut Context,
     args: &Args,
-    named: &NamedCluster,
+    member: &Member,
     name: &MemberName,
     outcomes: &mut Outcomes,
 ) -> Result<Started, Failure> {
@@ -77,7 +76,7 @@ async fn reinitialize(
         let body = json!({"force": force, "from_leader": args.flag(FROM_LEADER)});
         let request =
             Request { method: Method::POST, path: "/reinitialize", body: Some(&body), timeout: REQUEST_TIMEOUT };
-        let result = ctx.call(selection::member(&named.cluster, name)?, request).await;
+        let result = ctx.call(member, request).await;
         let Some(response) = outcomes.record(&mut ctx.console, name, result) else { return Ok(Started::No) };
         if response.status == 200 {
             ctx.console.print(format_args!("Success: reinitialize for member {name}"));

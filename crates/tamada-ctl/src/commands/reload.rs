@@ -17,19 +17,19 @@ use crate::selection::{self, Selection, choose_by_role, join_names};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    let Selection { named, members } = choose_by_role(ctx, args).await?;
+    let Selection { clusters, members } = choose_by_role(ctx, args).await?;
     let question = format!("Are you sure you want to reload members {}?", join_names(&members));
     selection::confirm(ctx, args, &question, "Aborted reload").await?;
     let mut outcomes = Outcomes::of("reload");
     for name in &members {
         let request = Request { method: Method::POST, path: "/reload", body: None, timeout: REQUEST_TIMEOUT };
-        let result = ctx.call(selection::member(&named.cluster, name)?, request).await;
+        let result = ctx.call(clusters.member(name), request).await;
         let Some(response) = outcomes.record(&mut ctx.console, name, result) else { continue };
         match response.status {
             200 => ctx.console.print(format_args!("No changes to apply on member {name}")),
             202 => ctx.console.print(format_args!(
                 "Reload request received for member {name} and will be processed within {} seconds",
-                loop_wait(&named)
+                loop_wait(clusters.of(name))
             )),
             _ => outcomes.print_failure(&mut ctx.console, name, &response),
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::{Map, Value};
 use tamada_api::client::Response;
-use tamada_model::{MemberName, units};
+use tamada_model::{Member, MemberName, units};
 
 use crate::cli::{ANY, Args, FORCE, PENDING, PG_VERSION, ROLLING, SCHEDULED, TIMEOUT};
 use crate::clock::{self, When};
@@ -15,7 +15,7 @@ use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::outcome::{self, Outcomes};
-use crate::selection::{self, Selection, choose_by_role, join_names};
+use crate::selection::{self, Clusters, Selection, choose_by_role, join_names};
 
 /// Cancelling a scheduled restart takes the member no time.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,21 +29,21 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if args.flag(ROLLING) {
         return rolling::run(ctx, args).await;
     }
-    let Selection { named, members: mut chosen } = choose_by_role(ctx, args).await?;
+    let Selection { clusters, members: mut chosen } = choose_by_role(ctx, args).await?;
     if args.flag(ANY) {
         chosen = pick_one(chosen);
     }
     let when = ask_when(ctx, args).await?;
     if when == When::Now && args.flag(PENDING) {
-        chosen.retain(|name| named.cluster.members.get(name).is_some_and(|member| member.pending_restart));
+        chosen.retain(|name| clusters.member(name).pending_restart);
     }
     confirm(ctx, args, &chosen, &when).await?;
     let version = ask_version(ctx, args).await?;
-    if when != When::Now && named.mode().pause {
+    if when != When::Now && chosen.iter().any(|name| clusters.of(name).mode().pause) {
         return Err(Failure::command("Can't schedule restart in the paused state"));
     }
     let body = body(args, &when, version);
-    restart_each(ctx, args, &named, &chosen, &body).await
+    restart_each(ctx, args, &clusters, &chosen, &body).await
 }
 
 /// The clock's microseconds are random enough for this.
@@ -133,18 +133,18 @@ fn body(args: &Args, when: &When, version: String) -> Value {
 async fn restart_each(
     ctx: &mut Context,
     args: &Args,
-    named: &NamedCluster,
+    clusters: &Clusters,
     chosen: &[MemberName],
     body: &Value,
 ) -> Result<(), Failure> {
     let scheduled = body.get("schedule").is_some();
     let mut outcomes = Outcomes::of("restart");
     for (position, name) in chosen.iter().enumerate() {
-        let member = selection::member(&named.cluster, name)?;
+        let member = clusters.member(name);
         if args.flag(FORCE) && scheduled && member.scheduled_restart.is_some() {
-            cancel_scheduled_restart(ctx, named, name).await?;
+            cancel_scheduled_restart(ctx, member, name).await;
         }
-        let timeout = request_timeout(args, named);
+        let timeout = request_timeout(args, clusters.of(name));
         let request = Request { method: Method::POST, path: "/restart", body: Some(body), timeout };
         let result = ctx.call(member, request).await;
         let response = outcomes.record(&mut ctx.console, name, result);
@@ -181,15 +181,14 @@ fn restarted_or_skipped(response: &Response) -> bool {
 }
 
 /// Cancels the old schedule before a new one is set. Prints only failures.
-async fn cancel_scheduled_restart(ctx: &mut Context, named: &NamedCluster, name: &MemberName) -> Result<(), Failure> {
+async fn cancel_scheduled_restart(ctx: &mut Context, member: &Member, name: &MemberName) {
     let mut outcomes = Outcomes::of("flush scheduled restart");
     let request = Request { method: Method::DELETE, path: "/restart", body: None, timeout: FLUSH_TIMEOUT };
-    let result = ctx.call(selection::member(&named.cluster, name)?, request).await;
+    let result = ctx.call(member, request).await;
     match outcomes.record(&mut ctx.console, name, result) {
         Some(response) if response.status != 200 => outcomes.print_failure(&mut ctx.console, name, &response),
         Some(_) | None => {}
     }
-    Ok(())
 }
 
 /// The member responds only when PostgreSQL is up again or has failed to start.

@@ -12,8 +12,7 @@ use tokio::time::sleep;
 use super::progress_bar;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
-use crate::members::NamedCluster;
-use crate::selection::{self, join_names};
+use crate::selection::{Clusters, join_names};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -83,7 +82,7 @@ impl Watched {
 /// Returns the number of members that completed.
 pub async fn until_finished(
     ctx: &mut Context,
-    named: &NamedCluster,
+    clusters: &Clusters,
     mut watched: Vec<Watched>,
 ) -> Result<usize, Failure> {
     let mut completed = 0;
@@ -92,10 +91,10 @@ pub async fn until_finished(
         ctx.console.print(format_args!("Waiting for reinitialize to complete on: {}", join_names(&names)));
         ctx.console.flush();
         let finished = 'polling: loop {
-            show_progress(ctx, named, &names).await?;
+            show_progress(ctx, clusters, &names).await;
             sleep(POLL_INTERVAL).await;
             for (position, (member, name)) in watched.iter_mut().zip(&names).enumerate() {
-                let status = status(ctx, selection::member(&named.cluster, name)?).await;
+                let status = status(ctx, clusters.member(name)).await;
                 let progress = member.observe(status.as_ref());
                 if !matches!(progress, Progress::Working) {
                     ctx.console.show_progress("");
@@ -125,17 +124,16 @@ pub async fn until_finished(
 }
 
 /// Only on a terminal, so that the output of scripts stays as it is. Patroni and older members report no progress.
-async fn show_progress(ctx: &mut Context, named: &NamedCluster, names: &[MemberName]) -> Result<(), Failure> {
+async fn show_progress(ctx: &mut Context, clusters: &Clusters, names: &[MemberName]) {
     if !ctx.console.is_terminal() {
-        return Ok(());
+        return;
     }
     let mut copies = Vec::new();
     for name in names {
-        let document = get(ctx, selection::member(&named.cluster, name)?, "/tamada/progress").await;
+        let document = get(ctx, clusters.member(name), "/tamada/progress").await;
         copies.extend(document.as_ref().and_then(parse_progress).map(|progress| (name.clone(), progress)));
     }
     ctx.console.show_progress(&progress_bar::line(&copies));
-    Ok(())
 }
 
 async fn status(ctx: &Context, member: &Member) -> Option<Value> {

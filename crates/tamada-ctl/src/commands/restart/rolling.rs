@@ -45,7 +45,8 @@ type Statuses = BTreeMap<MemberName, Status>;
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     // A rolling restart covers one Citus group.
     ctx.group(args)?;
-    let Selection { named, .. } = selection::choose_by_role(ctx, args).await?;
+    let Selection { clusters, members } = selection::choose_by_role(ctx, args).await?;
+    let named = clusters.of(&members[0]).clone();
     let refused = |reason| Failure::Command(format!("No member was restarted: {reason}"));
     let leader = undisturbed_leader(&named).map_err(refused)?.clone();
     let before = settled_statuses(ctx, &named).await.map_err(refused)?;
