@@ -15,7 +15,7 @@ mod worker;
 
 use std::sync::Arc;
 
-use tamada_model::citus::COORDINATOR;
+use tamada_model::citus::{COORDINATOR, Group};
 use tamada_model::{Document, Reply};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -56,6 +56,10 @@ impl Citus {
             Part::Worker(Worker::start(member.clone()))
         };
         Self { member, part }
+    }
+
+    pub fn group(&self) -> Group {
+        self.member.inputs.config.group
     }
 
     pub fn is_worker(&self) -> bool {

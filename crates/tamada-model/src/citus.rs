@@ -1,6 +1,7 @@
 //! A member's place in a Citus formation, and the rows of `pg_dist_node`.
 
 use std::fmt;
+use std::time::Duration;
 
 /// The number of a Citus group. Each group is a cluster with its own keys and leader.
 pub type Group = u32;
@@ -13,6 +14,11 @@ pub const NO_PITR: &str = "a Citus group cannot go back in time alone, because d
 /// Why a formation refuses `upgrade`.
 pub const NO_UPGRADE: &str = "a Citus group cannot be upgraded or rolled back alone; upgrade all groups by hand, with \
     citus_prepare_pg_upgrade() and citus_finish_pg_upgrade()";
+
+/// How long a planned stop of this group's leader may wait for the coordinator's pause.
+pub fn pause_timeout(group: Option<i64>, ttl: Duration) -> Duration {
+    if group.is_some_and(|group| group != i64::from(COORDINATOR)) { ttl } else { Duration::ZERO }
+}
 
 /// The `citus` section.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -53,7 +53,11 @@ pub fn start(
 }
 
 pub fn view(citus: &Citus) -> CitusView {
-    CitusView { problems: citus.findings().into_iter().map(problem).collect(), api_urls: citus.api_urls() }
+    CitusView {
+        group: citus.group(),
+        problems: citus.findings().into_iter().map(problem).collect(),
+        api_urls: citus.api_urls(),
+    }
 }
 
 pub fn problems(citus: Citus) -> ProblemSource {

@@ -100,7 +100,7 @@ async fn is_member(policy: &Policy, agent: &impl AgentHandle, peer: IpAddr) -> b
     };
     let known = cluster.members.values().filter_map(|member| member.api_url.as_ref());
     let in_failsafe = cluster.failsafe.iter().flat_map(|members| members.values());
-    let in_formation = agent.citus().unwrap_or_default().api_urls;
+    let in_formation = agent.citus().map(|citus| citus.api_urls).unwrap_or_default();
     let hosts: Vec<String> = known.chain(in_failsafe).chain(&in_formation).filter_map(|url| host(url)).collect();
     let is_literal = |host: &String| host.parse().is_ok_and(|address: IpAddr| same_address(address, peer));
     if hosts.iter().any(is_literal) {

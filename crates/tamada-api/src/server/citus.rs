@@ -1,10 +1,11 @@
 //! What the REST API shows of a Citus formation.
 
 use tamada_model::Diagnosis;
+use tamada_model::citus::Group;
 use tamada_wire::diagnostics::Problem;
 
-#[derive(Default)]
 pub struct CitusView {
+    pub group: Group,
     /// What the member waits for, or fails to do.
     pub problems: Vec<Problem>,
     /// Of the members of all groups, for `allowlist_include_members`.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use serde_json::Value;
+use tamada_model::citus;
 use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{
     CandidateLimits, CandidateRule, Cluster, Document, FailoverKind, FailoverRequest, Member, MemberName, Mono,
@@ -60,11 +61,13 @@ impl<D: AgentHandle> Server<D> {
         if immediate {
             self.check_feasible(kind, &request, &report, &cluster).await?;
         }
+        // A failover does not wait for the Citus coordinator.
+        let group = self.agent.citus().filter(|_| kind == FailoverKind::Switchover).map(|citus| citus.group.into());
         let pending = PendingRequest {
             kind,
             old_leader: cluster.leader_name().cloned(),
             candidate: request.candidate.clone(),
-            limit: 2 * report.loop_wait.max(Duration::from_secs(10)),
+            limit: 2 * report.loop_wait.max(Duration::from_secs(10)) + citus::pause_timeout(group, report.ttl),
         };
         let reports = self.agent.reports();
         let written = self.reply_to(Request::SetFailover(request.clone())).await;

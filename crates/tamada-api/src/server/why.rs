@@ -14,7 +14,10 @@ pub(super) fn respond(
     now: Now,
 ) -> ApiResponse {
     let diagnosis = stalled(report, now).unwrap_or_else(|| with_unapplied_configuration(report));
-    let diagnosis = citus.unwrap_or_default().extend(with_voter_problem(diagnosis, voter_problem));
+    let mut diagnosis = with_voter_problem(diagnosis, voter_problem);
+    if let Some(citus) = citus {
+        diagnosis = citus.extend(diagnosis);
+    }
     ApiResponse::json(StatusCode::OK, &serde_json::json!(WhyDocument::new(report, &diagnosis, progress, now.mono)))
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::Value;
 use tamada_model::Settings;
+use tamada_model::document::scalar_text;
 
 use crate::cli::Args;
 use crate::context::{Context, Request};
@@ -35,6 +36,12 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         }
     }
     outcomes.finish()
+}
+
+/// `ttl` of the dynamic configuration.
+pub fn ttl(named: &NamedCluster) -> Duration {
+    let seconds = named.config_in_force().get("ttl").and_then(|ttl| scalar_text(ttl).parse::<u32>().ok());
+    seconds.map_or(Settings::default().ttl, |seconds| Duration::from_secs(seconds.into()))
 }
 
 /// `loop_wait` of the dynamic configuration, in seconds.

@@ -297,9 +297,10 @@ async fn request(ctx: &Context, named: &NamedCluster, plan: &Plan) -> Result<Res
     Ok(response)
 }
 
-/// The member waits up to twice `max(loop_wait, 10 s)` for the outcome.
+/// The member waits up to twice `max(loop_wait, 10 s)` for the outcome, and a Citus worker for its pause too.
 pub(super) fn request_timeout(named: &NamedCluster) -> Duration {
     Duration::from_secs(2 * loop_wait(named).max(10) + 20)
+        + tamada_model::citus::pause_timeout(named.group, super::reload::ttl(named))
 }
 
 fn body(plan: &Plan) -> Value {

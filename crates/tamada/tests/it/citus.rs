@@ -191,6 +191,14 @@ fn the_table_follows_the_loss_of_both_primaries_during_a_pause() {
 #[ignore = "make test-all"]
 fn one_worker_does_not_hold_up_another() {
     let mut formation = start(DcsKind::Etcd, &[0, 1, 1, 2, 2]);
+    // The pause outlasts both the member's and the command's wait for an ordinary switchover.
+    formation.pause(1, 45);
+    let (output, _) = formation.cluster.ctl(0, &["switchover", "--group", "2", "--candidate", "e", "--force"]);
+    assert!(output.contains(SWITCHED), "{output}");
+    formation.wait_for_nodes(&[0, 1, 4], &[2, 3]);
+    formation.ctl("switchover --group 2 --candidate d --force", SWITCHED);
+    formation.wait_for_nodes(&[0, 1, 3], &[2, 4]);
+
     formation.pause(1, 600);
     formation.ctl("failover --group 2 --candidate e --force", "Successfully failed over");
     formation.wait_for_nodes(&[0, 1, 4], &[2, 3]);

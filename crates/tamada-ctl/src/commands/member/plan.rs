@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tamada_diagnose::store::NodeStatuses;
-use tamada_model::document::{boolean, scalar_text};
-use tamada_model::{Cluster, Member, MemberName, Settings};
+use tamada_model::document::boolean;
+use tamada_model::{Cluster, Member, MemberName};
 use tamada_net::address::{split, unbracket};
 use tamada_raft::StoreStatus;
 
-use crate::commands::reload::loop_wait;
+use crate::commands::reload::{loop_wait, ttl};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
 
@@ -290,9 +290,7 @@ pub fn remainder(named: &NamedCluster, name: &MemberName) -> Option<String> {
 
 /// A dead member's key expires after one `ttl`. An older leader keeps its entry in `/failsafe` for another.
 pub fn departure_timeout(named: &NamedCluster) -> Duration {
-    let ttl = named.config_in_force().get("ttl").and_then(|ttl| scalar_text(ttl).parse::<u32>().ok());
-    let ttl = ttl.map_or(Settings::default().ttl, |seconds| Duration::from_secs(seconds.into()));
-    POSTGRES_TIME + 2 * ttl + Duration::from_secs(4 * loop_wait(named))
+    POSTGRES_TIME + 2 * ttl(named) + Duration::from_secs(4 * loop_wait(named))
 }
 
 #[cfg(test)]

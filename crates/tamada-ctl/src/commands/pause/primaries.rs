@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::Value;
-use tamada_model::{Member, MemberName, Role, Settings};
+use tamada_model::{Member, MemberName, Role};
 use tamada_net::clock::Deadline;
 use tokio::time::sleep;
 
 use super::POLL_INTERVAL;
-use crate::commands::reload::loop_wait;
+use crate::commands::reload::{loop_wait, ttl};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
@@ -54,8 +54,7 @@ async fn wait_for_lock(
     name: &MemberName,
     holder: &MemberName,
 ) -> Result<bool, Failure> {
-    let ttl = named.config_in_force().get("ttl").and_then(Value::as_u64);
-    let seconds = ttl.unwrap_or(Settings::default().ttl.as_secs()).saturating_add(loop_wait(named));
+    let seconds = ttl(named).as_secs().saturating_add(loop_wait(named));
     ctx.console.print_error(&format!(
         "Warning: {name} is a primary, but the leader lock names {holder}, as after a rename. A resume would demote \
          {name}, so it waits up to {seconds} s for {name} to take the lock. Interrupt to stay paused"
