@@ -7,6 +7,8 @@ use std::collections::VecDeque;
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
+use tamada_model::citus::with_group_option;
+
 use crate::failure::Failure;
 use crate::password::HiddenInput;
 
@@ -17,6 +19,10 @@ pub struct Console {
     terminal: bool,
     /// A write to standard output failed (a pager was closed), so a watch loop should end.
     broken: bool,
+    /// The Citus group that the messages are about, for the commands in their hints.
+    pub group: Option<i64>,
+    /// Standard output has the user's own data, which must stay as it is.
+    pub prints_data: bool,
 }
 
 /// Where the answers to prompts come from.
@@ -42,13 +48,23 @@ impl Console {
             input: Input::StandardInput,
             terminal,
             broken: false,
+            group: None,
+            prints_data: false,
         }
     }
 
     /// A console for tests. Prompts are answered from the given lines until they run out.
     pub fn scripted(out: Box<dyn Write>, err: Box<dyn Write>, input: &[&str]) -> Self {
         let input = input.iter().map(|answer| (*answer).to_owned()).collect();
-        Self { out, err, input: Input::Scripted(input), terminal: false, broken: false }
+        Self {
+            out,
+            err,
+            input: Input::Scripted(input),
+            terminal: false,
+            broken: false,
+            group: None,
+            prints_data: false,
+        }
     }
 
     pub fn is_terminal(&self) -> bool {
@@ -60,13 +76,13 @@ impl Console {
     }
 
     pub fn print(&mut self, line: impl Display) {
-        self.write(&format!("{line}\n"));
+        self.write(&with_group_option(&format!("{line}\n"), self.group.filter(|_| !self.prints_data)));
     }
 
     pub fn print_error(&mut self, line: &str) {
         self.flush();
         // If standard error is closed, there is nowhere to report that.
-        let _ = writeln!(self.err, "{line}");
+        let _ = writeln!(self.err, "{}", with_group_option(line, self.group));
     }
 
     /// A log line: `2026-11-23 09:00:00,123 - WARNING - message`.

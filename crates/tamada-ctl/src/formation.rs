@@ -6,7 +6,7 @@ use serde_json::Value;
 use tamada_citus::ForeignData;
 use tamada_dcs::DcsError;
 use tamada_diagnose::why::Problem;
-use tamada_model::citus::{COORDINATOR, Group};
+use tamada_model::citus::{COORDINATOR, Group, with_group_option};
 use tamada_model::{Cluster, Code, MemberName};
 
 use crate::cli::{Args, MEMBER};
@@ -15,10 +15,6 @@ use crate::failure::Failure;
 use crate::members::NamedCluster;
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The members' hints do not name their group.
-pub const GROUP_HINT: &str =
-    "A command in a hint needs --group, with the number of the group under which it is listed.";
 
 async fn list(ctx: &mut Context, scope: &str) -> Result<Result<Vec<Option<i64>>, DcsError>, Failure> {
     let coordinator = ctx.dcs(scope, Some(COORDINATOR.into()))?;
@@ -91,6 +87,11 @@ pub fn note_single_group(ctx: &mut Context, args: &Args) {
 /// `main`, or `main, group 1`
 pub fn label(scope: &str, group: Option<i64>) -> String {
     group.map_or_else(|| scope.to_owned(), |group| format!("{scope}, group {group}"))
+}
+
+/// For a command whose output is about several groups, so that the console does not know which one a hint means.
+pub fn add_group_option<'a>(texts: impl IntoIterator<Item = &'a mut String>, group: Option<i64>) {
+    texts.into_iter().for_each(|text| *text = with_group_option(text, group).into_owned());
 }
 
 /// Adds the field `group` to an object that describes one.

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use tamada_api::server::DashboardReply;
 use tamada_clock as clock;
 use tamada_config::Layers;
+use tamada_model::citus::with_group_option;
 use tamada_model::{Mono, Report};
 use tamada_wire::events::EventList;
 use tokio::sync::watch;
@@ -107,7 +108,8 @@ impl Dashboard {
     }
 
     fn publish(&self, overview: &serde_json::Value) {
-        let body = Bytes::from(overview.to_string());
+        let group = tamada_diagnose::citus_group(&self.layers.borrow().local);
+        let body = Bytes::from(with_group_option(&overview.to_string(), group).into_owned());
         if let Some(session) = &mut *self.session() {
             session.overview = Some(body);
         }

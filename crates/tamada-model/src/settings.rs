@@ -373,6 +373,8 @@ pub struct LogConfig {
     pub loggers: BTreeMap<String, LogLevel>,
     pub deduplicate_heartbeat_logs: bool,
     pub max_queue_size: usize,
+    /// For the commands in hints.
+    pub citus_group: Option<i64>,
 }
 
 impl Default for LogConfig {
@@ -391,6 +393,7 @@ impl Default for LogConfig {
             loggers: BTreeMap::new(),
             deduplicate_heartbeat_logs: false,
             max_queue_size: 1000,
+            citus_group: None,
         }
     }
 }

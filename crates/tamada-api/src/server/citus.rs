@@ -1,7 +1,7 @@
 //! What the REST API shows of a Citus formation.
 
 use tamada_model::Diagnosis;
-use tamada_model::citus::Group;
+use tamada_model::citus::{Group, with_group_option};
 use tamada_wire::diagnostics::Problem;
 
 pub struct CitusView {
@@ -19,6 +19,7 @@ impl CitusView {
             diagnosis.cause = Some(diagnosis.cause.take().map(|cause| cause + "; ").unwrap_or_default() + &message);
             diagnosis.hint.get_or_insert(hint);
         }
+        diagnosis.hint = diagnosis.hint.map(|hint| with_group_option(&hint, Some(self.group.into())).into_owned());
         diagnosis
     }
 }

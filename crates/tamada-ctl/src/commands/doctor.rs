@@ -28,6 +28,9 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         for outcome in outcomes.iter_mut().filter(|outcome| outcome.code.is_some_and(|code| ignored.contains(&code))) {
             outcome.status = Status::Ignored;
         }
+        for outcome in &mut outcomes {
+            formation::add_group_option(outcome.hint.iter_mut().chain([&mut outcome.message]), group);
+        }
         outcomes.sort_by_key(|outcome| outcome.status);
         let worst = outcomes.first().map_or(Status::Ok, |worst| worst.status.verdict());
         verdict = verdict.min(worst);
@@ -36,11 +39,10 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     }
     // A monitoring system shows the first line, so the worst group comes first.
     texts.sort_by_key(|(worst, _)| *worst);
-    let hint = ctx.group_or_own(args).filter(|_| verdict != Status::Ok).map(|_| formation::GROUP_HINT);
     let document = || json!({"cluster": scope, "status": verdict.text(), "results": results});
     ctx.console.print(match Format::from_args(args) {
         Format::Pretty | Format::Topology => {
-            texts.iter().map(|(_, text)| text.as_str()).chain(hint).collect::<Vec<_>>().join("\n\n")
+            texts.iter().map(|(_, text)| text.as_str()).collect::<Vec<_>>().join("\n\n")
         }
         Format::Tsv => sheet(&results).text(Format::Tsv),
         Format::Json => json::spaced(&document()),

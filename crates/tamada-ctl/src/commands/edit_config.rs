@@ -58,8 +58,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         return Ok(());
     }
     write(ctx, &named, &to_store).await?;
-    let group = group.map(|group| format!(" --group {group}")).unwrap_or_default();
-    let command = format!("{} restart {scope}{group} --rolling", ctx.prog);
+    let command = format!("{} restart {scope} --rolling", ctx.prog);
     if let Some(hint) = restart_hint::describe(&before.value, &to_store, &command) {
         ctx.console.print_error(&format!("Hint: {hint}"));
     }

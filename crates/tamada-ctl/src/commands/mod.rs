@@ -35,6 +35,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 
 pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Failure> {
+    ctx.console.group = ctx.group_or_own(args);
+    ctx.console.prints_data = ["edit-config", "hba list", "password show", "query", "show-config"].contains(&command);
     if let Some(verb) = command.strip_prefix("backups ")
         && backups::verb_is_cluster(ctx, args, verb).await
     {

@@ -140,6 +140,7 @@ async fn restart_each(
     let scheduled = body.get("schedule").is_some();
     let mut outcomes = Outcomes::of("restart");
     for (position, name) in chosen.iter().enumerate() {
+        ctx.console.group = clusters.of(name).group;
         let member = clusters.member(name);
         if args.flag(FORCE) && scheduled && member.scheduled_restart.is_some() {
             cancel_scheduled_restart(ctx, member, name).await;

@@ -78,6 +78,7 @@ async fn read_group(ctx: &mut Context, args: &Args) -> Result<NamedCluster, Fail
     members::show_groups(ctx, args, &groups, Format::Pretty, Columns::AsNeeded);
     if ctx.covers_all_groups(args) && !args.flag(FORCE) {
         let group = ctx.console.prompt_number("Citus group").await?;
+        ctx.console.group = Some(group);
         return ctx.read(&scope, Some(group)).await;
     }
     ctx.group(args).map(|_| groups.remove(0))

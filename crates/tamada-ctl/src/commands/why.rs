@@ -23,24 +23,24 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if let Some(url) = args.text(URL).filter(|url| endpoint(url, "").is_none()) {
         return Err(Failure::Command(format!("--url {url} is not a URL such as http://db1:8008")));
     }
-    let (mut documents, mut paragraphs, mut has_members, mut has_hint) = (Vec::new(), Vec::new(), false, false);
+    let (mut documents, mut paragraphs, mut has_members) = (Vec::new(), Vec::new(), false);
     for (group, wanted) in members_by_group(ctx, args, &scope).await? {
         let survey = Survey::take(&ctx.target(&scope, group)?, &wanted, args.text(URL)).await;
         if let Err(error) = &survey.dcs {
             ctx.record_failure(error);
         }
-        let members = infer::members(&survey, &wanted).map_err(Failure::Command)?;
+        let mut members = infer::members(&survey, &wanted).map_err(Failure::Command)?;
         let mut problem = infer::problem(&survey, &ctx.prog, dcs_hint::THIS_COMMAND);
         if let Some((group, cluster)) = group.zip(survey.cluster()) {
             problem = formation::foreign_data(ctx, &scope, group, cluster).await.or(problem);
         }
+        let texts = members.iter_mut().flat_map(|member| member.cause.iter_mut().chain(&mut member.hint));
+        formation::add_group_option(texts.chain(problem.as_mut().map(|problem| &mut problem.hint)), group);
         documents.push(formation::with_group(document(&survey, problem.as_ref(), &members), group));
         paragraphs.push(summary(&survey, group, problem.as_ref(), &members));
         paragraphs.extend(members.iter().map(paragraph));
         has_members |= !members.is_empty();
-        has_hint |= problem.is_some() || members.iter().any(|member| member.hint.is_some());
     }
-    paragraphs.extend(ctx.group_or_own(args).filter(|_| has_hint).map(|_| formation::GROUP_HINT.to_owned()));
     let document = match ctx.covers_all_groups(args) {
         true => json!({"cluster": scope, "groups": documents}),
         false => documents.pop().unwrap_or_default(),
