@@ -4,6 +4,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use tamada_config::backup_repository::{directory, set_up, url};
+use tamada_model::citus::Group;
 use tamada_model::{Document, RepositoryUrl};
 
 use crate::cluster::Options;
@@ -49,9 +50,11 @@ impl Backups {
 }
 
 /// The lines of `bootstrap.dcs`.
-pub fn dynamic_lines(options: &Options) -> String {
+pub fn dynamic_lines(options: &Options, group: Option<Group>) -> String {
     let Some(repository) = &options.backups.repository else { return String::new() };
-    let text = tamada_config::yaml::dump(&set_up(&Document::new(), &options.name, None, Some(repository)).into());
+    let text = tamada_config::yaml::dump(
+        &set_up(&Document::new(), &options.name, group.map(i64::from), Some(repository)).into(),
+    );
     text.lines().map(|line| format!("    {line}\n")).collect()
 }
 

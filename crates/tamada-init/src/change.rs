@@ -6,6 +6,7 @@ use std::path::Path;
 
 use ipnet::IpNet;
 
+use crate::citus::{Assignment, FormationError};
 use crate::cluster::{self, Cluster, ClusterError, Host, Options, Role, check_equals_signs, default_name};
 use crate::error::Error;
 use crate::files::{Batch, PRIVATE, read};
@@ -22,6 +23,7 @@ pub struct Addition {
     pub members: Vec<HostArgument>,
     pub witnesses: Vec<HostArgument>,
     pub sites: Vec<Placement>,
+    pub citus_groups: Vec<Assignment>,
     pub forgotten: Vec<String>,
 }
 
@@ -65,6 +67,10 @@ pub fn add(directory: &Path, addition: &Addition) -> Result<String, Error> {
     }
     let mut options = recorded_options(&record, &addition.forgotten);
     options.sites.extend_from_slice(&addition.sites);
+    if record.options.citus.groups.is_empty() && !addition.citus_groups.is_empty() {
+        return Err(ClusterError::from(FormationError::NoFormation).into());
+    }
+    options.citus.groups.extend_from_slice(&addition.citus_groups);
     let (names, steps) = write(&record, options, hosts, directory)?;
     Ok(format!("Added {names} to {}.{note}\n{steps}", directory.display()))
 }
@@ -90,7 +96,10 @@ pub fn replace(directory: &Path, replacement: &Replacement) -> Result<String, Er
             return Err(ClusterError::VipCount { given, recorded }.into());
         }
         options.vips.clone_from(&replacement.vips);
-        hosts.iter_mut().filter(|host| host.role != Role::Witness && !is_selected(host)).try_for_each(select)?;
+        hosts
+            .iter_mut()
+            .filter(|host| options.citus.serves_clients(host) && !is_selected(host))
+            .try_for_each(select)?;
     }
     let (names, steps) = write(&record, options, hosts, directory)?;
     Ok(format!(
@@ -104,6 +113,7 @@ pub fn replace(directory: &Path, replacement: &Replacement) -> Result<String, Er
 fn recorded_options(record: &Record, forgotten: &[String]) -> Options {
     let mut options = record.options.clone();
     options.sites.retain(|placement| !forgotten.contains(&placement.host));
+    options.citus.groups.retain(|assignment| !forgotten.contains(&assignment.host));
     options
 }
 

@@ -12,6 +12,7 @@ use tamada_vip::{AddressError, VirtualIp};
 use crate::adopt::AdoptOptions;
 use crate::backups::Backups;
 use crate::change::{Addition, Replacement};
+use crate::citus::{self, Assignment, Formation};
 use crate::cluster::Options;
 use crate::host::{self, HostArgument};
 use crate::install::InstallOptions;
@@ -30,6 +31,8 @@ const HOSTS: &str = "hosts";
 const FORGET: &str = "forget";
 const WITNESS: &str = "witness";
 const SITE: &str = "site";
+const CITUS_GROUP: &str = "citus-group";
+const CITUS_DATABASE: &str = "citus-database";
 const VIP: &str = "vip";
 const CLIENTS: &str = "clients";
 const PORT: &str = "port";
@@ -68,6 +71,11 @@ pub fn definition() -> Command {
             hosts_argument(),
             witness_option(),
             site_option(),
+            // A formation needs synchronous commits, and can only be restored as a whole.
+            citus_group_option().conflicts_with_all([ADOPT, ASYNC, RESTORE]),
+            option(CITUS_DATABASE, "NAME", "The database with the Citus extension; default: citus")
+                .value_parser(host::name)
+                .requires(CITUS_GROUP),
             vip_option("An unused address that follows the primary"),
             clients.value_parser(network).action(ArgAction::Append),
             option(PORT, "PORT", "PostgreSQL's port")
@@ -99,33 +107,35 @@ pub fn definition() -> Command {
             output_option("Where to write; default: ./NAME"),
         ])
         .args(adopt_arguments())
-        .subcommands([
-            install(),
-            migrate(),
-            Command::new(ADD).about("Generate the directories of further hosts").args([
-                cluster_directory(),
-                hosts_argument().required(false).required_unless_present(WITNESS),
-                witness_option(),
-                site_option(),
-                forget_option(),
-            ]),
-            Command::new(REPLACE).about("Generate hosts' directories again, for a new address, machine or disk").args(
-                [
-                    cluster_directory(),
-                    Arg::new(HOSTS)
-                        .value_name("NAME[=ADDRESS]")
-                        .help("A host or a witness, with its new address if that changes")
-                        .value_parser(host::name_and_new_address)
-                        .action(ArgAction::Append)
-                        .required_unless_present(VIP),
-                    vip_option("A new virtual IP; give one for each that the cluster has"),
-                    forget_option(),
-                ],
-            ),
-            Command::new(RENEW)
-                .about("Generate a new key and certificate for every host")
-                .args([cluster_directory(), output_option("Where to write; default: ./NAME-renewed")]),
-        ])
+        .subcommands([install(), migrate()])
+        .subcommands(changes())
+}
+
+fn changes() -> [Command; 3] {
+    [
+        Command::new(ADD).about("Generate the directories of further hosts").args([
+            cluster_directory(),
+            hosts_argument().required(false).required_unless_present(WITNESS),
+            witness_option(),
+            site_option(),
+            citus_group_option(),
+            forget_option(),
+        ]),
+        Command::new(REPLACE).about("Generate hosts' directories again, for a new address, machine or disk").args([
+            cluster_directory(),
+            Arg::new(HOSTS)
+                .value_name("NAME[=ADDRESS]")
+                .help("A host or a witness, with its new address if that changes")
+                .value_parser(host::name_and_new_address)
+                .action(ArgAction::Append)
+                .required_unless_present(VIP),
+            vip_option("A new virtual IP; give one for each that the cluster has"),
+            forget_option(),
+        ]),
+        Command::new(RENEW)
+            .about("Generate a new key and certificate for every host")
+            .args([cluster_directory(), output_option("Where to write; default: ./NAME-renewed")]),
+    ]
 }
 
 fn install() -> Command {
@@ -197,6 +207,16 @@ fn site_option() -> Arg {
 
 fn placements(matches: &ArgMatches) -> Vec<Placement> {
     all::<Vec<Placement>>(matches, SITE).concat()
+}
+
+fn citus_group_option() -> Arg {
+    option(CITUS_GROUP, "NUMBER=NAME,...", "A group of a Citus formation, and its hosts; 0 is the coordinator")
+        .value_parser(citus::parse)
+        .action(ArgAction::Append)
+}
+
+fn assignments(matches: &ArgMatches) -> Vec<Assignment> {
+    all::<Vec<Assignment>>(matches, CITUS_GROUP).concat()
 }
 
 fn vip_option(help: &'static str) -> Arg {
@@ -280,6 +300,7 @@ pub fn options(matches: &ArgMatches) -> Options {
         members: hosts(matches),
         witnesses: all(matches, WITNESS),
         sites: placements(matches),
+        citus: Formation { groups: assignments(matches), database: one(matches, CITUS_DATABASE) },
         vips: all(matches, VIP),
         clients: all(matches, CLIENTS),
         port: one(matches, PORT).unwrap_or_default(),
@@ -299,6 +320,10 @@ pub fn arguments(options: &Options) -> Vec<String> {
     words.extend(options.members.iter().map(HostArgument::to_string));
     words.extend(options.witnesses.iter().map(|host| format!("--{WITNESS}={host}")));
     words.extend(options.sites.iter().map(|Placement { site, host }| format!("--{SITE}={site}={host}")));
+    words.extend(
+        options.citus.groups.iter().map(|Assignment { group, host }| format!("--{CITUS_GROUP}={group}={host}")),
+    );
+    words.extend(options.citus.database.iter().map(|name| format!("--{CITUS_DATABASE}={name}")));
     words.extend(options.vips.iter().map(|net| format!("--{VIP}={net}")));
     words.extend(options.clients.iter().map(|net| format!("--{CLIENTS}={net}")));
     words.extend(options.backups.repository.iter().map(|url| format!("--{BACKUP_REPO}={url}")));
@@ -331,6 +356,7 @@ pub fn addition(matches: &ArgMatches) -> Addition {
         members: hosts(matches),
         witnesses: all(matches, WITNESS),
         sites: placements(matches),
+        citus_groups: assignments(matches),
         forgotten: all(matches, FORGET),
     }
 }

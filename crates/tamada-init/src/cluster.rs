@@ -6,6 +6,7 @@ use ipnet::IpNet;
 use tamada_model::MemberName;
 
 use crate::adopt::Adopted;
+use crate::citus;
 use crate::host::{Address, HostArgument};
 use crate::record::AUTHORITY_DIR;
 use crate::render::{RAFT_PORT, REST_PORT};
@@ -21,6 +22,7 @@ pub struct Options {
     pub members: Vec<HostArgument>,
     pub witnesses: Vec<HostArgument>,
     pub sites: Vec<Placement>,
+    pub citus: citus::Formation,
     pub vips: Vec<IpNet>,
     /// Empty for the subnets that the server is in.
     pub clients: Vec<IpNet>,
@@ -103,6 +105,8 @@ pub enum ClusterError {
     SiteOfUnknownHost { name: String, known: String },
     #[error("the host {0} cannot be in both sites {1} and {2}")]
     TwoSites(String, String, String),
+    #[error(transparent)]
+    Formation(#[from] citus::FormationError),
     #[error("a new host needs a voter to contact, and none would remain")]
     NoPartner,
     #[error("--vip is given {given} times, but the cluster has {recorded} virtual IPs; `replace` only changes them")]
@@ -148,6 +152,7 @@ impl Cluster {
         cluster.check_hosts()?;
         cluster.check_vips()?;
         sites::check(&cluster)?;
+        citus::check(&cluster)?;
         Ok(cluster)
     }
 

@@ -162,6 +162,7 @@ mod tests {
             "db1=10.0.0.1",
             "db1=10.0.0.1 --backup-repo /mnt/backup --restore",
             "db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.10/24 --vip fd00::10",
+            "a b --witness w --citus-group 0=a --citus-group 1=b,w --citus-database 12 --backup-repo /mnt/backup",
             "on=fd00::1 123=fd00::2 null=fd00::3 --clients fd01::/64 --port 6000",
             "a.example.com b c d e f --vip 10.0.0.10 --interface bond0.12 --bin-dir /opt/pg --data-dir /srv/pg",
         ] {

@@ -193,6 +193,9 @@ fn install_files(options: &InstallOptions, service: Service, adoption: Option<&I
 /// Fills in the lines that `tamada init` left open, or that an option overrides. All other lines stay as they are.
 fn complete(text: &str, options: &InstallOptions) -> Result<String, HostError> {
     let (mut completed, mut vip) = (String::new(), None);
+    let in_config_dir = |line: &str, before: &str| {
+        line.replace(&format!("{before}{CONFIG_DIR}/"), &format!("{before}{}/", options.config_dir)) + "\n"
+    };
     for line in text.lines() {
         let is_open = line.ends_with(SET_BY_INSTALL);
         let (key, value) = line.split_once(": ").unwrap_or_default();
@@ -209,7 +212,8 @@ fn complete(text: &str, options: &InstallOptions) -> Result<String, HostError> {
         completed += &match replacement {
             Some(value) => format!("{key}: {}\n", quoted(&value)),
             None if line == BOOTSTRAP_ONCE => "  bootstrap: false\n".to_owned(),
-            None => line.replace(&format!(": {CONFIG_DIR}/"), &format!(": {}/", options.config_dir)) + "\n",
+            None if key.ends_with("conninfo") => in_config_dir(line, "="),
+            None => in_config_dir(line, ": "),
         };
     }
     Ok(completed)

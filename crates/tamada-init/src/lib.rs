@@ -11,6 +11,7 @@ mod adopt;
 mod authority;
 mod backups;
 mod change;
+mod citus;
 mod cli;
 mod cluster;
 mod error;

@@ -2,6 +2,7 @@
 
 use ipnet::IpNet;
 use tamada_model::bin_dir;
+use tamada_model::citus::Group;
 
 use crate::cluster::{Cluster, Host, Role};
 use crate::host::Address;
@@ -35,6 +36,11 @@ pub const DEFAULT_INTERFACE: &str = "eth0";
 
 pub const CLUSTER_USERS: &str = "postgres,replicator,rewinder";
 
+const CITUS_RULE: &str =
+    "        # Citus connects to the other groups as the application's user, with the host's certificate.
+        - hostssl all all all scram-sha-256 clientcert=verify-ca
+";
+
 pub fn file_name(host: &Host) -> &'static str {
     if host.role == Role::Witness { WITNESS_FILE } else { MEMBER_FILE }
 }
@@ -42,9 +48,10 @@ pub fn file_name(host: &Host) -> &'static str {
 pub fn configuration(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
     let (scope, name) = (&cluster.options.name, &host.name);
     let site = sites::of(cluster, host).map(|site| format!("site: '{site}'\n")).unwrap_or_default();
+    let (citus, group) = (cluster.options.citus.section(host), cluster.options.citus.group_of(host));
     let head = format!(
         "# Host {name} of the cluster {scope}, written by `tamada init`. This file contains passwords.\n\
-         scope: '{scope}'\nname: '{name}'\n{site}"
+         scope: '{scope}'\nname: '{name}'\n{site}{citus}"
     );
     match host.role {
         Role::Witness => [
@@ -61,11 +68,15 @@ pub fn configuration(cluster: &Cluster, host: &Host, secrets: &Secrets) -> Strin
                 raft(cluster, host, secrets),
                 restapi(host, secrets),
                 secrets_key::member_section(&secrets.restapi_key, &secrets.key),
-                if cluster.options.adopted.is_some() { NO_BOOTSTRAP.to_owned() } else { bootstrap(cluster) + &restore },
+                if cluster.options.adopted.is_some() {
+                    NO_BOOTSTRAP.to_owned()
+                } else {
+                    bootstrap(cluster, group) + &restore
+                },
                 postgresql(cluster, host, secrets),
             ];
             sections.extend(cluster.options.backups.keys_section());
-            sections.extend(vip(cluster));
+            sections.extend(vip(cluster).filter(|_| cluster.options.citus.serves_clients(host)));
             sections.join("\n")
         }
     }
@@ -154,7 +165,7 @@ fn witness_ctl(secrets: &Secrets) -> String {
     format!("{}  authentication: {{username: admin, password: '{}'}}\n", ctl(), secrets.rest)
 }
 
-pub fn bootstrap(cluster: &Cluster) -> String {
+pub fn bootstrap(cluster: &Cluster, group: Option<Group>) -> String {
     // Not strict: with two databases, the loss of the standby would otherwise stop all commits.
     let synchronous = match cluster.options.is_synchronous {
         true => "    # A commit waits for any one standby, if there is one.\n    synchronous_mode: quorum\n",
@@ -168,7 +179,7 @@ pub fn bootstrap(cluster: &Cluster) -> String {
     };
     let major = cluster.options.bin_dir.as_deref().and_then(bin_dir::generalize);
     let major = major.map(|(_, major)| format!("  major_version: {major}\n")).unwrap_or_default();
-    let (pg_hba, backup) = (pg_hba(cluster), backups::dynamic_lines(&cluster.options));
+    let (pg_hba, backup) = (pg_hba(cluster), backups::dynamic_lines(&cluster.options, group));
     let sites = sites::dynamic_lines(cluster);
     format!(
         "# Used once, when the cluster is created. Later, change `dcs` with `tamadactl edit-config` and `tamadactl hba`.
@@ -210,8 +221,9 @@ fn postgresql(cluster: &Cluster, host: &Host, secrets: &Secrets) -> String {
     ssl_cert_file: {CONFIG_DIR}/{CERTIFICATE}
     ssl_key_file: {CONFIG_DIR}/{KEY}
     ssl_ca_file: {CONFIG_DIR}/{CA_CERTIFICATE}
-  authentication:
+{citus}  authentication:
 {superuser}{replication}{rewind}",
+        citus = options.citus.parameter_line(),
         listen = listen(host, options.port),
         connect = host.address.with_port(options.port),
         superuser = user("superuser", names[0], &secrets.superuser),
@@ -234,12 +246,16 @@ fn user(purpose: &str, name: &str, password: &str) -> String {
 }
 
 fn pg_hba(cluster: &Cluster) -> String {
-    let members = ["127.0.0.1/32", "::1/128", "{members}"].map(rule_for_source);
+    // `{members}` covers one Citus group. The others, and those added later, are known by their certificates.
+    let (sources, citus) = match cluster.options.citus.groups.is_empty() {
+        true => (&["127.0.0.1/32", "::1/128", "{members}"][..], ""),
+        false => (&["all"][..], CITUS_RULE),
+    };
     let mut clients: Vec<_> = cluster.options.clients.iter().map(IpNet::to_string).collect();
     if clients.is_empty() {
         clients.push("samenet".to_owned());
     }
-    let members: String = members.iter().map(|rule| format!("        - {rule}\n")).collect();
+    let members: String = sources.iter().map(|from| format!("        - {}\n", rule_for_source(from))).collect();
     let clients: String =
         clients.iter().map(|from| format!("        - hostssl all all {from} scram-sha-256\n")).collect();
     format!(
@@ -248,7 +264,7 @@ fn pg_hba(cluster: &Cluster) -> String {
         # The cluster's own users need their password and a certificate of this cluster.
 {members}        - host all {CLUSTER_USERS} all reject
         # Applications need TLS and a password.
-{clients}"
+{clients}{citus}"
     )
 }
 

@@ -56,7 +56,8 @@ pub struct Plan {
 
 impl Plan {
     pub fn new(cluster: &Cluster, replaces_certificate: bool) -> Self {
-        let mut section = tamada_config::yaml::parse(&render::bootstrap(cluster)).expect("the section is valid YAML");
+        let mut section =
+            tamada_config::yaml::parse(&render::bootstrap(cluster, None)).expect("the section is valid YAML");
         let mut defaults = section["bootstrap"]["dcs"].take();
         let rules: Vec<String> = serde_json::from_value(defaults["postgresql"]["pg_hba"].take()).unwrap_or_default();
         let network_rules = rules.into_iter().filter(|rule| rule.starts_with("host"));
