@@ -37,7 +37,7 @@ pub mod yaml;
 use tamada_model::controlled;
 use tamada_net::address;
 
-pub use check::{ADOPTED_SUPERUSER, RouterConfig, RouterSettings, check_for_router};
+pub use check::{ADOPTED_SUPERUSER, RouterConfig, RouterSettings, check_for_router, citus_group};
 pub use check::{
     CheckedConfig, CtlSettings, DcsUrlError, NotifyConfig, PgBouncerConfig, VipAddress, VipConfig, VipRole,
     VoterSettings, check, check_for_ctl, check_for_voter, check_running, dcs_from_url, dcs_servers, listen_warning,

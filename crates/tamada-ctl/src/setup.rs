@@ -107,7 +107,7 @@ impl Setup {
     }
 
     pub fn citus_group(&self) -> Option<i64> {
-        tamada_diagnose::citus_group(&self.local)
+        tamada_config::citus_group(&self.local)
     }
 
     /// The credentials and TLS settings for REST requests.

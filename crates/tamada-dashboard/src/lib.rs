@@ -108,7 +108,7 @@ impl Dashboard {
     }
 
     fn publish(&self, overview: &serde_json::Value) {
-        let group = tamada_diagnose::citus_group(&self.layers.borrow().local);
+        let group = tamada_config::citus_group(&self.layers.borrow().local);
         let body = Bytes::from(with_group_option(&overview.to_string(), group).into_owned());
         if let Some(session) = &mut *self.session() {
             session.overview = Some(body);

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tamada_api::client::Client;
-use tamada_config::{CtlSettings, LocalConfig, check_for_ctl, format_errors};
+use tamada_config::{CtlSettings, LocalConfig, check_for_ctl, citus_group, format_errors};
 use tamada_dcs::Dcs;
 use tamada_model::MemberName;
 
 use crate::doctor::{self, DEFAULT_MAX_BACKUP_AGE, Limits, Outcome};
 use crate::why::{self, Explanation};
-use crate::{Target, citus_group, open_dcs};
+use crate::{Target, open_dcs};
 
 /// Inspects a member's own cluster. It has a DCS client of its own, which it keeps between calls. Every call ends within
 /// the timeouts of the command, and fails only if the configuration is unusable.

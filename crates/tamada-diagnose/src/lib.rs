@@ -18,5 +18,5 @@ pub mod vip;
 pub mod why;
 
 pub use inspect::{DcsNodeHealth, Inspector};
-pub use target::{NamedCluster, Target, citus_group, open_dcs};
+pub use target::{NamedCluster, Target, open_dcs};
 pub use why::{Explanation, Problem};

@@ -59,10 +59,6 @@ impl NamedCluster {
     }
 }
 
-pub fn citus_group(local: &LocalConfig) -> Option<i64> {
-    local.document().get("citus")?.get("group")?.as_i64()
-}
-
 /// A DCS client for one cluster, or for one of its Citus groups.
 pub fn open_dcs(checked: &CtlSettings, cluster: &str, group: Option<i64>) -> Result<Arc<dyn Dcs>, String> {
     let scope = checked.dcs_scope(cluster, group);

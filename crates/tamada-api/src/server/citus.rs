@@ -16,8 +16,7 @@ impl CitusView {
     /// Citus changes no decision, so the agent's diagnosis does not mention it.
     pub(super) fn extend(self, mut diagnosis: Diagnosis) -> Diagnosis {
         for Problem { message, hint, .. } in self.problems {
-            diagnosis.cause = Some(diagnosis.cause.take().map(|cause| cause + "; ").unwrap_or_default() + &message);
-            diagnosis.hint.get_or_insert(hint);
+            super::why::add_problem(&mut diagnosis, &message, &hint);
         }
         diagnosis.hint = diagnosis.hint.map(|hint| with_group_option(&hint, Some(self.group.into())).into_owned());
         diagnosis

@@ -50,12 +50,16 @@ fn with_unapplied_configuration(report: &Report) -> Diagnosis {
 /// The agent uses the other voters meanwhile. If that fails too, its diagnosis already quotes the store's error.
 fn with_voter_problem(mut diagnosis: Diagnosis, problem: Option<String>) -> Diagnosis {
     if let Some(problem) = problem.filter(|_| !matches!(diagnosis.code, Code::DcsUnreachable | Code::FailsafeLeading)) {
-        let before = diagnosis.cause.take().map(|cause| cause + "; ").unwrap_or_default();
-        diagnosis.cause = Some(format!("{before}this member's voter is not healthy: {problem}"));
         let hint = "check the disk of raft.data_dir and the network between the voters: tamadactl store status";
-        diagnosis.hint.get_or_insert_with(|| hint.to_owned());
+        add_problem(&mut diagnosis, &format!("this member's voter is not healthy: {problem}"), hint);
     }
     diagnosis
+}
+
+/// The decision's own cause comes first, and its hint stays.
+pub(super) fn add_problem(diagnosis: &mut Diagnosis, cause: &str, hint: &str) {
+    diagnosis.cause = Some(diagnosis.cause.take().map(|before| before + "; ").unwrap_or_default() + cause);
+    diagnosis.hint.get_or_insert_with(|| hint.to_owned());
 }
 
 /// The REST thread outlives an HA cycle that hangs, and must not present that cycle's last diagnosis as current.

@@ -25,6 +25,11 @@ pub fn citus(document: &Document) -> Option<CitusConfig> {
     })
 }
 
+/// For a client, which needs no `citus.database`.
+pub fn citus_group(local: &LocalConfig) -> Option<i64> {
+    integer(local.document(), key!("citus.group"), None)
+}
+
 pub fn error(local: &LocalConfig, effective: &Document) -> Option<ValidationError> {
     let group = integer(effective, key!("citus.group"), None)?;
     let is_valid = i32::try_from(group).is_ok_and(|group| group >= 0);

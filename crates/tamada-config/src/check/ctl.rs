@@ -4,7 +4,7 @@ use tamada_model::{CtlConfig, DcsConfig, DcsScope, Document, MemberName, Setting
 
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
-use crate::path::{file, integer, secret, text};
+use crate::path::{file, secret, text};
 use crate::rows::{self, key, row};
 
 use super::dcs_url::dcs_from_url;
@@ -19,8 +19,6 @@ pub struct CtlSettings {
     pub namespace: String,
     pub dcs: DcsConfig,
     pub ctl: CtlConfig,
-    /// `citus.group`
-    pub group: Option<i64>,
     /// The name and `api_url` of the member that the file describes, if it is an agent's.
     pub member: Option<(MemberName, String)>,
 }
@@ -68,7 +66,6 @@ pub fn check_for_ctl(local: &LocalConfig, dcs_url: Option<&str>) -> Result<CtlSe
         namespace: dcs::namespace(&document),
         dcs: client_settings(dcs::dcs_config(&document, local.environment())),
         ctl: local.secrets().applied_to(ctl(&document)),
-        group: integer(&document, key!("citus.group"), None),
         member: member(&document),
     })
 }

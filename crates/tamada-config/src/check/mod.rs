@@ -49,6 +49,7 @@ use crate::{effective, keys, last_valid, rows, timing};
 
 pub use authentication::credentials;
 pub(crate) use citus::IMPLIED_PARAMETERS as CITUS_PARAMETERS;
+pub use citus::citus_group;
 pub use ctl::{CtlSettings, check_for_ctl, ctl as ctl_config};
 pub use dcs::dcs_servers;
 pub use dcs_url::{DcsUrlError, dcs_from_url};

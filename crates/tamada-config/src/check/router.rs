@@ -82,7 +82,7 @@ pub fn check_for_router(local: &LocalConfig) -> Result<RouterSettings, Vec<Valid
     };
     let mut warnings = local.warnings().to_vec();
     warnings.extend(crate::keys::in_sections(local, &[&["router", "log", "ctl"][..], &DCS_SECTIONS].concat()));
-    let (dcs_scope, log) = (access.dcs_scope(&scope, access.group), log::log(document, &mut warnings));
+    let (dcs_scope, log) = (access.dcs_scope(&scope, super::citus_group(local)), log::log(document, &mut warnings));
     Ok(RouterSettings { scope, dcs: access.dcs, dcs_scope, ctl: access.ctl, router, log, warnings })
 }
 

@@ -1,6 +1,6 @@
 //! `remove`: deletes a cluster's keys from the DCS, after up to three confirmations.
 
-use crate::cli::{Args, CLUSTER, GROUP};
+use crate::cli::{Args, CLUSTER};
 use crate::context::{Context, require_done};
 use crate::failure::Failure;
 use crate::format::Format;
@@ -12,7 +12,7 @@ const VOTER_HINT: &str = "Hint: to run the embedded store without the agents, st
                           member's configuration file on a majority of the hosts.";
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
-    let group = ctx.group(args)?.or(args.integer(GROUP));
+    let group = ctx.group(args)?;
     let scope = ctx.scope(args.text(CLUSTER))?;
     let named = match ctx.read(&scope, group).await {
         Ok(named) => named,
