@@ -7,6 +7,7 @@ use super::*;
 /// The sites of a, b and c, each with its voter, under quorum commit.
 fn in_sites(sites: [&str; 3], standbys: &[&str]) -> Case {
     let mut case = Case::healthy();
+    case.0.dcs.nodes.iter_mut().for_each(|voter| voter.responds = true);
     let cluster = case.cluster();
     cluster.members.iter_mut().zip(sites).for_each(|(member, site)| member.key.site = Site::new(site));
     cluster.keys.status.current_site = Site::new(sites[0]);
@@ -59,7 +60,6 @@ fn a_missing_site_and_an_unknown_preferred_leader_are_found() {
 fn a_site_is_down_if_none_of_its_members_and_voters_responds() {
     let is_down = |case: &Case| case.findings().iter().any(|finding| finding == "warning site-down");
     let mut case = in_sites(["x", "y", "z"], &["b", "c"]);
-    case.0.dcs.nodes.iter_mut().for_each(|voter| voter.responds = true);
     case.cluster().members[2].status = PeerResponse::Unreachable { error: "timed out".into() };
     assert!(!is_down(&case));
     case.0.dcs.nodes[2].responds = false;
