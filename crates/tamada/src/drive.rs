@@ -353,7 +353,7 @@ impl Driver {
         if self.joined_at.due(&self.executor.cluster, &self.executor.name).is_some()
             && self.executor.claim.loss().is_none()
         {
-            self.executor.dcs.delete_member(self.agent.settings().retry_timeout).await;
+            self.executor.claim.delete_key(&*self.executor.dcs, self.agent.settings().retry_timeout).await;
             return;
         }
         let Some(record) = self.agent.final_member_record() else {

@@ -31,6 +31,8 @@ struct Shared {
     agent: AgentId,
     may_be_outdated: bool,
     ownership: Mutex<Ownership>,
+    /// Each write of the member key holds this lock for reading.
+    is_deleted: tokio::sync::RwLock<bool>,
 }
 
 impl Name {
@@ -74,11 +76,18 @@ impl Name {
         self.confirm(dcs, timeout).await
     }
 
+    /// Deletes the member key for good. A write that is under way ends first, or it would create the key again.
+    pub async fn delete_key(&self, dcs: &dyn Dcs, timeout: Duration) -> WriteResult {
+        *self.0.is_deleted.write().await = true;
+        dcs.delete_member(timeout).await
+    }
+
     /// `Done` if the member key is this agent's. That needs no request unless the key may have changed or expired.
     async fn confirm(&self, dcs: &dyn Dcs, timeout: Duration) -> WriteResult {
+        let is_deleted = self.0.is_deleted.read().await;
         let write = {
             let ownership = locked(&self.0.ownership);
-            ownership.lost_to.is_none().then(|| (ownership.record.clone(), ownership.replaces))
+            (ownership.lost_to.is_none() && !*is_deleted).then(|| (ownership.record.clone(), ownership.replaces))
         };
         let Some((record, replaces)) = write else { return WriteResult::Conflict };
         let result = dcs.take_member(&record, replaces, timeout).await;

@@ -122,7 +122,8 @@ impl Claimant {
         let was_vacant = found.is_none() && cluster.leader_name() != Some(name);
         let ownership = Mutex::new(Ownership::new(record, replaces, was_vacant.then(|| clock::now().mono)));
         let may_be_outdated = self.has_succeeded_another || self.was_refused(cluster, name);
-        let shared = Shared { name: name.clone(), agent: self.agent, may_be_outdated, ownership };
+        let shared =
+            Shared { name: name.clone(), agent: self.agent, may_be_outdated, ownership, is_deleted: false.into() };
         Ok(Attempt::Claimed(Name(Arc::new(shared)), listener))
     }
 
