@@ -103,6 +103,7 @@ impl Agent {
             Some(
                 Reason::StillStarting { .. }
                 | Reason::PromotionUnderWay
+                | Reason::WaitingForPromotionOf { .. }
                 | Reason::RecoveryAfterBootstrap
                 | Reason::ShutDownAwaitingStandby { .. },
             ) => Duration::from_millis(200),

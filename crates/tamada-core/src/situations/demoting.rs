@@ -4,10 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Cluster, FailoverKind, FailoverRequest, Lsn, Role, ShutdownPosition, Versioned};
+use tamada_model::{Cluster, FailoverKind, FailoverRequest, Lsn, Member, Role, ShutdownPosition, Versioned};
 
 use crate::rules::fencing::{Fencing, fencing_status};
 use crate::rules::switchover::{SuccessorQuery, Successors, find_successors, request_for_now};
+use crate::rules::synchronous;
 use crate::types::decision::{Decision, Housekeeping, Note, Reason, Step, Verdict};
 use crate::types::state::{Demotion, DemotionMode, StateUpdate};
 use crate::types::view::View;
@@ -27,12 +28,22 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>, demotion: &Demotion) -> S
     if holds && demotion.mode.releases_key() {
         return hand_over(view, cluster, demotion);
     }
-    let waits =
-        demotion.released_at.is_some_and(|at| view.now.mono.since(at) < SUCCESSOR_TIMEOUT && cluster.is_unlocked());
-    if waits {
-        return Decision::stay(Reason::WaitingForSuccessor).into();
+    let may_wait = demotion.released_at.is_some_and(|at| view.now.mono.since(at) < SUCCESSOR_TIMEOUT);
+    match cluster.leader_name() {
+        None if may_wait => Decision::stay(Reason::WaitingForSuccessor).into(),
+        Some(leader) if may_wait && demotion.mode == DemotionMode::Graceful && awaits_promotion(view, cluster) => {
+            Decision::stay(Reason::WaitingForPromotionOf { leader: leader.clone() }).into()
+        }
+        Some(_) | None => end(view),
     }
-    end(view)
+}
+
+/// Clients wait for the successor's promotion, which a start would slow down on a shared host or shared storage. The
+/// divergence check needs a primary too. A member that the first commits wait for starts at once.
+fn awaits_promotion(view: &View<'_>, cluster: &Cluster) -> bool {
+    let is_promoting = |leader: &Member| matches!(leader.role, Some(Role::Replica | Role::Promoted));
+    let is_needed = synchronous::active(view.settings, cluster).is_some_and(|sync| sync.quorum == 0);
+    !is_needed && cluster.leader_member().is_some_and(is_promoting)
 }
 
 /// Releases the lock once a successor has all WAL. PostgreSQL waits for connected standbys before it exits, so one

@@ -495,6 +495,9 @@ pub enum Reason {
         needed: Lsn,
     },
     WaitingForSuccessor,
+    WaitingForPromotionOf {
+        leader: MemberName,
+    },
     WaitingForSuccessorsWal {
         needed: Lsn,
     },

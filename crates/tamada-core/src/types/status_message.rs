@@ -224,6 +224,7 @@ fn in_transition(reason: &Reason) -> Option<String> {
         Reason::LostLockWhileStarting => "stopped PostgreSQL while starting up because leader key was lost".into(),
         Reason::Stopping { mode } => format!("{} demotion in progress", mode.text()),
         Reason::WaitingForSuccessor => "waiting for a successor to take the leader lock".into(),
+        Reason::WaitingForPromotionOf { leader } => format!("waiting for the promotion of {leader}"),
         Reason::WaitingForSuccessorsWal { .. } => "waiting for a successor to receive the last WAL".into(),
         Reason::SwitchoverAbandoned { .. } => "switchover abandoned, restarting as primary".into(),
         Reason::ShuttingDown => "shutting down".into(),

@@ -81,9 +81,10 @@ pub(super) fn of(reason: &Reason, view: &View<'_>) -> Option<Code> {
         R::ActionInProgress { .. } | R::LockRenewedDuring { .. } => return running_job(view),
         // Demotion and shutdown.
         R::RequestedDemotion { .. } | R::FailingOverAfterCrash | R::Stopping { .. } => stopping(view),
-        R::ShutDownAwaitingStandby { .. } | R::WaitingForSuccessor | R::WaitingForSuccessorsWal { .. } => {
-            stopping(view)
-        }
+        R::ShutDownAwaitingStandby { .. }
+        | R::WaitingForSuccessor
+        | R::WaitingForPromotionOf { .. }
+        | R::WaitingForSuccessorsWal { .. } => stopping(view),
         R::SwitchoverAbandoned { .. } => Code::SwitchoverAbandoned,
         R::ShuttingDown | R::ShuttingDownPaused => Code::ShuttingDown,
         R::Pitr(status) => pitr(status),
