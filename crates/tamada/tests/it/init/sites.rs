@@ -202,6 +202,7 @@ fn a_named_switchover_and_a_rolling_restart_stay_in_the_site() {
         let switchover = format!("tamadactl switchover --force --candidate {}", NAMES[first ^ 1]);
         wait_for_output(&sites.hosts, 0, &switchover, "Successfully switched over");
         assert_eq!(sites.settled_leader(), first ^ 1);
+        sites.configure(0, "-p max_connections=150");
         sites.hosts.succeeds(0, "tamadactl restart --rolling --force");
         assert_eq!(sites.settled_leader(), first);
     });
