@@ -8,6 +8,7 @@ use super::rule::{Match, Rule};
 ///
 /// A `reject` precedes every rule that could admit one of its connections. Another rule precedes only broader ones, so
 /// that exceptions stay in force: `hostssl all all NETWORK …` must not overtake the rule that rejects the superuser.
+/// A rule for `all all all` is broader even if it has fewer transports, unless an exception follows it.
 pub fn position(lines: &[String], line: &str, hosts: &Hosts) -> usize {
     let new = Rule::new(line, hosts);
     let must_precede = |old: &Rule| match (new.rejects(), old.rejects()) {
@@ -16,7 +17,10 @@ pub fn position(lines: &[String], line: &str, hosts: &Hosts) -> usize {
         (false, true) => old.connections.covers(&new.connections) == Match::Yes,
         (false, false) => !old.method().is_empty() && old.connections.covers(&new.connections) != Match::No,
     };
-    Rule::all(lines, hosts).iter().position(must_precede).unwrap_or(lines.len())
+    let rules = Rule::all(lines, hosts);
+    let end = rules.iter().position(must_precede).unwrap_or(lines.len());
+    let last_conflict = rules[..end].iter().rposition(|old| new.conflicts_with(old) != Match::No);
+    last_conflict.filter(|at| rules[*at].is_for_all() && !rules[*at].rejects()).unwrap_or(end)
 }
 
 /// How much of a rule an earlier one takes away.
@@ -81,6 +85,21 @@ mod tests {
             assert_eq!(position(&lines, line, &hosts()), expected, "{line}");
             lines.insert(expected, line.to_owned());
             assert_eq!(shadows(&lines, expected, &hosts()), Vec::from_iter(shadowed_by), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_rule_for_all_stays_last_unless_it_rejects_or_an_exception_follows() {
+        const CITUS: &str = "hostssl all all all scram-sha-256 clientcert=verify-ca";
+        const EXCEPTION: &str = "host all postgres all reject";
+        for (list, line, expected) in [
+            ([EXCEPTION, CITUS], "host app app 10.20.0.0/24 scram-sha-256", 1),
+            ([EXCEPTION, CITUS], "host all all 10.20.0.0/24 scram-sha-256", 1),
+            ([EXCEPTION, CITUS], "hostnossl app app 10.20.0.0/24 scram-sha-256", 2),
+            ([CITUS, EXCEPTION], "host all all 10.20.0.0/24 scram-sha-256", 2),
+            ([EXCEPTION, "hostnossl all all all reject"], "host app app 10.20.0.0/24 scram-sha-256", 2),
+        ] {
+            assert_eq!(position(&list.map(str::to_owned), line, &hosts()), expected, "{line} in {list:?}");
         }
     }
 

@@ -156,6 +156,11 @@ impl Rule {
         self.method() == "reject"
     }
 
+    /// Whether its databases, users and address are `all`.
+    pub fn is_for_all(&self) -> bool {
+        self.connections.0[1..].iter().all(|items| items.contains(&Item::All))
+    }
+
     /// Whether the order of the two rules matters.
     pub fn conflicts_with(&self, other: &Self) -> Match {
         self.connections.overlaps(&other.connections).min((self.authentication != other.authentication).into())
