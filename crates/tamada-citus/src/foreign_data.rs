@@ -3,6 +3,7 @@
 //! Such data would be promoted, and registered as a worker with stale shards. `pg_dist_local_group` can be read only
 //! from a running server, so the system identifier is compared with the other groups' `initialize` keys.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,13 +41,13 @@ impl ForeignData {
         let search = async {
             let inspect = tokio::task::spawn_blocking(move || unclaimed_system_id(&data_dir, configured));
             let Ok(Some(system_id)) = inspect.await else { return Ok(None) };
-            let groups = tamada_dcs::citus_groups(&*open(COORDINATOR)?, timeout).await?;
-            for owner in groups.into_iter().filter(|group| *group != configured) {
-                if open(owner)?.read(Freshness::Linearizable, timeout).await?.system_id() == Some(system_id) {
-                    return Ok(Some(Self { data_dir: config.data_dir.clone(), system_id, configured, owner }));
-                }
-            }
-            Ok(None)
+            let listed = tamada_dcs::citus_groups(&*open(COORDINATOR)?, timeout).await;
+            let has_data = |group| {
+                let dcs = open(group);
+                async move { Ok(dcs?.read(Freshness::Linearizable, timeout).await?.system_id() == Some(system_id)) }
+            };
+            let owner = find_owner(listed, configured, has_data).await?;
+            Ok(owner.map(|owner| Self { data_dir: config.data_dir.clone(), system_id, configured, owner }))
         };
         let timed_out = |_| DcsError::unreachable("timeout while comparing the data with the other Citus groups'");
         tokio::time::timeout(timeout, search).await.map_err(timed_out)?
@@ -62,8 +63,50 @@ impl ForeignData {
     }
 }
 
+/// A member may lack access to some groups' keys. The others are still compared, so a refusal is returned only at the end.
+async fn find_owner<F: Future<Output = Result<bool, DcsError>>>(
+    listed: Result<BTreeSet<Group>, DcsError>,
+    configured: Group,
+    mut has_data: impl FnMut(Group) -> F,
+) -> Result<Option<Group>, DcsError> {
+    let (groups, mut refusal) = match listed {
+        Ok(groups) => (groups, None),
+        Err(error @ DcsError::Refused(_)) => (BTreeSet::from([COORDINATOR]), Some(error)),
+        Err(error @ DcsError::Unreachable(_)) => return Err(error),
+    };
+    for group in groups.into_iter().filter(|group| *group != configured) {
+        match has_data(group).await {
+            Ok(true) => return Ok(Some(group)),
+            Ok(false) => {}
+            Err(error @ DcsError::Refused(_)) => refusal = refusal.or(Some(error)),
+            Err(error @ DcsError::Unreachable(_)) => return Err(error),
+        }
+    }
+    refusal.map_or(Ok(None), Err)
+}
+
 /// `None` without data, or if the operator has assigned it to this group.
 fn unclaimed_system_id(data_dir: &Path, group: Group) -> Option<SystemId> {
     let stated = std::fs::read_to_string(data_dir.join(GROUP_FILE)).ok().and_then(|text| text.trim().parse().ok());
     tamada_postgres::read_system_id(data_dir).filter(|_| stated != Some(group))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_refusal_does_not_hide_the_groups_that_can_be_read() {
+        let find = |can_list: bool, refused: Group, owner: Group| {
+            let listed = can_list.then(|| BTreeSet::from([0, 1, 2, 3])).ok_or(DcsError::refused("list"));
+            let has_data = |group| {
+                std::future::ready((group != refused).then_some(group == owner).ok_or(DcsError::refused("read")))
+            };
+            find_owner(listed, 3, has_data).now_or_never().unwrap().map_err(|error| error.to_string())
+        };
+        assert_eq!([find(false, 1, 0), find(true, 1, 2), find(true, 9, 9)], [Ok(Some(0)), Ok(Some(2)), Ok(None)]);
+        assert_eq!([find(false, 1, 2), find(true, 1, 1)], [Err("list".to_owned()), Err("read".to_owned())]);
+    }
 }
