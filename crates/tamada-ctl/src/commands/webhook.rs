@@ -2,11 +2,12 @@
 
 use tamada_config::NotifyConfig;
 use tamada_config::secrets::Name;
+use tamada_model::citus::with_group_option;
 
 use crate::cli::{Args, CLUSTER, WEBHOOK};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::secrets;
+use crate::{formation, secrets};
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let url = args.text(WEBHOOK);
@@ -14,8 +15,21 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         return Err(Failure::Command(format!("The webhook {problem}")));
     }
     let scope = secrets::scope(ctx, args.text(CLUSTER))?;
-    let named = ctx.read(&scope, ctx.group_or_own(args)).await?;
-    secrets::change(ctx, &named, Name::Webhook, "", url.unwrap_or_default()).await?;
+    // Each Citus group has its own secrets. One that is down must not keep the change from the others.
+    let mut failures = Vec::new();
+    for named in formation::read(ctx, args, &scope).await? {
+        match (secrets::change(ctx, &named, Name::Webhook, "", url.unwrap_or_default()).await, named.group) {
+            (Ok(()), None) => {}
+            (Ok(()), Some(group)) => ctx.console.print(format!("Changed the webhook of Citus group {group}.")),
+            (Err(Failure::Command(message)), Some(group)) => {
+                failures.push(format!("Citus group {group}: {}", with_group_option(&message, Some(group))));
+            }
+            (Err(failure), _) => return Err(failure),
+        }
+    }
+    if !failures.is_empty() {
+        return Err(Failure::Command(failures.join("\n")));
+    }
     ctx.console.print(match url {
         Some(_) => format!("Stored the cluster's webhook. To try it: {} notify test", ctx.prog),
         None => "Removed the cluster's webhook. A notify.webhook in a member's file still applies.".to_owned(),

@@ -30,6 +30,14 @@ fn the_groups_share_a_store_and_a_backup_repository() {
         };
         login(sql("show citus.node_conninfo").unwrap().trim()).unwrap();
         assert!(login("sslmode=require").unwrap_err().contains("certificate"));
+
+        // A rule for other clients goes before the one that asks for a certificate.
+        hosts.succeeds(0, "tamadactl hba add --group 2 'host postgres app 10.0.0.0/24 scram-sha-256'");
+        wait("the new rule admits TLS", || login("sslmode=require").ok());
+
+        hosts.succeeds(0, "tamadactl notify webhook http://10.0.0.4:8065/t0ken");
+        assert!(hosts.succeeds(3, "tamadactl show-config --effective").contains("notify.webhook"));
+        hosts.succeeds(3, "tamadactl notify webhook --remove");
         sql("create table t (n bigint); select create_distributed_table('t', 'n')").unwrap();
 
         // The set-up changes a parameter, restarts each member, and switches the worker over.
