@@ -2,6 +2,7 @@
 //!
 //! Neither contacts the cluster, so the record keeps a removed host until `--forget` names it.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use ipnet::IpNet;
@@ -69,6 +70,9 @@ pub fn add(directory: &Path, addition: &Addition) -> Result<String, Error> {
     options.sites.extend_from_slice(&addition.sites);
     if record.options.citus.groups.is_empty() && !addition.citus_groups.is_empty() {
         return Err(ClusterError::from(FormationError::NoFormation).into());
+    }
+    for host in hosts.iter().filter(|host| !is_selected(host)) {
+        record.options.citus.check_unmoved(host, &addition.citus_groups).map_err(ClusterError::from)?;
     }
     options.citus.groups.extend_from_slice(&addition.citus_groups);
     let (names, steps) = write(&record, options, hosts, directory)?;
@@ -161,13 +165,23 @@ fn write(record: &Record, options: Options, hosts: Vec<Host>, directory: &Path) 
     let mut note = update_first_host(&cluster, directory, &mut batch)?;
     let before = sites::of_witnesses(&record.cluster()?);
     if let Some(sites) = sites::of_witnesses(&cluster).filter(|sites| Some(sites) != before.as_ref()) {
-        note += &format!("\n\nThen, for `doctor`: sudo tamadactl edit-config -s 'voter_sites={sites}'");
+        note += &voter_sites_step(&cluster, &sites);
     }
     record.write_change(&cluster, &mut batch)?;
     let steps = admission_step(record, &cluster)? + next_steps(selected(), directory).trim_end() + &note;
     batch.skip_identical()?;
     batch.replace()?;
     Ok((names(selected()), steps))
+}
+
+/// Each Citus group has its own dynamic configuration.
+fn voter_sites_step(cluster: &Cluster, sites: &str) -> String {
+    let groups: BTreeSet<_> = cluster.members().map(|host| cluster.options.citus.group_of(host)).collect();
+    let commands = groups.into_iter().map(|group| match group {
+        Some(group) => format!("\n  sudo tamadactl edit-config --group {group} -s 'voter_sites={sites}'"),
+        None => format!(" sudo tamadactl edit-config -s 'voter_sites={sites}'"),
+    });
+    format!("\n\nThen, for `doctor`:{}", commands.collect::<String>())
 }
 
 /// The directory of the host from which a cluster has grown must list the others. A new installation from it would
@@ -221,4 +235,29 @@ fn admission_step(record: &Record, cluster: &Cluster) -> Result<String, ClusterE
          (of pg_hba.conf, if only `bootstrap` has such a list), and run `sudo systemctl reload tamada`:\n\n    - {}\n",
         rules.join("\n    - ")
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli;
+    use crate::cluster::tests::cluster;
+
+    #[test]
+    fn an_addition_to_a_formation_moves_no_host_and_has_a_hint_for_each_group() {
+        let directory = std::env::temp_dir().join(format!("tamada-init-{}", &random_text().unwrap()[..JOIN_ID_LENGTH]));
+        let formation = cluster("a b --witness w --citus-group 0=a --citus-group 1=b").unwrap();
+        crate::generate::create(formation.options, Some(directory.clone())).unwrap();
+        let run = |line: &str| {
+            let words = ["init", "add", "main"].into_iter().chain(line.split(' '));
+            let matches = cli::definition().try_get_matches_from(words).unwrap();
+            add(&directory, &cli::addition(matches.subcommand().unwrap().1)).map_err(|error| error.to_string())
+        };
+        let (moved, placed) = (run("c --citus-group 1=c,w"), run("c --citus-group 1=b,c --citus-group 0=w --site x=w"));
+        std::fs::remove_dir_all(&directory).unwrap();
+        assert!(moved.unwrap_err().contains("host w from group 0 to 1"));
+        let command =
+            |group| format!("\n  sudo tamadactl edit-config --group {group} -s 'voter_sites={{\"x\":[\"w\"]}}'");
+        assert!(placed.unwrap().ends_with(&format!("`doctor`:{}{}", command(0), command(1))));
+    }
 }

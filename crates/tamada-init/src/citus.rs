@@ -29,6 +29,8 @@ pub enum FormationError {
     UnknownHost { name: String, known: String },
     #[error("the host {0} cannot be in both Citus groups {1} and {2}")]
     TwoGroups(String, Group, Group),
+    #[error("--citus-group cannot move the existing host {0} from group {1} to {2}, because its files are not written")]
+    Moved(String, Group, Group),
     #[error("the host {0} is in no Citus group\nHint: add --citus-group NUMBER={0}.")]
     NoGroup(String),
     #[error("a Citus formation needs a coordinator\nHint: put a database host into --citus-group 0.")]
@@ -70,6 +72,13 @@ impl Formation {
     pub fn group_of(&self, host: &Host) -> Option<Group> {
         let assignment = self.groups.iter().find(|assignment| assignment.host == host.name);
         (!self.groups.is_empty()).then(|| assignment.map_or(COORDINATOR, |assignment| assignment.group))
+    }
+
+    /// For a host whose files stay as they are.
+    pub fn check_unmoved(&self, host: &Host, added: &[Assignment]) -> Result<(), FormationError> {
+        let Some(group) = self.group_of(host) else { return Ok(()) };
+        let moved = added.iter().find(|assignment| assignment.host == host.name && assignment.group != group);
+        moved.map_or(Ok(()), |assignment| Err(FormationError::Moved(host.name.clone(), group, assignment.group)))
     }
 
     /// Clients connect to the coordinator, so only its members have the virtual IPs.
