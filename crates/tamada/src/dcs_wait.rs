@@ -8,6 +8,7 @@ mod adoption;
 use std::time::Duration;
 
 use tamada_api::server::Listener;
+use tamada_citus::ForeignData;
 use tamada_clock as clock;
 use tamada_config::CheckedConfig;
 use tamada_core::{HeldLease, REPEAT_EXPLANATION};
@@ -29,6 +30,8 @@ const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Patroni's line.
 const DEMOTING_WITHOUT_DCS: &str = "demoting self because DCS is not accessible and I was a leader";
+
+type DataCheck = Result<Option<ForeignData>, DcsError>;
 
 /// What an agent has once it is a member.
 pub struct Joined {
@@ -68,10 +71,10 @@ impl<'a> DcsWait<'a> {
             let mut signal = tokio::select! {
                 biased;
                 signal = signals.next() => Some(signal),
-                read = dcs.store.read(Freshness::Linearizable, self.limit(timeout)) => {
+                read = self.read(&dcs, timeout) => {
                     match read {
-                        Ok(cluster) => match removal::admit(&dcs, &cluster, self.checked()).await? {
-                            Admission::Admitted => match self.claim_name(&mut claimant, &dcs, &cluster).await? {
+                        Ok((cluster, data)) => match removal::admit(&dcs, &cluster, self.checked()).await? {
+                            Admission::Admitted => match self.claim_name(&mut claimant, &dcs, &cluster, data).await? {
                                 Some((name, listener)) => break Ok(Some(Joined { dcs, cluster, name, listener })),
                                 None => None,
                             },
@@ -106,6 +109,14 @@ impl<'a> DcsWait<'a> {
         }
     }
 
+    /// Changes nothing, so a signal may cancel it.
+    async fn read(&self, dcs: &OpenDcs, timeout: Duration) -> Result<(Cluster, DataCheck), DcsError> {
+        let cluster = dcs.store.read(Freshness::Linearizable, self.limit(timeout)).await?;
+        let timeout = self.limit(self.checked().settings.ttl);
+        let data = crate::citus::foreign_data(self.checked(), dcs, &cluster, timeout).await;
+        Ok((cluster, data))
+    }
+
     async fn leave(&self, dcs: OpenDcs) -> Result<(), FatalError> {
         // systemd restarts a service that exits before it is ready, even with the code 0.
         process::notify_ready();
@@ -123,15 +134,16 @@ impl<'a> DcsWait<'a> {
         claimant: &mut Claimant,
         dcs: &OpenDcs,
         cluster: &Cluster,
+        data: DataCheck,
     ) -> Result<Option<(Name, Listener)>, FatalError> {
-        match crate::citus::foreign_data(self.checked(), dcs, cluster, self.limit(self.checked().settings.ttl)).await {
+        match data {
             Ok(None) => {}
             Ok(Some(data)) => {
                 return Err(FatalError(format!("{data} [{}]\nHint: {}", Code::SystemIdMismatch, data.hint())));
             }
             // A worker needs no access to the other workers' keys.
             Err(DcsError::Refused(why)) => {
-                tracing::warn!("cannot check that the data is not another Citus group's: {why}");
+                tracing::warn!("the data could not be compared with that of every other Citus group: {why}");
             }
             Err(error @ DcsError::Unreachable(_)) => return self.read_failed(error).await.map(|()| None),
         }

@@ -3,6 +3,7 @@
 
 mod formation;
 mod from_init;
+mod silent_group;
 mod stand_in;
 
 use std::fs;
