@@ -1,7 +1,8 @@
-//! Finds out whether a data directory that would found a new group is a copy of another group's.
+//! Finds out whether a data directory belongs to another group than the configured one.
 //!
-//! Such data would be promoted, and registered as a worker with stale shards. `pg_dist_local_group` can be read only
-//! from a running server, so the system identifier is compared with the other groups' `initialize` keys.
+//! In a new group, such data would be promoted, and registered as a worker with stale shards. An existing group would
+//! refuse it only after the member has joined. `pg_dist_local_group` can be read only from a running server, so the
+//! system identifier is compared with the other groups' `initialize` keys.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,36 +19,42 @@ const GROUP_FILE: &str = "tamada.citus-group";
 #[derive(Debug, thiserror::Error)]
 #[error(
     "citus.group is {configured}, but the data in {} belongs to Citus group {owner} (system ID {system_id}); it is not \
-     started, because it would become a new group with stale shards",
-    data_dir.display()
+     started, because {}",
+    data_dir.display(),
+    if *is_new_group { "it would become a new group with stale shards" } else { "the configured group has other data" }
 )]
 pub struct ForeignData {
     data_dir: PathBuf,
     system_id: SystemId,
     configured: Group,
     owner: Group,
+    is_new_group: bool,
 }
 
 impl ForeignData {
-    /// `cluster` is the configured group's. A group that has a system identifier refuses other data by itself.
+    /// `cluster` is the configured group's.
     pub async fn find(
         config: &PostgresConfig,
         cluster: &Cluster,
         mut open: impl FnMut(Group) -> Result<Arc<dyn Dcs>, DcsError>,
         timeout: Duration,
     ) -> Result<Option<Self>, DcsError> {
-        let Some(citus) = config.citus.as_ref().filter(|_| cluster.system_id().is_none()) else { return Ok(None) };
+        let Some(citus) = &config.citus else { return Ok(None) };
         let (configured, data_dir) = (citus.group, config.data_dir.clone());
         let search = async {
             let inspect = tokio::task::spawn_blocking(move || unclaimed_system_id(&data_dir, configured));
             let Ok(Some(system_id)) = inspect.await else { return Ok(None) };
+            if cluster.system_id() == Some(system_id) {
+                return Ok(None);
+            }
             let listed = tamada_dcs::citus_groups(&*open(COORDINATOR)?, timeout).await;
             let has_data = |group| {
                 let dcs = open(group);
                 async move { Ok(dcs?.read(Freshness::Linearizable, timeout).await?.system_id() == Some(system_id)) }
             };
             let owner = find_owner(listed, configured, has_data).await?;
-            Ok(owner.map(|owner| Self { data_dir: config.data_dir.clone(), system_id, configured, owner }))
+            let (data_dir, is_new_group) = (config.data_dir.clone(), cluster.system_id().is_none());
+            Ok(owner.map(|owner| Self { data_dir, system_id, configured, owner, is_new_group }))
         };
         let timed_out = |_| DcsError::unreachable("timeout while comparing the data with the other Citus groups'");
         tokio::time::timeout(timeout, search).await.map_err(timed_out)?
@@ -55,6 +62,11 @@ impl ForeignData {
 
     pub fn hint(&self) -> String {
         let Self { configured, owner, .. } = self;
+        if !self.is_new_group {
+            return format!(
+                "set citus.group to {owner}, or move the directory away to clone group {configured}'s leader"
+            );
+        }
         format!(
             "set citus.group to {owner}, or move the directory away to start group {configured} empty. If the data is \
              group {configured}'s own, and only its initdb was shared, write {configured} into {}",

@@ -86,11 +86,11 @@ fn renumber(cluster: &TestCluster, member: usize, from: u32, to: u32) {
     fs::write(cluster.config(member), text.replace(&format!("group: {from},"), &format!("group: {to},"))).unwrap();
 }
 
-/// Group 2 is new, and the member's data is group 1's.
-fn refuse_under_a_new_number(cluster: &mut TestCluster, member: usize) {
+/// The member's data is group 1's.
+fn refuse_in_group(cluster: &mut TestCluster, member: usize, group: u32) {
     const REFUSAL: &str = "belongs to Citus group 1";
     cluster.stop(member);
-    renumber(cluster, member, 1, 2);
+    renumber(cluster, member, 1, group);
     let control_file = cluster.data_dir(member).join("global/pg_control");
     let before = fs::read(&control_file).unwrap();
     cluster.start(member);
@@ -105,12 +105,16 @@ fn refuse_under_a_new_number(cluster: &mut TestCluster, member: usize) {
 #[ignore = "make test-all"]
 fn refused_data_returns_to_its_group_or_founds_one_at_the_operators_word() {
     let mut formation = Formation::start(TestCluster::new(EMBEDDED, 3), &[0, 1, 1]);
-    refuse_under_a_new_number(&mut formation.cluster, 1);
-    renumber(&formation.cluster, 1, 2, 1);
+    refuse_in_group(&mut formation.cluster, 1, 0);
+    assert!(formation.cluster.log(1).contains("move the directory away to clone group 0's leader"));
+    let why = formation.ctl("why --group 0", "the leader is a");
+    assert!(!why.contains("\nb:"), "{why}");
+    assert_eq!(formation.sql(0, "select count(*) from pg_replication_slots").unwrap(), "0");
+    renumber(&formation.cluster, 1, 0, 1);
     formation.cluster.start(1);
     formation.wait_for_nodes(&[0, 2], &[1]);
 
-    refuse_under_a_new_number(&mut formation.cluster, 1);
+    refuse_in_group(&mut formation.cluster, 1, 2);
     fs::write(formation.cluster.data_dir(1).join("tamada.citus-group"), "2\n").unwrap();
     formation.cluster.start(1);
     wait_for_primary(&formation.cluster, 1);
@@ -156,7 +160,7 @@ fn a_hung_coordinator_delays_no_failover() {
     formation.wait_for_nodes(&[0, primary], &[3 - primary]);
     formation.sql(0, INSERT).unwrap();
 
-    refuse_under_a_new_number(&mut formation.cluster, 3 - primary);
+    refuse_in_group(&mut formation.cluster, 3 - primary, 2);
 }
 
 #[test]
