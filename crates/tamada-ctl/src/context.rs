@@ -59,7 +59,7 @@ fn name_in_hints(prog: &str) -> &str {
     if prog.ends_with(" ctl") { "tamadactl" } else { prog }
 }
 
-fn is_unknown(cluster: &Cluster) -> bool {
+pub fn is_unknown(cluster: &Cluster) -> bool {
     cluster.members.is_empty() && cluster.initialize.is_none() && cluster.config.is_none()
 }
 

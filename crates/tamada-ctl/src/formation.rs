@@ -10,7 +10,7 @@ use tamada_model::citus::{COORDINATOR, Group, with_group_option};
 use tamada_model::{Cluster, Code, MemberName};
 
 use crate::cli::{Args, MEMBER};
-use crate::context::Context;
+use crate::context::{Context, is_unknown};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
 
@@ -82,6 +82,13 @@ pub fn note_single_group(ctx: &mut Context, args: &Args) {
     if let Some(group) = ctx.group_or_own(args).filter(|_| ctx.covers_all_groups(args)) {
         ctx.console.print_error(&format!("Hint: this applies only to Citus group {group}; --group selects another"));
     }
+}
+
+/// patronictl's error, which a mistyped `--group` causes too.
+pub fn no_config_key(named: &NamedCluster) -> Failure {
+    let missing = named.group.filter(|_| is_unknown(&named.cluster));
+    Failure::Command(format!("The config key does not exist in the cluster {}", named.scope))
+        .with_hints(missing.map(|group| format!("the formation has no Citus group {group}")))
 }
 
 /// `main`, or `main, group 1`

@@ -28,10 +28,9 @@ use crate::selection::join_names;
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let group = ctx.group_or_own(args);
     let scope = ctx.scope(args.text(CLUSTER))?;
-    crate::formation::note_single_group(ctx, args);
     let named = ctx.read(&scope, group).await?;
     let Some(before) = named.cluster.config.as_ref() else {
-        return Err(Failure::Command(format!("The config key does not exist in the cluster {scope}")));
+        return Err(crate::formation::no_config_key(&named));
     };
     // The last valid values are hidden from the operator; `review_change` computes them again below.
     let mut written = (*before.value).clone();

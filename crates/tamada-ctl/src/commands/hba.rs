@@ -87,7 +87,7 @@ async fn read(ctx: &mut Context, args: &Args) -> Result<NamedCluster, Failure> {
     let named = ctx.read(&scope, ctx.group_or_own(args)).await?;
     match named.cluster.config {
         Some(_) => Ok(named),
-        None => Err(Failure::Command(format!("The config key does not exist in the cluster {scope}"))),
+        None => Err(crate::formation::no_config_key(&named)),
     }
 }
 

@@ -33,7 +33,6 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(45);
 
 pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
-    crate::formation::note_single_group(ctx, args);
     let mut named = ctx.read(&scope, ctx.group_or_own(args)).await?;
     // In `member remove db1 db2`, the node of db2 would count as a witness of the cluster db1.
     if named.cluster.config.is_none()
@@ -42,12 +41,13 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     {
         return Err(Failure::Command(format!("The cluster {scope} does not exist")));
     }
+    let label = crate::formation::label(&scope, named.group);
     let word = args.text(NAME).unwrap_or_default();
     let (mut target, mut nodes) = check(ctx, &mut named, word).await?;
     if !args.flag(FORCE) {
         plan::steps(&named, &target).iter().for_each(|step| ctx.console.print(step));
         print_warnings(ctx, &named, &plan::nodes_afterwards(&nodes, &target), &target);
-        let question = format!("Are you sure you want to remove {} from cluster {scope}?", target.name);
+        let question = format!("Are you sure you want to remove {} from cluster {label}?", target.name);
         selection::confirm(ctx, args, &question, "Aborted removal").await?;
         // The prompt may have been open for long.
         named = ctx.read_again(&named).await?;
@@ -57,7 +57,7 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     ctx.if_interrupted = Some(Failure::command("Interrupted").with_hints(repeat.clone()));
     perform(ctx, &mut named, &target).await.map_err(|failure| failure.with_hints(repeat))?;
     let nodes = settled_nodes(ctx, &named, &nodes).await?;
-    ctx.console.print(format_args!("Success: {} is removed from cluster {scope}", target.name));
+    ctx.console.print(format_args!("Success: {} is removed from cluster {label}", target.name));
     print_warnings(ctx, &named, &nodes, &target);
     Ok(())
 }

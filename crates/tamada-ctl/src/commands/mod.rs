@@ -34,6 +34,20 @@ use crate::cli::Args;
 use crate::context::Context;
 use crate::failure::Failure;
 
+/// The commands that act on one Citus group, by default the configured one.
+const FOR_ONE_GROUP: [&str; 10] = [
+    "backup",
+    "backups setup",
+    "backups verify",
+    "edit-config",
+    "hba add",
+    "hba remove",
+    "member remove",
+    "notify test",
+    "pause",
+    "resume",
+];
+
 pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Failure> {
     ctx.console.group = ctx.group_or_own(args);
     ctx.console.prints_data = ["edit-config", "hba list", "password show", "query", "show-config"].contains(&command);
@@ -41,6 +55,9 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
         && backups::verb_is_cluster(ctx, args, verb).await
     {
         return backups::list(ctx, args, verb).await;
+    }
+    if FOR_ONE_GROUP.contains(&command) {
+        crate::formation::note_single_group(ctx, args);
     }
     match command {
         "backup" => backup::run(ctx, args).await,

@@ -63,7 +63,6 @@ impl Action {
 pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), Failure> {
     let group = ctx.group_or_own(args);
     let scope = ctx.scope(args.text(CLUSTER))?;
-    crate::formation::note_single_group(ctx, args);
     let named = ctx.read(&scope, group).await?;
     match (named.mode().pause, action) {
         (true, Action::Pause) => return Err(Failure::command("Cluster is already paused")),

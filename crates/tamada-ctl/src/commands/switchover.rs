@@ -70,7 +70,7 @@ pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), F
     execute(ctx, &named, &plan).await
 }
 
-/// With Citus configured and no `--group`, prompts for the group.
+/// With Citus configured and no `--group`, prompts for the group. `--force` takes that of the named members.
 async fn read_group(ctx: &mut Context, args: &Args) -> Result<NamedCluster, Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
     let mut groups = formation::read(ctx, args, &scope).await?;
@@ -81,7 +81,16 @@ async fn read_group(ctx: &mut Context, args: &Args) -> Result<NamedCluster, Fail
         ctx.console.group = Some(group);
         return ctx.read(&scope, Some(group)).await;
     }
-    ctx.group(args).map(|_| groups.remove(0))
+    let names: Vec<_> = [LEADER, CANDIDATE].into_iter().filter_map(|id| args.text(id)).map(MemberName::new).collect();
+    if ctx.covers_all_groups(args) {
+        groups.retain(|named| names.iter().all(|name| named.cluster.member(name).is_some()));
+    }
+    if names.is_empty() || groups.len() != 1 {
+        ctx.group(args)?;
+    }
+    let named = groups.remove(0);
+    ctx.console.group = named.group;
+    Ok(named)
 }
 
 async fn make_plan(ctx: &mut Context, args: &Args, named: &NamedCluster, action: Action) -> Result<Plan, Failure> {
