@@ -125,8 +125,11 @@ pub enum ClusterError {
 impl Cluster {
     /// `added` are the members that `tamada init add` of releases up to 0.2.0 has added since. They do not vote.
     pub fn new(options: Options, added: &[HostArgument]) -> Result<Self, ClusterError> {
+        // A fourth voter survives no further failure. Plain clusters have always had it, and their files must agree.
+        let has_spare = options.members.len() == 4 && options.witnesses.is_empty() && !options.citus.groups.is_empty();
+        let voting = options.members.len().min(if has_spare { 3 } else { MAX_VOTERS });
         let members = options.members.iter().chain(added).zip(1..).map(|(argument, number)| {
-            let votes = number <= options.members.len().min(MAX_VOTERS);
+            let votes = number <= voting;
             host(argument, default_name(Role::Member, number), if votes { Role::VotingMember } else { Role::Member })
         });
         let witnesses = options
@@ -262,6 +265,12 @@ pub mod tests {
         let small = cluster("pg1.example.com 10.0.0.2 --witness 10.0.0.3").unwrap();
         assert_eq!([names(small.members().collect()), names(small.voters().collect())], ["pg1 db2", "pg1 db2 witness"]);
         assert_eq!(names(cluster("a b c d e f").unwrap().voters().collect()), "a b c d e");
+        let groups = "--citus-group 0=a,b --citus-group 1=c,d";
+        for (options, voters) in
+            [("--async", "a b c d"), (groups, "a b c"), (&format!("{groups} --witness w"), "a b c d w")]
+        {
+            assert_eq!(names(cluster(&format!("a b c d {options}")).unwrap().voters().collect()), voters);
+        }
     }
 
     #[test]
