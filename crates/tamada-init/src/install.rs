@@ -75,6 +75,8 @@ pub enum HostError {
     Unresolved { host: String, error: std::io::Error },
     #[error("port {port} ({key}) is in use\nHint: {hint}")]
     PortInUse { port: u16, key: &'static str, hint: String },
+    #[error("port {port} ({key}) is free now, but would be taken at the next boot\nHint: {hint}")]
+    PortTakenAtBoot { port: u16, key: &'static str, hint: String },
     #[error("no interface of this host is in the subnet of the virtual IP {0}\nHint: check it, or give --interface.")]
     NoInterface(IpAddr),
     #[error(

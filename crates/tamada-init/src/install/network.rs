@@ -30,35 +30,63 @@ pub fn check_ports(document: &Document, adopts: bool) -> Result<(), HostError> {
     for key in (!adopts).then_some("postgresql.listen").into_iter().chain(["restapi.listen", "raft.bind_addr"]) {
         let Some((host, port)) = address(document, key) else { continue };
         let is_taken = |address| TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
-        if listen_candidates(&host, port).unwrap_or_default().into_iter().any(is_taken) {
-            let general = || format!("`sudo ss -ltnp sport = {port}` shows the program; stop it, and try again.");
-            return Err(HostError::PortInUse { port, key, hint: debian_cluster(port).unwrap_or_else(general) });
-        }
-        // A cluster that is stopped now would take the port at the next boot.
-        if let Some(hint) = debian_cluster(port) {
-            return Err(HostError::PortInUse { port, key, hint });
-        }
+        let is_bound = listen_candidates(&host, port).unwrap_or_default().into_iter().any(is_taken);
+        check_port(port, key, is_bound, debian_cluster(port))?;
     }
     Ok(())
 }
 
+fn check_port(port: u16, key: &'static str, is_bound: bool, cluster: Option<DebianCluster>) -> Result<(), HostError> {
+    match cluster {
+        Some(cluster) if cluster.is_online => Err(HostError::PortInUse { port, key, hint: cluster.hint() }),
+        _ if is_bound => {
+            let hint = format!("`sudo ss -ltnp sport = {port}` shows the program; stop it, and try again.");
+            Err(HostError::PortInUse { port, key, hint })
+        }
+        Some(cluster) => Err(HostError::PortTakenAtBoot { port, key, hint: cluster.hint() }),
+        None => Ok(()),
+    }
+}
+
+/// A cluster that runs, or starts at boot.
+struct DebianCluster {
+    version: String,
+    name: String,
+    is_online: bool,
+}
+
+impl DebianCluster {
+    fn start_file(&self) -> String {
+        format!("/etc/postgresql/{}/{}/start.conf", self.version, self.name)
+    }
+
+    fn hint(&self) -> String {
+        let Self { version, name, is_online } = self;
+        let (state, stop) = match is_online {
+            true => ("", format!("sudo pg_ctlcluster {version} {name} stop; ")),
+            false => (", which is stopped but starts at boot", String::new()),
+        };
+        format!(
+            "it belongs to the distribution's PostgreSQL cluster {version}/{name}{state}.\n\
+             If that has no data you need, delete it:  sudo pg_dropcluster --stop {version} {name}\n\
+             To keep it, turn it off:  {stop}echo manual | sudo tee {}",
+            self.start_file()
+        )
+    }
+}
+
 /// Debian and Ubuntu create and start a cluster when PostgreSQL is installed.
-fn debian_cluster(port: u16) -> Option<String> {
+fn debian_cluster(port: u16) -> Option<DebianCluster> {
     let listing = Command::new("pg_lsclusters").arg("--no-header").output().ok()?.stdout;
     String::from_utf8_lossy(&listing).lines().find_map(|line| {
         let [version, name, its_port, status, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
             return None;
         };
-        let start_file = format!("/etc/postgresql/{version}/{name}/start.conf");
-        let mode = std::fs::read_to_string(&start_file).unwrap_or_default();
+        let cluster =
+            DebianCluster { version: version.into(), name: name.into(), is_online: status.starts_with("online") };
+        let mode = std::fs::read_to_string(cluster.start_file()).unwrap_or_default();
         let starts_at_boot = mode.lines().any(|line| line.starts_with("auto"));
-        (its_port == port.to_string() && (status.starts_with("online") || starts_at_boot)).then(|| {
-            format!(
-                "it belongs to the distribution's PostgreSQL cluster {version}/{name}.\n\
-                 If that has no data you need, delete it:  sudo pg_dropcluster --stop {version} {name}\n\
-                 To keep it, turn it off:  sudo pg_ctlcluster {version} {name} stop; echo manual | sudo tee {start_file}"
-            )
-        })
+        (its_port == port.to_string() && (cluster.is_online || starts_at_boot)).then_some(cluster)
     })
 }
 
@@ -101,6 +129,24 @@ unsafe fn ip(address: *const libc::sockaddr) -> Option<IpAddr> {
             }
             libc::AF_INET6 => Some(address.cast::<libc::sockaddr_in6>().read_unaligned().sin6_addr.s6_addr.into()),
             _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stopped_cluster_of_the_distribution_is_not_said_to_use_the_port() {
+        for (is_bound, is_online, expected) in [
+            (true, true, "is in use\nHint: it belongs to the distribution's PostgreSQL cluster 15/main."),
+            (true, false, "is in use\nHint: `sudo ss"),
+            (false, false, "is free now, but would be taken at the next boot"),
+        ] {
+            let cluster = DebianCluster { version: "15".into(), name: "main".into(), is_online };
+            let error = check_port(5432, "postgresql.listen", is_bound, Some(cluster)).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
         }
     }
 }
