@@ -13,7 +13,7 @@ use crate::render::{RAFT_PORT, REST_PORT};
 use crate::sites::{self, Placement};
 
 /// More voters make every write slower, and five already survive two failures.
-const MAX_VOTERS: usize = 5;
+pub const MAX_VOTERS: usize = 5;
 
 /// The options of `tamada init`, each valid by itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -138,7 +138,8 @@ impl Cluster {
             .zip(1..)
             .map(|(argument, number)| host(argument, default_name(Role::Witness, number), Role::Witness));
         let hosts = members.chain(witnesses).collect();
-        let cluster = Self::with_hosts(options, hosts)?;
+        let mut cluster = Self::with_hosts(options, hosts)?;
+        sites::spread_voters(&mut cluster);
         cluster.check_voters()?;
         if cluster.options.has_fast_failover && !cluster.options.is_synchronous {
             return Err(ClusterError::AsynchronousFastFailover);

@@ -28,7 +28,7 @@ pub fn create(mut options: Options, output: Option<PathBuf>) -> Result<String, E
         write_host(&cluster, host, &record, &directory, &mut batch)?;
     }
     batch.create("to add a host, run `tamada init add`. For a new cluster, choose another directory with --output.")?;
-    let warnings = crate::sites::warnings(&cluster);
+    let warnings = crate::sites::voters_note(&cluster) + &crate::sites::warnings(&cluster);
     let note = match cluster.hosts.len() {
         1 => "\nA cluster of one host cannot fail over.",
         _ => "\nThe cluster starts when all its voters run.",

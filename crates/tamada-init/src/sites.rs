@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::{Cluster, ClusterError, Host, Role};
+use crate::cluster::{Cluster, ClusterError, Host, MAX_VOTERS, Role};
 use crate::host;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,6 +35,52 @@ pub fn check(cluster: &Cluster) -> Result<(), ClusterError> {
 
 pub fn of<'c>(cluster: &'c Cluster, host: &Host) -> Option<&'c str> {
     cluster.options.sites.iter().find(|placement| placement.host == host.name).map(|placement| placement.site.as_str())
+}
+
+/// Hosts without a site count as one site.
+fn survives_any_site(cluster: &Cluster, voters: &[&Host]) -> bool {
+    let outside = |lost: &Host| voters.iter().filter(|host| of(cluster, host) != of(cluster, lost)).count();
+    voters.iter().all(|lost| outside(lost) > voters.len() / 2)
+}
+
+/// Five or else three voters that keep a majority without any one site. The witnesses and an adopted server vote; each
+/// further vote goes to the first member in a site with the fewest.
+fn spread(cluster: &Cluster) -> Option<Vec<&Host>> {
+    let mut voters: Vec<_> = cluster.hosts.iter().filter(|host| host.role == Role::Witness).collect();
+    voters.extend(cluster.members().next().filter(|_| cluster.options.adopted.is_some()));
+    let fixed = voters.len();
+    while let Some(next) = (cluster.members().take(cluster.options.members.len()))
+        .filter(|host| !voters.contains(host))
+        .min_by_key(|host| voters.iter().filter(|voter| of(cluster, voter) == of(cluster, host)).count())
+    {
+        voters.push(next);
+    }
+    let mut sets = [MAX_VOTERS, 3].into_iter().filter(|count| *count >= fixed).filter_map(|count| voters.get(..count));
+    sets.find(|set| survives_any_site(cluster, set)).map(<[_]>::to_vec)
+}
+
+/// Chooses the voters of a new cluster by site, if some choice survives the loss of any one site.
+pub fn spread_voters(cluster: &mut Cluster) {
+    let Some(voters) = spread(cluster) else { return };
+    let names: Vec<_> = voters.into_iter().map(|host| host.name.clone()).collect();
+    for host in cluster.hosts.iter_mut().filter(|host| host.role != Role::Witness) {
+        host.role = if names.contains(&host.name) { Role::VotingMember } else { Role::Member };
+    }
+}
+
+/// Explains the choice of [`spread_voters`], if it leaves a member without a vote.
+pub fn voters_note(cluster: &Cluster) -> String {
+    let (others, voters): (Vec<_>, Vec<_>) = cluster.hosts.iter().partition(|host| host.role == Role::Member);
+    if others.is_empty() || !survives_any_site(cluster, &voters) {
+        return String::new();
+    }
+    let names = |hosts: &[&Host]| hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", ");
+    format!(
+        "The voters are {}, so that a majority survives the loss of any one site.\n\
+         Without a vote, but able to become the primary: {}.\n",
+        names(&voters),
+        names(&others)
+    )
 }
 
 /// What `doctor` would find after the installation.
@@ -84,6 +130,28 @@ mod tests {
         assert_eq!(lines("a b c --site x=a,b,c"), "");
         assert_eq!(lines("a b c --site x=a,b --site y=c"), "    synchronous_cross_site: prefer_remote\n");
         assert_eq!(lines("a b --witness w --async --site x=a --site y=b,w"), "    voter_sites: {\"y\":[\"w\"]}\n");
+    }
+
+    #[test]
+    fn the_voters_survive_the_loss_of_any_site_if_they_can() {
+        for (line, expected) in [
+            ("a b c --witness w --site x=a,b --site y=c --site z=w", "acw"),
+            ("a b c d --witness w --site x=a,b --site y=c,d --site z=w", "abcdw"),
+            ("a b c d --witness w --site x=a,b,c --site y=d --site z=w", "adw"),
+            ("a b c d e f --witness w --site x=a,b,c --site y=d,e,f --site z=w", "abdew"),
+            ("a b c d --site x=a,b --site y=c --site z=d", "acd"),
+            ("a b c d --site x=a,b --site y=c,d", "abcd"),
+            ("a b c d e f", "abcde"),
+        ] {
+            let cluster = cluster(line).unwrap();
+            assert_eq!(cluster.voters().map(|host| host.name.as_str()).collect::<String>(), expected, "{line}");
+            let is_explained = line.contains("z=") && expected != "abcdw";
+            assert_eq!(voters_note(&cluster).starts_with("The voters are a, "), is_explained, "{line}");
+        }
+        assert_eq!(
+            cluster("a b c --witness w --site x=a,b --site y=c,w").err(),
+            Some(ClusterError::NeedlessWitness(4))
+        );
     }
 
     #[test]
