@@ -31,7 +31,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         for outcome in &mut outcomes {
             formation::add_group_option(outcome.hint.iter_mut().chain([&mut outcome.message]), group);
         }
-        outcomes.sort_by_key(|outcome| outcome.status);
+        outcomes.sort_by_key(Outcome::order);
         let worst = outcomes.first().map_or(Status::Ok, |worst| worst.status.verdict());
         verdict = verdict.min(worst);
         texts.push((worst, text(&formation::label(&scope, group), worst, &outcomes)));

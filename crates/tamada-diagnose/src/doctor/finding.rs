@@ -163,6 +163,11 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    /// The worst come first, and among them a lost site, which causes many of the others.
+    pub fn order(&self) -> (Status, bool) {
+        (self.status, self.code != Some(Code::SiteDown))
+    }
+
     pub fn on(&mut self, member: &str) -> &mut Self {
         self.on_members(&[member])
     }

@@ -57,6 +57,8 @@ pub struct DcsNodes {
     /// Whether `nodes` are exactly the voters. Otherwise they are the configured addresses.
     pub lists_voters: bool,
     pub nodes: Vec<DcsNode>,
+    /// The embedded store's nodes without a vote.
+    pub learners: Vec<DcsNode>,
     pub alarms: Vec<String>,
     /// Why the embedded store cannot be read, if it has no majority.
     pub outage: Option<Outage>,
@@ -228,6 +230,8 @@ fn raft_nodes(statuses: &NodeStatuses, configured: Vec<String>) -> DcsNodes {
         ..DcsNode::default()
     };
     let nodes = voters.unwrap_or(configured).into_iter().map(node).collect();
+    let learners = statuses.of_majority().into_iter().flat_map(|status| &status.members).filter(|member| !member.voter);
+    let learners = learners.map(|learner| node(learner.address.clone())).collect();
     let mut alarms: Vec<String> = statuses
         .responses()
         .filter(|status| !statuses.was_removed(status))
@@ -237,7 +241,7 @@ fn raft_nodes(statuses: &NodeStatuses, configured: Vec<String>) -> DcsNodes {
     alarms.retain(|alarm| *alarm != tamada_raft::even_count_advice(2));
     alarms.sort();
     alarms.dedup();
-    DcsNodes { kind: DcsKind::Embedded, lists_voters, nodes, alarms, outage: statuses.outage() }
+    DcsNodes { kind: DcsKind::Embedded, lists_voters, nodes, learners, alarms, outage: statuses.outage() }
 }
 
 async fn cluster(target: &Target, age: TrialAge) -> Result<ClusterFacts, DcsError> {

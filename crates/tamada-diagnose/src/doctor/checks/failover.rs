@@ -19,15 +19,30 @@ pub struct Impossible {
     hint: String,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Race {
+    Ordinary,
+    /// Only a synchronous standby can take over from a silent host.
+    Fast,
+}
+
 pub fn failover(input: &Input<'_>, findings: &mut Findings) -> String {
     let Some(leader) = input.leader() else {
         findings.not_checked("there is no leader");
         return String::new();
     };
     let name = &leader.name;
-    let speed = if has_fast_failover(input, findings) { "; fast failover is in force" } else { "" };
-    match successors(input, leader) {
-        Ok(successors) => format!("if {name} failed now, {} would be promoted{speed}", successors.join(" or ")),
+    let is_fast = has_fast_failover(input, findings);
+    let names = |race| successors(input, leader, race).map(|names| names.join(" or "));
+    match names(Race::Ordinary) {
+        Ok(ordinary) if !is_fast => format!("if {name} failed now, {ordinary} would be promoted"),
+        Ok(ordinary) => match names(Race::Fast).ok().filter(|fast| *fast != ordinary) {
+            Some(fast) => format!(
+                "if {name}'s host failed now, {fast} would be promoted, and after other failures {ordinary}; \
+                 fast failover is in force"
+            ),
+            None => format!("if {name} failed now, {ordinary} would be promoted; fast failover is in force"),
+        },
         Err(Impossible { reason, hint }) => {
             let message = format!("if {name} failed now, no member would be promoted: {reason}");
             findings.add(Status::Warning, Code::FailoverImpossible, message).hint(hint);
@@ -62,11 +77,11 @@ fn has_fast_failover(input: &Input<'_>, findings: &mut Findings) -> bool {
 /// The reason of the finding `failover-impossible`.
 pub fn failover_obstacle(scope: &str, dcs: &DcsNodes, cluster: &ClusterFacts) -> Option<String> {
     let input = Input { scope, dcs, cluster, limits: Limits { backup_age: DEFAULT_MAX_BACKUP_AGE } };
-    successors(&input, input.leader()?).err().map(|impossible| impossible.reason)
+    successors(&input, input.leader()?, Race::Ordinary).err().map(|impossible| impossible.reason)
 }
 
-fn successors<'a>(input: &Input<'a>, leader: &MemberFacts) -> Result<Vec<&'a str>, Impossible> {
-    let winners = winners(input, leader, None)?;
+fn successors<'a>(input: &Input<'a>, leader: &MemberFacts, race: Race) -> Result<Vec<&'a str>, Impossible> {
+    let winners = winners(input, leader, None, race)?;
     check_dcs_majority(input, leader)?;
     Ok(winners.iter().map(|member| member.name.as_str()).collect())
 }
@@ -77,6 +92,7 @@ pub fn winners<'a>(
     input: &Input<'a>,
     leader: &MemberFacts,
     lost_site: Option<&Site>,
+    race: Race,
 ) -> Result<Vec<&'a MemberFacts>, Impossible> {
     let (scope, cluster) = (input.scope, input.cluster);
     if cluster.settings.pause {
@@ -103,6 +119,9 @@ pub fn winners<'a>(
         match rule.cause(&member.name, &member.key, Some(&member.status)) {
             Some(obstacle) => reasons.push(format!("{name} {obstacle}")),
             None if !reads_dcs => reasons.push(format!("{name} cannot read the DCS")),
+            None if race == Race::Fast && !sync.is_some_and(|sync| sync.lists(&member.name)) => {
+                reasons.push(format!("{name} is not a synchronous standby"));
+            }
             None => candidates.extend(answer(member).map(|peer| (peer, member))),
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tamada_model::{CrossSite, MemberName, PeerResponse, Site, SynchronousMode};
 
 use super::Input;
-use super::failover::{host_of, shares_host, winners};
+use super::failover::{Race, host_of, shares_host, winners};
 use crate::doctor::finding::{Code, Findings, Status};
 use crate::doctor::observe::{ClusterFacts, DcsNode, MemberFacts};
 
@@ -127,18 +127,44 @@ fn dcs_majority(input: &Input<'_>, sites: &BTreeSet<&Site>, findings: &mut Findi
         let left = voters.iter().filter(|voter| voter.problem.is_none() && site_of(input, voter) != Some(site)).count();
         if left <= total / 2 {
             let message = format!("if site {site} were lost, {left} of {total} DCS voters would be left: no majority");
-            findings
-                .add(Status::Warning, Code::SiteLossStopsDcs, message)
-                .hint("keep a majority of healthy voters outside each site; two sites need a witness in a third");
+            findings.add(Status::Warning, Code::SiteLossStopsDcs, message).hint(majority_hint(input, site));
         }
     }
+}
+
+/// How to get a majority of healthy voters outside the site.
+fn majority_hint(input: &Input<'_>, site: &Site) -> String {
+    let voters = &input.dcs.nodes;
+    let (inside, outside): (Vec<_>, Vec<_>) = voters.iter().partition(|voter| site_of(input, voter) == Some(site));
+    if outside.len() > voters.len() / 2 {
+        let failed: Vec<_> = outside.into_iter().filter(|voter| voter.problem.is_some()).map(voter_name).collect();
+        return format!("bring back the voters that have failed: {}", failed.join(", "));
+    }
+    let is_in_new_site = |learner: &&DcsNode| {
+        site_of(input, learner).is_some_and(|own| voters.iter().all(|voter| site_of(input, voter) != Some(own)))
+    };
+    let learner = input.dcs.learners.iter().find(is_in_new_site).filter(|_| outside.len() == voters.len() / 2);
+    let Some(learner) = learner else {
+        return "keep a majority of healthy voters outside each site; two sites need a witness in a third".to_owned();
+    };
+    let mut hint = format!(
+        "{} is in another site, but has no vote: tamadactl store promote {}",
+        voter_name(learner),
+        learner.address
+    );
+    let is_leaders = |voter: &DcsNode| input.leader().is_some_and(|leader| shares_host(voter, leader));
+    let spare = inside.into_iter().min_by_key(|voter| (voter.problem.is_none(), is_leaders(voter)));
+    if let Some(spare) = spare.filter(|_| !voters.len().is_multiple_of(2)) {
+        hint += &format!("; then take the vote of {}: tamadactl store remove {}", voter_name(spare), spare.address);
+    }
+    hint
 }
 
 fn writes(input: &Input<'_>, leader: &MemberFacts, site: &Site, findings: &mut Findings) {
     let ClusterFacts { settings, members, .. } = input.cluster;
     let is_lost = |member: &MemberFacts| member.key.site.as_ref() == Some(site);
     let is_synchronous = settings.synchronous_mode != SynchronousMode::Off;
-    let primaries = match is_lost(leader).then(|| winners(input, leader, Some(site))) {
+    let primaries = match is_lost(leader).then(|| winners(input, leader, Some(site), Race::Ordinary)) {
         None => vec![leader],
         Some(Ok(winners)) => winners,
         // The pause has a finding of its own.

@@ -1,6 +1,6 @@
 //! The check of sites.
 
-use tamada_model::{CrossSite, Site};
+use tamada_model::{CrossSite, Role, Site};
 
 use super::*;
 
@@ -65,4 +65,42 @@ fn a_site_is_down_if_none_of_its_members_and_voters_responds() {
     case.0.dcs.nodes[2].responds = false;
     assert!(is_down(&case));
     assert!(case.message("sites").starts_with("site z is down or cut off: no response from c"));
+    let mut outcomes = case.outcomes();
+    outcomes.sort_by_key(Outcome::order);
+    assert_eq!(outcomes.iter().find(|outcome| outcome.status == Status::Warning).unwrap().code, Some(Code::SiteDown));
+}
+
+#[test]
+fn the_hint_for_a_majority_names_a_learner_or_the_failed_voters() {
+    let hint = |case: &Case| {
+        case.outcomes().into_iter().find(|outcome| outcome.code == Some(Code::SiteLossStopsDcs)).unwrap().hint.unwrap()
+    };
+    let mut case = in_sites(["x", "x", "y"], &["c"]);
+    case.0.dcs.learners = vec![DcsNode { address: "w:2222".to_owned(), ..DcsNode::default() }];
+    case.cluster().settings.voter_sites.insert("w".to_owned(), Site::new("y").unwrap());
+    assert!(hint(&case).ends_with("need a witness in a third"));
+    case.cluster().settings.voter_sites.insert("w".to_owned(), Site::new("z").unwrap());
+    assert!(hint(&case).ends_with("promote w:2222; then take the vote of b: tamadactl store remove http://b:2379"));
+    let mut case = in_sites(["x", "y", "z"], &["b", "c"]);
+    case.0.dcs.nodes[2].problem = Some("timed out".to_owned());
+    assert_eq!(hint(&case), "bring back the voters that have failed: c");
+}
+
+#[test]
+fn a_fast_failover_goes_to_the_synchronous_standby() {
+    let mut case = in_sites(["x", "x", "y"], &["c"]);
+    case.0.dcs.kind = crate::dcs_kind::DcsKind::Etcd3;
+    let ClusterFacts { keys, settings, members, .. } = case.cluster();
+    settings.fast_failover = true;
+    for member in members {
+        member.key.supports_fast_failover = true;
+        member.key.role = Some(if member.name.as_str() == "a" { Role::Primary } else { Role::Replica });
+        keys.members.insert(member.name.clone(), member.key.clone().into());
+    }
+    keys.config = versioned(Default::default());
+    keys.sync.as_mut().unwrap().value.fast_failover.config = keys.config.as_ref().map(|key| key.version.clone());
+    assert_eq!(
+        case.message("failover"),
+        "if a's host failed now, c would be promoted, and after other failures b; fast failover is in force"
+    );
 }
