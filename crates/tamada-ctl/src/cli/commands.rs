@@ -382,11 +382,12 @@ fn upgrade() -> Command {
 
 fn store() -> Command {
     let address = || Arg::new(ADDRESS).value_parser(Kind::Text).required(true).help("The node's raft.self_addr");
+    let node = || address().help("The node's name or raft.self_addr");
     let commands = vec![
         command("add", "Add a node to the Raft cluster as a learner, without a vote", [address()]),
-        command("promote", "Make a learner a voter", [address()]),
+        command("promote", "Make a learner a voter", [node()]),
         command("recover", "Make this node the only voter after the majority is permanently lost", []),
-        command("remove", "Remove a node from the Raft cluster", [address(), force()]),
+        command("remove", "Remove a node from the Raft cluster", [node(), force()]),
         command("status", "List the Raft nodes, their leader and any warnings", [format()]).args(watch()),
     ];
     group_of("store", "Inspect and manage the embedded store", commands)

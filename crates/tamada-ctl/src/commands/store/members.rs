@@ -1,9 +1,10 @@
 //! `store add`, `promote` and `remove`: Raft membership changes. The Raft leader validates them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tamada_diagnose::store::NodeStatuses;
-use tamada_raft::MemberChange;
+use tamada_raft::{MemberChange, MemberStatus};
 
 use super::status::show;
 use crate::cli::{ADDRESS, Args, FORCE};
@@ -22,13 +23,13 @@ pub async fn add(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 
 pub async fn promote(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let nodes = ctx.store_with_majority().await?;
-    change(ctx, &nodes, MemberChange::Promote { address: address(args) }).await
+    change(ctx, &nodes, MemberChange::Promote { address: node_address(&nodes, args)? }).await
 }
 
 /// Shows the nodes and asks for confirmation, because the Raft cluster tolerates fewer failures afterwards.
 pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let nodes = ctx.store_with_majority().await?;
-    let address = address(args);
+    let address = node_address(&nodes, args)?;
     if !args.flag(FORCE) {
         show(ctx, &nodes, Format::Pretty);
         let question = format!("Please type the address to confirm that {address} is to be removed");
@@ -49,4 +50,47 @@ async fn change(ctx: &mut Context, nodes: &NodeStatuses, change: MemberChange) -
 /// Host names are case-insensitive.
 fn address(args: &Args) -> String {
     args.text(ADDRESS).unwrap_or_default().trim().to_lowercase()
+}
+
+fn node_address(nodes: &NodeStatuses, args: &Args) -> Result<String, Failure> {
+    let members = nodes.of_majority().map_or(&[][..], |status| &status.members);
+    resolve(members, &address(args)).map_err(Failure::Command)
+}
+
+/// The address of the node with this name or address. Clusters that share the store may use the same name.
+fn resolve(members: &[MemberStatus], given: &str) -> Result<String, String> {
+    let is_named = |member: &&MemberStatus| member.name.as_ref().is_some_and(|name| name.to_lowercase() == given);
+    let named: BTreeSet<_> = members.iter().filter(is_named).map(|member| member.address.as_str()).collect();
+    match Vec::from_iter(named).as_slice() {
+        [] if given.contains(':') => Ok(given.to_owned()),
+        [] => {
+            let known: Vec<_> =
+                members.iter().map(|member| member.name.as_deref().unwrap_or(&member.address)).collect();
+            Err(format!("{given} is not a member of the store; the members are: {}", known.join(", ")))
+        }
+        [address] => Ok((*address).to_owned()),
+        several => Err(format!("several nodes are named {given}; give one of the addresses {}", several.join(", "))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_found_by_its_address_or_a_unique_name() {
+        let members = [("Witness", "w:1"), ("db", "a:1"), ("db", "b:1")].map(|(name, address)| MemberStatus {
+            name: Some(name.to_owned()),
+            key_prefix: None,
+            address: address.to_owned(),
+            node: 1,
+            voter: true,
+            last_contact: None,
+            behind: None,
+        });
+        assert_eq!(resolve(&members, "witness").unwrap(), "w:1");
+        assert_eq!(resolve(&members, "invited:1").unwrap(), "invited:1");
+        assert!(resolve(&members, "db").unwrap_err().ends_with("addresses a:1, b:1"));
+        assert!(resolve(&members, "other").unwrap_err().contains("the members are: Witness, "));
+    }
 }
