@@ -14,7 +14,7 @@ use tamada_dcs::{Dcs, DcsError, Freshness, WriteResult};
 use tamada_dcs_backends::kubernetes::await_logins;
 use tamada_diagnose::Target;
 use tamada_diagnose::store::NodeStatuses;
-use tamada_model::{Cluster, DcsConfig, Member, MemberName, RaftConfig};
+use tamada_model::{Cluster, DcsConfig, KubernetesConfig, Member, MemberName, RaftConfig};
 use tamada_net::clock::Deadline;
 use tamada_raft::transport::Security;
 use tokio::io::AsyncWriteExt;
@@ -201,11 +201,15 @@ impl Context {
         dcs.read(Freshness::Linearizable, DCS_TIMEOUT).await.is_ok_and(|cluster| !is_unknown(&cluster))
     }
 
-    /// A misspelt name reads as an empty cluster, which is not an error for patronictl.
+    /// A misspelt name, Kubernetes namespace or label reads as an empty cluster, which is not an error for patronictl.
     pub fn check_cluster_name(&mut self, scope: &str, cluster: &Cluster) {
         if let Some(own) = self.setup.scope().filter(|own| is_unknown(cluster) && own != scope) {
             self.unknown_cluster_hint =
                 Some(format!("Hint: the DCS has no cluster '{scope}'; the configured one is '{own}'"));
+        } else if is_unknown(cluster)
+            && let Ok(DcsConfig::Kubernetes(config)) = self.dcs_config()
+        {
+            self.unknown_cluster_hint = Some(kubernetes_hint(&config, scope));
         }
     }
 
@@ -361,6 +365,12 @@ fn dcs_failure(error: DcsError) -> Failure {
     })
 }
 
+fn kubernetes_hint(config: &KubernetesConfig, scope: &str) -> String {
+    let labels: String = config.labels.iter().map(|(name, value)| format!("{name}={value},")).collect();
+    let KubernetesConfig { namespace, scope_label, .. } = config;
+    format!("Hint: the Kubernetes namespace '{namespace}' has no cluster with the labels {labels}{scope_label}={scope}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -368,5 +378,13 @@ mod tests {
     #[test]
     fn hints_have_one_name_for_tamadactl() {
         assert_eq!(["tamada ctl", "patronictl"].map(name_in_hints), ["tamadactl", "patronictl"]);
+    }
+
+    #[test]
+    fn the_hint_for_kubernetes_has_the_namespace_and_a_selector() {
+        let (namespace, scope_label) = ("db".to_owned(), "cluster-name".to_owned());
+        let labels = [("app".to_owned(), "pg".to_owned())].into();
+        let hint = kubernetes_hint(&KubernetesConfig { namespace, labels, scope_label, ..Default::default() }, "main");
+        assert!(hint.ends_with("'db' has no cluster with the labels app=pg,cluster-name=main"), "{hint}");
     }
 }
