@@ -223,6 +223,7 @@ impl Walk<'_> {
 
     /// The agent replaces the configured values of these parameters, in each role, with the current standbys.
     fn managed_parameters(&mut self) {
+        const VALUE: &str = "(set by the agent)";
         let postgres = &self.layers.checked.postgres;
         for (name, source, is_on, condition) in [
             ("synchronous_standby_names", "synchronous_mode", postgres.synchronous_mode != SynchronousMode::Off, ""),
@@ -239,7 +240,11 @@ impl Walk<'_> {
             };
             for setting in self.found.values_mut().filter(|setting| is_managed(&setting.key)) {
                 setting.note = Some(format!("overrides the configured '{}'{condition}", scalar_text(&setting.value)));
-                (setting.value, setting.origin) = ("(set by the agent)".into(), Origin::Derived(source));
+                (setting.value, setting.origin) = (VALUE.into(), Origin::Derived(source));
+            }
+            if is_on && !self.found.keys().any(|key| is_managed(key)) {
+                let note = (!condition.is_empty()).then(|| format!("applies{condition}"));
+                self.add(format!("{PARAMETERS}.{name}"), VALUE.into(), Origin::Derived(source), note);
             }
         }
     }

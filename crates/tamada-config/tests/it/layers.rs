@@ -79,11 +79,12 @@ fn each_value_names_the_layer_that_decided_it() {
 
 #[test]
 fn a_parameter_that_the_agent_manages_is_not_shown_as_configured() {
-    for (is_managed, expected) in [
-        (false, "fixed (dynamic)"),
-        (true, "(set by the agent) (derived, manage_synchronized_standby_slots, overrides"),
+    for (is_managed, value, expected) in [
+        (false, Some("fixed"), "fixed (dynamic)"),
+        (true, None, "(set by the agent) (derived, manage_synchronized_standby_slots, applies"),
+        (true, Some("fixed"), "(set by the agent) (derived, manage_synchronized_standby_slots, overrides"),
     ] {
-        let (directory, parameters) = (TempDir::new(), json!({"synchronized_standby_slots": "fixed"}));
+        let (directory, parameters) = (TempDir::new(), json!({"synchronized_standby_slots": value}));
         let dynamic = json!({
             "synchronous_mode": true,
             "manage_synchronized_standby_slots": is_managed,
