@@ -74,7 +74,12 @@ fn integer(range: Range, value: &Value) -> Result<(), String> {
         return require(is_valid, "is neither 0 nor a time of at least 1 s, such as 30, 30s or 2min");
     }
     let parses = is_scalar(value) && units::integer(&scalar_text(value), range.unit).is_some();
-    require(parses, "is not an integer")
+    let problem = match range.unit {
+        None => "is not an integer",
+        Some("s" | "ms") => "is not an integer, with or without a unit (us, ms, s, min, h, d)",
+        Some(_) => "is not an integer, with or without a unit (B, kB, MB, GB, TB)",
+    };
+    require(parses, problem)
 }
 
 fn real(min: f64, above: bool, value: &Value) -> Result<(), String> {

@@ -103,6 +103,12 @@ fn only_zero_turns_a_time_limit_off() {
 }
 
 #[test]
+fn a_wrong_unit_gets_the_list_of_units() {
+    let warnings = dynamic("{switchback_after: 10m}").warnings;
+    assert!(warnings[0].contains("unit (us, ms, s, min, h, d)"), "{warnings:?}");
+}
+
+#[test]
 fn invalid_dynamic_values_are_skipped() {
     let checked =
         dynamic("{maximum_lag_on_failover: 1MB, postgresql: {pg_ctl_timeout: soon}, synchronous_mode: maybe}");
