@@ -39,6 +39,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let dcs = ctx.dcs_config()?.section();
     let Resolved { to_store, mut warnings, .. } = review_change(&before.value, &after, dcs);
     warnings.extend(unknown_preferred_leader(&named, &after));
+    warnings.extend(parameters::overridden(&written, &after, ctx.dcs_config()?.name()));
     if after == written {
         warn(ctx, &warnings);
         if !args.flag(QUIET) {
@@ -50,8 +51,8 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         show_difference(ctx, &written, &after).await?;
     }
     warn(ctx, &warnings);
-    let refused = parameters::warnings(ctx, &named.cluster, &written, &after).await;
-    warn(ctx, &refused.unwrap_or_default());
+    let refused = parameters::warnings(ctx, &named.cluster, &written, &after).await.unwrap_or_default();
+    warn(ctx, &refused);
     super::hba::warn_about_edit(ctx, &named, &to_store).await;
     if confirm(ctx, args).await? == Confirmation::No {
         return Ok(());
@@ -59,7 +60,8 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     write(ctx, &named, &to_store).await?;
     let command = format!("{} restart {scope} --rolling", ctx.prog);
     if let Some(hint) = restart_hint::describe(&before.value, &to_store, &command) {
-        ctx.console.print_error(&format!("Hint: {hint}"));
+        let correct = "correct the parameters in the warnings; a restart does not apply a refused value";
+        ctx.console.print_error(&format!("Hint: {}", if refused.is_empty() { &hint } else { correct }));
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::{Value, json};
+use tamada_config::dynamic;
 use tamada_model::{Cluster, Document};
 
 use crate::context::{Context, Request};
@@ -23,10 +24,35 @@ pub async fn warnings(ctx: &Context, cluster: &Cluster, before: &Document, after
     Some(warnings.map(|warning| format!("{name} would report: {warning}")).collect())
 }
 
+/// The warning for a new value that the agent replaces. An old value may be kept on purpose, for when that ends.
+pub fn overridden(before: &Document, after: &Document, dcs: &str) -> Option<String> {
+    const NAME: &str = "synchronized_standby_slots";
+    let mut new = parameters(after).filter(|entry| !parameters(before).any(|old| old == *entry));
+    let is_managed = || dynamic::shared_settings(&dynamic::in_force(after), dcs).0.manage_synchronized_standby_slots;
+    (new.any(|(_, name, _)| name.eq_ignore_ascii_case(NAME)) && is_managed())
+        .then(|| format!("manage_{NAME} is on, so the agent overrides {NAME} on PostgreSQL 17.7, 18.1 or later"))
+}
+
 /// Each with its section, which may be that of a role, such as `parameters_primary`.
 fn parameters(config: &Document) -> impl Iterator<Item = (&String, &String, &Value)> {
     let sections = config.get("postgresql").and_then(Value::as_object).into_iter().flatten();
     sections.filter(|(section, _)| section.starts_with("parameters")).flat_map(|(section, entries)| {
         entries.as_object().into_iter().flatten().map(move |(name, value)| (section, name, value))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_value_of_a_managed_parameter_gets_a_warning() {
+        let config = |is_managed: bool, slots: &str| -> Document {
+            let postgresql = json!({"parameters": {"synchronized_standby_slots": slots}});
+            let config = json!({"synchronous_mode": true, "manage_synchronized_standby_slots": is_managed, "postgresql": postgresql});
+            config.as_object().unwrap().clone()
+        };
+        let warns = |(is_managed, slots)| overridden(&config(true, "a"), &config(is_managed, slots), "etcd3").is_some();
+        assert_eq!([(true, "b"), (true, "a"), (false, "b")].map(warns), [true, false, false]);
+    }
 }
