@@ -83,12 +83,23 @@ fn spawn(config: &ExecConfig, caller: Caller) -> Result<Child, ExecError> {
         command.process_group(0);
     }
     command.spawn().map_err(|error| match error.kind() {
+        ErrorKind::NotFound if exists(config) => ExecError::NoInterpreter,
         ErrorKind::NotFound => {
             let hint = config.install_hint.as_deref().unwrap_or("install it, or correct PATH or the kubeconfig file");
             ExecError::NotInstalled(hint.trim().to_owned())
         }
         _ => ExecError::Io(error),
     })
+}
+
+/// The system reports a missing interpreter as it does a missing program.
+fn exists(config: &ExecConfig) -> bool {
+    if config.command.components().count() > 1 {
+        return config.command.is_file();
+    }
+    let own = config.env.iter().flatten().rfind(|variable| variable.name == "PATH");
+    let path = own.map(|variable| variable.value.clone().into()).or_else(|| std::env::var_os("PATH"));
+    std::env::split_paths(&path.unwrap_or_default()).any(|directory| directory.join(&config.command).is_file())
 }
 
 async fn finish(child: &mut Child) -> io::Result<(ExitStatus, Vec<u8>)> {

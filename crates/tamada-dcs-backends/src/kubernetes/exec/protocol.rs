@@ -65,6 +65,10 @@ pub(super) struct Issued {
 pub(super) enum ExecError {
     #[error("is not installed\nHint: {0}")]
     NotInstalled(String),
+    #[error("exists, but its interpreter does not\nHint: correct its #! line, or install the program that it names")]
+    NoInterpreter,
+    #[error("returned {returned}, but the kubeconfig file has the apiVersion {expected}")]
+    OtherVersion { returned: String, expected: Value },
     #[error("could not be run: {0}")]
     Io(#[from] io::Error),
     #[error("needs a terminal (interactiveMode: Always)")]
@@ -96,7 +100,11 @@ impl ExecConfig {
             return Err(Invalid("no ExecCredential in JSON"));
         }
         if response["apiVersion"] != json!(self.api_version) {
-            return Err(Invalid("another apiVersion than the kubeconfig file has"));
+            let returned = match response["apiVersion"].as_str().filter(|text| is_api_version(text)) {
+                Some(version) => format!("the apiVersion \"{version}\""),
+                None => "no known apiVersion".to_owned(),
+            };
+            return Err(ExecError::OtherVersion { returned, expected: json!(self.api_version) });
         }
         let field = |name: &str| response["status"][name].as_str().filter(|text| !text.is_empty());
         let identity = match (field("clientCertificateData"), field("clientKeyData")) {
@@ -111,6 +119,12 @@ impl ExecConfig {
         let credential = Credential { authorization: token.transpose()?, identity };
         Ok(Issued { credential, expires_at: expiry.transpose()? })
     }
+}
+
+/// Whether the text has the form of a version, and so is no credential.
+fn is_api_version(text: &str) -> bool {
+    text.strip_prefix("client.authentication.k8s.io/v")
+        .is_some_and(|rest| rest.len() <= "1alpha1".len() && rest.bytes().all(|byte| byte.is_ascii_alphanumeric()))
 }
 
 /// A certificate that cannot be loaded must not replace one that works.

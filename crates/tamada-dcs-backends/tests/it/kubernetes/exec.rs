@@ -89,12 +89,18 @@ async fn a_failure_is_explained_without_the_credential() {
         returns(json!({"token": "s3cret", "expirationTimestamp": "soon"}), "a malformed expirationTimestamp"),
         returns(json!({"clientKeyData": "s3cret"}), "only one of a client certificate and its key"),
         returns(json!({"clientKeyData": "s3cret", "clientCertificateData": "x"}), "an unusable client certificate"),
-        with(json!({"apiVersion": format!("{V1}beta1")}), "another apiVersion"),
+        with(
+            json!({"apiVersion": format!("{V1}beta1")}),
+            r#"/v1", but the kubeconfig file has the apiVersion "client.authentication.k8s.io/v1beta1""#,
+        ),
+        (r#"echo '{"kind": "ExecCredential", "apiVersion": "s3cret"}'"#.to_owned(), json!({}), "no known apiVersion"),
+        with(json!({"command": "./broken"}), "its interpreter does not"),
         with(json!({"interactiveMode": "Always"}), "needs a terminal"),
         with(json!({"command": "./none", "installHint": "see the wiki"}), "is not installed\nHint: see the wiki"),
     ] {
         let plugin = Plugin::new();
         plugin.does(&body);
+        write_script(&plugin.0.join("broken"), "#!/absent/sh\n");
         let error = read_error(&open(&plugin.config(json!({"server": server.url}), options), "a"), TIMEOUT).await;
         assert!(error.contains(message) && !error.contains("s3cret"), "{error}");
     }
