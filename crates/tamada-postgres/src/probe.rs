@@ -69,6 +69,7 @@ impl Postgres {
         let can_rewind = self.can_rewind(deadline).await;
         let standstill = self.standstill(&answers);
         self.follow_missing_wal(&answers);
+        self.end_abandoned_receiver(&answers);
         let former_name = self.former_name();
         let primary = answers.live().filter(|live| live.is_primary());
         let overdue = self.0.stall.overdue(primary.map(Live::wal_position));

@@ -11,7 +11,7 @@ use std::fs::File;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tamada_model::{JobEnd, LocalWal, Upstream};
+use tamada_model::{JobEnd, LocalWal, Probe, Upstream};
 use tokio::time::{sleep, timeout};
 
 use super::{JobHandle, Outcome};
@@ -47,6 +47,23 @@ impl Postgres {
         };
         tokio::spawn(timeout(UNBLOCK_TIMEOUT, self.clone().unblock_replay()));
         Ok(JobEnd::Done)
+    }
+
+    /// Called by each probe. A receiver that has reached the end of a timeline waits for the startup process, which may
+    /// have turned to the archive. PostgreSQL then never ends it when `primary_conninfo` is removed, and the standby would
+    /// not get its next upstream.
+    pub(crate) fn end_abandoned_receiver(&self, probe: &Probe) {
+        let receiver = probe.live().and_then(|live| live.standby()?.receiver.as_ref());
+        let is_abandoned = receiver.is_some_and(|receiver| receiver.status == "waiting") && !self.has_upstream();
+        let Some(postmaster) = self.postmaster().filter(|_| is_abandoned) else { return };
+        let postgres = self.clone();
+        tokio::spawn(async move {
+            let receivers = postgres.children_named(postmaster.pid, "walreceiver").await.unwrap_or_default();
+            for receiver in receivers.iter().filter(|_| !postgres.has_upstream()) {
+                // The next probe tries again.
+                let _ = receiver.signal(Signal::TERM);
+            }
+        });
     }
 
     /// Terminates the sessions that block replay now, and those that do before the standby streams again.

@@ -1,6 +1,6 @@
-//! The detachment of a standby for a fast failover.
+//! The detachment of a standby from its upstream, as for a fast failover.
 
-use tamada_model::{Job, JobEnd};
+use tamada_model::{Job, JobEnd, PostgresFacts, Role, Upstream};
 
 use crate::node::{Node, TIMEOUT};
 
@@ -69,4 +69,28 @@ async fn a_detachment_fails_if_the_server_ignores_the_reload() {
     let b = Node::standby_of(&a, "b").await;
     std::fs::write(b.config.data_dir.join("postgresql.base.conf"), "not a setting").unwrap();
     assert!(matches!(b.run(Job::Detach).await, JobEnd::Failed(_)));
+}
+
+/// c's upstream is promoted. c's receiver then waits for instructions, while `restore_command` is held.
+#[tokio::test]
+async fn a_receiver_that_waits_at_the_end_of_a_timeline_ends_with_its_upstream() {
+    let a = Node::primary("a").await;
+    let b = Node::standby_of(&a, "b").await;
+    let c = Node::standby_with(&b, "c", |config, dir| {
+        let command = format!("while test -e {0}/hold; do touch {0}/held; sleep 0.05; done; exit 1", dir.display());
+        config.recovery_conf.insert("restore_command".into(), command.into());
+    })
+    .await;
+    std::fs::write(c.dir().join("hold"), "").unwrap();
+    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    c.until("it asks the archive", |_| c.dir().join("held").exists()).await;
+    c.postgres.change_upstream_by_reload(&Upstream::None, Role::Replica).await.unwrap();
+    until_true(&c, "SELECT current_setting('primary_conninfo') = ''").await;
+    std::fs::remove_file(c.dir().join("hold")).unwrap();
+    let standby = |facts: &PostgresFacts| facts.probe.live()?.standby().cloned();
+    c.until("it has no receiver", |facts| standby(facts).is_some_and(|standby| standby.receiver.is_none())).await;
+
+    c.postgres.change_upstream_by_reload(&b.upstream(), Role::Replica).await.unwrap();
+    b.sql("CREATE TABLE t ()").await;
+    c.replays_all_of(&b).await;
 }
