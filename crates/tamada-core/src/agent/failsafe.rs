@@ -40,7 +40,7 @@ impl Agent {
             Reply::text(500, "replaced by a fast failover")
         } else if let Some(other) = self.other_lock_holder(&claim.name) {
             Reply::text(500, format!("{other} has the lock"))
-        } else if self.may_have_voted_for_takeover() {
+        } else if self.may_be_part_of_takeover() {
             // The status 500 would also void the other voters' acknowledgements.
             Reply::text(503, "detached for a fast failover")
         } else {
@@ -67,13 +67,15 @@ impl Agent {
         reading.cluster.leader_name().filter(|leader| *leader != claimant && **leader != self.setup.me.name).cloned()
     }
 
-    /// Quorum failsafe needs no acknowledgement from the winner of a takeover. A voter that loses the DCS before it
-    /// reads the result would keep the replaced primary running for as long as that lasts.
-    fn may_have_voted_for_takeover(&self) -> bool {
+    /// A member that loses the DCS before it reads the result of a takeover would keep the replaced primary running for
+    /// as long as that lasts. That is the member that has sent it or, since quorum failsafe needs no acknowledgement
+    /// from the winner, any voter.
+    fn may_be_part_of_takeover(&self) -> bool {
         let mark = self.dcs.last_read.as_ref().and_then(|read| read.cluster.revocation());
         let live = self.observed.as_ref().and_then(|seen| seen.postgres.probe.live());
-        mark.is_some_and(|key| key.value.binds_voters && key.value.lists(&self.setup.me.name))
-            && !live.is_some_and(|live| live.is_streaming())
+        let has_sent = self.state.fast_failover.attempt.as_ref().is_some_and(|attempt| attempt.takeover_sent);
+        let is_voter = mark.is_some_and(|key| key.value.binds_voters && key.value.lists(&self.setup.me.name));
+        has_sent || is_voter && !live.is_some_and(|live| live.is_streaming())
     }
 
     fn is_stopped_for_rollback(&self) -> bool {
