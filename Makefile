@@ -1,6 +1,7 @@
 # These targets install what they need on Debian or Ubuntu, as root or with sudo (see scripts/need.sh):
 #
 #   make demo          three members on loopback, until Ctrl-C; DCS=etcd3 uses etcd instead of the embedded store
+#   make quick         the lints, and the tests that need no server, in about three minutes
 #   make test          everything that must pass before a commit
 #   make test-all      the same, and the slow tests: faults and mixed clusters with Patroni on each DCS; the packages
 #   make dist          the .deb and .rpm packages and a tarball, in target/dist
@@ -15,7 +16,7 @@
 #   make upgrade-test  builds the earlier releases, and upgrades a running cluster from each, member by member
 #   make release-check all that a release must pass, for hours, and one table; run again, it skips what has passed
 
-.PHONY: help demo test test-all package-test dist docs bench chaos soak mutants upgrade-test release-check rust rust-if-missing
+.PHONY: help demo quick test test-all package-test dist docs bench chaos soak mutants upgrade-test release-check rust rust-if-missing
 .DEFAULT_GOAL := help
 
 # The demo's DCS.
@@ -27,6 +28,10 @@ help:
 demo: rust-if-missing
 	@scripts/need.sh rust compiler cluster $(filter etcd3,$(DCS))
 	@scripts/demo.sh
+
+quick: rust-if-missing
+	@scripts/need.sh rust compiler linters patch
+	@scripts/quick.sh
 
 TEST_NEEDS = rust compiler cluster etcd3 zookeeper routing backup linters promtool patch
 
