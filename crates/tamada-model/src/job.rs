@@ -89,8 +89,6 @@ pub enum Job {
     Stop(Stop),
     /// After a failed bootstrap: stop immediately and rename the data directory.
     AbandonBootstrap,
-    /// Remove the data directory after a failed rewind, if the configuration allows that.
-    RemoveData,
     /// A step of a point-in-time recovery.
     Pitr(Box<PitrJob>),
     /// A step of a major upgrade.
@@ -124,7 +122,6 @@ impl Job {
             | Job::CrashRecovery
             | Job::Rewind { .. }
             | Job::AbandonBootstrap
-            | Job::RemoveData
             | Job::Pitr(_)
             | Job::Upgrade(_) => EndsWith::Other,
         }
@@ -154,7 +151,6 @@ impl Job {
             Job::Rewind { from: Upstream::None, .. } => "running pg_rewind from nobody".into(),
             Job::Stop(stop) => stop.purpose.clone(),
             Job::AbandonBootstrap => "abandoning failed bootstrap".into(),
-            Job::RemoveData => "removing data directory".into(),
             Job::Pitr(job) => job.text(),
             Job::Upgrade(job) => job.text(),
         }

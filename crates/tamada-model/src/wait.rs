@@ -148,8 +148,7 @@ impl Job {
             | Job::Restart { .. }
             | Job::CopySlots { .. }
             | Job::Stop(_)
-            | Job::AbandonBootstrap
-            | Job::RemoveData => Wait::BeforeStop,
+            | Job::AbandonBootstrap => Wait::BeforeStop,
         }
     }
 }

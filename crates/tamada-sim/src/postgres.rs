@@ -200,7 +200,6 @@ pub enum RemovedBy {
     Clone,
     Reinitialize,
     AbandonBootstrap,
-    RemoveData,
     /// An operator, with `rm -rf`.
     Manual,
 }

@@ -400,7 +400,6 @@ fn initial_state(job: &Job, current: State) -> State {
         | Job::Rewind { .. }
         | Job::AbandonBootstrap
         | Job::Detach
-        | Job::RemoveData
         | Job::Pitr(_)
         | Job::Upgrade(_) => current,
     }

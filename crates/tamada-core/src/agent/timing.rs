@@ -253,8 +253,7 @@ impl Agent {
             | Job::Promote { .. }
             | Job::CrashRecovery
             | Job::Upgrade(_)
-            | Job::Stop(_)
-            | Job::RemoveData => 1,
+            | Job::Stop(_) => 1,
         };
         self.retry.failed_jobs += 1;
         self.delay_next_cycle(Duration::from_secs(1) * again_after, now);

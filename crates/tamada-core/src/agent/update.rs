@@ -519,7 +519,6 @@ impl Agent {
                     CloneSource::Member { .. } | CloneSource::Remote(_) => CaughtUp::NotSinceCloned,
                 };
             }
-            Job::RemoveData => self.state.divergence.rewind = Rewind::Unchecked,
             // PostgreSQL was not stopped.
             Job::CopySlots { .. } if matches!(end, JobEnd::Deferred(_)) => {
                 self.state.postgres.was_running = true;

@@ -310,7 +310,6 @@ pub fn job(job: &Job) -> String {
         Job::Stop(stop) => self::stop(stop),
         Job::AbandonBootstrap => "stop PostgreSQL and move its data aside".into(),
         Job::Detach => "detach".into(),
-        Job::RemoveData => "remove the data directory".into(),
         Job::Pitr(job) => job.text(),
         Job::Upgrade(job) => job.text(),
     }

@@ -134,8 +134,7 @@ fn without_lock(view: &View<'_>, cluster: &Cluster, work: ActiveJob<'_>) -> Step
         | Job::CrashRecovery
         | Job::Rewind { .. }
         | Job::Stop(_)
-        | Job::AbandonBootstrap
-        | Job::RemoveData => {
+        | Job::AbandonBootstrap => {
             let decision = Decision::stay(Reason::ActionInProgress { action });
             if cluster.is_unlocked() {
                 decision.note(Note::info("not healthy enough for leader race")).into()

@@ -97,7 +97,6 @@ impl Postgres {
             Job::Stop(stop) => self.stop_job(&stop, handle).await,
             Job::AbandonBootstrap => self.abandon_bootstrap(handle).await,
             Job::Detach => self.detach(handle).await,
-            Job::RemoveData => self.remove_data(handle).await,
             Job::Pitr(job) => self.run_pitr_job(&job, handle).await,
             Job::Upgrade(job) => Box::pin(self.run_upgrade_job(&job, handle)).await,
         }

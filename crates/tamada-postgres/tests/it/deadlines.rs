@@ -165,28 +165,35 @@ async fn crash_recovery_does_not_mark_archived_wal_as_unarchived() {
     assert!(!status.join(format!("{segment}.ready")).exists());
 }
 
+/// Promotes a new standby of `a`, and returns it with the job in which `a` clones it.
+async fn successor_of(a: &Node) -> (Node, Job) {
+    let b = Node::standby_of(a, "b").await;
+    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    b.make_slot(a).await;
+    let source = CloneSource::Member { member: b.member(), is_leader: true };
+    let job = Job::Reinitialize { source, then_follow: b.upstream(), only_basebackup: false };
+    (b, job)
+}
+
 #[tokio::test]
 async fn a_member_that_is_reinitialized_keeps_its_unarchived_wal() {
     let (a, segment) = primary_with_unarchived_wal("a").await;
-    let b = Node::standby_of(&a, "b").await;
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
-    b.make_slot(&a).await;
-    let source = CloneSource::Member { member: b.member(), is_leader: true };
-    let job = Job::Reinitialize { source, then_follow: b.upstream(), only_basebackup: false };
-    assert_eq!(a.run(job).await, JobEnd::Done);
+    let (_b, reinitialize) = successor_of(&a).await;
+    assert_eq!(a.run(reinitialize).await, JobEnd::Done);
     assert_archives(&a, &segment).await;
 }
 
 #[tokio::test]
 async fn data_with_an_unreadable_archive_status_is_not_removed() {
     let (a, _) = primary_with_unarchived_wal("a").await;
+    let (_b, reinitialize) = successor_of(&a).await;
     let status = a.config.data_dir.join("pg_wal/archive_status");
     std::fs::rename(&status, a.dir().join("status")).unwrap();
     std::fs::write(&status, "").unwrap();
-    let end = a.run(Job::RemoveData).await;
-    assert!(matches!(&end, JobEnd::Failed(why) if why.contains("to give that WAL up")), "{end:?}");
+    let end = a.run(reinitialize.clone()).await;
+    assert!(matches!(&end, JobEnd::Deferred(why) if why.contains("to give that WAL up")), "{end:?}");
     std::fs::remove_file(status).unwrap();
-    assert_eq!(a.run(Job::RemoveData).await, JobEnd::Done);
+    assert_eq!(a.run(reinitialize).await, JobEnd::Done);
 }
 
 #[tokio::test]

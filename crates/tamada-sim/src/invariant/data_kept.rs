@@ -73,7 +73,7 @@ mod tests {
         // After this, only `a` has its latest writes.
         world.with_pg(|pg, now, _| pg.wipe_data(Host(2), now));
         world.advance(Duration::from_secs(1));
-        for by in [RemovedBy::Clone, RemovedBy::Reinitialize, RemovedBy::RemoveData] {
+        for by in [RemovedBy::Clone, RemovedBy::Reinitialize] {
             let event = removed(&world, A, by);
             assert!(DataKept::default().on_pg_event(&event, &world).is_err(), "{by:?}");
         }

@@ -233,7 +233,6 @@ impl PgModel {
                 vec![Task::Stop(immediate_stop(), Callbacks::Skip), Task::Remove(RemovedBy::AbandonBootstrap)]
             }
             Job::Detach => vec![Task::Detach],
-            Job::RemoveData => vec![Task::Stop(immediate_stop(), Callbacks::Skip), Task::Remove(RemovedBy::RemoveData)],
             Job::Upgrade(_) => unreachable!("no simulated operator requests a major upgrade"),
             Job::Pitr(_) => unreachable!("no simulated operator requests a point-in-time recovery"),
         }

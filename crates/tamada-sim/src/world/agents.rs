@@ -496,7 +496,6 @@ fn cue_of(host: Host, job: &Job) -> Cue {
         | Job::CrashRecovery
         | Job::Rewind { .. }
         | Job::AbandonBootstrap
-        | Job::RemoveData
         | Job::Pitr(_)
         | Job::Upgrade(_) => Cue::StartsJob(host),
     }

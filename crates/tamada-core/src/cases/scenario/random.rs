@@ -169,7 +169,7 @@ impl Scenario {
             Job::Stop(_) => ("down shut down in recovery", JobEnd::Stopped(None)),
             Job::Pitr(_) | Job::Upgrade(_) => unreachable!("random scenarios request no operation of the cluster"),
             Job::Detach => unreachable!("random scenarios have no fast failover"),
-            Job::AbandonBootstrap | Job::RemoveData => ("no data role uninitialized", JobEnd::Done),
+            Job::AbandonBootstrap => ("no data role uninitialized", JobEnd::Done),
         };
         if *job != Job::PostBootstrap || !self.is_down() {
             self.set_postgres(tokens);

@@ -204,7 +204,7 @@ fn running_job(view: &View<'_>) -> Option<Code> {
         Job::Bootstrap | Job::PostBootstrap | Job::Clone { source: CloneSource::Remote(_), .. } => Code::Bootstrapping,
         Job::Clone { source: CloneSource::WithoutLeader, .. } => Code::Restoring,
         Job::Detach => Code::ChangingUpstream,
-        Job::Clone { .. } | Job::Reinitialize { .. } | Job::RemoveData => Code::Cloning,
+        Job::Clone { .. } | Job::Reinitialize { .. } => Code::Cloning,
         Job::StartPrimary { .. } | Job::StartStandby { .. } => Code::Starting,
         Job::ChangeUpstream { .. } => Code::ChangingUpstream,
         Job::Restart { .. } | Job::CopySlots { .. } => Code::Restarting,

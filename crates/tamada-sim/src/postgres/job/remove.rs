@@ -1,6 +1,6 @@
 //! Removing the data directory, and checking that it is empty.
 
-use tamada_model::{Role, State};
+use tamada_model::Role;
 
 use super::Progress;
 use crate::Host;
@@ -20,7 +20,6 @@ impl PgModel {
         self.set_role(host, Role::Uninitialized);
         match by {
             RemovedBy::AbandonBootstrap => self.node_mut(host).supervisor.bootstrapping = false,
-            RemovedBy::RemoveData => self.set_state(host, State::Stopped),
             RemovedBy::Clone | RemovedBy::Reinitialize | RemovedBy::Manual => {}
         }
         Progress::Next
