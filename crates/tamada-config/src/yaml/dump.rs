@@ -16,7 +16,6 @@ pub struct DumpOptions {
     /// Lines are folded at the first space beyond this column.
     pub width: usize,
     pub layout: Layout,
-    pub keys: Keys,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,15 +24,9 @@ pub enum Layout {
     Flow,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Keys {
-    Sorted,
-    Unsorted,
-}
-
 impl Default for DumpOptions {
     fn default() -> Self {
-        Self { width: 200, layout: Layout::Block, keys: Keys::Sorted }
+        Self { width: 200, layout: Layout::Block }
     }
 }
 
@@ -46,6 +39,12 @@ pub fn dump(value: &Value) -> String {
 pub fn dump_flow(value: &Value) -> String {
     let text = dump_with(value, DumpOptions { layout: Layout::Flow, ..DumpOptions::default() });
     text.trim_end_matches('\n').to_owned()
+}
+
+fn sorted_entries(map: &Map<String, Value>) -> Vec<(&String, &Value)> {
+    let mut entries: Vec<_> = map.iter().collect();
+    entries.sort_by(|a, b| a.0.cmp(b.0));
+    entries
 }
 
 pub fn dump_with(value: &Value, options: DumpOptions) -> String {
@@ -121,14 +120,6 @@ impl Emitter {
         self.flow_level > 0 || self.options.layout == Layout::Flow
     }
 
-    fn entries<'m>(&self, map: &'m Map<String, Value>) -> Vec<(&'m String, &'m Value)> {
-        let mut entries: Vec<_> = map.iter().collect();
-        if self.options.keys == Keys::Sorted {
-            entries.sort_by(|a, b| a.0.cmp(b.0));
-        }
-        entries
-    }
-
     fn block_list(&mut self, items: &[Value], context: Context) {
         let hanging = matches!(context, Context::MapValue | Context::LongKey) && !self.fresh;
         self.deeper(if hanging { 0 } else { STEP }, 0);
@@ -142,7 +133,7 @@ impl Emitter {
 
     fn block_map(&mut self, map: &Map<String, Value>) {
         self.deeper(STEP, 0);
-        for (key, value) in self.entries(map) {
+        for (key, value) in sorted_entries(map) {
             self.indent_line();
             if is_simple_key(key) {
                 self.scalar(key, ScalarType::Text, Context::Key);
@@ -169,7 +160,7 @@ impl Emitter {
 
     fn flow_map(&mut self, map: &Map<String, Value>) {
         self.open("{");
-        for (index, (key, value)) in self.entries(map).into_iter().enumerate() {
+        for (index, (key, value)) in sorted_entries(map).into_iter().enumerate() {
             self.next_flow_entry(index);
             if is_simple_key(key) {
                 self.scalar(key, ScalarType::Text, Context::Key);

@@ -12,7 +12,7 @@ mod limits;
 mod load;
 mod scalar;
 
-pub use dump::{DumpOptions, Keys, Layout, dump, dump_flow, dump_with};
+pub use dump::{DumpOptions, Layout, dump, dump_flow, dump_with};
 pub use encoding::{ReadError, read_text};
 pub use events::{Problem, YamlError};
 pub use limits::{Budget, Limit, MAX_DEPTH};
