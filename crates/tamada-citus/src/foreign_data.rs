@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs::{Dcs, DcsError, Freshness};
+use tamada_dcs::{Dcs, DcsError};
 use tamada_model::citus::{COORDINATOR, Group};
 use tamada_model::{Cluster, PostgresConfig, SystemId};
 
@@ -50,7 +50,7 @@ impl ForeignData {
             let listed = tamada_dcs::citus_groups(&*open(COORDINATOR)?, timeout).await;
             let has_data = |group| {
                 let dcs = open(group);
-                async move { Ok(dcs?.read(Freshness::Linearizable, timeout).await?.system_id() == Some(system_id)) }
+                async move { Ok(dcs?.read(timeout).await?.system_id() == Some(system_id)) }
             };
             let owner = find_owner(listed, configured, has_data).await?;
             let (data_dir, is_new_group) = (config.data_dir.clone(), cluster.system_id().is_none());

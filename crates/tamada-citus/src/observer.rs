@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tamada_dcs::{Dcs, DcsError, Freshness};
+use tamada_dcs::{Dcs, DcsError};
 use tamada_model::citus::{COORDINATOR, Group};
 use tamada_net::clock::Deadline;
 use tokio::sync::{mpsc, watch};
@@ -66,7 +66,7 @@ impl Observer<'_> {
     /// A group that cannot be read keeps its state.
     async fn read(&mut self, groups: &BTreeSet<Group>) -> Result<(), DcsError> {
         let clients = groups.iter().map(|group| self.client(*group)).collect::<Result<Vec<_>, _>>()?;
-        let reads = join_all(clients.iter().map(|client| client.read(Freshness::Linearizable, DCS_TIMEOUT))).await;
+        let reads = join_all(clients.iter().map(|client| client.read(DCS_TIMEOUT))).await;
         self.formation.send_modify(|formation| {
             for (group, cluster) in
                 groups.iter().zip(&reads).filter_map(|(group, read)| Some((*group, read.as_ref().ok()?)))

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use tamada_api::client::member::Request;
-use tamada_dcs::{Dcs, DcsError, Freshness};
+use tamada_dcs::{Dcs, DcsError};
 use tamada_model::citus::COORDINATOR;
 use tamada_model::{Member, MemberName, Mono, Report, rough_duration};
 use tamada_net::locked;
@@ -113,7 +113,7 @@ impl Shared {
     async fn find_coordinator(&self) -> Result<(MemberName, Member), NotifyError> {
         let dcs = self.dcs.get_or_try_init(|| async { self.member.open(COORDINATOR) }).await?;
         self.member.reconfigure(&**dcs);
-        let read = dcs.read(Freshness::Linearizable, DCS_TIMEOUT).await;
+        let read = dcs.read(DCS_TIMEOUT).await;
         let mut known = locked(&self.coordinator);
         if let Ok(cluster) = &read {
             *known = cluster.leader_name().cloned().zip(cluster.leader_member().cloned());

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tamada_api::client::{CallError, Client, Response};
 use tamada_config::LocalConfig;
-use tamada_dcs::{Dcs, DcsError, Freshness, WriteResult};
+use tamada_dcs::{Dcs, DcsError, WriteResult};
 use tamada_dcs_backends::kubernetes::await_logins;
 use tamada_diagnose::Target;
 use tamada_diagnose::store::NodeStatuses;
@@ -198,7 +198,7 @@ impl Context {
             return true;
         }
         let Ok(dcs) = self.dcs(scope, group) else { return false };
-        dcs.read(Freshness::Linearizable, DCS_TIMEOUT).await.is_ok_and(|cluster| !is_unknown(&cluster))
+        dcs.read(DCS_TIMEOUT).await.is_ok_and(|cluster| !is_unknown(&cluster))
     }
 
     /// A misspelt name, Kubernetes namespace or label reads as an empty cluster, which is not an error for patronictl.
@@ -263,7 +263,7 @@ impl Context {
         let (mut deadline, mut timeout) = (Deadline::after(DCS_TIMEOUT), DCS_FIRST_READ_TIMEOUT);
         let (mut warned, mut outage) = (false, None);
         loop {
-            let reason = match dcs.read(Freshness::Linearizable, timeout).await {
+            let reason = match dcs.read(timeout).await {
                 Ok(cluster) => return Ok(cluster),
                 Err(error @ DcsError::Refused(_)) => return Err(self.read_failure(error, None)),
                 Err(DcsError::Unreachable(reason)) => reason,

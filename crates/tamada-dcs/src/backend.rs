@@ -12,7 +12,7 @@ use tamada_wire::keys::Entry;
 
 use crate::local_state::{LocalState, PendingWrites, Published};
 use crate::notify::ChangeSender;
-use crate::{DcsError, Freshness, LockResult, Reset, WriteResult};
+use crate::{DcsError, LockResult, Reset, WriteResult};
 
 /// One key as the DCS returned it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,11 +48,7 @@ impl Precondition {
 /// The keys that do not expire.
 pub trait KeyOps {
     /// All keys of the cluster, including the lock and the member keys.
-    fn list(
-        &self,
-        freshness: Freshness,
-        deadline: Deadline,
-    ) -> impl Future<Output = Result<Vec<Item>, DcsError>> + Send;
+    fn list(&self, deadline: Deadline) -> impl Future<Output = Result<Vec<Item>, DcsError>> + Send;
     /// A linearizable read of one key.
     fn get(&self, key: &str, deadline: Deadline) -> impl Future<Output = Result<Option<Item>, DcsError>> + Send;
     /// Deletes the key if `value` is `None`. Otherwise gives it a new version, even if it already has this value.

@@ -24,7 +24,7 @@ use std::time::Duration;
 use tamada_model::{Cluster, DcsTimeouts, Lsn, Member, MemberName, State};
 use tamada_net::clock::{Deadline, mono};
 
-use crate::{BoxFuture, Dcs, DcsError, Freshness, WriteResult};
+use crate::{BoxFuture, Dcs, DcsError, WriteResult};
 
 pub use guarantees::{Expiry, Guarantees};
 use late::Late;
@@ -211,7 +211,6 @@ pub const CHECKS: &[Check] = checks! {
         of_many_swaps_at_once_only_one_wins
         history_and_status_are_overwritten
         deleting_a_cluster_spares_one_with_a_longer_name
-        reads_never_go_back
         a_linearizable_read_sees_all_acknowledged_writes;
     names:
         a_name_with_special_characters_is_read_back [expires_keys];
@@ -309,7 +308,7 @@ fn expect(what: &str, condition: bool) -> CheckResult {
 }
 
 async fn read_cluster(dcs: &Arc<dyn Dcs>) -> Result<Cluster, String> {
-    dcs.read(Freshness::Linearizable, TIMEOUT).await.map_err(|e: DcsError| e.to_string())
+    dcs.read(TIMEOUT).await.map_err(|e: DcsError| e.to_string())
 }
 
 async fn leader(dcs: &Arc<dyn Dcs>) -> Result<Option<String>, String> {

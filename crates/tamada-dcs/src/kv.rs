@@ -25,7 +25,7 @@ pub use crate::member_key::publish_member;
 use crate::member_key::replace_member;
 use crate::notify::ChangeNotifier;
 use crate::outage::OutageLog;
-use crate::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, LockResult, Renewal, WriteResult};
+use crate::{AuxiliaryKey, BoxFuture, Dcs, DcsError, LockResult, Renewal, WriteResult};
 
 /// Patroni's name for reading the cluster.
 const READ: &str = "get_cluster";
@@ -107,8 +107,8 @@ impl<T: KvBackend> KvDcs<T> {
 
     /// The agent does not write its member key while reads fail, so that is done here during the wait after a reset. A
     /// candidate waits only briefly for a member without a key, and could be promoted although that member has more WAL.
-    async fn read_cluster(&self, freshness: Freshness, deadline: Deadline) -> Result<Cluster, DcsError> {
-        let result = self.lock.read(&*self.backend, freshness, deadline).await;
+    async fn read_cluster(&self, deadline: Deadline) -> Result<Cluster, DcsError> {
+        let result = self.lock.read(&*self.backend, deadline).await;
         if let Err(ReadError::Recovering(_)) = result
             && let Some(record) = { locked(&self.member_record).clone() }
         {
@@ -129,10 +129,10 @@ fn version_or(otherwise: Precondition, expected_version: Option<&KeyVersion>) ->
 }
 
 impl<T: KvBackend> Dcs for KvDcs<T> {
-    fn read(&self, freshness: Freshness, timeout: Duration) -> BoxFuture<'_, Result<Cluster, DcsError>> {
+    fn read(&self, timeout: Duration) -> BoxFuture<'_, Result<Cluster, DcsError>> {
         let deadline = Deadline::after(timeout);
         Box::pin(async move {
-            let cluster = self.read_cluster(freshness, deadline).await.inspect_err(|error| {
+            let cluster = self.read_cluster(deadline).await.inspect_err(|error| {
                 match self.was_read.load(Ordering::Relaxed) {
                     true => self.outage.failed(READ, error),
                     // At startup the embedded store may still be electing its leader. The caller reports the wait.

@@ -15,8 +15,6 @@ pub mod port;
 pub mod raw_key;
 
 pub use lock::interrupted;
-pub use port::{
-    AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Grant, LockResult, Renewal, WriteResult, citus_groups,
-};
+pub use port::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Grant, LockResult, Renewal, WriteResult, citus_groups};
 pub use raw_key::RawKey;
 pub use tamada_dcs_lock::known::Reset;

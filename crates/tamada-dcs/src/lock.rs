@@ -14,7 +14,7 @@ use tracing::warn;
 
 use crate::backend::{Intent, Item, KvBackend};
 use crate::local_state::PendingWrites;
-use crate::{DcsError, Freshness, Grant, LockResult, Renewal, WriteResult};
+use crate::{DcsError, Grant, LockResult, Renewal, WriteResult};
 
 /// What one client knows about the lock. Its requests and its watch share it.
 #[derive(Clone)]
@@ -55,15 +55,10 @@ impl SharedLock {
     }
 
     /// The loop repeats only after a reset or a write, and every request in it fails once the deadline has passed.
-    pub async fn read<T: KvBackend>(
-        &self,
-        backend: &T,
-        freshness: Freshness,
-        deadline: Deadline,
-    ) -> Result<Cluster, ReadError> {
+    pub async fn read<T: KvBackend>(&self, backend: &T, deadline: Deadline) -> Result<Cluster, ReadError> {
         loop {
             let (reset, asked_at) = (backend.last_reset(), mono());
-            let items = backend.list(freshness, deadline).await;
+            let items = backend.list(deadline).await;
             if backend.last_reset() != reset {
                 continue;
             }
@@ -120,7 +115,7 @@ impl SharedLock {
             let reset = backend.last_reset();
             let must_read = self.known().must_read(reset, mono());
             let read = match must_read {
-                true => self.read(backend, Freshness::Linearizable, deadline).await.map(drop),
+                true => self.read(backend, deadline).await.map(drop),
                 false => Ok(()),
             };
             let is_allowed = match claim {

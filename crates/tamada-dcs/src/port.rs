@@ -117,15 +117,6 @@ impl DcsError {
     }
 }
 
-/// The consistency of a read.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Freshness {
-    /// Reflects every write that was acknowledged before the read started.
-    Linearizable,
-    /// May lag, but is never older than what this client has already returned.
-    Monotonic,
-}
-
 /// What the leader writes when it renews its lock. A key whose field is `None` is left unchanged.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Renewal {
@@ -159,7 +150,8 @@ impl AuxiliaryKey {
 /// One member's, or `tamadactl`'s, access to one cluster's keys in the DCS. The timeout of a call covers all its
 /// attempts on all endpoints.
 pub trait Dcs: Send + Sync {
-    fn read(&self, freshness: Freshness, timeout: Duration) -> BoxFuture<'_, Result<Cluster, DcsError>>;
+    /// Reflects every write that was acknowledged before the read started.
+    fn read(&self, timeout: Duration) -> BoxFuture<'_, Result<Cluster, DcsError>>;
 
     /// The names of the other clusters that share this one's namespace, for the message about a mistyped name. For a
     /// Citus group, these are the numbers of the other groups.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tamada_api::client::Client;
 use tamada_config::{CtlSettings, LocalConfig};
-use tamada_dcs::{Dcs, DcsError, Freshness};
+use tamada_dcs::{Dcs, DcsError};
 use tamada_model::{Cluster, CtlConfig, DcsConfig, MemberName};
 use tamada_wire::rest::ClusterMode;
 
@@ -26,7 +26,7 @@ pub struct Target {
 impl Target {
     /// Reads the cluster's keys without retrying.
     pub(crate) async fn read(&self, timeout: Duration) -> Result<NamedCluster, DcsError> {
-        let read = self.dcs.read(Freshness::Linearizable, timeout).await;
+        let read = self.dcs.read(timeout).await;
         if let Some((local, ctl)) = &self.credentials {
             let secrets = match &read {
                 Ok(cluster) => secrets::in_dcs(local, cluster),

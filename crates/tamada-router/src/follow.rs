@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use tamada_api::client::Client;
 use tamada_clock::mono;
-use tamada_dcs::{Dcs, DcsError, Freshness};
+use tamada_dcs::{Dcs, DcsError};
 use tamada_model::{Cluster, Member, MemberName, Mono};
 use tamada_net::silence::{Host, HostWatch, Liveness};
 use tokio::sync::{mpsc, watch};
@@ -170,7 +170,7 @@ impl Follower {
             let dcs = self.dcs.clone();
             let may_list = self.listed.as_ref().is_none_or(|(at, _)| now.since(*at) >= LIST_INTERVAL);
             self.tasks.spawn(async move {
-                let cluster = dcs.read(Freshness::Linearizable, timeout).await;
+                let cluster = dcs.read(timeout).await;
                 let other_clusters = match may_list && has_no_keys(&cluster) {
                     true => Some(dcs.other_clusters(READ_TIMEOUT).await.unwrap_or_default()),
                     false => None,

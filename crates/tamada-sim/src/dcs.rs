@@ -78,8 +78,8 @@ pub enum Response {
         cluster: Arc<Cluster>,
         revision: Revision,
         renewal: Option<Arc<str>>,
-        /// The revisions of the keys that the reader writes. `None` in the response of a lagging voter.
-        ours: Option<WrittenAt>,
+        /// The revisions of the keys that the reader writes.
+        ours: WrittenAt,
     },
     Written(Outcome),
 }
@@ -101,20 +101,6 @@ impl DcsModel {
         match &request.message().payload {
             Payload::Read { member, .. } => self.read(member),
             Payload::Write(txn) => Response::Written(self.execute(txn, now)),
-        }
-    }
-
-    /// Handles a request on a lagging voter. Reads may be stale, but never older than what the client has already seen.
-    /// Writes go through the Raft leader.
-    pub fn handle_lagging(&mut self, request: &Request, lag: Duration, now: Moment) -> Response {
-        match &request.message().payload {
-            Payload::Read { at_least, .. } => match self.view.at(now - lag, *at_least) {
-                Some((revision, cluster)) => {
-                    Response::Cluster { cluster, revision, renewal: self.renewal(), ours: None }
-                }
-                None => self.handle(request, now),
-            },
-            Payload::Write(_) => self.handle(request, now),
         }
     }
 
@@ -146,7 +132,7 @@ impl DcsModel {
 
     /// The keys as a reader sees them. They are parsed again only after a change.
     pub fn cluster(&mut self) -> Arc<Cluster> {
-        self.view.newest(&self.entries, self.revision)
+        self.view.newest(&self.entries)
     }
 
     pub fn revision(&self) -> Revision {
@@ -163,12 +149,7 @@ impl DcsModel {
     fn read(&mut self, member: &Key) -> Response {
         let at = |key: &str| self.entries.get(key).map_or(0, |entry| entry.modified);
         let ours = WrittenAt { member: at(member), status: at(STATUS), failsafe: at(FAILSAFE) };
-        Response::Cluster {
-            cluster: self.cluster(),
-            revision: self.revision,
-            renewal: self.renewal(),
-            ours: Some(ours),
-        }
+        Response::Cluster { cluster: self.cluster(), revision: self.revision, renewal: self.renewal(), ours }
     }
 
     pub fn renewal(&self) -> Option<Arc<str>> {
@@ -230,6 +211,6 @@ impl DcsModel {
         let at = At { revision: self.revision, now };
         before.into_keys().for_each(|key| self.record_change(&key, KeyChange::Deleted, at));
         after.iter().for_each(|key| self.record_change(key, KeyChange::Created, at));
-        self.view = View::all(&self.entries, self.revision);
+        self.view = View::all(&self.entries);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tamada_config::dynamic::{Resolved, review_change};
-use tamada_dcs::{Dcs, Freshness, WriteResult};
+use tamada_dcs::{Dcs, WriteResult};
 use tamada_model::{Document, FailoverRequest, Reply, Request, Versioned, document};
 
 /// `None` for a request that the core has to handle. `dcs` is the name of the DCS in use.
@@ -46,7 +46,7 @@ async fn set_failover(store: &dyn Dcs, request: &FailoverRequest, timeout: Durat
 }
 
 async fn clear_failover(store: &dyn Dcs, timeout: Duration) -> Reply {
-    let Ok(cluster) = store.read(Freshness::Linearizable, timeout).await else {
+    let Ok(cluster) = store.read(timeout).await else {
         return Reply::page(503);
     };
     let scheduled = cluster.failover.filter(|request| request.value.scheduled_at.is_some());
@@ -58,7 +58,7 @@ async fn clear_failover(store: &dyn Dcs, timeout: Duration) -> Reply {
 }
 
 async fn current_config(store: &dyn Dcs, timeout: Duration) -> Option<Versioned<Document>> {
-    let config = store.read(Freshness::Linearizable, timeout).await.ok()?.config?;
+    let config = store.read(timeout).await.ok()?.config?;
     Some(Versioned { version: config.version, value: (*config.value).clone() })
 }
 

@@ -12,7 +12,7 @@ use tamada_citus::ForeignData;
 use tamada_clock as clock;
 use tamada_config::CheckedConfig;
 use tamada_core::{HeldLease, REPEAT_EXPLANATION};
-use tamada_dcs::{DcsError, Freshness};
+use tamada_dcs::DcsError;
 use tamada_log as log;
 use tamada_model::{Cluster, Code, Mono};
 use tamada_postgres::Postgres;
@@ -111,7 +111,7 @@ impl<'a> DcsWait<'a> {
 
     /// Changes nothing, so a signal may cancel it.
     async fn read(&self, dcs: &OpenDcs, timeout: Duration) -> Result<(Cluster, DataCheck), DcsError> {
-        let cluster = dcs.store.read(Freshness::Linearizable, self.limit(timeout)).await?;
+        let cluster = dcs.store.read(self.limit(timeout)).await?;
         let timeout = self.limit(self.checked().settings.ttl);
         let data = crate::citus::foreign_data(self.checked(), dcs, &cluster, timeout).await;
         Ok((cluster, data))

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tamada_api::client::Client;
 use tamada_clock as clock;
 use tamada_core::{CompareWith, Event, Fact, FailsafeAcks, Gathered, PeerQuery};
-use tamada_dcs::{Dcs, Freshness};
+use tamada_dcs::Dcs;
 use tamada_model::{
     Cluster, Divergence, Live, MemberName, PeerResponse, PostgresFacts, ReadError, RecoveryMatch, Report, Role,
     Timeline, Upstream,
@@ -54,7 +54,7 @@ pub async fn read_cluster(
     timeout: Duration,
 ) -> Result<Cluster, String> {
     let deadline = Deadline::after(timeout);
-    let cluster = dcs.read(Freshness::Linearizable, timeout).await.map_err(|error| error.to_string())?;
+    let cluster = dcs.read(timeout).await.map_err(|error| error.to_string())?;
     let own = own.borrow().clone();
     name.check(dcs, &cluster, &own, deadline.left()).await?;
     Ok(cluster)

@@ -4,7 +4,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use tamada_dcs::{Dcs, Freshness, WriteResult};
+use tamada_dcs::{Dcs, WriteResult};
 use tamada_model::{Cluster, DcsConfig, Operation, PitrRequest, Reply, Settings, UpgradeRequest};
 use tamada_wire::keys::{pitr_object, upgrade_object};
 
@@ -42,7 +42,7 @@ async fn write<Refusal: Display>(
     next: impl Fn(&Cluster) -> Result<Operation, Refusal>,
 ) -> Reply {
     for _ in 0..ATTEMPTS {
-        let cluster = match store.read(Freshness::Linearizable, timeout).await {
+        let cluster = match store.read(timeout).await {
             Ok(cluster) => cluster,
             Err(error) => return Reply::text(503, format!("the DCS cannot be read: {error}")),
         };

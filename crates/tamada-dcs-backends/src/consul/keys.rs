@@ -2,7 +2,7 @@
 
 use tamada_dcs::kv::{Item, KeyOps, Precondition, after_lost_reply};
 use tamada_dcs::local_state::NAMESPACE_SEARCH_LIMIT;
-use tamada_dcs::{DcsError, Freshness, WriteResult};
+use tamada_dcs::{DcsError, WriteResult};
 use tamada_dcs_lock::txn::version;
 use tamada_net::clock::Deadline;
 use tamada_net::locked;
@@ -14,7 +14,7 @@ use crate::consul::txn::{Outcome, Txn};
 impl KeyOps for Consul {
     /// Every read is consistent. A cheaper one could not be checked against this client's own deletions, for which
     /// Consul returns no index.
-    async fn list(&self, _: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
+    async fn list(&self, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
         Ok(self.read_tree(deadline).await?.entries.into_iter().filter_map(|entry| self.item(entry)).collect())
     }
 

@@ -21,7 +21,7 @@ pub struct Embedded {
     pub(super) lease: Lease,
     pub(super) holder: Mutex<Holder>,
     pub(super) reset: Mutex<Reset>,
-    /// The newest revision in any reply. A monotonic read must not return an older one.
+    /// The newest revision in any reply. A read that returns an older one shows a restore.
     newest: AtomicU64,
     /// The revision up to which the watch has delivered all events; 0 if it must start over.
     pub(super) watched: AtomicU64,

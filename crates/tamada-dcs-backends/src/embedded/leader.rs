@@ -4,7 +4,7 @@ use std::sync::MutexGuard;
 
 use tamada_dcs::kv::{Intent, LockOps};
 use tamada_dcs::local_state::PendingWrites;
-use tamada_dcs::{Freshness, Grant, LockResult, Reset, WriteResult};
+use tamada_dcs::{Grant, LockResult, Reset, WriteResult};
 use tamada_dcs_lock::txn::{Op, Reply};
 use tamada_dcs_lock::{Access, Holder, Operation, Response};
 use tamada_model::{ShutdownPosition, Takeover};
@@ -76,7 +76,7 @@ impl Embedded {
     async fn read_keys(&self, gets: &[Op], deadline: Deadline) -> Result<Response, RequestError> {
         let keys = gets.iter().filter_map(|op| if let Op::Get(key) = op { Some(key) } else { None });
         let ranges = keys.map(|key| range(self.local.keys.key(key))).collect();
-        let ranges = self.read_ranges(ranges, Freshness::Linearizable, deadline).await?;
+        let ranges = self.read_ranges(ranges, deadline).await?;
         let reply = Reply { gets: ranges.iter().map(found).collect(), ..Reply::default() };
         Ok(Response { reply, revision: self.newest_revision(), lease: 0, maybe_applied_earlier: false })
     }

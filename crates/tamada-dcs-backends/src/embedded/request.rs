@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tamada_dcs::{DcsError, Freshness, WriteResult};
+use tamada_dcs::{DcsError, WriteResult};
 use tamada_dcs_lock::txn::version;
 use tamada_net::clock::Deadline;
 use tamada_raft::{Consistency, Outcome, RangeReply, Refusal, Revision, StoreError as Cause, Submitted, Txn, TxnReply};
@@ -109,17 +109,12 @@ impl Embedded {
     pub async fn read_ranges(
         &self,
         ranges: Vec<tamada_raft::Range>,
-        freshness: Freshness,
         deadline: Deadline,
     ) -> Result<Vec<RangeReply>, RequestError> {
         let before = self.newest_revision();
-        let how = match freshness {
-            Freshness::Linearizable => Consistency::Linearizable,
-            Freshness::Monotonic => Consistency::AtLeast(before),
-        };
         let reply = self
             .client
-            .read(ranges, how, deadline.left())
+            .read(ranges, Consistency::Linearizable, deadline.left())
             .await
             .map_err(|reason| RequestError::Failed(dcs_error(reason)))?;
         if reply.revision < before {
@@ -136,7 +131,7 @@ impl Embedded {
 
     /// A linearizable read of one range.
     pub async fn read_range(&self, range: tamada_raft::Range, deadline: Deadline) -> Result<RangeReply, RequestError> {
-        let replies = self.read_ranges(vec![range], Freshness::Linearizable, deadline).await?;
+        let replies = self.read_ranges(vec![range], deadline).await?;
         Ok(replies.into_iter().next().unwrap_or_default())
     }
 }

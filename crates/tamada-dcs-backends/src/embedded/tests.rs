@@ -238,7 +238,7 @@ async fn the_watch_starts_over_when_the_revision_goes_back() {
     member.observe_revision(1_000_000);
     let mut changed = tamada_dcs::Dcs::changed(&dcs);
     deadline().limit(changed.changed()).await.expect("the watch begins").expect("it runs");
-    member.list(tamada_dcs::Freshness::Linearizable, deadline()).await.expect("the store answers");
+    member.list(deadline()).await.expect("the store answers");
     deadline().limit(changed.changed()).await.expect("the watch begins again").expect("it runs");
     assert!(matches!(
         fixture.member("b").lock(Intent::Acquire, &mut PendingWrites::default(), deadline()).await,

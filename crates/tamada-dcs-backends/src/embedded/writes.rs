@@ -2,7 +2,7 @@
 
 use tamada_dcs::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
 use tamada_dcs::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
-use tamada_dcs::{DcsError, Freshness, WriteResult};
+use tamada_dcs::{DcsError, WriteResult};
 use tamada_dcs_lock::lease::touch_txn;
 use tamada_dcs_lock::txn::{revision, version};
 use tamada_model::Member;
@@ -16,8 +16,8 @@ use crate::lock::LockTransport;
 
 impl KeyOps for Embedded {
     /// Reads all keys of the cluster in one range.
-    async fn list(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
-        let found = self.read_ranges(vec![Range::of(whole_tree(&self.local.keys))], freshness, deadline).await;
+    async fn list(&self, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
+        let found = self.read_ranges(vec![Range::of(whole_tree(&self.local.keys))], deadline).await;
         let kvs = found.map_err(RequestError::into_error)?.pop().unwrap_or_default().kvs;
         Ok(kvs.iter().filter_map(|kv| self.item(kv)).collect())
     }

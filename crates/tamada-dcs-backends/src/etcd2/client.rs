@@ -74,15 +74,6 @@ impl Client {
         Ok(reply)
     }
 
-    /// Sends a read that the node answers from its local state. `None` if that is older than an earlier response: only
-    /// a quorum read can tell a node that lags from one that has lost its data.
-    pub async fn call_local(self: &Arc<Self>, read: Request, deadline: Deadline) -> Result<Option<Reply>, ApiError> {
-        let reply = self.send(read, deadline, |_, _| Ok(())).await?;
-        let seen = self.seen();
-        let is_current = reply.header.revision >= seen.revision && self.observe(reply.header, seen);
-        Ok(is_current.then_some(reply))
-    }
-
     /// Records a header from a node's local state. Returns false if that node is stale or foreign.
     pub fn observe(&self, header: ResponseHeader, before: Seen) -> bool {
         let context = self.context(before, Consistency::Serializable, EndpointSource::MemberList);

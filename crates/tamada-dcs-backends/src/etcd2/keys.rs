@@ -2,7 +2,7 @@
 
 use tamada_dcs::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
 use tamada_dcs::local_state::Published;
-use tamada_dcs::{DcsError, Freshness, WriteResult};
+use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::Member;
 use tamada_net::clock::mono;
 use tamada_net::locked;
@@ -13,16 +13,8 @@ use crate::etcd2::{Etcd2, request};
 use crate::http::{Deadline, Request};
 
 impl KeyOps for Etcd2 {
-    async fn list(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
-        let prefix = self.local.keys.key("");
-        let local = match freshness {
-            Freshness::Monotonic => self.client.call_local(request::list(&prefix, freshness), deadline).await?,
-            Freshness::Linearizable => None,
-        };
-        let reply = match local {
-            Some(reply) => reply,
-            None => self.client.call(request::list(&prefix, Freshness::Linearizable), deadline).await?,
-        };
+    async fn list(&self, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
+        let reply = self.client.call(request::list(&self.local.keys.key("")), deadline).await?;
         Ok(reply.outcome.items(&self.local.keys))
     }
 
@@ -63,7 +55,7 @@ impl KeyOps for Etcd2 {
 
     async fn other_clusters(&self, deadline: Deadline) -> Result<Vec<String>, DcsError> {
         let namespace = self.local.keys.namespace();
-        let reply = self.client.call(request::list(&namespace.key(""), Freshness::Linearizable), deadline).await?;
+        let reply = self.client.call(request::list(&namespace.key("")), deadline).await?;
         let mut keys: Vec<_> = reply.outcome.items(&namespace).iter().map(|item| namespace.key(&item.key)).collect();
         keys.sort();
         Ok(self.local.keys.other_clusters(keys.iter().map(Vec::as_slice)))

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use tamada_dcs::kv::{Intent, Item, KeyOps, LockOps, Precondition};
 use tamada_dcs::local_state::PendingWrites;
-use tamada_dcs::{DcsError, Freshness, Grant, LockResult, Reset, WriteResult};
+use tamada_dcs::{DcsError, Grant, LockResult, Reset, WriteResult};
 use tamada_model::ShutdownPosition;
 use tamada_net::locked;
 use tamada_wire::keys::{LEADER, RENEWAL, STATUS, parse_status, status_json};
@@ -51,7 +51,7 @@ impl LockOps for Etcd2 {
         locked(&self.versions).clear();
         let mut maybe_deleted = false;
         loop {
-            let items = match self.list(Freshness::Linearizable, deadline).await {
+            let items = match self.list(deadline).await {
                 Ok(items) => items,
                 Err(error) => return ApiError::from(error).after_write(maybe_deleted).into_result(),
             };

@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use tamada_dcs::Freshness;
 use tamada_dcs::kv::Precondition;
 use tamada_model::KeyVersion;
 
@@ -19,12 +18,8 @@ pub fn get(key: &[u8]) -> Request {
     Request::get(path(key, &["quorum=true".into()]))
 }
 
-pub fn list(directory: &[u8], freshness: Freshness) -> Request {
-    let quorum = match freshness {
-        Freshness::Linearizable => "quorum=true",
-        Freshness::Monotonic => "quorum=false",
-    };
-    Request::get(path(directory, &["recursive=true".into(), quorum.into()]))
+pub fn list(directory: &[u8]) -> Request {
+    Request::get(path(directory, &["recursive=true".into(), "quorum=true".into()]))
 }
 
 /// Waits for the first event below the directory that is newer than `index`.

@@ -2,8 +2,8 @@
 
 use tamada_dcs::kv::{Item, KeyOps, MemberOps, Precondition, after_lost_reply};
 use tamada_dcs::local_state::{NAMESPACE_SEARCH_LIMIT, Published};
-use tamada_dcs::{DcsError, Freshness, WriteResult};
-use tamada_etcd_proto::{Call, DeleteRangeRequest, KeyValue, RangeRequest, RangeResponse, ResponseHeader};
+use tamada_dcs::{DcsError, WriteResult};
+use tamada_etcd_proto::{Call, DeleteRangeRequest, KeyValue, RangeRequest, ResponseHeader};
 use tamada_model::Member;
 use tamada_net::clock::Deadline;
 use tracing::error;
@@ -17,12 +17,10 @@ use crate::etcd_shared::version;
 
 impl KeyOps for Etcd {
     /// Reads all keys of the cluster in one range.
-    async fn list(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
-        let response = match freshness {
-            Freshness::Linearizable => self.read_linearizable(deadline).await,
-            Freshness::Monotonic => self.read_monotonic(deadline).await,
-        };
-        let kvs = response.map_err(RequestError::into_error)?.kvs;
+    async fn list(&self, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
+        let (key, range_end) = self.local.keys.whole_range();
+        let request = RangeRequest { key, range_end, ..RangeRequest::default() };
+        let kvs = self.client.call(request, deadline).await.map_err(RequestError::into_error)?.reply.kvs;
         Ok(kvs.into_iter().filter_map(|kv| self.item(kv)).collect())
     }
 
@@ -107,27 +105,6 @@ impl MemberOps for Etcd {
 }
 
 impl Etcd {
-    async fn read_linearizable(&self, deadline: Deadline) -> Result<RangeResponse, RequestError> {
-        Ok(self.client.call(self.whole_tree(), deadline).await?.reply)
-    }
-
-    /// A serializable read, repeated as a linearizable one if the node lags behind the newest revision seen.
-    async fn read_monotonic(&self, deadline: Deadline) -> Result<RangeResponse, RequestError> {
-        let before = self.client.seen();
-        let request = RangeRequest { serializable: true, ..self.whole_tree() };
-        let reply = self.client.call_local(request, deadline).await?;
-        if revision_of(reply.header.as_ref()) >= before.revision {
-            Ok(reply)
-        } else {
-            self.read_linearizable(deadline).await
-        }
-    }
-
-    fn whole_tree(&self) -> RangeRequest {
-        let (key, range_end) = self.local.keys.whole_range();
-        RangeRequest { key, range_end, ..RangeRequest::default() }
-    }
-
     fn item(&self, kv: KeyValue) -> Option<Item> {
         let (key, session) =
             (self.local.keys.relative(&kv.key)?.to_owned(), (kv.lease != 0).then(|| kv.lease.to_string()));

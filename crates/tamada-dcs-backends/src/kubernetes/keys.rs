@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use tamada_dcs::kv::{Item, KeyOps, Precondition};
 use tamada_dcs::local_state::NAMESPACE_SEARCH_LIMIT;
-use tamada_dcs::{DcsError, Freshness, WriteResult};
+use tamada_dcs::{DcsError, WriteResult};
 use tamada_net::clock::mono;
 use tamada_wire::keys::{INITIALIZE, MEMBERS};
 
@@ -21,7 +21,7 @@ impl KeyOps for Kubernetes {
     ///
     /// A member sees the lock free only if it had expired before the read began. Otherwise the holder could have
     /// changed the synchronous standbys after the revision that was read, and a candidate would act on the old ones.
-    async fn list(&self, _: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
+    async fn list(&self, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
         let started = mono();
         self.refresh_all(deadline).await?;
         // For other clients, a record that is too old expires at the moment at which it arrives.

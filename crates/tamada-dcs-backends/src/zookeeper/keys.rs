@@ -2,7 +2,7 @@
 
 use tamada_dcs::backend::{Item, KeyOps, Precondition, after_lost_reply};
 use tamada_dcs::local_state::NAMESPACE_SEARCH_LIMIT;
-use tamada_dcs::{DcsError, Freshness, WriteResult};
+use tamada_dcs::{DcsError, WriteResult};
 use tamada_net::clock::Deadline;
 use tamada_net::locked;
 use tamada_wire::keys::{
@@ -36,8 +36,8 @@ const KEYS: [&str; 15] = [
 ];
 
 impl KeyOps for ZooKeeper {
-    async fn list(&self, freshness: Freshness, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
-        let nodes = self.snapshot(&mut Call::new(self, Via::Main, deadline), freshness).await?;
+    async fn list(&self, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
+        let nodes = self.snapshot(&mut Call::new(self, Via::Main, deadline)).await?;
         Ok(nodes.iter().map(|(key, node)| item(key, node)).collect())
     }
 
@@ -86,15 +86,12 @@ impl ZooKeeper {
     ///
     /// The server can apply writes between the requests, so the read is repeated until it shows one moment. Only the
     /// values of member keys, which change all the time, may be newer than the rest.
-    async fn snapshot(&self, call: &mut Call<'_>, freshness: Freshness) -> Result<Vec<(String, Node)>, DcsError> {
+    async fn snapshot(&self, call: &mut Call<'_>) -> Result<Vec<(String, Node)>, DcsError> {
         loop {
             let names = locked(&self.member_names).clone();
             let members = names.iter().map(|name| format!("{MEMBERS}{name}"));
             let keys: Vec<_> = KEYS.into_iter().map(str::to_owned).chain(members).collect();
-            let mut requests = vec![match freshness {
-                Freshness::Linearizable => Request::quorum_sync(),
-                Freshness::Monotonic => Request::sync(),
-            }];
+            let mut requests = vec![Request::quorum_sync()];
             requests.extend(keys.iter().map(|key| Request::get(&self.path(key))));
             requests
                 .extend([Request::children(&self.path(MEMBERS), Watch::No), Request::exists(&self.base, Watch::No)]);

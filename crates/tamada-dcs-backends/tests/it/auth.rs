@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tamada_dcs::{DcsError, Freshness, Renewal};
+use tamada_dcs::{DcsError, Renewal};
 use tamada_model::{Etcd3Config, Secret};
 
 use crate::admin::{self, AddRole, AddUser, EnableAuth, GrantPermission, GrantRole, Permission};
@@ -31,7 +31,7 @@ fn as_user(server: &Server, user: &str, password: &str) -> Etcd3Config {
 }
 
 async fn refusal(config: &Etcd3Config) -> String {
-    match open_a(config, "auth").read(Freshness::Linearizable, TIMEOUT).await {
+    match open_a(config, "auth").read(TIMEOUT).await {
         Err(DcsError::Refused(reason)) => reason.text,
         other => panic!("{other:?}"),
     }
@@ -47,7 +47,7 @@ async fn logs_in_again(binary: PathBuf) {
     // An unused token expires after 1 s, and etcd checks for expiry once a second.
     tokio::time::sleep(Duration::from_millis(2500)).await;
     done(dcs.renew_leader(Renewal::default(), TIMEOUT).await);
-    dcs.read(Freshness::Monotonic, TIMEOUT).await.expect("reading goes on");
+    dcs.read(TIMEOUT).await.expect("reading goes on");
     let other = open_a(&as_user(&server, "patroni", "patroni-secret"), "auth");
     done(other.delete_member(TIMEOUT).await);
     expect_change(&mut changes).await;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tamada_dcs::conformance::{Backend, Guarantees};
-use tamada_dcs::{BoxFuture, Dcs, DcsError, Freshness, Renewal};
+use tamada_dcs::{BoxFuture, Dcs, DcsError, Renewal};
 use tamada_etcd_server::{EtcdEndpoint, EtcdEndpointConfig};
 use tamada_model::{Etcd3Config, Secret};
 use tamada_raft::{Op, Txn};
@@ -130,7 +130,7 @@ async fn keeps_the_lock(mut three: ThreeEndpoints, first: usize, lost: usize) {
 async fn a_wrong_password_gives_a_clear_error() {
     let three = ThreeEndpoints::new().await;
     let wrong = Etcd3Config { password: Some(Secret::new("guess")), ..three.config() };
-    match open_a(&wrong, "wrong").read(Freshness::Linearizable, LONG_TIMEOUT).await {
+    match open_a(&wrong, "wrong").read(LONG_TIMEOUT).await {
         Err(DcsError::Refused(reason)) => {
             assert!(reason.text.contains("etcd3.password") && !reason.text.contains("guess"), "{reason}");
             assert_eq!(reason.cause, Some(tamada_net::Cause::Credentials));
@@ -138,7 +138,7 @@ async fn a_wrong_password_gives_a_clear_error() {
         other => panic!("{other:?}"),
     }
     let anonymous = Etcd3Config { username: None, ..three.config() };
-    match open_a(&anonymous, "wrong").read(Freshness::Linearizable, LONG_TIMEOUT).await {
+    match open_a(&anonymous, "wrong").read(LONG_TIMEOUT).await {
         Err(DcsError::Refused(reason)) => assert!(reason.text.contains("etcd3.username"), "{reason}"),
         other => panic!("{other:?}"),
     }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use tamada_dcs::{Freshness, Renewal, WriteResult};
+use tamada_dcs::{Renewal, WriteResult};
 use tamada_model::{Lsn, Status};
 use tamada_testing::free_port;
 
@@ -47,7 +47,7 @@ async fn the_lock_works_through(kind: &str, binary: PathBuf) {
         let status = Status { optime: Lsn::new(position), ..Status::default() };
         done(a.renew_leader(Renewal { status: Some(status), failsafe: None }, TIMEOUT).await);
     }
-    let cluster = b.read(Freshness::Linearizable, TIMEOUT).await.expect("the proxy forwards reads");
+    let cluster = b.read(TIMEOUT).await.expect("the proxy forwards reads");
     assert_eq!(cluster.status.optime, Lsn::new(3));
 
     let session = cluster.leader_member().and_then(|member| member.session.as_ref()).expect("a has a lease");

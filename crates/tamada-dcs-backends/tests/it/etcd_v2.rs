@@ -1,6 +1,6 @@
 //! The section `etcd` on servers that have only the v3 API. The backend's other tests are in `etcd2`.
 
-use tamada_dcs::{DcsError, Freshness, WriteResult};
+use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::{DcsConfig, Etcd2Config};
 
 use crate::server::{Server, newest};
@@ -10,7 +10,7 @@ use crate::support::{LONG_TIMEOUT, scope};
 pub async fn expect_no_v2(config: Etcd2Config, cause: &str) {
     let dcs =
         tamada_dcs_backends::open(&DcsConfig::Etcd2(config), scope("v2", "a", LONG_TIMEOUT)).expect("no TLS files");
-    let results = (dcs.read(Freshness::Monotonic, LONG_TIMEOUT).await, dcs.acquire_leader(LONG_TIMEOUT).await);
+    let results = (dcs.read(LONG_TIMEOUT).await, dcs.acquire_leader(LONG_TIMEOUT).await);
     let (Err(DcsError::Refused(read)), WriteResult::Failed(DcsError::Refused(write))) = &results else {
         panic!("{results:?}");
     };

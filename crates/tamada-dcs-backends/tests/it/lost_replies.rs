@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs::{Dcs, Freshness, WriteResult};
+use tamada_dcs::{Dcs, WriteResult};
 use tamada_model::Document;
 
 use crate::proxy::{Mode, Proxy};
@@ -34,7 +34,7 @@ async fn new_fixture() -> Fixture {
 
 impl Fixture {
     async fn leader(&self) -> Option<String> {
-        let cluster = self.observer.read(Freshness::Linearizable, TIMEOUT).await.expect("the observer reads");
+        let cluster = self.observer.read(TIMEOUT).await.expect("the observer reads");
         cluster.leader_name().map(ToString::to_string)
     }
 }
@@ -44,7 +44,7 @@ async fn an_acquire_whose_reply_was_lost_is_done() {
     let fixture = new_fixture().await;
     fixture.proxy.set_for_existing(Mode::DropReplyTo("unclear/leader"));
     let version = done(fixture.dcs.acquire_leader(TWO_ATTEMPTS).await).version;
-    let cluster = fixture.observer.read(Freshness::Linearizable, TIMEOUT).await.expect("the observer reads");
+    let cluster = fixture.observer.read(TIMEOUT).await.expect("the observer reads");
     assert_eq!(cluster.leader.map(|leader| leader.version), Some(version));
 }
 
@@ -83,7 +83,7 @@ async fn a_swap_whose_reply_was_lost_is_done() {
     fixture.proxy.set_for_existing(Mode::DropReplyTo("unclear/config"));
     let document: Document = [("ttl".to_owned(), 30.into())].into_iter().collect();
     let version = done(fixture.dcs.set_config(&document, Some(&first), TWO_ATTEMPTS).await);
-    let config = fixture.observer.read(Freshness::Linearizable, TIMEOUT).await.expect("the observer reads").config;
+    let config = fixture.observer.read(TIMEOUT).await.expect("the observer reads").config;
     assert_eq!(config.map(|read| (read.value, read.version)), Some((document.into(), version)));
 }
 
@@ -94,7 +94,7 @@ async fn a_swap_that_was_overwritten_after_a_lost_reply_is_indeterminate() {
     let first = done(fixture.observer.set_config(&Document::new(), None, TIMEOUT).await);
     fixture.proxy.set_for_existing(Mode::DropReplyTo("unclear/config"));
     let overwrite = async {
-        let read = async || fixture.observer.read(Freshness::Linearizable, TIMEOUT).await.expect("the observer reads");
+        let read = async || fixture.observer.read(TIMEOUT).await.expect("the observer reads");
         while read().await.config.is_some_and(|config| config.version == first) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -114,6 +114,6 @@ async fn a_bootstrap_whose_reply_was_lost_is_indeterminate() {
     fixture.proxy.set_for_existing(Mode::DropReplyTo("unclear/initialize"));
     let reply = fixture.dcs.begin_bootstrap(TWO_ATTEMPTS).await;
     assert!(matches!(reply, WriteResult::Indeterminate(_)), "{reply:?}");
-    let cluster = fixture.observer.read(Freshness::Linearizable, TIMEOUT).await.expect("the observer reads");
+    let cluster = fixture.observer.read(TIMEOUT).await.expect("the observer reads");
     assert!(cluster.is_bootstrapping());
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs::{Dcs, Freshness, Renewal, WriteResult};
+use tamada_dcs::{Dcs, Renewal, WriteResult};
 use tamada_etcd_proto::{MemberListRequest, StatusRequest};
 use tamada_model::Document;
 use tamada_net::clock::mono;
@@ -61,7 +61,7 @@ async fn a_leader_keeps_its_lock_while_raft_leaders_move_and_nodes_die() {
     let (index, _, other) = raft_leader(&nodes, 0).await;
     admin::call(nodes[index].spec.port, MoveLeader { to: other }).await;
     renews(&dcs).await;
-    dcs.read(Freshness::Linearizable, TIMEOUT).await.expect("reading goes on");
+    dcs.read(TIMEOUT).await.expect("reading goes on");
 
     nodes[0].kill();
     renews(&dcs).await;
@@ -101,9 +101,9 @@ async fn a_pending_read_leaves_a_silent_host() {
     let (leader, _, _) = raft_leader(&nodes, 0).await;
     let silent = &nodes[(leader + 1) % 3];
     let dcs = open_a(&fixed(&[silent.spec.port, nodes[leader].spec.port]), "silent");
-    dcs.read(Freshness::Linearizable, TIMEOUT).await.unwrap();
+    dcs.read(TIMEOUT).await.unwrap();
     silent.freeze();
-    let mut read = dcs.read(Freshness::Linearizable, LONG_TIMEOUT * 10);
+    let mut read = dcs.read(LONG_TIMEOUT * 10);
     assert!(tokio::time::timeout(Duration::from_millis(200), &mut read).await.is_err());
     dcs.leave_host(&["127.0.0.1".to_owned()]);
     tokio::time::timeout(Duration::from_secs(2), read).await.unwrap().unwrap();
@@ -127,10 +127,10 @@ async fn a_read_from_a_lagging_node_does_not_go_back() {
     for n in 1..=50 {
         done(writer.set_config(&config(n), None, TIMEOUT).await);
     }
-    dcs.read(Freshness::Linearizable, LONG_TIMEOUT).await.expect("two of three nodes serve");
+    dcs.read(LONG_TIMEOUT).await.expect("two of three nodes serve");
     nodes[2].thaw();
     nodes[0].freeze();
-    let cluster = dcs.read(Freshness::Monotonic, Duration::from_secs(30)).await.expect("two of three nodes serve");
+    let cluster = dcs.read(Duration::from_secs(30)).await.expect("two of three nodes serve");
     assert_eq!(cluster.config.map(|read| read.value), Some(config(50).into()));
 }
 
@@ -146,11 +146,8 @@ async fn nothing_succeeds_without_a_majority() {
     nodes[2].freeze();
     let brief = Duration::from_secs(3);
     let started = mono();
-    let (renewed, acquired, read) = tokio::join!(
-        leader.renew_leader(Renewal::default(), brief),
-        rival.acquire_leader(brief),
-        rival.read(Freshness::Linearizable, brief),
-    );
+    let (renewed, acquired, read) =
+        tokio::join!(leader.renew_leader(Renewal::default(), brief), rival.acquire_leader(brief), rival.read(brief),);
     assert!(matches!(renewed, WriteResult::Indeterminate(_) | WriteResult::Failed(_)), "{renewed:?}");
     assert!(matches!(acquired, WriteResult::Indeterminate(_) | WriteResult::Failed(_)), "{acquired:?}");
     read.expect_err("a linearizable read needs a majority");

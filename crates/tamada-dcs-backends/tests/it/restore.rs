@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_dcs::conformance::times;
-use tamada_dcs::{Dcs, DcsError, Freshness, Renewal, WriteResult};
+use tamada_dcs::{Dcs, DcsError, Renewal, WriteResult};
 use tamada_model::Document;
 use tamada_net::clock::{Deadline, mono};
 
@@ -16,7 +16,7 @@ use crate::support::{LONG_TIMEOUT, TIMEOUT, done, expect_change, fixed, open, re
 const LONG: Duration = Duration::from_secs(600);
 
 async fn leader(dcs: &Arc<dyn Dcs>) -> Result<Option<String>, DcsError> {
-    let cluster = dcs.read(Freshness::Linearizable, TIMEOUT).await?;
+    let cluster = dcs.read(TIMEOUT).await?;
     Ok(cluster.leader_name().map(ToString::to_string))
 }
 
@@ -78,7 +78,7 @@ async fn the_leader_keeps_the_lock_when_etcd_is_wiped() {
     assert_locked_out(&b).await;
     assert_eq!(leader(&a).await, Ok(Some("a".to_owned())));
     done(a.touch_member(&record(30), TIMEOUT).await);
-    let cluster = b.read(Freshness::Linearizable, TIMEOUT).await.expect("the leader has written its lock");
+    let cluster = b.read(TIMEOUT).await.expect("the leader has written its lock");
     assert_eq!(cluster.members.len(), 1);
 }
 
@@ -163,6 +163,6 @@ async fn a_member_that_waits_for_the_leader_keeps_its_member_key() {
     server.restore().await;
     assert_locked_out(&b).await;
     let observer = open(&server.config(), "waiting", "c", LONG);
-    let cluster = observer.read(Freshness::Linearizable, TIMEOUT).await.expect("a new client has nothing to wait for");
+    let cluster = observer.read(TIMEOUT).await.expect("a new client has nothing to wait for");
     assert_eq!(cluster.members.len(), 1);
 }

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
-use tamada_dcs::Freshness;
 use tamada_model::Etcd3Config;
 use tamada_testing::free_port;
 
@@ -196,5 +195,5 @@ impl Drop for Server {
 pub async fn wait_until_serving(config: Etcd3Config) {
     let dcs = open(&config, "is-it-there", "nobody", Duration::from_secs(30));
     let limit = Duration::from_secs(60);
-    dcs.read(Freshness::Linearizable, limit).await.expect("etcd serves within a minute");
+    dcs.read(limit).await.expect("etcd serves within a minute");
 }

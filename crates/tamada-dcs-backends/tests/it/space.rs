@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_dcs::{DcsError, Freshness, Renewal, WriteResult};
+use tamada_dcs::{DcsError, Renewal, WriteResult};
 use tamada_etcd_proto::PutRequest;
 use tamada_model::{Document, Lsn, ShutdownPosition, Status, Timeline};
 
@@ -22,7 +22,7 @@ async fn the_leader_keeps_the_lock_when_etcd_is_full() {
 
     let status = Some(Status { optime: Lsn::new(1), ..Status::default() });
     done(dcs.renew_leader(Renewal { status, failsafe: None }, TIMEOUT).await);
-    let cluster = dcs.read(Freshness::Linearizable, TIMEOUT).await.expect("reading goes on");
+    let cluster = dcs.read(TIMEOUT).await.expect("reading goes on");
     assert_eq!((cluster.leader.is_some(), cluster.status.optime), (true, Lsn::ZERO));
     let (timeline, end) = (Timeline::FIRST, Lsn::new(2));
     let last = Some(ShutdownPosition { timeline, checkpoint: end, publish: end });

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_dcs::{DcsError, Freshness, Renewal, WriteResult};
+use tamada_dcs::{DcsError, Renewal, WriteResult};
 use tamada_net::clock::mono;
 use tamada_testing::free_port;
 
@@ -23,7 +23,7 @@ async fn calls_to_a_frozen_server_end_at_their_deadline() {
     assert!(matches!(dcs.renew_leader(Renewal::default(), BRIEF).await, WriteResult::Indeterminate(_)));
     assert!(mono().since(started) < BRIEF + SLACK, "took {:?}", mono().since(started));
     let started = mono();
-    assert!(matches!(dcs.read(Freshness::Linearizable, BRIEF).await, Err(DcsError::Unreachable(_))));
+    assert!(matches!(dcs.read(BRIEF).await, Err(DcsError::Unreachable(_))));
     assert!(mono().since(started) < BRIEF + SLACK, "took {:?}", mono().since(started));
     // The connection has been closed by now, so the request is known not to be sent.
     let failed = dcs.delete_member(BRIEF).await;
@@ -67,8 +67,8 @@ async fn a_slow_server_keeps_its_connection() {
     proxy.set(Mode::Delay(BRIEF));
     for timeout in [BRIEF * 3, BRIEF / 10] {
         // The call with the shorter timeout must not close the connection that the other call uses.
-        let read = dcs.read(Freshness::Linearizable, BRIEF * 3);
-        let (read, _) = tokio::join!(read, dcs.read(Freshness::Linearizable, timeout));
+        let read = dcs.read(BRIEF * 3);
+        let (read, _) = tokio::join!(read, dcs.read(timeout));
         read.expect("it answers within two thirds of that");
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
-use tamada_dcs::{DcsError, Freshness};
+use tamada_dcs::DcsError;
 use tamada_model::{Etcd3Config, TlsFiles};
 use tamada_net::clock::mono;
 
@@ -89,11 +89,7 @@ fn own_authority() -> CertificateParams {
 async fn refused(config: &Etcd3Config, expected: &str) {
     let started = mono();
     loop {
-        let reason = open_a(config, "tls")
-            .read(Freshness::Linearizable, BRIEF)
-            .await
-            .expect_err("the certificate is rejected")
-            .to_string();
+        let reason = open_a(config, "tls").read(BRIEF).await.expect_err("the certificate is rejected").to_string();
         if reason.contains(expected) {
             return;
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_dcs::{DcsError, Freshness, Renewal};
+use tamada_dcs::{DcsError, Renewal};
 use tamada_model::Document;
 
 use crate::admin::{self, Compact};
@@ -76,20 +76,19 @@ async fn another_cluster_is_accepted_only_after_a_ttl() {
     // An error names only the last attempt on each node, and the deadline may cut that one short.
     let mut reasons = String::new();
     for _ in 0..4 {
-        match dcs.read(Freshness::Linearizable, Duration::from_secs(1)).await {
+        match dcs.read(Duration::from_secs(1)).await {
             Err(DcsError::Unreachable(reason)) => reasons += &reason.text,
             reply => panic!("{reply:?}"),
         }
     }
     assert!(reasons.contains("belongs to cluster"), "{reasons}");
     // No write was sent to the rejected node.
-    assert!(elsewhere.read(Freshness::Linearizable, TIMEOUT).await.expect("it answers").leader.is_none());
+    assert!(elsewhere.read(TIMEOUT).await.expect("it answers").leader.is_none());
 
-    let cluster =
-        dcs.read(Freshness::Linearizable, LONG_TIMEOUT).await.expect("the new cluster is accepted after a ttl");
+    let cluster = dcs.read(LONG_TIMEOUT).await.expect("the new cluster is accepted after a ttl");
     assert!(cluster.leader.is_none());
     done(dcs.renew_leader(Renewal::default(), TIMEOUT).await);
     done(dcs.touch_member(&record(1), TIMEOUT).await);
-    let cluster = elsewhere.read(Freshness::Linearizable, TIMEOUT).await.expect("it answers");
+    let cluster = elsewhere.read(TIMEOUT).await.expect("it answers");
     assert_eq!((cluster.leader.is_some(), cluster.members.len()), (true, 1));
 }

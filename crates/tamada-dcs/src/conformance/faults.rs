@@ -10,7 +10,7 @@ use super::log::with_warnings;
 use super::{
     CheckResult, Fault, LONG_TTL, Server, TIMEOUT, done, eventually, expect, expect_eq, member_record, read_cluster,
 };
-use crate::{Dcs, DcsError, Freshness, Renewal, WriteResult};
+use crate::{Dcs, DcsError, Renewal, WriteResult};
 
 /// The timeout of a call during the fault.
 const BRIEF: Duration = Duration::from_millis(500);
@@ -67,7 +67,7 @@ impl Fault {
         for _ in 0..2 {
             let calls = async {
                 tokio::join!(
-                    dcs.read(Freshness::Linearizable, timeout),
+                    dcs.read(timeout),
                     dcs.renew_leader(Renewal::default(), timeout),
                     dcs.set_config(&config, None, timeout),
                 )

@@ -7,16 +7,14 @@ use tamada_model::{
 };
 
 use super::{CheckResult, Fixture, LONG_TTL, TIMEOUT, conflict, done, expect, expect_eq, member_record, read_cluster};
-use crate::{Freshness, Renewal, WriteResult};
+use crate::{Renewal, WriteResult};
 
 const OLD_ID: &str = "7277694203142172922";
 const NEW_ID: &str = "7277694203142172923";
 
 pub async fn a_new_cluster_is_empty(fixture: Fixture) -> CheckResult {
     let a = fixture.open("a");
-    expect_eq("cluster", read_cluster(&a).await?, Cluster::default())?;
-    let lenient = a.read(Freshness::Monotonic, TIMEOUT).await.map_err(|e| e.to_string())?;
-    expect_eq("cluster", lenient, Cluster::default())
+    expect_eq("cluster", read_cluster(&a).await?, Cluster::default())
 }
 
 pub async fn a_bootstrap_begins_once(fixture: Fixture) -> CheckResult {
@@ -178,21 +176,6 @@ pub async fn deleting_a_cluster_spares_one_with_a_longer_name(fixture: Fixture) 
     done(a.renew_leader(Renewal::default(), TIMEOUT).await)?;
     done(a.touch_member(&member_record(1), TIMEOUT).await)?;
     expect_eq("members", read_cluster(&a).await?.members.len(), 1)
-}
-
-pub async fn reads_never_go_back(fixture: Fixture) -> CheckResult {
-    let (a, b) = (fixture.open("a"), fixture.open("b"));
-    let mut last = 0;
-    for n in 1..=30 {
-        done(a.set_config(&config(n), None, TIMEOUT).await)?;
-        let mine = a.read(Freshness::Monotonic, TIMEOUT).await.map_err(|e| e.to_string())?;
-        expect_eq("the client's own write", mine.config.map(|read| read.value), Some(config(n).into()))?;
-        let theirs = b.read(Freshness::Monotonic, TIMEOUT).await.map_err(|e| e.to_string())?;
-        let seen = theirs.config.and_then(|read| read.value.get("loop_wait")?.as_u64()).unwrap_or(0);
-        expect("another client's reads do not go back", last <= seen)?;
-        last = seen;
-    }
-    Ok(())
 }
 
 pub async fn a_linearizable_read_sees_all_acknowledged_writes(fixture: Fixture) -> CheckResult {

@@ -46,7 +46,7 @@ pub struct Client {
     pub(super) reset: Reset,
     /// The ttl in the last reply to a grant or renewal.
     granted_ttl: Duration,
-    /// The newest revision that the client has seen. It keeps a read from a lagging voter from going back in time.
+    /// The newest revision that the client has seen.
     seen: Revision,
     /// See [`Client::done_at`].
     done_at: Revision,
@@ -239,7 +239,7 @@ impl Client {
     pub fn on_response(&mut self, request: &Request, response: Response, now: Mono) -> NextStep {
         let Message { payload, step, earlier_attempt, sent_at } = request.message();
         match response {
-            Response::Cluster { cluster, revision, renewal, ours: own_keys } => {
+            Response::Cluster { cluster, revision, renewal, ours } => {
                 let went_back = match payload {
                     Payload::Read { at_least, .. } => revision < *at_least,
                     Payload::Write(_) => false,
@@ -249,9 +249,7 @@ impl Client {
                 if went_back {
                     self.reset = self.reset.next(now + self.longest_ttl);
                 }
-                if let Some(written) = own_keys {
-                    self.own_keys.compare(written);
-                }
+                self.own_keys.compare(ours);
                 self.on_cluster(cluster, renewal.as_deref(), *sent_at, now)
             }
             Response::Written(Outcome { revision, result }) => {

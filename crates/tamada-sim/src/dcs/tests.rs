@@ -504,27 +504,6 @@ fn incremental_view_equals_a_full_read() {
 }
 
 #[test]
-fn lagging_reads_are_monotonic() {
-    let mut fixture = Fixture::new();
-    let (mut a, mut b) = (fixture.member("a"), fixture.member("b"));
-    for position in 1..=3 {
-        fixture.dcs.put_raw(STATUS, &position.to_string(), fixture.now);
-        fixture.dcs.cluster();
-        fixture.advance(SECOND);
-    }
-    let mut shown = |client: &mut Client, behind: Duration| {
-        let request = client.read(fixture.mono());
-        let response = fixture.dcs.handle_lagging(&request, behind, fixture.now);
-        expect_cluster(client.on_response(&request, response, fixture.mono())).status.optime
-    };
-    assert_eq!(shown(&mut a, SECOND * 2), Lsn::new(2));
-    assert_eq!(shown(&mut b, SECOND * 5 / 2), Lsn::new(1));
-    assert_eq!(shown(&mut a, SECOND * 5 / 2), Lsn::new(2));
-    assert_eq!(shown(&mut a, Duration::ZERO), Lsn::new(3));
-    assert_eq!(shown(&mut a, SECOND * 2), Lsn::new(3));
-}
-
-#[test]
 fn restored_dcs_continues_from_the_snapshot() {
     let mut fixture = Fixture::new();
     let mut a = fixture.member("a");

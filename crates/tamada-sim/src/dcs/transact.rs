@@ -153,7 +153,7 @@ impl DcsModel {
     pub(super) fn record_change(&mut self, key: &Key, change: KeyChange, at: At) {
         self.revision = at.revision;
         self.changes.add(key, change);
-        self.view.changed(key, at.now);
+        self.view.changed(key);
         if **key == *LEADER {
             let named = self.entries.get(LEADER).filter(|entry| !entry.value.is_empty());
             self.holder = named.map(|entry| (MemberName::new(&entry.value), entry.lease));

@@ -1,6 +1,6 @@
 //! The parsed cluster that readers see. Only keys that have changed are parsed again.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tamada_model::{Cluster, Member, MemberName};
@@ -9,78 +9,35 @@ use tamada_wire::keys::{
 };
 
 use super::Entry;
-use crate::Moment;
-use tamada_dcs_lock::txn::{Key, Revision, version};
-
-/// How many old views are kept for lagging voters.
-const MAX_OLD_VIEWS: usize = 16;
+use tamada_dcs_lock::txn::{Key, version};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
     cluster: Arc<Cluster>,
-    revision: Revision,
-    /// The keys written since the view was updated, and (next field) when the first of them was.
+    /// The keys written since the view was updated.
     stale: BTreeSet<Key>,
-    stale_since: Moment,
-    past: VecDeque<OldView>,
-}
-
-/// An outdated view.
-#[derive(Clone, Debug)]
-struct OldView {
-    cluster: Arc<Cluster>,
-    revision: Revision,
-    until: Moment,
 }
 
 impl View {
-    /// Parses all keys, and keeps no old views.
-    pub fn all(entries: &BTreeMap<Key, Entry>, revision: Revision) -> Self {
+    /// Parses all keys.
+    pub fn all(entries: &BTreeMap<Key, Entry>) -> Self {
         let cluster = keys::parse_cluster(entries.iter().map(|(key, entry)| wire(key, entry)));
-        Self { cluster: Arc::new(cluster), revision, ..Self::default() }
+        Self { cluster: Arc::new(cluster), stale: BTreeSet::new() }
     }
 
-    pub fn changed(&mut self, key: &Key, now: Moment) {
+    pub fn changed(&mut self, key: &Key) {
         // The most frequent write is not part of the parsed cluster.
-        if **key == *keys::RENEWAL {
-            return;
+        if **key != *keys::RENEWAL {
+            self.stale.insert(key.clone());
         }
-        if self.stale.is_empty() {
-            self.stale_since = now;
-        }
-        self.stale.insert(key.clone());
     }
 
     /// The current view.
-    pub fn newest(&mut self, entries: &BTreeMap<Key, Entry>, revision: Revision) -> Arc<Cluster> {
-        if !self.stale.is_empty() {
-            self.keep_past();
-            let cluster = Arc::make_mut(&mut self.cluster);
-            for key in std::mem::take(&mut self.stale) {
-                update_key(cluster, &key, entries);
-            }
-            self.revision = revision;
+    pub fn newest(&mut self, entries: &BTreeMap<Key, Entry>) -> Arc<Cluster> {
+        for key in std::mem::take(&mut self.stale) {
+            update_key(Arc::make_mut(&mut self.cluster), &key, entries);
         }
         self.cluster.clone()
-    }
-
-    /// The view that was current at `then` or soon after, with at least the given revision. `None`: use the current
-    /// view.
-    pub fn at(&self, then: Moment, at_least: Revision) -> Option<(Revision, Arc<Cluster>)> {
-        let last = (!self.stale.is_empty()).then(|| self.outdated());
-        let is_prefix = |past: &&OldView| past.until > then && past.revision >= at_least;
-        self.past.iter().chain(&last).find(is_prefix).map(|past| (past.revision, past.cluster.clone()))
-    }
-
-    fn outdated(&self) -> OldView {
-        OldView { cluster: self.cluster.clone(), revision: self.revision, until: self.stale_since }
-    }
-
-    fn keep_past(&mut self) {
-        self.past.push_back(self.outdated());
-        if self.past.len() > MAX_OLD_VIEWS {
-            self.past.pop_front();
-        }
     }
 }
 

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use tamada_dcs::Freshness;
 use tamada_init::Takeover;
 use tamada_model::{Cluster, Job, JobEnd, State};
 use tamada_postgres::{JobHandle, Postgres};
@@ -93,7 +92,7 @@ impl DcsWait<'_> {
     }
 
     async fn adopt(&mut self, dcs: &OpenDcs, signals: &mut Signals) -> Result<(), Obstacle> {
-        let read = dcs.store.read(Freshness::Linearizable, FIRST_READ_TIMEOUT).await;
+        let read = dcs.store.read(FIRST_READ_TIMEOUT).await;
         let cluster = read.map_err(|error| Obstacle::NoDcs(error.to_string()))?;
         if cluster.system_id().is_some() || !cluster.is_unlocked() {
             return Err(Obstacle::OtherCluster);

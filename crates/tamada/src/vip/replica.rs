@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tamada_clock as clock;
 use tamada_core::HeldLease;
-use tamada_dcs::{Dcs, DcsError, Freshness, LockResult, Renewal, WriteResult};
+use tamada_dcs::{Dcs, DcsError, LockResult, Renewal, WriteResult};
 use tamada_model::{DcsConfig, DcsScope, DcsTimeouts, MemberName, Mono};
 use tamada_vip::{Capability, Desired, VirtualIp};
 use tokio::sync::watch;
@@ -146,7 +146,7 @@ impl Lock {
     }
 
     async fn acquire(&mut self, timeout: Duration) -> LockResult {
-        let keys = match self.dcs.read(Freshness::Linearizable, timeout).await {
+        let keys = match self.dcs.read(timeout).await {
             Ok(keys) => keys,
             Err(error) => return WriteResult::Failed(error),
         };

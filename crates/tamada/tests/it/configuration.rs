@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use serde_json::Value;
-use tamada_dcs::{Freshness, WriteResult};
+use tamada_dcs::WriteResult;
 
 use crate::cluster::{LIMIT, TestCluster, signal, wait};
 use crate::dcs::DcsKind;
@@ -33,7 +33,7 @@ fn write_to_dcs(cluster: &TestCluster, config: &Value) {
     let checked = tamada_config::check(&local, None).unwrap();
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         let dcs = tamada_dcs_backends::open(&checked.dcs, checked.dcs_scope).unwrap();
-        let version = dcs.read(Freshness::Linearizable, LIMIT).await.unwrap().config.unwrap().version;
+        let version = dcs.read(LIMIT).await.unwrap().config.unwrap().version;
         let result = dcs.set_config(config.as_object().unwrap(), Some(&version), LIMIT).await;
         assert!(matches!(result, WriteResult::Done(_)), "{result:?}");
     });

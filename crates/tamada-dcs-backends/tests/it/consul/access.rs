@@ -4,7 +4,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tamada_dcs::{DcsError, Freshness, Renewal};
+use tamada_dcs::{DcsError, Renewal};
 use tamada_dcs_backends::consul::Consul;
 use tamada_model::{ConsulConfig, ConsulConsistency, DcsConfig, Document, Secret, TlsFiles};
 use tamada_testing::Pki;
@@ -38,7 +38,7 @@ async fn a_wrong_token_is_explained_and_a_reload_replaces_it() {
         (Some("a\nb"), "consul.token contains a control character"),
     ] {
         dcs.reconfigure(&DcsConfig::Consul(with(token)));
-        let result = dcs.read(Freshness::Linearizable, TIMEOUT).await;
+        let result = dcs.read(TIMEOUT).await;
         let Err(DcsError::Refused(detail)) = result else { panic!("{result:?}") };
         assert_contains(&detail.text, hint);
         assert_eq!(detail.cause, Some(tamada_net::Cause::Credentials));
@@ -64,7 +64,7 @@ async fn with_the_key_list_policy_a_reader_is_told_to_get_list_access() {
     server.create_token(LISTER, r#"key_prefix "service/main/" { policy = "list" }"#);
     let with =
         |token| open(&ConsulConfig { token: Some(Secret::new(token)), ..config(server.address()) }, "", LONG_TTL);
-    let error = with(READER).read(Freshness::Linearizable, TIMEOUT).await.unwrap_err();
+    let error = with(READER).read(TIMEOUT).await.unwrap_err();
     assert_contains(&error.to_string(), "needs list access to the keys under \"service/main/\"");
     done(open(&config(server.address()), "a", LONG_TTL).acquire_leader(TIMEOUT).await);
     assert_eq!(leader(&with(LISTER)).await.as_deref(), Some("a"));
@@ -118,7 +118,7 @@ async fn the_datacenter_the_consistency_and_the_scope_reach_consul() {
     let in_datacenter = |name: &str| ConsulConfig { datacenter: Some(name.into()), ..config(server.address()) };
     let dcs = open(&in_datacenter("dc2"), "a", LONG_TTL);
     eventually("the unknown datacenter is named", async || {
-        let error = dcs.read(Freshness::Linearizable, BRIEF).await.unwrap_err();
+        let error = dcs.read(BRIEF).await.unwrap_err();
         error.to_string().contains("No path to datacenter (check consul.dc)")
     })
     .await;
@@ -131,7 +131,7 @@ async fn the_datacenter_the_consistency_and_the_scope_reach_consul() {
         tokio::time::timeout(TIMEOUT, changes.changed()).await.unwrap().unwrap();
         done(other.begin_bootstrap(TIMEOUT).await);
         tokio::time::timeout(TIMEOUT, changes.changed()).await.unwrap().unwrap();
-        assert!(other.read(Freshness::Linearizable, TIMEOUT).await.unwrap().initialize.is_some());
+        assert!(other.read(TIMEOUT).await.unwrap().initialize.is_some());
     }
     assert_eq!(dcs.other_clusters(TIMEOUT).await.unwrap(), ["15/main", "a b?c#%é"]);
 }

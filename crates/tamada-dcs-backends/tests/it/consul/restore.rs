@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
-use tamada_dcs::{Dcs, Freshness, Renewal, WriteResult};
+use tamada_dcs::{Dcs, Renewal, WriteResult};
 use tamada_model::{DcsTimeouts, MemberName, Role, State};
 use tamada_testing::servers::ConsulServer;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -38,12 +38,12 @@ async fn restored(server: &ConsulServer) -> [Arc<dyn Dcs>; 2] {
 async fn the_leader_keeps_its_lock() {
     let server = ConsulServer::start();
     let [a, b] = restored(&server).await;
-    let error = a.read(Freshness::Linearizable, TIMEOUT).await.unwrap_err();
+    let error = a.read(TIMEOUT).await.unwrap_err();
     assert_contains(&error.to_string(), "Consul was restored or replaced; waiting up to 120 s");
     assert!(a.renew_leader(Renewal::default(), TIMEOUT).await.done::<()>().is_err());
 
     done(b.renew_leader(Renewal::default(), TIMEOUT).await);
-    let cluster = b.read(Freshness::Linearizable, TIMEOUT).await.unwrap();
+    let cluster = b.read(TIMEOUT).await.unwrap();
     assert!(cluster.members.contains_key(&MemberName::from("a")), "a member that waits keeps its key");
     assert_eq!(leader(&a).await.as_deref(), Some("b"));
 }
@@ -54,7 +54,7 @@ async fn without_the_leader_the_restored_key_is_deleted_after_one_ttl() {
     let [a, _] = restored(&server).await;
     a.set_times(DcsTimeouts { ttl: Duration::from_secs(1), lock_ttl: LONG_TTL, retry_timeout: TIMEOUT });
     eventually("a reads the cluster", async || {
-        a.read(Freshness::Linearizable, TIMEOUT).await.is_ok_and(|cluster| {
+        a.read(TIMEOUT).await.is_ok_and(|cluster| {
             assert_eq!(cluster.leader, None, "the restored key is not taken for the lock");
             true
         })

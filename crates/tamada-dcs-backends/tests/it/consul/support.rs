@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use tamada_dcs::conformance::times;
-use tamada_dcs::{Dcs, Freshness, WriteResult};
+use tamada_dcs::{Dcs, WriteResult};
 use tamada_dcs_backends::consul::Consul;
 use tamada_model::{ConsulConfig, DcsScope, Member, MemberName, Role, Secret, State};
 use tamada_net::clock::Deadline;
@@ -60,7 +60,7 @@ pub fn assert_contains(text: &str, part: &str) {
 }
 
 pub async fn leader(dcs: &Arc<dyn Dcs>) -> Option<String> {
-    dcs.read(Freshness::Linearizable, TIMEOUT).await.unwrap().leader_name().map(MemberName::to_string)
+    dcs.read(TIMEOUT).await.unwrap().leader_name().map(MemberName::to_string)
 }
 
 pub async fn eventually(what: &str, mut attempt: impl AsyncFnMut() -> bool) {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tamada_dcs::{AuxiliaryKey, Freshness, Renewal, WriteResult};
+use tamada_dcs::{AuxiliaryKey, Renewal, WriteResult};
 use tamada_dcs_backends::http::Deadline;
 use tamada_model::{Etcd2Config, Member, MemberName};
 use tamada_testing::servers::{DcsServer, Etcd2Server};
@@ -34,7 +34,7 @@ async fn names_and_values_are_stored_unchanged() {
 
     // The lock of a replica's virtual IP is a cluster of its own, below the cluster's prefix.
     done(open_scope(&config, "my db/vip/10.0.0.1", "b", LONG_TTL).acquire_leader(TIMEOUT).await);
-    let cluster = a.read(Freshness::Linearizable, TIMEOUT).await.unwrap();
+    let cluster = a.read(TIMEOUT).await.unwrap();
     assert_eq!(cluster.leader_name(), Some(&MemberName::from(name)));
     assert_eq!(cluster.members.keys().collect::<Vec<_>>(), [&MemberName::from(name)]);
     assert_eq!(open(&config, "a").other_clusters(TIMEOUT).await, Ok(vec!["my db".to_owned()]));
@@ -106,7 +106,7 @@ async fn earlier_requests_do_not_touch_the_present_lock() {
     stream.write_all(requests.as_bytes()).await.unwrap();
     stream.read_to_string(&mut responses).await.unwrap();
     assert!(responses.matches("412 Precondition Failed").count() >= 4, "{responses}");
-    assert_eq!(a.read(Freshness::Linearizable, TIMEOUT).await.unwrap().leader.unwrap().version, grant.version);
+    assert_eq!(a.read(TIMEOUT).await.unwrap().leader.unwrap().version, grant.version);
 }
 
 /// A creation that is applied after a later release would bring the lock back.

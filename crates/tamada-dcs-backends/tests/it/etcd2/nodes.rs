@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_dcs::{DcsError, Freshness, Renewal, WriteResult};
+use tamada_dcs::{DcsError, Renewal, WriteResult};
 use tamada_dcs_backends::http::Deadline;
 use tamada_testing::servers::{DcsServer, Etcd2Server};
 
@@ -44,7 +44,7 @@ async fn a_node_of_another_cluster_is_not_believed() {
 
     own.kill();
     let deadline = Deadline::after(TIMEOUT);
-    while !b.read(Freshness::Monotonic, Duration::from_secs(1)).await.unwrap_err().to_string().contains("belongs to") {
+    while !b.read(Duration::from_secs(1)).await.unwrap_err().to_string().contains("belongs to") {
         assert!(!deadline.has_passed());
     }
     assert!(!matches!(b.acquire_leader(Duration::from_secs(1)).await, WriteResult::Done(_)));

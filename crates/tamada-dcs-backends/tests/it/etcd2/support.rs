@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_dcs::conformance::times;
-use tamada_dcs::{Dcs, DcsError, Freshness, WriteResult};
+use tamada_dcs::{Dcs, DcsError, WriteResult};
 use tamada_dcs_backends::etcd2::Etcd2;
 use tamada_dcs_backends::http::Deadline;
 use tamada_model::{DcsScope, Etcd2Config, EtcdEndpoints};
@@ -41,7 +41,7 @@ pub fn done<T: Debug>(result: WriteResult<T>) -> T {
 }
 
 pub async fn leader(dcs: &Arc<dyn Dcs>, timeout: Duration) -> Result<Option<String>, DcsError> {
-    Ok(dcs.read(Freshness::Linearizable, timeout).await?.leader_name().map(ToString::to_string))
+    Ok(dcs.read(timeout).await?.leader_name().map(ToString::to_string))
 }
 
 pub async fn refusal(dcs: &Arc<dyn Dcs>) -> String {

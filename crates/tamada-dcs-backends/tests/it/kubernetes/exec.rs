@@ -4,7 +4,6 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tamada_dcs::Freshness;
 use tamada_dcs_backends::kubernetes::{Kubernetes, await_logins};
 use tamada_model::{KubernetesConfig, Wall};
 use tamada_testing::servers::{KubernetesKind, TempDir};
@@ -117,7 +116,7 @@ async fn a_tool_fails_at_once_and_an_agent_tries_again() {
     assert_contains(read_error(&dcs, TIMEOUT).await, "exit status: 1");
     // This host's clock may be ahead.
     plugin.does(&expiring("one", -60));
-    eventually("it works", async || dcs.read(Freshness::Linearizable, TIMEOUT).await.is_ok()).await;
+    eventually("it works", async || dcs.read(TIMEOUT).await.is_ok()).await;
 }
 
 #[tokio::test]
@@ -126,7 +125,7 @@ async fn a_tool_waits_for_a_second_login_that_outlasts_a_request() {
     plugin.does(&expiring("one", -60));
     let dcs = open(&plugin.config(json!({"server": server.url}), json!({})), TOOL);
     plugin.does(&format!("while [ -e body ] && ! [ -e go ]; do sleep 0.1; done; sleep 1; {}", expiring("two", 900)));
-    let read_briefly = async || dcs.read(Freshness::Linearizable, Duration::from_millis(100)).await;
+    let read_briefly = async || dcs.read(Duration::from_millis(100)).await;
     eventually("the login starts", async || read_briefly().await.is_err() && plugin.lines("runs").len() == 2).await;
     fs::write(plugin.0.join("go"), "").unwrap();
     assert!(await_logins().await);
@@ -163,7 +162,7 @@ async fn a_hung_plugin_is_killed_with_its_children_and_run_again() {
     assert_contains(read_error(&dcs, Duration::from_secs(1)).await, "has not returned a credential yet");
     assert_contains(read_error(&dcs, TIMEOUT * 2).await, "was killed after 30 s: no route");
     plugin.does(&expiring("one", 900));
-    eventually("it works", async || dcs.read(Freshness::Linearizable, TIMEOUT).await.is_ok()).await;
+    eventually("it works", async || dcs.read(TIMEOUT).await.is_ok()).await;
     assert_eq!(fs::read_to_string(format!("/proc/{}/cmdline", plugin.lines("child")[0])).unwrap_or_default(), "");
 }
 
@@ -188,5 +187,5 @@ pub async fn a_plugins_tokens_and_certificates_are_replaced(shared: &Shared) {
         eventually(user, async || read_error(&dcs, TIMEOUT).await.contains(&format!("User \"{user}\""))).await;
     }
     plugin.does(&print(json!({"token": KubernetesKind::ConfigMaps.name()})));
-    eventually("the token is used", async || dcs.read(Freshness::Linearizable, TIMEOUT).await.is_ok()).await;
+    eventually("the token is used", async || dcs.read(TIMEOUT).await.is_ok()).await;
 }

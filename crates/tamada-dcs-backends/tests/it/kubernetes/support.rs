@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tamada_dcs::conformance::times;
-use tamada_dcs::{Dcs, Freshness, WriteResult};
+use tamada_dcs::{Dcs, WriteResult};
 use tamada_dcs_backends::kubernetes::Kubernetes;
 use tamada_model::{Cluster, DcsScope, KubernetesAccess, KubernetesConfig, Member, Role, State};
 use tamada_net::clock::Deadline;
@@ -89,11 +89,11 @@ pub fn open(config: &KubernetesConfig, member: &str) -> Arc<dyn Dcs> {
 }
 
 pub async fn read(dcs: &Arc<dyn Dcs>) -> Cluster {
-    dcs.read(Freshness::Linearizable, TIMEOUT).await.unwrap()
+    dcs.read(TIMEOUT).await.unwrap()
 }
 
 pub async fn read_error(dcs: &Arc<dyn Dcs>, timeout: Duration) -> String {
-    dcs.read(Freshness::Linearizable, timeout).await.unwrap_err().to_string()
+    dcs.read(timeout).await.unwrap_err().to_string()
 }
 
 pub async fn leader(dcs: &Arc<dyn Dcs>) -> Option<String> {

@@ -1,6 +1,6 @@
 //! ACLs, credentials and TLS.
 
-use tamada_dcs::{Freshness, Renewal};
+use tamada_dcs::Renewal;
 use tamada_dcs_backends::zookeeper::ZooKeeper;
 use tamada_model::{Document, Secret, TlsFiles, ZooKeeperConfig, ZooKeeperSession};
 use tamada_testing::servers::ZooKeeperServer;
@@ -17,7 +17,7 @@ pub async fn digest_acls_keep_others_out(server: &ZooKeeperServer) {
     // A renewal is a new connection, which has to log in again.
     done(member.renew_leader(Renewal::default(), TIMEOUT).await);
     for other in [client(digest("member:wrong")), client(ZooKeeperSession::default())] {
-        let read = other.read(Freshness::Linearizable, TIMEOUT).await;
+        let read = other.read(TIMEOUT).await;
         assert_mentions(read, &["Refused", "/digest/main", "NoAuth", "auth_data"]);
         assert_mentions(other.take_leader(TIMEOUT).await, &["Failed(Refused", "NoAuth"]);
     }
@@ -32,7 +32,7 @@ pub async fn sasl_acls_keep_others_out(server: &ZooKeeperServer) {
     let member = client(ZooKeeperServer::CREDENTIAL);
     done(member.acquire_leader(TIMEOUT).await);
     done(member.renew_leader(Renewal::default(), TIMEOUT).await);
-    let read = async |credential| client(credential).read(Freshness::Linearizable, TIMEOUT).await;
+    let read = async |credential| client(credential).read(TIMEOUT).await;
     assert_mentions(read("member:wrong").await, &["Refused", "AuthFailed", "auth_data"]);
     for other in ZooKeeperServer::OTHER_SASL_CREDENTIALS {
         assert_mentions(read(other).await, &["Refused", "NoAuth"]);
@@ -43,10 +43,7 @@ pub async fn errors_name_the_setting(server: &ZooKeeperServer) {
     let client = |session| open(&ZooKeeperConfig { session, ..config(server.addresses()) }, "/errors/main", "a");
     let unknown_scheme =
         client(ZooKeeperSession { auth_data: vec![("dgest".into(), Secret::new("u:p"))], ..digest("") });
-    assert_mentions(
-        unknown_scheme.read(Freshness::Linearizable, TIMEOUT).await,
-        &["Refused", "AuthFailed", "auth_data"],
-    );
+    assert_mentions(unknown_scheme.read(TIMEOUT).await, &["Refused", "AuthFailed", "auth_data"]);
 
     let unhashed = client(ZooKeeperSession { acls: vec![acl("digest", "member")], ..ZooKeeperSession::default() });
     assert_mentions(unhashed.acquire_leader(TIMEOUT).await, &["Failed(Refused", "InvalidACL", "set_acls"]);
@@ -83,7 +80,7 @@ async fn tls_with_certificate_acls() {
             ..ZooKeeperSession::default()
         },
     };
-    let read = async |config, timeout| open(&config, "/tls/main", "b").read(Freshness::Linearizable, timeout).await;
+    let read = async |config, timeout| open(&config, "/tls/main", "b").read(timeout).await;
 
     let member = open(&tls("member", &pki), "/tls/main", "a");
     done(member.acquire_leader(TIMEOUT).await);

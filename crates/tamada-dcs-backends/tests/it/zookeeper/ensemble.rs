@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use tamada_dcs::{Freshness, Renewal, WriteResult};
+use tamada_dcs::{Renewal, WriteResult};
 use tamada_model::Document;
 use tamada_testing::servers::ZooKeeperServer;
 
@@ -68,7 +68,7 @@ async fn a_leader_without_a_quorum_confirms_neither_a_renewal_nor_a_read() {
     done(a.acquire_leader(TIMEOUT).await);
     assert_eq!(leader(&b).await.as_deref(), Some("a"));
     followers.into_iter().for_each(|follower| server.process(follower).freeze());
-    assert_mentions(b.read(Freshness::Linearizable, BRIEF).await, &["Unreachable"]);
+    assert_mentions(b.read(BRIEF).await, &["Unreachable"]);
     let renewed = a.renew_leader(Renewal::default(), BRIEF).await;
     assert!(matches!(renewed, WriteResult::Indeterminate(_) | WriteResult::Failed(_)), "{renewed:?}");
     followers.into_iter().for_each(|follower| server.process(follower).thaw());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_dcs::{Dcs, Freshness, Renewal};
+use tamada_dcs::{Dcs, Renewal};
 use tamada_dcs_backends::zookeeper::ZooKeeper;
 use tamada_model::{ExhibitorConfig, ZooKeeperSession};
 use tamada_testing::servers::{Exhibitor, ZooKeeperServer};
@@ -23,7 +23,7 @@ pub async fn servers_are_discovered_and_refreshed(server: &ZooKeeperServer) {
     let exhibitor = Exhibitor::start(&[], first.address.port());
     let (a, rarely_polling) =
         (open(&exhibitor, Duration::from_millis(100)), open(&exhibitor, Duration::from_secs(3600)));
-    let read = a.read(Freshness::Linearizable, TIMEOUT).await;
+    let read = a.read(TIMEOUT).await;
     assert_mentions(read, &["Unreachable", "Exhibitor", "127.0.0.1", "lists no servers", "127.0.0.2"]);
 
     exhibitor.list(&["127.0.0.1"], first.address.port());

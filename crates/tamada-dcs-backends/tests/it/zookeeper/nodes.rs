@@ -1,6 +1,6 @@
 //! What is stored, and the races that come from versions that start again at 0.
 
-use tamada_dcs::{Freshness, Renewal, WriteResult};
+use tamada_dcs::{Renewal, WriteResult};
 use tamada_model::{Lsn, Member, MemberName, ShutdownPosition, Status, SyncState, Timeline, ZooKeeperConfig};
 use tamada_testing::servers::ZooKeeperServer;
 
@@ -87,7 +87,7 @@ pub async fn a_delayed_swap_spares_a_recreated_key(server: &ZooKeeperServer) {
         relay.delay_write(a.set_sync(&sync("a"), Some(&first), TIMEOUT), meanwhile).await,
         WriteResult::Conflict
     );
-    assert_eq!(b.read(Freshness::Linearizable, TIMEOUT).await.unwrap().sync.unwrap().value, sync("b"));
+    assert_eq!(b.read(TIMEOUT).await.unwrap().sync.unwrap().value, sync("b"));
 }
 
 pub async fn an_unwritable_status_does_not_cost_the_lock(server: &ZooKeeperServer) {

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use tamada_dcs::conformance::with_warnings;
-use tamada_dcs::{Dcs, Freshness, Renewal};
+use tamada_dcs::{Dcs, Renewal};
 use tamada_dcs_backends::zookeeper::ZooKeeper;
 use tamada_model::{ExhibitorConfig, ZooKeeperConfig, ZooKeeperSession};
 use tamada_testing::Pool;
@@ -34,7 +34,7 @@ async fn a_frozen_address_is_skipped_and_a_stray_one_is_no_majority() {
     pool.redirect(0, stray.addresses()[0]);
     real.kill();
     let accepts_stray = async || {
-        let (_, warnings) = with_warnings(b.read(Freshness::Linearizable, BRIEF * 2)).await;
+        let (_, warnings) = with_warnings(b.read(BRIEF * 2)).await;
         warnings.iter().any(|line| line.contains("continuing with its current data"))
     };
     let stray_zxid = || stray.command(0, "srvr").lines().find(|line| line.starts_with("Zxid")).map(str::to_owned);
@@ -57,7 +57,7 @@ async fn exhibitor_is_found_behind_a_frozen_address(server: &ZooKeeperServer) {
     let config = ExhibitorConfig { hosts, port: pool.port, poll_interval: Duration::from_secs(3600), session };
     for _ in 0..2 {
         let dcs = ZooKeeper::open_with_exhibitor(&config, scope("/exhibitor/main", "a", LONG_TTL)).unwrap();
-        dcs.read(Freshness::Linearizable, TIMEOUT).await.unwrap();
+        dcs.read(TIMEOUT).await.unwrap();
         pool.freeze(pool.last_used());
     }
 }

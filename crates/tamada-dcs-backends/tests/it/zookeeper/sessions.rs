@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use tamada_dcs::conformance::times;
-use tamada_dcs::{Freshness, Renewal, WriteResult};
+use tamada_dcs::{Renewal, WriteResult};
 use tamada_model::{Document, Member};
 use tamada_testing::free_port;
 use tamada_testing::servers::{DcsServer as _, ZooKeeperServer, wait_until};
@@ -88,7 +88,7 @@ async fn a_member_key_lasts_its_ttl_although_the_server_grants_less() {
     assert_eq!(leader(&b).await, None);
     let touched = Instant::now();
     done(a.touch_member(&Member::default(), TIMEOUT).await);
-    let is_gone = async || b.read(Freshness::Linearizable, TIMEOUT).await.unwrap().members.is_empty();
+    let is_gone = async || b.read(TIMEOUT).await.unwrap().members.is_empty();
     eventually("the member key expires", is_gone).await;
     assert!(touched.elapsed() > ttl * 2 / 3, "{:?}", touched.elapsed());
 }
@@ -110,7 +110,7 @@ async fn a_wipe_is_noticed_although_the_zxid_has_grown() {
         done(other.set_config(&Document::new(), None, TIMEOUT).await);
     }
     let noticed = Instant::now();
-    assert_mentions(b.read(Freshness::Linearizable, TIMEOUT).await, &["was restored or replaced; waiting up to"]);
+    assert_mentions(b.read(TIMEOUT).await, &["was restored or replaced; waiting up to"]);
     assert_eq!(server.operator().children("/wiped/main/members"), ["b"]);
     let acquires = async || matches!(b.acquire_leader(TIMEOUT).await, WriteResult::Done(_));
     eventually("the wait ends", acquires).await;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_dcs::conformance::times;
-use tamada_dcs::{Dcs, Freshness, WriteResult};
+use tamada_dcs::{Dcs, WriteResult};
 use tamada_dcs_backends::zookeeper::ZooKeeper;
 use tamada_model::{DcsScope, MemberName, Secret, ZooKeeperAcl, ZooKeeperConfig, ZooKeeperSession};
 use tamada_net::clock::Deadline;
@@ -60,7 +60,7 @@ pub fn assert_mentions(result: impl Debug, parts: &[&str]) {
 }
 
 pub async fn leader(dcs: &Arc<dyn Dcs>) -> Option<String> {
-    dcs.read(Freshness::Linearizable, TIMEOUT).await.unwrap().leader_name().map(MemberName::to_string)
+    dcs.read(TIMEOUT).await.unwrap().leader_name().map(MemberName::to_string)
 }
 
 pub async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use tamada_core::{DcsWrite, WriteOutcome};
-use tamada_dcs::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Freshness, Grant, LockResult, Renewal, WriteResult};
+use tamada_dcs::{AuxiliaryKey, BoxFuture, Dcs, DcsError, Grant, LockResult, Renewal, WriteResult};
 use tamada_model::{
     Cluster, DcsTimeouts, Document, FailoverRequest, HistoryEntry, KeyVersion, LostLock, MemberName, Mono,
     ShutdownPosition, Status, SyncState, SystemId, Takeover, Versioned,
@@ -14,9 +14,6 @@ use tamada_wire::keys::{CONFIG, STATUS, SYNC, config_json, status_json};
 use tokio::sync::watch;
 
 use super::{Delivery, World, locked};
-
-/// The lag of reads that may be stale.
-const READ_LAG: Duration = Duration::from_millis(20);
 
 pub struct Member {
     world: Arc<World>,
@@ -49,9 +46,9 @@ impl Member {
     }
 
     /// Exchanges messages until the operation has a result.
-    async fn send(&self, mut request: Request, freshness: Freshness) -> Ended {
+    async fn send(&self, mut request: Request) -> Ended {
         loop {
-            let (asked, answer) = self.deliver(request, freshness).await;
+            let (asked, answer) = self.deliver(request).await;
             let mut client = locked(&self.client);
             match client.on_response(&asked, answer, self.world.mono()) {
                 NextStep::Send(next) => request = next,
@@ -63,14 +60,9 @@ impl Member {
     }
 
     /// Returns the request as it was last sent, and its response.
-    async fn deliver(&self, request: Request, freshness: Freshness) -> (Request, tamada_sim::dcs::Response) {
+    async fn deliver(&self, request: Request) -> (Request, tamada_sim::dcs::Response) {
         let world = &self.world;
-        let handle = |request: &Request| {
-            world.with_dcs(|dcs, now| match freshness {
-                Freshness::Linearizable => dcs.handle(request, now),
-                Freshness::Monotonic => dcs.handle_lagging(request, READ_LAG, now),
-            })
-        };
+        let handle = |request: &Request| world.with_dcs(|dcs, now| dcs.handle(request, now));
         world.travel().await;
         let mut asked = request;
         let mut answer = handle(&asked);
@@ -98,7 +90,7 @@ impl Member {
     ) -> BoxFuture<'a, LockResult> {
         Box::pin(async move {
             if locked(&self.client).must_read(&write, self.world.mono()) {
-                self.read(Freshness::Linearizable, Duration::MAX).await.expect("the model always answers");
+                self.read(Duration::MAX).await.expect("the model always answers");
             }
             if locked(&self.client).refuses(&write, self.world.mono()) {
                 return WriteResult::Conflict;
@@ -110,7 +102,7 @@ impl Member {
     fn write(&self, request: impl FnOnce(&mut Client, Mono) -> Request) -> BoxFuture<'_, WriteResult> {
         let request = request(&mut locked(&self.client), self.world.mono());
         Box::pin(async move {
-            match self.send(request, Freshness::Linearizable).await {
+            match self.send(request).await {
                 Ended::Written(written) => written,
                 Ended::Cluster(_) => panic!("a write was answered with a cluster"),
             }
@@ -128,10 +120,10 @@ fn written(outcome: WriteOutcome, at: u64) -> WriteResult {
 }
 
 impl Dcs for Member {
-    fn read(&self, freshness: Freshness, _timeout: Duration) -> BoxFuture<'_, Result<Cluster, DcsError>> {
+    fn read(&self, _timeout: Duration) -> BoxFuture<'_, Result<Cluster, DcsError>> {
         let request = locked(&self.client).read(self.world.mono());
         Box::pin(async move {
-            match self.send(request, freshness).await {
+            match self.send(request).await {
                 Ended::Cluster(cluster) => Ok((*cluster).clone()),
                 Ended::Written(_) => panic!("a read was answered with an outcome"),
             }
