@@ -8,7 +8,7 @@ use std::time::Duration;
 use tamada_dcs::DcsError;
 use tamada_dcs::kv::{KvBackend, KvDcs};
 use tamada_dcs::local_state::LocalState;
-use tamada_model::{DcsConfig, DcsScope, Etcd2Config, KeyVersion, Mono};
+use tamada_model::{DcsScope, Etcd2Config, KeyVersion, Mono};
 use tamada_net::dns::Dns;
 use tamada_net::tls::TlsClient;
 
@@ -61,12 +61,5 @@ impl KvBackend for Etcd2 {
 
     fn local(&self) -> &LocalState {
         &self.local
-    }
-
-    /// As in Patroni, the user name and the password follow a reload.
-    fn reconfigure(&self, config: &DcsConfig) {
-        if let DcsConfig::Etcd2(config) = config {
-            self.client.set_credentials(config);
-        }
     }
 }

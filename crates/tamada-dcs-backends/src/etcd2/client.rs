@@ -24,7 +24,7 @@ pub struct Client {
     pub topology: Topology,
     times: Arc<Mutex<DcsTimeouts>>,
     /// The user name, and the `Authorization` header.
-    credentials: Mutex<Option<(String, HeaderValue)>>,
+    credentials: Option<(String, HeaderValue)>,
     filter: Mutex<ResponseFilter>,
 }
 
@@ -40,17 +40,13 @@ impl Client {
             http: crate::http::Client::new(options),
             topology: Topology::new(config, dns),
             times,
-            credentials: Mutex::new(credentials(config)),
+            credentials: credentials(config),
             filter: Mutex::default(),
         }
     }
 
     pub fn times(&self) -> DcsTimeouts {
         *locked(&self.times)
-    }
-
-    pub fn set_credentials(&self, config: &Etcd2Config) {
-        *locked(&self.credentials) = credentials(config);
     }
 
     pub fn seen(&self) -> Seen {
@@ -81,7 +77,7 @@ impl Client {
     }
 
     pub fn authorized(&self, request: Request) -> Request {
-        match &*locked(&self.credentials) {
+        match &self.credentials {
             Some((_, header)) => request.header(AUTHORIZATION, header.clone()),
             None => request,
         }
@@ -159,8 +155,7 @@ impl Client {
     fn error(&self, endpoint: &Endpoint, failure: Failure) -> DcsError {
         match failure {
             Failure::Unauthorized(reason) => {
-                let credentials = locked(&self.credentials);
-                let user = credentials.as_ref().map(|(user, _)| user.as_str());
+                let user = self.credentials.as_ref().map(|(user, _)| user.as_str());
                 DcsError::refused(LoginSettings::V2.refusal(user, &format!("{endpoint}: {reason}")))
             }
             Failure::Rejected(reason) | Failure::NotV2(reason) | Failure::Unrecognized(reason) => {

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use tamada_dcs::{DcsError, WriteResult};
-use tamada_model::{DcsConfig, Etcd2Config, Secret, TlsFiles};
+use tamada_model::{Etcd2Config, Secret, TlsFiles};
 use tamada_testing::Pki;
 use tamada_testing::servers::{DcsServer, Etcd2Server};
 
 use crate::etcd2::support::{TIMEOUT, config, done, leader, notified, open, refusal, subscribe};
 
 #[tokio::test]
-async fn a_password_is_sent_and_follows_a_reload() {
+async fn a_password_is_sent() {
     let mut server = Etcd2Server::start();
     server.refuse_credentials();
     let (anonymous, (user, password)) = (config(server.addresses()), Etcd2Server::USER);
@@ -26,7 +26,7 @@ async fn a_password_is_sent_and_follows_a_reload() {
     assert!(reason.contains("etcd refuses user \"member\"") && !reason.contains("wrong"), "{reason}");
     assert!(matches!(a.acquire_leader(TIMEOUT).await, WriteResult::Failed(DcsError::Refused(_))));
 
-    a.reconfigure(&DcsConfig::Etcd2(with(password)));
+    let a = open(&with(password), "a");
     let mut changes = subscribe(&a).await;
     done(a.acquire_leader(TIMEOUT).await);
     notified(&mut changes).await;
