@@ -42,7 +42,7 @@ pub fn command() -> Command {
                 .long("bin-dir")
                 .value_name("DIR")
                 .value_parser(value_parser!(PathBuf))
-                .help("The directory of PostgreSQL's programs; by default the newest installed version"),
+                .help("The directory of PostgreSQL's programs; default: the newest tested version on the host"),
         )
         .subcommand(Command::new("kill-postgres").about("Kill a member's PostgreSQL").arg(leader()))
         .subcommand(

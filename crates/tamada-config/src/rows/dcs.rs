@@ -39,7 +39,7 @@ pub(super) const CONSUL: &[Row] = table![
     dcs_key("consul.key", Kind::Text),
     /// Datacenter, if it is not that of the Consul agent.
     local("consul.dc", Kind::Text).generic_env(),
-    /// Consistency mode of reads.
+    /// Consistency mode of the watch. Reads of the cluster are always `consistent`.
     local("consul.consistency", Kind::Choice(&["default", "consistent", "stale"], Case::Exact))
         .default("default")
         .generic_env(),

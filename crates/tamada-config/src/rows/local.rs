@@ -137,7 +137,7 @@ pub(super) const RESTAPI: &[Row] = table![
     local("restapi.http_extra_headers", Kind::Map).default("{}").env("PATRONI_RESTAPI_HTTP_EXTRA_HEADERS"),
     /// Headers added to every response when HTTPS is enabled.
     local("restapi.https_extra_headers", Kind::Map).default("{}").env("PATRONI_RESTAPI_HTTPS_EXTRA_HEADERS"),
-    /// Backlog of the listening socket.
+    /// Backlog of the listening socket. A value below 128 is raised.
     local("restapi.request_queue_size", Kind::Integer(Range::from(0).to(4096).typed()))
         .restart()
         .default("5")

@@ -150,12 +150,12 @@ macro_rules! user {
             user!(key $user, $env, "sslmode", "SSLMODE", Kind::Scalar, "libpq's `sslmode`."),
             user!(key $user, $env, "sslcert", "SSLCERT", Kind::Scalar, "Client certificate file."),
             user!(key $user, $env, "sslkey", "SSLKEY", Kind::Scalar, "Private key file."),
-            user!(key $user, $env, "sslpassword", "SSLPASSWORD", Kind::Secret, "Password of the key (PostgreSQL 13+)."),
+            user!(key $user, $env, "sslpassword", "SSLPASSWORD", Kind::Secret, "Password of the key."),
             user!(key $user, $env, "sslrootcert", "SSLROOTCERT", Kind::Scalar, "CA file, or `system`."),
             user!(key $user, $env, "sslcrl", "SSLCRL", Kind::Scalar, "Certificate revocation list."),
             user!(key $user, $env, "sslcrldir", "SSLCRLDIR", Kind::Scalar, "Directory of CRLs (PostgreSQL 14+)."),
-            user!(key $user, $env, "gssencmode", "GSSENCMODE", Kind::Scalar, "`disable` or `prefer` (PostgreSQL 12+)."),
-            user!(key $user, $env, "channel_binding", "CHANNEL_BINDING", Kind::Scalar, "As in libpq (PostgreSQL 13+)."),
+            user!(key $user, $env, "gssencmode", "GSSENCMODE", Kind::Scalar, "`disable` or `prefer`."),
+            user!(key $user, $env, "channel_binding", "CHANNEL_BINDING", Kind::Scalar, "As in libpq."),
             user!(key $user, $env, "sslnegotiation", "SSLNEGOTIATION", Kind::Scalar, "As in libpq (PostgreSQL 17+)."),
         ]
     };
