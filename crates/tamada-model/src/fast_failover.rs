@@ -79,9 +79,7 @@ impl fmt::Display for FastFailoverObstacle {
             Self::OutdatedSync => return crate::OutdatedSync.fmt(f),
             Self::Operation => "a switchover, point-in-time recovery or major upgrade is in progress",
             Self::NoStandby => "there is no synchronous standby",
-            Self::NotEnabledByLeader => {
-                "the leader has not enabled it for the current configuration (it needs PostgreSQL 13 or later)"
-            }
+            Self::NotEnabledByLeader => "the leader has not enabled it for the current configuration",
         })
     }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tamada_model::{
-    Cluster, ConsumerHistory, Live, Member, MemberName, PgMajor, SlotConsumer, SlotPlan, SlotServerRole, WantedSlot,
+    Cluster, ConsumerHistory, Live, Member, MemberName, SlotConsumer, SlotPlan, SlotServerRole, WantedSlot,
 };
 
 use crate::rules::upstream;
@@ -152,14 +152,8 @@ fn is_on_leaders_history(view: &View<'_>, cluster: &Cluster) -> bool {
     is_same || streams_on_leader_timeline(view, cluster)
 }
 
-/// `pg_replication_slot_advance` exists since PostgreSQL 11.
-fn can_advance_slots(view: &View<'_>) -> bool {
-    // A version that could not be read does not count as old.
-    view.present().and_then(|present| present.major).is_none_or(|major| major >= PgMajor::of(11))
-}
-
 fn retains_member_slots(view: &View<'_>) -> bool {
-    can_advance_slots(view) && !view.settings.member_slots_ttl.is_zero()
+    !view.settings.member_slots_ttl.is_zero()
 }
 
 /// If `member_slots_ttl` is set, every possible leader keeps a slot for each member. A `nofailover` member keeps slots

@@ -1,8 +1,8 @@
 //! Chooses the upstream that a standby follows, and the source that an empty member clones.
 
 use tamada_model::{
-    CloneSource, Cluster, Member, MemberName, PgMajor, RemoteMember, Role, Tags, Timeline, TimelineFingerprint,
-    Upstream, UpstreamMember,
+    CloneSource, Cluster, Member, MemberName, RemoteMember, Role, Tags, Timeline, TimelineFingerprint, Upstream,
+    UpstreamMember,
 };
 
 use crate::rules::divergence::{leader_fingerprint, timelines_collide};
@@ -91,11 +91,6 @@ pub fn source<'v>(view: &View<'v>, cluster: &Cluster) -> Option<&'v RemoteMember
     let alone = cluster.is_unlocked() && !view.settings.pause;
     let leads = cluster.leader_name() == Some(&view.me.name);
     view.settings.standby_cluster.as_ref().filter(|_| leads || alone)
-}
-
-/// Since PostgreSQL 13, changing the upstream needs only a reload.
-pub fn changes_by_reload(view: &View<'_>) -> bool {
-    view.present().and_then(|present| present.major).is_none_or(|major| major >= PgMajor::of(13))
 }
 
 pub fn role(view: &View<'_>) -> Role {

@@ -183,8 +183,7 @@ fn repoint_or_stay(
         RecoveryMatch::Same => may_keep_following(view, cluster, &target),
         RecoveryMatch::Reload(_) | RecoveryMatch::Restart => may_follow(view, cluster, &target),
     };
-    let on_other_timeline = matches!(target, Upstream::Member(_)) && is_on_other_timeline(view, cluster);
-    let may_mix = on_other_timeline && upstream::changes_by_reload(view);
+    let may_mix = matches!(target, Upstream::Member(_)) && is_on_other_timeline(view, cluster);
     match (permission, found) {
         (FollowPermission::Ask(fact), _) => Step::gather(fact),
         (FollowPermission::Allowed, RecoveryMatch::Same) if view.settings.pause && target == Upstream::None => {
@@ -240,8 +239,7 @@ fn change_upstream(view: &View<'_>, upstream: Upstream, reason: Reason, how: Rep
 
 /// Removes the previous upstream too, because that member may be rewound or reinitialized at any time.
 fn remove_upstream(view: &View<'_>, reason: Reason) -> Step {
-    let how = if upstream::changes_by_reload(view) { Repointing::ByReload } else { Repointing::ByRestart };
-    change_upstream(view, Upstream::None, reason, how).into()
+    change_upstream(view, Upstream::None, reason, Repointing::ByReload).into()
 }
 
 fn without_upstream(view: &View<'_>, cluster: &Cluster, reason: Reason) -> Step {

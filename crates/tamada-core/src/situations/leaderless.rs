@@ -2,8 +2,7 @@
 //! its upstream until there is a new leader.
 //!
 //! Patroni removes `primary_conninfo` on the losers at once and sets it again for the winner. Tamada leaves it, unless
-//! the agent has just started: the former primary has stopped by the time its lock is free, and before PostgreSQL 13
-//! the extra restart would delay rejoining.
+//! the agent has just started: the former primary has stopped by the time its lock is free.
 
 use std::sync::Arc;
 
@@ -169,12 +168,12 @@ fn when_ineligible(view: &View<'_>, cluster: &Cluster, cause: Ineligible, notes:
 /// Detaches a newly adopted standby until there is a leader, if its history could mix with its upstream's. In a standby
 /// cluster the source may have failed over to a server that lacks some local WAL while the agent was down. Elsewhere
 /// this applies to a standby that is not on the cluster's timeline, unless it is streaming, possibly from a failsafe
-/// leader. Before PostgreSQL 13 detaching needs a restart, and is skipped.
+/// leader.
 fn adopted(view: &View<'_>, cluster: &Cluster) -> Verdict {
     let streams = view.live().is_some_and(Live::is_streaming);
     let on_other_timeline = !streams && timeline_differs(view, cluster.latest_timeline(), cluster.status.fingerprint);
     let may_mix = view.settings.standby_cluster.is_some() || on_other_timeline;
-    match may_mix && upstream::changes_by_reload(view) {
+    match may_mix {
         true => Verdict::Repoint { upstream: Upstream::None, role: upstream::role(view) },
         false => Verdict::Stay,
     }

@@ -4,7 +4,6 @@ use tamada_model::{Cluster, FastFailover, KeyVersion, Live, MemberName, Role, Sy
 
 use crate::rules::synchronous::quorum::{Names, sets_overlap};
 use crate::rules::synchronous::{self, SyncStep, Write};
-use crate::rules::upstream;
 use crate::types::decision::Note;
 use crate::types::view::View;
 
@@ -43,7 +42,6 @@ fn checked_config(view: &View<'_>, cluster: &Cluster, live: &Live, sync: &SyncSt
         && !parameter.names.contains(&MemberName::new("*"))
         && sets_overlap(sync.quorum as usize, &voters, parameter.count as usize, &parameter.names);
     let is_wanted = view.settings.fast_failover_obstacle().is_none()
-        && upstream::changes_by_reload(view)
         && cluster.members.values().all(|member| member.supports_fast_failover);
     if !can_block || !is_wanted {
         return None;

@@ -14,7 +14,7 @@ use crate::rules::upstream::Follower;
 use crate::types::decision::Note;
 use crate::types::view::View;
 
-use super::{can_advance_slots, is_on_leaders_history, leads, may_advance_to, others};
+use super::{is_on_leaders_history, leads, may_advance_to, others};
 
 /// A `nofailover` member keeps permanent slots while it is the leader. Patroni drops them, and their consumers lose
 /// their position.
@@ -24,7 +24,7 @@ fn keeps_permanent_slots(view: &View<'_>, cluster: &Cluster) -> bool {
 
 /// Adds the physical slots. Consumers advance them on the leader; standbys advance them to the published positions.
 pub fn physical(view: &View<'_>, cluster: &Cluster, wanted: &mut BTreeMap<String, WantedSlot>) {
-    if !keeps_permanent_slots(view, cluster) || !(can_advance_slots(view) || leads(view, cluster)) {
+    if !keeps_permanent_slots(view, cluster) {
         return;
     }
     for (name, slot) in &view.settings.permanent_slots {
@@ -85,7 +85,7 @@ fn consumer_position(view: &View<'_>, cluster: &Cluster, name: &str) -> Option<L
 
 /// Name, database and plugin of each configured logical slot. A standby cluster has none.
 fn configured<'a>(view: &View<'a>) -> impl Iterator<Item = (&'a str, &'a str, &'a str)> {
-    let possible = can_advance_slots(view) && view.settings.standby_cluster.is_none();
+    let possible = view.settings.standby_cluster.is_none();
     view.settings.permanent_slots.iter().filter(move |_| possible).filter_map(|(name, slot)| match slot {
         PermanentSlot::Logical { database, plugin } => Some((name.as_str(), database.as_str(), plugin.as_str())),
         PermanentSlot::Physical { .. } => None,

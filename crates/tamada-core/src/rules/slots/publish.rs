@@ -9,7 +9,7 @@ use crate::rules::divergence::timelines_collide;
 use crate::rules::switchback;
 use crate::types::view::View;
 
-use super::{can_advance_slots, others, retains_member_slots, survival};
+use super::{others, retains_member_slots, survival};
 
 pub fn status(view: &View<'_>, cluster: &Cluster) -> Option<Status> {
     let (optime, slots) = (view.wal_position()?, positions(view)?);
@@ -50,9 +50,8 @@ pub fn positions(view: &View<'_>) -> Option<BTreeMap<String, Lsn>> {
     let (live, optime) = (view.live()?, view.wal_position()?);
     let own = view.me.name.slot_name();
     let of_interest = |name: &str| retains_member_slots(view) || view.settings.permanent_slots.contains_key(name);
-    let slots = can_advance_slots(view).then_some(&live.slots);
-    let theirs = slots.into_iter().flatten().filter_map(position_of).map(|(name, lsn)| (name.to_owned(), lsn));
-    let all = theirs.chain(can_advance_slots(view).then_some((own, optime)));
+    let theirs = live.slots.iter().filter_map(position_of).map(|(name, lsn)| (name.to_owned(), lsn));
+    let all = theirs.chain([(own, optime)]);
     Some(all.filter(|(name, _)| of_interest(name)).collect())
 }
 
