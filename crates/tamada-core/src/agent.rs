@@ -283,6 +283,7 @@ impl Agent {
             }
         }
         self.limit_isolated_lease();
+        self.give_up_ending_lease(now, &mut effects);
         self.advance(now, &mut effects);
         self.keep_member_key_alive(now, &mut effects);
         self.publish_shortened_lease(now, &mut effects);

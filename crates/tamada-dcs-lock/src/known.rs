@@ -333,7 +333,7 @@ impl KnownLock {
         (self.epoch, self.is_recovering) = (self.epoch.max(reset.epoch), false);
     }
 
-    /// This member is about to release the lock, or has found that another member holds it.
+    /// This member is about to release the lock, or another member holds it or may have taken it over.
     pub fn on_lease_given_up(&mut self) {
         self.held_until = None;
     }

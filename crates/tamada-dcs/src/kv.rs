@@ -169,6 +169,10 @@ impl<T: KvBackend> Dcs for KvDcs<T> {
         self.lock.known().dismiss(lost, mono());
     }
 
+    fn give_up_lease(&self) {
+        self.lock.known().on_lease_given_up();
+    }
+
     fn release_leader(&self, last: Option<ShutdownPosition>, timeout: Duration) -> BoxFuture<'_, WriteResult> {
         self.write("delete_leader", self.lock.release(&*self.backend, last, Deadline::after(timeout)))
     }

@@ -177,6 +177,8 @@ pub trait Dcs: Send + Sync {
     }
     /// Ends the wait that a read has shown, because the caller knows that taking the lock makes no second primary.
     fn dismiss_lost_lock(&self, lost: &LostLock);
+    /// From now on, this member's lease does not entitle it to the lock of a DCS that has lost data.
+    fn give_up_lease(&self);
     /// Writes `last` to `/status`, keeping the slots, and deletes `/leader` if this member holds it.
     fn release_leader(&self, last: Option<ShutdownPosition>, timeout: Duration) -> BoxFuture<'_, WriteResult>;
 

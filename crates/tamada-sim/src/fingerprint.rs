@@ -24,7 +24,11 @@ impl Fingerprint {
             Effect::Command(command) => discriminant(command).hash(hasher),
             Effect::Start(_, job) => discriminant(job).hash(hasher),
             Effect::Guard(arm) => discriminant(arm).hash(hasher),
-            Effect::Watch(_) | Effect::GuardAtMost(_) | Effect::DismissLostLock(_) | Effect::StartTask(..) => {}
+            Effect::Watch(_)
+            | Effect::GuardAtMost(_)
+            | Effect::DismissLostLock(_)
+            | Effect::GiveUpLease
+            | Effect::StartTask(..) => {}
             Effect::Reply(_, reply) => reply.status.hash(hasher),
             Effect::Exit(leave) => discriminant(leave).hash(hasher),
         }

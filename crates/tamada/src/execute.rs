@@ -106,6 +106,7 @@ impl Executor {
             }
             Effect::Watch(hosts) => self.watched.set(hosts, &self.dcs),
             Effect::DismissLostLock(lost) => self.dcs.dismiss_lost_lock(&lost),
+            Effect::GiveUpLease => self.dcs.give_up_lease(),
             Effect::Command(command) => self.command(command),
             Effect::Start(id, job) => self.start(id, job),
             Effect::StartTask(id, task) => self.start_task(id, task),

@@ -118,6 +118,8 @@ pub enum Effect {
     LogExplanation(Severity, String),
     /// The leader race has found that this lease cannot make a second primary, so the DCS client need not wait for it.
     DismissLostLock(LostLock),
+    /// Another member may have taken over, so the DCS client must not count on the rest of this member's lease.
+    GiveUpLease,
     /// Answered by [`Event::TaskEnded`]. It runs concurrently with jobs, and is cancelled like one.
     StartTask(JobId, UpgradeTask),
     /// Probe these hosts from now on, and no others; answered by [`Event::Silent`] on each change.

@@ -83,6 +83,16 @@ impl Agent {
         }
     }
 
+    /// After a loss of the DCS's data, a member with a lease takes its lock again without waiting. A takeover does not
+    /// end that lease, so a leader that stops for lack of a renewal gives it up, and then waits like any other member.
+    pub(super) fn give_up_ending_lease(&mut self, now: Now, effects: &mut Vec<Effect>) {
+        let is_ending =
+            self.setup.settings.fast_failover && self.state.lease.is_some_and(|lease| now.mono >= lease.demote_at());
+        if !std::mem::replace(&mut self.state.fast_failover.lease_given_up, is_ending) && is_ending {
+            effects.push(Effect::GiveUpLease);
+        }
+    }
+
     /// Any other job may replace the data, so it ends the detachment.
     pub(super) fn track_detachment(&mut self, job: &Job, end: Option<&JobEnd>, now: Now) {
         let Some(attempt) = &mut self.state.fast_failover.attempt else { return };

@@ -375,6 +375,7 @@ impl Scenario {
             Effect::GuardAtMost(_) => {}
             Effect::StartTask(_, task) => self.emit(format!("begins the {}", task.text())),
             Effect::DismissLostLock(_) => self.emit("stops waiting for the vanished lock".to_owned()),
+            Effect::GiveUpLease => self.emit("gives up the rest of its lease".to_owned()),
             Effect::Reply(_, reply) => {
                 self.emit(format!("replies {}: {}", reply.status, body(reply.body)));
                 reply.warnings.iter().for_each(|warning| self.emit(format!("with the warning: {warning}")));

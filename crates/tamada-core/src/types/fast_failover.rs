@@ -21,6 +21,8 @@ pub struct FastFailoverState {
     pub cancelled_at: Option<Mono>,
     /// Since when so many standbys have been silent to this leader that they could elect another.
     pub isolated_since: Option<Mono>,
+    /// The DCS client has been told that the current lease no longer counts.
+    pub lease_given_up: bool,
 }
 
 #[derive(Clone, PartialEq, Debug)]

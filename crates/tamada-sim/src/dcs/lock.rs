@@ -71,6 +71,10 @@ impl Client {
         self.known.dismiss(lost, now);
     }
 
+    pub fn give_up_lease(&mut self) {
+        self.known.on_lease_given_up();
+    }
+
     /// `updates` are the values that the operation writes along with the lock.
     pub(super) fn lock(&mut self, operation: Operation, updates: Updates, now: Mono) -> Request {
         match operation.access() {

@@ -442,6 +442,7 @@ impl World {
                 let member = &mut self.members[host.0];
                 member.dcs.dismiss(&lost, member.clock.mono(self.now));
             }
+            Effect::GiveUpLease => self.members[host.0].dcs.give_up_lease(),
             Effect::GuardAtMost(lease) => self.bound_guard(host, lease),
             Effect::Reply(_, reply) => {
                 self.trace.record(self.now, Some(host), || format!("replies {}", reply.status));

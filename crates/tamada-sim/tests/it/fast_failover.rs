@@ -56,6 +56,33 @@ fn a_silent_leader_is_replaced_at_once() {
     }
 }
 
+/// The former leader has stopped, but the lease that the DCS gave it still runs when it finds the DCS empty.
+#[test]
+fn a_replaced_leader_does_not_reclaim_the_lock_of_a_wiped_dcs() {
+    let during = |at, seconds, fault| {
+        PlannedFault::at_time(BEGIN + Duration::from_secs(at), Duration::from_secs(seconds), fault)
+    };
+    let seeds: Vec<u64> = (0..24).collect();
+    let failures = check_in_parallel(&seeds, |&seed| {
+        let script = Script {
+            members: 2,
+            synchronous: Synchronous::On { strict: false, count: 1 },
+            fast_failover: true,
+            faults: vec![
+                during(0, 9, Fault::OnLeader(LeaderFault::CutFromDcs)),
+                during(0, 1, Fault::FalseAlarm(None)),
+                during(2, 9, Fault::IsolateLeader),
+                during(8, 0, Fault::WipeDcs),
+            ],
+            faults_end: BEGIN + FAULT,
+            ..Script::without_faults(seed, Timeouts::DEFAULT)
+        };
+        let outcome = World::new(script, Mutation::none(), Trace::Off).run();
+        (outcome.violation.is_some() || outcome.takeovers != 1).then(|| format!("seed {seed}: {outcome:?}"))
+    });
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
 #[test]
 fn an_isolated_primary_stops_within_its_short_lease() {
     // The leader notices the silence a second later than its standbys.

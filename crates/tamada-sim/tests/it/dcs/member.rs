@@ -153,6 +153,10 @@ impl Dcs for Member {
         locked(&self.client).dismiss(lost, self.world.mono());
     }
 
+    fn give_up_lease(&self) {
+        locked(&self.client).give_up_lease();
+    }
+
     fn release_leader(&self, last: Option<ShutdownPosition>, _timeout: Duration) -> BoxFuture<'_, WriteResult> {
         self.write(|client, now| client.write(&DcsWrite::Release { last }, now))
     }
