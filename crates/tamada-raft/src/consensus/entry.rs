@@ -12,6 +12,9 @@ use prost::{Message, Oneof};
 use super::{Batch, Entry, Membership, NodeAddr, SnapshotMeta, StoredMembership};
 use crate::codec::{self, CodecError, required};
 
+/// No cluster counts a term or a log index this far, and adding to one cannot overflow.
+const COUNTER_MAX: u64 = i64::MAX as u64;
+
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct VoteRecord {
     #[prost(uint64, tag = "1")]
@@ -108,7 +111,7 @@ pub(super) fn vote_to_bytes(vote: &Vote<u64>) -> Bytes {
 }
 
 pub(super) fn vote_from_bytes(bytes: &[u8]) -> Result<Vote<u64>, CodecError> {
-    Ok(codec::decode_exact::<VoteRecord>(bytes)?.into())
+    codec::decode_exact::<VoteRecord>(bytes)?.try_into()
 }
 
 pub(super) fn position_to_bytes(position: &LogId<u64>) -> Bytes {
@@ -116,7 +119,7 @@ pub(super) fn position_to_bytes(position: &LogId<u64>) -> Bytes {
 }
 
 pub(super) fn position_from_bytes(bytes: &[u8]) -> Result<LogId<u64>, CodecError> {
-    Ok(codec::decode_exact::<PositionRecord>(bytes)?.into())
+    codec::decode_exact::<PositionRecord>(bytes)?.try_into()
 }
 
 pub(super) fn snapshot_to_bytes(meta: &SnapshotMeta) -> Bytes {
@@ -133,10 +136,11 @@ impl From<&Vote<u64>> for VoteRecord {
     }
 }
 
-impl From<VoteRecord> for Vote<u64> {
-    fn from(vote: VoteRecord) -> Self {
-        let VoteRecord { term, node, committed } = vote;
-        if committed { Self::new_committed(term, node) } else { Self::new(term, node) }
+impl TryFrom<VoteRecord> for Vote<u64> {
+    type Error = CodecError;
+
+    fn try_from(vote: VoteRecord) -> Result<Self, CodecError> {
+        Ok(Self { committed: vote.committed, ..Self::new(counter(vote.term)?, vote.node) })
     }
 }
 
@@ -146,10 +150,23 @@ impl From<&LogId<u64>> for PositionRecord {
     }
 }
 
-impl From<PositionRecord> for LogId<u64> {
-    fn from(position: PositionRecord) -> Self {
-        Self::new(CommittedLeaderId::new(position.term, position.node), position.index)
+impl TryFrom<PositionRecord> for LogId<u64> {
+    type Error = CodecError;
+
+    fn try_from(position: PositionRecord) -> Result<Self, CodecError> {
+        Ok(Self::new(CommittedLeaderId::new(counter(position.term)?, position.node), counter(position.index)?))
     }
+}
+
+pub(super) fn optional_position(position: Option<PositionRecord>) -> Result<Option<LogId<u64>>, CodecError> {
+    position.map(LogId::try_from).transpose()
+}
+
+fn counter(number: u64) -> Result<u64, CodecError> {
+    if number > COUNTER_MAX {
+        return Err(CodecError::Invalid(format!("{number} is too large for a term or a log index")));
+    }
+    Ok(number)
 }
 
 impl From<&Entry> for EntryRecord {
@@ -169,7 +186,7 @@ impl TryFrom<EntryRecord> for Entry {
     type Error = CodecError;
 
     fn try_from(entry: EntryRecord) -> Result<Self, CodecError> {
-        let log_id = required(entry.position, "entry position")?.into();
+        let log_id = required(entry.position, "entry position")?.try_into()?;
         let payload = match required(entry.payload, "entry type")? {
             PayloadRecord::Blank(BlankRecord {}) => EntryPayload::Blank,
             PayloadRecord::Batch(BatchRecord { commands }) => {
@@ -218,8 +235,8 @@ impl TryFrom<SnapshotRecord> for SnapshotMeta {
     fn try_from(record: SnapshotRecord) -> Result<Self, CodecError> {
         let membership = required(record.membership, "snapshot membership")?;
         Ok(Self {
-            last_log_id: record.last.map(Into::into),
-            last_membership: StoredMembership::new(record.membership_at.map(Into::into), membership.into()),
+            last_log_id: optional_position(record.last)?,
+            last_membership: StoredMembership::new(optional_position(record.membership_at)?, membership.into()),
             snapshot_id: record.id,
         })
     }

@@ -8,7 +8,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotRespon
 use openraft::{Snapshot, Vote};
 use prost::{Message, Oneof};
 
-use super::entry::{self, PositionRecord, SnapshotRecord, VoteRecord};
+use super::entry::{self, PositionRecord, SnapshotRecord, VoteRecord, optional_position};
 use super::{Heartbeat, PreVote, Quorum, TypeConfig, next_index};
 use crate::codec::{CodecError, required};
 
@@ -136,10 +136,10 @@ pub(crate) fn append_from_bytes(bytes: &[u8]) -> Result<(u64, Quorum, AppendEntr
     let quorum = if append.quorum_lost { Quorum::Lost } else { Quorum::Held };
     let entries: Result<Vec<_>, _> = append.entries.iter().map(|entry| entry::from_bytes(entry)).collect();
     let request = AppendEntriesRequest {
-        vote: required(append.vote, "leader vote")?.into(),
-        prev_log_id: append.before.map(Into::into),
+        vote: required(append.vote, "leader vote")?.try_into()?,
+        prev_log_id: optional_position(append.before)?,
         entries: entries?,
-        leader_commit: append.committed.map(Into::into),
+        leader_commit: optional_position(append.committed)?,
     };
     consecutive(&request)?;
     Ok((append.to, quorum, request))
@@ -167,9 +167,9 @@ pub(crate) fn append_reply_to_bytes(reply: &AppendEntriesResponse<u64>) -> Vec<u
 pub(crate) fn append_reply_from_bytes(bytes: &[u8]) -> Result<AppendEntriesResponse<u64>, CodecError> {
     Ok(match required(AppendReply::decode(bytes)?.appended, "AppendEntries result")? {
         Appended::All(Empty {}) => AppendEntriesResponse::Success,
-        Appended::UpTo(Matched { position }) => AppendEntriesResponse::PartialSuccess(position.map(Into::into)),
+        Appended::UpTo(Matched { position }) => AppendEntriesResponse::PartialSuccess(optional_position(position)?),
         Appended::Conflict(Empty {}) => AppendEntriesResponse::Conflict,
-        Appended::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.into()),
+        Appended::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote.try_into()?),
     })
 }
 
@@ -180,7 +180,7 @@ pub(crate) fn vote_to_bytes(to: u64, request: &VoteRequest<u64>) -> Vec<u8> {
 
 pub(crate) fn vote_from_bytes(bytes: &[u8]) -> Result<(u64, VoteRequest<u64>), CodecError> {
     let RequestVote { to, vote, last } = RequestVote::decode(bytes)?;
-    Ok((to, VoteRequest::new(required(vote, "candidate vote")?.into(), last.map(Into::into))))
+    Ok((to, VoteRequest::new(required(vote, "candidate vote")?.try_into()?, optional_position(last)?)))
 }
 
 pub(crate) fn vote_reply_to_bytes(reply: &VoteResponse<u64>) -> Vec<u8> {
@@ -190,8 +190,8 @@ pub(crate) fn vote_reply_to_bytes(reply: &VoteResponse<u64>) -> Vec<u8> {
 
 pub(crate) fn vote_reply_from_bytes(bytes: &[u8]) -> Result<VoteResponse<u64>, CodecError> {
     let VoteReply { vote, granted, last } = VoteReply::decode(bytes)?;
-    let vote: Vote<u64> = required(vote, "reply vote")?.into();
-    Ok(VoteResponse::new(vote, last.map(Into::into), granted))
+    let vote: Vote<u64> = required(vote, "reply vote")?.try_into()?;
+    Ok(VoteResponse::new(vote, optional_position(last)?, granted))
 }
 
 pub(crate) fn heartbeat_to_bytes(to: u64, heartbeat: &Heartbeat) -> Vec<u8> {
@@ -200,7 +200,7 @@ pub(crate) fn heartbeat_to_bytes(to: u64, heartbeat: &Heartbeat) -> Vec<u8> {
 
 pub(crate) fn heartbeat_from_bytes(bytes: &[u8]) -> Result<(u64, Heartbeat), CodecError> {
     let HeartbeatRecord { to, vote, resigns } = HeartbeatRecord::decode(bytes)?;
-    Ok((to, Heartbeat { vote: required(vote, "leader vote")?.into(), resigns }))
+    Ok((to, Heartbeat { vote: required(vote, "leader vote")?.try_into()?, resigns }))
 }
 
 pub(crate) fn pre_vote_to_bytes(to: u64, pre_vote: &PreVote) -> Vec<u8> {
@@ -209,7 +209,7 @@ pub(crate) fn pre_vote_to_bytes(to: u64, pre_vote: &PreVote) -> Vec<u8> {
 
 pub(crate) fn pre_vote_from_bytes(bytes: &[u8]) -> Result<(u64, PreVote), CodecError> {
     let PreVoteRequest { to, last } = PreVoteRequest::decode(bytes)?;
-    Ok((to, PreVote { last: last.map(Into::into) }))
+    Ok((to, PreVote { last: optional_position(last)? }))
 }
 
 pub(crate) fn pre_vote_reply_to_bytes(granted: bool) -> Vec<u8> {
@@ -227,7 +227,7 @@ pub(crate) fn snapshot_to_bytes(to: u64, vote: &Vote<u64>, snapshot: &Snapshot<T
 
 pub(crate) fn snapshot_from_bytes(bytes: &[u8]) -> Result<(u64, Vote<u64>, Snapshot<TypeConfig>), CodecError> {
     let InstallSnapshot { to, vote, about, content } = InstallSnapshot::decode(bytes)?;
-    let vote = required(vote, "leader vote")?.into();
+    let vote = required(vote, "leader vote")?.try_into()?;
     let meta = required(about, "snapshot metadata")?.try_into()?;
     Ok((to, vote, Snapshot { meta, snapshot: Box::new(content) }))
 }
@@ -237,5 +237,5 @@ pub(crate) fn snapshot_reply_to_bytes(reply: &SnapshotResponse<u64>) -> Vec<u8> 
 }
 
 pub(crate) fn snapshot_reply_from_bytes(bytes: &[u8]) -> Result<SnapshotResponse<u64>, CodecError> {
-    Ok(SnapshotResponse::new(required(SnapshotReply::decode(bytes)?.vote, "reply vote")?.into()))
+    Ok(SnapshotResponse::new(required(SnapshotReply::decode(bytes)?.vote, "reply vote")?.try_into()?))
 }

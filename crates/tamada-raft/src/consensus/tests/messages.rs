@@ -12,13 +12,16 @@ use super::super::{
 use super::cluster::put;
 use crate::Command;
 
+/// The highest term and log index.
+const LAST: u64 = i64::MAX as u64;
+
 fn position() -> impl Strategy<Value = LogId<u64>> {
-    (any::<u64>(), any::<u64>(), 0..u64::MAX - 1000)
+    (0..=LAST, any::<u64>(), 0..LAST - 1000)
         .prop_map(|(term, node, index)| LogId::new(CommittedLeaderId::new(term, node), index))
 }
 
 fn vote() -> impl Strategy<Value = Vote<u64>> {
-    (any::<u64>(), any::<u64>(), any::<bool>())
+    (0..=LAST, any::<u64>(), any::<bool>())
         .prop_map(|(term, node, committed)| Vote { committed, ..Vote::new(term, node) })
 }
 
@@ -162,4 +165,16 @@ fn an_entry_of_a_newer_version_is_refused() {
     entry::from_bytes(&bytes).unwrap();
     bytes.extend([0x78, 1]); // Field 15 is 1.
     entry::from_bytes(&bytes).unwrap_err();
+}
+
+#[test]
+fn a_term_or_index_that_could_overflow_is_refused() {
+    for (term, index, is_valid) in [(LAST, LAST, true), (1, u64::MAX, false), (LAST + 1, 1, false)] {
+        let at = LogId::new(CommittedLeaderId::new(term, 1), index);
+        let request =
+            AppendEntriesRequest { vote: Vote::new(1, 1), prev_log_id: Some(at), entries: vec![], leader_commit: None };
+        assert_eq!(append_from_bytes(&append_to_bytes(7, Quorum::Held, &request)).is_ok(), is_valid, "{at}");
+        assert_eq!(entry::position_from_bytes(&entry::position_to_bytes(&at)).is_ok(), is_valid, "{at}");
+    }
+    entry::vote_from_bytes(&entry::vote_to_bytes(&Vote::new(u64::MAX, 1))).unwrap_err();
 }
