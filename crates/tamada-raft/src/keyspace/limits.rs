@@ -24,7 +24,7 @@ const OPS_IN_ALL_MAX: usize = 1_024;
 const DEPTH_MAX: usize = 8;
 
 /// etcd's maximum TTL, 285 years. Adding it to an instant does not overflow.
-const TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
+pub(super) const TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
 
 /// More than any cluster has members.
 const INVITED_MAX: usize = 64;

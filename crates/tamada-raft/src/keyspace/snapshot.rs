@@ -9,6 +9,7 @@ use prost::Message;
 
 use super::history::History;
 use super::leases::{Lease, Leases};
+use super::limits::TTL_MAX;
 use super::table::Table;
 use super::{Keyspace, LeaseRecord};
 use crate::codec::{self, CodecError, RecordKind, messages};
@@ -53,6 +54,9 @@ impl Keyspace {
         if kv.lease != 0 && !self.leases.has(kv.lease) {
             return Err(inconsistent("a key has a lease that does not exist"));
         }
+        if kv.version > self.revision {
+            return Err(inconsistent("a key has more versions than the store has revisions"));
+        }
         self.insert(kv);
         Ok(())
     }
@@ -64,7 +68,11 @@ fn leases(stored: Vec<messages::StoredLease>) -> Result<Leases, CodecError> {
         if id == 0 || leases.has(id) {
             return Err(inconsistent("a lease ID is 0 or duplicate"));
         }
-        leases.insert(id, Lease::new(codec::duration(ttl)?, renewed));
+        let ttl = codec::duration(ttl)?;
+        if ttl > TTL_MAX {
+            return Err(inconsistent("a lease is longer than any that is granted"));
+        }
+        leases.insert(id, Lease::new(ttl, renewed));
     }
     Ok(leases)
 }

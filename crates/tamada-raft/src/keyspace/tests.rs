@@ -317,3 +317,16 @@ fn a_snapshot_that_contradicts_itself_is_refused() {
     assert!(refused(|state| state.revision = u64::MAX), "there would be none after it");
     assert!(refused(|state| state.oldest = state.revision + 1), "nothing can be read at all");
 }
+
+#[test]
+fn a_snapshot_with_numbers_that_would_overflow_is_refused() {
+    use crate::codec::{RecordKind, encode_record, messages};
+    let loads = |version, seconds| {
+        let key = messages::KeyValue { key: "k".into(), version, ..Default::default() };
+        let lease = messages::StoredLease { id: 1, ttl: Some(messages::Time { seconds, nanos: 0 }), renewed: 1 };
+        let state = messages::State { revision: 1, keys: vec![key], leases: vec![lease], ..Default::default() };
+        Keyspace::from_snapshot(&encode_record(RecordKind::Snapshot, 1, &prost::Message::encode_to_vec(&state))).is_ok()
+    };
+    assert!(loads(1, limits::TTL_MAX.as_secs()));
+    assert!(!loads(u64::MAX, 30) && !loads(1, u64::MAX));
+}
