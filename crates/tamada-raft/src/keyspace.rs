@@ -32,7 +32,7 @@ use leases::{Lease, Leases};
 use table::Table;
 
 pub(crate) use history::Compacted;
-pub(crate) use limits::validate_txn;
+pub(crate) use limits::{OPS_MAX, validate_txn};
 
 /// The state that all voters agree on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -159,6 +159,17 @@ impl Keyspace {
         self.history.check(at, self.revision)?;
         let then = self.table.before(&range.keys, self.history.newest_first(at, self.revision));
         Ok(table::reply(range, then.into_values()))
+    }
+
+    /// Like the ranges of one transaction, these share one limit for their replies.
+    pub fn ranges(&self, ranges: &[Range]) -> Vec<Result<RangeReply, Refusal>> {
+        let mut bytes = 0;
+        let read = |range| {
+            let reply = self.range(range)?;
+            bytes += reply.kvs.iter().map(table::size_bytes).sum::<u64>();
+            limits::check_reply_size(bytes).map(|()| reply)
+        };
+        ranges.iter().map(read).collect()
     }
 
     /// The changes to these keys from revision `from` on, grouped by revision. `from` may be in the future.

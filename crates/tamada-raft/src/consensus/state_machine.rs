@@ -98,7 +98,7 @@ impl StateMachine {
     /// Reads all ranges from one state, and returns that state's revision.
     pub fn read(&self, ranges: &[Range]) -> (Revision, Vec<Result<RangeReply, Refusal>>) {
         let keyspace = &self.locked().keyspace;
-        (keyspace.revision(), ranges.iter().map(|range| keyspace.range(range)).collect())
+        (keyspace.revision(), keyspace.ranges(ranges))
     }
 
     pub fn watch(&self, keys: Keys, from: Option<Revision>) -> Watch {

@@ -15,7 +15,7 @@ const STORE_BYTES_MAX: u64 = 32 * 1024 * 1024;
 const TXN_BYTES_MAX: u64 = 1536 * 1024;
 
 /// etcd's default limit for one list of operations or comparisons.
-const OPS_MAX: usize = 128;
+pub(crate) const OPS_MAX: usize = 128;
 
 /// The limit for all branches of all nested transactions together. It bounds the time for validation.
 const OPS_IN_ALL_MAX: usize = 1_024;

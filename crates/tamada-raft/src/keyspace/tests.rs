@@ -3,7 +3,9 @@
 use prost::Message;
 
 use super::*;
-use crate::codec::{CodecError, RecordKind, decode_record, encode_record};
+use crate::client::Consistency;
+use crate::codec::{CodecError, RecordKind, decode_record, encode_record, messages};
+use crate::request::{Hop, Request, RequestEnvelope};
 use crate::txn::{Compare, Delete, Expiry, Is, Op, Operand, Part, Previous, Put, Update};
 
 const MIB: usize = 1024 * 1024;
@@ -320,13 +322,28 @@ fn a_snapshot_that_contradicts_itself_is_refused() {
 
 #[test]
 fn a_snapshot_with_numbers_that_would_overflow_is_refused() {
-    use crate::codec::{RecordKind, encode_record, messages};
     let loads = |version, seconds| {
         let key = messages::KeyValue { key: "k".into(), version, ..Default::default() };
         let lease = messages::StoredLease { id: 1, ttl: Some(messages::Time { seconds, nanos: 0 }), renewed: 1 };
         let state = messages::State { revision: 1, keys: vec![key], leases: vec![lease], ..Default::default() };
-        Keyspace::from_snapshot(&encode_record(RecordKind::Snapshot, 1, &prost::Message::encode_to_vec(&state))).is_ok()
+        Keyspace::from_snapshot(&encode_record(RecordKind::Snapshot, 1, &state.encode_to_vec())).is_ok()
     };
     assert!(loads(1, limits::TTL_MAX.as_secs()));
     assert!(!loads(u64::MAX, 30) && !loads(1, u64::MAX));
+}
+
+#[test]
+fn a_read_has_the_limits_of_a_transaction() {
+    let mut space = Keyspace::default();
+    let value = Update::Set(vec![0; MIB].into());
+    let put = Put { key: "k".into(), value, lease: Update::Set(0), previous: Previous::Omit };
+    space.apply(1, &Command::Txn(Txn { then: vec![Op::Put(put)], ..Txn::default() }));
+    let ranges = |count| vec![Range::of(Keys::One("k".into())); count];
+    assert_eq!(space.ranges(&ranges(OPS_MAX)).iter().flatten().count(), 31);
+
+    for (count, is_valid) in [(OPS_MAX, true), (OPS_MAX + 1, false)] {
+        let request = Request::Read { ranges: ranges(count), consistency: Consistency::Linearizable };
+        let sent = RequestEnvelope { request, timeout: Duration::ZERO, hop: Hop::First }.to_bytes();
+        assert_eq!(RequestEnvelope::from_bytes(&sent).is_ok(), is_valid);
+    }
 }

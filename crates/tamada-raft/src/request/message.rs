@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::client::{self, Consistency, MemberChange, MemberStatus, ReadReply, StoreError, StoreStatus, WatchEnd};
 use crate::codec::{self, CodecError};
+use crate::keyspace::OPS_MAX;
 
 use super::{Failure, Hop, Reply, Request};
 
@@ -253,6 +254,9 @@ impl TryFrom<RequestEnvelope> for super::RequestEnvelope {
         };
         let request = match envelope.kind.ok_or_else(unknown)? {
             RequestKind::Submit(command) => Request::Submit(codec::decode_command(&command)?),
+            RequestKind::Read(read) if read.ranges.len() > OPS_MAX => {
+                return Err(CodecError::Invalid(format!("a read of {} ranges; at most {OPS_MAX}", read.ranges.len())));
+            }
             RequestKind::Read(read) => Request::Read {
                 ranges: read.ranges.iter().map(|range| codec::decode_range(range)).collect::<Result<_, _>>()?,
                 consistency: read.at_least.map_or(Consistency::Linearizable, Consistency::AtLeast),
