@@ -183,6 +183,9 @@ fn assemble(
         (More::Ends, Some((begun, _))) if new.frame_type == FrameType::Cancel && new.id == begun.id => {
             Ok(Received::Whole(new))
         }
+        (_, Some((_, body))) if belongs && body.len() + chunk.len() > BODY_MAX_BYTES => {
+            Err(format!("a message is larger than {BODY_MAX_BYTES} bytes"))
+        }
         (More::Ends, Some((begun, mut body))) if belongs => {
             body.put_slice(chunk);
             Ok(Received::Whole(Message { body: body.freeze(), ..begun }))
@@ -192,9 +195,6 @@ fn assemble(
             Ok(Received::Whole(Message { body: Bytes::copy_from_slice(chunk), ..new }))
         }
         (More::Follows, Some(_)) if !belongs => Err("protocol error: two partial messages at once".into()),
-        (More::Follows, Some((_, body))) if body.len() + chunk.len() > BODY_MAX_BYTES => {
-            Err(format!("a message is larger than {BODY_MAX_BYTES} bytes"))
-        }
         (More::Follows, begun) => {
             let (begun, mut body) = begun.unwrap_or((new, BytesMut::new()));
             body.put_slice(chunk);
@@ -341,7 +341,7 @@ mod tests {
     fn oversized_message_is_rejected() {
         let (mut encryptor, decryptor) = one_way();
         let mut wire = BytesMut::new();
-        let mut endless = call(1, BODY_MAX_BYTES + CHUNK_BYTES + 1);
+        let mut endless = call(1, BODY_MAX_BYTES + 1);
         while !endless.encrypt_frame(&mut encryptor, &mut wire) {}
         let (received, reason) = all(&mut inbox(&wire, decryptor));
         assert!(received.is_empty() && reason.contains("larger than"), "{reason}");
