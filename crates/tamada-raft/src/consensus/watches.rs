@@ -32,6 +32,8 @@ enum WatchState {
 impl Watches {
     /// Starts a watch. If `from` is given, the watch first receives the history since that revision.
     pub(super) fn begin(&mut self, keyspace: &Keyspace, keys: Keys, from: Option<Revision>) -> Watch {
+        // In a store without writes, nothing else drops the watches that were cancelled.
+        self.0.retain(|watch| !watch.queue.is_closed());
         let start_revision = keyspace.revision();
         let from = from.unwrap_or(start_revision + 1);
         let past = keyspace.changes_since(&keys, from);
@@ -100,5 +102,18 @@ impl Watcher {
     fn end(&self, reason: WatchEnd) {
         // This fails only if the receiver is gone.
         let _ = self.queue.try_send(Err(reason));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cancelled_watches_do_not_pile_up() {
+        let (mut watches, keyspace) = (Watches::default(), Keyspace::default());
+        let _open = watches.begin(&keyspace, Keys::prefix(b"a"), None);
+        (0..10).for_each(|_| drop(watches.begin(&keyspace, Keys::prefix(b"b"), None)));
+        assert_eq!(watches.0.len(), 2);
     }
 }
