@@ -1,26 +1,27 @@
 //! Parses the query string of a request: `lag=1MB&tag_dc=x`.
 
+use std::collections::BTreeMap;
+
 use tamada_model::units;
 use tamada_wire::url::decoded;
 
-/// The parameters in the order given. Of a repeated parameter the first counts, and empty values are ignored.
+/// Of a repeated parameter the first counts, and empty values are ignored.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Query(Vec<(String, String)>);
+pub(super) struct Query(BTreeMap<String, String>);
 
 impl Query {
     pub fn parse(text: Option<&str>) -> Self {
-        let mut parameters: Vec<(String, String)> = Vec::new();
+        let mut parameters = BTreeMap::new();
         for (key, value) in text.unwrap_or_default().split('&').filter_map(|pair| pair.split_once('=')) {
-            let key = decoded(key);
-            if !value.is_empty() && parameters.iter().all(|(known, _)| *known != key) {
-                parameters.push((key, decoded(value)));
+            if !value.is_empty() {
+                parameters.entry(decoded(key)).or_insert_with(|| decoded(value));
             }
         }
         Self(parameters)
     }
 
     pub fn get(&self, key: &str) -> Option<&str> {
-        self.0.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str())
+        self.0.get(key).map(String::as_str)
     }
 
     /// Bytes, with or without a unit; `None` if absent or unparsable.
