@@ -98,7 +98,7 @@ fn percent_decode(path: &str) -> Option<Vec<u8>> {
     let mut rest = path.as_bytes();
     while let Some((&byte, after)) = rest.split_first() {
         if byte == b'%' {
-            let (digits, after) = after.split_at_checked(2)?;
+            let (digits, after) = after.split_at_checked(2).filter(|(hex, _)| hex.iter().all(u8::is_ascii_hexdigit))?;
             decoded.push(u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?);
             rest = after;
         } else {
@@ -136,5 +136,6 @@ mod tests {
         assert_eq!(percent_decode("/service/a%20b%2Fleader").as_deref(), Some(&b"/service/a b/leader"[..]));
         assert_eq!(percent_decode("/a%2"), None);
         assert_eq!(percent_decode("/a%zz"), None);
+        assert_eq!(percent_decode("/a%+a"), None);
     }
 }
