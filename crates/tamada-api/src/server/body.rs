@@ -7,6 +7,7 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::header::CONTENT_LENGTH;
 use hyper::{Request, StatusCode};
+use serde_json::Value;
 use tamada_model::Document;
 use tamada_net::connections::Activity;
 use tamada_wire::json;
@@ -16,6 +17,9 @@ use super::response::ApiResponse;
 
 /// A dynamic configuration, the largest body, has a few kilobytes.
 const BODY_MAX: usize = 1024 * 1024;
+
+/// Parts of a body are stored inside other documents, such as the member key, and JSON is read up to 127 levels deep.
+const DEPTH_MAX: usize = 64;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -43,13 +47,37 @@ pub(super) async fn read(request: Request<Incoming>, presence: Presence) -> Resu
         Ok(Err(_)) => return Err(ApiResponse::ErrorPage(StatusCode::BAD_REQUEST)),
         Err(_) => return Err(ApiResponse::ErrorPage(StatusCode::REQUEST_TIMEOUT)),
     };
-    let object = json::object(&body).ok_or(ApiResponse::ErrorPage(StatusCode::BAD_REQUEST))?;
+    let object = parse(&body).ok_or(ApiResponse::ErrorPage(StatusCode::BAD_REQUEST))?;
     if object.is_empty() { without_body(presence, StatusCode::BAD_REQUEST) } else { Ok(object) }
+}
+
+fn parse(body: &[u8]) -> Option<Document> {
+    json::object(body).filter(|object| object.values().all(|value| depth(value) < DEPTH_MAX))
+}
+
+fn depth(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
+        Value::Object(fields) => 1 + fields.values().map(depth).max().unwrap_or(0),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
+    }
 }
 
 fn without_body(presence: Presence, otherwise: StatusCode) -> Result<Document, ApiResponse> {
     match presence {
         Presence::Optional => Ok(Document::new()),
         Presence::Required => Err(ApiResponse::ErrorPage(otherwise)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_body_that_is_too_deep_to_be_stored_is_refused() {
+        let body = |lists| format!(r#"{{"restart_pending": {}{}}}"#, "[".repeat(lists), "]".repeat(lists));
+        assert!(parse(body(DEPTH_MAX - 1).as_bytes()).is_some());
+        assert!(parse(body(DEPTH_MAX).as_bytes()).is_none());
     }
 }
