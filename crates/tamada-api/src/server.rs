@@ -40,9 +40,11 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
+pub use access::Peer;
 pub use agent_handle::{AgentHandle, CatalogFuture, CheckFuture, Inquiry, ReplyFuture};
 pub use beside::{BesideRequest, BesideStart};
 pub use citus::CitusView;
+pub use connection::serve_http;
 pub use dashboard::DashboardReply;
 pub use events::EventsRequest;
 pub use health::is_healthy_replica;
@@ -91,7 +93,7 @@ pub async fn serve_on<D: AgentHandle>(listener: Listener, mut config: watch::Rec
 }
 
 /// The state that all connections share.
-struct Server<D> {
+pub struct Server<D> {
     agent: D,
     policy: RwLock<Arc<Policy>>,
     tls: Tls,
@@ -102,7 +104,7 @@ struct Server<D> {
 }
 
 impl<D: AgentHandle> Server<D> {
-    fn new(agent: D, config: &RestApiConfig) -> Self {
+    pub fn new(agent: D, config: &RestApiConfig) -> Self {
         Self {
             agent,
             policy: RwLock::new(Arc::new(Policy::new(config))),

@@ -3,7 +3,7 @@
 //!
 //! This crate follows the agent's reports, and no HA cycle waits for it. Only a planned stop does, in [`Citus::pause`].
 
-mod event;
+pub mod event;
 mod foreign_data;
 mod formation;
 mod member;

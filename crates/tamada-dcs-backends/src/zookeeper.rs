@@ -5,14 +5,14 @@
 
 mod backend;
 mod call;
-mod connection;
+pub mod connection;
 mod data_loss;
 mod exhibitor;
 mod keys;
 mod lock;
 mod member;
-mod protocol;
-mod sasl;
+pub mod protocol;
+pub mod sasl;
 mod servers;
 mod session;
 mod txn;

@@ -95,7 +95,7 @@ async fn serve_http(
         request.extensions_mut().insert(activity.clone());
         let (server, in_flight) = (server.clone(), activity.begin());
         async move {
-            let response = route(server, request).await;
+            let response = route(server, request.map(Body::new)).await;
             Ok::<_, Infallible>(response.map(|body| attach(in_flight, body)))
         }
     });
@@ -132,7 +132,7 @@ fn settings() -> auto::Builder<TokioExecutor> {
     builder
 }
 
-async fn route(server: Arc<Server>, request: Request<Incoming>) -> Response<Body> {
+pub async fn route(server: Arc<Server>, request: Request<Body>) -> Response<Body> {
     let is_grpc = |kind: &HeaderValue| kind.as_bytes().starts_with(b"application/grpc");
     if request.headers().get(CONTENT_TYPE).is_some_and(is_grpc) {
         grpc::handle(server, request).await

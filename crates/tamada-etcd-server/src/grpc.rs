@@ -10,7 +10,6 @@ use bytes::{Bytes, BytesMut};
 use futures_util::stream::Stream;
 use http::{HeaderMap, Request, Response};
 use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
 use prost::Message;
 use tamada_etcd_proto::{
     AlarmRequest, AuthenticateRequest, Call, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest,
@@ -52,14 +51,14 @@ enum Size {
 type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 type UnaryFuture<T> = Pin<Box<dyn Future<Output = Result<tonic::Response<T>, Status>> + Send>>;
 
-pub async fn handle(server: Arc<Server>, request: Request<Incoming>) -> Response<Body> {
+pub async fn handle(server: Arc<Server>, request: Request<Body>) -> Response<Body> {
     match check_request(&server, request.uri().path(), request.headers()) {
         Ok(()) => dispatch(server, request).await,
         Err(refused) => refused.into_http(),
     }
 }
 
-fn dispatch(server: Arc<Server>, request: Request<Incoming>) -> ResponseFuture {
+fn dispatch(server: Arc<Server>, request: Request<Body>) -> ResponseFuture {
     match request.uri().path() {
         RangeRequest::PATH => unary(server, request, Size::Large, Server::range),
         PutRequest::PATH => unary(server, request, Size::Large, Server::put),
@@ -107,7 +106,7 @@ fn needs_leader(headers: &HeaderMap) -> bool {
 /// Serves a unary call.
 fn unary<C, A>(
     server: Arc<Server>,
-    request: Request<Incoming>,
+    request: Request<Body>,
     size: Size,
     answer: impl Fn(Arc<Server>, C) -> A + Send + 'static,
 ) -> ResponseFuture
@@ -125,7 +124,7 @@ where
         let activity = head.extensions.get::<Arc<Activity>>().cloned().unwrap_or_default();
         let (body, _room) = match activity.await_client(receive(&server, body, bytes_max)).await {
             Ok(received) => received,
-            Err(error) => return Status::from_error(error.into()).into_http(),
+            Err(status) => return status.into_http(),
         };
         let request = Request::from_parts(head, Full::new(body));
         let _permit = match size {
@@ -142,9 +141,9 @@ where
 /// Only a body that has turned out large waits for room. One that exceeds the limit is cut off, and refused by the decoder.
 async fn receive(
     server: &Server,
-    mut body: Incoming,
+    mut body: Body,
     bytes_max: usize,
-) -> Result<(Bytes, Option<SemaphorePermit<'_>>), hyper::Error> {
+) -> Result<(Bytes, Option<SemaphorePermit<'_>>), Status> {
     let (mut received, mut room) = (BytesMut::new(), None);
     while received.len() <= PREFIX_BYTES + bytes_max
         && let Some(frame) = body.frame().await
@@ -160,7 +159,7 @@ async fn receive(
 /// Serves a bidirectional stream until the client closes it.
 fn streaming<Q, A, S>(
     server: Arc<Server>,
-    request: Request<Incoming>,
+    request: Request<Body>,
     responses: impl FnOnce(Arc<Server>, Streaming<Q>) -> S + Send + 'static,
 ) -> ResponseFuture
 where

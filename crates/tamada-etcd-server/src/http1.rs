@@ -12,7 +12,6 @@ use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
-use hyper::body::Incoming;
 use serde_json::{Value, json};
 use tamada_raft::{Consistency, KeyValue, Keys, Range};
 use tonic::body::Body;
@@ -22,7 +21,7 @@ use crate::server::{ETCD_VERSION, Server};
 /// v2 clients wait a second or two and then try another endpoint.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub async fn handle(server: Arc<Server>, request: Request<Incoming>) -> Response<Body> {
+pub async fn handle(server: Arc<Server>, request: Request<Body>) -> Response<Body> {
     let path = request.uri().path();
     match (request.method(), path, path.strip_prefix("/v2/keys")) {
         (&Method::GET, "/version", _) => {

@@ -10,4 +10,8 @@ mod http1;
 mod server;
 mod translate;
 
+pub use auth::Auth;
+pub use connection::route;
 pub use endpoint::{EndpointError, EtcdEndpoint, EtcdEndpointConfig};
+pub use errors::INCONSISTENT;
+pub use server::Server;

@@ -16,7 +16,7 @@ use prost::Message;
 use crate::txn::{Change, Command, LeaseView, Outcome, Range, RangeReply, Refusal};
 
 pub(crate) use command::duration;
-pub(crate) use record::{RecordKind, decode_record, encode_record};
+pub use record::{RecordKind, decode_record, encode_record};
 
 /// Why bytes could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,11 +40,11 @@ impl From<prost::DecodeError> for CodecError {
 /// Defines an encode and a decode function for each message type.
 macro_rules! messages {
     ($($encode:ident, $decode:ident: $ours:ty as $message:ty, $how:ident;)*) => {$(
-        pub(crate) fn $encode(value: &$ours) -> Vec<u8> {
+        pub fn $encode(value: &$ours) -> Vec<u8> {
             <$message>::from(value).encode_to_vec()
         }
 
-        pub(crate) fn $decode(bytes: &[u8]) -> Result<$ours, CodecError> {
+        pub fn $decode(bytes: &[u8]) -> Result<$ours, CodecError> {
             $how::<$message>(bytes)?.try_into()
         }
     )*};

@@ -18,14 +18,14 @@
 #![allow(clippy::result_large_err, reason = "the library's errors are as they are, and rare")]
 
 mod config;
-mod entry;
+pub mod entry;
 mod force_new_cluster;
 mod heartbeat;
 mod idle;
 mod leases;
 mod log;
 mod log_size_limit;
-pub(crate) mod message;
+pub mod message;
 mod propose;
 mod purge_gate;
 mod runtime;
@@ -38,22 +38,22 @@ use std::io;
 use bytes::Bytes;
 use openraft::{AnyError, LogId, StorageIOError};
 
-use crate::disk::Disk;
+use crate::codec::CodecError;
+use crate::disk::{Disk, Stored};
 use crate::{Command, Outcome};
 
 pub(crate) use config::{ELECTION_TIME, raft as raft_config};
 pub(crate) use force_new_cluster::{NewCluster, force_new_cluster};
-pub(crate) use heartbeat::{
-    DISK_TIMEOUT, Heartbeat, LEADER_OVERDUE, LeaderQuorum, PRE_VOTE_TIMEOUT, PreVote, Quorum, Ticker, TickerNetwork,
-};
+pub(crate) use heartbeat::{DISK_TIMEOUT, LEADER_OVERDUE, LeaderQuorum, PRE_VOTE_TIMEOUT, Ticker, TickerNetwork};
+pub use heartbeat::{Heartbeat, PreVote, Quorum};
 pub(crate) use idle::REPLY_PAUSE;
-pub(crate) use log::LogStore;
+pub use log::LogStore;
 pub(crate) use log_size_limit::limit_log_size;
 pub(crate) use propose::{ProposeError, Proposer};
-pub(crate) use state_machine::StateMachine;
+pub use state_machine::StateMachine;
 
 openraft::declare_raft_types!(
-    pub(crate) TypeConfig:
+    pub TypeConfig:
         D = Batch,
         R = Vec<Outcome>,
         NodeId = u64,
@@ -63,18 +63,18 @@ openraft::declare_raft_types!(
 );
 
 pub(crate) type Raft = openraft::Raft<TypeConfig>;
-pub(crate) type Membership = openraft::Membership<u64, NodeAddr>;
-pub(crate) type StoredMembership = openraft::StoredMembership<u64, NodeAddr>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, NodeAddr>;
-type Entry = openraft::Entry<TypeConfig>;
+pub type Membership = openraft::Membership<u64, NodeAddr>;
+pub type StoredMembership = openraft::StoredMembership<u64, NodeAddr>;
+pub type SnapshotMeta = openraft::SnapshotMeta<u64, NodeAddr>;
+pub type Entry = openraft::Entry<TypeConfig>;
 type StorageError = openraft::StorageError<u64>;
 
 /// The payload of one log entry: commands that were proposed concurrently. Each gets its own outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Batch(pub Vec<Command>);
+pub struct Batch(pub Vec<Command>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub(crate) struct NodeAddr {
+pub struct NodeAddr {
     /// `host:port`.
     pub address: String,
 }
@@ -88,9 +88,13 @@ impl fmt::Display for NodeAddr {
 /// Loads the log and the state machine from the disk.
 pub(crate) fn open(disk: &Disk) -> Result<(LogStore, StateMachine), String> {
     let stored = disk.take_stored().ok_or("the store of this disk is open already")?;
-    let machine = StateMachine::open(disk, stored.snapshot.as_ref()).map_err(|error| disk.damaged(error))?;
-    let log = LogStore::open(disk, machine.purge_gate(), machine.receive_times(), &stored)
-        .map_err(|error| disk.damaged(error))?;
+    load(disk, &stored).map_err(|error| disk.damaged(error))
+}
+
+/// Decodes the stored records. Later changes go to `disk`.
+pub fn load(disk: &Disk, stored: &Stored) -> Result<(LogStore, StateMachine), CodecError> {
+    let machine = StateMachine::open(disk, stored.snapshot.as_ref())?;
+    let log = LogStore::open(disk, machine.purge_gate(), machine.receive_times(), stored)?;
     Ok((log, machine))
 }
 

@@ -38,7 +38,9 @@ use tokio::sync::{oneshot, watch};
 pub(crate) use backend::Fault;
 pub use backend::Health;
 pub use identity::Identity;
-pub(crate) use tables::{Change, Item, Stored};
+pub use seen::CommitMarker;
+pub use tables::Stored;
+pub(crate) use tables::{Change, Item};
 
 use backend::DiskMonitor;
 use directory::Directory;

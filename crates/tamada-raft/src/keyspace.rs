@@ -31,12 +31,13 @@ use history::History;
 use leases::{Lease, Leases};
 use table::Table;
 
-pub(crate) use history::Compacted;
+pub use history::Compacted;
+pub use limits::STORE_BYTES_MAX;
 pub(crate) use limits::{OPS_MAX, validate_txn};
 
 /// The state that all voters agree on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Keyspace {
+pub struct Keyspace {
     revision: Revision,
     table: Table,
     leases: Leases,
@@ -46,7 +47,7 @@ pub(crate) struct Keyspace {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Applied {
+pub struct Applied {
     pub outcome: Outcome,
     /// In the order in which they were made. All have the outcome's revision.
     pub changes: Vec<Change>,
@@ -55,7 +56,7 @@ pub(crate) struct Applied {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LeaseEvent {
+pub enum LeaseEvent {
     Granted { id: LeaseId, ttl: Duration },
     Renewed { id: LeaseId },
     Ended { id: LeaseId },
@@ -63,7 +64,7 @@ pub(crate) enum LeaseEvent {
 
 /// The replicated state of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LeaseRecord<'a> {
+pub struct LeaseRecord<'a> {
     pub id: LeaseId,
     pub ttl: Duration,
     /// The log index of the entry that last granted or renewed it.

@@ -6,15 +6,15 @@
 mod address_book;
 mod check_timer;
 mod client;
-mod codec;
-mod consensus;
-mod disk;
-mod keyspace;
+pub mod codec;
+pub mod consensus;
+pub mod disk;
+pub mod keyspace;
 mod node;
-mod peers;
+pub mod peers;
 mod recover;
 mod remote;
-mod request;
+pub mod request;
 pub mod transport;
 pub mod txn;
 

@@ -15,7 +15,7 @@ use crate::transport::{CallError, Identity, Peer, Security};
 /// The `kind` of a request frame. A number is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u16)]
-pub(crate) enum Rpc {
+pub enum Rpc {
     Append = 1,
     Vote = 2,
     Snapshot = 3,
@@ -45,7 +45,7 @@ impl Rpc {
 
 /// What nodes exchange before bootstrap, when there is no membership yet.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Introduction {
+pub struct Introduction {
     #[prost(fixed64, tag = "1")]
     pub node: u64,
     #[prost(string, tag = "2")]

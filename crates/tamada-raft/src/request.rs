@@ -13,7 +13,7 @@ use crate::codec::CodecError;
 use crate::{Command, LeaseId, LeaseView, Outcome, Range, Revision};
 
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) enum Request {
+pub enum Request {
     Submit(Command),
     Read {
         ranges: Vec<Range>,
@@ -31,7 +31,7 @@ pub(crate) enum Request {
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) enum Reply {
+pub enum Reply {
     Outcome(Outcome),
     Read(ReadReply),
     Lease(Option<LeaseView>),
@@ -42,7 +42,7 @@ pub(crate) enum Reply {
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) enum Failure {
+pub enum Failure {
     Indeterminate(String),
     Store(StoreError),
     /// The request was certainly not executed, because the recipient is not the leader.
@@ -51,7 +51,7 @@ pub(crate) enum Failure {
 
 /// How far a request may still be forwarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Hop {
+pub enum Hop {
     /// The recipient forwards it to the leader, through another node if necessary.
     First,
     /// The recipient forwards it to the leader, but not through another node.
@@ -61,7 +61,7 @@ pub(crate) enum Hop {
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct RequestEnvelope {
+pub struct RequestEnvelope {
     pub request: Request,
     pub timeout: Duration,
     pub hop: Hop,
@@ -87,26 +87,26 @@ impl RequestEnvelope {
     }
 }
 
-pub(crate) fn response_to_bytes(response: &Result<Reply, Failure>) -> Vec<u8> {
+pub fn response_to_bytes(response: &Result<Reply, Failure>) -> Vec<u8> {
     message::Response::from(response).encode_to_vec()
 }
 
 /// A further field of a response, to be appended to its bytes. Releases up to 0.2.0 neither send nor read it.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct NodeList {
+pub struct NodeList {
     #[prost(string, repeated, tag = "32")]
     pub addresses: Vec<String>,
 }
 
 /// The outer error means that the bytes cannot be decoded.
-pub(crate) fn response_from_bytes(bytes: &[u8]) -> Result<Result<Reply, Failure>, CodecError> {
+pub fn response_from_bytes(bytes: &[u8]) -> Result<Result<Reply, Failure>, CodecError> {
     message::Response::decode(bytes).map_err(CodecError::from)?.try_into()
 }
 
 /// One message on a remote watch stream. The request that opens the stream is a [`Range`], whose `at` is the start
 /// revision.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) enum WatchMessage {
+pub enum WatchMessage {
     Started(Revision),
     Changes(Changes),
     End(WatchEnd),

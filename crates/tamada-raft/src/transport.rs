@@ -24,16 +24,16 @@
 //!
 //! docs/design/peer-protocol.md specifies the format.
 
-mod connection;
-mod crypto;
+pub mod connection;
+pub mod crypto;
 mod dial;
-mod frame;
-mod handshake;
+pub mod frame;
+pub mod handshake;
 mod listener;
 mod outbox;
 mod peer;
 mod refusals;
-mod service;
+pub mod service;
 mod tls;
 
 use std::fmt;

@@ -11,7 +11,7 @@ mod handshake;
 mod hold;
 mod listen;
 mod pipes;
-mod protocol;
+pub mod protocol;
 mod relay;
 mod routes;
 mod session;

@@ -19,7 +19,7 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The client of a connection.
 #[derive(Clone, Copy)]
-pub(super) struct Peer {
+pub struct Peer {
     pub address: SocketAddr,
     /// It presented a certificate, which the TLS handshake verified.
     pub has_certificate: bool,

@@ -95,7 +95,7 @@ async fn serve<D: AgentHandle>(
 
 /// A keep-alive connection must not outlive the TLS settings that admitted it. After they change, it is closed as soon
 /// as its request has been served.
-async fn serve_http<D: AgentHandle>(
+pub async fn serve_http<D: AgentHandle>(
     server: &Server<D>,
     stream: &mut dyn Stream,
     peer: Peer,

@@ -272,7 +272,7 @@ impl SharedMemory {
 }
 
 /// Includes the offset, so that one record cannot be mistaken for another.
-fn checksum(at: usize, words: &[u64]) -> u64 {
+pub fn checksum(at: usize, words: &[u64]) -> u64 {
     let mut sum = crc32fast::Hasher::new_with_initial(at as u32);
     words.iter().for_each(|word| sum.update(&word.to_le_bytes()));
     // The extra bit ensures that zeroed memory is never a valid record.

@@ -13,7 +13,7 @@ const HEADER_BYTES: usize = 6;
 /// Prevents a misplaced record from being decoded as another kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum RecordKind {
+pub enum RecordKind {
     /// A log entry.
     Entry = 1,
     /// This node's vote.
@@ -28,7 +28,7 @@ pub(crate) enum RecordKind {
     SnapshotMeta = 6,
 }
 
-pub(crate) fn encode_record(kind: RecordKind, format: u8, body: &[u8]) -> Vec<u8> {
+pub fn encode_record(kind: RecordKind, format: u8, body: &[u8]) -> Vec<u8> {
     let head = [kind as u8, format];
     let mut record = Vec::with_capacity(HEADER_BYTES + body.len());
     record.extend_from_slice(&head);
@@ -38,7 +38,7 @@ pub(crate) fn encode_record(kind: RecordKind, format: u8, body: &[u8]) -> Vec<u8
 }
 
 /// Verifies a record and returns its format and body. Fails if the format is newer than `known`.
-pub(crate) fn decode_record(kind: RecordKind, known: u8, record: &[u8]) -> Result<(u8, &[u8]), CodecError> {
+pub fn decode_record(kind: RecordKind, known: u8, record: &[u8]) -> Result<(u8, &[u8]), CodecError> {
     let Some((&[kind_found, format, a, b, c, d], body)) = record.split_first_chunk::<HEADER_BYTES>() else {
         return Err(CodecError::Damaged("the record is truncated"));
     };

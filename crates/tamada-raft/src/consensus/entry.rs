@@ -98,35 +98,35 @@ pub(super) struct SnapshotRecord {
     id: String,
 }
 
-pub(super) fn to_bytes(entry: &Entry) -> Bytes {
+pub fn to_bytes(entry: &Entry) -> Bytes {
     EntryRecord::from(entry).encode_to_vec().into()
 }
 
-pub(super) fn from_bytes(bytes: &[u8]) -> Result<Entry, CodecError> {
+pub fn from_bytes(bytes: &[u8]) -> Result<Entry, CodecError> {
     codec::decode_exact::<EntryRecord>(bytes)?.try_into()
 }
 
-pub(super) fn vote_to_bytes(vote: &Vote<u64>) -> Bytes {
+pub fn vote_to_bytes(vote: &Vote<u64>) -> Bytes {
     VoteRecord::from(vote).encode_to_vec().into()
 }
 
-pub(super) fn vote_from_bytes(bytes: &[u8]) -> Result<Vote<u64>, CodecError> {
+pub fn vote_from_bytes(bytes: &[u8]) -> Result<Vote<u64>, CodecError> {
     codec::decode_exact::<VoteRecord>(bytes)?.try_into()
 }
 
-pub(super) fn position_to_bytes(position: &LogId<u64>) -> Bytes {
+pub fn position_to_bytes(position: &LogId<u64>) -> Bytes {
     PositionRecord::from(position).encode_to_vec().into()
 }
 
-pub(super) fn position_from_bytes(bytes: &[u8]) -> Result<LogId<u64>, CodecError> {
+pub fn position_from_bytes(bytes: &[u8]) -> Result<LogId<u64>, CodecError> {
     codec::decode_exact::<PositionRecord>(bytes)?.try_into()
 }
 
-pub(super) fn snapshot_to_bytes(meta: &SnapshotMeta) -> Bytes {
+pub fn snapshot_to_bytes(meta: &SnapshotMeta) -> Bytes {
     SnapshotRecord::from(meta).encode_to_vec().into()
 }
 
-pub(super) fn snapshot_from_bytes(bytes: &[u8]) -> Result<SnapshotMeta, CodecError> {
+pub fn snapshot_from_bytes(bytes: &[u8]) -> Result<SnapshotMeta, CodecError> {
     codec::decode_exact::<SnapshotRecord>(bytes)?.try_into()
 }
 

@@ -82,13 +82,13 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 2;
 
 /// A pre-vote request, with the candidate's last log position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct PreVote {
+pub struct PreVote {
     pub last: Option<LogId<u64>>,
 }
 
 /// A heartbeat outside openraft.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Heartbeat {
+pub struct Heartbeat {
     /// openraft's name for the sender's term and node ID.
     pub vote: Vote<u64>,
     /// The sender's disk is stalled. Releases up to 0.2.0 ignore this, and wait until the heartbeats stop.
@@ -97,7 +97,7 @@ pub(crate) struct Heartbeat {
 
 /// Whether a leader has a quorum, by its own report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Quorum {
+pub enum Quorum {
     Held,
     Lost,
 }

@@ -36,7 +36,7 @@ const MAX_PAYLOAD_BYTES: usize = 1024 * 1024;
 
 /// Clones share the log.
 #[derive(Clone)]
-pub(crate) struct LogStore {
+pub struct LogStore {
     disk: Disk,
     log: Arc<Mutex<Log>>,
     purge_gate: PurgeGate,

@@ -119,7 +119,7 @@ struct SnapshotReply {
     vote: Option<VoteRecord>,
 }
 
-pub(crate) fn append_to_bytes(to: u64, quorum: Quorum, request: &AppendEntriesRequest<TypeConfig>) -> Vec<u8> {
+pub fn append_to_bytes(to: u64, quorum: Quorum, request: &AppendEntriesRequest<TypeConfig>) -> Vec<u8> {
     Append {
         to,
         vote: Some((&request.vote).into()),
@@ -131,7 +131,7 @@ pub(crate) fn append_to_bytes(to: u64, quorum: Quorum, request: &AppendEntriesRe
     .encode_to_vec()
 }
 
-pub(crate) fn append_from_bytes(bytes: &[u8]) -> Result<(u64, Quorum, AppendEntriesRequest<TypeConfig>), CodecError> {
+pub fn append_from_bytes(bytes: &[u8]) -> Result<(u64, Quorum, AppendEntriesRequest<TypeConfig>), CodecError> {
     let append = Append::decode(bytes)?;
     let quorum = if append.quorum_lost { Quorum::Lost } else { Quorum::Held };
     let entries: Result<Vec<_>, _> = append.entries.iter().map(|entry| entry::from_bytes(entry)).collect();
@@ -152,7 +152,7 @@ fn consecutive(request: &AppendEntriesRequest<TypeConfig>) -> Result<(), CodecEr
     if fits { Ok(()) } else { Err(CodecError::Invalid("log entries are not consecutive".to_owned())) }
 }
 
-pub(crate) fn append_reply_to_bytes(reply: &AppendEntriesResponse<u64>) -> Vec<u8> {
+pub fn append_reply_to_bytes(reply: &AppendEntriesResponse<u64>) -> Vec<u8> {
     let appended = match reply {
         AppendEntriesResponse::Success => Appended::All(Empty {}),
         AppendEntriesResponse::PartialSuccess(last) => {
@@ -164,7 +164,7 @@ pub(crate) fn append_reply_to_bytes(reply: &AppendEntriesResponse<u64>) -> Vec<u
     AppendReply { appended: Some(appended) }.encode_to_vec()
 }
 
-pub(crate) fn append_reply_from_bytes(bytes: &[u8]) -> Result<AppendEntriesResponse<u64>, CodecError> {
+pub fn append_reply_from_bytes(bytes: &[u8]) -> Result<AppendEntriesResponse<u64>, CodecError> {
     Ok(match required(AppendReply::decode(bytes)?.appended, "AppendEntries result")? {
         Appended::All(Empty {}) => AppendEntriesResponse::Success,
         Appended::UpTo(Matched { position }) => AppendEntriesResponse::PartialSuccess(optional_position(position)?),
@@ -173,69 +173,69 @@ pub(crate) fn append_reply_from_bytes(bytes: &[u8]) -> Result<AppendEntriesRespo
     })
 }
 
-pub(crate) fn vote_to_bytes(to: u64, request: &VoteRequest<u64>) -> Vec<u8> {
+pub fn vote_to_bytes(to: u64, request: &VoteRequest<u64>) -> Vec<u8> {
     let last = request.last_log_id.as_ref().map(Into::into);
     RequestVote { to, vote: Some((&request.vote).into()), last }.encode_to_vec()
 }
 
-pub(crate) fn vote_from_bytes(bytes: &[u8]) -> Result<(u64, VoteRequest<u64>), CodecError> {
+pub fn vote_from_bytes(bytes: &[u8]) -> Result<(u64, VoteRequest<u64>), CodecError> {
     let RequestVote { to, vote, last } = RequestVote::decode(bytes)?;
     Ok((to, VoteRequest::new(required(vote, "candidate vote")?.try_into()?, optional_position(last)?)))
 }
 
-pub(crate) fn vote_reply_to_bytes(reply: &VoteResponse<u64>) -> Vec<u8> {
+pub fn vote_reply_to_bytes(reply: &VoteResponse<u64>) -> Vec<u8> {
     let last = reply.last_log_id.as_ref().map(Into::into);
     VoteReply { vote: Some((&reply.vote).into()), granted: reply.vote_granted, last }.encode_to_vec()
 }
 
-pub(crate) fn vote_reply_from_bytes(bytes: &[u8]) -> Result<VoteResponse<u64>, CodecError> {
+pub fn vote_reply_from_bytes(bytes: &[u8]) -> Result<VoteResponse<u64>, CodecError> {
     let VoteReply { vote, granted, last } = VoteReply::decode(bytes)?;
     let vote: Vote<u64> = required(vote, "reply vote")?.try_into()?;
     Ok(VoteResponse::new(vote, optional_position(last)?, granted))
 }
 
-pub(crate) fn heartbeat_to_bytes(to: u64, heartbeat: &Heartbeat) -> Vec<u8> {
+pub fn heartbeat_to_bytes(to: u64, heartbeat: &Heartbeat) -> Vec<u8> {
     HeartbeatRecord { to, vote: Some((&heartbeat.vote).into()), resigns: heartbeat.resigns }.encode_to_vec()
 }
 
-pub(crate) fn heartbeat_from_bytes(bytes: &[u8]) -> Result<(u64, Heartbeat), CodecError> {
+pub fn heartbeat_from_bytes(bytes: &[u8]) -> Result<(u64, Heartbeat), CodecError> {
     let HeartbeatRecord { to, vote, resigns } = HeartbeatRecord::decode(bytes)?;
     Ok((to, Heartbeat { vote: required(vote, "leader vote")?.try_into()?, resigns }))
 }
 
-pub(crate) fn pre_vote_to_bytes(to: u64, pre_vote: &PreVote) -> Vec<u8> {
+pub fn pre_vote_to_bytes(to: u64, pre_vote: &PreVote) -> Vec<u8> {
     PreVoteRequest { to, last: pre_vote.last.as_ref().map(Into::into) }.encode_to_vec()
 }
 
-pub(crate) fn pre_vote_from_bytes(bytes: &[u8]) -> Result<(u64, PreVote), CodecError> {
+pub fn pre_vote_from_bytes(bytes: &[u8]) -> Result<(u64, PreVote), CodecError> {
     let PreVoteRequest { to, last } = PreVoteRequest::decode(bytes)?;
     Ok((to, PreVote { last: optional_position(last)? }))
 }
 
-pub(crate) fn pre_vote_reply_to_bytes(granted: bool) -> Vec<u8> {
+pub fn pre_vote_reply_to_bytes(granted: bool) -> Vec<u8> {
     PreVoteReply { granted }.encode_to_vec()
 }
 
-pub(crate) fn pre_vote_reply_from_bytes(bytes: &[u8]) -> Result<bool, CodecError> {
+pub fn pre_vote_reply_from_bytes(bytes: &[u8]) -> Result<bool, CodecError> {
     Ok(PreVoteReply::decode(bytes)?.granted)
 }
 
-pub(crate) fn snapshot_to_bytes(to: u64, vote: &Vote<u64>, snapshot: &Snapshot<TypeConfig>) -> Vec<u8> {
+pub fn snapshot_to_bytes(to: u64, vote: &Vote<u64>, snapshot: &Snapshot<TypeConfig>) -> Vec<u8> {
     let about = Some((&snapshot.meta).into());
     InstallSnapshot { to, vote: Some(vote.into()), about, content: (*snapshot.snapshot).clone() }.encode_to_vec()
 }
 
-pub(crate) fn snapshot_from_bytes(bytes: &[u8]) -> Result<(u64, Vote<u64>, Snapshot<TypeConfig>), CodecError> {
+pub fn snapshot_from_bytes(bytes: &[u8]) -> Result<(u64, Vote<u64>, Snapshot<TypeConfig>), CodecError> {
     let InstallSnapshot { to, vote, about, content } = InstallSnapshot::decode(bytes)?;
     let vote = required(vote, "leader vote")?.try_into()?;
     let meta = required(about, "snapshot metadata")?.try_into()?;
     Ok((to, vote, Snapshot { meta, snapshot: Box::new(content) }))
 }
 
-pub(crate) fn snapshot_reply_to_bytes(reply: &SnapshotResponse<u64>) -> Vec<u8> {
+pub fn snapshot_reply_to_bytes(reply: &SnapshotResponse<u64>) -> Vec<u8> {
     SnapshotReply { vote: Some((&reply.vote).into()) }.encode_to_vec()
 }
 
-pub(crate) fn snapshot_reply_from_bytes(bytes: &[u8]) -> Result<SnapshotResponse<u64>, CodecError> {
+pub fn snapshot_reply_from_bytes(bytes: &[u8]) -> Result<SnapshotResponse<u64>, CodecError> {
     Ok(SnapshotResponse::new(required(SnapshotReply::decode(bytes)?.vote, "reply vote")?.try_into()?))
 }

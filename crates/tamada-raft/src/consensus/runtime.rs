@@ -15,7 +15,7 @@ use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use crate::check_timer::next_check;
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Runtime;
+pub struct Runtime;
 
 /// Longer than any timeout in `node::network`.
 const RPC_TIMEOUT: Duration = Duration::from_secs(60);

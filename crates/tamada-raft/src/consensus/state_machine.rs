@@ -24,7 +24,7 @@ use crate::{Command, Expiry, Keys, LeaseId, LeaseView, Outcome, Range, RangeRepl
 
 /// Clones share the state.
 #[derive(Clone)]
-pub(crate) struct StateMachine {
+pub struct StateMachine {
     state: Arc<Mutex<State>>,
     position: Arc<watch::Sender<AppliedPosition>>,
     receive_times: ReceiveTimes,
@@ -43,7 +43,7 @@ struct State {
 
 /// How far the log is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub(crate) struct AppliedPosition {
+pub struct AppliedPosition {
     /// The last applied log index, or `None` before the first entry.
     pub index: Option<u64>,
     pub revision: Revision,
@@ -111,7 +111,7 @@ impl StateMachine {
     }
 
     /// Applies these entries, and returns the resulting keyspace and membership.
-    pub(super) fn state_after(&self, entries: Vec<Entry>) -> (Keyspace, Membership) {
+    pub fn state_after(&self, entries: Vec<Entry>) -> (Keyspace, Membership) {
         let mut state = self.locked();
         for entry in entries {
             state.apply(entry, clock::boottime());
@@ -269,7 +269,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 }
 
 /// Saves the state that was captured when the builder was created.
-pub(crate) struct Builder {
+pub struct Builder {
     machine: StateMachine,
     meta: SnapshotMeta,
     content: Bytes,

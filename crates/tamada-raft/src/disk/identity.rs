@@ -32,12 +32,12 @@ impl Identity {
         Self { node: fastrand::u64(1..), cluster: None, address: String::new() }
     }
 
-    pub(crate) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         let Self { node, cluster, address } = self.clone();
         Record { node, cluster, address }.encode_to_vec().into()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         let Record { node, cluster, address } = Record::decode(bytes).map_err(|e| e.to_string())?;
         if node == 0 {
             return Err("the node ID is 0".to_owned());

@@ -20,17 +20,17 @@ use super::directory;
 const NUMBER: usize = size_of::<u64>();
 const FILE_BYTES: usize = NUMBER + size_of::<u32>();
 
-pub(super) struct CommitMarker {
+pub struct CommitMarker {
     file: File,
 }
 
 impl CommitMarker {
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
+    pub fn open(path: &Path) -> io::Result<Self> {
         Ok(Self { file: directory::open_file(path)? })
     }
 
     /// The number of the last synced commit, or `None` if the file is empty or damaged.
-    pub(super) fn last(&self) -> Option<u64> {
+    pub fn last(&self) -> Option<u64> {
         let mut bytes = [0; FILE_BYTES];
         self.file.read_exact_at(&mut bytes, 0).ok()?;
         let (number, checksum) = bytes.split_at(NUMBER);
@@ -38,7 +38,7 @@ impl CommitMarker {
         (crc32fast::hash(&number).to_le_bytes() == checksum).then_some(u64::from_le_bytes(number))
     }
 
-    pub(super) fn note(&self, commit: u64) -> io::Result<()> {
+    pub fn note(&self, commit: u64) -> io::Result<()> {
         let number = commit.to_le_bytes();
         let checksum = crc32fast::hash(&number).to_le_bytes();
         self.file.write_all_at(&[&number[..], &checksum[..]].concat(), 0)

@@ -61,7 +61,7 @@ pub(crate) enum Change {
 }
 
 /// The state loaded when the file was opened.
-pub(crate) struct Stored {
+pub struct Stored {
     pub identity: Identity,
     pub vote: Option<Bytes>,
     pub committed: Option<Bytes>,

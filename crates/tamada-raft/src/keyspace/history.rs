@@ -31,7 +31,7 @@ pub(super) struct History {
 
 /// The requested revision is older than the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Compacted {
+pub struct Compacted {
     pub oldest: Revision,
 }
 

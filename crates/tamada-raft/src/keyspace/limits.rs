@@ -9,7 +9,7 @@ use crate::txn::{Compare, Keys, Op, Operand, Put, Refusal, Txn, Update};
 
 /// Every voter holds the whole store in memory and sends it to a new member in one piece. A Patroni cluster needs a few
 /// kilobytes.
-const STORE_BYTES_MAX: u64 = 32 * 1024 * 1024;
+pub const STORE_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 /// etcd's default request size limit.
 const TXN_BYTES_MAX: u64 = 1536 * 1024;

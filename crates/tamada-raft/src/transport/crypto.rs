@@ -52,16 +52,21 @@ impl KeyPair {
 
     /// Derives the connection's keys. Returns `None` if the peer's public key is invalid.
     pub fn agree(self, share: &[u8; SHARE_BYTES], password: Option<&Password>, hellos: &Hellos<'_>) -> Option<Keys> {
-        let salt = Salt::new(HKDF_SHA256, password.map_or(&Password::NONE, |password| password.key()));
         let share = UnparsedPublicKey::new(&X25519, share);
-        let secret = agree_ephemeral(self.private, &share, |secret| salt.extract(secret)).ok()?;
-        let [from_dialer, from_listener] =
-            PURPOSE.map(|purpose| key(&secret, &[purpose, hellos.dialer, hellos.listener]));
-        Some(Keys { from_dialer, from_listener })
+        agree_ephemeral(self.private, &share, |shared| Keys::derive(shared, password, hellos)).ok()
     }
 }
 
 impl Keys {
+    /// `shared` is the result of the key exchange.
+    pub fn derive(shared: &[u8], password: Option<&Password>, hellos: &Hellos<'_>) -> Self {
+        let salt = Salt::new(HKDF_SHA256, password.map_or(&Password::NONE, |password| password.key()));
+        let secret = salt.extract(shared);
+        let [from_dialer, from_listener] =
+            PURPOSE.map(|purpose| key(&secret, &[purpose, hellos.dialer, hellos.listener]));
+        Self { from_dialer, from_listener }
+    }
+
     pub fn of_dialer(self) -> (Encryptor, Decryptor) {
         (Encryptor(CountedKey::new(self.from_dialer)), Decryptor(CountedKey::new(self.from_listener)))
     }

@@ -13,7 +13,7 @@
 //!
 //! A refusal is a number and not a text, because text from an unauthenticated peer must not reach the log.
 
-mod envelope;
+pub mod envelope;
 
 use std::io;
 use std::time::Duration;

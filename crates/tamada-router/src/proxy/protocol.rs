@@ -12,17 +12,17 @@ const MAX_STARTUP_PACKET: usize = 10_004;
 /// The first byte of a TLS handshake record. No valid packet length begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// With the header.
-const MAX_TLS_RECORD: usize = 16_384 + 5;
+pub const MAX_TLS_RECORD: usize = 16_384 + 5;
 /// A longer first error is passed on unread.
 const MAX_ERROR: usize = 4096;
 
 /// The answer to `SSLRequest` or `GSSENCRequest` after which the client continues without encryption.
-pub(super) const NO_ENCRYPTION: &[u8] = b"N";
+pub const NO_ENCRYPTION: &[u8] = b"N";
 /// A fatal TLS alert, `internal_error`.
-pub(super) const TLS_ALERT: &[u8] = &[0x15, 3, 3, 0, 2, 2, 80];
+pub const TLS_ALERT: &[u8] = &[0x15, 3, 3, 0, 2, 2, 80];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Kind {
+pub enum Kind {
     /// `StartupMessage` of any version. The server checks it.
     Startup,
     /// `SSLRequest` or `GSSENCRequest`.
@@ -34,13 +34,13 @@ pub(super) enum Kind {
 }
 
 /// A packet that a client sends before authentication.
-pub(super) struct Packet {
+pub struct Packet {
     pub kind: Kind,
     pub bytes: Vec<u8>,
 }
 
 /// Reads exactly one packet, so that whatever follows it stays in the socket.
-pub(super) async fn read_packet(client: &mut (impl AsyncRead + Unpin)) -> io::Result<Packet> {
+pub async fn read_packet(client: &mut (impl AsyncRead + Unpin)) -> io::Result<Packet> {
     let mut header = [0; 8];
     client.read_exact(&mut header).await?;
     let [a, b, c, d, e, f, g, h] = header;
@@ -69,7 +69,7 @@ pub(super) async fn read_packet(client: &mut (impl AsyncRead + Unpin)) -> io::Re
 
 /// Reads the start of a server's answer: at least one byte, and all of an `ErrorResponse`. A
 /// `NegotiateProtocolVersion` is read together with the message that follows it.
-pub(super) async fn read_answer(server: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+pub async fn read_answer(server: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
     // The answer to a login without a password has hundreds of bytes. If it arrives in two pieces, PgBouncer 1.18 drops
     // the connection, and opens no other for `server_login_retry`.
     let mut answer = Vec::with_capacity(MAX_ERROR);
@@ -98,7 +98,7 @@ fn after_negotiation(answer: &[u8]) -> &[u8] {
 }
 
 /// The message, if the answer is an error of a server that is starting up or shutting down.
-pub(super) fn unavailable(answer: &[u8]) -> Option<String> {
+pub fn unavailable(answer: &[u8]) -> Option<String> {
     let [b'E', _, _, _, _, fields @ ..] = after_negotiation(answer) else { return None };
     let field = |tag: u8| fields.split(|byte| *byte == 0).find_map(|field| field.strip_prefix(&[tag]));
     // admin_shutdown, crash_shutdown and cannot_connect_now
@@ -107,7 +107,7 @@ pub(super) fn unavailable(answer: &[u8]) -> Option<String> {
 }
 
 /// An error that the router itself sends.
-pub(super) struct Fatal {
+pub struct Fatal {
     pub sqlstate: &'static str,
     pub message: String,
     pub detail: String,

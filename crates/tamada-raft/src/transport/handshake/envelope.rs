@@ -285,7 +285,7 @@ impl Admission {
 }
 
 impl Identity {
-    pub(in crate::transport) fn encoded(&self) -> Vec<u8> {
+    pub fn encoded(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         bytes.put_u8(match self.role {
             Role::Voter => 0,
@@ -299,7 +299,7 @@ impl Identity {
         bytes
     }
 
-    pub(in crate::transport) fn decode(mut bytes: &[u8]) -> Option<Self> {
+    pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let role = match bytes.try_get_u8().ok()? {
             0 => Role::Voter,
             1 => Role::Client,
