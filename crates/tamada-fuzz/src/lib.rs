@@ -34,3 +34,7 @@ impl Target {
 pub fn targets() -> impl Iterator<Item = &'static Target> {
     peers::TARGETS.iter().chain(texts::TARGETS).copied()
 }
+
+pub fn target(name: &str) -> &'static Target {
+    targets().find(|target| target.name == name).unwrap_or_else(|| panic!("there is no target {name}"))
+}
