@@ -12,11 +12,12 @@
 #   make soak          simulated clusters under faults, until Ctrl-C; SECONDS=600, SEEDS=100000, FIRST=1;
 #                      TUNED=1 uses a profile-guided build, which is faster in long runs
 #   make mutants       checks that the simulator detects each deliberate bug in mutants/; MUTANT=name runs only that one
+#   make fuzz          gives each reader five minutes of libFuzzer, and prints one table; SECONDS=300, TARGET=name
 #   make package-test  installs, upgrades and removes the packages in containers with systemd; builds and runs the image
 #   make upgrade-test  builds the earlier releases, and upgrades a running cluster from each, member by member
 #   make release-check all that a release must pass, for hours, and one table; run again, it skips what has passed
 
-.PHONY: help demo quick test test-all package-test dist docs bench chaos soak mutants upgrade-test release-check rust rust-if-missing
+.PHONY: help demo quick test test-all package-test dist docs bench chaos soak mutants fuzz upgrade-test release-check rust rust-if-missing
 .DEFAULT_GOAL := help
 
 # The demo's DCS.
@@ -79,6 +80,10 @@ soak: rust-if-missing
 mutants: rust-if-missing
 	@scripts/need.sh rust compiler patch
 	@scripts/mutants.sh $(MUTANT)
+
+fuzz: rust-if-missing
+	@scripts/need.sh rust compiler c++
+	@scripts/fuzz.sh $(or $(SECONDS),300) $(TARGET)
 
 # Rust is installed only if it is missing. A version that is too old is reported, and not replaced.
 rust-if-missing:

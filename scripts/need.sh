@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|rust|cluster|etcd3|zookeeper|routing|backup|linters|promtool|browser|patch|pip|kernel …
+# Installs what a step needs, and only what is missing: scripts/need.sh make|compiler|c++|rust|cluster|etcd3|zookeeper|routing|backup|linters|promtool|browser|patch|pip|kernel …
 #
 #   make      GNU make
 #   compiler  a C compiler and linker, for the Rust crates that contain C, and OpenSSL with its headers
+#   c++       a C++ compiler, for libFuzzer
 #   rust      checks that Rust is there and says how to get it: not from the distribution, which is too old
 #   cluster   PostgreSQL, and the small tools of the demo and the tests
 #   etcd3     etcd, for `make demo DCS=etcd3` and the tests
@@ -75,6 +76,7 @@ need() {
       want curl curl
       if ! [ -e /etc/ssl/certs/ca-certificates.crt ]; then missing+=(ca-certificates); fi
       ;;
+    c++) want c++ g++ ;;
     rust) check_rust ;;
     etcd3) want_etcd ;;
     zookeeper)
@@ -130,7 +132,7 @@ need() {
       want ip iproute2
       if ! [ -e /usr/share/zoneinfo/Europe/Berlin ]; then missing+=(tzdata); fi
       ;;
-    *) fail "need.sh: unknown argument '$1'; expected make, compiler, rust, cluster, etcd3, zookeeper, routing, backup, linters, promtool, browser, pip or kernel." ;;
+    *) fail "need.sh: unknown argument '$1'; expected make, compiler, c++, rust, cluster, etcd3, zookeeper, routing, backup, linters, promtool, browser, pip or kernel." ;;
   esac
 }
 

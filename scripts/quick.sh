@@ -8,6 +8,7 @@ find_cargo
 step() { printf '\n== %s\n' "$*"; "$@"; }
 
 step cargo fmt --all --check
+step cargo fmt --manifest-path fuzz/Cargo.toml --check
 step cargo xtask tidy
 step scripts/mutants.sh --check
 step scripts/lint-scripts.sh

@@ -73,6 +73,7 @@ if [ "${1:-}" = --all ]; then
   if [ -z "${TAMADA_TEST_NEW_PGBACKREST_BIN:-}" ]; then find_new_pgbackrest; fi
 fi
 step cargo fmt --all --check
+step cargo fmt --manifest-path fuzz/Cargo.toml --check
 step cargo xtask tidy
 step scripts/mutants.sh --check
 step cargo test --locked --workspace --lib --bins --tests --no-run

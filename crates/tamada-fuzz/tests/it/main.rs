@@ -5,7 +5,7 @@ mod mutate;
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
-use std::{env, thread};
+use std::{env, fs, thread};
 
 use tamada_fuzz::{MAX_INPUT, Target};
 
@@ -31,9 +31,15 @@ test_each! {
 }
 
 #[test]
-fn every_target_has_examples_and_a_test() {
+fn every_target_has_examples_a_test_and_a_program() {
+    let read =
+        |path: &str| fs::read_to_string(format!("{}/../../{path}", env!("CARGO_MANIFEST_DIR"))).unwrap_or_default();
+    assert!(read("scripts/fuzz.sh").contains(&format!("-max_len={MAX_INPUT} ")));
     for target in tamada_fuzz::targets() {
         assert!(TESTED.contains(&target.name), "{} has no test", target.name);
+        let program = format!("fuzz_targets/{}.rs", target.name);
+        let is_built = read("fuzz/Cargo.toml").contains(&program) && !read(&format!("fuzz/{program}")).is_empty();
+        assert!(is_built, "fuzz/{program} is missing, or is not in fuzz/Cargo.toml");
         let examples = (target.examples)();
         assert!(!examples.is_empty(), "{} has no examples", target.name);
         assert!(examples.iter().all(|example| example.len() <= MAX_INPUT), "{} has too long an example", target.name);
