@@ -157,6 +157,13 @@ mod tests {
     }
 
     #[test]
+    fn the_history_key_is_limited() {
+        let cluster = cluster("a b c").unwrap();
+        let section = tamada_config::yaml::parse(&render::bootstrap(&cluster, None)).unwrap();
+        assert_eq!(section["bootstrap"]["dcs"]["max_timelines_history"], 100);
+    }
+
+    #[test]
     fn every_kind_of_cluster_is_valid_without_a_warning() {
         for line in [
             "db1=10.0.0.1",

@@ -190,6 +190,7 @@ bootstrap:
     loop_wait: {LOOP_WAIT}
     retry_timeout: {RETRY_TIMEOUT}
     primary_stall_timeout: 10
+    max_timelines_history: 100
     postgresql:
       use_pg_rewind: true
       parameters: {{password_encryption: scram-sha-256}}

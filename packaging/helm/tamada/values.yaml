@@ -29,6 +29,8 @@ config:
       ttl: 30
       loop_wait: 10
       retry_timeout: 10
+      # The history is an annotation, and Kubernetes allows an object 256 KiB of them.
+      max_timelines_history: 100
       postgresql:
         use_pg_rewind: true
     initdb: [{encoding: UTF8}, data-checksums]
