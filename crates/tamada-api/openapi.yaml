@@ -442,7 +442,7 @@ paths:
   /tamada/progress:
     get:
       operationId: getProgress
-      summary: The progress of a clone or restore
+      summary: The progress of a clone, rewind or restore
       responses:
         "200":
           description: The progress

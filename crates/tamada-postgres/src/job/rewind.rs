@@ -371,7 +371,7 @@ impl Postgres {
         pgpass::pass_to(&mut command, has_password.then_some(config.pgpass.as_path()));
         // pg_rewind may run a single-user server for crash recovery.
         command.envs(stale_pid.map(|pid| ("PG_GRANDPARENT_PID", pid.to_string())));
-        command.arg("-D").arg(&config.data_dir).args(["--source-server", &dsn]);
+        command.arg("-D").arg(&config.data_dir).args(["--source-server", &dsn, "--progress"]);
         if restores_itself {
             command.arg("--restore-target-wal");
             command.args(self.config_file_option().map(|path| format!("--config-file={}", path.display())));
@@ -379,7 +379,7 @@ impl Postgres {
         let user = options(&config.rewind_options, Program::Rewind);
         user.errors.iter().for_each(|error| tracing::error!("{error}"));
         command.args(user.args);
-        child::run_collecting(command, &handle.cancel, |group| {
+        self.run_tool_collecting(command, &handle.cancel, |group| {
             self.0.markers.record_process_group(Marker::Rewind, group)
         })
         .await

@@ -104,16 +104,26 @@ pub(crate) async fn run_reporting_group(
 
 /// Like [`run_reporting_group`], and collects the output. A program that stalls has failed, with that as its last line.
 pub(crate) async fn run_collecting(
+    command: Command,
+    cancel: &CancelToken,
+    started: impl FnOnce(i32),
+) -> Result<Output, PgError> {
+    run_filtering(command, cancel, started, |_| true).await
+}
+
+/// Like [`run_collecting`]. `keeps` gets each line of stderr as it arrives, and says whether it is collected.
+pub(super) async fn run_filtering(
     mut command: Command,
     cancel: &CancelToken,
     started: impl FnOnce(i32),
+    keeps: impl Fn(&[u8]) -> bool,
 ) -> Result<Output, PgError> {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let (mut child, group, tool) = spawn(command, cancel, started)?;
     let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
     let (out, err) = (child.stdout.take(), child.stderr.take());
     let ended = {
-        let mut reading = pin!(async { tokio::join!(read(out, &mut stdout), read(err, &mut stderr)) });
+        let mut reading = pin!(async { tokio::join!(read(out, &mut stdout, |_| true), read(err, &mut stderr, keeps)) });
         let mut ended = pin!(wait(&mut child, group, tool.clone(), cancel));
         tokio::select! {
             _ = &mut reading => ended.await,
@@ -161,11 +171,15 @@ async fn wait(child: &mut Child, group: ProcessGroup, tool: String, cancel: &Can
     }
 }
 
-async fn read(stream: Option<impl tokio::io::AsyncRead + Unpin>, bytes: &mut Vec<u8>) {
-    use tokio::io::AsyncReadExt as _;
-    if let Some(mut stream) = stream {
-        // After a read error, keep what was read so far.
-        while stream.read_buf(bytes).await.is_ok_and(|length| length > 0) {}
+async fn read(stream: Option<impl tokio::io::AsyncRead + Unpin>, bytes: &mut Vec<u8>, keeps: impl Fn(&[u8]) -> bool) {
+    use tokio::io::AsyncBufReadExt as _;
+    let Some(mut stream) = stream.map(tokio::io::BufReader::new) else { return };
+    // After a read error, keep what was read so far.
+    while let Ok(length @ 1..) = stream.read_until(b'\n', bytes).await {
+        let start = bytes.len() - length;
+        if !keeps(&bytes[start..]) {
+            bytes.truncate(start);
+        }
     }
 }
 

@@ -1,9 +1,9 @@
-//! Reads the progress of pg_basebackup and pgBackRest from the lines that they print.
+//! Reads the progress of pg_basebackup, pg_rewind and pgBackRest from the lines that they print.
 
 /// What one line of a program's output is.
 #[derive(PartialEq, Debug)]
 pub(super) enum Line<'a> {
-    /// pg_basebackup has copied this much in all.
+    /// pg_basebackup or pg_rewind has copied this much in all.
     CopiedInAll {
         bytes: u64,
         percent: u8,

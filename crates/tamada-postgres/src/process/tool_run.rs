@@ -108,6 +108,29 @@ impl Postgres {
         self.shared().current_run = CurrentRun::default();
         exit
     }
+
+    /// Like [`child::run_collecting`], but tracks the progress that the program prints, and leaves those lines out.
+    pub(crate) async fn run_tool_collecting(
+        &self,
+        command: Command,
+        cancel: &CancelToken,
+        started: impl FnOnce(i32),
+    ) -> Result<child::Output, PgError> {
+        let run = Run::new(&command);
+        self.shared().current_run = CurrentRun(Arc::downgrade(&run.0));
+        let keeps = |line: &[u8]| {
+            let line = String::from_utf8_lossy(line);
+            let is_progress = matches!(tool_output::classify(&line), Line::CopiedInAll { .. });
+            if is_progress {
+                run.state().read(&line);
+            }
+            !is_progress
+        };
+        tokio::select! {
+            output = child::run_filtering(command, cancel, started, keeps) => output,
+            never = run.log_progress() => match never {},
+        }
+    }
 }
 
 /// Like [`Postgres::run_tool`], for a program that is no part of a job. Its progress is not the member's.

@@ -5,7 +5,7 @@ use std::time::Instant;
 use tamada_model::*;
 use tamada_postgres::ProbeOptions;
 
-use crate::node::{Node, TIMEOUT, credentials, fast_stop};
+use crate::node::{Node, TIMEOUT, bin_dir, credentials, fast_stop};
 
 /// The former primary a, which has a commit that the new primary b never received, and b.
 pub async fn diverged() -> (Node, Node) {
@@ -34,7 +34,7 @@ pub async fn compared(node: &Node, leader: &Node) -> Comparison {
 
 #[tokio::test]
 async fn diverged_primary_is_rewound_and_follows() {
-    let (a, b) = diverged().await;
+    let (mut a, b) = diverged().await;
     assert!(matches!(a.run(Job::Stop(fast_stop())).await, JobEnd::Stopped(Some(_))));
     let comparison = compared(&a, &b).await;
     assert!(!comparison.in_recovery);
@@ -53,7 +53,20 @@ async fn diverged_primary_is_rewound_and_follows() {
     };
     let end = a.run(job(1)).await;
     assert!(matches!(&end, JobEnd::Deferred(why) if why.contains("on timeline 2 now, and was on 1")), "{end:?}");
-    assert_eq!(a.run(job(2)).await, JobEnd::Done);
+    // The real program, which then lingers until its progress has been read.
+    let (script, real) = (a.dir().join("pg_rewind"), bin_dir().join("pg_rewind"));
+    let text = format!("#!/bin/sh\n{} \"$@\" || exit\nuntil [ -e $0.seen ]; do sleep 0.05; done\n", real.display());
+    tamada_testing::write_script(&script, &text);
+    a.config.bin_names.insert("pg_rewind".into(), script.display().to_string());
+    a.postgres = a.restarted_agent().await;
+    let sees_progress = async {
+        while a.postgres.progress().is_none_or(|it| (it.program.as_str(), it.percent) != ("pg_rewind", Some(100))) {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+        std::fs::write(script.with_extension("seen"), "").unwrap();
+    };
+    let rewound = tokio::time::timeout(TIMEOUT, async { tokio::join!(a.run(job(2)), sees_progress).0 }).await;
+    assert_eq!((rewound, a.postgres.progress()), (Ok(JobEnd::Done), None));
     assert!(!a.dir().join("data.rewind-underway").exists());
     assert!(
         saved_fingerprints(&a).is_some_and(|notes| Some(notes) == saved_fingerprints(&b)),
