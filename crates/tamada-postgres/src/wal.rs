@@ -17,7 +17,7 @@ fn is_segment(name: &str) -> bool {
 }
 
 /// The names of all segments in `pg_wal`.
-fn segments(data_dir: &Path) -> io::Result<BTreeSet<String>> {
+pub(crate) fn segments(data_dir: &Path) -> io::Result<BTreeSet<String>> {
     let entries = fs::read_dir(data_dir.join("pg_wal"))?.collect::<io::Result<Vec<_>>>()?;
     Ok(entries
         .iter()
@@ -26,7 +26,7 @@ fn segments(data_dir: &Path) -> io::Result<BTreeSet<String>> {
         .collect())
 }
 
-fn timeline_of(segment: &str) -> Option<Timeline> {
+pub(crate) fn timeline_of(segment: &str) -> Option<Timeline> {
     Timeline::new(u32::from_str_radix(&segment[..8], 16).ok()?)
 }
 
