@@ -1127,6 +1127,7 @@ components:
       required: [progress]
       properties:
         progress: {$ref: "#/components/schemas/Progress"}
+        step: {type: [string, "null"], description: The long step that is making progress}
     Progress:
       type: [object, "null"]
       properties:

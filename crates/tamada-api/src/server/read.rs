@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, Response, StatusCode};
 use serde_json::Value;
-use tamada_model::{MemberName, Mono, Now, Report};
+use tamada_model::{MemberName, Mono, Now, Report, Severity, Wait, Waiting};
 use tamada_wire::json;
 use tamada_wire::rest::{self, ClusterMode, StatusView, TimedFlags};
 
@@ -82,7 +82,9 @@ impl<D: AgentHandle> Server<D> {
                 ApiResponse::json(StatusCode::OK, &document)
             }
             Read::Progress => {
-                ApiResponse::json(StatusCode::OK, &rest::progress_document(self.agent.progress().as_ref()))
+                let mut document = rest::progress_document(self.agent.progress().as_ref());
+                document["step"] = advancing_step(&report).map(ToString::to_string).into();
+                ApiResponse::json(StatusCode::OK, &document)
             }
             Read::Cluster => cluster(&report, &view),
             Read::Upgrade => super::upgrade::show(&report),
@@ -132,6 +134,12 @@ fn cluster(report: &Report, view: &StatusView) -> ApiResponse {
         }
         None => ApiResponse::ErrorPage(StatusCode::SERVICE_UNAVAILABLE),
     }
+}
+
+/// The watched step that makes progress. One that is repeated after a failure has a warning, and does not count.
+fn advancing_step(report: &Report) -> Option<&Waiting> {
+    let facts = report.postgres.as_ref().filter(|_| report.diagnosis.code.severity() < Severity::Warning)?;
+    facts.waits.iter().find(|waiting| !waiting.is_stalled() && !matches!(waiting.wait, Wait::KeptWal | Wait::Callback))
 }
 
 fn history(report: &Report) -> ApiResponse {

@@ -9,6 +9,8 @@ use tamada_diagnose::upgrade::is_reserve;
 use tamada_model::{Cluster, Member, MemberName, Role};
 use tamada_net::Detail;
 use tamada_net::clock::Deadline;
+use tamada_wire::events::one_line;
+use tamada_wire::rest::parse_progress;
 use tokio::time::sleep;
 
 use crate::context::{Context, Request};
@@ -21,8 +23,10 @@ use crate::selection::join_names;
 /// The member reads the backup repository before it responds.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a command waits in a short phase, and for the members to run again. The agents carry on regardless.
+/// How long a command waits while no member makes progress. The agents carry on regardless.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(300);
+pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The route that changes the operation's key, and responds with its new value.
 pub struct Endpoint<K> {
@@ -85,13 +89,20 @@ fn no_response(name: &MemberName, error: CallError) -> Failure {
 /// Reads the DCS at intervals, prints each new step, and limits the wait for the next one.
 pub struct Follower {
     shown: String,
+    timeout: Duration,
     deadline: Deadline,
+    next_progress: Deadline,
     has_polled: bool,
 }
 
 impl Follower {
     pub fn new() -> Self {
-        Self { shown: String::new(), deadline: Deadline::after(PHASE_TIMEOUT), has_polled: false }
+        Self::with_timeout(PHASE_TIMEOUT)
+    }
+
+    pub fn with_timeout(timeout: Duration) -> Self {
+        let (deadline, next_progress) = (Deadline::after(timeout), Deadline::after(PROGRESS_INTERVAL));
+        Self { shown: String::new(), timeout, deadline, next_progress, has_polled: false }
     }
 
     pub async fn poll(&mut self, ctx: &mut Context, named: &NamedCluster) -> Result<NamedCluster, Failure> {
@@ -110,7 +121,26 @@ impl Follower {
     }
 
     pub fn extend(&mut self) {
-        self.deadline = Deadline::after(PHASE_TIMEOUT);
+        self.deadline = Deadline::after(self.timeout);
+    }
+
+    pub fn has_timed_out(&self) -> bool {
+        self.deadline.has_passed()
+    }
+
+    /// Prints the members' long steps at intervals. The wait lasts for as long as one of them makes progress.
+    pub async fn show_progress(&mut self, ctx: &mut Context, cluster: &Cluster) {
+        if !self.next_progress.has_passed() {
+            return;
+        }
+        for (name, member) in cluster.members.iter() {
+            let Some(document) = get(ctx, member, "/tamada/progress").await else { continue };
+            let Some(step) = document["step"].as_str() else { continue };
+            let text = parse_progress(&document).map_or_else(|| step.to_owned(), |progress| progress.to_string());
+            print(ctx, &format!("  {name}: {}", one_line(&text)));
+            self.extend();
+        }
+        self.next_progress = Deadline::after(PROGRESS_INTERVAL);
     }
 
     pub fn check_deadline(
@@ -121,12 +151,12 @@ impl Follower {
         phase: &str,
         choices: &str,
     ) -> Result<(), Failure> {
-        if !self.deadline.has_passed() {
+        if !self.has_timed_out() {
             return Ok(());
         }
         Err(Failure::Command(format!(
-            "The {operation} has been in phase \"{phase}\" for {} s\nHint: see why with: {} why {}; then {choices}",
-            PHASE_TIMEOUT.as_secs(),
+            "The {operation} has made no progress in phase \"{phase}\" for {} s\nHint: see why with: {} why {}; then {choices}",
+            self.timeout.as_secs(),
             ctx.prog,
             named.scope
         )))
@@ -135,19 +165,30 @@ impl Follower {
 
 /// Waits for a primary that all other members follow, and prints the cluster.
 pub async fn until_members_run(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failure> {
-    let (deadline, mut follower) = (Deadline::after(PHASE_TIMEOUT), Follower::new());
+    let (mut follower, mut shown) = (Follower::new(), String::new());
     loop {
         let named = follower.poll(ctx, named).await?;
         let awaited = awaited(&named.cluster);
-        let Some(what) = awaited.as_ref().filter(|_| !deadline.has_passed()) else {
+        let Some(what) = awaited.as_ref().filter(|_| !follower.has_timed_out()) else {
             members::show(&mut ctx.console, &named, Format::Pretty, Columns::AsNeeded);
             if let Some(what) = awaited {
                 print(ctx, &format!("The agents still wait for {what}; see: {} why {}", ctx.prog, named.scope));
             }
             return if named.cluster.is_unlocked() { Err(Failure::Reported) } else { Ok(()) };
         };
-        follower.show(ctx, format!("Waiting for {what}"));
+        // A change does not extend the wait, because a member may come and go forever.
+        if *what != shown {
+            print(ctx, &format!("Waiting for {what}"));
+            shown.clone_from(what);
+        }
+        follower.show_progress(ctx, &named.cluster).await;
     }
+}
+
+/// `None` unless the member responds with JSON at once.
+pub async fn get(ctx: &Context, member: &Member, path: &'static str) -> Option<Value> {
+    let request = Request { method: Method::GET, path, body: None, timeout: STATUS_TIMEOUT };
+    serde_json::from_slice(&ctx.call(member, request).await.ok()?.body).ok()
 }
 
 fn awaited(cluster: &Cluster) -> Option<String> {

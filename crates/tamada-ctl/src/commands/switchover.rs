@@ -15,6 +15,7 @@ use tamada_model::{CandidateRule, Cluster, FailoverRequest, MemberName, Obstacle
 
 use crate::cli::{Args, CANDIDATE, CLUSTER, FORCE, LEADER, SCHEDULED};
 use crate::clock::{self, When};
+use crate::commands::operation::{Follower, PROGRESS_INTERVAL};
 use crate::commands::reload::loop_wait;
 use crate::context::{Context, Request, require_done};
 use crate::failure::Failure;
@@ -271,14 +272,49 @@ async fn execute(ctx: &mut Context, named: &NamedCluster, plan: &Plan) -> Result
             ctx.console.print(format_args!("{} {}", clock::precise_timestamp(), response.text()));
         }
         Ok(response) => {
-            print_refusal(ctx, plan.action, &response);
-            return Ok(());
+            let Some(leader) = await_slow_handover(ctx, named, &response).await else {
+                print_refusal(ctx, plan.action, &response);
+                return Ok(());
+            };
+            ctx.console.print(format_args!("{} {}", clock::precise_timestamp(), success(plan, &leader)));
         }
         Err(error) => fall_back_to_dcs(ctx, named, plan, error).await?,
     }
     let now = ctx.read_again(named).await?;
     members::show(&mut ctx.console, &now, Format::Pretty, Columns::AsNeeded);
     Ok(())
+}
+
+/// The member stops waiting for the outcome after a fixed time, but the leader's checkpoint and shutdown last for as
+/// long as they make progress. Returns the new leader, if there is one in the end.
+pub(super) async fn await_slow_handover(
+    ctx: &mut Context,
+    named: &NamedCluster,
+    response: &Response,
+) -> Option<MemberName> {
+    let former = named.cluster.leader_name().filter(|_| crate::outcome::is_indeterminate(response))?;
+    let mut follower = Follower::with_timeout(3 * PROGRESS_INTERVAL);
+    while !follower.has_timed_out() {
+        let cluster = follower.poll(ctx, named).await.ok()?.cluster;
+        match cluster.leader_name() {
+            Some(leader) if leader != former => return Some(leader.clone()),
+            Some(_) if cluster.failover.is_none() => return None,
+            Some(_) | None => follower.show_progress(ctx, &cluster).await,
+        }
+    }
+    None
+}
+
+/// In the words of the member's own response.
+fn success(plan: &Plan, leader: &MemberName) -> String {
+    let (done, capitalized) = match plan.action {
+        Action::Switchover => ("switched", "Switched"),
+        Action::Failover => ("failed", "Failed"),
+    };
+    match plan.candidate.as_ref().filter(|candidate| *candidate != leader) {
+        Some(candidate) => format!("{capitalized} over to \"{leader}\" instead of \"{candidate}\""),
+        None => format!("Successfully {done} over to \"{leader}\""),
+    }
 }
 
 fn print_refusal(ctx: &mut Context, action: Action, response: &Response) {

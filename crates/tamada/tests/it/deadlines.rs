@@ -31,6 +31,21 @@ fn a_switchover_wakes_its_candidate_or_is_refused_with_the_primary_running() {
     wait("b takes writes", || cluster.sql(1, "insert into t default values").ok());
 }
 
+/// The script stands in for a long checkpoint. It outlasts the member's 20 s, and the command's 15 s without progress.
+#[test]
+#[ignore = "make test-all"]
+fn the_command_follows_a_switchover_for_as_long_as_the_stop_makes_progress() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 2);
+    cluster.write_configuration(0, "  before_stop: sh -c 'for second in $(seq 40); do echo working; sleep 1; done'");
+    cluster.start(0);
+    cluster.wait_for_cluster(0);
+    cluster.start(1);
+    cluster.wait_for_cluster(1);
+    let (output, _) = cluster.ctl(0, &["switchover", "--candidate", "b", "--force"]);
+    assert!(output.contains("  a: the stop has waited "), "{output}");
+    assert!(output.contains("Successfully switched over to \"b\""), "{output}");
+}
+
 #[test]
 fn a_promotion_that_waits_for_restore_command_warns_and_then_does_without() {
     let mut cluster = TestCluster::with_short_ttl(DcsKind::Etcd, 2);

@@ -1,24 +1,16 @@
 //! Follows a point-in-time recovery through its phases, and asks before the promotion.
 
-use std::time::Duration;
-
-use hyper::Method;
-use serde_json::Value;
-use tamada_model::{Cluster, Lsn, Member, MemberName, Pitr, PitrPhase};
+use tamada_model::{Cluster, Lsn, Member, MemberName, Pitr, PitrPhase, Role};
 use tamada_net::clock::Deadline;
 use tamada_wire::rest::parse_progress;
 
 use crate::cli::{Args, FORCE};
-use crate::commands::operation::{Follower, print, until_members_run};
+use crate::commands::operation::{Follower, PROGRESS_INTERVAL, get, print, until_members_run};
 use crate::console::Confirmation;
-use crate::context::{Context, Request};
+use crate::context::Context;
 use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::selection::join_names;
-
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// A restore may take days, so it has no timeout; its progress is printed at this interval.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns when the recovery is complete, or needs a decision that the operator has not made.
 pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id: u64) -> Result<(), Failure> {
@@ -69,10 +61,19 @@ pub async fn to_the_end(ctx: &mut Context, args: &Args, named: &NamedCluster, id
                     print(ctx, &format!("  {progress}"));
                 }
             }
+            // These take as long as the database needs. The agent ends them if they make no progress.
             (PitrPhase::Restoring, Some(_)) => {}
-            (phase, Some(_)) => follower.check_deadline(ctx, &named, "recovery", phase.text(), &choices)?,
+            (PitrPhase::Archiving, Some(_)) if has_primary(&named) && !named.mode().pause => follower.extend(),
+            (phase, Some(_)) => {
+                follower.show_progress(ctx, &named.cluster).await;
+                follower.check_deadline(ctx, &named, "recovery", phase.text(), &choices)?;
+            }
         }
     }
+}
+
+fn has_primary(named: &NamedCluster) -> bool {
+    named.cluster.leader_member().is_some_and(|leader| leader.is_running() && leader.role == Some(Role::Primary))
 }
 
 /// What is happening now.
@@ -125,14 +126,10 @@ async fn wants_promotion(ctx: &mut Context, args: &Args, pitr: &Pitr, member: &M
 
 /// How far the restore, or else the replay, has come.
 async fn progress(ctx: &Context, member: &Member) -> Option<String> {
-    let get = async |path: &'static str| -> Option<Value> {
-        let request = Request { method: Method::GET, path, body: None, timeout: STATUS_TIMEOUT };
-        serde_json::from_slice(&ctx.call(member, request).await.ok()?.body).ok()
-    };
-    if let Some(progress) = parse_progress(&get("/tamada/progress").await?) {
+    if let Some(progress) = parse_progress(&get(ctx, member, "/tamada/progress").await?) {
         return Some(progress.to_string());
     }
-    let status = get("/patroni").await?;
+    let status = get(ctx, member, "/patroni").await?;
     let lsn = Lsn::new(status["xlog"]["replayed_location"].as_u64()?);
     Some(match status["xlog"]["replayed_timestamp"].as_str() {
         Some(at) => format!("replayed up to {lsn}, {at}"),

@@ -392,10 +392,13 @@ impl Rolling<'_> {
             body["candidate"] = candidate.as_str().into();
         }
         let response = self.post(ctx, self.leader, "/switchover", &body, timeout).await?;
-        if response.status != 200 {
+        if response.status == 200 {
+            ctx.console.print(response.text());
+        } else if let Some(leader) = switchover::await_slow_handover(ctx, self.named, &response).await {
+            ctx.console.print(format_args!("Successfully switched over to \"{leader}\""));
+        } else {
             return Err(refusal(self.leader, &response));
         }
-        ctx.console.print(response.text());
         ctx.console.flush();
         Ok(())
     }

@@ -52,12 +52,13 @@ pub async fn phases(ctx: &mut Context, named: &NamedCluster, first: &Upgrade) ->
         ctx.if_interrupted = Some(Failure::Command(format!("Interrupted, but the agents go on\nHint: {next}")));
         follower.show(ctx, format!("{}: {}", phase.text(), state(&upgrade)));
         // These take as long as the database needs. The leader's agent ends them if they make no progress.
-        if has_leader && matches!(phase, Checking | Upgrading | Finishing) {
+        if has_leader && matches!(phase, Checking | Upgrading | Linking | Finishing) {
             follower.extend();
         }
         follower.check_deadline(ctx, named, "upgrade", phase.text(), &next)?;
         let cluster = follower.poll(ctx, named).await?.cluster;
         has_leader = !cluster.is_unlocked();
+        follower.show_progress(ctx, &cluster).await;
         let key = cluster.upgrade.as_ref().filter(|key| key.value.plan.id == first.plan.id);
         upgrade = key.ok_or_else(|| Failure::command("Another request has replaced this upgrade"))?.value.clone();
     }
