@@ -80,6 +80,10 @@ pub(crate) fn segment_size(control: &Control) -> Option<u64> {
     value(control, "Bytes per WAL segment")?.parse().ok().filter(|size: &u64| size.is_power_of_two())
 }
 
+pub(crate) fn page_size(control: &Control) -> Option<u64> {
+    value(control, "WAL block size")?.parse().ok().filter(|size: &u64| size.is_power_of_two())
+}
+
 /// In every release the file starts with the system identifier, two version numbers and the state.
 fn read_head<const N: usize>(data_dir: &Path) -> io::Result<[u8; N]> {
     let mut head = [0; N];

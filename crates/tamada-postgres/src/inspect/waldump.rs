@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tamada_model::{Control, ControlState, Lsn, ShutdownPosition, Timeline, WalBytes};
 
+use super::control;
 use super::wal_sample::SegmentPosition;
 use crate::process::child::{self, Output};
 use crate::tools::Tool;
@@ -32,6 +33,17 @@ impl Record {
     pub(crate) fn end(&self, page: u64) -> Lsn {
         let fits = self.lsn.bytes() % page + self.length <= page;
         self.lsn + WalBytes::new(self.length + if fits { 0 } else { PAGE_HEADER })
+    }
+
+    /// PostgreSQL's `EndRecPtr`, for a record that is shorter than a page.
+    fn aligned_end(&self, page: u64, segment: u64) -> Lsn {
+        let fits = |size: u64| self.lsn.bytes() % size + self.length <= size;
+        let header = match (fits(page), fits(segment)) {
+            (true, _) => 0,
+            (false, true) => PAGE_HEADER,
+            (false, false) => SEGMENT_HEADER,
+        };
+        self.lsn + WalBytes::new(header + self.length.next_multiple_of(8))
     }
 }
 
@@ -80,29 +92,22 @@ async fn record(postgres: &Postgres, timeline: Timeline, lsn: Lsn) -> Option<Rec
     output.stdout.lines().next().and_then(parse).filter(|record| record.lsn == lsn)
 }
 
-/// The end of the shutdown checkpoint record, which is where a successor's timeline may have forked. pg_waldump names
-/// that position in its error about the next record.
+/// The end of the shutdown checkpoint record, which is where a successor's timeline may have forked. `None` unless it is
+/// the last record.
+///
+/// The end is computed, because pg_waldump's error about the next record names it only if that would begin on the same
+/// page.
 pub(crate) async fn checkpoint_end(postgres: &Postgres, timeline: Timeline, lsn: Lsn) -> Option<Lsn> {
     let output = dump(postgres, timeline, lsn, 2).await.ok()?;
     let records: Vec<Record> = output.stdout.lines().filter_map(parse).collect();
-    let end = match records.as_slice() {
-        [only] if only.lsn == lsn => end_in(&output.stderr, lsn),
-        _ => None,
-    };
-    if end.is_none() {
-        tracing::error!("Failed to parse pg_waldump output: stdout={} stderr={}", output.stdout, output.stderr);
+    let page = postgres.shared().control.as_ref().and_then(control::page_size);
+    match (records.as_slice(), page.zip(postgres.segment_size())) {
+        ([only], Some((page, segment))) if only.lsn == lsn => Some(only.aligned_end(page, segment)),
+        _ => {
+            tracing::error!("Failed to parse pg_waldump output: stdout={} stderr={}", output.stdout, output.stderr);
+            None
+        }
     }
-    end
-}
-
-/// Extracts B from `error in WAL record at A: invalid record length at B: …`, if A is `lsn`.
-fn end_in(stderr: &str, lsn: Lsn) -> Option<Lsn> {
-    stderr.lines().find_map(|line| {
-        let (_, tail) = line.split_once("error in WAL record at ")?;
-        let (at, tail) = tail.split_once(": invalid record length at ")?;
-        let end: String = tail.chars().take_while(|c| c.is_ascii_hexdigit() || *c == '/').collect();
-        (Lsn::parse(at)? == lsn).then(|| Lsn::parse(&end)).flatten()
-    })
 }
 
 /// The number of transactions committed between `from` and the end of the local WAL; `None` if it cannot be read in
@@ -184,11 +189,18 @@ mod tests {
     }
 
     #[test]
-    fn end_of_wal_is_parsed_from_the_error() {
-        let at = Lsn::parse("0/3000060").unwrap();
-        let text = "pg_waldump: error: error in WAL record at 0/3000060: invalid record length at 0/30000D8: \
-            wanted 24, got 0\n";
-        assert_eq!(end_in(text, at), Lsn::parse("0/30000D8"));
-        assert_eq!(end_in(text, Lsn::new(1)), None);
+    fn a_checkpoint_ends_where_postgresql_would_fork() {
+        for (start, end) in [
+            ("0/3000060", "0/30000D8"),
+            // At the end of a page, and of a segment.
+            ("0/C005F88", "0/C006000"),
+            ("0/3FFFF88", "0/4000000"),
+            // Behind the header of the next page, and of the next segment.
+            ("0/3001FA0", "0/3002030"),
+            ("0/3FFFFA0", "0/4000040"),
+        ] {
+            let record = Record { lsn: Lsn::parse(start).unwrap(), ..parse(CHECKPOINT).unwrap() };
+            assert_eq!(Some(record.aligned_end(8192, 16 << 20)), Lsn::parse(end), "{start}");
+        }
     }
 }
