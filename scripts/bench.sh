@@ -21,6 +21,7 @@ fi
 
 start_installing_dcs_servers
 find_postgres_majors
+if [ -z "${TAMADA_TEST_NEW_PGBACKREST_BIN:-}" ]; then find_new_pgbackrest; fi
 peers=$cache/bench-patroni-4.1.5
 if ! [ -x "$peers/bin/patroni" ]; then
   /usr/bin/python3 -m venv "$peers"
@@ -42,6 +43,7 @@ fi
 wait "$dcs_installation"
 
 programs=(--tamada "$TAMADA" --patroni "$peers/bin/patroni" --vip-manager "$VIP_MANAGER" --pg-bin "$(pg_bin)")
+programs+=(--pgbackrest "$TAMADA_TEST_NEW_PGBACKREST_BIN/pgbackrest")
 if [ -n "${TAMADA_TEST_CONSUL_BIN:-}" ]; then programs+=(--consul "$TAMADA_TEST_CONSUL_BIN/consul"); fi
 if [ -n "${TAMADA_TEST_KUBERNETES_BIN:-}" ]; then programs+=(--kubernetes "$TAMADA_TEST_KUBERNETES_BIN"); fi
 if [ -n "${TAMADA_TEST_MAJORS:-}" ]; then programs+=(--majors "$TAMADA_TEST_MAJORS"); fi

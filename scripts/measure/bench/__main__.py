@@ -1,10 +1,12 @@
 """Measures failovers, resources and client routing, under Tamada and under its peers. Run it as root.
 
-The exit code is 0 if every job ran to its end, whether or not the targets were met.
+The exit code is 0 if every job ran to its end, whether or not the targets were met. Only the scenarios real-size and
+endurance also fail if one of their conditions does not hold.
 """
 
 import argparse
 import importlib.util
+import math
 import os
 import pwd
 import resource
@@ -32,6 +34,21 @@ SPARE_DESCRIPTORS = 1200
 def positive(text: str) -> int:
     if int(text) < 1:
         raise argparse.ArgumentTypeError(f"{text} is less than 1")
+    return int(text)
+
+
+def at_least(minimum: float, text: str) -> float:
+    if not minimum <= float(text) < math.inf:
+        raise argparse.ArgumentTypeError(f"{text} is not a number from {minimum}")
+    return float(text)
+
+
+def size_gib(text: str) -> float:
+    return at_least(0.1, text)
+
+
+def rounds(text: str) -> int:
+    at_least(10, text)
     return int(text)
 
 
@@ -67,8 +84,11 @@ def parser() -> argparse.ArgumentParser:
     )
     add("--copy-mib", type=positive, default=512, help="size of each COPY (default: %(default)s)")
     add("--connections", type=positive, default=10_000, help="idle connections (default: %(default)s)")
+    add("--size-gib", type=size_gib, default=10, help="of the database in real-size (default: %(default)s)")
+    add("--rounds", type=rounds, default=500, help="switchovers and failovers of endurance (default: %(default)s)")
     add("--pg-bin", type=absolute, default="/usr/lib/postgresql/15/bin", metavar="DIR", help="default: %(default)s")
-    add("--majors", type=absolute, metavar="DIR", help="has 15/bin and 18/bin, for the scenario major-upgrade")
+    add("--majors", type=absolute, metavar="DIR", help="has 15/bin and 18/bin, for major-upgrade and real-size")
+    add("--pgbackrest", type=absolute, metavar="FILE", help="a pgBackRest that knows PostgreSQL 18, for real-size")
     add("--user", default="postgres", help="the servers' user (default: %(default)s)")
     add("--work", type=absolute, default="/var/tmp", metavar="DIR", help="for the data (default: %(default)s)")
     return result
@@ -91,7 +111,11 @@ def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs]) -> dict
     if "pgbouncer" in scenarios:
         needed["pgbouncer"] = "pgbouncer"
     if "major-upgrade" in scenarios:
-        needed |= {"pgbouncer": "pgbouncer", "majors": settings.majors and settings.majors / "18/bin/postgres"}
+        needed["pgbouncer"] = "pgbouncer"
+    if "real-size" in scenarios:
+        needed["pgbackrest"] = settings.pgbackrest
+    if "major-upgrade" in scenarios or "real-size" in scenarios:
+        needed["majors"] = settings.majors and settings.majors / "18/bin/postgres"
     if System.TAMADA in settings.systems:
         needed["tamada"] = settings.tamada
     if settings.baseline:
@@ -110,7 +134,7 @@ def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs]) -> dict
             sys.exit(f"--{name} is missing; give it, or leave out what needs it with --system, --scenario or --dcs")
         if (path := shutil.which(program, path=PATH)) is None:
             sys.exit(f"{program} not found or not executable")
-        option = "-v" if name == "haproxy" else "--version"
+        option = {"haproxy": "-v", "pgbackrest": "version"}.get(name, "--version")
         found[name] = subprocess.check_output([path, option], text=True, timeout=60).partition("\n")[0]
     return found
 
@@ -138,6 +162,7 @@ def main() -> int:
         kubernetes=options.kubernetes,
         pg_bin=options.pg_bin,
         majors=options.majors,
+        pgbackrest=options.pgbackrest,
         user=options.user,
         systems=(System(options.system),) if options.system else tuple(System),
         runs=options.runs,
@@ -148,6 +173,8 @@ def main() -> int:
         alarm_minutes=options.alarm_minutes,
         outage_seconds=options.outage_seconds,
         copy_mib=options.copy_mib,
+        size_gib=options.size_gib,
+        rounds=options.rounds,
         connections=possible_connections(options.connections) if "idle" in scenarios else options.connections,
     )
     stages = plan.stages(scenarios, settings.systems, dcses, has_baseline=bool(settings.baseline), runs=settings.runs)

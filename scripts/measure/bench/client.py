@@ -31,11 +31,19 @@ _numbers = count()
 class Writer:
     """Writes from the start of the `with` block, which waits for a first commit, to its end."""
 
-    def __init__(self, host: Host, address: str, port: int, handshake_timeout: float = CONNECT_TIMEOUT) -> None:
+    def __init__(
+        self,
+        host: Host,
+        address: str,
+        port: int,
+        handshake_timeout: float = CONNECT_TIMEOUT,
+        interval: float = COMMIT_INTERVAL,
+    ) -> None:
         self._host = host
         self._addresses = address.split(",")
         self._port = port
         self._handshake_timeout = handshake_timeout
+        self._interval = interval
         self._commits: list[float] = []
         self._acknowledged: set[int] = set()
         self._stop = threading.Event()
@@ -116,7 +124,7 @@ class Writer:
                 return
             self._commits.append(time.monotonic())
             self._acknowledged.add(number)
-            time.sleep(COMMIT_INTERVAL)
+            time.sleep(self._interval)
 
     def _log(self, connection: PGconn) -> None:
         error = " ".join(connection.error_message.decode().split()) or "timeout"

@@ -41,39 +41,59 @@ def _as_yaml(sections: Mapping[str, object]) -> str:
     return "".join(f"{name}: {json.dumps(section)}\n" for name, section in sections.items())
 
 
+def _edited(text: str, changes: Mapping[str, str]) -> str:
+    for old, new in changes.items():
+        if old not in text:
+            raise BenchError(f"the file that `tamada init` wrote does not contain {old!r}")
+        text = text.replace(old, new)
+    return text
+
+
 class InitCluster(Cluster):
-    def __init__(self, env: Environment, system: System, on_disk: OnDisk = OnDisk.NOTHING) -> None:
+    """Three members, or two and a witness on the DCS's host."""
+
+    def __init__(
+        self, env: Environment, system: System, on_disk: OnDisk = OnDisk.NOTHING, *, has_witness: bool = False
+    ) -> None:
         is_tamada = system is System.TAMADA
         timing, dcs = (INIT_TIMING, Dcs.EMBEDDED) if is_tamada else (COMMON_TIMING, Dcs.ETCD3)
-        super().__init__(env, system, timing, dcs=dcs)
+        super().__init__(env, system, timing, size=2 if has_witness else 3, dcs=dcs)
+        self._has_witness = has_witness
         self._on_disk = on_disk
         self._tls: ssl.SSLContext | None = None
         self.disks: dict[Host, Disk] = {}
         for host in (member.host for member in self.members):
-            self._home(host).mkdir()
-            shutil.chown(self._home(host), env.settings.user)
+            self.home(host).mkdir()
+            shutil.chown(self.home(host), env.settings.user)
             if on_disk is not OnDisk.NOTHING:
                 self.disks[host] = Disk(env, self._disk(host))
 
-    def _home(self, host: Host) -> Path:
+    def home(self, host: Host) -> Path:
         return self.env.network.directory / host.name
 
     def _disk(self, host: Host) -> Path:
         return self.env.network.directory / f"{host.name}-disk"
 
     def _directory(self, host: Host, name: str, *on_disk_if: OnDisk) -> Path:
-        return (self._disk(host) if self._on_disk in on_disk_if else self._home(host)) / name
+        return (self._disk(host) if self._on_disk in on_disk_if else self.home(host)) / name
 
-    def _data_dir(self, host: Host) -> Path:
+    def data_dir(self, host: Host) -> Path:
         return self._directory(host, "data", OnDisk.DATA, OnDisk.DATA_AND_STORE)
+
+    def store_dir(self, host: Host) -> Path:
+        return self._directory(host, "raft", OnDisk.DATA_AND_STORE)
 
     def _wal_options(self, host: Host) -> list[dict[str, str]]:
         return [{"waldir": str(self._disk(host) / "wal")}] if self._on_disk is OnDisk.WAL else []
 
     def bootstrap(
-        self, synchronous_mode: str = "quorum", sections: Mapping[str, object] | None = None, flags: Sequence[str] = ()
+        self,
+        synchronous_mode: str = "quorum",
+        sections: Mapping[str, object] | None = None,
+        flags: Sequence[str] = (),
+        edits: Mapping[str, str] | None = None,
     ) -> None:
-        """`sections` are added to the file of each member that runs Tamada, and `flags` to `tamada init`."""
+        """`sections` and `edits` change the file of each member that runs Tamada, and `tamada init` gets `flags`."""
         if self.system is System.PEER:
             mode = True if synchronous_mode == "on" else synchronous_mode
             self.start(dynamic={"synchronous_mode": mode}, initdb=self._wal_options(self.members[0].host))
@@ -81,10 +101,13 @@ class InitCluster(Cluster):
         output = self.env.network.directory / "init"
         hosts = [f"{member.host.name}={member.host.address}" for member in self.members]
         options = [f"--name={SCOPE}", f"--output={output}", f"--bin-dir={self.env.settings.pg_bin}", *flags]
+        hosts += [f"--witness={self.dcs_host.address}"] if self._has_witness else []
         self.app.run(as_user(self.env.settings.user, [str(self.env.settings.tamada), "init", *options, *hosts]))
         self._tls = ssl.create_default_context(cafile=output / "ca/ca.crt")
+        if self._has_witness:
+            self._start_witness(output / "witness")
         for member in self.members:
-            text = self._adapted(member.host, output / member.host.name)
+            text = _edited(self._adapted(member.host, output / member.host.name), edits or {})
             # An earlier release writes no synchronous mode.
             self._is_synchronous = "synchronous_mode: quorum" in text
             text = text.replace("synchronous_mode: quorum", f"synchronous_mode: '{synchronous_mode}'")
@@ -92,6 +115,11 @@ class InitCluster(Cluster):
             self.env.write(f"{member.host.name}.yml", text)
             self.start_member(member)
         self.sql(self.wait_until_healthy(), "create table probe (number bigint)")
+
+    def _start_witness(self, generated: Path) -> None:
+        changes = {"/etc/tamada": str(generated), f"/var/lib/tamada/{SCOPE}/raft": str(self.store_dir(self.dcs_host))}
+        file = self.env.write("witness.yml", _edited((generated / "witness.yml").read_text(), changes))
+        self.dcs_host.spawn("witness", as_user(self.env.settings.user, [str(self.env.settings.tamada), "voter", file]))
 
     def _adapted(self, host: Host, generated: Path) -> str:
         """The hosts share one file system, so the paths change. The benchmark's client needs no password or TLS."""
@@ -102,25 +130,21 @@ class InitCluster(Cluster):
         indent = "      " if "\n      pg_hba:\n" in text else "  "
         changes = {
             "/etc/tamada": str(generated),
-            f"{state}/data": str(self._data_dir(host)),
-            f"{state}/raft": str(self._directory(host, "raft", OnDisk.DATA_AND_STORE)),
-            f"{state}/pgpass": str(self._home(host) / "pgpass"),
+            f"{state}/data": str(self.data_dir(host)),
+            f"{state}/raft": str(self.store_dir(host)),
+            f"{state}/pgpass": str(self.home(host) / "pgpass"),
             "\n  initdb: [": f"\n  initdb: [{wal}",
             "\n  basebackup: [": f"\n  basebackup: [{wal}",
             "\n  parameters:\n": "\n  parameters:\n    unix_socket_directories: ''\n",
             f"\n{indent}pg_hba:\n": f"\n{indent}pg_hba:\n{indent}  - host all all {self.app.address}/32 trust\n",
         }
-        for old, new in changes.items():
-            if old not in text:
-                raise BenchError(f"the file that `tamada init` wrote does not contain {old!r}")
-            text = text.replace(old, new)
-        return text
+        return _edited(text, changes)
 
     def _configuration(self, host: Host, port: int = POSTGRES_PORT) -> dict[str, object]:
         configuration = super()._configuration(host, port)
         postgresql = configuration["postgresql"]
         assert isinstance(postgresql, dict)
-        postgresql["data_dir"] = str(self._data_dir(host))
+        postgresql["data_dir"] = str(self.data_dir(host))
         postgresql["basebackup"] += self._wal_options(host)
         return configuration
 
@@ -134,9 +158,9 @@ class InitCluster(Cluster):
         return [member for member in self.members if member is not primary]
 
     def wait_for_quorum(self) -> Member:
-        """Waits until the cluster is healthy and both replicas are synchronous, and returns the primary."""
+        """Waits until the cluster is healthy and all replicas are synchronous, and returns the primary."""
         primary = self.wait_until_healthy()
-        wait_for("both replicas are synchronous", lambda: all(map(self.is_synchronous_standby, self.replicas(primary))))
+        wait_for("all replicas are synchronous", lambda: all(map(self.is_synchronous_standby, self.replicas(primary))))
         return primary
 
     def ctl_command(self, *words: str) -> Command:
@@ -148,9 +172,12 @@ class InitCluster(Cluster):
     def edit_config(self, settings: Mapping[str, object]) -> None:
         self._ctl("edit-config", "--force", *(f"--set={name}={json.dumps(value)}" for name, value in settings.items()))
 
+    def output(self, *words: str) -> str:
+        """What a command prints, whatever its exit code."""
+        return self.app.run(["sh", "-c", '"$@" 2>&1 || true', "tamadactl", *self.ctl_command(*words)])
+
     def findings(self) -> str:
-        """The output of `doctor`, whose exit code is not 0 if it finds a problem."""
-        return self.app.run(["sh", "-c", '"$@" || true', "doctor", *self.ctl_command("doctor")])
+        return self.output("doctor")
 
     def raft_leader(self) -> Member:
         def find() -> Member | None:

@@ -30,6 +30,7 @@ class Settings:
     pg_bin: Path
     # The directory with 15/bin and 18/bin.
     majors: Path | None
+    pgbackrest: Path | None
     user: str
     systems: tuple[System, ...]
     runs: int
@@ -41,6 +42,8 @@ class Settings:
     load_minutes: int
     alarm_minutes: int
     outage_seconds: int
+    size_gib: float
+    rounds: int
 
 
 @dataclass(frozen=True)

@@ -46,18 +46,22 @@ def latency_ms(cluster: Cluster, address: str, clients: int, synchronous_commit:
 
 
 class Load:
-    """pgbench's default transaction at full speed, until `finish` is called."""
+    """Runs until `finish` is called. Without `options`, pgbench's default transaction at full speed."""
 
-    def __init__(self, cluster: Cluster, address: str, port: int) -> None:
+    def __init__(self, cluster: Cluster, address: str, port: int, *options: str, clients: int = CLIENTS) -> None:
         self._log = cluster.app.log_file("pgbench")
         self._offset = self._log.stat().st_size if self._log.exists() else 0
-        options = ["--no-vacuum", f"--client={CLIENTS}", "--time=86400"]
+        options = ("--no-vacuum", f"--client={clients}", "--time=86400", *options)
         self._process = cluster.app.spawn("pgbench", _command(cluster, address, port, *options))
 
     def wait(self, seconds: float) -> None:
         """Returns early if all clients have failed."""
         with suppress(subprocess.TimeoutExpired):
             self._process.wait(seconds)
+
+    def kill(self) -> None:
+        self._process.kill()
+        self._process.wait()
 
     def finish(self) -> tuple[float, int]:
         """Returns the numbers of committed and of failed transactions. A client of pgbench ends at its first error."""

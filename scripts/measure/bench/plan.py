@@ -9,6 +9,7 @@ from .job import Environment, Job
 from .model import Sample, System
 from .scenarios import (
     defaults,
+    endurance,
     failover,
     false_failovers,
     fast_failover,
@@ -16,6 +17,7 @@ from .scenarios import (
     major_upgrade,
     outages,
     pgbouncer,
+    real_size,
     resources,
     saturated,
     scale,
@@ -32,7 +34,10 @@ from .scenarios.write_gap import Route
 ROUTING = ("switchover-vip", "switchover-router", "pgbouncer", "silent-host", "vip-overlap", "throughput", "idle")
 WITH_INIT = ("primary-hangs", "standby-stalls", "minority", "saturated", "idle-agent", "commit-latency")
 FAILURES = ("failover", "commit-stall", "dcs-outage", "fast-failover", "false-alarms")
-SCENARIOS = (*FAILURES, "dcs", "resources", "false-failovers", "scale", *ROUTING, *WITH_INIT, "major-upgrade")
+AT_SIZE = ("major-upgrade", "real-size", "endurance")
+SCENARIOS = (*FAILURES, "dcs", "resources", "false-failovers", "scale", *ROUTING, *WITH_INIT, *AT_SIZE)
+# For the jobs whose length depends on the size or the rounds. Each of their steps has its own timeout.
+DAY = 24 * 3600
 
 LOAD_TIMINGS = (Timing(1.5, 0.5, 0.5), Timing(3, 1, 1), SHORT_TIMING)
 SHORTEST_TIMINGS = dict.fromkeys(Dcs, Timing(2, 0.5, 0.75)) | {Dcs.EMBEDDED: LOAD_TIMINGS[0]}
@@ -79,6 +84,10 @@ def stages(
         cases = {database.name: partial(major_upgrade.upgrade, database) for database in major_upgrade.DATABASES}
         for name, measure in {**cases, "ways-back": partial(major_upgrade.ways_back)}.items():
             planned += [[Job(f"upgrade-{name}-{run + 1}-tamada", measure)] for run in range(runs)]
+    if "real-size" in scenarios and System.TAMADA in systems:
+        planned.append([Job("real-size-tamada", real_size.life_cycle, timeout=DAY)])
+    if "endurance" in scenarios and System.TAMADA in systems:
+        planned.append([Job("endurance-tamada", endurance.rounds, in_memory=True, timeout=DAY)])
     return [stage for stage in planned if stage]
 
 

@@ -52,7 +52,7 @@ def _figure(row: Row, values: list[float], expected: int) -> str:
 
 
 def _expected_samples(row: Row, settings: Settings) -> int:
-    if row.case.startswith(("false-failovers", "false-alarms", "saturated", "dcs-outage")):
+    if row.case.startswith(("false-failovers", "false-alarms", "saturated", "dcs-outage", "real-size", "endurance")):
         return 1
     if row.case.startswith("fast-failover"):
         return settings.failovers

@@ -219,6 +219,52 @@ FAST_FAILOVER = [
     Row("**Idle**: CPU time of the busiest member", "idle-fast-failover", "most_cpu_ms_per_s", "ms/s", Target(4)),
 ]
 
+
+def _step(title: str, step: str, *, has_gap: bool = True) -> list[Row]:
+    case = f"real-size-{step}"
+    return [Row(title, case, "seconds", "s"), *([Row("longest write gap", case, "gap_s", "s")] if has_gap else [])]
+
+
+REAL_SIZE = [
+    Row("Size of the database", "real-size", "size_gib", "GiB"),
+    *_step("**Clone**, until it is a synchronous standby", "clone"),
+    *_step("**Switchover**, until the former primary is one", "switchover"),
+    *_step("**Failover** from a silent host", "failover"),
+    *_step("**Crash recovery and rewind** of that host", "rewind"),
+    *_step("**`backups setup`**: rolling restart and full backup", "backup"),
+    *_step("**`pitr`**, until both members run", "pitr", has_gap=False),
+    *_step("**`upgrade`**, with its check and the statistics", "upgrade"),
+    Row("Commits lost, in all", "real-size", "lost_commits", "", ZERO),
+    Row("Longest time without a sign of progress", "real-size", "silence_s", "s"),
+    Row("Longest `fsync` on the shared disk", "real-size", "fsync_s", "s"),
+]
+
+
+def _flat(title: str, metric: str, unit: str = "") -> Row:
+    return Row(title, "endurance-late", metric, unit, None, "early", other_case="endurance-early")
+
+
+ENDURANCE = [
+    Row("Switchovers", "endurance", "switchovers"),
+    Row("Failovers", "endurance", "failovers"),
+    Row("Commits lost", "endurance", "lost_commits", "", ZERO),
+    _flat("**Switchover**: write gap", "gap_s", "s"),
+    _flat("the agents' CPU time", "cpu_s", "s"),
+    _flat("**Agent**: anonymous memory", "agent_mib", "MiB"),
+    _flat("descriptors", "agent_descriptors"),
+    _flat("threads", "agent_threads"),
+    _flat("**Guard**: anonymous memory", "guard_mib", "MiB"),
+    _flat("descriptors", "guard_descriptors"),
+    _flat("threads", "guard_threads"),
+    _flat("**The store's directory**", "store_mib", "MiB"),
+    _flat("`/history`", "history_kib", "KiB"),
+    _flat("all other keys", "keys_kib", "KiB"),
+    _flat("**Events**", "events"),
+    _flat("**WAL segments**", "wal_segments"),
+    _flat("**Timeline history files**, which are not flat", "history_files_mib", "MiB"),
+    _flat("**Other files** in and beside the data directory", "files"),
+]
+
 SECTIONS = {
     "fast-failover": FAST_FAILOVER,
     "failover": [
@@ -256,5 +302,7 @@ SECTIONS = {
     "routing": ROUTING,
     "stalls": STALLS,
     "major-upgrade": MAJOR_UPGRADE,
+    "real-size": REAL_SIZE,
+    "endurance": ENDURANCE,
     "commit-latency": [_latency("`pgbench -c 1`: latency", "ms_1"), _latency("`pgbench -c 4`: latency", "ms_4")],
 }

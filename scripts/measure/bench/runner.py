@@ -21,7 +21,6 @@ from .results import Results
 UNSHARE = ["unshare", "--net", "--ipc", "--pid", "--mount-proc", "--kill-child"]
 # The shell is process 1, and reaps orphans. PostgreSQL does not start while a former postmaster is a zombie.
 INIT = ["sh", "-c", '"$@"; exit $?', "init"]
-JOB_TIMEOUT_SECONDS = 1800
 # Clusters that bootstrap at the same moment would saturate the machine.
 STAGGER_SECONDS = 3
 
@@ -72,7 +71,7 @@ class Runner:
             self._workers.append(worker)
             minutes = max(self._settings.load_minutes, self._settings.alarm_minutes, self._settings.failovers)
             longest_wait = max(60 * minutes, self._settings.outage_seconds)
-            timeout = threading.Timer(JOB_TIMEOUT_SECONDS + longest_wait, worker.kill)
+            timeout = threading.Timer(job.timeout + longest_wait, worker.kill)
             timeout.daemon = True
             timeout.start()
             pickle.dump((job, self._settings, directory, logs, disks.fileno()), worker.stdin)

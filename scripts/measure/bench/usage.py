@@ -1,4 +1,4 @@
-"""A process's memory and CPU time."""
+"""A process's memory, threads, descriptors and CPU time."""
 
 import ctypes
 import os
@@ -11,9 +11,26 @@ def pss_mib(pid: int) -> float:
     return next(int(line.split()[1]) for line in lines if line.startswith("Pss:")) / 1024
 
 
-def peak_rss_mib(pid: int) -> float:
+def _status(pid: int, field: str) -> int:
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
-    return next(int(line.split()[1]) for line in lines if line.startswith("VmHWM:")) / 1024
+    return next(int(line.split()[1]) for line in lines if line.startswith(f"{field}:"))
+
+
+def peak_rss_mib(pid: int) -> float:
+    return _status(pid, "VmHWM") / 1024
+
+
+def anonymous_mib(pid: int) -> float:
+    """Unlike the PSS, this does not depend on other processes or on the page cache."""
+    return _status(pid, "RssAnon") / 1024
+
+
+def threads(pid: int) -> int:
+    return _status(pid, "Threads")
+
+
+def descriptors(pid: int) -> int:
+    return len(os.listdir(f"/proc/{pid}/fd"))
 
 
 def cpu_seconds(pid: int) -> float:
