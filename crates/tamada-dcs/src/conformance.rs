@@ -218,7 +218,8 @@ pub const CHECKS: &[Check] = checks! {
         relevant_changes_are_notified
         the_leaders_own_status_is_not_notified
         an_expired_lock_is_notified
-        an_auxiliary_key_is_compared_swapped_and_notified;
+        an_auxiliary_key_is_compared_swapped_and_notified
+        each_operation_is_read_back_and_notified;
 };
 
 /// The backend and the scope of one check.

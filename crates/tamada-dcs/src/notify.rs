@@ -98,10 +98,24 @@ impl ChangeSender {
     }
 }
 
+/// Any change of these keys wakes the agent.
+pub const NOTIFIED_KEYS: [&str; 11] = [
+    LEADER,
+    CONFIG,
+    FAILOVER,
+    SYNC,
+    INITIALIZE,
+    PITR,
+    UPGRADE,
+    ROSTER,
+    SECRETS,
+    AuxiliaryKey::PgBouncer.name(),
+    AuxiliaryKey::Backups.name(),
+];
+
 fn is_relevant(local: &LocalState, key: &str, event: KeyEvent) -> bool {
     match key {
-        LEADER | CONFIG | FAILOVER | SYNC | INITIALIZE | PITR | UPGRADE | ROSTER | SECRETS => true,
-        key if key == AuxiliaryKey::PgBouncer.name() || key == AuxiliaryKey::Backups.name() => true,
+        key if NOTIFIED_KEYS.contains(&key) => true,
         STATUS => !local.is_leading(),
         // Only a member that joins or leaves wakes the agent. Updates of a member key are read in the next HA cycle.
         key => key.starts_with(MEMBERS) && event != KeyEvent::Changed,

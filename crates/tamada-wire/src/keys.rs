@@ -50,6 +50,26 @@ pub const ROSTER: &str = "roster";
 pub const SECRETS: &str = "secrets";
 pub const BACKUPS: &str = "backups";
 
+/// What a read of the cluster returns besides the members' keys. A DCS without a read by prefix fetches these.
+pub const CLUSTER_KEYS: [&str; 16] = [
+    LEADER,
+    INITIALIZE,
+    CONFIG,
+    STATUS,
+    LEADER_OPTIME,
+    FAILOVER,
+    SYNC,
+    HISTORY,
+    FAILSAFE,
+    PITR,
+    UPGRADE,
+    DUPLICATES,
+    RENEWAL,
+    ROSTER,
+    SECRETS,
+    BACKUPS,
+];
+
 /// `members/<name>`
 pub fn member_key(name: &MemberName) -> String {
     format!("{MEMBERS}{name}")

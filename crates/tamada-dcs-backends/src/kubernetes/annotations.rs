@@ -13,7 +13,7 @@ use tamada_model::document::scalar_text;
 use tamada_model::{Document, KeyVersion};
 use tamada_wire::json;
 use tamada_wire::keys::{
-    BACKUPS, CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, PITR, RENEWAL, ROSTER, SECRETS, STATUS, SYNC,
+    CLUSTER_KEYS, CONFIG, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, LEADER_OPTIME, RENEWAL, STATUS, SYNC,
     parse_status, status_json,
 };
 
@@ -21,22 +21,10 @@ use crate::kubernetes::names::Place;
 use crate::kubernetes::object::Object;
 
 /// All keys except the lock and the member keys.
-pub const KEYS: [&str; 14] = [
-    INITIALIZE,
-    CONFIG,
-    HISTORY,
-    PITR,
-    AuxiliaryKey::PgBouncer.name(),
-    DUPLICATES,
-    ROSTER,
-    SECRETS,
-    BACKUPS,
-    STATUS,
-    FAILSAFE,
-    RENEWAL,
-    FAILOVER,
-    SYNC,
-];
+pub fn keys() -> impl Iterator<Item = &'static str> {
+    let annotated = CLUSTER_KEYS.into_iter().filter(|key| ![LEADER, LEADER_OPTIME].contains(key));
+    annotated.chain([AuxiliaryKey::PgBouncer.name()])
+}
 
 const OWN_STATUS: &str = "tamada-status";
 const OWN_SYNC: &str = "tamada-sync";

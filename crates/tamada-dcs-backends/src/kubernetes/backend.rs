@@ -134,7 +134,7 @@ impl Kubernetes {
             version: lock.record.version(),
             session: None,
         });
-        let keys = annotations::KEYS.iter().filter_map(|key| self.item(state, key));
+        let keys = annotations::keys().filter_map(|key| self.item(state, key));
         lock.into_iter().chain(keys).chain(state.pods.objects().filter_map(member::item)).collect()
     }
 }

@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tamada_dcs::DcsError;
 use tamada_model::{KeyVersion, Mono, Wall};
 use tamada_net::clock::mono;
-use tamada_wire::keys::{FAILOVER, PITR, parse_failover, parse_pitr};
+use tamada_wire::keys::{FAILOVER, PITR, UPGRADE, parse_failover, parse_pitr, parse_upgrade};
 
 use crate::http::{Deadline, Request};
 use crate::kubernetes::api;
@@ -28,8 +28,8 @@ const CONCURRENT_POD_READS: usize = 4;
 /// Decides how a read gets the pods.
 ///
 /// A member key reports a state that is already in the past, so the delay of a watch does no harm while the same member
-/// stays the leader. A leader race, a switchover or a recovery lists the pods once, to be sure of all members, and then
-/// reads them by name.
+/// stays the leader. A leader race, a switchover, a recovery or an upgrade lists the pods once, to be sure of all
+/// members, and then reads them by name.
 #[derive(Default)]
 pub struct PodFreshness {
     pub is_watched: bool,
@@ -43,7 +43,7 @@ pub struct PodFreshness {
 
 impl PodFreshness {
     fn source(&self, phase: Phase, now: Mono) -> PodSource {
-        let is_steady = phase.lock.is_some() && !phase.has_failover && !phase.has_recovery;
+        let is_steady = phase.lock.is_some() && !phase.has_failover && !phase.has_operation;
         if !self.is_watched || self.listed_in != Some(phase) || now.since(self.complete_at) > POD_WATCH_SILENCE {
             PodSource::List
         } else if is_steady && now.since(self.read_at) < POD_READ_INTERVAL {
@@ -58,7 +58,7 @@ impl PodFreshness {
 struct Phase {
     lock: Option<KeyVersion>,
     has_failover: bool,
-    has_recovery: bool,
+    has_operation: bool,
 }
 
 /// In the order of their cost.
@@ -169,7 +169,8 @@ impl Kubernetes {
         Phase {
             lock: state.lock.held(mono()).map(|lock| lock.record.version()),
             has_failover: parse_failover(&value(FAILOVER)).is_some(),
-            has_recovery: parse_pitr(&value(PITR)).is_some_and(|pitr| pitr.phase.is_active()),
+            has_operation: parse_pitr(&value(PITR)).is_some_and(|pitr| pitr.phase.is_active())
+                || parse_upgrade(&value(UPGRADE)).is_some_and(|upgrade| upgrade.phase.is_active()),
         }
     }
 }
@@ -181,7 +182,7 @@ mod tests {
     #[test]
     fn the_pods_are_listed_when_their_watch_has_been_silent() {
         let at = |seconds| Mono::new(Duration::from_secs(seconds));
-        let steady = Phase { lock: Some(KeyVersion::new("1")), has_failover: false, has_recovery: false };
+        let steady = Phase { lock: Some(KeyVersion::new("1")), has_failover: false, has_operation: false };
         let pods =
             PodFreshness { is_watched: true, complete_at: at(100), read_at: at(120), listed_in: Some(steady.clone()) };
         let sources = [150, 185, 191].map(|now| pods.source(steady.clone(), at(now)));

@@ -5,35 +5,13 @@ use tamada_dcs::local_state::NAMESPACE_SEARCH_LIMIT;
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_net::clock::Deadline;
 use tamada_net::locked;
-use tamada_wire::keys::{
-    BACKUPS, CONFIG, DUPLICATES, FAILOVER, FAILSAFE, HISTORY, INITIALIZE, LEADER, LEADER_OPTIME, MEMBERS, PITR,
-    RENEWAL, ROSTER, SECRETS, STATUS, SYNC,
-};
+use tamada_wire::keys::{CLUSTER_KEYS, INITIALIZE, MEMBERS};
 
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::call::Call;
 use crate::zookeeper::protocol::{ANY_VERSION, Lifetime, Node, Request, Watch};
 use crate::zookeeper::session::Via;
 use crate::zookeeper::txn::{Txn, item, key_version};
-
-/// The keys of a cluster, besides those of its members.
-const KEYS: [&str; 15] = [
-    LEADER,
-    INITIALIZE,
-    CONFIG,
-    STATUS,
-    LEADER_OPTIME,
-    FAILOVER,
-    SYNC,
-    HISTORY,
-    FAILSAFE,
-    PITR,
-    DUPLICATES,
-    RENEWAL,
-    ROSTER,
-    SECRETS,
-    BACKUPS,
-];
 
 impl KeyOps for ZooKeeper {
     async fn list(&self, deadline: Deadline) -> Result<Vec<Item>, DcsError> {
@@ -90,7 +68,7 @@ impl ZooKeeper {
         loop {
             let names = locked(&self.member_names).clone();
             let members = names.iter().map(|name| format!("{MEMBERS}{name}"));
-            let keys: Vec<_> = KEYS.into_iter().map(str::to_owned).chain(members).collect();
+            let keys: Vec<_> = CLUSTER_KEYS.into_iter().map(str::to_owned).chain(members).collect();
             let mut requests = vec![Request::quorum_sync()];
             requests.extend(keys.iter().map(|key| Request::get(&self.path(key))));
             requests

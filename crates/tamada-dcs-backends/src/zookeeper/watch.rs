@@ -5,35 +5,17 @@
 
 use std::sync::Arc;
 
+use tamada_dcs::DcsError;
 use tamada_dcs::backend::WatchOps;
-use tamada_dcs::notify::{ChangeSender, KeyEvent};
-use tamada_dcs::{AuxiliaryKey, DcsError};
+use tamada_dcs::notify::{ChangeSender, KeyEvent, NOTIFIED_KEYS};
 use tamada_net::clock::Deadline;
-use tamada_wire::keys::{
-    BACKUPS, CONFIG, FAILOVER, INITIALIZE, LEADER, MEMBERS, PITR, RENEWAL, ROSTER, SECRETS, STATUS, SYNC,
-};
+use tamada_wire::keys::{MEMBERS, RENEWAL, STATUS};
 use tracing::debug;
 
 use crate::zookeeper::backend::ZooKeeper;
 use crate::zookeeper::call::Call;
 use crate::zookeeper::protocol::{Request, Watch};
 use crate::zookeeper::session::Via;
-
-const WATCHED: [&str; 13] = [
-    LEADER,
-    CONFIG,
-    FAILOVER,
-    SYNC,
-    INITIALIZE,
-    PITR,
-    STATUS,
-    RENEWAL,
-    AuxiliaryKey::PgBouncer.name(),
-    ROSTER,
-    SECRETS,
-    BACKUPS,
-    MEMBERS,
-];
 
 impl WatchOps for ZooKeeper {
     async fn watch(&self, sender: &ChangeSender) {
@@ -48,12 +30,13 @@ impl ZooKeeper {
         let call = || Call::new(self, Via::Main, Deadline::after(self.local.times().retry_timeout));
         let link = call().link().await?;
         let mut events = link.connection.events();
-        if call().read_from(&link, self.watch_requests(&WATCHED)).await?.is_none() {
+        let watched = [&NOTIFIED_KEYS[..], &[STATUS, RENEWAL, MEMBERS]].concat();
+        if call().read_from(&link, self.watch_requests(&watched)).await?.is_none() {
             return Ok(());
         }
         sender.notify();
         while let Ok(path) = events.recv().await {
-            let Some(key) = WATCHED.into_iter().find(|key| self.path(key) == path) else { continue };
+            let Some(key) = watched.iter().copied().find(|key| self.path(key) == path) else { continue };
             let Some(replies) = call().read_from(&link, self.watch_requests(&[key])).await? else { break };
             match key {
                 // The event does not say which member has joined or left.

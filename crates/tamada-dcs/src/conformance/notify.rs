@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::{Cluster, Document, FailoverRequest, Lsn, MemberName, Status, SyncState, Versioned};
+use tamada_model::{Cluster, Document, FailoverRequest, Lsn, MemberName, Operation, Status, SyncState, Versioned};
+use tamada_wire::keys::{parse_pitr, parse_upgrade};
 use tokio::sync::watch::Receiver;
 
 use super::{CheckResult, Fixture, TIMEOUT, conflict, done, expect_eq, member_record, read_cluster};
@@ -70,6 +71,26 @@ pub async fn an_expired_lock_is_notified(fixture: Fixture) -> CheckResult {
     let mut changes = fixture.subscribe(&b).await?;
     drop(a);
     fixture.expect_change("for an expired lock", &mut changes).await
+}
+
+pub async fn each_operation_is_read_back_and_notified(fixture: Fixture) -> CheckResult {
+    let pitr = br#"{"id": 1, "member": "a", "phase": "archiving", "last_timeline": 1,
+        "plan": {"target_name": "before", "set": "20260101-000000F", "timeline": 1}}"#;
+    let upgrade = br#"{"id": 1, "from": "15", "to": "17", "phase": "stopping", "leader": "a", "members": {},
+        "old_system_id": "7277694203142172922"}"#;
+    let operations = [
+        Operation::Pitr(parse_pitr(pitr).ok_or("the recovery is invalid")?.into()),
+        Operation::Upgrade(parse_upgrade(upgrade).ok_or("the upgrade is invalid")?.into()),
+    ];
+    let (a, b) = (fixture.open("a"), fixture.open("b"));
+    let mut changes = fixture.subscribe(&b).await?;
+    for operation in &operations {
+        let version = done(a.set_operation(operation, None, TIMEOUT).await)?;
+        fixture.expect_change("for a new operation", &mut changes).await?;
+        expect_eq("version", operation.version_in(&read_cluster(&b).await?), Some(&version))?;
+        conflict(b.set_operation(operation, None, TIMEOUT).await)?;
+    }
+    Ok(())
 }
 
 pub async fn an_auxiliary_key_is_compared_swapped_and_notified(fixture: Fixture) -> CheckResult {
