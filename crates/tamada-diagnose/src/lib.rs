@@ -13,10 +13,12 @@ pub mod secrets;
 pub mod store;
 mod target;
 mod tls_hint;
+mod unfenced;
 pub mod upgrade;
 pub mod vip;
 pub mod why;
 
 pub use inspect::{DcsNodeHealth, Inspector};
 pub use target::{NamedCluster, Target, open_dcs};
+pub use unfenced::Unfenced;
 pub use why::{Explanation, Problem};

@@ -24,6 +24,7 @@ use tamada_wire::diagnostics::{Diagnostics, HbaSource, Host, Restricted, Server,
 
 use super::finding::{Findings, Outcome};
 use super::observe::{ClusterFacts, DcsNodes, Diagnosed, MemberFacts, Observed, elapsed};
+use crate::Unfenced;
 
 pub use data::MAX_ARCHIVE_DELAY;
 pub use failover::failover_obstacle;
@@ -142,7 +143,10 @@ impl<'a> Input<'a> {
                     self.scope
                 )
             }
-            None => format!("tamadactl resume {}", self.scope),
+            None => match Unfenced::in_pause(keys).filter(|_| self.cluster.settings.standby_cluster.is_none()) {
+                Some(unfenced) => unfenced.warning(),
+                None => format!("tamadactl resume {}", self.scope),
+            },
         }
     }
 

@@ -7,7 +7,7 @@ use tamada_wire::rest::MemberWhy;
 
 use super::survey::{Response, Survey};
 use crate::dcs_kind::DcsKind;
-use crate::{dcs_hint, tls_hint};
+use crate::{Unfenced, dcs_hint, tls_hint};
 
 /// What is wrong with the cluster as a whole.
 pub struct Problem {
@@ -38,6 +38,13 @@ pub fn members(survey: &Survey, wanted: &[String]) -> Result<Vec<MemberWhy>, Str
             known.sort_unstable();
             let (scope, known) = (&survey.scope, known.join(", "));
             return Err(format!("Cluster {scope} has no member {name}; its members are: {known}"));
+        }
+    }
+    if let Some(unfenced) = survey.dcs.as_ref().ok().and_then(|named| Unfenced::find(&named.cluster, named.mode())) {
+        // The hint of a paused member advises a resume or a failover.
+        for why in members.iter_mut().filter(|why| why.code == Code::Paused.text() || unfenced.includes(&why.name)) {
+            let then = why.hint.take().map(|hint| format!(". Then: {hint}")).unwrap_or_default();
+            why.hint = Some(unfenced.warning() + &then);
         }
     }
     members.sort_by(|a, b| a.name.cmp(&b.name));

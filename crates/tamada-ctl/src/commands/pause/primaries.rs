@@ -1,15 +1,18 @@
-//! Before a resume: looks for a primary without the leader lock, which the resume would demote.
+//! Before a resume: looks for a primary without the leader lock, which the resume would demote, and for one
+//! without an agent, which it would leave running.
 
 use std::time::Duration;
 
 use hyper::Method;
 use serde_json::Value;
+use tamada_diagnose::Unfenced;
 use tamada_model::{Member, MemberName, Role};
 use tamada_net::clock::Deadline;
 use tokio::time::sleep;
 
 use super::POLL_INTERVAL;
 use crate::commands::reload::{loop_wait, ttl};
+use crate::console::Confirmation;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
@@ -20,6 +23,12 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// is waited for.
 pub async fn check(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failure> {
     let cluster = &named.cluster;
+    if let Some(unfenced) = Unfenced::find(cluster, named.mode()) {
+        ctx.console.print_error(&format!("Warning: {}", unfenced.warning()));
+        if ctx.console.is_interactive() && ctx.console.confirm("Is it stopped?").await? == Confirmation::No {
+            return Err(Failure::command("The cluster stays paused"));
+        }
+    }
     // A primary takes a free lock, unless it is ineligible.
     let Some(holder) = cluster.leader_name() else { return Ok(()) };
     for (name, member) in cluster.members.iter().filter(|(name, _)| *name != holder) {
