@@ -1,6 +1,6 @@
 //! What an entry of `/history` shows about the kind of its promotion.
 
-use tamada_model::HistoryEntry;
+use tamada_model::{HistoryEntry, Loss};
 
 /// How PostgreSQL's reason begins if replay stopped at a recovery target.
 const AT_A_TARGET: [&str; 4] = ["before ", "after ", "at restore point", "reached consistency"];
@@ -14,6 +14,9 @@ pub fn describe(entry: &HistoryEntry) -> String {
     let leader = entry.new_leader.as_ref().map_or("an unknown member", |name| name.as_str());
     let what = match &entry.loss {
         _ if is_recovery(entry) => format!("point-in-time recovery of {leader}, stopped {}", entry.reason),
+        Some(loss @ Loss::Discarded(_)) => {
+            format!("failover to {leader}, which {loss}, acknowledged or not; see tamadactl events")
+        }
         Some(loss) => format!("failover to {leader}, which {loss}"),
         None => format!("promotion of {leader}, with no loss recorded"),
     };

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use tamada_model::{
-    Cluster, CrossSite, Live, Lsn, MemberName, PeerResponse, PeerStatus, PotentialLoss, Role, Upstream,
+    Cluster, CrossSite, FailoverKind, Live, Lsn, MemberName, PeerResponse, PeerStatus, PotentialLoss, Role, Upstream,
 };
 
 use crate::rules::divergence::rewind::{timeline_differs, with_findings};
@@ -15,7 +15,7 @@ use crate::rules::race::{Candidacy, Election, backoff, candidacy, own_effective_
 use crate::rules::switchover::{request_for_now, request_in_race};
 use crate::rules::{bootstrap, synchronous, upstream};
 use crate::types::decision::{Decision, Exit, Housekeeping, Ineligible, Note, Reason, Step, Verdict};
-use crate::types::state::{DemotionMode, Rewind, StateUpdate};
+use crate::types::state::{CaughtUp, DemotionMode, Rewind, StateUpdate};
 use crate::types::view::View;
 
 pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
@@ -42,19 +42,26 @@ pub fn decide(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
 }
 
 /// The WAL that promoting this member may lose, unless it is a synchronous standby. The exact loss is known when the
-/// former primary returns ([`crate::rules::history::with_losses`]). A requested failover to a member that has reached the
-/// published position counts as lossless.
+/// former primary returns ([`crate::rules::history::with_losses`]). A switchover to a member that has reached the
+/// published position counts as lossless. A manual failover does not, because the former leader may be dead.
 fn potential_loss(view: &View<'_>, cluster: &Cluster) -> Option<PotentialLoss> {
     let (mine, published) = (own_effective_position(view, cluster)?, cluster.status.optime);
     let leader = view.state.race.cluster_with_leader.as_ref().and_then(|before| before.leader_name()).cloned();
-    let asked_for = request_for_now(view, cluster).is_some() || view.settings.pause;
+    let request = request_for_now(view, cluster).map(|request| request.value.kind());
+    let is_manual = request == Some(FailoverKind::ManualFailover);
+    let asked_for = !is_manual && (request.is_some() || view.settings.pause);
     let has_all = mine >= published
         && (asked_for
             || former_leader_has_shut_down(view, cluster)
             || former_leader_has_no_more(view, leader.as_ref(), mine));
     // In a standby cluster the source has all WAL.
     let follows = view.settings.standby_cluster.is_some();
-    let is_synchronous = synchronous::active(view.settings, cluster).is_some_and(|sync| sync.includes(&view.me.name));
+    // A manual failover overrides the votes, and the exclusion of data that was replaced after it confirmed commits.
+    let is_replaced = matches!(view.state.postgres.caught_up, CaughtUp::NotSinceCloned | CaughtUp::NotSinceRestored);
+    let is_synchronous = synchronous::active(view.settings, cluster).is_some_and(|sync| {
+        let is_unproven = is_manual && sync.lists(&view.me.name) && (sync.quorum > 0 || is_replaced);
+        sync.includes(&view.me.name) && !is_unproven
+    });
     // `synchronous_cross_site` keeps healthy members out of `/sync`. The votes for one prove that it has all commits.
     let has_votes = view.settings.synchronous_cross_site != CrossSite::Any
         && request_in_race(view, cluster).is_none()

@@ -4,6 +4,7 @@
 //! starts, or a new leader, neither repeats nor forgets a condition.
 
 mod conditions;
+mod gap;
 mod interruption;
 mod leader;
 mod operations;

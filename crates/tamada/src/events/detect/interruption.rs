@@ -7,6 +7,7 @@ use tamada_model::{MemberName, Mono, Now, State, Wall};
 use tamada_wire::events::{Event, Kind};
 
 use super::Input;
+use super::gap::Gap;
 
 /// How long each member has to record it. The leader comes first, but has seen nothing if its agent restarted.
 const TURN: Duration = Duration::from_secs(5);
@@ -18,6 +19,7 @@ pub struct Tracker {
     /// The last running leader, unless its absence has another explanation.
     leader: Option<MemberName>,
     down_since: Option<Now>,
+    gap: Gap,
     unrecorded: Option<Unrecorded>,
 }
 
@@ -29,6 +31,7 @@ struct Unrecorded {
 
 impl Tracker {
     pub fn step(&mut self, input: &Input<'_>) -> Option<Event> {
+        self.gap.follow(input.report);
         self.follow(input);
         let turn = TURN * input.rank? as u32;
         let Unrecorded { began, event, .. } = self.unrecorded.take_if(|it| input.now.mono.since(it.ended) >= turn)?;
@@ -49,9 +52,8 @@ impl Tracker {
             return;
         };
         if let (Some(_), Some(since)) = (self.leader.replace(running.clone()), self.down_since.take()) {
-            let seconds = input.now.mono.since(since.mono).as_secs().max(1);
-            let text =
-                format!("the leader {running} was down for about {seconds} s, and runs again without a failover");
+            let time = self.gap.describe(since.mono, input.now.mono.since(since.mono).as_secs().max(1));
+            let text = format!("the leader {running} was down for {time}, and runs again without a failover");
             let event = input.event(Kind::LeaderInterrupted, Some(running.as_str()), text);
             self.unrecorded.get_or_insert(Unrecorded { began: since.wall, ended: input.now.mono, event });
         }

@@ -6,6 +6,7 @@ use tamada_model::{Cluster, FailoverKind, HistoryEntry, Loss, Lsn, MemberName, M
 use tamada_wire::events::{Cause, DataLoss, Event, EventList, Kind, LeaderChange, word};
 
 use super::Input;
+use super::gap::Gap;
 
 /// In addition to an HA cycle, for the new leader's entry in `/history`.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,6 +22,7 @@ type Place = (u32, Lsn);
 pub struct Tracker {
     leader: Option<MemberName>,
     last_read: Option<Mono>,
+    gap: Gap,
     handover: Handover,
     switchback: Switchback,
     unrecorded: Vec<Unrecorded>,
@@ -61,6 +63,8 @@ struct Unrecorded {
 #[derive(Default)]
 struct Handover {
     is_watched: bool,
+    /// The lock was seen free, and everything since. That covers the election, whatever was missed before.
+    is_election_watched: bool,
     /// The last entry of `/history` before.
     history: Option<Place>,
     down_since: Option<Now>,
@@ -75,6 +79,8 @@ struct Handover {
     cause: Option<Cause>,
     /// The standbys in the `/sync` that the leader left behind.
     synchronous: Vec<MemberName>,
+    /// That key's `quorum`: how many of them may lack a commit.
+    quorum: u32,
     /// The clean shutdown that `/status` showed.
     shutdown: Option<Place>,
     /// One from before the leader served, which stays in `/status` until the leader publishes a position.
@@ -133,7 +139,10 @@ impl Tracker {
 
     fn follow(&mut self, input: &Input<'_>, cluster: &Cluster) {
         let (now, ttl) = (input.now.mono, input.report.ttl);
-        self.handover.is_watched &= self.last_read.replace(now).is_some_and(|last| now.since(last) < ttl + MAX_GAP);
+        self.gap.follow(input.report);
+        if self.last_read.replace(now).is_none_or(|last| now.since(last) >= ttl + MAX_GAP) {
+            self.handover.mark_unwatched();
+        }
         self.switchback = self.switchback.next(cluster);
         let is_switchback = self.switchback == Switchback::Requested;
         self.handover.is_switchback |= is_switchback;
@@ -155,7 +164,7 @@ impl Tracker {
             return;
         }
         if let Some(missed) = self.missed_leader(input, cluster) {
-            self.handover.is_watched = false;
+            self.handover.mark_unwatched();
             self.complete(input, cluster, missed);
         }
         if let Some(from) = self.leader.as_ref().filter(|from| Some(*from) != serving) {
@@ -193,7 +202,7 @@ impl Tracker {
     fn complete(&mut self, input: &Input<'_>, cluster: &Cluster, to: &MemberName) {
         let (handover, entry) = (&self.handover, self.handover.entry(cluster, to));
         if let Some(from) = self.leader.replace(to.clone()) {
-            let mut event = handover.event(input, cluster, [&from, to], entry);
+            let mut event = handover.event(input, cluster, [&from, to], entry, &self.gap);
             if let Some(before) = self.unrecorded.last() {
                 event.at = event.at.max(Wall::from_micros(before.event.at.micros() + 1));
             }
@@ -226,6 +235,10 @@ impl Handover {
         }
     }
 
+    fn mark_unwatched(&mut self) {
+        (self.is_watched, self.is_election_watched) = (false, false);
+    }
+
     fn entry<'c>(&self, cluster: &'c Cluster, to: &MemberName) -> Option<&'c HistoryEntry> {
         last_promotion(cluster)
             .filter(|entry| entry.new_leader.as_ref() == Some(to) && self.history != Some(place(entry)))
@@ -249,7 +262,9 @@ impl Handover {
         }
         if successor.is_none() || sync.is_some() {
             self.synchronous = sync.map(|sync| sync.standbys.clone()).unwrap_or_default();
+            self.quorum = sync.map_or(0, |sync| sync.quorum);
         }
+        self.is_election_watched |= holder.is_none();
         if holder.is_some() {
             self.successor = successor.cloned();
         }
@@ -283,15 +298,20 @@ impl Handover {
             .zip(entry)
             .is_some_and(|((timeline, end), entry)| entry.timeline == timeline && entry.lsn >= end);
         // An operator's choice overrides the comparison of the candidates.
-        let was_elected = self.is_watched && !report.pause && self.request != Some(FailoverKind::ManualFailover);
+        let is_manual = self.request == Some(FailoverKind::ManualFailover);
+        let was_elected = !report.pause && !is_manual;
         // Only the process that won the election knows a potential loss. It sees none after a request or a shutdown.
-        let would_record_loss =
-            *to == report.name && entry.is_some() && self.request.is_none() && self.shutdown.is_none();
+        let is_own_entry = *to == report.name && entry.is_some();
+        let would_record_loss = is_own_entry && self.request.is_none() && self.shutdown.is_none();
+        // Without a quorum, each standby has confirmed every commit. One whose data was replaced records a loss.
+        let needs_no_votes = is_manual && self.quorum == 0 && is_own_entry;
+        let is_listed = (self.is_watched || self.is_election_watched) && self.synchronous.contains(to);
         let took_over = self.is_watched && self.cause == Some(Cause::HostSilent);
         report.is_standby_cluster
             || has_all_wal
             || took_over
-            || was_elected && (self.synchronous.contains(to) || would_record_loss)
+            || is_listed && (was_elected || needs_no_votes)
+            || self.is_watched && was_elected && would_record_loss
     }
 
     fn event(
@@ -300,6 +320,7 @@ impl Handover {
         cluster: &Cluster,
         [from, to]: [&MemberName; 2],
         entry: Option<&HistoryEntry>,
+        gap: &Gap,
     ) -> Event {
         let (report, seen) = (input.report, self.cause.unwrap_or(Cause::Unknown));
         // A leader may die while a switchover is requested.
@@ -337,7 +358,8 @@ impl Handover {
             None if has_all => "lost no acknowledged commit".to_owned(),
             None => format!("may have lost the last commits on {from}"),
         };
-        let took = duration_seconds.map_or_else(String::new, |seconds| format!("took about {seconds} s and "));
+        let time = duration_seconds.zip(self.down_since).map(|(seconds, down)| gap.describe(down.mono, seconds));
+        let took = time.map_or_else(String::new, |time| format!("took {time} and "));
         let what = word(kind);
         let text = format!("{what} from {from} to {to}{}; it {took}{loss}", because(cause, from));
         Event { change: Some(change), ..input.event(kind, Some(to.as_str()), text) }
@@ -367,20 +389,31 @@ fn set_loss(change: &mut LeaderChange, loss: &Loss) -> String {
     loss.to_string()
 }
 
-/// The next change of the leader with a possible loss for which `/history` now has the actual one.
+/// The next change of the leader whose actual loss is now known, or whose discarded WAL needs an explanation.
 pub fn actual_loss(input: &Input<'_>, cluster: &Cluster) -> Option<Event> {
     let (history, all) = (&cluster.history.as_ref()?.value, input.list.all());
     let mut promotions =
         all.iter().enumerate().filter(|(_, event)| matches!(event.kind, Kind::Failover | Kind::Switchover));
     promotions.find_map(|(index, failover)| {
-        let change = failover.change.as_ref().filter(|change| change.loss == DataLoss::Possible)?;
+        let change = failover.change.as_ref().filter(|change| change.loss != DataLoss::Lost)?;
         if all[index..].iter().any(|later| later.ends.contains(&failover.id)) {
             return None;
         }
         let place = (change.timeline?, Lsn::parse(change.lsn.as_ref()?)?);
         let loss = history.iter().rfind(|entry| (entry.timeline, entry.lsn) == place)?.loss.as_ref();
-        let (loss, mut change) = (loss.filter(|loss| !matches!(loss, Loss::Potential(_)))?, change.clone());
-        let loss = set_loss(&mut change, loss);
+        // `/history` records that nothing was lost only where it had a potential loss.
+        let discarded = cluster.member(&change.from.as_str().into()).and_then(|key| key.discarded);
+        let is_empty =
+            discarded.is_some_and(|wal| (wal.timeline.number(), wal.from) == place && wal.transactions == Some(0));
+        let mut change = change.clone();
+        let loss = match (change.loss == DataLoss::Possible, loss) {
+            (true, Some(loss @ (Loss::Nothing | Loss::Discarded(_)))) => set_loss(&mut change, loss),
+            (true, None) if is_empty => set_loss(&mut change, &Loss::Nothing),
+            (false, Some(Loss::Discarded(wal))) => {
+                format!("lost no acknowledged commit; it discarded only unacknowledged ones: {wal}")
+            }
+            (_, _) => return None,
+        };
         let text = format!("the {} from {} to {} {loss}", word(failover.kind), change.from, change.to);
         let event = input.event(Kind::FailoverLoss, Some(&change.to), text);
         Some(Event {

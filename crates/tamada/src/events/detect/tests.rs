@@ -184,7 +184,8 @@ fn no_loss_is_claimed_only_with_proof() {
         (&switchover, sync("a"), true),
         (&switchover, sync("c"), false),
         (&manual, shutdown(7), true),
-        (&manual, sync("a"), false),
+        (&manual, sync("a"), true),
+        (&manual, ("sync", json!({"leader": "a", "sync_standby": "b,c", "quorum": 1})), false),
     ] {
         let (mut b, keys) = (Watcher::new(), [("failover", request.clone()), key]);
         b.sees(1, cluster("a", "a b", &[sync("a")]));
@@ -195,6 +196,43 @@ fn no_loss_is_claimed_only_with_proof() {
     let mut restarted = Watcher { detector: Detector::new(Some("a".into())), ..Watcher::new() };
     restarted.sees(1, promoted("b", "r"));
     assert!(restarted.last_text().contains("may have lost"));
+}
+
+#[test]
+fn the_former_leaders_return_settles_the_loss() {
+    let mut b = Watcher::new();
+    b.sees(100, None);
+    b.sees(1, cluster("", "b", &[("sync", json!({"leader": "a", "sync_standby": "b"}))]));
+    b.sees(1, promoted("a b", "r"));
+    assert!(b.last_text().ends_with("lost no acknowledged commit"), "{}", b.last_text());
+    b.sees(10, promoted("a b", "r"));
+    assert_eq!(b.sees(100, promoted("a b", "r; lost 7 transactions, 2 bytes of WAL from 0/7 to 0/9")), "failover-loss");
+    assert!(b.last_text().contains("only unacknowledged ones: 7 transactions"), "{}", b.last_text());
+
+    let mut b = Watcher::new();
+    b.sees(1, cluster("", "b", &[("failover", json!({"member": "b"}))]));
+    assert_eq!(b.sees(10, promoted("a b", "r")), "failover");
+    let mut rewound = promoted("a b", "r");
+    let (from, to) = (tamada_model::Lsn::new(7), tamada_model::Lsn::new(9));
+    let discarded = Some(tamada_model::Discarded { timeline: Timeline::FIRST, from, to, transactions: Some(0) });
+    rewound.members.insert("a".into(), Arc::new(tamada_model::Member { discarded, ..Default::default() }));
+    assert_eq!(b.sees(100, rewound), "failover-loss");
+    assert_eq!(b.last_text(), "the failover from a to b lost nothing");
+}
+
+#[test]
+fn a_duration_after_an_outage_of_the_dcs_is_a_lower_bound() {
+    for (end, text) in [
+        (cluster("a", "a b", &[]), "was down for at least 3 s (the DCS was unreachable for 11 s)"),
+        (promoted("a b", "r"), "took at least 6 s (the DCS was unreachable for 11 s)"),
+    ] {
+        let mut b = Watcher::new();
+        b.sees(10, None);
+        b.sees(2, cluster("a", "a b", &[]));
+        b.sees(3, cluster("", "b", &[]));
+        b.sees(1, end);
+        assert!(b.last_text().contains(text), "{}", b.last_text());
+    }
 }
 
 #[test]

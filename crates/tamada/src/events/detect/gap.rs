@@ -1,0 +1,35 @@
+//! The last time in which this member could not read the DCS. It cannot have counted an outage meanwhile.
+
+use std::time::Duration;
+
+use tamada_model::{Mono, Report};
+
+/// How much longer than `loop_wait` it may take from one read to the next.
+const SLACK: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub struct Gap {
+    last_read: Option<Mono>,
+    length: Duration,
+    /// A DCS that returns renews every lease, so until then its keys may show a leader that has long stopped.
+    hides_until: Option<Mono>,
+}
+
+impl Gap {
+    pub fn follow(&mut self, report: &Report) {
+        let Some(read) = report.cluster_seen_at else { return };
+        let interval = report.loop_wait + SLACK;
+        let length = self.last_read.replace(read).map(|last| read.since(last));
+        if let Some(length) = length.filter(|length| *length > interval) {
+            (self.length, self.hides_until) = (length, Some(read + report.ttl + interval));
+        }
+    }
+
+    /// The words for an outage that this member first saw at `since`.
+    pub fn describe(&self, since: Mono, seconds: impl std::fmt::Display) -> String {
+        match self.hides_until.is_some_and(|until| since <= until) {
+            true => format!("at least {seconds} s (the DCS was unreachable for {} s)", self.length.as_secs()),
+            false => format!("about {seconds} s"),
+        }
+    }
+}
