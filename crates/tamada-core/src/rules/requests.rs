@@ -6,7 +6,7 @@ use tamada_model::{
 };
 
 use crate::rules::restart::{conditions_hold, job};
-use crate::rules::{upgrade, upstream};
+use crate::rules::{stall, upgrade, upstream};
 use crate::types::decision::Note;
 use crate::types::state::Rewind;
 use crate::types::view::View;
@@ -140,6 +140,10 @@ fn reinitialize(view: &View<'_>, options: Reinitialize, busy: Option<&str>) -> R
     };
     if !source_is_running(cluster, &source) {
         return Response::Reply(Reply::text(503, "PostgreSQL of the leader does not run, can not reinitialize"));
+    }
+    // The job would wait for the disk, and then remove WAL that it could not measure.
+    if let Some(check) = stall::of(view.postgres(), view.settings) {
+        return Response::Reply(Reply::text(503, format!("I am stalled ({}), can not reinitialize", check.awaited)));
     }
     match busy {
         Some(_) if options.force => Response::CancelFirst,
