@@ -29,6 +29,7 @@ use crate::tls::client_options;
 pub struct Client {
     state: Arc<Mutex<State>>,
     is_agent: bool,
+    polls: Arc<Mutex<peers::LoggedPolls>>,
 }
 
 #[derive(Clone, Debug)]
@@ -66,7 +67,8 @@ impl Client {
 
     fn build(config: &CtlConfig, is_agent: bool) -> Self {
         let tls = Reloading::lazy(client_options(config, is_agent));
-        Self { state: Arc::new(Mutex::new(State { authentication: config.authentication.clone(), tls })), is_agent }
+        let state = Arc::new(Mutex::new(State { authentication: config.authentication.clone(), tls }));
+        Self { state, is_agent, polls: Arc::default() }
     }
 
     /// Replaces the credentials and certificates of this client and all its clones.

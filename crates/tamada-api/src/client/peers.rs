@@ -7,11 +7,38 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hyper::Method;
-use tamada_model::{FailsafeRequest, FailsafeResponse, MemberName, PeerResponse};
+use tamada_model::{FailsafeRequest, FailsafeResponse, MemberName, Mono, PeerResponse};
+use tamada_net::clock::mono;
+use tamada_net::locked;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::{Call, Client};
+
+/// Patroni's default `loop_wait`, and so how often it logs a member's response.
+const REPEAT_POLL: Duration = Duration::from_secs(10);
+
+/// What was last logged for each member. A stalled leader polls every second, which would bury its `Why:` line.
+#[derive(Debug, Default)]
+pub(super) struct LoggedPolls(BTreeMap<MemberName, (String, Mono)>);
+
+impl LoggedPolls {
+    fn admits(&mut self, name: &MemberName, gist: String, now: Mono) -> bool {
+        self.0.retain(|_, (_, at)| now.since(*at) < REPEAT_POLL);
+        let is_new = self.0.get(name).is_none_or(|(last, _)| *last != gist);
+        if is_new {
+            self.0.insert(name.clone(), (gist, now));
+        }
+        is_new
+    }
+}
+
+/// A status document without the one field that changes in every HA cycle.
+fn gist(body: &[u8]) -> String {
+    let mut status: serde_json::Map<_, _> = serde_json::from_slice(body).unwrap_or_default();
+    status.remove("dcs_last_seen");
+    serde_json::Value::Object(status).to_string()
+}
 
 /// Status requests in flight.
 #[derive(Debug)]
@@ -89,13 +116,18 @@ impl Client {
     }
 
     async fn poll_peer(&self, name: &MemberName, url: &str, timeout: Duration) -> PeerResponse {
+        let is_new = |gist| locked(&self.polls).admits(name, gist, mono());
         match self.get(url, timeout).await {
             Ok(response) => {
-                info!("Got response from {name} {url}: {}", response.text());
+                if is_new(gist(&response.body)) {
+                    info!("Got response from {name} {url}: {}", response.text());
+                }
                 tamada_wire::rest::parse_peer_status(&response.body)
             }
             Err(error) => {
-                warn!("Request failed to {name}: GET {url} ({error})");
+                if is_new(error.to_string()) {
+                    warn!("Request failed to {name}: GET {url} ({error})");
+                }
                 PeerResponse::Unreachable { error: error.to_string() }
             }
         }
@@ -111,12 +143,22 @@ fn failsafe_url(api_url: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::failsafe_url;
+    use super::*;
 
     #[test]
     fn failsafe_url_keeps_scheme_and_host() {
         for api_url in ["http://a:8008/patroni", "http://a:8008", "http://a:8008/"] {
             assert_eq!(failsafe_url(api_url), "http://a:8008/failsafe");
+        }
+    }
+
+    #[test]
+    fn an_unchanged_response_is_logged_every_ten_seconds() {
+        let mut polls = LoggedPolls::default();
+        for (second, timeline, is_logged) in [(0, 1, true), (9, 1, false), (10, 1, true), (11, 2, true)] {
+            let body = format!(r#"{{"timeline": {timeline}, "dcs_last_seen": {second}}}"#);
+            let now = Mono::new(Duration::from_secs(second));
+            assert_eq!(polls.admits(&"b".into(), gist(body.as_bytes()), now), is_logged, "at {second} s");
         }
     }
 }

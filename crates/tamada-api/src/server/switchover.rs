@@ -313,12 +313,19 @@ fn reasons_under(
         }
         (_, _) => false,
     };
+    // A request that names no candidate needs a leader race.
+    let is_open = request.candidate.is_none() && request.site.is_none();
+    let needed = rule.listed_in.filter(|_| is_open).map_or(0, |sync| sync.quorum as usize + 1);
+    let lacks_votes = !is_blocked && obstacles.iter().filter(|(_, obstacle)| obstacle.is_none()).count() < needed;
     let mut lines = Vec::new();
     for (name, obstacle) in obstacles {
         match obstacle {
             Some(Obstacle::IsLeader) if request.candidate.is_none() => {}
             Some(obstacle) => lines.push(format!("{name} {obstacle}")),
             None if is_blocked => lines.push(format!("{name} can take over if it is named as the candidate")),
+            None if lacks_votes => lines.push(format!(
+                "{name} would not get enough quorum votes: {needed} standbys must take part; start the missing ones"
+            )),
             None if is_disconnected(name) => {
                 lines.push(format!("{name} does not stream WAL; tamadactl why shows the cause"))
             }
@@ -600,6 +607,20 @@ mod tests {
         assert!(unlisted(&request, &fixture::leader(), &cluster).is_empty());
         cluster.members.insert("c".into(), Arc::new(Member { stalled: Some("a write".into()), ..Member::default() }));
         assert_eq!(unlisted(&request, &report, &cluster), stalled);
+    }
+
+    #[test]
+    fn missing_quorum_votes_are_named() {
+        let mut cluster = fixture::three_members();
+        let sync = &mut cluster.sync.as_mut().unwrap().value;
+        (sync.quorum, sync.standbys) = (1, vec!["b".into(), "c".into()]);
+        let request = FailoverRequest { leader: Some("a".into()), candidate: None, site: None, scheduled_at: None };
+        let rule = CandidateRule::among(&cluster, cluster.sync.as_ref().map(|sync| &sync.value));
+        let rule = CandidateRule { leader: request.leader.as_ref(), ..rule };
+        let status = tamada_model::PeerStatus { in_recovery: true, ..Default::default() };
+        let responses = [("b".into(), PeerResponse::Answered(Box::new(status))), ("c".into(), PeerResponse::Starting)];
+        let lines = reasons_under(&rule, &request, &responses.into());
+        assert!(lines[0].starts_with("b would not get enough quorum votes: 2 standbys"), "{lines:?}");
     }
 
     fn pending(kind: FailoverKind, candidate: Option<&str>) -> PendingRequest {

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use tamada_model::{Awaited, Overdue, rough_duration};
+use tamada_model::{Awaited, MemberName, Overdue, PeerResponse, rough_duration};
 
+use crate::rules::race::{Election, would_get_votes};
 use crate::rules::stall;
 use crate::types::decision::Reason;
 use crate::types::view::View;
 
-use super::{Text, race, why};
+use super::{Text, list, race, why};
 
 /// A stall takes the place of any other explanation, because whatever the member is doing waits for it.
 pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
@@ -31,16 +32,39 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
     Some(why(cause).hint(remedy(&check.awaited) + &handover).lasted(check.waited))
 }
 
-/// The end of the hint for a leader that keeps the lock however long the stall lasts.
+/// The end of the hint for a leader that keeps the lock until the operator acts.
 fn manual_handover(check: &Overdue, view: &View<'_>) -> Option<String> {
     let keeps_lock =
         view.has_lock() && view.state.demotion.is_none() && stall::time_left(check, view.settings).is_none();
     let scope = &view.me.scope;
+    if let Some(voters) = missing_voters(check, view) {
+        return Some(format!(
+            "; for a failover, start or repair {voters}, or accept a possible loss of commits: tamadactl failover \
+             {scope} --candidate NAME"
+        ));
+    }
     let resume = match view.settings.primary_stall_timeout.is_zero() {
         true => String::new(),
         false => format!(", or end the pause: tamadactl resume {scope}"),
     };
     keeps_lock.then(|| format!("; to replace this leader: tamadactl failover {scope} --candidate NAME{resume}"))
+}
+
+/// The standbys in `/sync` that cannot vote, if the leader would hand over and no member gets enough votes.
+fn missing_voters(check: &Overdue, view: &View<'_>) -> Option<String> {
+    let (cluster, answers) = (view.cluster()?, view.observed.gathered.peers.as_ref()?);
+    let can_vote = |name: &MemberName| match answers.get(name) {
+        Some(PeerResponse::Answered(status)) => !status.restored && !status.replays_local_wal,
+        Some(_) | None => false,
+    };
+    let standbys = &cluster.sync.as_ref()?.value.standbys;
+    let missing: Vec<_> = standbys.iter().filter(|name| !can_vote(name)).collect();
+    let is_blocked = view.has_lock()
+        && stall::time_left(check, view.settings) == Some(Duration::ZERO)
+        && Election::of(view, cluster).is_quorum()
+        && (1..standbys.len()).contains(&missing.len())
+        && !answers.keys().any(|name| would_get_votes(view, cluster, name, answers));
+    is_blocked.then(|| list(missing))
 }
 
 fn in_steps(waited: Duration) -> String {
@@ -63,7 +87,10 @@ fn outlook(check: &Overdue, view: &View<'_>) -> Option<String> {
         None if view.settings.pause => "the cluster is paused, so this leader keeps the lock".into(),
         None => "primary_stall_timeout is 0, so this leader keeps the lock".into(),
         Some(Duration::ZERO) if view.observed.gathered.peers.is_none() => "no other member can take over".into(),
-        Some(Duration::ZERO) => format!("no other member can take over{}", race::peers(view)),
+        Some(Duration::ZERO) => {
+            let votes = missing_voters(check, view).map(|voters| format!(": too few quorum votes without {voters}"));
+            format!("no other member can take over{}{}", race::peers(view), votes.unwrap_or_default())
+        }
         Some(_) => format!(
             "after primary_stall_timeout ({} s) another member takes over, if one can",
             view.settings.primary_stall_timeout.as_secs_f64()
@@ -77,10 +104,12 @@ fn remedy(awaited: &Awaited) -> String {
             format!("check the kernel log, and the volume that `findmnt -T {}` names", directory.display())
         }
         Awaited::Connection => {
-            "see the postmaster's state with `ps -o pid,stat,wchan,cmd -C postgres`; state T needs `kill -CONT PID`"
-                .into()
+            "run `ps -o pid,stat,wchan,cmd -C postgres`, and `kill -CONT PID` for each process in state T".into()
         }
-        Awaited::Resumption { pid, .. } => format!("detach the debugger, or run `kill -CONT {pid}`"),
+        Awaited::Resumption { pid, .. } => format!(
+            "detach the debugger, or run `kill -CONT {pid}`, and the same for any other process that \
+             `ps -o pid,stat,cmd -C postgres` shows in state T"
+        ),
         Awaited::Exit { .. } => "check the kernel log for a disk that hangs; reboot if it does not return".into(),
     }
 }
