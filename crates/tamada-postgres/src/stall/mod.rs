@@ -50,8 +50,6 @@ struct State {
     postmaster: Option<i32>,
     connecting: Option<tokio::task::JoinHandle<()>>,
     killed: Killed,
-    /// A primary's flush position at the last probe.
-    flushed: Lsn,
 }
 
 /// What the thread checks.
@@ -85,13 +83,12 @@ impl Checks {
     /// `flushed` is a primary's flush position, if it has just reported one.
     pub fn overdue(&self, flushed: Option<Lsn>) -> Vec<Overdue> {
         let mut state = self.state();
-        state.flushed = flushed.unwrap_or(state.flushed);
         // The scan is many operations without a witness, so it counts only while the disks are not checked.
         let scan = Some(&self.scan).filter(|_| state.postmaster.is_none());
         let waits = [&self.disk, &self.connection, &self.stopped].into_iter().chain(scan);
         // With one reading of the clock, the same check has waited longest at every probe.
         let now = mono();
-        let overdue: Vec<Overdue> = waits.filter_map(|wait| wait.overdue(state.flushed, now)).collect();
+        let overdue: Vec<Overdue> = waits.filter_map(|wait| wait.overdue(flushed, now)).collect();
         overdue.into_iter().chain(state.killed.overdue()).collect()
     }
 

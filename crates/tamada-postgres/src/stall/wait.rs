@@ -30,14 +30,11 @@ pub(super) enum Witness {
 
 impl Witness {
     /// A number that changes with any progress. The kernel answers from memory.
-    fn count(self, flushed: Lsn) -> u64 {
+    fn count(self) -> u64 {
         match self {
             Witness::None => 0,
             Witness::Reads { device } => device_statistic(device, READS_COMPLETED).unwrap_or(0),
-            Witness::Writes { device, holds_wal } => {
-                let wal = if holds_wal { flushed.bytes() } else { 0 };
-                device_statistic(device, WRITES_COMPLETED).unwrap_or(0).wrapping_add(wal)
-            }
+            Witness::Writes { device, .. } => device_statistic(device, WRITES_COMPLETED).unwrap_or(0),
             Witness::Process(pid) => crate::process::table::context_switches(pid).unwrap_or(0),
         }
     }
@@ -63,6 +60,8 @@ struct Pending {
     witness: Witness,
     /// The witness is read only once the check is late, which keeps a healthy round cheap.
     count: Option<u64>,
+    /// The last flush position that was reported since then. An earlier one may predate flushes from before the hang.
+    flushed: Option<Lsn>,
 }
 
 impl Wait {
@@ -74,7 +73,7 @@ impl Wait {
     pub fn begin(&self, awaited: Awaited, witness: Witness) {
         let mut pending = self.pending();
         if pending.as_ref().is_none_or(|pending| pending.awaited != awaited) {
-            *pending = Some(Pending { awaited, since: mono(), witness, count: None });
+            *pending = Some(Pending { awaited, since: mono(), witness, count: None, flushed: None });
         }
     }
 
@@ -84,16 +83,18 @@ impl Wait {
 
     /// The first call that finds the check late has nothing to compare the witness with, and reports it as just late.
     /// Little of the time before it counts, or one failed check and a long `loop_wait` would be a stall at once.
-    pub fn overdue(&self, flushed: Lsn, now: Mono) -> Option<Overdue> {
+    pub fn overdue(&self, flushed: Option<Lsn>, now: Mono) -> Option<Overdue> {
         let mut guard = self.pending();
         let pending = guard.as_mut().filter(|pending| pending.count.is_some() || now.since(pending.since) >= LATE)?;
-        let count = pending.witness.count(flushed);
+        let count = pending.witness.count();
+        let flushed = flushed.filter(|_| matches!(pending.witness, Witness::Writes { holds_wal: true, .. }));
+        let has_flushed = flushed.is_some_and(|lsn| pending.flushed.replace(lsn).is_some_and(|before| before != lsn));
         let waited = match pending.count.replace(count) {
             None => {
                 pending.since = pending.since.max(now - LATE * 2);
                 LATE
             }
-            Some(before) if before == count => now.since(pending.since),
+            Some(before) if before == count && !has_flushed => now.since(pending.since),
             Some(_) => {
                 pending.since = now;
                 Duration::ZERO
@@ -113,7 +114,7 @@ mod tests {
         let wait = Wait::default();
         wait.begin(Awaited::Flush("/data".into()), Witness::Writes { device: 0, holds_wal: true });
         wait.pending().as_mut().unwrap().since = mono() - minute;
-        let waited = |flushed| wait.overdue(Lsn::new(flushed), mono()).unwrap().waited;
+        let waited = |flushed| wait.overdue(Some(Lsn::new(flushed)), mono()).unwrap().waited;
         assert_eq!(waited(100), LATE);
         assert!(waited(100) < minute, "the witness was not read during that minute");
         wait.pending().as_mut().unwrap().since = mono() - minute;
@@ -121,6 +122,15 @@ mod tests {
         assert_eq!(waited(200), Duration::ZERO);
         assert!(waited(200) < minute);
         wait.end();
-        assert_eq!(wait.overdue(Lsn::new(200), mono()), None);
+        assert_eq!(wait.overdue(None, mono()), None);
+    }
+
+    #[test]
+    fn the_first_flush_position_after_probes_that_timed_out_is_no_progress() {
+        let (wait, minute) = (Wait::default(), Duration::from_secs(60));
+        wait.begin(Awaited::Flush("/data".into()), Witness::Writes { device: 0, holds_wal: true });
+        let later = mono() + minute;
+        wait.overdue(None, later);
+        assert!(wait.overdue(Some(Lsn::new(200)), later + minute).unwrap().waited >= minute);
     }
 }
