@@ -137,7 +137,14 @@ impl Node {
             self.wait_for_catch_up(node, newest.unwrap_or(0)).await?;
         }
         self.change_to(ChangeMembers::AddVoterIds([node].into()), Retain::Yes).await?;
-        Ok(format!("{address} is now a voter.{}", even_count_warning(voters.len())))
+        let membership = self.membership();
+        let is_waiting = |other: &u64| *other != node && self.another_at(&self.address_of(*other), *other).is_none();
+        let waiting = membership.learner_ids().find(is_waiting).filter(|_| voters.len().is_multiple_of(2));
+        let advice = match waiting.map(|learner| self.address_of(learner)) {
+            Some(next) => format!(" For an odd number of voters, also run `tamadactl store promote {next}`."),
+            None => even_count_warning(voters.len()),
+        };
+        Ok(format!("{address} is now a voter.{advice}"))
     }
 
     /// Handles a join request from a new node, or from a member that confirms or changes its address.

@@ -15,6 +15,8 @@ use crate::store;
 
 /// A membership change needs two commits, and may have to wait for another change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+const NO_VOTER_HINT: &str = "for a member that runs no voter, first run `tamadactl store add HOST:PORT`, set \
+                             raft.self_addr to that address in its file, and restart its agent";
 
 pub async fn add(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let nodes = ctx.store_with_majority().await?;
@@ -23,7 +25,8 @@ pub async fn add(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 
 pub async fn promote(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let nodes = ctx.store_with_majority().await?;
-    change(ctx, &nodes, MemberChange::Promote { address: node_address(&nodes, args)? }).await
+    let address = node_address(&nodes, args).map_err(|failure| failure.with_hints([NO_VOTER_HINT.to_owned()]))?;
+    change(ctx, &nodes, MemberChange::Promote { address }).await
 }
 
 /// Shows the nodes and asks for confirmation, because the Raft cluster tolerates fewer failures afterwards.
