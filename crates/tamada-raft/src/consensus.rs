@@ -98,6 +98,13 @@ pub fn load(disk: &Disk, stored: &Stored) -> Result<(LogStore, StateMachine), Co
     Ok((log, machine))
 }
 
+/// The latest membership on the disk, committed or not, for use before openraft runs.
+pub(crate) async fn stored_membership(mut log: LogStore, mut machine: StateMachine) -> Result<Membership, String> {
+    let mut storage = openraft::StorageHelper::<TypeConfig, _, _>::new(&mut log, &mut machine);
+    let state = storage.get_membership().await.map_err(|error| format!("the store cannot be read: {error}"))?;
+    Ok(state.effective().membership().clone())
+}
+
 /// Returns when openraft has stopped. It watches the server metrics, because the others change with every heartbeat.
 pub(crate) async fn stopped(raft: &Raft) {
     let mut metrics = raft.server_metrics();

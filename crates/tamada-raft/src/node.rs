@@ -16,6 +16,7 @@ mod relocate;
 mod routing;
 mod rpc;
 mod status;
+mod superseded;
 mod voter;
 
 use std::sync::atomic::{AtomicBool, Ordering};

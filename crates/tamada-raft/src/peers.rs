@@ -10,7 +10,7 @@ use prost::Message;
 use crate::client::StoreError;
 use crate::disk::locked;
 use crate::request::{Failure, NodeList, Reply, RequestEnvelope, response_from_bytes};
-use crate::transport::{CallError, Identity, Peer, Security};
+use crate::transport::{CallError, Identity, Peer, Role, Security};
 
 /// The `kind` of a request frame. A number is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,6 +58,9 @@ pub struct Introduction {
     /// The node takes no part in a bootstrap, and joins afterwards.
     #[prost(bool, tag = "5")]
     pub never_bootstraps: bool,
+    /// The IDs that the node had before each `store recover` on it.
+    #[prost(fixed64, repeated, tag = "6")]
+    pub former_nodes: Vec<u64>,
 }
 
 /// A member that answers at another address than the membership has for it.
@@ -84,6 +87,13 @@ pub(crate) struct PeerClient(Arc<Peer>);
 impl Peers {
     pub fn new(security: Security, introduce: Arc<dyn Fn() -> Identity + Send + Sync>) -> Self {
         Self { security, introduce, known: Mutex::default(), moves: Mutex::default() }
+    }
+
+    /// Connections that any store accepts, because they carry no cluster ID.
+    pub fn of_client(security: Security) -> Self {
+        let software = concat!("tamada ", env!("CARGO_PKG_VERSION")).to_owned();
+        let client = Identity { role: Role::Client, cluster: None, node: 0, address: String::new(), software };
+        Self::new(security, Arc::new(move || client.clone()))
     }
 
     /// The client of a member that has this address in the membership.

@@ -45,7 +45,7 @@ fn report(self_addr: &str, NewCluster { cluster, revision, others }: &NewCluster
     format!(
         "{alone} Start it. Then, on {}: make sure that the old node is stopped, move its raft.data_dir away, start \
          it; when \
-         it has joined, make it a voter with `tamadactl store promote`. Nodes that still have the old store's data are refused.",
+         it has joined, make it a voter with `tamadactl store promote`. A node that still has the old store's data stops voting once it reaches this one, so keep this one running.",
         others.join(", ")
     )
 }

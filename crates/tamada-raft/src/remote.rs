@@ -12,7 +12,7 @@ use crate::clock;
 use crate::disk::locked;
 use crate::peers::{Peers, Rpc};
 use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope, WatchMessage};
-use crate::transport::{CallError, Identity, Role, Security, Stream};
+use crate::transport::{CallError, Security, Stream};
 use crate::{Keys, Range, Revision};
 
 /// The minimum time that one voter gets before the next is tried.
@@ -74,10 +74,7 @@ impl Attempts<'_> {
 
 impl RemoteClient {
     pub fn new(book: Arc<AddressBook>, discovery: Discovery, security: Security) -> Self {
-        let software = concat!("tamada ", env!("CARGO_PKG_VERSION")).to_owned();
-        let client = Identity { role: Role::Client, cluster: None, node: 0, address: String::new(), software };
-        let identity = Arc::new(move || client.clone());
-        Self(Arc::new(Inner { book, discovery, peers: Peers::new(security, identity), first: Mutex::default() }))
+        Self(Arc::new(Inner { book, discovery, peers: Peers::of_client(security), first: Mutex::default() }))
     }
 
     /// Whether the store is configured as one node, and has gained no other.

@@ -3,7 +3,8 @@
 //!
 //! Entries that this node did not receive are lost, even if they were committed. Entries that it received are kept,
 //! even if they were not. The node ID and the cluster ID are new, so a returning node of the old cluster is refused and
-//! cannot use this node to revive the old cluster.
+//! cannot use this node to revive the old cluster. The former node ID is kept, so that such a node can find out and stop
+//! (see `node::superseded`).
 //!
 //! The switch is one atomic disk write.
 
@@ -43,7 +44,16 @@ pub(crate) async fn force_new_cluster(disk: &Disk, address: &str) -> Result<NewC
     }
     let node = fastrand::u64(1..);
     let term = log.read_vote().await.map_err(failed)?.map_or(0, |vote| vote.leader_id.term) + 1;
-    let identity = Identity { node, cluster: Some(cluster), address: address.to_owned() };
+    let former = disk.identity();
+    let partners: BTreeSet<String> = former.former_partners.into_iter().chain(others.clone()).collect();
+    let identity = Identity {
+        node,
+        cluster: Some(cluster),
+        address: address.to_owned(),
+        former_nodes: [former.former_nodes, vec![former.node]].concat(),
+        former_partners: partners.into_iter().collect(),
+        superseded_by: None,
+    };
     let changes = vec![
         Change::Set(Item::Identity, identity.encode()),
         Change::Set(Item::Vote, entry::vote_to_bytes(&Vote::new(term, node))),

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Identity {
     /// Never 0.
     pub node: u64,
@@ -14,8 +14,15 @@ pub struct Identity {
     pub cluster: Option<u64>,
     /// The address at which other nodes reach it. Empty until the first start.
     pub address: String,
+    /// The IDs that this node had before each `store recover` on it.
+    pub former_nodes: Vec<u64>,
+    /// The addresses of the other members at those times.
+    pub former_partners: Vec<String>,
+    /// The address of a voter that `store recover` has made a new store. This node then never runs again.
+    pub superseded_by: Option<String>,
 }
 
+/// Releases up to 0.2.0 ignore the fields after `address`.
 #[derive(Clone, PartialEq, Message)]
 struct Record {
     #[prost(uint64, tag = "1")]
@@ -24,24 +31,31 @@ struct Record {
     cluster: Option<u64>,
     #[prost(string, tag = "3")]
     address: String,
+    #[prost(fixed64, repeated, tag = "4")]
+    former_nodes: Vec<u64>,
+    #[prost(string, repeated, tag = "5")]
+    former_partners: Vec<String>,
+    #[prost(string, optional, tag = "6")]
+    superseded_by: Option<String>,
 }
 
 impl Identity {
     /// A new identity with a random node ID and no cluster.
     pub(super) fn random() -> Self {
-        Self { node: fastrand::u64(1..), cluster: None, address: String::new() }
+        Self { node: fastrand::u64(1..), ..Self::default() }
     }
 
     pub fn encode(&self) -> Bytes {
-        let Self { node, cluster, address } = self.clone();
-        Record { node, cluster, address }.encode_to_vec().into()
+        let Self { node, cluster, address, former_nodes, former_partners, superseded_by } = self.clone();
+        Record { node, cluster, address, former_nodes, former_partners, superseded_by }.encode_to_vec().into()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let Record { node, cluster, address } = Record::decode(bytes).map_err(|e| e.to_string())?;
+        let Record { node, cluster, address, former_nodes, former_partners, superseded_by } =
+            Record::decode(bytes).map_err(|e| e.to_string())?;
         if node == 0 {
             return Err("the node ID is 0".to_owned());
         }
-        Ok(Self { node, cluster, address })
+        Ok(Self { node, cluster, address, former_nodes, former_partners, superseded_by })
     }
 }

@@ -114,6 +114,7 @@ impl Node {
             partners: self.config.partner_addrs.clone(),
             empty: self.is_empty(),
             never_bootstraps: self.config.never_bootstraps,
+            former_nodes: self.disk.identity().former_nodes,
         }
     }
 

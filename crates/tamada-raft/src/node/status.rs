@@ -243,6 +243,7 @@ impl Node {
             warnings.push(even_count_advice(voters));
         }
         warnings.extend(self.second_store_warning(membership));
+        warnings.extend(self.rejoin_warnings());
         warnings
     }
 

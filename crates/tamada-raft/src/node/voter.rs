@@ -12,7 +12,7 @@ use tokio::sync::{oneshot, watch};
 use super::network::{self, Network};
 use super::rpc::RpcHandler;
 use super::status::Contacts;
-use super::{LocalNode, Node, event_log, join, lease_expiry, promotion, registry, relocate};
+use super::{LocalNode, Node, event_log, join, lease_expiry, promotion, registry, relocate, superseded};
 use crate::address_book::AddressBook;
 use crate::client::Client;
 use crate::consensus::{self, LeaderQuorum, Proposer, Raft, Ticker};
@@ -151,12 +151,14 @@ async fn run(
         tokio::spawn(event_log::log_changes(node.clone())),
     ];
     if ready.send(Ok(Client::local(local, others))).is_ok() {
-        tokio::select! {
-            _ = stop => {}
-            reason = failed(&node) => {
-                tracing::error!("{reason}");
-                end_sender.send_replace(Some(reason));
-            }
+        let reason = tokio::select! {
+            _ = stop => None,
+            reason = failed(&node) => Some(reason),
+            reason = superseded::detect(&node) => Some(reason),
+        };
+        if let Some(reason) = reason {
+            tracing::error!("{reason}");
+            end_sender.send_replace(Some(reason));
         }
     }
     for task in tasks {
@@ -173,6 +175,13 @@ async fn run(
 async fn begin(config: VoterConfig) -> Result<(Arc<Node>, impl Future<Output = ()>), StartError> {
     let disk = Disk::open(&config.data_dir).map_err(StartError::Storage)?;
     let stored = identify(&disk, &config).await.map_err(StartError::Storage)?;
+    let (log, machine) = consensus::open(&disk).map_err(StartError::Storage)?;
+    let membership = consensus::stored_membership(log.clone(), machine.clone()).await.map_err(StartError::Storage)?;
+    // This comes before the bind, so that nodes that start together do not wait for each other's answers.
+    if let Err(reason) = superseded::check_at_start(&disk, &config, &membership).await {
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, disk.close()).await;
+        return Err(StartError::Storage(reason));
+    }
     let address = config.bind_addr.as_deref().unwrap_or(&config.self_addr);
     let listener = Listener::bind(address, &config.security).await?;
     let identity = identity_source(&disk, &config);
@@ -180,7 +189,6 @@ async fn begin(config: VoterConfig) -> Result<(Arc<Node>, impl Future<Output = (
     let contacts = Arc::new(Contacts::default());
     let quorum = LeaderQuorum::default();
     let network = Network { peers: peers.clone(), contacts: contacts.clone(), quorum: quorum.clone() };
-    let (log, machine) = consensus::open(&disk).map_err(StartError::Storage)?;
     let raft = Raft::new(stored.node, consensus::raft_config(), network, log.clone(), machine.clone());
     let raft =
         raft.await.map_err(|error| StartError::Storage(format!("could not start the embedded store: {error}")))?;

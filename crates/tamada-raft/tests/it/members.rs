@@ -203,14 +203,75 @@ async fn recover_makes_the_survivor_the_only_voter() {
     assert_ne!(alone.cluster, before);
     assert_eq!(value(&voters.client(2), "a").await.as_deref(), Some("1"));
     // A node of the old cluster is refused until its data is removed.
-    voters.start(0);
-    voters.warning(0, "belongs to the store").await;
-    voters.stop(0);
-    voters.lose_disk(0);
-    voters.start(0);
+    assert_superseded(&voters, 0);
     let address = voters.address(0);
-    let joined = |status: &StoreStatus| status.members.iter().any(|member| member.address == address);
-    voters.until(2, "it has joined", joined).await;
+    let warning = voters.warning(2, &format!("{address} has not joined since")).await;
+    for old in [0, 1] {
+        voters.lose_disk(old);
+        voters.start(old);
+    }
+    voters.until_members(2, &[2], &[0, 1]).await;
+    voters.until(2, "the warning ends", |status| !status.warnings.contains(&warning)).await;
+    let promoted = voters.client(2).change(MemberChange::Promote { address }, TIMEOUT).await.expect("it is a learner");
+    assert!(promoted.ends_with(&format!("store promote {}`.", voters.address(1))), "{promoted}");
+}
+
+async fn recover(voters: &Voters, index: usize) {
+    let (folder, own) = (voters.each[index].config.data_dir.clone(), voters.address(index));
+    blocking(move || tamada_raft::recover(&folder, &own)).await.expect("it has the store");
+}
+
+fn assert_superseded(voters: &Voters, index: usize) {
+    let reason = Voter::start(voters.each[index].config.clone()).err().expect("it must not start").to_string();
+    assert!(reason.contains("no longer votes, because `tamadactl store recover` on"), "{reason}");
+}
+
+#[tokio::test]
+async fn an_old_majority_stops_for_good_when_it_reaches_the_recovered_node() {
+    let mut voters = Voters::new(3).await;
+    voters.stop(2);
+    // The first recovery still counts after another.
+    recover(&voters, 2).await;
+    recover(&voters, 2).await;
+    done(&voters.client(0), put("a", "old store")).await;
+    voters.start(2);
+    for old in [0, 1] {
+        let mut ended = voters.ended(old);
+        tokio::time::timeout(TIMEOUT, ended.wait_for(Option::is_some)).await.expect("it stops").expect("by itself");
+    }
+    voters.until(2, "it leads", |status| status.leader.is_some() && status.quorum).await;
+    assert_eq!(value(&voters.client(0), "a").await, None, "its client uses the new store");
+
+    (0..3).for_each(|index| voters.stop(index));
+    (0..2).for_each(|index| assert_superseded(&voters, index));
+    recover(&voters, 0).await;
+    voters.start(0);
+    assert_eq!(value(&voters.client(0), "a").await.as_deref(), Some("old store"));
+}
+
+#[tokio::test]
+async fn a_recovered_node_stops_no_store_unless_it_was_the_voter_at_that_address() {
+    let (mut voters, mut foreign) = (Voters::new(3).await, Voters::new(1).await);
+    // A seed is a recovered copy of a voter, and that voter's address has a recovered node of another store.
+    let copy = voters.newcomer();
+    (0..3).for_each(|index| voters.stop(index));
+    std::fs::rename(&voters.each[2].config.data_dir, &voters.each[copy].config.data_dir).expect("it is writable");
+    recover(&voters, copy).await;
+    voters.start(copy);
+    foreign.stop(0);
+    foreign.each[0].config.self_addr = voters.address(2);
+    recover(&foreign, 0).await;
+    foreign.start(0);
+    for index in [0, 1] {
+        let seed = voters.address(copy);
+        voters.each[index].config.partner_addrs.push(seed);
+        voters.start(index);
+    }
+    for index in [0, 1] {
+        voters.until(index, "it has a leader", |status| status.leader.is_some() && status.quorum).await;
+    }
+    let mut ended = voters.ended(voters.leader(0).await);
+    assert!(tokio::time::timeout(Duration::from_secs(3), ended.changed()).await.is_err());
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

@@ -107,6 +107,10 @@ impl Voters {
         self.each[index].voter.as_ref().expect("it runs").client()
     }
 
+    pub fn ended(&self, index: usize) -> tokio::sync::watch::Receiver<Option<String>> {
+        self.each[index].voter.as_ref().expect("it was started").ended()
+    }
+
     pub async fn leader(&self, of: usize) -> usize {
         let status = self.until(of, "it has a leader", |status| status.leader.is_some()).await;
         let leader = status.leader.expect("it is present");

@@ -1,4 +1,4 @@
-//! The embedded store without PostgreSQL: `tamada voter` and the `tamadactl store` commands.
+//! The embedded store, mostly without PostgreSQL: `tamada voter` and the `tamadactl store` commands.
 
 use std::fs;
 use std::net::TcpListener;
@@ -193,6 +193,35 @@ fn the_last_node_recovers_after_the_majority_is_lost() {
     let (output, code) = cluster.store_command(&["promote", &cluster.voters().address(1)]);
     assert_eq!(code, Some(0), "{output}");
     cluster.wait_for_nodes(&[0, 1], &[]);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn the_old_majority_returns_after_a_recovery_and_promotes_no_second_primary() {
+    let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 1 }, 2);
+    cluster.start_all();
+    let old = cluster.wait_for_cluster(1);
+    let survivor = 1 - old;
+    cluster.kill_witness(0);
+    cluster.kill_host(old);
+    cluster.stop(survivor);
+    let (output, code) = cluster.ctl_with(&cluster.config(survivor), &["store", "recover"], "test\nYes I am aware\n");
+    assert_eq!(code, Some(0), "{output}");
+    cluster.start(survivor);
+    wait("the survivor is writable", || cluster.sql(survivor, "create table t (n int)").ok());
+
+    let logged = cluster.log(old).len();
+    cluster.start_witness(0);
+    cluster.start(old);
+    assert_eq!(cluster.wait_for_witness_exit(0), Some(1));
+    assert!(cluster.witness_log(0).contains("no longer votes"), "{}", cluster.witness_log(0));
+    assert_eq!(cluster.wait_for_cluster(1), survivor);
+    let log = cluster.log(old).split_off(logged);
+    assert!(log.contains("no longer votes") && !log.contains("the leader with the lock"), "{log}");
+    for (index, command) in [(old, &["store", "status"][..]), (survivor, &["doctor"][..])] {
+        let (output, _) = cluster.ctl(index, command);
+        assert_eq!(output.matches("has not joined since `store recover`").count(), 2, "{output}");
+    }
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! `store recover`: makes this node the only voter after the majority of the voters is permanently lost.
 //!
-//! Writes that the lost voters committed and this node did not receive are lost. If those voters come back, there are
-//! two Raft clusters, and so there can be two primaries. The command therefore queries the other nodes first, and then
-//! asks the operator twice.
+//! Writes that the lost voters committed and this node did not receive are lost. If those voters come back and
+//! cannot reach it, there are two Raft clusters, and so there can be two primaries. The command therefore queries the
+//! other nodes first, and then asks the operator twice.
 
 use tamada_diagnose::store::NodeStatuses;
 use tamada_model::{RaftConfig, RaftVoter};
@@ -75,7 +75,8 @@ fn explain(ctx: &mut Context, voter: &RaftVoter, unreachable: &[String]) {
 This makes {address} the only Raft voter, with its data in
 {data_dir}.
 Do this only if the majority of the voters is permanently lost. If enough of
-them come back, they form a second Raft cluster, and there can be two primaries.
+them come back and cannot reach this node, they form a second Raft cluster, and
+there can be two primaries.
 Writes that this node had not received are lost, which may include the latest
 changes of the leader lock and of the dynamic configuration.
 
