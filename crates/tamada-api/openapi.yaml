@@ -533,6 +533,7 @@ paths:
                   marks: {type: array, items: {type: integer}}
                   config_file: {type: [string, "null"]}
                   needs_restart: {type: boolean}
+                  repository_host: {type: [string, "null"]}
         "400": {$ref: "#/components/responses/InvalidBody"}
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}

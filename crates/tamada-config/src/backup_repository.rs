@@ -10,7 +10,8 @@ use crate::rows::{key, row};
 
 /// In seconds: how long a commit stays unarchived.
 const ARCHIVE_TIMEOUT: u32 = 60;
-const SCHEDULE: [(&str, &str); 3] = [("full", "0 1 * * sun"), ("diff", "0 1 * * mon-sat"), ("verify", "0 4 * * sun")];
+const VERIFICATION: (&str, &str) = ("verify", "0 4 * * sun");
+const SCHEDULE: [(&str, &str); 3] = [("full", "0 1 * * sun"), ("diff", "0 1 * * mon-sat"), VERIFICATION];
 
 pub fn url(dynamic: &Document) -> Option<RepositoryUrl> {
     text(dynamic, key!("backup.repository"))?.parse().ok()
@@ -30,6 +31,15 @@ pub fn set_up(dynamic: &Document, scope: &str, group: Option<i64>, repository: O
     }
     for (path, value) in defaults.into_iter().filter(|(path, _)| at(dynamic, path).is_none()) {
         set(&mut after, path, value);
+    }
+    after
+}
+
+/// Like [`set_up`], for a repository on a host of its own. pgBackRest takes backups only there, but restores anywhere.
+pub fn set_up_verification(dynamic: &Document) -> Document {
+    let mut after = dynamic.clone();
+    if at(dynamic, key!("backup.schedule")).is_none() {
+        set(&mut after, key!("backup.schedule"), [VERIFICATION].into_iter().collect::<Value>());
     }
     after
 }

@@ -24,6 +24,8 @@ pub enum TrialResponse {
         config_file: Option<String>,
         /// Whether `archive_mode` is still off.
         needs_restart: bool,
+        /// pgBackRest's `repo-host`. Backups can be taken only there.
+        repository_host: Option<String>,
     },
     Failed {
         reason: String,

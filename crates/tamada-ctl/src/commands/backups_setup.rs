@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::{Value, json};
-use tamada_config::backup_repository::{set_up, url};
+use tamada_config::backup_repository::{set_up, set_up_verification, url};
 use tamada_config::secrets::{Entry, Keys, Name, Sealed};
-use tamada_model::{CatalogDepth, Member, MemberName, RepositoryUrl};
+use tamada_model::{CatalogDepth, Document, Member, MemberName, RepositoryUrl};
 use tamada_net::clock::Deadline;
 use tamada_wire::backup_tasks::{BackupTasks, Reason, Task};
 use tamada_wire::backup_trial::{BACKUP_TRIAL_PATH, TrialRequest, TrialResponse};
@@ -32,6 +32,7 @@ struct Passed {
     marks: Vec<u64>,
     config_file: Option<String>,
     needs_restart: bool,
+    repository_host: Option<String>,
 }
 
 type Trials = BTreeMap<MemberName, Passed>;
@@ -62,7 +63,17 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     }
     ctx.if_interrupted = Some(Failure::command("Interrupted").with_hints([REPEAT.to_owned()]));
     let earlier = BackupTasks::of(&ctx.read_again(&named).await?.cluster)[Task::Full].last_success.take();
-    store(ctx, &named, repository.as_ref()).await?;
+    if let Some(host) = trials.values().find_map(|trial| trial.repository_host.as_deref()) {
+        store(ctx, &named, set_up_verification).await?;
+        ctx.console.print(format_args!(
+            "The agents can verify backups, but not take them: pgBackRest does that only on the repository host {host}.\n\
+             Keep or add the cron jobs there, and leave full, diff and incr out of backup.schedule.\n\
+             To try a restore: {} backups verify {scope}",
+            ctx.prog
+        ));
+        return Ok(());
+    }
+    store(ctx, &named, |before| set_up(before, &named.scope, named.group, repository.as_ref())).await?;
     if needs_restart {
         await_pending_restarts(ctx, &named, &trials).await?;
         restart::run(ctx, &args.clone().with_group(named.group).with_flag(ROLLING).with_flag(FORCE)).await?;
@@ -174,8 +185,8 @@ async fn ask(ctx: &Context, member: &Member, request: &TrialRequest) -> Result<P
         Request { method: Method::POST, path: BACKUP_TRIAL_PATH, body: Some(&body), timeout: REQUEST_TIMEOUT };
     let response = ctx.call(member, request).await.map_err(|error| format!("it does not respond: {error}"))?;
     match serde_json::from_slice(&response.body) {
-        Ok(TrialResponse::Passed { marks, config_file, needs_restart }) => {
-            Ok(Passed { marks, config_file, needs_restart })
+        Ok(TrialResponse::Passed { marks, config_file, needs_restart, repository_host }) => {
+            Ok(Passed { marks, config_file, needs_restart, repository_host })
         }
         Ok(TrialResponse::Failed { reason }) => Err(reason),
         Err(_) if response.status == 501 => {
@@ -185,11 +196,11 @@ async fn ask(ctx: &Context, member: &Member, request: &TrialRequest) -> Result<P
     }
 }
 
-async fn store(ctx: &mut Context, named: &NamedCluster, repository: Option<&RepositoryUrl>) -> Result<(), Failure> {
+async fn store(ctx: &mut Context, named: &NamedCluster, edit: impl Fn(&Document) -> Document) -> Result<(), Failure> {
     for _ in 0..ATTEMPTS {
         let named = ctx.read_again(named).await?;
         let before = named.config_in_force();
-        let after = set_up(&before, &named.scope, named.group, repository);
+        let after = edit(&before);
         let section: Value = json!({"backup": after.get("backup")});
         if after == before || hba::write(ctx, &named, &section).await? {
             ctx.console

@@ -82,6 +82,7 @@ impl From<PgError> for TrialError {
 pub struct TrialResult {
     pub marks: Vec<u64>,
     pub needs_restart: bool,
+    pub repository_host: Option<String>,
 }
 
 impl Postgres {
@@ -89,7 +90,16 @@ impl Postgres {
     pub async fn try_own_repository(&self) -> Result<TrialResult, TrialError> {
         let catalog = self.backup_catalog(CatalogDepth::BackupsOnly).await?;
         self.require_own_stanza(catalog.stanza, catalog.system_id)?;
-        if self.primary_settings().await?.archives { Ok(TrialResult::default()) } else { Err(TrialError::NotArchiving) }
+        if !self.primary_settings().await?.archives {
+            return Err(TrialError::NotArchiving);
+        }
+        // Only pgBackRest knows all the places where the option can be set. It shows that of the first repository.
+        let repository = self.repository()?;
+        if repository.config.repo.is_some_and(|repo| repo > 1) {
+            return Ok(TrialResult::default());
+        }
+        let help = repository.run(&["help", "archive-get", "repo-host"]).await?;
+        Ok(TrialResult { repository_host: repository_host(&help), ..TrialResult::default() })
     }
 
     /// Leaves a mark in the repository of `proposed`. Without `mark`, it removes all marks.
@@ -125,7 +135,7 @@ impl Postgres {
             repository.run(&["stanza-create", IO_TIMEOUT, online, &path]).await?;
             let found = repository.json(&["repo-ls", IO_TIMEOUT, &marks]).await?;
             let marks = found.as_object().into_iter().flatten().filter_map(|(name, _)| name.parse().ok()).collect();
-            Ok(TrialResult { marks, needs_restart })
+            Ok(TrialResult { marks, needs_restart, repository_host: None })
         };
         let result: Result<TrialResult, TrialError> = trial.await;
         // The next trial overwrites files that stay.
@@ -169,6 +179,11 @@ impl Postgres {
         }
         Ok(is_off)
     }
+}
+
+/// Newer versions show `<multi>` if the repositories differ, and one of them may then be local.
+fn repository_host(help: &str) -> Option<String> {
+    help.lines().find_map(|line| line.strip_prefix("current: ")).filter(|host| *host != "<multi>").map(str::to_owned)
 }
 
 /// pgBackRest would create a missing directory, also where a mount is missing.

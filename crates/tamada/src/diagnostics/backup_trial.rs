@@ -39,10 +39,10 @@ impl Collector {
         let proposed = proposed.map_err(|errors| Refusal::Invalid(format_errors(&errors)))?.postgres;
         let config_file =
             proposed.pgbackrest.as_ref().and_then(|tool| Some(tool.config.as_ref()?.display().to_string()));
-        let TrialResult { marks, needs_restart } = match url {
+        let TrialResult { marks, needs_restart, repository_host } = match url {
             Some(_) => Box::pin(self.postgres.try_repository(proposed, request.mark)).await?,
             None => Box::pin(self.postgres.try_own_repository()).await?,
         };
-        Ok(TrialResponse::Passed { marks, config_file, needs_restart })
+        Ok(TrialResponse::Passed { marks, config_file, needs_restart, repository_host })
     }
 }

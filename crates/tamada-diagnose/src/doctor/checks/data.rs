@@ -169,7 +169,10 @@ pub fn backups(input: &Input<'_>, running: Option<String>, findings: &mut Findin
         let limit = rough_duration(input.limits.backup_age);
         let hint = match running {
             Some(_) => "wait for it; tamadactl backups shows the progress".to_owned(),
-            None => format!("run tamadactl backup, and check backup.schedule; the limit is {limit}"),
+            None => format!(
+                "run tamadactl backup, and check backup.schedule; with a repository host, take backups there. The \
+                 limit is {limit}"
+            ),
         };
         findings.add(Status::Warning, Code::BackupTooOld, &message).hint(hint);
     }

@@ -192,7 +192,23 @@ fn an_operators_own_configuration_gets_the_schedule_and_stays_as_it_is() {
         });
         refused(&hosts, "tamadactl backups setup", "archive_mode is off");
         refused(&hosts, &format!("tamadactl backups setup --repo {shared}"), "a file of your own");
-        hosts.succeeds(0, "tamadactl restart --rolling --force && tamadactl backups setup && tamadactl backups verify");
+        hosts.succeeds(0, "tamadactl restart --rolling --force");
+
+        // The first host reaches the repository as if it were remote, through a stand-in for ssh.
+        let ssh = hosts.home(0).join("ssh");
+        fs::write(&ssh, "#!/bin/sh\nfor command; do :; done\nexec sh -c \"$command\"\n").unwrap();
+        fs::set_permissions(&ssh, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+        let (own, of_repository) = (hosts.home(0).join("own.conf"), hosts.home(0).join("repository.conf"));
+        fs::write(&of_repository, text(0)).unwrap();
+        let remote =
+            format!("repo1-host=vault\nrepo1-host-config={}\ncmd-ssh={}\n", of_repository.display(), ssh.display());
+        fs::write(&own, text(0).replace("[main]", &format!("{remote}[main]"))).unwrap();
+        let output = hosts.succeeds(0, "tamadactl backups setup");
+        assert!(output.contains("repository host vault") && output.contains("verify:") && !output.contains("full:"));
+        fs::write(&own, text(0)).unwrap();
+        hosts.succeeds(0, "tamadactl edit-config --force -s backup.schedule=null");
+
+        hosts.succeeds(0, "tamadactl backups setup && tamadactl backups verify");
         for _ in 0..2 {
             leader(&hosts);
             hosts.switch_over(0);
