@@ -68,15 +68,17 @@ pub fn spread_voters(cluster: &mut Cluster) {
     }
 }
 
-/// Explains the choice of [`spread_voters`], if it leaves a member without a vote.
+/// Names the voters if a member has no vote, and explains the choice of [`spread_voters`].
 pub fn voters_note(cluster: &Cluster) -> String {
     let (others, voters): (Vec<_>, Vec<_>) = cluster.hosts.iter().partition(|host| host.role == Role::Member);
-    if others.is_empty() || !survives_any_site(cluster, &voters) {
+    if others.is_empty() {
         return String::new();
     }
     let names = |hosts: &[&Host]| hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", ");
+    let reason =
+        if survives_any_site(cluster, &voters) { ", so that a majority survives the loss of any one site" } else { "" };
     format!(
-        "The voters are {}, so that a majority survives the loss of any one site.\n\
+        "The voters are {}{reason}.\n\
          Without a vote, but able to become the primary: {}.\n",
         names(&voters),
         names(&others)
@@ -146,7 +148,9 @@ mod tests {
             let cluster = cluster(line).unwrap();
             assert_eq!(cluster.voters().map(|host| host.name.as_str()).collect::<String>(), expected, "{line}");
             let is_explained = line.contains("z=") && expected != "abcdw";
-            assert_eq!(voters_note(&cluster).starts_with("The voters are a, "), is_explained, "{line}");
+            let note = voters_note(&cluster);
+            assert_eq!(note.starts_with("The voters are a, "), expected.len() < cluster.hosts.len(), "{line}");
+            assert_eq!(note.contains("any one site"), is_explained, "{line}");
         }
         assert_eq!(
             cluster("a b c --witness w --site x=a,b --site y=c,w").err(),
