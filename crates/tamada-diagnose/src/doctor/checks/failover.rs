@@ -127,7 +127,10 @@ pub fn winners<'a>(
     }
     if candidates.is_empty() {
         return Err(match reasons.is_empty() {
-            true => Impossible { reason: "there is no replica".into(), hint: replica_hint(input) },
+            true => {
+                let place = lost_site.map(|site| format!(" outside site {site}")).unwrap_or_default();
+                Impossible { reason: format!("there is no replica{place}"), hint: replica_hint(input) }
+            }
             false => Impossible { reason: reasons.join("; "), hint: format!("tamadactl why {scope}") },
         });
     }

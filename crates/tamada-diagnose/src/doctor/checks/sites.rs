@@ -171,8 +171,11 @@ fn writes(input: &Input<'_>, leader: &MemberFacts, site: &Site, findings: &mut F
         Some(Err(_)) if settings.pause => return findings.cannot_be_checked("the cluster is paused"),
         Some(Err(impossible)) => {
             let message = format!("if site {site} were lost, no member would be promoted: {}", impossible.reason);
-            let setting =
-                if is_synchronous { ", with synchronous_cross_site: prefer_remote or remote_only" } else { "" };
+            let is_remote = matches!(settings.synchronous_cross_site, CrossSite::PreferRemote | CrossSite::RemoteOnly);
+            let setting = match is_synchronous && !is_remote {
+                true => ", with synchronous_cross_site: prefer_remote or remote_only",
+                false => "",
+            };
             return findings
                 .add(Status::Warning, Code::SiteLossStopsWrites, message)
                 .hint(format!("run a healthy replica in another site{setting}"));

@@ -29,6 +29,18 @@ fn a_site_with_most_voters_or_a_needed_vote_is_named() {
 }
 
 #[test]
+fn without_a_remote_replica_only_a_missing_setting_is_advised() {
+    let mut case = in_sites(["x", "x", "x"], &["b", "c"]);
+    case.0.dcs.nodes[2].address = "http://witness:2379".to_owned();
+    case.cluster().settings.voter_sites.insert("witness".to_owned(), Site::new("y").unwrap());
+    case.cluster().settings.synchronous_cross_site = CrossSite::PreferLocal;
+    assert!(case.text().contains("there is no replica outside site x"), "{}", case.text());
+    assert!(case.text().contains("in another site, with synchronous_cross_site"));
+    case.cluster().settings.synchronous_cross_site = CrossSite::PreferRemote;
+    assert!(!case.text().contains("in another site, with synchronous_cross_site"));
+}
+
+#[test]
 fn a_witness_helps_only_in_a_third_site() {
     let mut case = in_sites(["x", "x", "y"], &["c"]);
     case.0.dcs.nodes[1].address = "http://witness:2379".to_owned();
