@@ -171,7 +171,7 @@ fn standby(input: &Input<'_>, member: &MemberFacts, peer: &PeerStatus, findings:
         (Some(leader), Some(source)) if *leader == member.name => source.host.is_some(),
         (leader, _) => leader.is_some() && !member.key.tags.nostream(),
     };
-    let replication = peer.body["replication_state"].as_str();
+    let replication = peer.body["replication_state"].as_str().or_else(|| state_on_upstream(input, member));
     if let Some(cause) = peer.body["stuck"].as_str() {
         let message = format!("{name} cannot catch up by itself: {cause}");
         findings.add(Status::Warning, Code::NotStreaming, message).on(name).hint(why);
@@ -189,6 +189,19 @@ fn standby(input: &Input<'_>, member: &MemberFacts, peer: &PeerStatus, findings:
             .on(name)
             .hint(hint);
     }
+}
+
+/// Older releases of Patroni report no `replication_state`, but the member that they stream from lists them.
+fn state_on_upstream<'a>(input: &Input<'a>, standby: &MemberFacts) -> Option<&'a str> {
+    if standby.diagnostics.is_ok() {
+        return None;
+    }
+    let senders = input.cluster.members.iter().filter_map(|member| match &member.status {
+        PeerResponse::Answered(peer) => peer.body["replication"].as_array(),
+        PeerResponse::Unreachable { .. } | PeerResponse::Starting | PeerResponse::WithoutWal { .. } => None,
+    });
+    let is_standby = |name: &str| standby.name.is_application(name);
+    senders.flatten().find(|sender| sender["application_name"].as_str().is_some_and(is_standby))?["state"].as_str()
 }
 
 pub fn pause(input: &Input<'_>, findings: &mut Findings) -> String {

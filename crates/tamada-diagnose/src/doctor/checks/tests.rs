@@ -319,6 +319,19 @@ fn members_that_are_missing_cut_off_or_not_streaming_are_found() {
 }
 
 #[test]
+fn an_old_patroni_streams_if_its_upstream_says_so() {
+    let mut case = Case::healthy();
+    let is_reported = |case: &mut Case| case.findings().iter().any(|finding| finding == "warning not-streaming");
+    case.status(1).body = json!({});
+    case.status(0).body["replication"] = json!([{"application_name": "b", "state": "streaming"}]);
+    assert!(is_reported(&mut case), "Tamada's own report counts");
+    case.cluster().members[1].diagnostics = Err("it runs Patroni".to_owned());
+    assert!(!is_reported(&mut case));
+    case.status(0).body["replication"] = json!([]);
+    assert!(is_reported(&mut case));
+}
+
+#[test]
 fn a_lost_host_is_not_reported_again_for_each_link() {
     let (mut case, error) = (Case::healthy(), "timed out".to_owned());
     let links = |case: &Case| case.findings().iter().filter(|finding| finding.ends_with("peer-unreachable")).count();
@@ -508,6 +521,7 @@ fn the_primarys_address_must_be_on_the_running_leader_alone() {
     let mut case = Case::healthy();
     (1..3).for_each(|index| case.set_vip(index, false));
     assert_eq!(case.findings(), ["warning vip-not-configured", "critical vip-missing"]);
+    assert!(format!("{:?}", case.outcomes()).contains("the leader a does not add the virtual IP"));
     case.status(0).in_recovery = true;
     assert_eq!(case.findings(), ["critical leader-in-recovery", "warning vip-not-configured"]);
     (0..3).for_each(|index| case.set_vip(index, index > 0));

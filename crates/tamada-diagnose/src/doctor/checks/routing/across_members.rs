@@ -62,8 +62,18 @@ fn locate(input: &Input<'_>, addresses: &PrimaryAddresses, findings: &mut Findin
             && let Some(cause) = addresses.missing_on(leader, ip)
         {
             let elsewhere = if holders.is_empty() { String::new() } else { format!(" (it is on {hosts})") };
-            let message = format!("the leader {leader} does not have the virtual IP {ip}{elsewhere}: {cause}");
-            let hint = format!("remove the cause on {leader}, or switch over to a member that can take the address");
+            // An agent reports only on the addresses of its own section.
+            let (verb, hint) = match addresses.not_configured(leader, ip) {
+                Some(_) => (
+                    "add",
+                    format!("add it to vip.addresses on {leader}; until then, only a vip-manager there can provide it"),
+                ),
+                None => (
+                    "have",
+                    format!("remove the cause on {leader}, or switch over to a member that can take the address"),
+                ),
+            };
+            let message = format!("the leader {leader} does not {verb} the virtual IP {ip}{elsewhere}: {cause}");
             findings.add(Status::Critical, Code::VipMissing, message).on(leader.as_str()).hint(hint);
         }
     }
