@@ -19,7 +19,7 @@ use tamada_api::client::Client;
 use tamada_api::server::Inquiry;
 use tamada_clock as clock;
 use tamada_config::Layers;
-use tamada_model::{Member, MemberName, Mono, Report};
+use tamada_model::{Member, MemberName, Mono, Report, Unverified};
 use tamada_postgres::{Postgres, Upkeep};
 use tamada_wire::diagnostics::{Diagnostics, Host, Peer, SecretsStatus, Server, Setting, Settings, Slot};
 use tokio::net::TcpStream;
@@ -193,5 +193,8 @@ fn settings(layers: &Layers, report: &Report) -> Settings {
     });
     let mut ignored = layers.ignored(exposure::stored_config(report));
     ignored.extend(layers.outdated_bootstrap());
+    let unapplied = report.postgres.iter().flat_map(|facts| &facts.pending_configuration);
+    let unapplied = unapplied.filter(|(name, _)| *name != Unverified::ITEM);
+    ignored.extend(unapplied.map(|(name, reason)| format!("{name}: {reason}")));
     Settings { member: report.name.to_string(), settings: settings.collect(), ignored }
 }

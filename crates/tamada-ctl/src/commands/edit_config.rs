@@ -25,6 +25,9 @@ use crate::failure::Failure;
 use crate::members::NamedCluster;
 use crate::selection::join_names;
 
+const CORRECT_REFUSED: &str =
+    "correct the parameters in the warnings; in place of a refused value, the previous one stays in force";
+
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let group = ctx.group_or_own(args);
     let scope = ctx.scope(args.text(CLUSTER))?;
@@ -53,15 +56,22 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     warn(ctx, &warnings);
     let refused = parameters::warnings(ctx, &named.cluster, &written, &after).await.unwrap_or_default();
     warn(ctx, &refused);
+    let hidden = parameters::hidden(ctx, &named, &written, &after).await;
+    warn(ctx, &hidden);
     super::hba::warn_about_edit(ctx, &named, &to_store).await;
     if confirm(ctx, args).await? == Confirmation::No {
         return Ok(());
     }
-    write(ctx, &named, &to_store).await?;
     let command = format!("{} restart {scope} --rolling", ctx.prog);
-    if let Some(hint) = restart_hint::describe(&before.value, &to_store, &command) {
-        let correct = "correct the parameters in the warnings; a restart does not apply a refused value";
-        ctx.console.print_error(&format!("Hint: {}", if refused.is_empty() { &hint } else { correct }));
+    let restart = |unapplied: &[String]| restart_hint::describe(&before.value, &to_store, unapplied, &command);
+    let hint = match restart(&[]) {
+        _ if !refused.is_empty() => Some(CORRECT_REFUSED.to_owned()),
+        Some(_) => restart(&parameters::unapplied(ctx, &named.cluster).await.unwrap_or_default()),
+        None => None,
+    };
+    write(ctx, &named, &to_store).await?;
+    if let Some(hint) = hint {
+        ctx.console.print_error(&format!("Hint: {hint}"));
     }
     Ok(())
 }

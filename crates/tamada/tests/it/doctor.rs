@@ -208,6 +208,11 @@ fn settings_name_their_layer_and_a_silent_etcd_is_critical() {
     ] {
         assert!(words.contains(expected), "{expected} is missing from {output}");
     }
+    let output = succeed(&cluster, 0, "edit-config --force -p fsync=on -p work_mem=16mb");
+    assert!(output.contains("Warning: a overrides postgresql.parameters.fsync in its file"), "{output}");
+    wait("the refused value is shown", || {
+        succeed(&cluster, 0, "show-config --effective").contains("# Not in force: work_mem: ").then_some(())
+    });
     assert_eq!(cluster.sql(0, "show max_connections").as_deref(), Ok("50"));
     assert!(cluster.log(0).contains("postgresql.parameters.max_connections: is ignored here"));
     let (output, code) = cluster.ctl(0, &["show-config", "--effective", "z"]);

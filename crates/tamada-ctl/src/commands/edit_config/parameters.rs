@@ -5,9 +5,12 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::{Value, json};
 use tamada_config::dynamic;
-use tamada_model::{Cluster, Document};
+use tamada_model::{Cluster, Document, Member};
+use tamada_wire::diagnostics::Setting;
 
+use crate::commands::show_config::effective;
 use crate::context::{Context, Request};
+use crate::members::NamedCluster;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -22,6 +25,34 @@ pub async fn warnings(ctx: &Context, cluster: &Cluster, before: &Document, after
     let reply: Value = serde_json::from_slice(&ctx.call(cluster.member(name)?, request).await.ok()?.body).ok()?;
     let warnings = reply["warnings"].as_array()?.iter().filter_map(Value::as_str);
     Some(warnings.map(|warning| format!("{name} would report: {warning}")).collect())
+}
+
+/// The warnings for new values that the leader's own file or variables override.
+pub async fn hidden(ctx: &Context, named: &NamedCluster, before: &Document, after: &Document) -> Vec<String> {
+    let new = parameters(after).filter(|entry| !parameters(before).any(|old| old == *entry));
+    let keys: Vec<_> = new.map(|(section, name, _)| format!("postgresql.{section}.{name}")).collect();
+    if keys.is_empty() || tamada_leader(&named.cluster).is_none() {
+        return Vec::new();
+    }
+    let Ok(leader) = effective::fetch(ctx, named, None).await else { return Vec::new() };
+    let local = leader.settings.iter().filter(|setting| ["file", "environment"].contains(&setting.layer.as_str()));
+    let hiding = local.filter(|setting| keys.iter().any(|key| key.eq_ignore_ascii_case(&setting.key)));
+    let warning = |Setting { key, layer, source, .. }: &Setting| {
+        let source = source.as_ref().map(|source| format!(" ({source})")).unwrap_or_default();
+        format!("{} overrides {key} in its {layer}{source}, so the new value has no effect there", leader.member)
+    };
+    hiding.map(warning).collect()
+}
+
+/// The lower-case names of the parameters whose present values the leader could not apply.
+pub async fn unapplied(ctx: &Context, cluster: &Cluster) -> Option<Vec<String>> {
+    let request = Request { method: Method::GET, path: "/patroni", body: None, timeout: TIMEOUT };
+    let status: Value = serde_json::from_slice(&ctx.call(tamada_leader(cluster)?, request).await.ok()?.body).ok()?;
+    Some(status["pending_configuration"].as_object()?.keys().map(|name| name.to_lowercase()).collect())
+}
+
+fn tamada_leader(cluster: &Cluster) -> Option<&Member> {
+    cluster.leader_member().filter(|leader| leader.agent.is_some())
 }
 
 /// The warning for a new value that the agent replaces. An old value may be kept on purpose, for when that ends.

@@ -8,8 +8,9 @@ use tamada_model::document::scalar_text;
 use tamada_model::restart_parameters::{LimitChange, needs_restart};
 use tamada_model::{ChangedValue, Document, controlled};
 
-/// `None` if no built-in parameter that needs a restart has changed. `command` applies the change.
-pub fn describe(before: &Document, after: &Document, command: &str) -> Option<String> {
+/// `None` if no built-in parameter that needs a restart has changed. `command` applies the change. The values
+/// of `unapplied` in `before` are not in force.
+pub fn describe(before: &Document, after: &Document, unapplied: &[String], command: &str) -> Option<String> {
     let (before, after) = (parameters(before), parameters(after));
     let value = |of: &BTreeMap<String, String>, name: &str| of.get(name).cloned().unwrap_or_default();
     let changes: BTreeMap<&str, ChangedValue> = (before.keys().chain(after.keys()))
@@ -26,7 +27,14 @@ pub fn describe(before: &Document, after: &Document, command: &str) -> Option<St
         (false, true) => "the primary first, then the replicas",
         (false, false) => "every member, in any order",
     };
+    // The server may run with the default, or with an earlier value that was kept in place of the refused one.
+    let is_uncertain = changes.keys().all(|name| !after.contains_key(*name) && unapplied.iter().any(|one| one == name));
     let names = changes.into_keys().collect::<Vec<_>>().join(", ");
+    if is_uncertain {
+        return Some(format!(
+            "the removed value of {names} was not in force; restart only if list shows it as pending"
+        ));
+    }
     Some(format!("the change of {names} needs a restart of {order}. To do that: {command}"))
 }
 
@@ -39,4 +47,20 @@ fn parameters(config: &Document) -> BTreeMap<String, String> {
         Some((name.to_lowercase(), value))
     });
     controlled::defaults().into_iter().chain(accepted).map(|(name, value)| (name, scalar_text(&value))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn removing_a_value_that_was_not_in_force_asks_for_no_restart() {
+        let config = |parameters| json!({"postgresql": {"parameters": parameters}}).as_object().unwrap().clone();
+        let (before, refused) = (config(json!({"shared_buffers": "1G"})), ["shared_buffers".to_owned()]);
+        let asks = |after, unapplied| describe(&before, &config(after), unapplied, "").unwrap().contains("needs a");
+        assert!(!asks(json!({}), &refused[..]));
+        assert!(asks(json!({}), &[]) && asks(json!({"shared_buffers": "1GB"}), &refused));
+    }
 }
