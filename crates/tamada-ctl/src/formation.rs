@@ -86,9 +86,28 @@ pub fn note_single_group(ctx: &mut Context, args: &Args) {
 
 /// patronictl's error, which a mistyped `--group` causes too.
 pub fn no_config_key(named: &NamedCluster) -> Failure {
-    let missing = named.group.filter(|_| is_unknown(&named.cluster));
     Failure::Command(format!("The config key does not exist in the cluster {}", named.scope))
-        .with_hints(missing.map(|group| format!("the formation has no Citus group {group}")))
+        .with_hints(missing_group(named))
+}
+
+/// Says which groups have the member.
+pub fn place_of(name: &MemberName, groups: &[NamedCluster]) -> String {
+    let own = groups.iter().filter(|named| named.cluster.has_member(name)).filter_map(|named| named.group);
+    match own.map(|group| group.to_string()).collect::<Vec<_>>().join(" and ") {
+        numbers if numbers.is_empty() => format!("no Citus group has a member {name}"),
+        numbers => format!("{name} is in Citus group {numbers}"),
+    }
+}
+
+/// For a command that prints nothing for a mistyped `--group`, and succeeds as patronictl does.
+pub fn note_missing_group(ctx: &mut Context, named: &NamedCluster) {
+    if let Some(hint) = missing_group(named) {
+        ctx.console.print_error(&format!("Hint: {hint}"));
+    }
+}
+
+fn missing_group(named: &NamedCluster) -> Option<String> {
+    named.group.filter(|_| is_unknown(&named.cluster)).map(|group| format!("the formation has no Citus group {group}"))
 }
 
 /// `main`, or `main, group 1`

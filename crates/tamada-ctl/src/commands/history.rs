@@ -16,8 +16,9 @@ const DESCRIBED: usize = 5;
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let group = ctx.group_or_own(args);
     let scope = ctx.scope(args.text(CLUSTER))?;
-    let cluster = ctx.read(&scope, group).await?.cluster;
-    let entries = cluster.history.map(|history| history.value).unwrap_or_default();
+    let named = ctx.read(&scope, group).await?;
+    crate::formation::note_missing_group(ctx, &named);
+    let entries = named.cluster.history.map(|history| history.value).unwrap_or_default();
     let document = history_document(&entries);
     let rows =
         document.as_array().into_iter().flatten().filter_map(Value::as_array).map(|entry| padded(entry)).collect();

@@ -16,6 +16,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     if args.flag(EFFECTIVE) {
         return effective::show(ctx, args, &named).await;
     }
+    crate::formation::note_missing_group(ctx, &named);
     if let Some(config) = named.cluster.config {
         ctx.console.print(yaml::dump(&Value::Object((*config.value).clone())));
     }

@@ -83,11 +83,12 @@ async fn read_group(ctx: &mut Context, args: &Args) -> Result<NamedCluster, Fail
         return ctx.read(&scope, Some(group)).await;
     }
     let names: Vec<_> = [LEADER, CANDIDATE].into_iter().filter_map(|id| args.text(id)).map(MemberName::new).collect();
+    let places: Vec<_> = names.iter().map(|name| formation::place_of(name, &groups)).collect();
     if ctx.covers_all_groups(args) {
         groups.retain(|named| names.iter().all(|name| named.cluster.member(name).is_some()));
     }
     if names.is_empty() || groups.len() != 1 {
-        ctx.group(args)?;
+        ctx.group(args).map_err(|failure| failure.with_hints(places))?;
     }
     let named = groups.remove(0);
     ctx.console.group = named.group;

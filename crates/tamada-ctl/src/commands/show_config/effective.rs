@@ -13,6 +13,7 @@ use crate::cli::{Args, EFFECTIVE};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::format::{EmptyCells, Format, Sheet};
+use crate::formation;
 use crate::members::NamedCluster;
 use crate::selection::join_names;
 
@@ -33,7 +34,7 @@ pub async fn show(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Resul
 }
 
 pub async fn fetch(ctx: &Context, named: &NamedCluster, wanted: Option<MemberName>) -> Result<Settings, Failure> {
-    let (scope, cluster) = (&named.scope, &named.cluster);
+    let (scope, cluster) = (formation::label(&named.scope, named.group), &named.cluster);
     let members = match join_names(&cluster.members.keys().cloned().collect::<Vec<_>>()) {
         names if names.is_empty() => "it has no members".to_owned(),
         names => format!("its members are {names}"),
@@ -42,7 +43,10 @@ pub async fn fetch(ctx: &Context, named: &NamedCluster, wanted: Option<MemberNam
         Failure::Command(format!("Cluster {scope} has no leader, so name a member after --effective; {members}"))
     })?;
     let member = cluster.member(&name);
-    let member = member.ok_or_else(|| Failure::Command(format!("Cluster {scope} has no member {name}; {members}")))?;
+    let member = member.ok_or_else(|| {
+        Failure::Command(format!("Cluster {scope} has no member {name}; {members}"))
+            .with_hints(named.group.map(|_| "--group selects another Citus group".to_owned()))
+    })?;
     let request = Request { method: Method::POST, path: SETTINGS_PATH, body: None, timeout: TIMEOUT };
     let response = ctx.call(member, request).await;
     let response = response.map_err(|error| Failure::Command(format!("{name} does not respond: {error}")))?;
