@@ -8,9 +8,11 @@ mod backend;
 mod client;
 mod keys;
 mod lock;
+mod raw_key;
 mod reply;
 mod request;
 mod topology;
 mod watch;
 
 pub use backend::Etcd2;
+pub use raw_key::EitherApiKey;

@@ -22,4 +22,4 @@ mod writes;
 pub use crate::etcd_shared::LoginSettings;
 pub use crate::http::Endpoint;
 pub use backend::Etcd;
-pub use raw_key::EtcdKey;
+pub(crate) use raw_key::EtcdKey;

@@ -12,7 +12,8 @@ use std::time::Duration;
 use tamada_dcs::{DcsError, RawKey};
 use tamada_dcs_backends::consul::ConsulKey;
 use tamada_dcs_backends::embedded::EmbeddedKey;
-use tamada_dcs_backends::etcd3::{EtcdKey, LoginSettings};
+use tamada_dcs_backends::etcd2::EitherApiKey;
+use tamada_dcs_backends::etcd3::LoginSettings;
 use tamada_model::RaftConfig;
 use tamada_net::tls::{ClientOptions, LoadError, TlsClient};
 
@@ -41,7 +42,7 @@ impl Trigger {
         match settings.source.clone() {
             Source::Etcd { endpoints, user, password } => {
                 let names = LoginSettings { user: ETCD_USER.name, password: ETCD_PASSWORD.name };
-                Self::Key(Box::new(EtcdKey::new(endpoints, user, password, names, tls, key)))
+                Self::Key(Box::new(EitherApiKey::new(endpoints, user, password, names, tls, key)))
             }
             Source::Consul { endpoints, token } => {
                 Self::Key(Box::new(ConsulKey::new(endpoints, token, CONSUL_TOKEN.name, &tls, key)))

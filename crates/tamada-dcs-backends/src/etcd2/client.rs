@@ -22,6 +22,7 @@ use crate::http::{ApiError, Deadline, Endpoint, HeaderValue, Options, Repeat, Re
 pub struct Client {
     pub http: crate::http::Client,
     pub topology: Topology,
+    pub login: LoginSettings,
     times: Arc<Mutex<DcsTimeouts>>,
     /// The user name, and the `Authorization` header.
     credentials: Option<(String, HeaderValue)>,
@@ -39,6 +40,7 @@ impl Client {
         Self {
             http: crate::http::Client::new(options),
             topology: Topology::new(config, dns),
+            login: LoginSettings::V2,
             times,
             credentials: credentials(config),
             filter: Mutex::default(),
@@ -156,7 +158,7 @@ impl Client {
         match failure {
             Failure::Unauthorized(reason) => {
                 let user = self.credentials.as_ref().map(|(user, _)| user.as_str());
-                DcsError::refused(LoginSettings::V2.refusal(user, &format!("{endpoint}: {reason}")))
+                DcsError::refused(self.login.refusal(user, &format!("{endpoint}: {reason}")))
             }
             Failure::Rejected(reason) | Failure::NotV2(reason) | Failure::Unrecognized(reason) => {
                 DcsError::refused(format!("{endpoint}: {reason}"))

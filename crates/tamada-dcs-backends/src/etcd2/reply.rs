@@ -50,8 +50,16 @@ pub struct Node {
     pub dir: Option<bool>,
     #[serde(deserialize_with = "or_absent")]
     modified_index: Option<i64>,
+    #[serde(deserialize_with = "or_absent")]
+    expiration: Option<String>,
     #[serde(deserialize_with = "children")]
     nodes: Vec<Node>,
+}
+
+impl Node {
+    pub fn expires(&self) -> bool {
+        self.expiration.is_some()
+    }
 }
 
 /// A malformed child must not hide the others, one of which may be the leader key.
@@ -140,13 +148,18 @@ impl Outcome {
 
     /// The keys that have a value and are below the prefix, at any depth.
     pub fn items(&self, prefix: &Keys) -> Vec<Item> {
+        self.nodes().into_iter().filter_map(|node| item(node, prefix)).collect()
+    }
+
+    /// The keys and directories, at any depth.
+    pub fn nodes(&self) -> Vec<&Node> {
         let Outcome::Event(event) = self else { return Vec::new() };
-        let (mut items, mut nodes) = (Vec::new(), vec![&event.node]);
-        while let Some(node) = nodes.pop() {
-            nodes.extend(&node.nodes);
-            items.extend(item(node, prefix));
+        let (mut all, mut unvisited) = (Vec::new(), vec![&event.node]);
+        while let Some(node) = unvisited.pop() {
+            unvisited.extend(&node.nodes);
+            all.push(node);
         }
-        items
+        all
     }
 }
 

@@ -51,8 +51,24 @@ impl EtcdKey {
         Self { client, key: key.into() }
     }
 
-    async fn range(&self, request: RangeRequest, timeout: Duration) -> Result<Vec<KeyValue>, DcsError> {
-        let response = self.client.call(request, Deadline::after(timeout)).await.map_err(RequestError::into_error)?;
+    pub async fn pair(&self, deadline: Deadline) -> Result<Option<KeyValue>, DcsError> {
+        Ok(self.range(RangeRequest { key: self.key.clone(), ..RangeRequest::default() }, deadline).await?.pop())
+    }
+
+    /// The first keys that start with `prefix`, without their values.
+    pub async fn below(&self, prefix: &str, deadline: Deadline) -> Result<Vec<KeyValue>, DcsError> {
+        // etcd takes no empty key. One zero byte is the first key, and as the end of a range it means "no end".
+        let (key, range_end) = match Keys::prefix(prefix.as_bytes()) {
+            Keys::Between(first, end) => (first.to_vec(), end.to_vec()),
+            Keys::One(_) | Keys::From(_) => (vec![0], vec![0]),
+        };
+        let request =
+            RangeRequest { key, range_end, limit: LIST_LIMIT.into(), keys_only: true, ..RangeRequest::default() };
+        self.range(request, deadline).await
+    }
+
+    async fn range(&self, request: RangeRequest, deadline: Deadline) -> Result<Vec<KeyValue>, DcsError> {
+        let response = self.client.call(request, deadline).await.map_err(RequestError::into_error)?;
         Ok(response.reply.kvs)
     }
 
@@ -82,8 +98,7 @@ impl EtcdKey {
 
 impl RawKey for EtcdKey {
     fn read(&self, timeout: Duration) -> BoxFuture<'_, Result<Option<Vec<u8>>, DcsError>> {
-        let request = RangeRequest { key: self.key.clone(), ..RangeRequest::default() };
-        Box::pin(async move { Ok(self.range(request, timeout).await?.pop().map(|pair| pair.value)) })
+        Box::pin(async move { Ok(self.pair(Deadline::after(timeout)).await?.map(|pair| pair.value)) })
     }
 
     fn watch<'a>(&'a self, changed: &'a Notify, timeout: Duration) -> BoxFuture<'a, String> {
@@ -94,15 +109,8 @@ impl RawKey for EtcdKey {
     }
 
     fn list<'a>(&'a self, prefix: &'a str, timeout: Duration) -> BoxFuture<'a, Result<Vec<String>, DcsError>> {
-        // etcd takes no empty key. One zero byte is the first key, and as the end of a range it means "no end".
-        let (key, range_end) = match Keys::prefix(prefix.as_bytes()) {
-            Keys::Between(first, end) => (first.to_vec(), end.to_vec()),
-            Keys::One(_) | Keys::From(_) => (vec![0], vec![0]),
-        };
-        let request =
-            RangeRequest { key, range_end, limit: LIST_LIMIT.into(), keys_only: true, ..RangeRequest::default() };
         Box::pin(async move {
-            let pairs = self.range(request, timeout).await?;
+            let pairs = self.below(prefix, Deadline::after(timeout)).await?;
             Ok(pairs.iter().map(|pair| String::from_utf8_lossy(&pair.key).into_owned()).collect())
         })
     }

@@ -4,5 +4,6 @@ mod access;
 mod conformance;
 mod keys;
 mod nodes;
+mod raw_key;
 mod support;
 mod watch;

@@ -39,10 +39,9 @@ pub fn read(path: &Path, report: &mut Report) -> Result<FileSettings, FileError>
     let text = text.trim_start_matches('\u{feff}');
     let suffix = path.extension().and_then(|suffix| suffix.to_str()).map(str::to_lowercase);
     let loaded = match suffix.as_deref() {
-        Some("yml" | "yaml" | "json") => from_yaml(text)?,
         Some("toml" | "hcl" | "tfvars") => from_toml(text)?,
         Some("env" | "dotenv" | "ini") => from_lines(text)?,
-        // `/etc/default/vip-manager` and `vip.conf` do not announce their format.
+        // `/etc/default/vip-manager` and `vip.conf` do not announce their format, and may be copied to `vip.yml`.
         Some(_) | None if starts_with_assignment(text) => from_lines(text)?,
         Some(_) | None => from_yaml(text)?,
     };

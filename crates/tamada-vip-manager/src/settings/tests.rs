@@ -63,6 +63,7 @@ fn every_dialect_gives_the_same_settings() {
         (".env", shell),
         (".conf", shell),
         ("", shell),
+        (".yml", shell),
         (".yaml", yaml),
         (".conf", yaml),
         (".json", json),
