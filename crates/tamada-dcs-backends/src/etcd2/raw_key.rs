@@ -84,9 +84,12 @@ impl EitherApiKey {
         let in_v2 = self.search(deadline).await;
         match (self.api(), in_v2) {
             (Api::V2, in_v2) => return in_v2,
-            (Api::Unknown { .. }, Err(DcsError::Refused(_))) if in_v3.is_some() => self.choose(Api::V3),
-            (Api::Unknown { .. }, Err(DcsError::Refused(_))) => self.choose(Api::Unknown { refused_at: Some(mono()) }),
-            (Api::Unknown { .. } | Api::V3, _) => {}
+            (Api::Unknown { .. }, Err(DcsError::Refused(detail))) if detail.cause != Some(Cause::Credentials) => {
+                self.choose(if in_v3.is_some() { Api::V3 } else { Api::Unknown { refused_at: Some(mono()) } });
+            }
+            // The cluster may be in v2, so neither a leftover in v3 nor its absence is the answer.
+            (Api::Unknown { .. }, Err(error)) => return Err(error),
+            (Api::Unknown { .. }, Ok(_)) | (Api::V3, _) => {}
         }
         Ok(in_v3)
     }
@@ -94,7 +97,12 @@ impl EitherApiKey {
     /// Records which API has running members, and returns the key's value in v2.
     async fn search(&self, deadline: Deadline) -> Result<Option<Vec<u8>>, DcsError> {
         let members = format!("{}{MEMBERS}", self.key.rfind('/').map_or("", |slash| &self.key[..=slash]));
-        if self.v3.below(&members, deadline).await?.iter().any(|pair| pair.lease != 0) {
+        let in_v3 = match self.v3.below(&members, deadline).await {
+            // The user may be allowed to read only the key.
+            Err(DcsError::Refused(_)) => Vec::new(),
+            in_v3 => in_v3?,
+        };
+        if in_v3.iter().any(|pair| pair.lease != 0) {
             self.choose(Api::V3);
             return Ok(None);
         }
