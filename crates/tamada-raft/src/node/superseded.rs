@@ -19,8 +19,9 @@ use crate::disk::{Disk, Identity};
 use crate::peers::{Introduction, Peers};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A voter that hangs delays this node's start by so much.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// A silent voter delays this node's start by so much, while the store has no quorum. A short lease must outlast that.
+const START_TIMEOUT: Duration = Duration::from_millis(500);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fails with the message for the operator if the node must not start.
@@ -30,7 +31,7 @@ pub(super) async fn check_at_start(disk: &Disk, config: &VoterConfig, membership
         return Err(message(config, &address));
     }
     let peers = Peers::of_client(config.security.clone());
-    match find_recovered(&peers, membership, |voter| voter != node).await {
+    match find_recovered(&peers, membership, |voter| voter != node, START_TIMEOUT).await {
         Some(address) => Err(record(disk, config, &address).await),
         None => Ok(()),
     }
@@ -46,19 +47,24 @@ pub(super) async fn detect(node: &Node) -> String {
         }
         let (peers, membership) = (Peers::of_client(node.config.security.clone()), node.membership());
         let is_silent = |voter| voter != node.me && !node.contacts.is_recent(voter);
-        if let Some(address) = find_recovered(&peers, &membership, is_silent).await {
+        if let Some(address) = find_recovered(&peers, &membership, is_silent, QUERY_TIMEOUT).await {
             return record(&node.disk, &node.config, &address).await;
         }
     }
 }
 
 /// The address of a voter that has been recovered.
-async fn find_recovered(peers: &Peers, membership: &Membership, should_ask: impl Fn(u64) -> bool) -> Option<String> {
+async fn find_recovered(
+    peers: &Peers,
+    membership: &Membership,
+    should_ask: impl Fn(u64) -> bool,
+    timeout: Duration,
+) -> Option<String> {
     let mut answers = FuturesUnordered::new();
     for voter in membership.voter_ids().filter(|voter| should_ask(*voter)) {
         let Some(address) = membership.get_node(&voter).map(|addr| addr.address.clone()) else { continue };
         answers.push(async move {
-            let answer = peers.at(&address).introduce(&Introduction::default(), QUERY_TIMEOUT).await;
+            let answer = peers.at(&address).introduce(&Introduction::default(), timeout).await;
             answer.is_ok_and(|answer| answer.former_nodes.contains(&voter)).then_some(address)
         });
     }

@@ -76,7 +76,8 @@ This makes {address} the only Raft voter, with its data in
 {data_dir}.
 Do this only if the majority of the voters is permanently lost. If enough of
 them come back and cannot reach this node, they form a second Raft cluster, and
-there can be two primaries.
+there can be two primaries. Nodes that reach it stop for good, even a majority
+that was only cut off from this node and has later data.
 Writes that this node had not received are lost, which may include the latest
 changes of the leader lock and of the dynamic configuration.
 
