@@ -71,11 +71,6 @@ impl Console {
         self.terminal
     }
 
-    /// Whether a person can answer a prompt that scripts do not expect.
-    pub fn is_interactive(&self) -> bool {
-        self.terminal && io::stdin().is_terminal()
-    }
-
     pub fn is_broken(&self) -> bool {
         self.broken
     }

@@ -12,7 +12,6 @@ use tokio::time::sleep;
 
 use super::POLL_INTERVAL;
 use crate::commands::reload::{loop_wait, ttl};
-use crate::console::Confirmation;
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
@@ -25,9 +24,6 @@ pub async fn check(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failur
     let cluster = &named.cluster;
     if let Some(unfenced) = Unfenced::find(cluster, named.mode()) {
         ctx.console.print_error(&format!("Warning: {}", unfenced.warning()));
-        if ctx.console.is_interactive() && ctx.console.confirm("Is it stopped?").await? == Confirmation::No {
-            return Err(Failure::command("The cluster stays paused"));
-        }
     }
     // A primary takes a free lock, unless it is ineligible.
     let Some(holder) = cluster.leader_name() else { return Ok(()) };
