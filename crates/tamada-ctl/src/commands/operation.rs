@@ -1,5 +1,6 @@
 //! Requests and follows an operation that the agents carry out through a DCS key: a recovery or a major upgrade.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hyper::Method;
@@ -93,6 +94,9 @@ pub struct Follower {
     deadline: Deadline,
     next_progress: Deadline,
     has_polled: bool,
+    /// Each member's last step that made progress, and the steps that have ended or stalled.
+    steps: BTreeMap<MemberName, String>,
+    ended: BTreeSet<(MemberName, String)>,
 }
 
 impl Follower {
@@ -102,7 +106,15 @@ impl Follower {
 
     pub fn with_timeout(timeout: Duration) -> Self {
         let (deadline, next_progress) = (Deadline::after(timeout), Deadline::after(PROGRESS_INTERVAL));
-        Self { shown: String::new(), timeout, deadline, next_progress, has_polled: false }
+        Self {
+            shown: String::new(),
+            timeout,
+            deadline,
+            next_progress,
+            has_polled: false,
+            steps: BTreeMap::new(),
+            ended: BTreeSet::new(),
+        }
     }
 
     pub async fn poll(&mut self, ctx: &mut Context, named: &NamedCluster) -> Result<NamedCluster, Failure> {
@@ -128,17 +140,33 @@ impl Follower {
         self.deadline.has_passed()
     }
 
-    /// Prints the members' long steps at intervals. The wait lasts for as long as one of them makes progress.
+    /// Prints the members' long steps at intervals. The wait lasts for as long as one of them makes progress. A step
+    /// that begins again does not count, because an agent repeats a failing one without end.
     pub async fn show_progress(&mut self, ctx: &mut Context, cluster: &Cluster) {
+        self.show_progress_of(ctx, cluster, |_| true).await;
+    }
+
+    pub async fn show_progress_of(
+        &mut self,
+        ctx: &mut Context,
+        cluster: &Cluster,
+        counts: impl Fn(&MemberName) -> bool,
+    ) {
         if !self.next_progress.has_passed() {
             return;
         }
-        for (name, member) in cluster.members.iter() {
+        for (name, member) in cluster.members.iter().filter(|(name, _)| counts(name)) {
             let Some(document) = get(ctx, member, "/tamada/progress").await else { continue };
-            let Some(step) = document["step"].as_str() else { continue };
+            let Some(step) = document["step"].as_str() else {
+                self.ended.extend(self.steps.remove_entry(name));
+                continue;
+            };
+            self.steps.insert(name.clone(), step.to_owned());
             let text = parse_progress(&document).map_or_else(|| step.to_owned(), |progress| progress.to_string());
             print(ctx, &format!("  {name}: {}", one_line(&text)));
-            self.extend();
+            if !self.ended.contains(&(name.clone(), step.to_owned())) {
+                self.extend();
+            }
         }
         self.next_progress = Deadline::after(PROGRESS_INTERVAL);
     }

@@ -300,7 +300,7 @@ pub(super) async fn await_slow_handover(
         match cluster.leader_name() {
             Some(leader) if leader != former => return Some(leader.clone()),
             Some(_) if cluster.failover.is_none() => return None,
-            Some(_) | None => follower.show_progress(ctx, &cluster).await,
+            Some(_) | None => follower.show_progress_of(ctx, &cluster, |name| name == former).await,
         }
     }
     None
