@@ -189,5 +189,6 @@ def rounds(env: Environment) -> Iterator[Sample]:
     for case, values in {"endurance": totals, "endurance-early": before, "endurance-late": after}.items():
         yield Sample(case, System.TAMADA, values)
     lost = [f"{totals['lost_commits']} commits are lost"] if totals["lost_commits"] else []
-    if problems := lost + _growth(before, after):
+    extra = [f"{count} rounds made {totals['timelines']} timelines"] if totals["timelines"] != count else []
+    if problems := lost + extra + _growth(before, after):
         raise BenchError("; ".join(problems))
