@@ -9,9 +9,12 @@ use tokio::time::Instant;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Deadline(Instant);
 
+/// About 30 years. Operators write a huge timeout to mean none, and an `Instant` cannot hold every `Duration`.
+const LONGEST_TIMEOUT: Duration = Duration::from_secs(1_000_000_000);
+
 impl Deadline {
     pub fn after(timeout: Duration) -> Self {
-        Self(Instant::now() + timeout)
+        Self(Instant::now() + timeout.min(LONGEST_TIMEOUT))
     }
 
     pub fn left(self) -> Duration {
@@ -31,4 +34,16 @@ impl Deadline {
 /// Wall-clock seconds since 1970, for expiry times that other hosts check.
 pub fn unix_seconds() -> u64 {
     u64::try_from(tamada_clock::now().wall.micros() / 1_000_000).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_huge_timeout_never_passes() {
+        for timeout in [Duration::from_secs(i64::MAX.unsigned_abs()), Duration::MAX] {
+            assert!(Deadline::after(timeout).left() > LONGEST_TIMEOUT / 2);
+        }
+    }
 }
