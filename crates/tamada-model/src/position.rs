@@ -99,6 +99,7 @@ pub struct Timeline(NonZeroU32);
 
 impl Timeline {
     pub const FIRST: Timeline = Timeline(NonZeroU32::MIN);
+    pub const LAST: Timeline = Timeline(NonZeroU32::MAX);
 
     /// `None` for 0, which PostgreSQL and the DCS keys use for "unknown".
     pub fn new(number: u32) -> Option<Self> {
@@ -112,6 +113,11 @@ impl Timeline {
     /// The timeline that a promotion on this one begins.
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
+    }
+
+    /// The timelines after this one, up to and including `last`.
+    pub fn successors(self, last: Self) -> impl DoubleEndedIterator<Item = Self> {
+        (self.number()..last.number()).filter_map(Self::new).map(Self::next)
     }
 }
 
@@ -137,5 +143,12 @@ mod tests {
     #[test]
     fn distance_never_goes_below_zero() {
         assert_eq!(Lsn::new(5) - Lsn::new(7), WalBytes::new(0));
+    }
+
+    #[test]
+    fn the_last_timeline_has_no_successors() {
+        let (third, last) = (Timeline::new(3).unwrap(), Timeline::LAST);
+        assert!(Timeline::FIRST.successors(third).map(Timeline::number).eq([2, 3]));
+        assert_eq!(last.successors(last).next(), None);
     }
 }

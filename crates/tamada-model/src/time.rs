@@ -68,7 +68,7 @@ impl Wall {
 
     /// How far this lies ahead of `now`, in seconds; negative when it has passed.
     pub fn seconds_from(self, now: Wall) -> f64 {
-        (self.0 - now.0) as f64 / 1e6
+        self.0.saturating_sub(now.0) as f64 / 1e6
     }
 
     /// `2026-11-23 09:00:00.123456+00`, which PostgreSQL accepts; whole seconds have no fraction.

@@ -19,7 +19,8 @@ impl PgVersion {
         let first = parts.next()?.ok()?;
         let second = parts.next().transpose().ok()?.unwrap_or(0);
         let third = parts.next().transpose().ok()?.unwrap_or(0);
-        Some(if first >= 10 { Self(first * 10_000 + second) } else { Self(first * 10_000 + second * 100 + third) })
+        let rest = if first >= 10 { second } else { second.checked_mul(100)?.checked_add(third)? };
+        first.checked_mul(10_000)?.checked_add(rest).map(Self)
     }
 
     pub fn number(self) -> u32 {
@@ -118,5 +119,12 @@ mod tests {
         assert_eq!(PgMajor::parse("15\n"), Some(PgMajor::of(15)));
         assert!(AgentVersion::parse("4.1.4").unwrap().at_least(&[2, 1, 0]));
         assert!(AgentVersion::parse("4.x").is_none());
+    }
+
+    #[test]
+    fn a_number_that_is_too_large_is_no_version() {
+        for text in ["429497", "15.4294967295", "9.42949673", "9.6.4294967295"] {
+            assert_eq!(PgVersion::parse(text), None, "{text}");
+        }
     }
 }

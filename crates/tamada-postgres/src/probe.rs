@@ -236,7 +236,7 @@ impl Postgres {
     ) -> Option<TimelineFingerprint> {
         let segment_size = self.segment_size()?;
         let data_dir = self.data_dir();
-        let later = (replayed.number() + 1..=newest.number()).rev().filter_map(Timeline::new);
+        let later = replayed.successors(newest).rev();
         let known =
             move || later.into_iter().find_map(|later| timeline_fingerprint::find(&data_dir, later, segment_size));
         self.0.disk.probes.run(deadline.left() / 2, known).await.ok().flatten()

@@ -5,7 +5,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::time::Duration;
 
-use tamada_model::{Control, ControlState, Lsn, SystemId, Timeline};
+use tamada_model::{Control, ControlState, Lsn, SegmentSize, SystemId, Timeline};
 
 use crate::PgError;
 use crate::process::child;
@@ -77,7 +77,7 @@ pub(crate) fn value<'a>(control: &'a Control, key: &str) -> Option<&'a str> {
 }
 
 pub(crate) fn segment_size(control: &Control) -> Option<u64> {
-    value(control, "Bytes per WAL segment")?.parse().ok().filter(|size: &u64| size.is_power_of_two())
+    SegmentSize::new(value(control, "Bytes per WAL segment")?.parse().ok()?).map(SegmentSize::bytes)
 }
 
 pub(crate) fn page_size(control: &Control) -> Option<u64> {
@@ -162,5 +162,11 @@ Data page checksum version:           0
         assert_eq!(data.system_id, None);
         assert_eq!(data.control.state, ControlState::Unknown);
         assert_eq!(data.control.checkpoint_timeline, None);
+    }
+
+    #[test]
+    fn only_a_size_that_postgres_supports_is_a_segment_size() {
+        let read = |size: u64| segment_size(&parse(&format!("Bytes per WAL segment: {size}\n")).control);
+        assert_eq!([16 << 20, 1, 3 << 20, 8 << 30].map(read), [Some(16 << 20), None, None, None]);
     }
 }

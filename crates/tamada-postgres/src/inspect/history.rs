@@ -59,7 +59,7 @@ pub(crate) fn lineage(data_dir: &Path, timeline: Timeline) -> Option<Lineage> {
 
 /// The local histories of the timelines after `from`, up to `last`.
 pub(crate) fn after(data_dir: &Path, from: Timeline, last: Timeline) -> Vec<Lineage> {
-    (from.number() + 1..=last.number()).filter_map(|number| lineage(data_dir, Timeline::new(number)?)).collect()
+    from.successors(last).filter_map(|timeline| lineage(data_dir, timeline)).collect()
 }
 
 /// The local file; `None` if there is none or it cannot be read.
@@ -78,7 +78,7 @@ pub(crate) fn read(data_dir: &Path, timeline: Timeline) -> Option<HistoryFile> {
 /// PostgreSQL tries consecutive timeline IDs and takes the last one before a gap (`findNewestTimeLine` in timeline.c).
 pub(crate) fn newest(data_dir: &Path, from: Timeline) -> Timeline {
     let exists = |timeline: &Timeline| data_dir.join("pg_wal").join(file_name(*timeline)).exists();
-    std::iter::successors(Some(from), |timeline| Some(timeline.next()).filter(exists)).last().unwrap_or(from)
+    from.successors(Timeline::LAST).take_while(exists).last().unwrap_or(from)
 }
 
 /// The newest history after the timeline of `end`. If a server whose WAL ends there cannot reach it, also its effect on

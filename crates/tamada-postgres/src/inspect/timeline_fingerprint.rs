@@ -94,7 +94,7 @@ fn read(data_dir: &Path, timeline: Timeline, start: Lsn, segment_size: u64) -> O
 
 /// The offset in the segment of the first record at or after `start`.
 fn first_record(start: Lsn, segment_size: u64) -> Option<u64> {
-    let at = start.bytes().next_multiple_of(8) % segment_size;
+    let at = start.bytes().checked_next_multiple_of(8)? % segment_size;
     let at = match (at, at % PAGE) {
         (0, _) => SEGMENT_HEADER,
         (_, 0) => at + PAGE_HEADER,
@@ -123,6 +123,7 @@ mod tests {
         {
             assert_eq!(first_record(Lsn::new(start), size), found, "{start:x}");
         }
+        assert_eq!(first_record(Lsn::new(u64::MAX), size), None);
     }
 
     #[test]

@@ -44,7 +44,7 @@ impl SegmentPosition {
     }
 
     pub(crate) fn end_of_segment(&self) -> Lsn {
-        Lsn::new((self.number + 1) * self.segment_size)
+        Lsn::new(self.number * self.segment_size) + WalBytes::new(self.segment_size)
     }
 
     pub(crate) fn file_name(&self, timeline: Timeline) -> String {
@@ -108,6 +108,7 @@ mod tests {
         let full = position_before("0/2000000");
         assert_eq!((full.file_name(second).as_str(), full.length), ("000000020000000000000001", SIZE as usize));
         assert_eq!(SegmentPosition::before(Lsn::ZERO, SIZE), None);
+        assert_eq!(position_before("FFFFFFFF/FFFFFFFF").end_of_segment(), Lsn::new(u64::MAX));
     }
 
     #[test]

@@ -31,8 +31,8 @@ pub(crate) struct Record {
 impl Record {
     /// The end position, including a page header that the record spans. `page` is the page size.
     pub(crate) fn end(&self, page: u64) -> Lsn {
-        let fits = self.lsn.bytes() % page + self.length <= page;
-        self.lsn + WalBytes::new(self.length + if fits { 0 } else { PAGE_HEADER })
+        let fits = self.length <= page - self.lsn.bytes() % page;
+        self.lsn + WalBytes::new(self.length) + WalBytes::new(if fits { 0 } else { PAGE_HEADER })
     }
 
     /// PostgreSQL's `EndRecPtr`, for a record that is shorter than a page.
@@ -75,8 +75,8 @@ async fn preceding_segment_switch(postgres: &Postgres, timeline: Timeline, check
 pub(crate) async fn first_record(postgres: &Postgres, timeline: Timeline, start: Lsn) -> Option<Record> {
     let output = dump(postgres, timeline, start, 1).await.ok()?;
     // At a page boundary the record follows the page header.
-    let nearby = start.bytes()..=start.bytes() + SEGMENT_HEADER;
-    output.stdout.lines().find_map(parse).filter(|record| nearby.contains(&record.lsn.bytes()))
+    let nearby = start..=start + WalBytes::new(SEGMENT_HEADER);
+    output.stdout.lines().find_map(parse).filter(|record| nearby.contains(&record.lsn))
 }
 
 /// Whether a complete record exists at the start of `files`. pg_waldump stops at a gap. It is given the end of the
@@ -126,7 +126,7 @@ fn commits_in(stats: &str) -> Option<u64> {
         let is_commit = words.next()?.starts_with("Transaction/COMMIT");
         words.next()?.parse::<u64>().ok().filter(|_| is_commit)
     };
-    Some(stats.lines().filter_map(counted).sum())
+    stats.lines().filter_map(counted).try_fold(0, u64::checked_add)
 }
 
 async fn dump(postgres: &Postgres, timeline: Timeline, lsn: Lsn, count: u8) -> Result<Output, PgError> {
@@ -202,5 +202,12 @@ mod tests {
             let record = Record { lsn: Lsn::parse(start).unwrap(), ..parse(CHECKPOINT).unwrap() };
             assert_eq!(Some(record.aligned_end(8192, 16 << 20)), Lsn::parse(end), "{start}");
         }
+    }
+
+    #[test]
+    fn huge_numbers_do_not_overflow() {
+        assert_eq!(Record { length: u64::MAX, ..parse(CHECKPOINT).unwrap() }.end(8192), Lsn::new(u64::MAX));
+        let stats = |count: u64| format!("Transaction/COMMIT {count}\nTransaction/COMMIT_PREPARED 1\nTotal 3\n");
+        assert_eq!((commits_in(&stats(2)), commits_in(&stats(u64::MAX))), (Some(3), None));
     }
 }

@@ -22,8 +22,7 @@ impl Postgres {
             return Ok(());
         };
         self.files(move |config| {
-            let later = replayed.number() + 1..=history::newest(&config.data_dir, replayed).number();
-            let mut later = later.rev().filter_map(Timeline::new);
+            let mut later = replayed.successors(history::newest(&config.data_dir, replayed)).rev();
             let removed = later.try_for_each(|timeline| remove_if_partial(&config.data_dir, timeline, size));
             removed.map_err(PgError::file("comparing WAL segments in", &config.data_dir))
         })

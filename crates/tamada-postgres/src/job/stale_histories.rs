@@ -85,7 +85,7 @@ impl Postgres {
 
 /// PostgreSQL requires its last checkpoint to lie before the fork, and its minimum recovery point not after it.
 fn end_for_start(control: &Control) -> Option<WalPoint> {
-    let behind_checkpoint = Lsn::new(control.checkpoint.bytes() + 1);
+    let behind_checkpoint = Lsn::new(control.checkpoint.bytes().saturating_add(1));
     Some(WalPoint { timeline: control.timeline()?, lsn: control.min_recovery_end.max(behind_checkpoint) })
 }
 

@@ -110,7 +110,8 @@ fn lsn(value: &Value) -> Option<Lsn> {
 
 /// pgBackRest gives times in seconds since 1970.
 pub(super) fn time(value: &Value) -> Option<Wall> {
-    Some(Wall::from_micros(value.as_i64()?.checked_mul(1_000_000)?))
+    let at = jiff::Timestamp::from_second(value.as_u64()?.try_into().ok()?).ok()?;
+    Some(Wall::from_micros(at.as_microsecond()))
 }
 
 #[cfg(test)]
@@ -179,5 +180,11 @@ mod tests {
             "[HostConnectError] no route"
         );
         assert!(error(Value::Null).contains("2.38 or newer"));
+    }
+
+    #[test]
+    fn a_time_that_cannot_be_printed_is_not_read() {
+        let read = |seconds: i64| time(&json!(seconds)).map(Wall::seconds);
+        assert_eq!([1_700_000_000, -9_223_372_036_854, 9_223_372_036_854].map(read), [Some(1_700_000_000), None, None]);
     }
 }

@@ -75,7 +75,7 @@ fn parse(text: &str) -> Option<PidFile> {
         Some(_) | None => Status::Unknown,
     };
     Some(PidFile {
-        pid: pid.abs(),
+        pid: pid.checked_abs()?,
         single_user: pid < 0,
         data_dir,
         started: Wall::from_micros(started.saturating_mul(1_000_000)),
@@ -106,5 +106,6 @@ mod tests {
         assert!(file.single_user);
         assert_eq!((file.pid, file.port, file.status), (17, None, Status::Unknown));
         assert!(parse("\n").is_none());
+        assert!(parse("-2147483648\n/data\n1700000000\n").is_none());
     }
 }

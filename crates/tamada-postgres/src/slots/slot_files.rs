@@ -133,7 +133,7 @@ pub(crate) fn has_wal(data_dir: &Path, place: Lsn, segment_size: Option<u64>) ->
     let files = fs::read_dir(data_dir.join("pg_wal")).into_iter().flatten().flatten();
     files
         .filter_map(|entry| entry.file_name().into_string().ok())
-        .any(|name| name.len() == 24 && name[8..] == wanted[8..])
+        .any(|name| name.len() == 24 && name.ends_with(&wanted[8..]))
 }
 
 #[cfg(test)]

@@ -125,7 +125,7 @@ fn start(request: &PitrStart, cluster: &Cluster, settings: &Settings) -> Result<
     let timelines = timelines.chain([cluster.latest_timeline(), replaced.map(|pitr| pitr.last_timeline)]);
     let archives = request.archive_wal && replaced.is_none() && !cluster.is_unlocked();
     Ok(Pitr {
-        id: last.map_or(1, |pitr| pitr.id + 1),
+        id: last.map_or(1, |pitr| pitr.id.wrapping_add(1)),
         member: request.member.clone(),
         plan: request.plan.clone(),
         phase: if archives { PitrPhase::Archiving } else { PitrPhase::Stopping },

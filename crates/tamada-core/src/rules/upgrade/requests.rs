@@ -181,7 +181,7 @@ fn start(request: &UpgradeStart, cluster: &Cluster, settings: &Settings, now: Wa
         });
     let retired = last.into_iter().flat_map(|last| last.retired.iter().copied().chain(last.replaced_system_id()));
     Ok(Upgrade {
-        plan: UpgradePlan { id: last.map_or(1, |last| last.plan.id + 1), from, to, options },
+        plan: UpgradePlan { id: last.map_or(1, |last| last.plan.id.wrapping_add(1)), from, to, options },
         phase: UpgradePhase::Checking,
         since: now,
         paused_at: None,
