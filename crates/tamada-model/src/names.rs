@@ -102,7 +102,7 @@ impl SystemId {
 
 impl fmt::Display for SystemId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
+        write!(f, "{:010}", self.0)
     }
 }
 
@@ -161,5 +161,10 @@ mod tests {
         assert!(SystemId::parse("7277694203142172922").is_some());
         assert!(SystemId::parse("123456789").is_none());
         assert!(SystemId::parse("12345678x0").is_none());
+    }
+
+    #[test]
+    fn a_system_id_keeps_the_digits_that_it_needs() {
+        assert_eq!(SystemId::parse("0000000001").unwrap().to_string(), "0000000001");
     }
 }

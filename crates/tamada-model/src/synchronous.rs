@@ -162,7 +162,7 @@ impl Synchronous {
 enum Token {
     Word(String),
     Quoted(String),
-    Number(u32),
+    Number(String),
     Sign(char),
 }
 
@@ -173,19 +173,20 @@ fn parse(text: &str) -> Option<SyncNames> {
     let (method, count, list) = match tokens.as_slice() {
         [] => return Some(SyncNames::off()),
         [any, Token::Number(count), Token::Sign('('), list @ .., Token::Sign(')')] if is(any, "any") => {
-            (SyncMethod::Quorum, *count, list)
+            (SyncMethod::Quorum, count.parse().ok()?, list)
         }
         [first, Token::Number(count), Token::Sign('('), list @ .., Token::Sign(')')] if is(first, "first") => {
-            (SyncMethod::Priority, *count, list)
+            (SyncMethod::Priority, count.parse().ok()?, list)
         }
-        [Token::Number(count), Token::Sign('('), list @ .., Token::Sign(')')] => (SyncMethod::Priority, *count, list),
+        [Token::Number(count), Token::Sign('('), list @ .., Token::Sign(')')] => {
+            (SyncMethod::Priority, count.parse().ok()?, list)
+        }
         list => (SyncMethod::Priority, 1, list),
     };
     let mut names = BTreeSet::new();
     for item in list.split(|token| *token == Token::Sign(',')) {
         let name = match item {
-            [Token::Word(name) | Token::Quoted(name)] => name.clone(),
-            [Token::Number(number)] => number.to_string(),
+            [Token::Word(name) | Token::Quoted(name) | Token::Number(name)] => name.clone(),
             [Token::Sign('*')] => "*".to_owned(),
             _ => return None,
         };
@@ -210,7 +211,7 @@ fn tokens(text: &str) -> Option<Vec<Token>> {
             c if c.is_ascii_whitespace() => {}
             '(' | ')' | ',' | '*' => tokens.push(Token::Sign(c)),
             '"' => tokens.push(Token::Quoted(quotation(&mut chars)?)),
-            '0'..='9' => tokens.push(Token::Number(more(&mut chars, &|c| c.is_ascii_digit()).parse().ok()?)),
+            '0'..='9' => tokens.push(Token::Number(more(&mut chars, &|c| c.is_ascii_digit()))),
             c if c.is_ascii_alphabetic() || c == '_' || !c.is_ascii() => {
                 let fits = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '$' || !c.is_ascii();
                 tokens.push(Token::Word(more(&mut chars, &fits)));
@@ -283,5 +284,10 @@ mod tests {
         let two = names(SyncMethod::Quorum, 1, &["b", "c"]);
         assert_eq!(two.text(PgMajor::of_old(9, 6)), "1 (b,c)");
         assert_eq!(two.text(PgMajor::of_old(9, 5)), "b,c");
+    }
+
+    #[test]
+    fn a_name_of_digits_is_not_a_number() {
+        assert_eq!(SyncNames::parse("2 (007, 20300101120000)").to_string(), r#"2 ("007","20300101120000")"#);
     }
 }

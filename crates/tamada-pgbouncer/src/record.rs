@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tamada_config::PgBouncerConfig;
 use tamada_dcs::{AuxiliaryKey, Dcs, DcsError, WriteResult};
 use tamada_model::MemberName;
 use tamada_net::clock::Deadline;
@@ -35,7 +36,8 @@ impl Record {
             id: value["id"].as_i64()?,
             member: MemberName::new(value["member"].as_str()?),
             paused: value["paused"].as_array()?.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
-            max_pause: Duration::try_from_secs_f64(value["max_pause"].as_f64()?).ok()?,
+            max_pause: Duration::try_from_secs_f64(value["max_pause"].as_f64()?.min(PgBouncerConfig::LONGEST_PAUSE))
+                .ok()?,
             resume: value["resume"].as_bool()?,
         })
     }
@@ -83,6 +85,7 @@ mod tests {
         let text = r#"{"id":7,"member":"a","paused":["10.0.0.5:6432"],"max_pause":30.0,"resume":false}"#;
         let record = Record::parse(text).unwrap();
         assert_eq!((record.id, record.max_pause, record.resume), (7, Duration::from_secs(30), false));
+        assert_eq!(Record::parse(&text.replace("30.0", "1e19")).unwrap().max_pause, Duration::from_secs(3600));
         assert_eq!(record.to_json(), text);
         assert_eq!(Record::parse(&text.replace("30.0", "-1")), None);
         assert_eq!(Record::parse("[]"), None);

@@ -210,4 +210,10 @@ mod tests {
     fn text_is_ascii() {
         assert_eq!(compact(&json!("ä€😀\u{7f}\u{1}\"\\/\n")), r#""\u00e4\u20ac\ud83d\ude00\u007f\u0001\"\\/\n""#);
     }
+
+    #[test]
+    fn a_float_reads_back_with_all_its_digits() {
+        let text = r#"{"a":51.248178375505404}"#;
+        assert_eq!(compact(&object(text.as_bytes()).unwrap().into()), text);
+    }
 }

@@ -10,6 +10,9 @@ use jiff::fmt::temporal::Pieces;
 use jiff::tz::{Offset, TimeZone};
 use tamada_model::{Schedule, Wall};
 
+/// In seconds since 1970. An earlier time would be written in UTC with a negative year, which is not read.
+const YEAR_0: i64 = -62_167_219_200;
+
 /// An instant together with the offset from UTC it was written in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ZonedTime {
@@ -71,7 +74,10 @@ impl LocalTime {
 /// `UTC`), and `Mon, 23 Nov 2026 09:00:00 +0100`.
 pub fn parse(text: &str) -> Parsed {
     let text = text.trim();
-    parse_year_first(text).or_else(|| parse_rfc2822(text)).unwrap_or(Parsed::Invalid)
+    match parse_year_first(text).or_else(|| parse_rfc2822(text)) {
+        Some(Parsed::Zoned(time)) if time.at.seconds() < YEAR_0 => Parsed::Invalid,
+        parsed => parsed.unwrap_or(Parsed::Invalid),
+    }
 }
 
 /// A timestamp from a DCS value. The text is kept even if it cannot be parsed.
@@ -196,5 +202,11 @@ mod tests {
     #[test]
     fn http_date_has_the_rfc_format() {
         assert_eq!(http_date(Wall::from_micros(784_111_777_999_999)), "Sun, 06 Nov 1994 08:49:37 GMT");
+    }
+
+    #[test]
+    fn the_earliest_time_reads_back() {
+        assert_eq!(instant(&utc_text(Wall::from_micros(YEAR_0 * 1_000_000))).map(Wall::seconds), Some(YEAR_0));
+        assert_eq!(parse("0000-01-01T00:00:00+01:00"), Parsed::Invalid);
     }
 }

@@ -16,7 +16,6 @@ const CONSOLES: Row = row!("pgbouncer.consoles");
 const DATABASES: Row = row!("pgbouncer.databases");
 const PAUSE_TIMEOUT: Row = row!("pgbouncer.pause_timeout");
 const MAX_PAUSE: Row = row!("pgbouncer.max_pause");
-const LONGEST_PAUSE: f64 = 3600.0;
 /// `POST /switchover` waits 20 s for the result, which includes the checkpoint and the promotion.
 const LONGEST_ADVISED_TIMEOUT: f64 = 15.0;
 
@@ -28,6 +27,11 @@ pub struct PgBouncerConfig {
     pub databases: Vec<String>,
     pub pause_timeout: Duration,
     pub max_pause: Duration,
+}
+
+impl PgBouncerConfig {
+    /// The limit of `max_pause`, in seconds.
+    pub const LONGEST_PAUSE: f64 = 3600.0;
 }
 
 pub fn errors(local: &LocalConfig, effective: &Document) -> Vec<ValidationError> {
@@ -45,8 +49,8 @@ pub fn errors(local: &LocalConfig, effective: &Document) -> Vec<ValidationError>
         problems.push((DATABASES, problem.to_owned()));
     }
     let (pause_timeout, max_pause) = (PAUSE_TIMEOUT.real(effective), MAX_PAUSE.real(effective));
-    if max_pause > LONGEST_PAUSE {
-        problems.push((MAX_PAUSE, format!("must not be greater than {LONGEST_PAUSE}")));
+    if max_pause > PgBouncerConfig::LONGEST_PAUSE {
+        problems.push((MAX_PAUSE, format!("must not be greater than {}", PgBouncerConfig::LONGEST_PAUSE)));
     } else if pause_timeout >= max_pause {
         problems.push((PAUSE_TIMEOUT, format!("must be less than {}, which is {max_pause}", MAX_PAUSE.path)));
     }

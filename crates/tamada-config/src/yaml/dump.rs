@@ -101,6 +101,8 @@ struct Emitter {
 const STEP: usize = 2;
 /// A longer key is written after `?`; PyYAML counts the five characters of the tag `!!str` too.
 const LONGEST_KEY: usize = 128 - 5;
+/// A parser looks no further than 1,024 bytes for the colon, and the key may be in quotes.
+const LONGEST_KEY_BYTES: usize = 1020;
 
 impl Emitter {
     fn node(&mut self, value: &Value, context: Context) {
@@ -363,7 +365,10 @@ enum Gap {
 }
 
 fn is_simple_key(key: &str) -> bool {
-    !key.is_empty() && !key.chars().any(is_break) && key.chars().count() < LONGEST_KEY
+    let escaped_length = |c| escape(c).map_or(c.len_utf8(), |escape| escape.len());
+    let is_short =
+        key.chars().count() < LONGEST_KEY && key.chars().map(escaped_length).sum::<usize>() <= LONGEST_KEY_BYTES;
+    is_short && !key.is_empty() && !key.chars().any(is_break)
 }
 
 /// A YAML 1.1 float needs a decimal point: `1.0e+16`.
@@ -463,8 +468,9 @@ impl AllowedStyles {
     }
 }
 
+/// Unlike in PyYAML, U+0085 is not printable: without an escape it would read back as a space.
 fn is_printable(c: char) -> bool {
-    matches!(c, '\n' | ' '..='~' | '\u{85}' | '\u{a0}'..='\u{d7ff}' | '\u{e000}'..='\u{fefe}' | '\u{ff00}'..='\u{fffd}'
+    matches!(c, '\n' | ' '..='~' | '\u{a0}'..='\u{d7ff}' | '\u{e000}'..='\u{fefe}' | '\u{ff00}'..='\u{fffd}'
         | '\u{10000}'..='\u{10fffe}')
 }
 

@@ -49,11 +49,10 @@ fn values_are_pyyamls() {
 #[test]
 fn what_is_written_reads_back() {
     for (meaning, value, _) in cases(include_str!("golden/dump.txt")) {
-        // U+0085 is a line break in YAML 1.1 and a character in YAML 1.2, so it does not survive the round trip.
-        if !value.contains("\\u0085") {
-            assert_eq!(parse(&dump(&json(value))).expect("valid YAML"), json(value), "{meaning}");
-        }
+        assert_eq!(parse(&dump(&json(value))).expect("valid YAML"), json(value), "{meaning}");
     }
+    let long_when_escaped = serde_json::json!({format!("\t{}", "😀".repeat(120)): 1});
+    assert_eq!(parse(&dump(&long_when_escaped)).expect("valid YAML"), long_when_escaped);
 }
 
 #[test]

@@ -187,3 +187,9 @@ fn the_fields_of_fast_failover_round_trip() {
     let text = r#"{"leader":"a","quorum":0,"sync_standby":"b","fast_failover":"7","revoking":true,"revoked":["c,d"]}"#;
     assert_eq!(sync_json(&parse_sync(text.as_bytes())), text);
 }
+
+#[test]
+fn an_alias_of_no_name_is_ignored() {
+    let sync = parse_sync(br#"{"leader":"a","sync_standby":"b","aliases":{"b":""}}"#);
+    assert_eq!(sync.standbys, [MemberName::new("b")]);
+}

@@ -167,9 +167,8 @@ pub fn parse_sync(value: &[u8]) -> SyncState {
     let Some(object) = json::object(value) else { return SyncState::default() };
     let Some(leader) = name(&object, "leader") else { return SyncState::default() };
     let standbys = text(&object, "sync_standby").unwrap_or_default();
-    let aliases = object.get(ALIASES);
-    let member =
-        |listed: &str| MemberName::new(aliases.and_then(|names| names.get(listed)?.as_str()).unwrap_or(listed));
+    let aliases = object.get(ALIASES).and_then(Value::as_object);
+    let member = |listed: &str| aliases.and_then(|names| name(names, listed)).unwrap_or_else(|| listed.into());
     let quorum = object.get("quorum").and_then(lsn).unwrap_or_default().bytes();
     SyncState {
         leader: Some(leader),
