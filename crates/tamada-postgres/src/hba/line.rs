@@ -62,7 +62,9 @@ fn unquoted(word: &str) -> String {
 /// One string for each rule or comment. An entry may have several lines, and a backslash continues a line.
 pub fn split(entries: &[String]) -> Vec<String> {
     let text: String = entries.iter().flat_map(|entry| entry.lines()).flat_map(|line| [line, "\n"]).collect();
-    text.replace("\\\n", "").lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect()
+    // A backslash that is left at the end continues nothing, and must not do so when the line is written again.
+    let ended = |line: &str| if line.ends_with('\\') { format!("{line} ") } else { line.to_owned() };
+    text.replace("\\\n", "").lines().map(str::trim).filter(|line| !line.is_empty()).map(ended).collect()
 }
 
 /// Like [`split`], without the lines that are only a comment.
@@ -166,5 +168,11 @@ mod tests {
             assert_eq!(check(line), expected, "{line}");
         }
         assert!(!masked("host a b all radius radiussecrets=\"x y\"").contains(['x', 'y']));
+    }
+
+    #[test]
+    fn a_backslash_before_a_space_never_continues_the_line() {
+        let entries = ["# see C:\\notes\\ ", "host all all all reject"].map(str::to_owned);
+        assert_eq!(split(&split(&entries)), entries);
     }
 }
