@@ -211,7 +211,8 @@ fn generic_variable(name: &str) -> Option<(&str, &str, Syntax)> {
         _ => Syntax::of(rows::all().find(is_of_suffix)?),
     };
     let has_own_row = rows::all().any(|row| matches!(row.env, Env::Own(own) if own == name));
-    (!section.is_empty() && !has_own_row).then_some((section, suffix, syntax))
+    // A dot would nest sections, without the limit that YAML has for the depth.
+    (!section.is_empty() && !section.contains('.') && !has_own_row).then_some((section, suffix, syntax))
 }
 
 /// How a variable's value is parsed.

@@ -1,6 +1,6 @@
 //! The `postgresql` and `bootstrap` sections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde_json::Value;
@@ -149,10 +149,10 @@ fn commands(effective: &Document, path: &str) -> BTreeMap<String, String> {
 
 /// The sections of the custom replica methods among `names`.
 fn methods(effective: &Document, names: &[String]) -> BTreeMap<String, Document> {
-    let custom = names.iter().filter(|method| *method != "basebackup");
+    let custom: BTreeSet<_> = names.iter().filter(|method| *method != "basebackup").collect();
     let settings_of =
         |method: &String| section(effective, &format!("postgresql.{method}")).cloned().unwrap_or_default();
-    custom.map(|method| (method.clone(), settings_of(method))).collect()
+    custom.into_iter().map(|method| (method.clone(), settings_of(method))).collect()
 }
 
 fn source_archive(settings: &Settings) -> BTreeMap<String, String> {

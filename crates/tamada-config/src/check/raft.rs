@@ -4,6 +4,8 @@
 //! changed with `tamadactl store`. Addresses are normalized, so that `DB1:2222` in one file and `db1:2222` in another
 //! name the same voter.
 
+use std::collections::BTreeSet;
+
 use tamada_model::{Document, RaftConfig, RaftVoter};
 
 use super::dcs;
@@ -111,14 +113,8 @@ pub fn warnings(raft: &RaftConfig, effective: &Document) -> Vec<String> {
 /// The other voters' addresses, without duplicates and without `self_addr`.
 pub(super) fn partners(effective: &Document) -> Vec<String> {
     let listed = scalars(effective, key!("raft.partner_addrs")).unwrap_or_default();
-    let self_addr = address(effective, key!("raft.self_addr"));
-    let mut partners = Vec::new();
-    for partner in listed.iter().filter_map(|text| normalize_address(text)) {
-        if Some(&partner) != self_addr.as_ref() && !partners.contains(&partner) {
-            partners.push(partner);
-        }
-    }
-    partners
+    let mut seen = BTreeSet::from_iter(address(effective, key!("raft.self_addr")));
+    listed.iter().filter_map(|text| normalize_address(text)).filter(|partner| seen.insert(partner.clone())).collect()
 }
 
 fn address(effective: &Document, path: &str) -> Option<String> {

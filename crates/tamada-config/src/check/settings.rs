@@ -64,7 +64,8 @@ fn voter_sites(dynamic: &Document) -> BTreeMap<String, Site> {
     let mut sites = BTreeMap::new();
     for (site, voters) in section(dynamic, key!("voter_sites")).into_iter().flatten() {
         let voters = voters.as_array().map_or(std::slice::from_ref(voters), Vec::as_slice);
-        sites.extend(voters.iter().filter_map(|voter| Some((scalar_text(voter), Site::new(site)?))));
+        let Some(site) = Site::new(site) else { continue };
+        sites.extend(voters.iter().map(|voter| (scalar_text(voter), site.clone())));
     }
     sites
 }

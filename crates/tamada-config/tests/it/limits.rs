@@ -64,3 +64,10 @@ fn variables_have_the_same_limits() {
         assert!(failure.starts_with(name) && failure.contains("too many values"), "{failure}");
     }
 }
+
+#[test]
+fn the_name_of_a_variable_cannot_nest_sections() {
+    let name = format!("PATRONI_{}A_HOST", "A.".repeat(60_000));
+    let local = load(None, variables(&[(&name, "h")])).unwrap();
+    assert!(local.document().is_empty() && local.warnings()[0].contains("unknown variable"));
+}

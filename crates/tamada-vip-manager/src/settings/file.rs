@@ -7,11 +7,15 @@ use std::path::Path;
 
 use serde_json::{Map, Value};
 use tamada_config::yaml::{self, Loaded};
+use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::keys::{Key, Kind, VIPS};
 use super::report::Report;
 use super::source::{Origin, Setting};
+
+/// Each entry gets its own copy of the other settings.
+const MAX_VIPS: usize = 256;
 
 #[derive(Default)]
 pub struct FileSettings {
@@ -72,6 +76,12 @@ impl Document<'_> {
             match value {
                 _ if !name.eq_ignore_ascii_case(VIPS) => settings.top_level.push(self.setting(name, name, value)?),
                 Value::Null => {}
+                Value::Array(list) if list.len() > MAX_VIPS => {
+                    return Err(invalid(
+                        self.line(name),
+                        format!("vips has {} entries; the limit is {MAX_VIPS}", list.len()),
+                    ));
+                }
                 Value::Array(list) => {
                     for (index, entry) in list.iter().enumerate() {
                         settings.vips.push(self.entry(&format!("{name}.{index}"), entry)?);
@@ -142,33 +152,39 @@ fn from_yaml(text: &str) -> Result<Loaded, FileError> {
 }
 
 fn from_toml(text: &str) -> Result<Loaded, FileError> {
-    let line_at = |offset: usize| 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
+    let line_ends: Vec<usize> = text.match_indices('\n').map(|(offset, _)| offset).collect();
+    let line_at = |offset: usize| 1 + line_ends.partition_point(|end| *end < offset);
     let table = DeTable::parse(text)
-        .map_err(|error| invalid(line_at(error.span().map_or(0, |span| span.start)), error.message()))?;
+        .map_err(|error| invalid(line_at(error.span().map_or(0, |span| span.start)), error.message()))?
+        .into_inner();
+    // Only settings get a line: a path for every item of a list would repeat a long key without bounds.
     let mut loaded = Loaded::default();
-    let mut note_line = |path: &str, offset| {
-        loaded.lines.insert(path[1..].to_owned(), line_at(offset));
-    };
-    loaded.value = toml_value(&DeValue::Table(table.into_inner()), "", &mut note_line);
-    Ok(loaded)
+    let mut note_line =
+        |path: String, value: &Spanned<DeValue<'_>>| loaded.lines.insert(path, line_at(value.span().start));
+    for (name, value) in &table {
+        note_line(name.get_ref().to_string(), value);
+        let vips = value.get_ref().as_array().filter(|_| name.get_ref().eq_ignore_ascii_case(VIPS));
+        for (index, entry) in vips.into_iter().flatten().enumerate() {
+            note_line(format!("{}.{index}", name.get_ref()), entry);
+            for (key, value) in entry.get_ref().as_table().into_iter().flatten() {
+                note_line(format!("{}.{index}.{}", name.get_ref(), key.get_ref()), value);
+            }
+        }
+    }
+    Ok(Loaded { value: toml_value(&DeValue::Table(table)), ..loaded })
 }
 
 /// The parser limits the depth of nesting, and so that of this recursion.
-fn toml_value(value: &DeValue<'_>, path: &str, note_line: &mut impl FnMut(&str, usize)) -> Value {
-    let mut child = |name: &str, child: &toml::Spanned<DeValue<'_>>| {
-        let path = format!("{path}.{name}");
-        note_line(&path, child.span().start);
-        toml_value(child.get_ref(), &path, note_line)
-    };
+fn toml_value(value: &DeValue<'_>) -> Value {
     match value {
         DeValue::String(text) => text.to_string().into(),
         DeValue::Integer(number) => number.to_string().into(),
         DeValue::Float(number) => number.to_string().into(),
         DeValue::Boolean(truth) => truth.to_string().into(),
         DeValue::Datetime(time) => time.to_string().into(),
-        DeValue::Array(items) => items.iter().enumerate().map(|(at, item)| child(&at.to_string(), item)).collect(),
+        DeValue::Array(items) => items.iter().map(|item| toml_value(item.get_ref())).collect(),
         DeValue::Table(entries) => {
-            entries.iter().map(|(name, value)| (name.get_ref().to_string(), child(name.get_ref(), value))).collect()
+            entries.iter().map(|(name, value)| (name.get_ref().to_string(), toml_value(value.get_ref()))).collect()
         }
     }
 }
