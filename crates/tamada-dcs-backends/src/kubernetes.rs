@@ -5,21 +5,21 @@
 //! Nothing expires in Kubernetes; each client decides for itself when the leader lock has ended.
 
 mod access;
-mod annotations;
+pub mod annotations;
 mod api;
 mod backend;
 mod bypass;
 mod cache;
 mod credentials;
 mod exec;
-mod expiry;
+pub mod expiry;
 mod keys;
-mod kubeconfig;
+pub mod kubeconfig;
 mod listing;
 mod lock;
 mod member;
 mod names;
-mod object;
+pub mod object;
 mod subsets;
 mod update;
 mod watch;

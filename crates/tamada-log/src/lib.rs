@@ -34,7 +34,7 @@ use tamada_model::LogConfig;
 
 use collector::Collector;
 use layout::ProcessInfo;
-pub use pattern::PatternError;
+pub use pattern::{Pattern, PatternError};
 pub use queue::Backlog;
 use queue::Queue;
 use writer::{Setup, Writer};

@@ -15,7 +15,7 @@ mod converge;
 pub mod holder;
 mod message;
 mod pause;
-mod record;
+pub mod record;
 mod status;
 mod target;
 

@@ -10,7 +10,7 @@ use tamada_model::MemberName;
 use tamada_net::clock::Deadline;
 
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Record {
+pub struct Record {
     /// Identifies the pause. It is the time of its start in microseconds, but is never compared with a clock.
     pub id: i64,
     pub member: MemberName,
@@ -23,14 +23,14 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    fn to_json(&self) -> String {
+    pub fn to_json(&self) -> String {
         let (member, max_pause) = (self.member.as_str(), self.max_pause.as_secs_f64());
         json!({"id": self.id, "member": member, "paused": self.paused, "max_pause": max_pause, "resume": self.resume})
             .to_string()
     }
 
     /// `None` if the value is malformed.
-    fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let value: Value = serde_json::from_str(text).ok()?;
         Some(Self {
             id: value["id"].as_i64()?,

@@ -10,7 +10,7 @@ mod server;
 mod settings;
 mod space;
 mod verify;
-mod wal_filter;
+pub mod wal_filter;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

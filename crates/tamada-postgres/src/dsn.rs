@@ -41,7 +41,7 @@ pub(crate) const DEFAULTS: [(&str, &str); 4] =
 
 /// The pairs of a connection string.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Dsn(BTreeMap<String, String>);
+pub struct Dsn(BTreeMap<String, String>);
 
 impl Dsn {
     pub fn get(&self, key: &str) -> Option<&str> {

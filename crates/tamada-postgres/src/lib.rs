@@ -43,6 +43,7 @@ mod pgpass;
 mod probe;
 mod process;
 mod programs;
+pub mod readers;
 mod running;
 mod session_settings;
 mod setup;

@@ -2,13 +2,13 @@
 //!
 //! Everything is read through pgBackRest, so remote, compressed and encrypted repositories work as local ones do.
 
-mod archive;
+pub mod archive;
 mod backup;
 mod config_file;
-mod info;
+pub mod info;
 mod last_transaction;
-mod manifest;
-mod tail;
+pub mod manifest;
+pub mod tail;
 mod trial;
 
 use std::path::Path;

@@ -10,14 +10,14 @@ use tamada_model::{Credentials, Secret};
 
 /// The server that a password is for.
 #[derive(Clone, Debug)]
-pub(crate) struct Server<'a> {
+pub struct Server<'a> {
     /// A name, an address, several separated by commas, or the directory of a socket.
     pub host: &'a str,
     pub port: u16,
 }
 
 /// The lines for `server`; none when there is no password.
-pub(crate) fn lines(server: &Server<'_>, credentials: &Credentials) -> Vec<String> {
+pub fn lines(server: &Server<'_>, credentials: &Credentials) -> Vec<String> {
     let Some(password) = credentials.password.as_ref().filter(|password| !password.is_empty()) else {
         return Vec::new();
     };

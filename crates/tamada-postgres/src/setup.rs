@@ -69,7 +69,7 @@ pub(crate) fn check_programs(tools: &Tools) -> Result<(), SetupError> {
 }
 
 /// `postgres (PostgreSQL) 15.18 (Debian …)`
-pub(crate) fn parse_version(output: &str) -> Option<PgVersion> {
+pub fn parse_version(output: &str) -> Option<PgVersion> {
     PgVersion::parse(output.split_once(") ")?.1)
 }
 

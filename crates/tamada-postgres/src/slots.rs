@@ -6,7 +6,7 @@
 
 mod copied;
 mod logical;
-pub(crate) mod slot_files;
+pub mod slot_files;
 
 use postgres_protocol::escape::escape_literal;
 use tamada_model::document::scalar_text;

@@ -7,7 +7,7 @@ mod finish;
 mod inventory;
 mod jobs;
 pub(crate) mod manifest;
-mod marker;
+pub mod marker;
 mod pg_upgrade;
 mod programs;
 mod trial;

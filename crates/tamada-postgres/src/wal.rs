@@ -103,7 +103,7 @@ pub(crate) fn clear_archive_status(data_dir: &Path) -> io::Result<Vec<String>> {
 }
 
 /// `could not open file "…/pg_wal/0000…": …` → the segment.
-pub(crate) fn missing_segment(output: &str) -> Option<String> {
+pub fn missing_segment(output: &str) -> Option<String> {
     output.lines().find_map(|line| {
         let (_, tail) = line.split_once("could not open file \"")?;
         let (path, _) = tail.split_once("\":")?;
@@ -113,7 +113,7 @@ pub(crate) fn missing_segment(output: &str) -> Option<String> {
 }
 
 /// `%p`, `%f`, `%r`, `%%`; any other `%x` stays.
-pub(crate) fn expand(command: &str, path: &str, file: &str) -> String {
+pub fn expand(command: &str, path: &str, file: &str) -> String {
     let mut line = String::with_capacity(command.len() + path.len());
     let mut chars = command.chars();
     while let Some(c) = chars.next() {

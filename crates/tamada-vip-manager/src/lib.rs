@@ -13,7 +13,7 @@ mod http;
 mod manager;
 mod own_address;
 mod ownership;
-mod settings;
+pub mod settings;
 mod startup;
 mod trigger;
 

@@ -11,6 +11,8 @@ mod source;
 #[cfg(test)]
 mod tests;
 
+use std::fs::File;
+use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -110,19 +112,32 @@ impl Host {
 
 /// Reads the file, and so may block. Without settings, the report says why.
 pub fn load(flags: &Flags, host: &Host) -> (Option<Settings>, Report) {
+    load_with(flags, host, |path| File::open(path))
+}
+
+pub fn load_with<R: Read>(
+    flags: &Flags,
+    host: &Host,
+    open: impl FnOnce(&str) -> io::Result<R>,
+) -> (Option<Settings>, Report) {
     let mut report = Report::default();
-    let settings = resolve(flags, host, &mut report);
+    let settings = resolve(flags, host, open, &mut report);
     report.are_settings_valid = !report.is_fatal();
     (settings.filter(|_| report.are_settings_valid), report)
 }
 
-fn resolve(flags: &Flags, host: &Host, report: &mut Report) -> Option<Settings> {
+fn resolve<R: Read>(
+    flags: &Flags,
+    host: &Host,
+    open: impl FnOnce(&str) -> io::Result<R>,
+    report: &mut Report,
+) -> Option<Settings> {
     let mut invocation = source::layer(source::variables(&host.variables), Scope::Invocation, report);
     invocation.extend(source::layer(flags.0.clone(), Scope::Flag, report));
     let path = invocation.get(&keys::CONFIG).map(|setting| setting.value.clone());
     let file = match &path {
         None => file::FileSettings::default(),
-        Some(path) => file::read(Path::new(path), report)
+        Some(path) => file::read(Path::new(path), open(path), report)
             .map_err(|error| report.fail(format!("configuration file {path} {error}")))
             .ok()?,
     };

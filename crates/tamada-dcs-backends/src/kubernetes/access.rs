@@ -1,7 +1,7 @@
 //! Finds the API server and the credentials: the pod's service account, or else a kubeconfig file.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use tamada_model::KubernetesAccess;
 use tamada_net::tls::{ClientOptions, Roots};
@@ -9,6 +9,10 @@ use tamada_net::tls::{ClientOptions, Roots};
 use crate::http::{Endpoint, HeaderValue};
 use crate::kubernetes::exec::ExecConfig;
 use crate::kubernetes::kubeconfig::{self, KubeconfigError};
+
+pub type ReadFile = fn(&Path) -> io::Result<Vec<u8>>;
+
+pub const READ_FILE: ReadFile = |path| fs::read(path);
 
 pub struct Access {
     pub endpoint: Endpoint,
@@ -62,9 +66,9 @@ impl Access {
 
 fn service_account(settings: &KubernetesAccess, (host, port): &(String, u16)) -> Result<Access, FileError> {
     let token = settings.service_account_dir.join("token");
-    let authorization = Some(token_from_file(&token)?);
+    let authorization = Some(token_from_file(&token, READ_FILE)?);
     let ca = settings.cacert.clone().unwrap_or_else(|| settings.service_account_dir.join("ca.crt"));
-    read_text(&ca)?;
+    read_text(&ca, READ_FILE)?;
     Ok(Access {
         endpoint: Endpoint { https: true, host: host.clone(), port: *port },
         prefix: String::new(),
@@ -76,8 +80,9 @@ fn service_account(settings: &KubernetesAccess, (host, port): &(String, u16)) ->
     })
 }
 
-pub fn token_from_file(path: &Path) -> Result<HeaderValue, FileError> {
-    authorization("Bearer", &read_text(path)?).ok_or_else(|| FileError::new(path, "it does not contain one token"))
+pub fn token_from_file(path: &Path, read: ReadFile) -> Result<HeaderValue, FileError> {
+    authorization("Bearer", &read_text(path, read)?)
+        .ok_or_else(|| FileError::new(path, "it does not contain one token"))
 }
 
 /// The value of the `Authorization` header; `None` if a header cannot hold the secret.
@@ -87,7 +92,8 @@ pub fn authorization(scheme: &str, secret: &str) -> Option<HeaderValue> {
     Some(value)
 }
 
-fn read_text(path: &Path) -> Result<String, FileError> {
-    let text = fs::read_to_string(path).map_err(|error| FileError::new(path, error))?;
+fn read_text(path: &Path, read: ReadFile) -> Result<String, FileError> {
+    let text = read(path).and_then(|bytes| io::read_to_string(bytes.as_slice()));
+    let text = text.map_err(|error| FileError::new(path, error))?;
     if text.trim().is_empty() { Err(FileError::new(path, "the file is empty")) } else { Ok(text) }
 }

@@ -14,7 +14,7 @@ use tamada_config::yaml;
 use tamada_net::tls::{ClientOptions, Identity, PemIdentity, Roots, Verify};
 
 use crate::http::{Endpoint, HeaderValue};
-use crate::kubernetes::access::{Access, FileError, authorization, token_from_file};
+use crate::kubernetes::access::{Access, FileError, READ_FILE, ReadFile, authorization, token_from_file};
 use crate::kubernetes::exec::ExecConfig;
 
 /// The context that Patroni uses if none is configured.
@@ -33,7 +33,10 @@ pub enum KubeconfigError {
 }
 
 pub fn load(paths: &[PathBuf], context: Option<&str>) -> Result<Access, KubeconfigError> {
-    let files = Files::read(paths)?;
+    select(&Files::read(paths)?, context)
+}
+
+pub fn select(files: &Files, context: Option<&str>) -> Result<Access, KubeconfigError> {
     let context = files.entry("context", files.context_name(context)?)?;
     let cluster = files.entry("cluster", context.required("cluster")?)?;
     let user = files.entry("user", context.required("user")?)?;
@@ -73,7 +76,9 @@ fn tls(cluster: &Entry, user: &Entry) -> Result<ClientOptions, KubeconfigError> 
             tls.identity = Some(Identity { cert, key: Some(key), password: None });
         }
         (Some(Pem::File(cert)), None) => tls.identity = Some(Identity { cert, key: None, password: None }),
-        (Some(cert), Some(key)) => tls.identity_pem = Some(PemIdentity { cert: cert.bytes()?, key: key.bytes()? }),
+        (Some(cert), Some(key)) => {
+            tls.identity_pem = Some(PemIdentity { cert: cert.bytes(user.read)?, key: key.bytes(user.read)? })
+        }
         (Some(Pem::Data(_)), None) => return Err(user.invalid("has a client certificate, but no `client-key`")),
         (None, Some(_)) => return Err(user.invalid("has a client key, but no `client-certificate`")),
     }
@@ -82,7 +87,7 @@ fn tls(cluster: &Entry, user: &Entry) -> Result<ClientOptions, KubeconfigError> 
 
 fn user_authorization(user: &Entry) -> Result<Option<HeaderValue>, KubeconfigError> {
     if let Some(path) = user.path("tokenFile") {
-        return Ok(Some(token_from_file(&path)?));
+        return Ok(Some(token_from_file(&path, user.read)?));
     }
     if let Some(token) = user.text("token") {
         return authorization("Bearer", token).map(Some).ok_or_else(|| user.invalid("has a malformed `token`"));
@@ -109,7 +114,7 @@ fn cluster_info(cluster: &Entry) -> Result<Value, KubeconfigError> {
     let copied = ["server", "tls-server-name", "insecure-skip-tls-verify", "proxy-url", "disable-compression"];
     let mut info: Value = copied.into_iter().filter_map(|key| Some((key, cluster.value.get(key)?.clone()))).collect();
     if let Some(ca) = cluster.pem("certificate-authority")? {
-        info["certificate-authority-data"] = json!(STANDARD.encode(ca.bytes()?));
+        info["certificate-authority-data"] = json!(STANDARD.encode(ca.bytes(cluster.read)?));
     }
     let mut extensions = cluster.value["extensions"].as_array().into_iter().flatten();
     if let Some(found) = extensions.find(|extension| extension["name"] == EXEC_EXTENSION) {
@@ -119,7 +124,11 @@ fn cluster_info(cluster: &Entry) -> Result<Value, KubeconfigError> {
 }
 
 /// The files that exist, each with its content.
-struct Files<'a>(Vec<(&'a Path, Value)>);
+pub struct Files<'a> {
+    pub contents: Vec<(&'a Path, Value)>,
+    /// For the tokens and certificates that they name.
+    pub read: ReadFile,
+}
 
 impl<'a> Files<'a> {
     fn read(paths: &'a [PathBuf]) -> Result<Self, KubeconfigError> {
@@ -135,24 +144,24 @@ impl<'a> Files<'a> {
         if files.is_empty() {
             return Err(KubeconfigError::NoFile(list(paths.iter().map(|path| path.display()))));
         }
-        Ok(Self(files))
+        Ok(Self { contents: files, read: READ_FILE })
     }
 
     fn context_name<'n>(&'n self, configured: Option<&'n str>) -> Result<&'n str, KubeconfigError> {
         let patronis = || self.entry("context", PATRONI_CONTEXT).is_ok().then_some(PATRONI_CONTEXT);
-        let current = || self.0.iter().find_map(|(_, content)| text(&content["current-context"]));
+        let current = || self.contents.iter().find_map(|(_, content)| text(&content["current-context"]));
         let name = configured.or_else(patronis).or_else(current);
         name.ok_or_else(|| self.invalid("there is no `current-context`; set kubernetes.context".to_owned()))
     }
 
     /// The context, cluster or user of this name.
     fn entry(&self, kind: &str, name: &str) -> Result<Entry<'_>, KubeconfigError> {
-        let all = self.0.iter().flat_map(|(file, content)| {
+        let all = self.contents.iter().flat_map(|(file, content)| {
             content[format!("{kind}s")].as_array().into_iter().flatten().map(|item| (*file, item))
         });
         let title = format!("{kind} \"{name}\"");
         match all.clone().find(|(_, item)| item["name"] == name) {
-            Some((file, item)) => Ok(Entry { file, title, value: &item[kind] }),
+            Some((file, item)) => Ok(Entry { file, title, value: &item[kind], read: self.read }),
             None => {
                 let names = list(all.filter_map(|(_, item)| text(&item["name"])));
                 Err(self.invalid(format!("there is no {title} ({kind}s: {names})")))
@@ -161,7 +170,7 @@ impl<'a> Files<'a> {
     }
 
     fn invalid(&self, problem: String) -> KubeconfigError {
-        KubeconfigError::Invalid { files: list(self.0.iter().map(|(path, _)| path.display())), problem }
+        KubeconfigError::Invalid { files: list(self.contents.iter().map(|(path, _)| path.display())), problem }
     }
 }
 
@@ -171,6 +180,7 @@ struct Entry<'a> {
     /// `user "admin"`
     title: String,
     value: &'a Value,
+    read: ReadFile,
 }
 
 impl Entry<'_> {
@@ -205,10 +215,10 @@ enum Pem {
 }
 
 impl Pem {
-    fn bytes(self) -> Result<Vec<u8>, FileError> {
+    fn bytes(self, read: ReadFile) -> Result<Vec<u8>, FileError> {
         match self {
             Pem::Data(bytes) => Ok(bytes),
-            Pem::File(path) => fs::read(&path).map_err(|error| FileError::new(&path, error)),
+            Pem::File(path) => read(&path).map_err(|error| FileError::new(&path, error)),
         }
     }
 }

@@ -65,7 +65,7 @@ fn read_service(name: &str) -> Result<SslOptions, String> {
     found.ok_or_else(|| format!("definition of service \"{name}\" not found in {files:?}"))
 }
 
-fn service_in(text: &str, name: &str) -> Option<SslOptions> {
+pub fn service_in(text: &str, name: &str) -> Option<SslOptions> {
     let header = format!("[{name}]");
     let mut lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
     lines.find(|line| line.starts_with(&header))?;

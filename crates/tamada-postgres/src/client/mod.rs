@@ -5,8 +5,8 @@
 //! has timed out or its future was dropped, the client is out of sync with the server and must be dropped.
 
 mod authentication;
-pub(crate) mod defaults;
-mod passfile;
+pub mod defaults;
+pub mod passfile;
 mod rows;
 mod session;
 mod startup;

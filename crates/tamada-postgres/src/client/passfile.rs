@@ -18,23 +18,19 @@ pub(super) fn find(target: &Target) -> Result<Secret, String> {
         return Err(format!("{file} is ignored: it must be a plain file with permissions u=rw (0600) or less"));
     }
     let bytes = fs::read(&path).map_err(|error| format!("{file} cannot be read: {error}"))?;
-    let text = String::from_utf8_lossy(&bytes);
-    let password = text.lines().filter(|line| !line.starts_with('#')).find_map(|line| password_for(line, target));
-    password.filter(|password| !password.is_empty()).ok_or_else(|| format!("{file} has no matching line"))
-}
-
-fn password_for(line: &str, target: &Target) -> Option<Secret> {
-    let mut fields = fields(line).into_iter();
-    let mut next_is =
-        |names: &[&str]| fields.next().is_some_and(|field| field.is_wildcard() || names.contains(&field.text.as_str()));
-    let host = target.host.to_string();
+    let (host, port) = (target.host.to_string(), target.port.to_string());
     let alias = if is_localhost(target) { "localhost" } else { &host };
     let database = if target.replication { "replication" } else { &target.database };
-    let matches = next_is(&[&host, alias])
-        && next_is(&[&target.port.to_string()])
-        && next_is(&[&target.database, database])
-        && next_is(&[&target.user]);
-    fields.next().filter(|_| matches).map(|field| Secret::new(field.text))
+    let names: [&[&str]; 4] = [&[&host, alias], &[&port], &[&target.database, database], &[&target.user]];
+    password_in(&String::from_utf8_lossy(&bytes), names).ok_or_else(|| format!("{file} has no matching line"))
+}
+
+/// `names` has the accepted values of the host, the port, the database and the user.
+pub fn password_in(text: &str, names: [&[&str]; 4]) -> Option<Secret> {
+    let matches = |(field, names): (&Field, &[&str])| field.is_wildcard() || names.contains(&field.text.as_str());
+    let mut lines = text.lines().filter(|line| !line.starts_with('#')).map(fields);
+    let line = lines.find(|fields| fields.len() > names.len() && fields.iter().zip(names).all(matches))?;
+    Some(Secret::new(&line[names.len()].text)).filter(|password| !password.is_empty())
 }
 
 /// `localhost` also stands for the default socket. For the agent's own server that is whichever socket it has, because

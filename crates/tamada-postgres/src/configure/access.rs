@@ -14,7 +14,7 @@ use crate::Postgres;
 use crate::hba::members;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum AccessFile {
+pub enum AccessFile {
     Hba,
     Ident,
 }

@@ -15,7 +15,10 @@ fn path(config: &PostgresConfig) -> PathBuf {
 }
 
 pub(crate) fn recovery_settings(config: &PostgresConfig) -> Parameters {
-    let text = fs::read_to_string(path(config)).unwrap_or_default();
+    recovery_settings_in(&fs::read_to_string(path(config)).unwrap_or_default())
+}
+
+pub fn recovery_settings_in(text: &str) -> Parameters {
     let normalized = text.lines().filter_map(|line| line.split_once('=')).map(|(name, value)| {
         let quote = if value.trim().starts_with('\'') { "" } else { "'" };
         format!("{} = {quote}{}{quote}\n", name.trim().to_ascii_lowercase(), value.trim())

@@ -88,7 +88,7 @@ fn read_conf(config: &PostgresConfig) -> Result<String, PgError> {
 }
 
 /// The lines that [`setting`] writes; the last one for a name wins.
-pub(super) fn assignments(text: &str) -> Parameters {
+pub fn assignments(text: &str) -> Parameters {
     let assignment = |line: &str| {
         let (name, value) = line.strip_suffix('\'')?.split_once(" = '")?;
         let parts: Vec<String> = value.split("\\\\").map(|part| part.replace("''", "'").replace("\\n", "\n")).collect();
@@ -195,7 +195,7 @@ pub(crate) fn restore_hba(config: &PostgresConfig) -> Result<(), PgError> {
     }
 }
 
-pub(crate) fn access_file_text(lines: &[String]) -> String {
+pub fn access_file_text(lines: &[String]) -> String {
     let mut text = HEADER.to_owned();
     lines.iter().for_each(|line| text.extend([line.trim_end_matches(['\n', '\r']), "\n"]));
     text

@@ -18,7 +18,7 @@ use crate::{PgError, Postgres};
 const FILE: &str = "tamada.last-good.json";
 
 #[derive(Clone, Default, PartialEq)]
-pub(crate) struct Record {
+pub struct Record {
     /// What the server last started with; empty if unknown.
     pub parameters: Parameters,
     /// The texts that the server last parsed without an error.
@@ -116,8 +116,9 @@ impl Postgres {
             change(record);
             record.clone()
         };
-        let saved =
-            self.files_quick(move |config| files::write(config, &config.data_dir.join(FILE), &text(config, &record)));
+        let saved = self.files_quick(move |config| {
+            files::write(config, &config.data_dir.join(FILE), &text(config.name.as_str(), &record))
+        });
         if let Err(error) = saved.await {
             self.validator().warn(vec![format!("cannot save the last good configuration: {}", error.with_causes())]);
         }
@@ -134,7 +135,11 @@ fn read(config: &PostgresConfig) -> Result<Record, BTreeMap<AccessFile, String>>
 }
 
 fn read_stored(data_dir: &Path, member: &str) -> Option<Record> {
-    let stored: Value = serde_json::from_slice(&fs::read(data_dir.join(FILE)).ok()?).ok()?;
+    parse(&fs::read(data_dir.join(FILE)).ok()?, member)
+}
+
+pub fn parse(bytes: &[u8], member: &str) -> Option<Record> {
+    let stored: Value = serde_json::from_slice(bytes).ok()?;
     (stored["member"] == member).then(|| Record {
         parameters: serde_json::from_value(stored["parameters"].clone()).unwrap_or_default(),
         access: each_file(|file| stored[file.name()].as_str().map(str::to_owned)),
@@ -145,8 +150,8 @@ fn each_file(text: impl Fn(AccessFile) -> Option<String>) -> BTreeMap<AccessFile
     AccessFile::ALL.into_iter().filter_map(|file| Some((file, text(file)?))).collect()
 }
 
-fn text(config: &PostgresConfig, record: &Record) -> String {
-    let mut stored = json!({"member": config.name.as_str(), "parameters": record.parameters});
+pub fn text(member: &str, record: &Record) -> String {
+    let mut stored = json!({"member": member, "parameters": record.parameters});
     for (file, text) in &record.access {
         stored[file.name()] = text.as_str().into();
     }

@@ -1,12 +1,12 @@
 //! PostgreSQL's configuration: parameters, `pg_hba.conf` and `pg_ident.conf`, recovery settings, and their files.
 
 pub(crate) mod access;
-pub(crate) mod auto_conf;
+pub mod auto_conf;
 pub(crate) mod compare;
 pub(crate) mod controlled;
 pub(crate) mod converge;
-pub(crate) mod files;
-pub(crate) mod last_good;
+pub mod files;
+pub mod last_good;
 pub(crate) mod libraries;
 pub(crate) mod parameters;
 pub(crate) mod pending;
@@ -15,5 +15,5 @@ pub(crate) mod reload;
 pub(crate) mod source_name;
 pub(crate) mod standby_slots;
 pub(crate) mod upstream;
-pub(crate) mod validate;
+pub mod validate;
 pub(crate) mod verify;

@@ -16,7 +16,7 @@ use super::{controlled, files, recovery};
 use crate::inspect::control;
 use crate::{PgError, Postgres};
 
-pub(crate) type Parameters = BTreeMap<String, String>;
+pub type Parameters = BTreeMap<String, String>;
 
 /// The suffix of the role-specific configuration sections, as in `parameters_primary`.
 pub(crate) fn role_class(role: Role) -> &'static str {

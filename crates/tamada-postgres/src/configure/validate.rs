@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A line of `postgres --describe-config`.
 #[derive(Clone, PartialEq, Debug)]
-struct Description {
+pub struct Description {
     /// `bool`, `integer`, `real`, `enum` or `string`.
     kind: String,
     range: Option<(f64, f64)>,
@@ -114,7 +114,7 @@ impl Validator {
 }
 
 /// The reason why `name = 'value'` would not be a single assignment in a configuration file.
-fn syntax_error(name: &str, value: &str) -> Option<&'static str> {
+pub fn syntax_error(name: &str, value: &str) -> Option<&'static str> {
     let is_letter = |c: char| c.is_ascii_alphabetic() || c == '_' || !c.is_ascii();
     let is_identifier =
         |part: &str| part.starts_with(is_letter) && part.chars().all(|c| is_letter(c) || c.is_ascii_digit());
@@ -129,7 +129,7 @@ fn syntax_error(name: &str, value: &str) -> Option<&'static str> {
 
 /// Brings a number into its range, and returns the warning. A file mode is refused instead: `770` without the leading
 /// zero would become 0777.
-fn clamp(description: &Description, name: &str, value: &mut String) -> Option<String> {
+pub fn clamp(description: &Description, name: &str, value: &mut String) -> Option<String> {
     let (min, max) = description.range.filter(|_| !is_file_mode(name))?;
     let unit = units::of_parameter(name);
     let number = match description.kind.as_str() {
@@ -165,7 +165,7 @@ async fn describe(tools: &Tools) -> Result<BTreeMap<String, Description>, ()> {
 }
 
 /// name, context, group, type, default, min, max, …
-fn description(line: &str) -> Option<(String, Description)> {
+pub fn description(line: &str) -> Option<(String, Description)> {
     let fields: Vec<&str> = line.split('\t').collect();
     let [name, context, _, kind, _, min, max, ..] = fields[..] else { return None };
     let description = Description {
@@ -200,7 +200,7 @@ async fn try_values(tools: &Tools, values: &[Assignment]) -> Option<Result<(), S
 }
 
 /// PostgreSQL's message, detail and hint, without the lines about the temporary file.
-fn error_message(stderr: &str) -> String {
+pub fn error_message(stderr: &str) -> String {
     let messages = stderr.lines().filter_map(|line| Some(line.split_once(":  ")?.1));
     let relevant = messages.filter(|text| !text.starts_with("skipping missing") && !text.ends_with("contains errors"));
     relevant.map(|text| text.replace(" in file \"/dev/stdin\" line 1", "")).collect::<Vec<_>>().join("; ")

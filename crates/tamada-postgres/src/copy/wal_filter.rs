@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use tamada_model::Lsn;
@@ -36,7 +36,7 @@ const CRC32C_POLYNOMIAL: u32 = 0x82F6_3B78;
 const KEPT_SEGMENTS: usize = 64;
 
 #[derive(Default)]
-pub(super) struct WalFilter {
+pub struct WalFilter {
     /// The end of each recent segment, with the record that continues beyond it. The newest comes first.
     ends: VecDeque<(u64, Option<Record>)>,
 }
@@ -55,7 +55,11 @@ impl WalFilter {
     /// Changes the segment in place.
     pub fn apply(&mut self, path: &Path) -> io::Result<()> {
         let file = File::options().read(true).write(true).open(path)?;
-        let (mut header, length) = ([0; LONG_HEADER], file.metadata()?.len());
+        self.apply_to(&file, file.metadata()?.len())
+    }
+
+    pub fn apply_to(&mut self, file: &impl FileExt, length: u64) -> io::Result<()> {
+        let mut header = [0; LONG_HEADER];
         file.read_exact_at(&mut header, 0)?;
         let (start, page_size) = (u64::from_ne_bytes(field(&header, ADDRESS)), number(&header, PAGE_SIZE));
         let is_page_size = page_size.is_power_of_two() && (1 << 10..=1 << 16).contains(&page_size);

@@ -9,3 +9,4 @@ mod status;
 mod syntax;
 
 pub use status::{Objection, Status};
+pub use syntax::first_error;

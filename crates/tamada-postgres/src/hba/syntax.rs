@@ -93,7 +93,7 @@ impl Postgres {
 
 /// The first message about the rules, with the index of its line. Errors in an `ldapurl` come without one. This
 /// postmaster has no TLS, so the warning about `hostssl` does not count.
-fn first_error(log: &str) -> Option<(Option<usize>, &str)> {
+pub fn first_error(log: &str) -> Option<(Option<usize>, &str)> {
     log.split("\nLOG:  ").filter(|record| !record.starts_with("hostssl record cannot match")).find_map(|record| {
         let (message, context) = (record.lines().next()?, record.split_once("\nCONTEXT:  line "));
         let index = context.and_then(|(_, rest)| rest.split(' ').next()?.parse::<usize>().ok()?.checked_sub(1));

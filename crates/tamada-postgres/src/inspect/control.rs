@@ -15,7 +15,7 @@ use crate::tools::{Tool, Tools};
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct ControlData {
+pub struct ControlData {
     pub system_id: Option<SystemId>,
     pub control: Control,
 }
@@ -45,7 +45,7 @@ fn is_damaged(text: &str) -> bool {
     text.to_ascii_lowercase().contains("calculated crc checksum does not match")
 }
 
-fn parse(text: &str) -> ControlData {
+pub fn parse(text: &str) -> ControlData {
     let lines = lines(text);
     let find = |key: &str| lines.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str());
     let lsn = |key| find(key).and_then(Lsn::parse).unwrap_or_default();
@@ -76,7 +76,7 @@ pub(crate) fn value<'a>(control: &'a Control, key: &str) -> Option<&'a str> {
     control.lines.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str())
 }
 
-pub(crate) fn segment_size(control: &Control) -> Option<u64> {
+pub fn segment_size(control: &Control) -> Option<u64> {
     SegmentSize::new(value(control, "Bytes per WAL segment")?.parse().ok()?).map(SegmentSize::bytes)
 }
 

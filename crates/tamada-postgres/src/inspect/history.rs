@@ -17,7 +17,7 @@ pub(crate) fn timeline_of(file: &Path) -> Option<Timeline> {
 }
 
 /// An entry has exactly three tab-separated fields: timeline, position and reason. Other lines are comments.
-pub(crate) fn lines(text: &str) -> Vec<(u32, Lsn, String)> {
+pub fn lines(text: &str) -> Vec<(u32, Lsn, String)> {
     text.lines()
         .filter_map(|line| {
             let fields: Vec<&str> = line.split('\t').collect();
@@ -29,7 +29,7 @@ pub(crate) fn lines(text: &str) -> Vec<(u32, Lsn, String)> {
 
 /// The entries around the end of timeline `local`, for the log. The whole history grows with every failover and would
 /// be logged with every check.
-pub(crate) fn excerpt(text: &str, local: Timeline) -> String {
+pub fn excerpt(text: &str, local: Timeline) -> String {
     let lines = lines(text);
     let left = lines.iter().position(|(timeline, _, _)| *timeline >= local.number()).unwrap_or(lines.len());
     let (from, to) = (left.saturating_sub(2), (left + 2).min(lines.len()));
@@ -45,7 +45,7 @@ pub(crate) fn excerpt(text: &str, local: Timeline) -> String {
 }
 
 /// Parses the history file of `timeline`.
-pub(crate) fn parse(text: &str, timeline: Timeline) -> Lineage {
+pub fn parse(text: &str, timeline: Timeline) -> Lineage {
     HistoryFile { timeline, lines: lines(text), modified: String::new() }.lineage()
 }
 

@@ -10,7 +10,7 @@ pub(crate) const SERVER_OPTIONS: [&str; 4] =
 
 /// Why a recovery stopped without a promotion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum RecoveryEnd {
+pub enum RecoveryEnd {
     /// The server has paused or shut down at the target.
     AtTarget,
     /// The archive has no more WAL, and the target has not come.
@@ -21,7 +21,7 @@ pub(crate) enum RecoveryEnd {
 
 /// The facts from the log of one start.
 #[derive(Clone, Default, PartialEq, Debug)]
-pub(crate) struct RecoveryLog {
+pub struct RecoveryLog {
     /// The target in PostgreSQL's words: a time, `XID 7`, `"name"`, `WAL location (LSN) "0/3000000"`.
     pub target: Option<String>,
     /// The last WAL segment that `restore_command` delivered.

@@ -29,7 +29,7 @@ pub(crate) async fn history(client: &mut Client, timeline: Timeline) -> Result<S
 }
 
 /// The content is of type bytea and arrives as plain text or in hexadecimal, depending on the release.
-fn decode(text: &str) -> String {
+pub fn decode(text: &str) -> String {
     let Some(hex) = text.strip_prefix("\\x") else { return text.to_owned() };
     let digits: Vec<u8> =
         hex.bytes().filter_map(|digit| (digit as char).to_digit(16).map(|value| value as u8)).collect();

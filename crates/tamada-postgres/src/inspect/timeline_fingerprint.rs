@@ -61,7 +61,7 @@ pub(crate) fn find_and_save(
     Some(own)
 }
 
-fn line(fingerprint: &TimelineFingerprint) -> String {
+pub fn line(fingerprint: &TimelineFingerprint) -> String {
     format!("{}\t{:08X}\n", fingerprint.timeline.number(), fingerprint.checksum)
 }
 
@@ -69,7 +69,7 @@ fn read_saved(data_dir: &Path) -> Vec<TimelineFingerprint> {
     parse_saved(&fs::read_to_string(data_dir.join(FILE)).unwrap_or_default())
 }
 
-pub(crate) fn parse_saved(text: &str) -> Vec<TimelineFingerprint> {
+pub fn parse_saved(text: &str) -> Vec<TimelineFingerprint> {
     text.split_inclusive('\n').filter_map(parse).collect()
 }
 
@@ -93,7 +93,7 @@ fn read(data_dir: &Path, timeline: Timeline, start: Lsn, segment_size: u64) -> O
 }
 
 /// The offset in the segment of the first record at or after `start`.
-fn first_record(start: Lsn, segment_size: u64) -> Option<u64> {
+pub fn first_record(start: Lsn, segment_size: u64) -> Option<u64> {
     let at = start.bytes().checked_next_multiple_of(8)? % segment_size;
     let at = match (at, at % PAGE) {
         (0, _) => SEGMENT_HEADER,

@@ -150,7 +150,7 @@ struct LoggedRepository<'a> {
 }
 
 /// pgBackRest's first log line has the options that are set, whether by a file, a variable or the command.
-fn logged_options(log: &str) -> Option<BTreeMap<&str, &str>> {
+pub fn logged_options(log: &str) -> Option<BTreeMap<&str, &str>> {
     let line = log.lines().find(|line| line.contains("archive-push command begin"))?;
     let options = line.split(" --").filter_map(|option| option.split_once('='));
     Some(options.map(|(name, value)| (name, value.trim_matches('"'))).collect())

@@ -20,7 +20,7 @@ pub(crate) struct WalSample {
 
 /// A WAL segment, and the length of the part of it that lies before some position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct SegmentPosition {
+pub struct SegmentPosition {
     number: u64,
     segment_size: u64,
     pub length: usize,
@@ -34,7 +34,7 @@ impl SegmentPosition {
     }
 
     /// The segment that holds `position`; `length` includes that byte.
-    pub(crate) fn at(position: Lsn, segment_size: u64) -> Option<Self> {
+    pub fn at(position: Lsn, segment_size: u64) -> Option<Self> {
         Self::before(position + WalBytes::new(1), segment_size)
     }
 
@@ -43,18 +43,18 @@ impl SegmentPosition {
         (self.number..).map(move |number| Self { number, ..self })
     }
 
-    pub(crate) fn end_of_segment(&self) -> Lsn {
+    pub fn end_of_segment(&self) -> Lsn {
         Lsn::new(self.number * self.segment_size) + WalBytes::new(self.segment_size)
     }
 
-    pub(crate) fn file_name(&self, timeline: Timeline) -> String {
+    pub fn file_name(&self, timeline: Timeline) -> String {
         let segments_per_4gb = (1 << 32) / self.segment_size;
         format!("{:08X}{:08X}{:08X}", timeline.number(), self.number / segments_per_4gb, self.number % segments_per_4gb)
     }
 }
 
 /// The start of the segment with this file name.
-pub(crate) fn start_of(file_name: &str, segment_size: u64) -> Option<Lsn> {
+pub fn start_of(file_name: &str, segment_size: u64) -> Option<Lsn> {
     let field = |range| u64::from_str_radix(file_name.get(range)?, 16).ok();
     (field(8..16)? << 32).checked_add(field(16..24)?.checked_mul(segment_size)?).map(Lsn::new)
 }

@@ -20,7 +20,7 @@ const SEGMENT_HEADER: u64 = 40;
 const PAGE_HEADER: u64 = 24;
 
 #[derive(Debug, PartialEq)]
-pub(crate) struct Record {
+pub struct Record {
     manager: String,
     length: u64,
     lsn: Lsn,
@@ -30,7 +30,7 @@ pub(crate) struct Record {
 
 impl Record {
     /// The end position, including a page header that the record spans. `page` is the page size.
-    pub(crate) fn end(&self, page: u64) -> Lsn {
+    pub fn end(&self, page: u64) -> Lsn {
         let fits = self.length <= page - self.lsn.bytes() % page;
         self.lsn + WalBytes::new(self.length) + WalBytes::new(if fits { 0 } else { PAGE_HEADER })
     }
@@ -119,7 +119,7 @@ pub(crate) async fn commits(postgres: &Postgres, timeline: Timeline, from: Lsn) 
 }
 
 /// Sums lines such as `Transaction/COMMIT 3 ( 11.54) 102 …`. Prepared transactions have a line of their own.
-fn commits_in(stats: &str) -> Option<u64> {
+pub fn commits_in(stats: &str) -> Option<u64> {
     stats.lines().find(|line| line.starts_with("Total"))?;
     let counted = |line: &str| {
         let mut words = line.split_whitespace();
@@ -152,7 +152,7 @@ async fn first_and_last_segment(postgres: &Postgres, timeline: Timeline, from: L
 }
 
 /// `rmgr: XLOG  len (rec/tot): 114/ 114, tx: 0, lsn: 0/03000060, prev 0/03000028, desc: CHECKPOINT_SHUTDOWN redo …`
-fn parse(line: &str) -> Option<Record> {
+pub fn parse(line: &str) -> Option<Record> {
     let manager = line.strip_prefix("rmgr: ")?.split_whitespace().next()?.to_owned();
     let (head, tail) = line.split_once(", lsn: ")?;
     let (_, lengths) = head.split_once("len (rec/tot):")?;

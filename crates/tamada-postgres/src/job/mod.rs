@@ -31,7 +31,7 @@ mod restore_plan;
 mod rewind;
 pub(crate) mod stale_histories;
 mod start;
-mod start_failure;
+pub mod start_failure;
 mod start_fallback;
 pub(crate) mod stop;
 mod unreached_timeline;

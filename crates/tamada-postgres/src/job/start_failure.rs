@@ -110,7 +110,7 @@ const SUMMARIES: [&str; 3] = ["configuration file ", "could not load ", "could n
 
 /// The last `FATAL` or `PANIC` message of the last start, with its `DETAIL` and `HINT`, on one line and without
 /// `log_line_prefix`.
-fn fatal_message(output: &str) -> Option<String> {
+pub fn fatal_message(output: &str) -> Option<String> {
     let output = output.rfind("starting PostgreSQL").map_or(output, |at| &output[at..]);
     let lines: Vec<(&str, &str)> = output.lines().filter_map(severity_and_text).collect();
     let at = lines.iter().rposition(|(severity, text)| {

@@ -14,7 +14,7 @@ use crate::inspect::history;
 const NO_TARGET: &str = "no recovery target specified";
 
 /// The modification time of each file, by its path in the repository.
-type Listing = BTreeMap<String, Wall>;
+pub type Listing = BTreeMap<String, Wall>;
 
 /// Completes the stanza's catalog, except for the tails.
 pub(super) async fn read(repository: &Repository, stanza: info::Stanza) -> Result<Catalog, PgError> {
@@ -27,11 +27,14 @@ async fn list(repository: &Repository, archives: &[String], options: &[&str]) ->
     let mut listing = Listing::new();
     for archive in archives {
         let entries = repository.json(&[&["repo-ls"], options, &[archive.as_str()]].concat()).await?;
-        for (path, entry) in entries.as_object().into_iter().flatten().filter(|(_, entry)| entry["type"] == "file") {
-            listing.extend(info::time(&entry["time"]).map(|time| (format!("{archive}/{path}"), time)));
-        }
+        listing.append(&mut parse_listing(archive, &entries));
     }
     Ok(listing)
+}
+
+pub fn parse_listing(archive: &str, entries: &serde_json::Value) -> Listing {
+    let files = entries.as_object().into_iter().flatten().filter(|(_, entry)| entry["type"] == "file");
+    files.filter_map(|(path, entry)| Some((format!("{archive}/{path}"), info::time(&entry["time"])?))).collect()
 }
 
 /// What the archive has of one timeline's history file.
@@ -67,15 +70,19 @@ pub(super) async fn history(
     Ok(match known.get(&timeline) {
         None => ArchivedHistory::Missing,
         Some(branch) if branch.archived_at.is_some() => ArchivedHistory::Complete,
-        Some(branch) => {
-            let parent = |child: &&Branch| known.get(&child.parent).filter(|parent| parent.timeline < child.timeline);
-            let text = std::iter::successors(Some(branch), parent).fold(String::new(), |later, branch| {
-                let reason = if branch.is_restore { "at a recovery target" } else { NO_TARGET };
-                format!("{}\t{}\t{reason}\n{later}", branch.parent, branch.at)
-            });
-            ArchivedHistory::FromDescendant(text)
-        }
+        Some(branch) => ArchivedHistory::FromDescendant(history_text(branch, &known)),
     })
+}
+
+/// The history file of the timeline that begins at `branch`.
+pub fn history_text(branch: &Branch, known: &BTreeMap<Timeline, Branch>) -> String {
+    let parent = |child: &&Branch| known.get(&child.parent).filter(|parent| parent.timeline < child.timeline);
+    let line = |branch: &Branch| {
+        let reason = if branch.is_restore { "at a recovery target" } else { NO_TARGET };
+        format!("{}\t{}\t{reason}\n", branch.parent, branch.at)
+    };
+    let ancestors: Vec<&Branch> = std::iter::successors(Some(branch), parent).collect();
+    ancestors.into_iter().rev().map(line).collect()
 }
 
 async fn read_branches(repository: &Repository, listing: &Listing) -> Result<BTreeMap<Timeline, Branch>, PgError> {
@@ -102,7 +109,7 @@ fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-fn runs(listing: &Listing, size: SegmentSize) -> Vec<WalRun> {
+pub fn runs(listing: &Listing, size: SegmentSize) -> Vec<WalRun> {
     // A segment is stored as NAME-CHECKSUM, with the extension of its compression. An upload in progress ends in `.tmp`.
     let segments: BTreeMap<(Timeline, Lsn), Wall> = listing
         .iter()
@@ -120,7 +127,7 @@ fn runs(listing: &Listing, size: SegmentSize) -> Vec<WalRun> {
 }
 
 /// Each line of a history file ends one timeline. The next line, or the file's name, gives its child.
-fn branches(timeline: Timeline, text: &str, archived: &BTreeMap<Timeline, Wall>) -> Vec<Branch> {
+pub fn branches(timeline: Timeline, text: &str, archived: &BTreeMap<Timeline, Wall>) -> Vec<Branch> {
     let lines = history::lines(text);
     let children = lines.iter().skip(1).map(|(child, ..)| *child).chain([timeline.number()]);
     let branch = |((parent, at, reason), child): (&(u32, Lsn, String), u32)| {

@@ -17,7 +17,7 @@ const NO_STANZA_DATA: u64 = 3;
 /// Each `stanza-upgrade` adds a database with an archive of its own, also the one after a rollback. `archive-get`
 /// searches all archives of a system ID, so they count as one.
 #[derive(Debug)]
-pub(super) struct Stanza {
+pub struct Stanza {
     /// Without the archive's contents.
     pub catalog: Catalog,
     /// The paths in the repository.
@@ -25,7 +25,7 @@ pub(super) struct Stanza {
     pub has_backup_since_upgrade: bool,
 }
 
-pub(super) fn parse(info: &Value, stanza: &str) -> Result<Stanza, PgError> {
+pub fn parse(info: &Value, stanza: &str) -> Result<Stanza, PgError> {
     let (info, status) = (&info[0], &info[0]["repo"][0]["status"]);
     let unexpected = || "`pgbackrest info` lacks expected fields; pgBackRest 2.38 or newer is needed".to_owned();
     let parsed = match status["code"].as_u64() {

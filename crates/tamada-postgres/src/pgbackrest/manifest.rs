@@ -8,7 +8,7 @@ use serde_json::Value;
 use tamada_model::{Lsn, PgMajor, Timeline};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Manifest {
+pub struct Manifest {
     /// In seconds since 1970.
     pub started: u64,
     pub start: (Timeline, Lsn),
@@ -20,7 +20,7 @@ pub(crate) struct Manifest {
 }
 
 /// The text has sections in brackets, and lines of the form `key=JSON`.
-pub(super) fn parse(text: &str, data_dir: &Path) -> Option<Manifest> {
+pub fn parse(text: &str, data_dir: &Path) -> Option<Manifest> {
     let (mut section, mut backup) = ("", serde_json::Map::new());
     let (mut tablespaces, mut entries) = (Vec::new(), BTreeSet::new());
     for line in text.lines() {

@@ -104,11 +104,11 @@ pub(super) fn records(dump: &str) -> impl Iterator<Item = (Lsn, &str)> {
     })
 }
 
-fn switch(dump: &str) -> Option<Lsn> {
+pub fn switch(dump: &str) -> Option<Lsn> {
     records(dump).next().filter(|(_, description)| *description == "SWITCH").map(|(lsn, _)| lsn)
 }
 
-fn last_commit(dump: &str) -> Option<(Lsn, Wall)> {
+pub fn last_commit(dump: &str) -> Option<(Lsn, Wall)> {
     let ends_transaction = |(_, text): &(Lsn, &str)| text.starts_with("COMMIT") || text.starts_with("ABORT");
     let (lsn, description) = records(dump).find(ends_transaction)?;
     Some((lsn, time_of(description)?))

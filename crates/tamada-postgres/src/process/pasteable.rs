@@ -30,7 +30,7 @@ pub(crate) fn command_line(command: &Command) -> String {
 }
 
 /// Masks the value of every `name=value` whose name suggests a secret, and the password of every URL.
-pub(crate) fn mask(text: &str) -> String {
+pub fn mask(text: &str) -> String {
     let mut masked = String::new();
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('=') {
@@ -82,7 +82,7 @@ fn is_secret(name: &str) -> bool {
 }
 
 /// Quotes a word for a POSIX shell, if it needs that.
-pub(crate) fn quote(word: &str) -> String {
+pub fn quote(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,+@%".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {
         return word.to_owned();

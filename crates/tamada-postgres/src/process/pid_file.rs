@@ -9,7 +9,7 @@ use super::postmaster::is_postmaster;
 use super::table;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PidFile {
+pub struct PidFile {
     pub pid: i32,
     /// The server runs in single-user mode (a negative pid in the file).
     pub single_user: bool,
@@ -24,7 +24,7 @@ pub(crate) struct PidFile {
 
 /// The server's status, from the last line of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Status {
+pub enum Status {
     Ready,
     /// Up, but accepts no connections as a standby without `hot_standby`.
     Standby,
@@ -58,7 +58,7 @@ pub(crate) fn stale_pid(data_dir: &Path, program_name: &str) -> Option<i32> {
     (exists && !is_postmaster(&file, data_dir, program_name)).then_some(file.pid)
 }
 
-fn parse(text: &str) -> Option<PidFile> {
+pub fn parse(text: &str) -> Option<PidFile> {
     let mut lines = text.lines().map(str::trim);
     let pid: i32 = lines.next()?.parse().ok()?;
     let data_dir = PathBuf::from(lines.next()?);

@@ -2,7 +2,7 @@
 
 /// What one line of a program's output is.
 #[derive(PartialEq, Debug)]
-pub(super) enum Line<'a> {
+pub enum Line<'a> {
     /// pg_basebackup or pg_rewind has copied this much in all.
     CopiedInAll {
         bytes: u64,
@@ -18,7 +18,7 @@ pub(super) enum Line<'a> {
     Message(&'a str),
 }
 
-pub(super) fn classify(line: &str) -> Line<'_> {
+pub fn classify(line: &str) -> Line<'_> {
     let line = without_pgbackrest_prefix(line.trim());
     match line.strip_prefix("DETAIL: ") {
         Some(detail) => copied_file(detail).unwrap_or(Line::Detail(detail)),

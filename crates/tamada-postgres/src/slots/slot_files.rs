@@ -73,14 +73,14 @@ async fn snapshot(client: &mut Client, slot: &str, restart_lsn: Lsn) -> Result<O
     Ok(bytes(content.get(0)).map(|content| (file, content)))
 }
 
-fn bytes(hex: Option<&str>) -> Option<Vec<u8>> {
+pub fn bytes(hex: Option<&str>) -> Option<Vec<u8>> {
     let digits = hex?.as_bytes();
     digits.chunks(2).map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
 }
 
 /// `restart_lsn` as saved in the state file; the value in the server's memory may be newer. In every release it follows
 /// four 32-bit fields, the name, and four more such fields.
-fn restart_lsn(state: &[u8]) -> Option<Lsn> {
+pub fn restart_lsn(state: &[u8]) -> Option<Lsn> {
     let lsn = state.get(96..104)?.try_into().ok().map(u64::from_ne_bytes)?;
     (lsn != 0).then(|| Lsn::new(lsn))
 }

@@ -18,7 +18,7 @@ pub(crate) fn check_mounted(data_dir: &Path) -> Result<(), PgError> {
 }
 
 /// Only the entries below the volume that holds `path` count. A chroot does not list its root as mounted.
-fn missing_mount<'a>(path: &'a Path, fstab: &str, mounts: &str) -> Option<&'a Path> {
+pub fn missing_mount<'a>(path: &'a Path, fstab: &str, mounts: &str) -> Option<&'a Path> {
     path.ancestors()
         .take_while(|directory| directory.parent().is_some() && !lists(mounts, directory))
         .find(|directory| lists(fstab, directory))

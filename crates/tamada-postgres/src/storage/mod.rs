@@ -7,12 +7,12 @@
 mod appeared;
 mod failed;
 mod fingerprint;
-pub(crate) mod fstab;
+pub mod fstab;
 mod layout;
 pub(crate) mod leftovers;
 pub(crate) mod locations;
 mod other_servers;
-pub(crate) mod ownership;
+pub mod ownership;
 pub(crate) mod placement;
 pub(crate) mod preserve;
 pub(crate) mod staging;

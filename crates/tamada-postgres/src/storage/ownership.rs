@@ -101,9 +101,13 @@ pub(super) fn tablespace_links(data_dir: &Path) -> Vec<(String, PathBuf)> {
 
 /// The same with the entries of `tablespace_map`, from which PostgreSQL creates the links at a backup's first start.
 pub(super) fn restored_tablespaces(data_dir: &Path) -> Vec<(String, PathBuf)> {
-    let mut tablespaces = tablespace_links(data_dir);
-    let mut bytes = std::fs::read(data_dir.join("tablespace_map")).unwrap_or_default().into_iter().chain([b'\n']);
-    let mut line = Vec::new();
+    let map = std::fs::read(data_dir.join("tablespace_map")).unwrap_or_default();
+    [tablespace_links(data_dir), parse_tablespace_map(&map, data_dir)].concat()
+}
+
+pub fn parse_tablespace_map(map: &[u8], data_dir: &Path) -> Vec<(String, PathBuf)> {
+    let mut bytes = map.iter().copied().chain([b'\n']);
+    let (mut tablespaces, mut line) = (Vec::new(), Vec::new());
     while let Some(byte) = bytes.next() {
         match byte {
             b'\\' => line.extend(bytes.next()),

@@ -6,7 +6,7 @@
 //! It has only PostgreSQL's data: no configuration file, signal file, log or replication slot.
 
 mod build;
-mod format;
+pub mod format;
 mod link;
 #[cfg(test)]
 mod tests;

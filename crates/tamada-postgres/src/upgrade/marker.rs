@@ -23,7 +23,7 @@ const STAGES: [(UpgradeStage, &str); 5] = [
 ];
 
 #[derive(Clone, PartialEq, Debug)]
-pub(super) struct Marker {
+pub struct Marker {
     /// Where it was written. A copy elsewhere names the directories of the original.
     pub path: PathBuf,
     pub local: LocalUpgrade,
@@ -61,7 +61,7 @@ impl Marker {
         }
     }
 
-    fn parse(bytes: &[u8]) -> Option<Self> {
+    pub fn parse(bytes: &[u8]) -> Option<Self> {
         let saved: Value = serde_json::from_slice(bytes).ok()?;
         let text = |name: &str| saved[name].as_str();
         Some(Self {
@@ -83,6 +83,10 @@ impl Marker {
     }
 
     pub fn save(&self) -> Result<(), PgError> {
+        tamada_net::file::replace(&self.path, self.text(), 0o600).map_err(PgError::file("writing", &self.path))
+    }
+
+    pub fn text(&self) -> String {
         let text = |path: &PathBuf| Value::from(path.to_string_lossy());
         let saved = json!({
             "path": text(&self.path),
@@ -98,8 +102,7 @@ impl Marker {
             "install_user": self.install_user,
             "old_control": self.old_control,
         });
-        tamada_net::file::replace(&self.path, format!("{saved:#}\n"), 0o600)
-            .map_err(PgError::file("writing", &self.path))
+        format!("{saved:#}\n")
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! No error quotes the file, because any part of it may be a password.
 
-use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
 
 use serde_json::{Map, Value};
@@ -38,8 +38,8 @@ fn invalid(line: usize, problem: impl Into<String>) -> FileError {
     FileError::Line { line, problem: problem.into() }
 }
 
-pub fn read(path: &Path, report: &mut Report) -> Result<FileSettings, FileError> {
-    let text = yaml::read_text(File::open(path).map_err(yaml::ReadError::Io)?)?;
+pub fn read(path: &Path, file: io::Result<impl Read>, report: &mut Report) -> Result<FileSettings, FileError> {
+    let text = yaml::read_text(file.map_err(yaml::ReadError::Io)?)?;
     let text = text.trim_start_matches('\u{feff}');
     let suffix = path.extension().and_then(|suffix| suffix.to_str()).map(str::to_lowercase);
     let loaded = match suffix.as_deref() {

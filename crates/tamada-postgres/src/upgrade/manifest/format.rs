@@ -18,7 +18,7 @@ pub(super) const BUFFER_BYTES: usize = 256 * 1024;
 const PAGE_BYTES: usize = 8192;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Entry {
+pub enum Entry {
     Directory {
         path: String,
     },
@@ -41,7 +41,7 @@ pub(super) enum Entry {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Size {
+pub struct Size {
     pub total: u64,
     /// Without the pages of zeros at the end.
     pub used: u64,
@@ -63,7 +63,7 @@ impl Size {
 }
 
 /// A file such as `base/5/16384_vm.1`.
-pub(super) struct RelationFile<'p> {
+pub struct RelationFile<'p> {
     pub number: &'p str,
     /// Empty for the main fork.
     pub fork: &'p str,
@@ -123,7 +123,7 @@ impl Checksum {
     }
 }
 
-pub(super) struct Writer<W>(W, Checksum);
+pub struct Writer<W>(W, Checksum);
 
 impl<W: Write> Writer<W> {
     pub fn new(mut output: W) -> io::Result<Self> {
@@ -152,7 +152,7 @@ impl<W: Write> Writer<W> {
     }
 }
 
-pub(super) struct Reader<R>(BufReader<R>, Checksum);
+pub struct Reader<R>(BufReader<R>, Checksum);
 
 impl<R: Read> Reader<R> {
     pub fn new(input: R) -> io::Result<Self> {
