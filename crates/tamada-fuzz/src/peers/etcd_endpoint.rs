@@ -1,4 +1,4 @@
-//! The etcd endpoint: a series of gRPC and HTTP requests, applied to an empty store.
+//! The etcd endpoint: a series of gRPC and HTTP requests, applied to a store with two keys and a lease.
 //!
 //! The endpoint reaches the store's state machine as a remote client, over a loopback port of this process.
 
@@ -21,6 +21,7 @@ use tonic::body::Body;
 
 use super::node::Node;
 use super::pieces::{self, tagged};
+use super::raft_messages;
 use super::runtime::block_on;
 
 /// The largest reply: as the node sends it, as it is reassembled in a buffer that doubles, and decoded.
@@ -70,6 +71,9 @@ thread_local! {
 pub fn read(input: &[u8]) -> Option<()> {
     ENDPOINT.with(|endpoint| {
         endpoint.node.clear();
+        for command in raft_messages::commands().into_iter().take(4) {
+            endpoint.node.execute(tamada_raft::request::Request::Submit(command));
+        }
         block_on(&endpoint.runtime, async {
             let mut refused = 0;
             for (&tag, rest) in pieces::split(input).filter_map(<[u8]>::split_first) {
@@ -94,7 +98,9 @@ impl Endpoint {
         let grpc = |path| Request::post(path).header("content-type", "application/grpc");
         let (server, request, body) = match tag {
             GET => (&self.open, Request::get(rest), Vec::new()),
-            BASIC_AUTH => (&self.protected, Request::get("/v2/keys/a").header("authorization", rest), Vec::new()),
+            BASIC_AUTH => {
+                (&self.protected, Request::get("/v2/keys/a/leader").header("authorization", rest), Vec::new())
+            }
             TOKEN => (&self.protected, grpc(AlarmRequest::PATH).header("token", rest), framed(b"")),
             FRAMED.. => (&self.open, grpc(*PATHS.get(usize::from(tag - FRAMED))?), rest.to_vec()),
             _ => (&self.open, grpc(*PATHS.get(usize::from(tag))?), framed(rest)),
@@ -162,36 +168,36 @@ pub fn examples() -> Vec<Vec<u8>> {
     let range = RangeRequest { key: "/".into(), range_end: "0".into(), limit: 1, revision: 3, ..Default::default() };
     let (sort_order, sort_target) = (SortOrder::Descend.into(), SortTarget::Mod.into());
     let sorted = RangeRequest { sort_order, sort_target, keys_only: true, min_mod_revision: 2, ..range.clone() };
-    let delete = DeleteRangeRequest { key: "/b".into(), range_end: vec![0], prev_kv: true };
+    let delete = DeleteRangeRequest { key: "/a/l".into(), range_end: vec![0], prev_kv: true };
     let txn = |target: CompareTarget, expected, success: Vec<Operation>| TxnRequest {
         compare: vec![Compare {
             target: target.into(),
-            key: "/a".into(),
+            key: "/a/leader".into(),
             expected: Some(expected),
             ..Default::default()
         }],
         success: success.into_iter().map(|operation| RequestOp { request: Some(operation) }).collect(),
         failure: vec![RequestOp { request: Some(Operation::Range(range.clone())) }],
     };
-    let inner = txn(CompareTarget::Mod, Expected::ModRevision(2), vec![Operation::DeleteRange(delete.clone())]);
-    let outer =
-        txn(CompareTarget::Value, Expected::Value("n1".into()), vec![Operation::Put(put("/a")), Operation::Txn(inner)]);
+    let inner = txn(CompareTarget::Mod, Expected::ModRevision(3), vec![Operation::DeleteRange(delete.clone())]);
+    let outer = txn(
+        CompareTarget::Value,
+        Expected::Value("n1".into()),
+        vec![Operation::Put(put("/a/config")), Operation::Txn(inner)],
+    );
     let token = Auth::new(Some(PASSWORD)).authenticate("root", PASSWORD, 1 << 40).unwrap();
-    let on_two_keys = [
+    let examples = [
         vec![call(&range), call(&sorted)],
-        vec![call(&outer), call(&CompactionRequest { revision: 3 })],
-        vec![call(&delete), watch()],
+        vec![call(&LeaseGrantRequest { ttl: 30, id: 0 }), call(&put("/b"))],
+        vec![call(&outer)],
+        vec![call(&delete), call(&CompactionRequest { revision: 3 })],
+        vec![watch()],
         vec![call(&LeaseKeepAliveRequest { id: 7 }), call(&LeaseTimeToLiveRequest { id: 7, keys: true })],
         vec![call(&LeaseLeasesRequest {}), call(&LeaseRevokeRequest { id: 7 })],
-        vec![tagged(GET, "/v2/keys/%61"), tagged(BASIC_AUTH, "Basic cm9vdDpzZWNyZXQ=")],
+        vec![call(&MemberListRequest::default()), call(&StatusRequest {}), call(&AlarmRequest::default())],
+        vec![call(&AuthenticateRequest { name: "root".into(), password: PASSWORD.into() }), tagged(TOKEN, token)],
+        vec![tagged(GET, "/v2/keys/a/%6ceader"), tagged(BASIC_AUTH, "Basic cm9vdDpzZWNyZXQ=")],
+        vec![tagged(GET, "/version"), tagged(GET, "/health")],
     ];
-    let two_keys = [call(&LeaseGrantRequest { ttl: 30, id: 7 }), call(&put("/a")), call(&put("/b"))];
-    let mut examples = on_two_keys.map(|calls| pieces::join(two_keys.iter().cloned().chain(calls))).to_vec();
-    examples.extend([
-        pieces::join([call(&MemberListRequest::default()), call(&StatusRequest {}), call(&AlarmRequest::default())]),
-        pieces::join([tagged(GET, "/version"), tagged(GET, "/health")]),
-        call(&AuthenticateRequest { name: "root".into(), password: PASSWORD.into() }),
-        tagged(TOKEN, token),
-    ]);
-    examples
+    examples.map(pieces::join).to_vec()
 }
