@@ -143,7 +143,8 @@ fn introduction() -> (Rpc, Vec<u8>) {
     let (address, partners) = ("a:2222".into(), vec!["b:2222".into()]);
     (
         Rpc::Introduction,
-        Introduction { node: 1, address, partners, empty: true, never_bootstraps: true }.encode_to_vec(),
+        Introduction { node: 1, address, partners, empty: true, never_bootstraps: true, former_nodes: vec![7] }
+            .encode_to_vec(),
     )
 }
 

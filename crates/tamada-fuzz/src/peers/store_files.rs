@@ -175,7 +175,17 @@ pub fn examples() -> Vec<Vec<u8>> {
     ];
     let log = raft_messages::entries().into_iter().map(|entry| tagged(ENTRY, entry::to_bytes(&entry)));
     let items = [
-        tagged(IDENTITY, Identity { node: 1, cluster: Some(4711), address: "a:2222".into() }.encode()),
+        tagged(
+            IDENTITY,
+            Identity {
+                node: 1,
+                cluster: Some(4711),
+                address: "a:2222".into(),
+                former_nodes: vec![7],
+                ..Identity::default()
+            }
+            .encode(),
+        ),
         tagged(VOTE, entry::vote_to_bytes(&Vote::new_committed(2, 1))),
         tagged(COMMITTED, entry::position_to_bytes(&position(4))),
     ];

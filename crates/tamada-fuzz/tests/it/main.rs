@@ -19,7 +19,7 @@ macro_rules! test_each {
         $(
             #[test]
             fn $name() {
-                tamada_fuzz::targets().filter(|target| target.name == stringify!($name)).for_each(survives_mutations);
+                survives_mutations(tamada_fuzz::target(stringify!($name)));
             }
         )*
     };
