@@ -87,6 +87,9 @@ fn no_response(name: &MemberName, error: CallError) -> Failure {
     Failure::Command(format!("No response from {name}: {}", describe_call_error(error)))
 }
 
+/// So many long steps of a member extend the wait for one phase. An agent repeats a failing step without end.
+const MAX_STEPS: u32 = 5;
+
 /// Reads the DCS at intervals, prints each new step, and limits the wait for the next one.
 pub struct Follower {
     shown: String,
@@ -94,9 +97,9 @@ pub struct Follower {
     deadline: Deadline,
     next_progress: Deadline,
     has_polled: bool,
-    /// Each member's last step that made progress, and the steps that have ended or stalled.
-    steps: BTreeMap<MemberName, String>,
-    ended: BTreeSet<(MemberName, String)>,
+    /// The members whose step makes progress, and how many of each member's steps have ended or stalled in this phase.
+    busy: BTreeSet<MemberName>,
+    ended: BTreeMap<MemberName, u32>,
 }
 
 impl Follower {
@@ -112,8 +115,8 @@ impl Follower {
             deadline,
             next_progress,
             has_polled: false,
-            steps: BTreeMap::new(),
-            ended: BTreeSet::new(),
+            busy: BTreeSet::new(),
+            ended: BTreeMap::new(),
         }
     }
 
@@ -128,6 +131,7 @@ impl Follower {
         if step != self.shown {
             print(ctx, &step);
             self.shown = step;
+            self.ended.clear();
             self.extend();
         }
     }
@@ -140,8 +144,7 @@ impl Follower {
         self.deadline.has_passed()
     }
 
-    /// Prints the members' long steps at intervals. The wait lasts for as long as one of them makes progress. A step
-    /// that begins again does not count, because an agent repeats a failing one without end.
+    /// Prints the members' long steps at intervals. The wait lasts for as long as one of them makes progress.
     pub async fn show_progress(&mut self, ctx: &mut Context, cluster: &Cluster) {
         self.show_progress_of(ctx, cluster, |_| true).await;
     }
@@ -158,13 +161,13 @@ impl Follower {
         for (name, member) in cluster.members.iter().filter(|(name, _)| counts(name)) {
             let Some(document) = get(ctx, member, "/tamada/progress").await else { continue };
             let Some(step) = document["step"].as_str() else {
-                self.ended.extend(self.steps.remove_entry(name));
+                *self.ended.entry(name.clone()).or_default() += u32::from(self.busy.remove(name));
                 continue;
             };
-            self.steps.insert(name.clone(), step.to_owned());
+            self.busy.insert(name.clone());
             let text = parse_progress(&document).map_or_else(|| step.to_owned(), |progress| progress.to_string());
             print(ctx, &format!("  {name}: {}", one_line(&text)));
-            if !self.ended.contains(&(name.clone(), step.to_owned())) {
+            if self.ended.get(name).is_none_or(|ended| *ended < MAX_STEPS) {
                 self.extend();
             }
         }
