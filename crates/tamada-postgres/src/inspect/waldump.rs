@@ -98,7 +98,7 @@ async fn record(postgres: &Postgres, timeline: Timeline, lsn: Lsn) -> Option<Rec
 /// The end is computed, because pg_waldump's error about the next record names it only if that would begin on the same
 /// page.
 pub(crate) async fn checkpoint_end(postgres: &Postgres, timeline: Timeline, lsn: Lsn) -> Option<Lsn> {
-    let output = dump(postgres, timeline, lsn, 2).await.ok()?;
+    let output = dump(postgres, timeline, lsn, 2).await.ok().filter(|output| output.code >= 0)?;
     let records: Vec<Record> = output.stdout.lines().filter_map(parse).collect();
     let page = postgres.shared().control.as_ref().and_then(control::page_size);
     match (records.as_slice(), page.zip(postgres.segment_size())) {
