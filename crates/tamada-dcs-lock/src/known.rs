@@ -77,6 +77,8 @@ pub struct KnownLock {
     lease: Option<(MemberName, Mono)>,
     /// The end of this member's own lease.
     held_until: Option<Mono>,
+    /// The standbys that could take the lock over by fast failover, in the last trusted read.
+    electors: Vec<MemberName>,
     loss: Option<DataLoss>,
     /// The version of `/sync` in the last read.
     sync: Option<KeyVersion>,
@@ -123,6 +125,7 @@ impl KnownLock {
             sequence: 0,
             lease: None,
             held_until: None,
+            electors: Vec::new(),
             loss: None,
             sync: None,
             sync_outdated_until: None,
@@ -142,7 +145,7 @@ impl KnownLock {
 
     pub fn on_read(&mut self, reading: Reading<'_>, now: Mono) -> Recovery {
         let (lock, is_reset) = (reading.cluster.leader.as_ref(), reading.reset.epoch != self.epoch);
-        if let Some(until) = self.own_lease(now).filter(|_| is_reset) {
+        if let Some(until) = self.own_lease(now).filter(|_| is_reset && !self.is_taken_over(reading)) {
             self.note_sync(reading, true, now);
             return Recovery::Reclaim { until };
         }
@@ -180,8 +183,20 @@ impl KnownLock {
         let recovery = self.recovery(reading.cluster.leader_name(), now);
         if recovery == Recovery::Trust {
             self.trust(lock, now);
+            let sync = reading.cluster.sync.iter().filter(|sync| sync.value.fast_failover.config.is_some());
+            self.electors = sync.flat_map(|sync| sync.value.standbys.iter().cloned()).collect();
         }
         recovery
+    }
+
+    /// A standby's lock with a record later than any that was read is not from a backup. That standby has taken over,
+    /// and reclaiming the lock would discard its commits.
+    fn is_taken_over(&self, reading: Reading<'_>) -> bool {
+        reading.renewal.and_then(parse_renewal).is_some_and(|record| {
+            Some(record.sequence) > self.highest_sequence
+                && reading.cluster.leader_name() == Some(&record.holder)
+                && self.electors.contains(&record.holder)
+        })
     }
 
     /// Counts the lease of a new record. If a later record has been lost, returns when its lease ends at the latest.

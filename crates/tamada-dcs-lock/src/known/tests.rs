@@ -1,6 +1,6 @@
 //! The member is `me`, the cluster's `ttl` is 30 s, and a record is for 29 s unless it says otherwise.
 
-use tamada_model::Initialize;
+use tamada_model::{FastFailover, Initialize, SyncState};
 
 use super::*;
 
@@ -24,11 +24,18 @@ struct Client {
     is_initialized: bool,
     /// The version of `/sync`, or empty if there is no such key.
     sync: &'static str,
+    sync_state: SyncState,
 }
 
 impl Client {
     fn new() -> Self {
-        Self { known: KnownLock::new("me".into()), reset: Reset::default(), is_initialized: true, sync: "1" }
+        Self {
+            known: KnownLock::new("me".into()),
+            reset: Reset::default(),
+            is_initialized: true,
+            sync: "1",
+            sync_state: SyncState::default(),
+        }
     }
 
     /// A client that has seen `a` as the leader, with this record, at second 100.
@@ -51,7 +58,7 @@ impl Client {
             leader: (!name.is_empty()).then(|| Versioned { version, value: name.into() }),
             initialize: self.is_initialized.then_some(initialize),
             sync: (!self.sync.is_empty())
-                .then(|| Versioned { version: KeyVersion::new(self.sync), value: Default::default() }),
+                .then(|| Versioned { version: KeyVersion::new(self.sync), value: self.sync_state.clone() }),
             ..Cluster::default()
         };
         let renewal = renewal.as_deref().map(str::as_bytes);
@@ -203,6 +210,22 @@ fn a_restored_lock_that_ends_early_is_not_taken() {
     assert_eq!(client.read(112, "", None), Recovery::Trust);
     assert_eq!(client.wait(112), waits("?", 140));
     assert!(!client.known.may_take(at(112)));
+}
+
+#[test]
+fn a_lock_that_a_standby_has_taken_over_is_not_reclaimed() {
+    let reclaim = Recovery::Reclaim { until: at(120) };
+    for (is_enabled, holder, sequence, expected) in
+        [(true, "b", 6, Recovery::Trust), (true, "b", 4, reclaim), (true, "c", 6, reclaim), (false, "b", 6, reclaim)]
+    {
+        let mut client = Client::new();
+        let fast_failover = FastFailover { config: is_enabled.then(|| KeyVersion::new("1")), ..Default::default() };
+        client.sync_state = SyncState { standbys: vec!["b".into()], fast_failover, ..Default::default() };
+        client.known.on_granted(KeyVersion::new("1"), at(120), client.reset, at(91));
+        client.read(100, "me", renewed("me", 5));
+        client.restore(110);
+        assert_eq!(client.read(112, holder, renewed(holder, sequence)), expected, "{holder}, record {sequence}");
+    }
 }
 
 #[test]
