@@ -174,9 +174,11 @@ fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 async fn conforms(model: Arc<Model>, except: &[&str]) {
-    // No decision depends on an auxiliary key, so the model has none.
+    // The model has no auxiliary key, on which no decision depends, and no key of a recovery or an upgrade, which no
+    // simulated operator requests.
     let not_modelled = [
         "an_auxiliary_key_is_compared_swapped_and_notified",
+        "each_operation_is_read_back_and_notified",
         "of_many_agents_with_one_name_only_one_gets_the_key",
         "a_member_key_is_taken_only_from_the_named_agent",
     ];
