@@ -4,6 +4,7 @@
 say()  { printf '%s\n' "$*"; }
 fail() { printf '%s\n' "$*" >&2; exit 1; }
 have() { command -v "$1" >/dev/null 2>&1; }
+step() { printf '\n== %s\n' "$*"; "$@"; }
 
 # Reports what this machine cannot test. If CI is set that is a failure, because nobody reads a run that passes.
 not_tested() { # REASON WHAT

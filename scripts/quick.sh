@@ -5,14 +5,7 @@ cd "$(dirname "$0")/.."
 . scripts/lib.sh
 find_cargo
 
-step() { printf '\n== %s\n' "$*"; "$@"; }
-
-step cargo fmt --all --check
-step cargo fmt --manifest-path fuzz/Cargo.toml --check
-step cargo xtask tidy
-step scripts/mutants.sh --check
-step scripts/lint-scripts.sh
-step cargo clippy --locked --workspace --all-targets -- -D warnings
+scripts/lint.sh
 # The whole workspace is selected, as in `make test`, so that both share one build.
 if cargo nextest --version >/dev/null 2>&1; then
   step cargo nextest run --locked --workspace --profile quick --test-threads $((3 * $(nproc)))

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What `make test` runs once everything is installed: format, tidy, then the tests with the linters beside them.
+# What `make test` runs once everything is installed: the tests, with the linters beside them.
 # With --all, as in `make test-all`, the tests that are marked as ignored run too.
 #
 # The tests start real PostgreSQL and DCS servers, on free ports and in temporary directories. PostgreSQL refuses to
@@ -19,8 +19,6 @@ if [ -z "${TMPDIR:-}" ] && [ -w /dev/shm ] && ! findmnt --mountpoint /dev/shm --
   export TMPDIR=/dev/shm
 fi
 tests_environment
-
-step() { printf '\n== %s\n' "$*"; "$@"; }
 
 run_tests() {
   if cargo nextest --version >/dev/null 2>&1; then
@@ -72,12 +70,7 @@ if [ "${1:-}" = --all ]; then
   if [ -z "${TAMADA_TEST_S3_BIN:-}" ]; then find_s3_server; fi
   if [ -z "${TAMADA_TEST_NEW_PGBACKREST_BIN:-}" ]; then find_new_pgbackrest; fi
 fi
-step cargo fmt --all --check
-step cargo fmt --manifest-path fuzz/Cargo.toml --check
-step cargo xtask tidy
-step scripts/mutants.sh --check
 step cargo test --locked --workspace --lib --bins --tests --no-run
-step doc_tests
 wait "$dcs_installation" || fail "The DCS servers for the tests could not be installed; see above."
 
 # The tests leave processor time unused, so the linters run beside them at idle priority.
@@ -85,8 +78,8 @@ lints_log=$(mktemp)
 trap 'rm -f "$lints_log"' EXIT
 (
   chrt --idle --pid 0 "$BASHPID"
-  step scripts/lint-scripts.sh
-  step cargo clippy --locked --workspace --all-targets -- -D warnings
+  scripts/lint.sh
+  step doc_tests
 ) >"$lints_log" 2>&1 &
 lints=$!
 
