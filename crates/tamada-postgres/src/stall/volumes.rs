@@ -49,7 +49,7 @@ impl Volumes {
         match result {
             Ok(()) => self.wait.end(),
             Err(Failure(directory, error)) => {
-                self.wait.begin(Awaited::Recovery { directory, error: error.to_string() }, Witness::None);
+                self.wait.fail(Awaited::Recovery { directory, error: error.to_string() });
             }
         }
     }

@@ -29,13 +29,14 @@ pub(super) enum Witness {
 }
 
 impl Witness {
-    /// A number that changes with any progress. The kernel answers from memory.
-    fn count(self) -> u64 {
+    /// A number that changes with any progress. The kernel answers from memory. `None` if there is none, or if it cannot
+    /// be read.
+    fn count(self) -> Option<u64> {
         match self {
-            Witness::None => 0,
-            Witness::Reads { device } => device_statistic(device, READS_COMPLETED).unwrap_or(0),
-            Witness::Writes { device, .. } => device_statistic(device, WRITES_COMPLETED).unwrap_or(0),
-            Witness::Process(pid) => crate::process::table::context_switches(pid).unwrap_or(0),
+            Witness::None => None,
+            Witness::Reads { device } => device_statistic(device, READS_COMPLETED),
+            Witness::Writes { device, .. } => device_statistic(device, WRITES_COMPLETED),
+            Witness::Process(pid) => crate::process::table::context_switches(pid),
         }
     }
 }
@@ -59,6 +60,7 @@ struct Pending {
     since: Mono,
     witness: Witness,
     /// The witness is read only once the check is late, which keeps a healthy round cheap.
+    is_late: bool,
     count: Option<u64>,
     /// The last flush position that was reported since then. An earlier one may predate flushes from before the hang.
     flushed: Option<Lsn>,
@@ -73,8 +75,15 @@ impl Wait {
     pub fn begin(&self, awaited: Awaited, witness: Witness) {
         let mut pending = self.pending();
         if pending.as_ref().is_none_or(|pending| pending.awaited != awaited) {
-            *pending = Some(Pending { awaited, since: mono(), witness, count: None, flushed: None });
+            *pending = Some(Pending { awaited, since: mono(), witness, is_late: false, count: None, flushed: None });
         }
+    }
+
+    /// The check has ended with an error. That is no progress, so the wait keeps its start.
+    pub fn fail(&self, awaited: Awaited) {
+        let mut pending = self.pending();
+        let (since, is_late) = pending.as_ref().map_or((mono(), false), |pending| (pending.since, pending.is_late));
+        *pending = Some(Pending { awaited, since, witness: Witness::None, is_late, count: None, flushed: None });
     }
 
     pub fn end(&self) {
@@ -85,23 +94,26 @@ impl Wait {
     /// Little of the time before it counts, or one failed check and a long `loop_wait` would be a stall at once.
     pub fn overdue(&self, flushed: Option<Lsn>, now: Mono) -> Option<Overdue> {
         let mut guard = self.pending();
-        let pending = guard.as_mut().filter(|pending| pending.count.is_some() || now.since(pending.since) >= LATE)?;
-        let count = pending.witness.count();
+        let pending = guard.as_mut().filter(|pending| pending.is_late || now.since(pending.since) >= LATE)?;
         let flushed = flushed.filter(|_| matches!(pending.witness, Witness::Writes { holds_wal: true, .. }));
-        let has_flushed = flushed.is_some_and(|lsn| pending.flushed.replace(lsn).is_some_and(|before| before != lsn));
-        let waited = match pending.count.replace(count) {
-            None => {
-                pending.since = pending.since.max(now - LATE * 2);
-                LATE
-            }
-            Some(before) if before == count && !has_flushed => now.since(pending.since),
-            Some(_) => {
-                pending.since = now;
-                Duration::ZERO
-            }
+        let has_flushed = record_reading(&mut pending.flushed, flushed);
+        let has_counted = record_reading(&mut pending.count, pending.witness.count());
+        if has_flushed || has_counted {
+            pending.since = now;
+        }
+        let waited = if std::mem::replace(&mut pending.is_late, true) {
+            now.since(pending.since)
+        } else {
+            pending.since = pending.since.max(now - LATE * 2);
+            LATE
         };
         Some(Overdue { awaited: pending.awaited.clone(), waited })
     }
+}
+
+/// Returns whether the reading shows progress, which takes two that differ.
+fn record_reading<T: Copy + PartialEq>(last: &mut Option<T>, reading: Option<T>) -> bool {
+    reading.is_some_and(|reading| last.replace(reading).is_some_and(|before| before != reading))
 }
 
 #[cfg(test)]
@@ -132,5 +144,19 @@ mod tests {
         let later = mono() + minute;
         wait.overdue(None, later);
         assert!(wait.overdue(Some(Lsn::new(200)), later + minute).unwrap().waited >= minute);
+    }
+
+    #[test]
+    fn neither_a_device_that_vanishes_nor_an_error_is_progress() {
+        let (wait, minute) = (Wait::default(), Duration::from_secs(60));
+        wait.begin(Awaited::Flush("/data".into()), Witness::Writes { device: 0, holds_wal: true });
+        wait.overdue(None, mono() + LATE);
+        wait.pending().as_mut().unwrap().count = Some(7);
+        let waited = || wait.overdue(None, mono() + minute).unwrap().waited;
+        assert!(waited() >= minute, "the device has no statistics any more");
+        for error in ["Input/output error", "Read-only file system"] {
+            wait.fail(Awaited::Recovery { directory: "/data".into(), error: error.into() });
+            assert!(waited() >= minute, "{error}");
+        }
     }
 }
