@@ -20,6 +20,8 @@ const LEADER_BUSY: Duration = Duration::from_secs(60);
 /// For a pause, a major upgrade, or a replica that restarts or is cloned.
 const MAINTENANCE: Duration = Duration::from_secs(600);
 const ENDED: Duration = Duration::from_secs(2);
+/// With twice `loop_wait`, it covers the time in which checks that start over find a stall again.
+const STALL_ENDED: Duration = Duration::from_secs(20);
 /// The time for one member's report of a lost DCS to reach the next.
 const TURN: Duration = Duration::from_secs(5);
 
@@ -39,15 +41,13 @@ impl Findings<'_> {
     }
 
     fn is_over(&mut self, kind: Kind, subject: Option<&str>, text: Arguments<'_>) {
+        self.is_over_after(kind, subject, ENDED, text);
+    }
+
+    fn is_over_after(&mut self, kind: Kind, subject: Option<&str>, delay: Duration, text: Arguments<'_>) {
         let ends = self.open(kind, subject);
         if let Some(kind) = kind.end().filter(|_| !ends.is_empty()) {
-            self.1.push(Finding {
-                kind,
-                subject: subject.map(str::to_owned),
-                text: text.to_string(),
-                ends,
-                delay: ENDED,
-            });
+            self.1.push(Finding { kind, subject: subject.map(str::to_owned), text: text.to_string(), ends, delay });
         }
     }
 }
@@ -97,7 +97,13 @@ pub(super) fn of_cluster(input: &Input<'_>, cluster: &Cluster, redundancy: Optio
             Some(cause) => {
                 found.holds(Kind::Stall, subject, Duration::ZERO, format_args!("{name} is stalled: {cause}"))
             }
-            None => found.is_over(Kind::Stall, subject, format_args!("{name} is no longer stalled")),
+            // A key without a stall is no evidence by itself: the disks of a stopped server are not checked, and the
+            // checks start over with a new agent or postmaster.
+            None if member.is_running() => {
+                let delay = STALL_ENDED + input.report.loop_wait * 2;
+                found.is_over_after(Kind::Stall, subject, delay, format_args!("{name} is no longer stalled"));
+            }
+            None => {}
         }
     }
     // A recovery stops all members on purpose, and has events of its own.

@@ -257,11 +257,26 @@ fn an_outage_without_a_failover_is_recorded() {
 }
 
 #[test]
+fn a_stall_ends_when_the_member_has_run_for_longer_than_it_takes_to_find_one() {
+    let mut b = Watcher::new();
+    for (seconds, state, kinds) in [
+        (1, "stalled", "stall"),
+        (17, "running", ""),
+        (1, "stalled", ""),
+        (100, "stopped", ""),
+        (100, "starting", ""),
+        (30, "running", "stall-ended"),
+    ] {
+        assert_eq!(b.sees(seconds, cluster("a", &format!("a b:{state}"), &[])), kinds, "{state} for {seconds} s");
+    }
+}
+
+#[test]
 fn conditions_begin_and_end_once() {
     let mut b = Watcher::new();
     assert_eq!(b.sees(100, cluster("", "a:stalled b", &[])), "stall no-leader");
     assert_eq!(b.sees(100, None), "dcs-lost");
-    assert_eq!(b.sees(100, cluster("a", "a b", &[])), "dcs-back stall-ended leader-back");
+    assert_eq!(b.sees(100, cluster("a", "a b", &[])), "dcs-back leader-back stall-ended");
     for (check, kinds) in
         [(Some(Check::Failed("x".into())), "archiving-fails"), (None, ""), (Some(Check::Passed), "archiving-works")]
     {
