@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tamada_model::{
     BootstrapMethod, DataDir, DataDirInfo, Lineage, Live, PendingNames, PgMajor, PostgresFacts, Probe, Process,
-    RecoveryStatus, State, Timeline, TimelineFingerprint, UpgradeStage,
+    RecoveryStatus, Role, State, Timeline, TimelineFingerprint, UpgradeStage,
 };
 use tamada_net::clock::{Deadline, mono};
 
@@ -74,6 +74,11 @@ impl Postgres {
         let primary = answers.live().filter(|live| live.is_primary());
         let overdue = self.0.stall.overdue(primary.map(Live::wal_position));
         self.start_stall_checks(primary);
+        if primary.is_some() && self.role() == Role::Promoted {
+            // A slow promotion may have finished after its job ended.
+            let postgres = self.clone();
+            tokio::spawn(async move { postgres.switch_promotion_segment().await });
+        }
         if needs_post_bootstrap && primary.is_some() {
             self.resume_post_bootstrap();
         }

@@ -307,3 +307,18 @@ async fn a_partly_received_segment_of_a_new_timeline_hides_no_commit() {
         assert_eq!(b.sql("SELECT count(*) FROM t").await.as_deref(), Some(rows));
     }
 }
+
+#[tokio::test]
+#[ignore = "make test-all"]
+async fn a_promotion_that_outlasts_its_job_leaves_its_segment_without_a_checkpoint() {
+    let a = Node::primary("a").await;
+    let archives = document(json!({"archive_mode": "on", "archive_command": "true"}));
+    let b = Node::standby_with(&a, "b", |config, _| config.parameters.extend(archives)).await;
+    a.sql("CREATE TABLE t ()").await;
+    b.replays_all_of(&a).await;
+    b.sql("SELECT pg_promote()").await;
+    let segment = b.sql("SELECT pg_walfile_name(pg_last_wal_replay_lsn())").await.unwrap();
+    b.postgres.set_role(Role::Promoted);
+    let status = b.config.data_dir.join(format!("pg_wal/archive_status/{segment}.done"));
+    b.until("the segment is archived", |_| status.exists()).await;
+}
