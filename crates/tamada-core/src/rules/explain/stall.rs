@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tamada_model::{Awaited, MemberName, Overdue, PeerResponse, rough_duration};
 
-use crate::rules::race::{Election, would_get_votes};
+use crate::rules::race::{Election, can_vote, would_get_votes};
 use crate::rules::stall;
 use crate::types::decision::Reason;
 use crate::types::view::View;
@@ -13,31 +13,30 @@ use super::{Text, list, race, why};
 
 /// A stall takes the place of any other explanation, because whatever the member is doing waits for it.
 pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
-    let (check, outlook) = match reason {
+    let (check, outlook, handover) = match reason {
         Reason::FencingStalledLeader { requested } => {
             let unasked = if view.is_running() { "primary_stall_timeout has passed" } else { "PostgreSQL is down" };
             let trigger = requested.map_or(unasked.into(), |kind| format!("a {} was requested", kind.full_name()));
-            (stall::longest_wait(view.postgres())?, Some(format!("{trigger}, and another member can take over")))
+            (stall::longest_wait(view.postgres())?, Some(format!("{trigger}, and another member can take over")), None)
         }
         _ => {
             let check = stall::of(view.postgres(), view.settings)?;
-            (check, outlook(check, view))
+            let voters = missing_voters(check, view);
+            (check, outlook(check, voters.as_deref(), view), manual_handover(check, voters.as_deref(), view))
         }
     };
     let outlook = outlook.map(|outlook| format!("; {outlook}")).unwrap_or_default();
     // The duration is in whole steps, so that the log repeats the line only now and then.
     let cause = format!("no progress for at least {}: {}{outlook}", in_steps(check.waited), check.awaited);
-    let is_fencing = matches!(reason, Reason::FencingStalledLeader { .. });
-    let handover = manual_handover(check, view).filter(|_| !is_fencing).unwrap_or_default();
-    Some(why(cause).hint(remedy(&check.awaited) + &handover).lasted(check.waited))
+    Some(why(cause).hint(remedy(&check.awaited) + &handover.unwrap_or_default()).lasted(check.waited))
 }
 
 /// The end of the hint for a leader that keeps the lock until the operator acts.
-fn manual_handover(check: &Overdue, view: &View<'_>) -> Option<String> {
+fn manual_handover(check: &Overdue, missing_voters: Option<&str>, view: &View<'_>) -> Option<String> {
     let keeps_lock =
         view.has_lock() && view.state.demotion.is_none() && stall::time_left(check, view.settings).is_none();
     let scope = &view.me.scope;
-    if let Some(voters) = missing_voters(check, view) {
+    if let Some(voters) = missing_voters {
         return Some(format!(
             "; for a failover, start or repair {voters}, or accept a possible loss of commits: tamadactl failover \
              {scope} --candidate NAME"
@@ -53,12 +52,9 @@ fn manual_handover(check: &Overdue, view: &View<'_>) -> Option<String> {
 /// The standbys in `/sync` that cannot vote, if the leader would hand over and no member gets enough votes.
 fn missing_voters(check: &Overdue, view: &View<'_>) -> Option<String> {
     let (cluster, answers) = (view.cluster()?, view.observed.gathered.peers.as_ref()?);
-    let can_vote = |name: &MemberName| match answers.get(name) {
-        Some(PeerResponse::Answered(status)) => !status.restored && !status.replays_local_wal,
-        Some(_) | None => false,
-    };
+    let votes = |name: &MemberName| matches!(answers.get(name), Some(PeerResponse::Answered(peer)) if can_vote(peer));
     let standbys = &cluster.sync.as_ref()?.value.standbys;
-    let missing: Vec<_> = standbys.iter().filter(|name| !can_vote(name)).collect();
+    let missing: Vec<_> = standbys.iter().filter(|name| !votes(name)).collect();
     let is_blocked = view.has_lock()
         && stall::time_left(check, view.settings) == Some(Duration::ZERO)
         && Election::of(view, cluster).is_quorum()
@@ -73,7 +69,7 @@ fn in_steps(waited: Duration) -> String {
 }
 
 /// What this member does about the stall.
-fn outlook(check: &Overdue, view: &View<'_>) -> Option<String> {
+fn outlook(check: &Overdue, missing_voters: Option<&str>, view: &View<'_>) -> Option<String> {
     if !view.is_running() && !view.has_lock() {
         return Some("PostgreSQL is started when that has ended".into());
     }
@@ -88,7 +84,7 @@ fn outlook(check: &Overdue, view: &View<'_>) -> Option<String> {
         None => "primary_stall_timeout is 0, so this leader keeps the lock".into(),
         Some(Duration::ZERO) if view.observed.gathered.peers.is_none() => "no other member can take over".into(),
         Some(Duration::ZERO) => {
-            let votes = missing_voters(check, view).map(|voters| format!(": too few quorum votes without {voters}"));
+            let votes = missing_voters.map(|voters| format!(": too few quorum votes without {voters}"));
             format!("no other member can take over{}{}", race::peers(view), votes.unwrap_or_default())
         }
         Some(_) => format!(
