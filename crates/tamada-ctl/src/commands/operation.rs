@@ -97,6 +97,8 @@ pub struct Follower {
     deadline: Deadline,
     next_progress: Deadline,
     has_polled: bool,
+    /// The only member whose steps count; `None` for all.
+    member: Option<MemberName>,
     /// The members whose step makes progress, and how many of each member's steps have ended or stalled in this phase.
     busy: BTreeSet<MemberName>,
     ended: BTreeMap<MemberName, u32>,
@@ -104,10 +106,10 @@ pub struct Follower {
 
 impl Follower {
     pub fn new() -> Self {
-        Self::with_timeout(PHASE_TIMEOUT)
+        Self::of(None, PHASE_TIMEOUT)
     }
 
-    pub fn with_timeout(timeout: Duration) -> Self {
+    pub fn of(member: Option<MemberName>, timeout: Duration) -> Self {
         let (deadline, next_progress) = (Deadline::after(timeout), Deadline::after(PROGRESS_INTERVAL));
         Self {
             shown: String::new(),
@@ -115,6 +117,7 @@ impl Follower {
             deadline,
             next_progress,
             has_polled: false,
+            member,
             busy: BTreeSet::new(),
             ended: BTreeMap::new(),
         }
@@ -128,12 +131,19 @@ impl Follower {
     }
 
     pub fn show(&mut self, ctx: &mut Context, step: String) {
-        if step != self.shown {
-            print(ctx, &step);
-            self.shown = step;
+        if self.print_if_new(ctx, step) {
             self.ended.clear();
             self.extend();
         }
+    }
+
+    fn print_if_new(&mut self, ctx: &mut Context, line: String) -> bool {
+        let is_new = line != self.shown;
+        if is_new {
+            print(ctx, &line);
+            self.shown = line;
+        }
+        is_new
     }
 
     pub fn extend(&mut self) {
@@ -146,32 +156,32 @@ impl Follower {
 
     /// Prints the members' long steps at intervals. The wait lasts for as long as one of them makes progress.
     pub async fn show_progress(&mut self, ctx: &mut Context, cluster: &Cluster) {
-        self.show_progress_of(ctx, cluster, |_| true).await;
-    }
-
-    pub async fn show_progress_of(
-        &mut self,
-        ctx: &mut Context,
-        cluster: &Cluster,
-        counts: impl Fn(&MemberName) -> bool,
-    ) {
         if !self.next_progress.has_passed() {
             return;
         }
-        for (name, member) in cluster.members.iter().filter(|(name, _)| counts(name)) {
-            let Some(document) = get(ctx, member, "/tamada/progress").await else { continue };
-            let Some(step) = document["step"].as_str() else {
-                *self.ended.entry(name.clone()).or_default() += u32::from(self.busy.remove(name));
-                continue;
-            };
-            self.busy.insert(name.clone());
-            let text = parse_progress(&document).map_or_else(|| step.to_owned(), |progress| progress.to_string());
-            print(ctx, &format!("  {name}: {}", one_line(&text)));
-            if self.ended.get(name).is_none_or(|ended| *ended < MAX_STEPS) {
-                self.extend();
+        for (name, member) in cluster.members.iter() {
+            if let Some(text) = self.read_step(name, get(ctx, member, "/tamada/progress")).await {
+                print(ctx, &format!("  {name}: {}", one_line(&text)));
             }
         }
         self.next_progress = Deadline::after(PROGRESS_INTERVAL);
+    }
+
+    /// Returns the member's step that makes progress, and extends the wait for it.
+    async fn read_step(&mut self, name: &MemberName, request: impl Future<Output = Option<Value>>) -> Option<String> {
+        if self.member.as_ref().is_some_and(|member| member != name) {
+            return None;
+        }
+        let document = request.await?;
+        let Some(step) = document["step"].as_str() else {
+            *self.ended.entry(name.clone()).or_default() += u32::from(self.busy.remove(name));
+            return None;
+        };
+        self.busy.insert(name.clone());
+        if self.ended.get(name).is_none_or(|ended| *ended < MAX_STEPS) {
+            self.extend();
+        }
+        Some(parse_progress(&document).map_or_else(|| step.to_owned(), |progress| progress.to_string()))
     }
 
     pub fn check_deadline(
@@ -196,7 +206,7 @@ impl Follower {
 
 /// Waits for a primary that all other members follow, and prints the cluster.
 pub async fn until_members_run(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failure> {
-    let (mut follower, mut shown) = (Follower::new(), String::new());
+    let mut follower = Follower::new();
     loop {
         let named = follower.poll(ctx, named).await?;
         let awaited = awaited(&named.cluster);
@@ -208,10 +218,7 @@ pub async fn until_members_run(ctx: &mut Context, named: &NamedCluster) -> Resul
             return if named.cluster.is_unlocked() { Err(Failure::Reported) } else { Ok(()) };
         };
         // A change does not extend the wait, because a member may come and go forever.
-        if *what != shown {
-            print(ctx, &format!("Waiting for {what}"));
-            shown.clone_from(what);
-        }
+        follower.print_if_new(ctx, format!("Waiting for {what}"));
         follower.show_progress(ctx, &named.cluster).await;
     }
 }
@@ -239,4 +246,38 @@ fn awaited(cluster: &Cluster) -> Option<String> {
 pub fn print(ctx: &mut Context, line: &str) {
     ctx.console.print(line);
     ctx.console.flush();
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use serde_json::json;
+
+    use super::*;
+
+    fn extends(follower: &mut Follower, name: &str, step: Option<&str>) -> bool {
+        follower.deadline = Deadline::after(Duration::ZERO);
+        follower.read_step(&name.into(), async { Some(json!({"step": step})) }).now_or_never().unwrap();
+        !follower.has_timed_out()
+    }
+
+    #[test]
+    fn a_long_step_extends_the_wait_until_it_has_begun_again_too_often() {
+        let mut follower = Follower::new();
+        for attempt in 0..=MAX_STEPS {
+            for poll in 0..10 {
+                let step = format!("the clone, for {attempt}{poll} s");
+                assert_eq!(extends(&mut follower, "a", Some(&step)), attempt < MAX_STEPS, "{step}");
+            }
+            assert!((0..10).all(|_| !extends(&mut follower, "a", None)));
+        }
+        assert!(extends(&mut follower, "b", Some("the clone")));
+    }
+
+    #[test]
+    fn the_wait_for_one_member_ignores_the_steps_of_others() {
+        let mut follower = Follower::of(Some("a".into()), PHASE_TIMEOUT);
+        assert!(!extends(&mut follower, "b", Some("the clone")));
+        assert!(extends(&mut follower, "a", Some("the checkpoint")));
+    }
 }

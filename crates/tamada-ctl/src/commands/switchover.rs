@@ -294,13 +294,13 @@ pub(super) async fn await_slow_handover(
     response: &Response,
 ) -> Option<MemberName> {
     let former = named.cluster.leader_name().filter(|_| crate::outcome::is_indeterminate(response))?;
-    let mut follower = Follower::with_timeout(3 * PROGRESS_INTERVAL);
+    let mut follower = Follower::of(Some(former.clone()), 3 * PROGRESS_INTERVAL);
     while !follower.has_timed_out() {
         let cluster = follower.poll(ctx, named).await.ok()?.cluster;
         match cluster.leader_name() {
             Some(leader) if leader != former => return Some(leader.clone()),
             Some(_) if cluster.failover.is_none() => return None,
-            Some(_) | None => follower.show_progress_of(ctx, &cluster, |name| name == former).await,
+            Some(_) | None => follower.show_progress(ctx, &cluster).await,
         }
     }
     None
