@@ -18,6 +18,10 @@ use super::response::ApiResponse;
 /// A dynamic configuration, the largest body, has a few kilobytes.
 const BODY_MAX: usize = 1024 * 1024;
 
+/// A parsed value takes up to 500 bytes however short its text is, so the length of a body does not bound its memory.
+/// A full list of events has about half as many values.
+const VALUES_MAX: usize = 30_000;
+
 /// Parts of a body are stored inside other documents, such as the member key, and JSON is read up to 127 levels deep.
 const DEPTH_MAX: usize = 64;
 
@@ -47,8 +51,25 @@ pub(super) async fn read(request: Request<Incoming>, presence: Presence) -> Resu
         Ok(Err(_)) => return Err(ApiResponse::ErrorPage(StatusCode::BAD_REQUEST)),
         Err(_) => return Err(ApiResponse::ErrorPage(StatusCode::REQUEST_TIMEOUT)),
     };
+    if count_values(&body) > VALUES_MAX {
+        return Err(ApiResponse::ErrorPage(StatusCode::PAYLOAD_TOO_LARGE));
+    }
     let object = parse(&body).ok_or(ApiResponse::ErrorPage(StatusCode::BAD_REQUEST))?;
     if object.is_empty() { without_body(presence, StatusCode::BAD_REQUEST) } else { Ok(object) }
+}
+
+/// The items of all lists and objects, counted without parsing them. An empty list or object counts as having one.
+fn count_values(json: &[u8]) -> usize {
+    let (mut bytes, mut in_string, mut count) = (json.iter(), false, 0);
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => in_string = !in_string,
+            b'\\' => _ = bytes.next(),
+            b'[' | b'{' | b',' if !in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
 }
 
 fn parse(body: &[u8]) -> Option<Document> {
@@ -73,6 +94,11 @@ fn without_body(presence: Presence, otherwise: StatusCode) -> Result<Document, A
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn punctuation_in_a_string_is_no_value() {
+        assert_eq!(count_values(br#"{"a,": "[{\",", "b\\": [1, 2]}"#), 4);
+    }
 
     #[test]
     fn a_body_that_is_too_deep_to_be_stored_is_refused() {

@@ -206,3 +206,25 @@ pub fn examples() -> Vec<Vec<u8>> {
         |(line, body): (&str, Value)| tagged(WITH_BODY, pieces::join([line.into(), body.to_string().into()]));
     bodies.into_iter().map(with_body).chain(raw.map(|request| tagged(RAW, request))).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::MIB;
+    use crate::memory::peak_during;
+
+    #[test]
+    fn the_costliest_body_is_decoded_in_16_mib() {
+        for (open, close) in [("[", "]"), (r#"{"a":"#, "}")] {
+            // An item has 60 values.
+            let item = format!("{}0{},", open.repeat(59), close.repeat(59));
+            for (items, is_accepted) in [(499, true), (500, false), (MIB / item.len() - 1, false)] {
+                let list = item.repeat(items);
+                let body = format!(r#"{{"a":[{list}"{}"]}}"#, "x".repeat(MIB - 10 - list.len()));
+                let input = tagged(WITH_BODY, pieces::join(["POST /reinitialize".into(), body.into()]));
+                let peak = peak_during(|| assert_eq!(read(&input).is_some(), is_accepted, "{items} of {open}"));
+                assert!(peak < 16 * MIB, "{items} of {open} took {peak} bytes");
+            }
+        }
+    }
+}
