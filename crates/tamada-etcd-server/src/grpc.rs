@@ -27,12 +27,16 @@ use tonic_prost::ProstCodec;
 use crate::errors::{NO_LEADER, TIMED_OUT, TOO_MANY_REQUESTS};
 use crate::server::Server;
 use crate::server::watch::WatchStream;
+use crate::txn_size;
 
 /// The store's largest transaction plus protobuf overhead.
 const LARGE_BYTES_MAX: usize = 1536 * 1024 + 64 * 1024;
 
 /// Enough for requests that carry only names and numbers.
 const SMALL_BYTES_MAX: usize = 64 * 1024;
+
+/// A name and a password. Any client may send this much, on each stream of each connection.
+const LOGIN_BYTES_MAX: usize = 4 * 1024;
 
 /// A flag and the length precede each message.
 const PREFIX_BYTES: usize = 5;
@@ -43,6 +47,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The size class of a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Size {
+    Login,
     Small,
     /// May carry values. The number of concurrent large calls is limited.
     Large,
@@ -74,7 +79,7 @@ fn dispatch(server: Arc<Server>, request: Request<Body>) -> ResponseFuture {
             streaming(server, request, |server, requests| WatchStream::new(server, requests).into_responses())
         }
         MemberListRequest::PATH => unary(server, request, Size::Small, Server::member_list),
-        AuthenticateRequest::PATH => unary(server, request, Size::Small, Server::authenticate),
+        AuthenticateRequest::PATH => unary(server, request, Size::Login, Server::authenticate),
         AlarmRequest::PATH => unary(server, request, Size::Small, Server::alarm),
         StatusRequest::PATH => unary(server, request, Size::Small, Server::status),
         other => Box::pin(ready(unsupported(other).into_http())),
@@ -115,6 +120,7 @@ where
     A: Future<Output = Result<C::Answer, Status>> + Send + 'static,
 {
     let bytes_max = match size {
+        Size::Login => LOGIN_BYTES_MAX,
         Size::Small => SMALL_BYTES_MAX,
         Size::Large => LARGE_BYTES_MAX,
     };
@@ -126,9 +132,14 @@ where
             Ok(received) => received,
             Err(status) => return status.into_http(),
         };
+        if C::PATH == TxnRequest::PATH
+            && let Err(status) = txn_size::check(&body)
+        {
+            return status.into_http();
+        }
         let request = Request::from_parts(head, Full::new(body));
         let _permit = match size {
-            Size::Small => None,
+            Size::Login | Size::Small => None,
             Size::Large => server.large_calls.acquire().await.ok(),
         };
         grpc.unary(UnaryHandler { server: server.clone(), answer }, request).await

@@ -9,6 +9,7 @@ mod grpc;
 mod http1;
 mod server;
 mod translate;
+mod txn_size;
 
 pub use auth::Auth;
 pub use connection::route;

@@ -32,7 +32,7 @@ use leases::{Lease, Leases};
 use table::Table;
 
 pub use history::Compacted;
-pub use limits::STORE_BYTES_MAX;
+pub use limits::{OPS_IN_ALL_MAX, STORE_BYTES_MAX};
 pub(crate) use limits::{OPS_MAX, validate_txn};
 
 /// The state that all voters agree on.

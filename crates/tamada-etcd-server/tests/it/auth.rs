@@ -111,3 +111,12 @@ async fn unsupported_calls_return_unimplemented() {
         assert!(status.message().contains(path) && status.message().contains("not supported"), "{status}");
     }
 }
+
+#[tokio::test]
+async fn a_login_has_at_most_4_kib() {
+    let store = with_password(1).await;
+    let client = store.client(0).await;
+    client.send(log_in(&"x".repeat(4000), "secret")).await.expect("it fits");
+    let status = client.send(log_in(&"x".repeat(4096), "secret")).await.expect_err("it is too long");
+    assert_eq!(status.code(), Code::OutOfRange);
+}

@@ -201,3 +201,23 @@ pub fn examples() -> Vec<Vec<u8>> {
     ];
     examples.map(pieces::join).to_vec()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::MIB;
+    use crate::memory::peak_during;
+
+    #[test]
+    fn a_transaction_of_many_empty_operations_is_not_decoded() {
+        let txn = TxnRequest { success: vec![RequestOp::default()], ..TxnRequest::default() };
+        let txn = framed(&txn.encode_to_vec().repeat(800_000));
+        // This starts the endpoint.
+        read(b"");
+        for body in [[framed(b""), txn.clone()].concat(), txn] {
+            let input = tagged(FRAMED + tag_of(TxnRequest::PATH), body);
+            let peak = peak_during(|| assert_eq!(read(&input), None));
+            assert!(peak < 4 * MIB, "it took {peak} bytes");
+        }
+    }
+}

@@ -18,7 +18,7 @@ const TXN_BYTES_MAX: u64 = 1536 * 1024;
 pub(crate) const OPS_MAX: usize = 128;
 
 /// The limit for all branches of all nested transactions together. It bounds the time for validation.
-const OPS_IN_ALL_MAX: usize = 1_024;
+pub const OPS_IN_ALL_MAX: usize = 1_024;
 
 /// Bounds the recursion when decoding. Real transactions nest two or three deep.
 const DEPTH_MAX: usize = 8;
