@@ -5,16 +5,19 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 thread_local! {
-    /// Negative if the thread has freed what it held before the measurement.
+    /// Negative if the thread has freed what another one allocated.
     static HELD: Cell<isize> = const { Cell::new(0) };
     static PEAK: Cell<isize> = const { Cell::new(0) };
 }
 
+/// Measurements may be nested.
 pub fn peak_during(work: impl FnOnce()) -> usize {
-    HELD.set(0);
-    PEAK.set(0);
+    let before = HELD.get();
+    let outer_peak = PEAK.replace(before);
     work();
-    PEAK.get().unsigned_abs()
+    let peak = PEAK.get();
+    PEAK.set(peak.max(outer_peak));
+    peak.abs_diff(before)
 }
 
 fn count(change: isize) {
@@ -55,6 +58,16 @@ mod tests {
     use std::hint::black_box;
 
     use super::*;
+
+    #[test]
+    fn an_inner_measurement_keeps_the_outer_peak() {
+        let reserve = |bytes| drop(black_box(Vec::<u8>::with_capacity(bytes)));
+        let outer = peak_during(|| {
+            reserve(100);
+            assert_eq!(peak_during(|| reserve(10)), 10);
+        });
+        assert_eq!(outer, 100);
+    }
 
     #[test]
     fn reserved_memory_counts_and_freed_memory_does_not() {

@@ -18,13 +18,26 @@ use tamada_raft::request::*;
 use tamada_raft::*;
 
 use super::node::{DISK, Node, nothing_stored, position};
+use crate::{KIB, memory};
+
+/// A field of two bytes starts a list, which has room for four items of up to 128 bytes.
+const MEMORY_PER_BYTE: usize = 256;
+
+/// Fails unless the decoder's memory follows the length of its input. A target's own limit is too wide to show that,
+/// because a short request may have a long reply.
+pub fn decoded<T, E>(bytes: &[u8], decode: impl FnOnce(&[u8]) -> Result<T, E>) -> Option<T> {
+    let mut value = None;
+    let peak = memory::peak_during(|| value = decode(bytes).ok());
+    assert!(peak <= MEMORY_PER_BYTE * bytes.len() + 16 * KIB, "decoding {} bytes took {peak}", bytes.len());
+    value
+}
 
 pub fn reads_back<T: PartialEq + Debug, E: Debug, B: AsRef<[u8]>>(
     bytes: &[u8],
     decode: impl Fn(&[u8]) -> Result<T, E>,
     encode: impl Fn(&T) -> B,
 ) -> Option<T> {
-    let value = decode(bytes).ok()?;
+    let value = decoded(bytes, &decode)?;
     assert_eq!(decode(encode(&value).as_ref()).unwrap(), value);
     Some(value)
 }
@@ -32,14 +45,14 @@ pub fn reads_back<T: PartialEq + Debug, E: Debug, B: AsRef<[u8]>>(
 pub fn request(node: &Node, kind: Rpc, body: &[u8]) -> Option<()> {
     match kind {
         Rpc::Append => {
-            let (to, quorum, sent) = append_from_bytes(body).ok()?;
+            let (to, quorum, sent) = decoded(body, append_from_bytes)?;
             let (to_2, quorum_2, read) = append_from_bytes(&append_to_bytes(to, quorum, &sent)).unwrap();
             assert_eq!((to, quorum, sent.vote, &sent.entries), (to_2, quorum_2, read.vote, &read.entries));
             assert_eq!((sent.prev_log_id, sent.leader_commit), (read.prev_log_id, read.leader_commit));
             node.apply(sent.entries);
         }
         Rpc::Snapshot => {
-            let (to, vote, sent) = snapshot_from_bytes(body).ok()?;
+            let (to, vote, sent) = decoded(body, snapshot_from_bytes)?;
             let (to_2, vote_2, read) = snapshot_from_bytes(&snapshot_to_bytes(to, &vote, &sent)).unwrap();
             assert_eq!((to, vote, &sent.meta, &sent.snapshot), (to_2, vote_2, &read.meta, &read.snapshot));
             let snapshot = Some((consensus::entry::snapshot_to_bytes(&sent.meta), *sent.snapshot));

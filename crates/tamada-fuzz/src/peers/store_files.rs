@@ -21,7 +21,7 @@ use tamada_raft::keyspace::{Keyspace, STORE_BYTES_MAX};
 
 use super::node::{DISK, nothing_stored, position};
 use super::pieces::{self, tagged};
-use super::raft_messages::{self, reads_back};
+use super::raft_messages::{self, decoded, reads_back};
 
 /// The replies of the log's transactions share their values with the store, so one store's worth is enough.
 pub const MEMORY_LIMIT: usize = STORE_BYTES_MAX as usize;
@@ -67,7 +67,11 @@ fn store(input: &[u8]) -> Option<()> {
             COMMITTED => stored.committed = Some(bytes),
             PURGED => stored.purged = Some(bytes),
             SNAPSHOT_META => meta = Some(bytes),
-            SNAPSHOT => content = Some(encode_record(RecordKind::Snapshot, 1, body).into()),
+            SNAPSHOT => {
+                let record = encode_record(RecordKind::Snapshot, 1, body);
+                decoded(&record, Keyspace::from_snapshot);
+                content = Some(record.into());
+            }
             ENTRY => {
                 let entry = reads_back(body, entry::from_bytes, entry::to_bytes)?;
                 stored.log.push((entry.log_id.index, bytes));
