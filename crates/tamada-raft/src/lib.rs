@@ -25,6 +25,6 @@ pub use client::{
     Changes, Client, Consistency, LocalStatus, MemberChange, MemberStatus, ReadReply, StoreError, StoreStatus,
     Submitted, Watch, WatchEnd,
 };
-pub use node::{StartError, Voter, VoterConfig, even_count_advice};
+pub use node::{StartError, Voter, VoterConfig, VoterFailure, even_count_advice};
 pub use recover::{RecoverError, recover};
 pub use txn::*;

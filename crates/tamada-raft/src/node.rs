@@ -39,7 +39,7 @@ use crate::request::{Failure, Hop, Reply, Request, RequestEnvelope};
 use crate::{Command, KeyValue, Keys, Outcome, Range, Revision};
 
 pub use status::even_count_advice;
-pub use voter::{StartError, Voter, VoterConfig};
+pub use voter::{StartError, Voter, VoterConfig, VoterFailure};
 
 use status::{Contacts, Leader};
 
@@ -77,7 +77,7 @@ pub(crate) struct LocalNode {
     node: Arc<Node>,
     runtime: Handle,
     /// The error that stopped the node, if any. The channel is closed after a regular stop.
-    ended: watch::Receiver<Option<String>>,
+    ended: watch::Receiver<Option<VoterFailure>>,
 }
 
 impl LocalNode {
@@ -111,7 +111,7 @@ impl LocalNode {
 
     pub fn problem(&self) -> Option<String> {
         if !self.is_running() {
-            return Some(self.ended.borrow().clone().unwrap_or_else(|| STOPPED.to_owned()));
+            return Some(self.ended.borrow().as_ref().map_or_else(|| STOPPED.to_owned(), ToString::to_string));
         }
         (!self.node.participates()).then(|| self.node.unavailable_reason())
     }

@@ -17,7 +17,7 @@ use tamada_dcs::{Dcs, DcsError};
 use tamada_dcs_backends::embedded::{Embedded, remote_client, security, voter_config};
 use tamada_etcd_server::{EtcdEndpoint, EtcdEndpointConfig};
 use tamada_model::{DcsConfig, DcsScope, RaftConfig};
-use tamada_raft::{Client, Voter};
+use tamada_raft::{Client, Voter, VoterFailure};
 use tokio::sync::{oneshot, watch};
 
 /// The DCS client, and what must stay alive while it is used.
@@ -81,14 +81,14 @@ pub async fn open(config: &DcsConfig, scope: DcsScope) -> Result<OpenDcs, String
 }
 
 impl EmbeddedNode {
-    pub async fn start(raft: &RaftConfig) -> Result<Self, String> {
+    pub async fn start(raft: &RaftConfig) -> Result<Self, VoterFailure> {
         let voter = start_voter(raft).await?;
         let client = match &voter {
             Some(voter) => voter.client(),
             None => remote_client(raft),
         };
         let endpoint = match &raft.etcd_addr {
-            Some(address) => Some(Endpoint::start(client.clone(), raft, address).await?),
+            Some(address) => Some(Endpoint::start(client.clone(), raft, address).await.map_err(VoterFailure::Other)?),
             None => None,
         };
         Ok(Self { client, voter, endpoint })
@@ -99,7 +99,7 @@ impl EmbeddedNode {
     async fn start_or_use_partners(raft: &RaftConfig) -> Result<Self, String> {
         let reason = match Self::start(raft).await {
             Ok(embedded) => return Ok(embedded),
-            Err(reason) if raft.partners.is_empty() => return Err(reason),
+            Err(reason) if raft.partners.is_empty() => return Err(reason.to_string()),
             Err(reason) => reason,
         };
         tracing::error!("{reason}");
@@ -130,7 +130,7 @@ impl EmbeddedNode {
     }
 
     /// Resolves with the reason when the local voter fails.
-    pub async fn failure(&self) -> String {
+    pub async fn failure(&self) -> VoterFailure {
         match &self.voter {
             Some(voter) => failure(voter.ended()).await,
             None => std::future::pending().await,
@@ -157,7 +157,7 @@ impl EmbeddedNode {
     }
 }
 
-async fn failure(mut ended: watch::Receiver<Option<String>>) -> String {
+async fn failure(mut ended: watch::Receiver<Option<VoterFailure>>) -> VoterFailure {
     match ended.wait_for(Option::is_some).await.map(|reason| reason.clone()) {
         Ok(Some(reason)) => reason,
         // The voter was stopped on request.
@@ -166,10 +166,10 @@ async fn failure(mut ended: watch::Receiver<Option<String>>) -> String {
 }
 
 /// The voter has read its disk and bound its address when this returns.
-async fn start_voter(raft: &RaftConfig) -> Result<Option<Voter>, String> {
+async fn start_voter(raft: &RaftConfig) -> Result<Option<Voter>, VoterFailure> {
     let Some(config) = voter_config(raft) else { return Ok(None) };
-    let started = tokio::task::spawn_blocking(move || Voter::start(config).map_err(|error| error.to_string())).await;
-    started.unwrap_or_else(|panic| Err(panic.to_string())).map(Some)
+    let started = tokio::task::spawn_blocking(move || Voter::start(config).map_err(VoterFailure::from)).await;
+    started.unwrap_or_else(|panic| Err(VoterFailure::Other(panic.to_string()))).map(Some)
 }
 
 impl Endpoint {

@@ -1,17 +1,22 @@
 //! `tamada voter`: a voter of the embedded store without PostgreSQL. Two members and such a witness survive the loss of
 //! any one of the three; two members alone do not.
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use tamada_config::{Environment, LocalConfig, VoterSettings, check_for_voter, format_errors};
 use tamada_core::Exit;
 use tamada_log as log;
+use tamada_raft::VoterFailure;
 
 use crate::dcs::EmbeddedNode;
 use crate::process;
 use crate::runtime::{self, FatalError};
 use crate::signals::{Signal, Signals};
+
+/// `EX_CONFIG` of sysexits.h. The packaged unit does not restart the witness after this exit code.
+const EXIT_SUPERSEDED: u8 = 78;
 
 /// The voter's configuration, as read and as validated.
 struct VoterConfig {
@@ -23,18 +28,24 @@ pub fn run(path: Option<PathBuf>) -> ExitCode {
     match VoterConfig::load(path.as_deref()) {
         Ok(config_files) => {
             let config = config_files.checked.log.clone();
-            runtime::run_with_log(&config, |log| vote(config_files, log))
+            let is_superseded = &Cell::new(false);
+            let code = runtime::run_with_log(&config, |log| async move {
+                let result = vote(config_files, log).await;
+                is_superseded.set(matches!(result, Err(VoterFailure::Superseded(_))));
+                result.map_err(FatalError::new)
+            });
+            if is_superseded.get() { ExitCode::from(EXIT_SUPERSEDED) } else { code }
         }
         Err(errors) => runtime::fail(errors),
     }
 }
 
-async fn vote(mut config_files: VoterConfig, log: log::Handle) -> Result<Exit, FatalError> {
+async fn vote(mut config_files: VoterConfig, log: log::Handle) -> Result<Exit, VoterFailure> {
     for line in &config_files.checked.warnings {
         tracing::warn!("{line}");
     }
-    let mut signals = Signals::new().map_err(FatalError::new)?;
-    let node = EmbeddedNode::start(&config_files.checked.raft).await.map_err(FatalError)?;
+    let mut signals = Signals::new().map_err(|error| VoterFailure::Other(error.to_string()))?;
+    let node = EmbeddedNode::start(&config_files.checked.raft).await?;
     tracing::info!("started the embedded store's node {}", config_files.checked.voter.self_addr);
     process::notify_ready();
     let settings = tokio::sync::watch::Sender::new(config_files.checked.clone());
@@ -48,7 +59,7 @@ async fn vote(mut config_files: VoterConfig, log: log::Handle) -> Result<Exit, F
                 Signal::Stop => break,
                 Signal::Reload => { config_files.reload(&log); settings.send_replace(config_files.checked.clone()); }
             },
-            reason = node.failure() => return Err(FatalError(reason)),
+            reason = node.failure() => return Err(reason),
         }
     }
     process::notify_stopping();

@@ -52,6 +52,8 @@ pub enum StartError {
     /// The data directory cannot be used. The message says why, and what to do.
     #[error("{0}")]
     Storage(String),
+    #[error("{0}")]
+    Superseded(String),
     #[error(transparent)]
     Listen(#[from] BindError),
     #[error("could not start a thread for the embedded store: {0}")]
@@ -60,10 +62,31 @@ pub enum StartError {
     Panicked,
 }
 
+/// Why a node does not run, by whether another start can help.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum VoterFailure {
+    /// `store recover` has replaced its store, so it never starts with this data again.
+    #[error("{0}")]
+    Superseded(String),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<StartError> for VoterFailure {
+    fn from(error: StartError) -> Self {
+        match error {
+            StartError::Superseded(reason) => Self::Superseded(reason),
+            StartError::Storage(_) | StartError::Listen(_) | StartError::Thread(_) | StartError::Panicked => {
+                Self::Other(error.to_string())
+            }
+        }
+    }
+}
+
 /// A running node, which may also be a learner. Dropping it stops the node.
 pub struct Voter {
     client: Client,
-    ended: watch::Receiver<Option<String>>,
+    ended: watch::Receiver<Option<VoterFailure>>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -102,7 +125,7 @@ impl Voter {
     }
 
     /// Receives the error if the node stops by itself.
-    pub fn ended(&self) -> watch::Receiver<Option<String>> {
+    pub fn ended(&self) -> watch::Receiver<Option<VoterFailure>> {
         self.ended.clone()
     }
 
@@ -130,7 +153,7 @@ async fn run(
     config: VoterConfig,
     ready: Ready,
     stop: oneshot::Receiver<()>,
-    end_sender: watch::Sender<Option<String>>,
+    end_sender: watch::Sender<Option<VoterFailure>>,
 ) {
     let (node, listening) = match begin(config).await {
         Ok(begun) => begun,
@@ -153,8 +176,8 @@ async fn run(
     if ready.send(Ok(Client::local(local, others))).is_ok() {
         let reason = tokio::select! {
             _ = stop => None,
-            reason = failed(&node) => Some(reason),
-            reason = superseded::detect(&node) => Some(reason),
+            reason = failed(&node) => Some(VoterFailure::Other(reason)),
+            reason = superseded::detect(&node) => Some(VoterFailure::Superseded(reason)),
         };
         if let Some(reason) = reason {
             tracing::error!("{reason}");
@@ -180,7 +203,7 @@ async fn begin(config: VoterConfig) -> Result<(Arc<Node>, impl Future<Output = (
     // This comes before the bind, so that nodes that start together do not wait for each other's answers.
     if let Err(reason) = superseded::check_at_start(&disk, &config, &membership).await {
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, disk.close()).await;
-        return Err(StartError::Storage(reason));
+        return Err(StartError::Superseded(reason));
     }
     let address = config.bind_addr.as_deref().unwrap_or(&config.self_addr);
     let listener = Listener::bind(address, &config.security).await?;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tamada_raft::transport::Security;
 use tamada_raft::{
     Client, Compare, Consistency, Is, Keys, Op, Operand, Outcome, Previous, Put, Range, StoreStatus, Submitted, Txn,
-    Update, Voter, VoterConfig,
+    Update, Voter, VoterConfig, VoterFailure,
 };
 use tamada_testing::free_port;
 
@@ -107,7 +107,7 @@ impl Voters {
         self.each[index].voter.as_ref().expect("it runs").client()
     }
 
-    pub fn ended(&self, index: usize) -> tokio::sync::watch::Receiver<Option<String>> {
+    pub fn ended(&self, index: usize) -> tokio::sync::watch::Receiver<Option<VoterFailure>> {
         self.each[index].voter.as_ref().expect("it was started").ended()
     }
 

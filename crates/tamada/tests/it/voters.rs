@@ -213,7 +213,7 @@ fn the_old_majority_returns_after_a_recovery_and_promotes_no_second_primary() {
     let logged = cluster.log(old).len();
     cluster.start_witness(0);
     cluster.start(old);
-    assert_eq!(cluster.wait_for_witness_exit(0), Some(1));
+    assert_eq!(cluster.wait_for_witness_exit(0), Some(78));
     assert!(cluster.witness_log(0).contains("no longer votes"), "{}", cluster.witness_log(0));
     assert_eq!(cluster.wait_for_cluster(1), survivor);
     let log = cluster.log(old).split_off(logged);
@@ -222,6 +222,20 @@ fn the_old_majority_returns_after_a_recovery_and_promotes_no_second_primary() {
         let (output, _) = cluster.ctl(index, command);
         assert_eq!(output.matches("has not joined since `store recover`").count(), 2, "{output}");
     }
+}
+
+#[test]
+fn a_superseded_witness_exits_with_the_code_that_its_unit_does_not_restart() {
+    let unit = include_str!("../../../../packaging/systemd/tamada-witness.service");
+    let code = unit.lines().find_map(|line| line.strip_prefix("RestartPreventExitStatus=")?.parse::<i32>().ok());
+    let mut cluster = three_voters();
+    assert_eq!(cluster.stop_witness(0), Some(0));
+    // The command would refuse, because the others answer.
+    tamada_raft::recover(&cluster.base.join("store-0"), &cluster.voters().address(0)).expect("it has the store");
+    cluster.start_witness(0);
+    assert_eq!(cluster.wait_for_witness_exit(1), code, "while it runs: {}", cluster.witness_log(1));
+    cluster.start_witness(1);
+    assert_eq!(cluster.wait_for_witness_exit(1), code, "at its start: {}", cluster.witness_log(1));
 }
 
 #[test]
