@@ -274,6 +274,33 @@ async fn a_recovered_node_stops_no_store_unless_it_was_the_voter_at_that_address
     assert!(tokio::time::timeout(Duration::from_secs(3), ended.changed()).await.is_err());
 }
 
+/// The node cannot tell this from the recovery of a present voter. The manual gives this way out.
+#[tokio::test]
+async fn a_node_that_missed_the_removal_of_a_recovered_voter_rejoins_without_its_data() {
+    let mut voters = Voters::new(4).await;
+    let leader = voters.leader(0).await;
+    let [other, lagging, removed] = [1, 2, 3].map(|offset| (leader + offset) % 4);
+    voters.stop(lagging);
+    done(&voters.client(leader), put("a", "before")).await;
+    let remove = MemberChange::Remove { address: voters.address(removed) };
+    voters.client(leader).change(remove, TIMEOUT).await.expect("a majority remains");
+    voters.stop(removed);
+    recover(&voters, removed).await;
+    voters.start(removed);
+    assert_superseded(&voters, lagging);
+    done(&voters.client(leader), put("a", "after")).await;
+
+    voters.stop(removed);
+    voters.lose_disk(lagging);
+    voters.start(lagging);
+    let votes = |status: &StoreStatus| {
+        status.members.len() == 3 && status.members.iter().any(|member| member.node == status.node && member.voter)
+    };
+    voters.until(lagging, "it votes again", votes).await;
+    voters.stop(other);
+    assert_eq!(value(&voters.client(lagging), "a").await.as_deref(), Some("after"));
+}
+
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work).await.expect("it does not panic")
 }
