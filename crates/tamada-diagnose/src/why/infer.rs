@@ -5,6 +5,7 @@ use tamada_model::{Cluster, Code, Diagnosis, Duplicate, Lsn, Member, MemberName,
 use tamada_net::Detail;
 use tamada_wire::rest::MemberWhy;
 
+use super::lost_voters;
 use super::survey::{Response, Survey};
 use crate::dcs_kind::DcsKind;
 use crate::{Unfenced, dcs_hint, tls_hint};
@@ -157,7 +158,8 @@ fn of_response(name: &MemberName, response: &Response, survey: &Survey) -> Optio
     })
 }
 
-/// Adds what the agent's HA cycle does not know: which kind of DCS there is, and the state of the virtual IPs.
+/// Adds what the agent's HA cycle does not know: which kind of DCS there is, its lost voters, and the state of the
+/// virtual IPs.
 fn completed(mut why: MemberWhy, survey: &Survey) -> MemberWhy {
     if why.hint == Some(Diagnosis::dcs_hint(None)) {
         why.hint = Some(Diagnosis::dcs_hint(Some(survey.dcs_kind.status_command())));
@@ -169,6 +171,10 @@ fn completed(mut why: MemberWhy, survey: &Survey) -> MemberWhy {
         why.cause = Some(why.cause.take().into_iter().chain(missing).collect::<Vec<_>>().join("; "));
         let hint = format!("remove the cause on {}, or switch over to a member that can take the address", why.name);
         why.hint.get_or_insert(hint);
+    }
+    if is_leader && let Some(lost) = survey.store.as_ref().and_then(lost_voters::cause) {
+        why.cause = Some(why.cause.take().map(|before| before + "; ").unwrap_or_default() + &lost);
+        why.hint.get_or_insert_with(|| lost_voters::HINT.to_owned());
     }
     why
 }
@@ -285,6 +291,7 @@ mod tests {
             other_clusters: Vec::new(),
             dcs_kind: DcsKind::Etcd3,
             outage: None,
+            store: None,
             missing_addresses: Vec::new(),
         }
     }

@@ -10,9 +10,11 @@ use serde_json::Value;
 use tamada_api::client::Client;
 use tamada_api::client::member::endpoint;
 use tamada_dcs::DcsError;
+use tamada_dcs_backends::embedded::remote_client;
 use tamada_model::{Cluster, Code, MemberName};
 use tamada_net::Detail;
 use tamada_net::clock::Deadline;
+use tamada_raft::StoreStatus;
 use tamada_wire::rest::{WhyDocument, api_urls};
 use tokio::task::JoinSet;
 
@@ -38,6 +40,8 @@ pub struct Survey {
     pub dcs_kind: DcsKind,
     /// Set if `dcs` failed because the embedded store has no majority.
     pub outage: Option<Outage>,
+    /// The status of the embedded store, if that is the DCS and a node answers.
+    pub store: Option<StoreStatus>,
     /// Each virtual IP that the running leader should have and does not, with the cause.
     pub missing_addresses: Vec<(String, String)>,
 }
@@ -65,6 +69,13 @@ impl Response {
 
 impl Survey {
     pub async fn take(target: &Target, wanted: &[String], url: Option<&str>) -> Self {
+        let store = async { remote_client(target.dcs_config.raft()?).status(ROUND).await.ok() };
+        let (store, survey) = tokio::join!(store, Self::without_store(target, wanted, url));
+        Self { store, ..survey }
+    }
+
+    /// For the dashboard, which asks every second and shows the voters elsewhere.
+    pub(super) async fn without_store(target: &Target, wanted: &[String], url: Option<&str>) -> Self {
         let Target { scope, client, dcs_config: config, .. } = target;
         let local = target.local_member.clone();
         let first_url = url.map(str::to_owned).or_else(|| local.as_ref().map(|(_, url)| url.clone()));
@@ -79,6 +90,7 @@ impl Survey {
             other_clusters: Vec::new(),
             dcs_kind: DcsKind::of(config),
             outage: None,
+            store: None,
             missing_addresses: Vec::new(),
         };
 

@@ -138,3 +138,16 @@ fn a_silent_host_and_wiped_data_directories_are_explained() {
     let doctor = cluster.ctl(A, &["doctor"]).0;
     assert_has(&doctor, &[lost[0], lost[1], "this node runs", "0 of 3 voters"]);
 }
+
+#[test]
+fn a_lost_witness_is_shown_until_it_returns() {
+    let mut cluster = TestCluster::new(DcsKind::Embedded { witnesses: 2 }, 1);
+    cluster.start_all();
+    cluster.wait_for_cluster(0);
+    cluster.kill_witness(0);
+    wait("why shows the loss", || cluster.ctl(0, &["why"]).0.find("2 of 3 voters remain, and losing one more"));
+    cluster.start_witness(0);
+    wait("why shows no loss", || {
+        Some(cluster.ctl(0, &["why"]).0).filter(|why| why.contains(": leading") && !why.contains("voters remain"))
+    });
+}

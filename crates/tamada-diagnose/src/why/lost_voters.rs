@@ -1,0 +1,59 @@
+//! Names the voters that the embedded store lacks while it still has a majority. A witness is no member, so nothing else
+//! in `why` shows that it is down.
+
+use std::time::Duration;
+
+use tamada_raft::{MemberStatus, StoreStatus};
+
+/// Several times the pause between a voter's replies to an idle Raft leader.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub const HINT: &str =
+    "start Tamada on each voter that is down, or repair the network to it; see tamadactl store status";
+
+pub fn cause(status: &StoreStatus) -> Option<String> {
+    let (healthy, lost): (Vec<&MemberStatus>, Vec<&MemberStatus>) = status
+        .members
+        .iter()
+        .filter(|node| node.voter)
+        .partition(|node| node.last_contact.is_some_and(|ago| ago < CONTACT_TIMEOUT));
+    let total = healthy.len() + lost.len();
+    // A node whose Raft leader does not answer reports no contacts, which says nothing about the other voters.
+    let spare = healthy.len().checked_sub(total / 2 + 1).filter(|_| !lost.is_empty())?;
+    let label = |node: &MemberStatus| match &node.name {
+        Some(name) => format!("{name} ({})", node.address),
+        None => node.address.clone(),
+    };
+    let lost = lost.into_iter().map(label).collect::<Vec<_>>().join(", ");
+    let risk = if spare == 0 { ", and losing one more stops the store" } else { "" };
+    Some(format!("the embedded store has no answer from {lost}: {} of {total} voters remain{risk}", healthy.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each node is whether it votes, and the seconds since its last contact.
+    fn cause_of(nodes: &[(bool, Option<u64>)]) -> Option<String> {
+        let members = nodes.iter().zip(1..).map(|(&(voter, seconds), node)| MemberStatus {
+            name: Some(format!("n{node}")),
+            key_prefix: None,
+            address: format!("h{node}:2222"),
+            node,
+            voter,
+            last_contact: seconds.map(Duration::from_secs),
+            behind: None,
+        });
+        cause(&StoreStatus { members: members.collect(), ..StoreStatus::default() })
+    }
+
+    #[test]
+    fn only_voters_that_the_raft_leader_misses_are_named() {
+        let (up, down, unknown, learner) = ((true, Some(1)), (true, Some(9)), (true, None), (false, None));
+        assert_eq!(cause_of(&[up, up, up, learner]), None);
+        assert_eq!(cause_of(&[up, unknown, unknown]), None);
+        let last = cause_of(&[up, up, down]).unwrap();
+        assert!(last.ends_with("n3 (h3:2222): 2 of 3 voters remain, and losing one more stops the store"), "{last}");
+        assert!(cause_of(&[up, up, up, up, unknown]).unwrap().ends_with("4 of 5 voters remain"));
+    }
+}
