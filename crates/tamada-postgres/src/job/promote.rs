@@ -127,8 +127,7 @@ impl Postgres {
     /// fork, and a reports 900 as flushed before it notices that it cannot follow. b then acknowledges commits up to
     /// 900 that no standby has.
     ///
-    /// With archiving, the switch sends that segment to the archive. Until it is there, a recovery reads the former
-    /// primary's segment in its place, and replays it past the fork.
+    /// Without synchronous replication, the padding would put replicas beyond `maximum_lag_on_failover` until they stream.
     pub(crate) async fn switch_promotion_segment(&self) {
         if let Err(error) = self.heartbeat_row(SWITCH_PROMOTION_SEGMENT).await {
             tracing::warn!("cannot switch to a new WAL segment after the promotion: {}", error.with_causes());
@@ -174,8 +173,7 @@ const REPLAY_STATUS: &str = "SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.p
      (SELECT wait_event FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup')";
 
 /// Switches only away from the segment in which the promotion happened, so it is safe to repeat.
-const SWITCH_PROMOTION_SEGMENT: &str = "SELECT CASE WHEN (current_setting('synchronous_standby_names') <> '' \
-        OR current_setting('archive_mode') <> 'off') \
+const SWITCH_PROMOTION_SEGMENT: &str = "SELECT CASE WHEN current_setting('synchronous_standby_names') <> '' \
       AND pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()) \
         = pg_catalog.pg_walfile_name(pg_catalog.pg_last_wal_replay_lsn()) \
      THEN pg_catalog.pg_switch_wal() END";

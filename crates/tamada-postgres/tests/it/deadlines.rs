@@ -184,43 +184,6 @@ async fn a_member_that_is_reinitialized_keeps_its_unarchived_wal() {
 }
 
 #[tokio::test]
-#[ignore = "make test-all"]
-async fn a_replica_does_not_replay_the_diverged_wal_that_a_former_primary_has_archived() {
-    let (a, _) = primary_with_unarchived_wal("a").await;
-    let archive = a.dir().join("archive");
-    let shares_archive = |config: &mut PostgresConfig, _: &Path| {
-        let command = format!("cp %p {0}/%f.tmp && mv {0}/%f.tmp {0}/%f", archive.display());
-        config.parameters.extend([("archive_mode".into(), json!("on")), ("archive_command".into(), json!(command))]);
-        config.recovery_conf.insert("restore_command".into(), json!(format!("cp {}/%f %p", archive.display())));
-    };
-    let c = Node::standby_with(&a, "c", shares_archive).await;
-    c.run(Job::Stop(fast_stop())).await;
-    let b = Node::standby_with(&a, "b", shares_archive).await;
-    a.sql("CREATE TABLE shared ()").await;
-    b.replays_all_of(&a).await;
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
-    a.sql("CREATE TABLE lost ()").await;
-    std::fs::write(a.dir().join("works"), "").unwrap();
-    let diverged = a.sql("SELECT pg_walfile_name(pg_switch_wal())").await.unwrap();
-    for node in [&a, &b] {
-        let waiting = "SELECT name FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'";
-        let archived = async {
-            while node.sql(waiting).await.is_some() {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, archived).await.expect("the archiver catches up");
-    }
-    assert!(archive.join(diverged).exists());
-
-    b.make_slot(&c).await;
-    let follow = Job::StartStandby { upstream: b.upstream(), role: Role::Replica, timeout: None };
-    assert_eq!(c.run(follow).await, JobEnd::Done);
-    c.replays_all_of(&b).await;
-    assert_eq!(c.sql("SELECT to_regclass('lost')").await, None);
-}
-
-#[tokio::test]
 async fn data_with_an_unreadable_archive_status_is_not_removed() {
     let (a, _) = primary_with_unarchived_wal("a").await;
     let (_b, reinitialize) = successor_of(&a).await;

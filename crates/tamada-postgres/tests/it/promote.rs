@@ -314,6 +314,8 @@ async fn a_promotion_that_outlasts_its_job_leaves_its_segment_without_a_checkpoi
     let a = Node::primary("a").await;
     let archives = document(json!({"archive_mode": "on", "archive_command": "true"}));
     let b = Node::standby_with(&a, "b", |config, _| config.parameters.extend(archives)).await;
+    b.sql("ALTER SYSTEM SET synchronous_standby_names = 'a'").await;
+    b.sql("SELECT pg_reload_conf()").await;
     a.sql("CREATE TABLE t ()").await;
     b.replays_all_of(&a).await;
     b.sql("SELECT pg_promote()").await;

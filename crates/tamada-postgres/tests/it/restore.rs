@@ -103,9 +103,6 @@ async fn a_cluster_goes_back_in_time_and_forth_again() {
     a.postgres = a.restarted_agent().await;
     assert_eq!(restore(&a.postgres, &to_first).await.unwrap(), JobEnd::Done);
     assert_eq!(a.pid(), paused, "a server that is paused at the target is kept");
-    // An empty command keeps the first segment of timeline 2 out of the archive.
-    a.sql("ALTER SYSTEM SET archive_command = ''").await;
-    a.sql("SELECT pg_reload_conf()").await;
     assert_eq!(a.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
     a.until("it is a primary", Node::is_primary).await;
     assert!(!(a.read("postgresql.conf") + &a.read("postgresql.auto.conf")).contains("\nrecovery_target"));
@@ -115,8 +112,6 @@ async fn a_cluster_goes_back_in_time_and_forth_again() {
     let (upstream, handle) = (a.upstream(), JobHandle::new(State::Stopped));
     let early = b.postgres.restore_as_standby(&to_first, &upstream, &handle).await.unwrap();
     assert!(matches!(&early, JobEnd::Deferred(why) if why.contains("segment of timeline 2")), "{early:?}");
-    a.sql("ALTER SYSTEM RESET archive_command").await;
-    a.sql("SELECT pg_reload_conf()").await;
     pgbackrest(&a, "check");
     assert_eq!(b.postgres.restore_as_standby(&to_first, &upstream, &handle).await.unwrap(), JobEnd::Done);
     a.sql("INSERT INTO t VALUES (5)").await;
