@@ -77,7 +77,7 @@ impl Postgres {
         if primary.is_some() && self.role() == Role::Promoted {
             // A slow promotion may have finished after its job ended.
             let postgres = self.clone();
-            tokio::spawn(async move { postgres.switch_promotion_segment().await });
+            tokio::spawn(async move { postgres.shut_out_diverged_standbys().await });
         }
         if needs_post_bootstrap && primary.is_some() {
             self.resume_post_bootstrap();

@@ -95,8 +95,7 @@ impl Postgres {
             let replay = self.heartbeat_row(REPLAY_STATUS).await.ok();
             if replay.as_ref().is_some_and(|row| row.get(0) == Some("f")) {
                 self.end_recovery_watch();
-                self.terminate_diverged_walsenders().await;
-                self.switch_promotion_segment().await;
+                self.shut_out_diverged_standbys().await;
                 self.switch_role(Role::Primary);
                 return JobEnd::Done;
             }
@@ -117,6 +116,12 @@ impl Postgres {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// The order matters: after the switch, a diverged standby may have been sent more than it has flushed.
+    pub(crate) async fn shut_out_diverged_standbys(&self) {
+        self.terminate_diverged_walsenders().await;
+        self.switch_promotion_segment().await;
     }
 
     /// With synchronous replication, switches to a new WAL segment right after the promotion, so that a diverged
