@@ -358,7 +358,12 @@ pub fn lead(view: &View<'_>, cluster: &Arc<Cluster>) -> Step {
         CheckpointAfterPromote::Missing if is_checkpointed(view) => {
             decision = decision.update(StateUpdate::CheckpointDone)
         }
-        CheckpointAfterPromote::Missing => {
+        CheckpointAfterPromote::Missing | CheckpointAfterPromote::Postponed
+            if !is_checkpointed(view) && synchronous::first_standby::postpones_checkpoint(view, cluster) =>
+        {
+            decision = decision.update(StateUpdate::CheckpointPostponed);
+        }
+        CheckpointAfterPromote::Missing | CheckpointAfterPromote::Postponed => {
             decision =
                 decision.with_task(Housekeeping::CheckpointAfterPromote).update(StateUpdate::CheckpointRequested);
         }

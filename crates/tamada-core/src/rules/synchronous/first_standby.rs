@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
-use tamada_model::{Live, Member, Mono, Role};
+use tamada_model::{Cluster, Live, Member, Mono, Role};
 
 use crate::types::decision::Note;
 use crate::types::state::AgentState;
+use crate::types::view::View;
 
 use super::{SyncStep, SyncView, candidates};
 
 /// How long a new leader's commits wait for a listed standby to connect, outside strict mode.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the checkpoint after a promotion waits for a synchronous standby. A rewind waits for that checkpoint.
+const CHECKPOINT_DELAY: Duration = Duration::from_secs(5);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl SyncView<'_> {
@@ -25,6 +28,20 @@ impl SyncView<'_> {
             && self.key.standbys.iter().any(|name| cluster.member(name).is_some_and(will_connect));
         waits.then(|| SyncStep { write: None, notes: vec![Note::info("Waiting for a synchronous standby to connect")] })
     }
+}
+
+/// Whether the checkpoint after a promotion waits for a member that may become the first synchronous standby.
+///
+/// The checkpointer loads no configuration during an immediate checkpoint, so a parameter that was empty would not come
+/// into force until its end. In strict mode the parameter is never empty, and the standbys of a point-in-time recovery
+/// start only after that checkpoint.
+pub fn postpones_checkpoint(view: &View<'_>, cluster: &Cluster) -> bool {
+    super::is_on(view.settings)
+        && !view.settings.synchronous_mode_strict
+        && cluster.active_pitr().is_none()
+        && view.state.leader.tenure.primary_since().is_some_and(|since| view.now.mono.since(since) < CHECKPOINT_DELAY)
+        && cluster.members.iter().any(|(name, member)| *name != view.me.name && !member.tags.nosync())
+        && !candidates::of(view, cluster).iter().any(|candidate| candidate.ready)
 }
 
 /// The time between HA cycles while commits lack a standby, or a new leader has none. It grows with the wait.

@@ -453,6 +453,8 @@ pub enum CheckpointAfterPromote {
     /// Not known to have happened since this instance became primary.
     #[default]
     Missing,
+    /// The new position is published, and the checkpoint waits for a synchronous standby.
+    Postponed,
     Requested,
     Done,
 }
@@ -479,6 +481,7 @@ pub enum StateUpdate {
     /// Resets the standby's state. Peers must now wait for a checkpoint before they rewind from this member.
     Promoting,
     HistoryVerified((Timeline, Lsn)),
+    CheckpointPostponed,
     CheckpointRequested,
     CheckpointDone,
     RaceOpened,
@@ -592,6 +595,7 @@ impl AgentState {
                 self.leader.pre_promote_refused = false;
             }
             StateUpdate::HistoryVerified(told) => self.leader.history_verified = Some(*told),
+            StateUpdate::CheckpointPostponed => self.leader.checkpoint = CheckpointAfterPromote::Postponed,
             StateUpdate::CheckpointRequested => self.leader.checkpoint = CheckpointAfterPromote::Requested,
             StateUpdate::CheckpointDone => self.leader.checkpoint = CheckpointAfterPromote::Done,
             StateUpdate::RaceOpened => self.leaderless.since = self.leaderless.since.or(Some(now.mono)),
