@@ -7,7 +7,7 @@ use tamada_model::PgMajor;
 
 /// Each setting, with the first version that has it: an unknown name in the startup packet is fatal. So is a setting
 /// that the user may not change, and the rewind user need not be a superuser.
-const SETTINGS: [(&str, PgMajor); 7] = [
+const SETTINGS: [(&str, PgMajor); 8] = [
     ("search_path=pg_catalog", PgMajor::of(9)),
     // `ALTER ROLE … SET role` would drop the login role's privileges.
     ("role=none", PgMajor::of(9)),
@@ -15,6 +15,8 @@ const SETTINGS: [(&str, PgMajor); 7] = [
     (r"default_transaction_isolation=read\ committed", PgMajor::of(9)),
     ("default_transaction_read_only=off", PgMajor::of(9)),
     ("lock_timeout=0", PgMajor::of(9)),
+    // Compiling a query of the catalogs takes far longer than running it, and cannot be cancelled.
+    ("jit=off", PgMajor::of(11)),
     ("idle_session_timeout=0", PgMajor::of(14)),
     ("transaction_timeout=0", PgMajor::of(17)),
 ];

@@ -56,6 +56,23 @@ async fn role_and_database_defaults_stop_neither_monitoring_nor_rewind() {
     assert_eq!(a.run(rewind).await, JobEnd::Done);
 }
 
+#[tokio::test]
+async fn the_agents_queries_are_not_compiled() {
+    let node = Node::primary_with("a", |_, _| {}).await;
+    let defaults = "ALTER ROLE postgres SET jit = on; \
+        ALTER ROLE postgres SET jit_above_cost = 0; \
+        ALTER ROLE postgres SET jit_dump_bitcode = on";
+    node.connect().await.batch_execute(defaults).await.unwrap();
+    let has_bitcode = || {
+        let mut files = std::fs::read_dir(&node.config.data_dir).unwrap();
+        files.any(|file| file.unwrap().path().extension().is_some_and(|extension| extension == "bc"))
+    };
+    probe(&node).await;
+    assert!(!has_bitcode());
+    let can_compile: bool = node.connect().await.query_one("SELECT pg_jit_available()", &[]).await.unwrap().get(0);
+    assert_eq!(has_bitcode(), can_compile);
+}
+
 /// The database is not UTF-8, the session is read-only by default, and the server is not on localhost.
 #[tokio::test]
 async fn post_bootstrap_works_with_one_listen_address_and_unusual_defaults() {
