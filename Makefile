@@ -15,9 +15,11 @@
 #   make fuzz          gives each reader five minutes of libFuzzer, and prints one table; SECONDS=300, TARGET=name
 #   make package-test  installs, upgrades and removes the packages in containers with systemd; builds and runs the image
 #   make upgrade-test  builds the earlier releases, and upgrades a running cluster from each, member by member
-#   make release-check all that a release must pass, for hours, and one table; run again, it skips what has passed
+#   make release-check all that a release must pass, for hours, and one table; run again, it skips what has passed;
+#                      CHECKS="chaos mutants" runs only those
 
-.PHONY: help demo quick test test-all package-test dist docs bench chaos soak mutants fuzz upgrade-test release-check rust rust-if-missing
+.PHONY: help demo quick test test-all test-with-slow package-test dist docs bench chaos soak mutants fuzz upgrade-test release-check rust rust-if-missing
+.NOTPARALLEL:
 .DEFAULT_GOAL := help
 
 # The demo's DCS.
@@ -40,10 +42,11 @@ test: rust-if-missing
 	@scripts/need.sh $(TEST_NEEDS)
 	@scripts/test.sh
 
-test-all: rust-if-missing
+test-all: test-with-slow package-test
+
+test-with-slow: rust-if-missing
 	@scripts/need.sh $(TEST_NEEDS) browser packaging containers
 	@scripts/test.sh --all
-	@scripts/package-test.sh
 
 dist: rust-if-missing
 	@scripts/need.sh rust compiler packaging
@@ -62,7 +65,7 @@ upgrade-test: rust-if-missing
 	@scripts/upgrade-test.sh
 
 release-check: rust-if-missing
-	@scripts/release-check.sh
+	@scripts/release-check.sh $(CHECKS)
 
 bench: rust-if-missing
 	@scripts/need.sh rust compiler cluster etcd3 zookeeper routing bench

@@ -144,9 +144,9 @@ if [ -z "${DIST_BINARY:-}" ]; then
   DIST_BINARY=$target/release/tamada
 fi
 if [ -z "${DIST_MANPAGES_BINARY:-}" ]; then
-  # The same profile, so that the crates just built are used again.
-  cargo build --release --locked -p tamada-manpages
-  DIST_MANPAGES_BINARY=$target/release/tamada-manpages
+  # It is not packaged, and an unoptimized build takes a fraction of the time.
+  cargo build --profile demo --locked -p tamada-manpages
+  DIST_MANPAGES_BINARY=$target/demo/tamada-manpages
 fi
 [ -x "$DIST_BINARY" ] || fail "DIST_BINARY is not a program: $DIST_BINARY"
 found=$(exec -a tamada "$DIST_BINARY" --version)

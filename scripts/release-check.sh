@@ -1,54 +1,84 @@
 #!/usr/bin/env bash
 # What `make release-check` runs: every check that a release must pass, on one commit, and then a table of the results.
 # It takes hours. Run again on the same commit, it repeats only the checks that have not passed.
+#
+#   scripts/release-check.sh [CHECK...]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
 find_cargo
+
+all=(licenses test-all chaos chaos-random chaos-random-fast upgrade-test cargo-install package-test mutants)
+if [ $# = 0 ]; then set -- "${all[@]}"; fi
+selected=("$@")
+for name in "${selected[@]}"; do
+  [[ " ${all[*]} " == *" $name "* ]] || fail "There is no check $name. The checks are: ${all[*]}."
+done
 
 is_unchanged() { [ -z "$(git status --porcelain)" ] && [ "$(git rev-parse HEAD)" = "$commit" ]; }
 
 commit=$(git rev-parse HEAD)
 is_unchanged || fail "The results belong to a commit: commit or stash your changes first."
 [ "$(id -u)" = 0 ] || fail "The checks mount file systems and start containers: run this as root."
-results=$(realpath -m "${CARGO_TARGET_DIR:-target}/release-check/$commit")
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+results=$target/release-check/$commit
 mkdir -p "$results"
 # A check that this machine cannot run fails, instead of being skipped.
 export CI=true
 
-table='' failures=0
 check() { # NAME COMMAND...
-  local log=$results/$1.log passed=$results/$1.passed attempts=$results/$1.attempts started=$SECONDS result
-  if ! [ -e "$passed" ]; then
-    say "$1: running; the output is in $log"
-    if "${@:2}" >"$log" 2>&1; then result=passed; else result=failed; fi
-    is_unchanged || fail "The checkout has changed during $1, so its result does not count."
-    say "$result" >>"$attempts"
-    if [ $result = passed ]; then say $(((SECONDS - started + 59) / 60)) >"$passed"; fi
-  fi
-  # A check that fails now and then has found something, so a later pass does not hide it.
-  table+="| $1 | $(paste -s -d , "$attempts" | sed 's/,/, then /g') | $(cat "$passed" 2>/dev/null || true) |"$'\n'
-  if ! [ -e "$passed" ]; then failures=$((failures + 1)); fi
+  local log=$results/$1.log started=$SECONDS result=passed
+  if [[ " ${selected[*]} " != *" $1 "* || -e $results/$1.passed ]]; then return; fi
+  say "$1: running; the output is in $log"
+  "${@:2}" >"$log" 2>&1 || result=failed
+  is_unchanged || fail "The checkout has changed during $1, so its result does not count."
+  say "$1: $result"
+  say "$result" >>"$results/$1.attempts"
+  if [ $result = passed ]; then say $(((SECONDS - started + 59) / 60)) >"$results/$1.passed"; fi
 }
 
-release_packages() { make dist DIST_DIR="$results/dist" && make package-test DIST_DIR="$results/dist"; }
-
+# Builds only once for a commit.
 install_from_git() {
-  cargo install --locked --force --root "$results/install" --git "file://$PWD" --rev "$commit" tamada &&
-    "$results/install/bin/tamada" --version
+  cargo install --locked --root "$results/install" --target-dir "$target/release-check/build" \
+    --git "file://$PWD" --rev "$commit" tamada && "$results/install/bin/tamada" --version
 }
 
-licenses() { scripts/need.sh packaging && scripts/licenses.sh --check; }
+# `cargo install` makes the same release build as `make dist` would, so the packages get that binary.
+release_packages() {
+  install_from_git && make dist package-test DIST_DIR="$results/dist" DIST_BINARY="$results/install/bin/tamada"
+}
 
-check licenses licenses
-check test-all make test-all
+# Two installations at once would conflict, so what the background checks need is installed first.
+scripts/need.sh rust compiler patch packaging
+check licenses scripts/licenses.sh --check
+
+# These only compute, so they use the processor time that the clusters leave. Their own process group ends with this script.
+set -m
+(
+  chrt --idle --pid 0 "$BASHPID"
+  check cargo-install install_from_git
+  check mutants make mutants
+) </dev/null &
+background=$!
+set +m
+trap 'kill -- "-$background" 2>/dev/null || true' EXIT
+
+# The rest of `make test-all` is the package test, which runs on the release packages below.
+check test-all make test-with-slow
 check chaos make chaos
 check chaos-random make chaos SCENARIO=random
 check chaos-random-fast make chaos SCENARIO=random FAST=1
-check mutants make mutants
-check package-test release_packages
 check upgrade-test make upgrade-test
-check cargo-install install_from_git
+wait "$background"
+trap - EXIT
+check package-test release_packages
 
-printf '\nCommit %s\n\n| Check | Result | Minutes |\n|---|---|---|\n%s' "$commit" "$table"
-[ $failures = 0 ] || fail "Failed checks: $failures. Their logs are in $results."
+printf '\nCommit %s\n\n| Check | Result | Minutes |\n|---|---|---|\n' "$commit"
+for name in "${all[@]}"; do
+  # A check that fails now and then has found something, so a later pass does not hide it.
+  attempts=$(paste -s -d , "$results/$name.attempts" 2>/dev/null || say "not run")
+  say "| $name | ${attempts//,/, then } | $(cat "$results/$name.passed" 2>/dev/null || true) |"
+done
+for name in "${selected[@]}"; do
+  [ -e "$results/$name.passed" ] || fail "A check has failed. The logs are in $results."
+done
