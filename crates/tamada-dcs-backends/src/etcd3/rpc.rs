@@ -46,6 +46,10 @@ const PING_INTERVAL: Duration = Duration::from_millis(5500);
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a keepalive waits for the end of the previous one's stream, which takes one round trip.
 const STREAM_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// `etcd grpc-proxy` forwards keepalives every 500 ms, so a response that takes longer than this may never come.
+const STREAM_OPEN_TIMEOUT: Duration = Duration::from_millis(750);
+/// Lets a proxy forget a stream that has ended.
+const STREAM_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// An etcd authentication token. It has no `Debug`, so that it is never printed.
 #[derive(Clone)]
@@ -109,15 +113,36 @@ impl Connection {
         reply
     }
 
-    /// One exchange on a bidirectional stream. The request side stays open until the response has come, because
-    /// `etcd grpc-proxy` drops pending responses when it closes.
+    /// Sends a request on a bidirectional stream, and repeats it if `etcd grpc-proxy` holds back the response.
     ///
-    /// The previous stream has to end first. A proxy that still serves it adds the new request to that stream's schedule,
-    /// and answers a third of the lease later.
+    /// A proxy that remembers another stream of the lease adds the request to that stream's schedule, and answers a third
+    /// of the lease later. It forgets a stream only some time after its end, so waiting for that end is not always enough.
     async fn call_on_stream<C: Call>(&self, request: C, token: Option<&Token>) -> Result<C::Answer, Status> {
         drop(tokio::time::timeout(STREAM_CLOSE_TIMEOUT, self.closing.lock()).await);
-        let (keep_open, closed) = oneshot::channel::<()>();
-        let requests = stream::iter([request]).chain(stream::pending()).take_until(closed);
+        let mut open_for = STREAM_OPEN_TIMEOUT;
+        loop {
+            let open_until = Deadline::after(open_for);
+            match self.exchange(request.clone(), token, open_until).await {
+                // Older proxies report the cancellation without a code.
+                Err(status) if open_until.has_passed() && matches!(status.code(), Code::Cancelled | Code::Unknown) => {}
+                result => return result,
+            }
+            tokio::time::sleep(STREAM_RETRY_DELAY).await;
+            open_for *= 2;
+        }
+    }
+
+    /// Closes the request side at the response or at `open_until`. etcd still answers after that, but a proxy cancels
+    /// the stream.
+    async fn exchange<C: Call>(
+        &self,
+        request: C,
+        token: Option<&Token>,
+        open_until: Deadline,
+    ) -> Result<C::Answer, Status> {
+        let (keep_open, answered) = oneshot::channel::<()>();
+        let closed = async move { open_until.limit(answered).await };
+        let requests = stream::iter([request]).chain(stream::pending().take_until(closed));
         let (path, codec) = (PathAndQuery::from_static(C::PATH), ProstCodec::<C, C::Answer>::default());
         let mut responses = self.grpc().streaming(with_metadata(requests, token), path, codec).await?.into_inner();
         let response = responses.message().await?;

@@ -1,5 +1,6 @@
 //! Members that reach etcd through `etcd grpc-proxy` or `etcd gateway`.
 
+use std::io::Read;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -19,6 +20,19 @@ impl Drop for Process {
         drop(self.0.kill());
         drop(self.0.wait());
     }
+}
+
+/// A stream that has got its first response, like an earlier one that the proxy has not forgotten yet.
+async fn keep_alive(port: u16, lease: i64) -> Process {
+    let mut command = Command::new("etcdctl");
+    command.env("ETCDCTL_API", "3").arg(format!("--endpoints=127.0.0.1:{port}"));
+    command.args(["--dial-timeout=30s", "lease", "keep-alive", &format!("{lease:x}")]);
+    let mut process = Process(command.stdout(Stdio::piped()).spawn().expect("etcdctl runs"));
+    let answered = tokio::task::spawn_blocking(move || {
+        process.0.stdout.as_mut().unwrap().read_exact(&mut [0]).expect("etcdctl reports a response");
+        process
+    });
+    answered.await.unwrap()
 }
 
 async fn the_lock_works_through(kind: &str, binary: PathBuf) {
@@ -51,7 +65,15 @@ async fn the_lock_works_through(kind: &str, binary: PathBuf) {
     assert_eq!(cluster.status.optime, Lsn::new(3));
 
     let session = cluster.leader_member().and_then(|member| member.session.as_ref()).expect("a has a lease");
-    admin::call(server.spec.port, Revoke { id: session.parse().expect("a lease ID") }).await;
+    let id: i64 = session.parse().expect("a lease ID");
+    let other_stream = keep_alive(port, id).await;
+    let (renewed, ()) = tokio::join!(a.renew_leader(Renewal::default(), TIMEOUT), async {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        drop(other_stream);
+    });
+    done(renewed);
+
+    admin::call(server.spec.port, Revoke { id }).await;
     done(a.renew_leader(Renewal::default(), TIMEOUT).await);
     done(a.release_leader(None, TIMEOUT).await);
     done(b.acquire_leader(TIMEOUT).await);
