@@ -449,8 +449,6 @@ impl Postgres {
     /// Returns whether `pg_control` shows the current timeline, after running a CHECKPOINT if it does not. Until then
     /// no member can be rewound from this one.
     pub async fn checkpoint_after_promote(&self) -> Result<bool, PgError> {
-        // An operator or an earlier agent may have promoted the server.
-        self.switch_promotion_segment().await;
         let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
         let sql = "SELECT ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::int = timeline_id \
                    FROM pg_control_checkpoint() WHERE NOT pg_is_in_recovery()";

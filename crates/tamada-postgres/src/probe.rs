@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tamada_model::{
     BootstrapMethod, DataDir, DataDirInfo, Lineage, Live, PendingNames, PgMajor, PostgresFacts, Probe, Process,
-    RecoveryStatus, Role, State, Timeline, TimelineFingerprint, UpgradeStage,
+    RecoveryStatus, State, Timeline, TimelineFingerprint, UpgradeStage,
 };
 use tamada_net::clock::{Deadline, mono};
 
@@ -74,8 +74,7 @@ impl Postgres {
         let primary = answers.live().filter(|live| live.is_primary());
         let overdue = self.0.stall.overdue(primary.map(Live::wal_position));
         self.start_stall_checks(primary);
-        if primary.is_some() && self.role() == Role::Promoted {
-            // A slow promotion may have finished after its job ended.
+        if primary.is_some() && !self.shared().diverged_standbys_shut_out.initialized() {
             let postgres = self.clone();
             tokio::spawn(async move { postgres.shut_out_diverged_standbys().await });
         }

@@ -115,6 +115,8 @@ pub(crate) struct SharedState {
     pub leader_name: Option<LeaderName>,
     /// An adopted standby may have been told to promote. Cleared when it has answered whether it was.
     pub may_be_promoting: bool,
+    /// Replaced when the postmaster changes. If stale, a diverged standby can acknowledge commits.
+    pub diverged_standbys_shut_out: Arc<tokio::sync::OnceCell<()>>,
     /// Whether the upstream that this agent last wrote is a standby cluster's source without a host.
     pub follows_archive: Option<bool>,
     /// Set by the first callback event, never cleared.
@@ -260,6 +262,7 @@ impl Postgres {
             source_name: SourceName::default(),
             leader_name: None,
             may_be_promoting: false,
+            diverged_standbys_shut_out: Arc::default(),
             follows_archive: None,
             callback_called: false,
             bootstrapping: false,
@@ -370,6 +373,7 @@ impl Postgres {
         shared.replay = ReplayProgress::default();
         shared.server_version = None;
         shared.binary = Binary::default();
+        shared.diverged_standbys_shut_out = Arc::default();
         shared.slots = None;
         shared.slot_copies = SlotCopies::default();
         drop(shared);

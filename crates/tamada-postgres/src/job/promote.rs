@@ -118,10 +118,17 @@ impl Postgres {
         }
     }
 
+    /// Runs once for a postmaster, when it is first seen as a primary. It may have been promoted by a job, by an operator
+    /// or by an earlier agent.
+    ///
     /// The order matters: after the switch, a diverged standby may have been sent more than it has flushed.
     pub(crate) async fn shut_out_diverged_standbys(&self) {
-        self.terminate_diverged_walsenders().await;
-        self.switch_promotion_segment().await;
+        let once = self.shared().diverged_standbys_shut_out.clone();
+        once.get_or_init(|| async {
+            self.terminate_diverged_walsenders().await;
+            self.switch_promotion_segment().await;
+        })
+        .await;
     }
 
     /// With synchronous replication, switches to a new WAL segment right after the promotion, so that a diverged
@@ -133,7 +140,7 @@ impl Postgres {
     /// 900 that no standby has.
     ///
     /// Without synchronous replication, the padding would put replicas beyond `maximum_lag_on_failover` until they stream.
-    pub(crate) async fn switch_promotion_segment(&self) {
+    async fn switch_promotion_segment(&self) {
         if let Err(error) = self.heartbeat_row(SWITCH_PROMOTION_SEGMENT).await {
             tracing::warn!("cannot switch to a new WAL segment after the promotion: {}", error.with_causes());
         }
@@ -184,9 +191,10 @@ const SWITCH_PROMOTION_SEGMENT: &str = "SELECT CASE WHEN current_setting('synchr
      THEN pg_catalog.pg_switch_wal() END";
 
 /// On a primary, `pg_last_wal_replay_lsn()` stays at the promotion point. A standby that really follows has flushed no
-/// more than the primary.
+/// more than the primary. A logical walsender, which has a database, may start behind its subscriber.
 const TERMINATE_DIVERGED_WALSENDERS: &str = "SELECT count(pg_catalog.pg_terminate_backend(pid)) FROM pg_catalog.pg_stat_replication \
-     WHERE flush_lsn > pg_catalog.pg_last_wal_replay_lsn() \
+     WHERE pid IN (SELECT pid FROM pg_catalog.pg_stat_activity WHERE datid IS NULL) \
+       AND flush_lsn > pg_catalog.pg_last_wal_replay_lsn() \
        AND (flush_lsn > sent_lsn OR flush_lsn > pg_catalog.pg_current_wal_flush_lsn())";
 
 /// pg_ctl writes a file and sends a signal.

@@ -96,9 +96,19 @@ async fn restarted_standby_reports_unreplayed_wal() {
     assert!(facts.probe.live().unwrap().wal_position() >= end, "{facts:#?}");
 }
 
-/// c has reported more WAL than b has, within the same segment, and hangs while b is promoted.
 #[tokio::test]
 async fn walsender_of_a_diverged_standby_is_terminated() {
+    promote_with_a_diverged_standby(async |b| assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done))
+        .await;
+}
+
+#[tokio::test]
+async fn walsender_of_a_diverged_standby_is_terminated_after_a_promotion_by_hand() {
+    promote_with_a_diverged_standby(async |b| drop(b.sql("SELECT pg_promote()").await)).await;
+}
+
+/// c has reported more WAL than b has, within the same segment, and hangs while b is promoted.
+async fn promote_with_a_diverged_standby(promote: impl AsyncFnOnce(&Node)) {
     let a = Node::primary("a").await;
     let b = Node::standby_of(&a, "b").await;
     let c = Node::standby_of(&a, "c").await;
@@ -119,7 +129,7 @@ async fn walsender_of_a_diverged_standby_is_terminated() {
     // SAFETY: signals a process of a server that this test started.
     let signals = |signal| assert_eq!(unsafe { libc::kill(receiver, signal) }, 0);
     signals(libc::SIGSTOP);
-    assert_eq!(b.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    promote(&b).await;
     b.until("c's walsender is gone", |facts| facts.probe.live().unwrap().replication.is_empty()).await;
     signals(libc::SIGCONT);
 }
@@ -226,26 +236,6 @@ async fn newer_event_kills_the_running_callback() {
     node.until("the first callback's child is gone", |_| stat().is_empty() || stat().contains(") Z")).await;
 }
 
-/// As if the promotion had outlasted its job.
-#[tokio::test]
-async fn promotion_segment_is_switched_once_by_the_checkpoint() {
-    let a = Node::primary("a").await;
-    let b = Node::standby_of(&a, "b").await;
-    a.sql("CREATE TABLE t (i int)").await;
-    b.replays_all_of(&a).await;
-    b.sql("ALTER SYSTEM SET synchronous_standby_names = 'a'").await;
-    assert_eq!(b.run(Job::Restart { timeout: None }).await, JobEnd::Done);
-    b.sql("SELECT pg_promote()").await;
-    let segment = || b.sql("SELECT pg_walfile_name(pg_current_wal_insert_lsn())");
-    let first = segment().await;
-    b.postgres.checkpoint_after_promote().await.unwrap();
-    let next = segment().await;
-    assert_ne!(next, first);
-    b.sql("SET synchronous_commit TO local; INSERT INTO t VALUES (1)").await;
-    b.postgres.checkpoint_after_promote().await.unwrap();
-    assert_eq!(segment().await, next);
-}
-
 #[tokio::test]
 async fn a_new_agent_recognizes_a_promotion_that_still_replays() {
     let primary = Node::primary("a").await;
@@ -309,18 +299,24 @@ async fn a_partly_received_segment_of_a_new_timeline_hides_no_commit() {
 }
 
 #[tokio::test]
-#[ignore = "make test-all"]
-async fn a_promotion_that_outlasts_its_job_leaves_its_segment_without_a_checkpoint() {
+async fn a_server_that_was_promoted_by_hand_leaves_its_segment_once() {
     let a = Node::primary("a").await;
     let archives = document(json!({"archive_mode": "on", "archive_command": "true"}));
-    let b = Node::standby_with(&a, "b", |config, _| config.parameters.extend(archives)).await;
+    let mut b = Node::standby_with(&a, "b", |config, _| config.parameters.extend(archives)).await;
     b.sql("ALTER SYSTEM SET synchronous_standby_names = 'a'").await;
     b.sql("SELECT pg_reload_conf()").await;
     a.sql("CREATE TABLE t ()").await;
     b.replays_all_of(&a).await;
     b.sql("SELECT pg_promote()").await;
     let segment = b.sql("SELECT pg_walfile_name(pg_last_wal_replay_lsn())").await.unwrap();
-    b.postgres.set_role(Role::Promoted);
     let status = b.config.data_dir.join(format!("pg_wal/archive_status/{segment}.done"));
     b.until("the segment is archived", |_| status.exists()).await;
+
+    b.sql("SET synchronous_commit TO local; INSERT INTO t DEFAULT VALUES").await;
+    let current = "SELECT pg_walfile_name(pg_current_wal_insert_lsn())";
+    let next = b.sql(current).await;
+    b.postgres = b.restarted_agent().await;
+    b.until("the new agent has seen the primary", |facts| facts.probe.live().is_some()).await;
+    assert!(b.postgres.checkpoint_after_promote().await.unwrap());
+    assert_eq!(b.sql(current).await, next);
 }
