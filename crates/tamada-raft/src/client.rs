@@ -139,6 +139,15 @@ pub struct MemberStatus {
     pub behind: Option<u64>,
 }
 
+impl MemberStatus {
+    /// Several times the pause between a member's replies to an idle Raft leader.
+    const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
+
+    pub fn is_in_contact(&self) -> bool {
+        self.last_contact.is_some_and(|ago| ago < Self::CONTACT_TIMEOUT)
+    }
+}
+
 /// The status of the node in this process, from local knowledge only.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LocalStatus {

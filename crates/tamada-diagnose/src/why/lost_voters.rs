@@ -1,22 +1,14 @@
 //! Names the voters that the embedded store lacks while it still has a majority. A witness is no member, so nothing else
 //! in `why` shows that it is down.
 
-use std::time::Duration;
-
 use tamada_raft::{MemberStatus, StoreStatus};
-
-/// Several times the pause between a voter's replies to an idle Raft leader.
-const CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub const HINT: &str =
     "start Tamada on each voter that is down, or repair the network to it; see tamadactl store status";
 
 pub fn cause(status: &StoreStatus) -> Option<String> {
-    let (healthy, lost): (Vec<&MemberStatus>, Vec<&MemberStatus>) = status
-        .members
-        .iter()
-        .filter(|node| node.voter)
-        .partition(|node| node.last_contact.is_some_and(|ago| ago < CONTACT_TIMEOUT));
+    let (healthy, lost): (Vec<&MemberStatus>, Vec<&MemberStatus>) =
+        status.members.iter().filter(|node| node.voter).partition(|node| node.is_in_contact());
     let total = healthy.len() + lost.len();
     // A node whose Raft leader does not answer reports no contacts, which says nothing about the other voters.
     let spare = healthy.len().checked_sub(total / 2 + 1).filter(|_| !lost.is_empty())?;
@@ -31,6 +23,8 @@ pub fn cause(status: &StoreStatus) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     /// Each node is whether it votes, and the seconds since its last contact.

@@ -112,5 +112,5 @@ fn outline(cluster: &Cluster) -> impl PartialEq + use<> {
 async fn voters_in_contact(shared: &Shared) -> Option<Vec<bool>> {
     let status = shared.inputs.embedded_store.as_ref()?.status(TIMEOUT).await.ok()?;
     let voters = status.members.iter().filter(|node| node.voter);
-    Some(voters.map(|node| node.last_contact.is_some_and(|ago| ago < TIMEOUT)).collect())
+    Some(voters.map(|node| node.is_in_contact()).collect())
 }
