@@ -139,7 +139,7 @@ impl<'a> DcsWait<'a> {
         match data {
             Ok(None) => {}
             Ok(Some(data)) => {
-                return Err(FatalError(format!("{data} [{}]\nHint: {}", Code::SystemIdMismatch, data.hint())));
+                return Err(FatalError::new(format!("{data} [{}]\nHint: {}", Code::SystemIdMismatch, data.hint())));
             }
             // A worker needs no access to the other workers' keys.
             Err(DcsError::Refused(why)) => {
@@ -215,7 +215,7 @@ impl<'a> DcsWait<'a> {
             DcsError::Refused(message)
                 if !self.may_stop_primary() || !orphaned_primary::is_running(self.postgres).await =>
             {
-                return Err(FatalError(message.text));
+                return Err(FatalError::new(message.text));
             }
             DcsError::Refused(message) if self.time_left().is_zero() => return Err(self.fail(message.text).await),
             DcsError::Refused(message) | DcsError::Unreachable(message) if self.was_just_logged(&message.text) => {}
@@ -249,7 +249,7 @@ impl<'a> DcsWait<'a> {
             orphaned_primary::stop(self.postgres, self.lease.fence_at(), DEMOTING_WITHOUT_DCS).await;
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        FatalError(message)
+        FatalError::new(message)
     }
 
     async fn reload(&mut self, dcs: OpenDcs) -> Result<OpenDcs, FatalError> {

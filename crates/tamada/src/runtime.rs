@@ -9,12 +9,19 @@ use tamada_model::LogConfig;
 
 /// Why the program could not start or cannot continue. The text is for the operator.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct FatalError(pub String);
+#[error("{message}")]
+pub struct FatalError {
+    message: String,
+    exit_code: ExitCode,
+}
 
 impl FatalError {
     pub fn new(error: impl std::fmt::Display) -> Self {
-        Self(error.to_string())
+        Self { message: error.to_string(), exit_code: ExitCode::FAILURE }
+    }
+
+    pub fn with_exit_code(self, code: u8) -> Self {
+        Self { exit_code: code.into(), ..self }
     }
 }
 
@@ -54,7 +61,7 @@ pub fn run(log: &log::Handle, main: impl Future<Output = Result<Exit, FatalError
         Ok(Exit::Failure) => ExitCode::FAILURE,
         Err(error) => {
             tracing::error!(critical = true, "{error}");
-            ExitCode::FAILURE
+            error.exit_code
         }
     };
     match log.drain() {

@@ -1,7 +1,6 @@
 //! `tamada voter`: a voter of the embedded store without PostgreSQL. Two members and such a witness survive the loss of
 //! any one of the three; two members alone do not.
 
-use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -28,15 +27,16 @@ pub fn run(path: Option<PathBuf>) -> ExitCode {
     match VoterConfig::load(path.as_deref()) {
         Ok(config_files) => {
             let config = config_files.checked.log.clone();
-            let is_superseded = &Cell::new(false);
-            let code = runtime::run_with_log(&config, |log| async move {
-                let result = vote(config_files, log).await;
-                is_superseded.set(matches!(result, Err(VoterFailure::Superseded(_))));
-                result.map_err(FatalError::new)
-            });
-            if is_superseded.get() { ExitCode::from(EXIT_SUPERSEDED) } else { code }
+            runtime::run_with_log(&config, |log| async { vote(config_files, log).await.map_err(fatal) })
         }
         Err(errors) => runtime::fail(errors),
+    }
+}
+
+fn fatal(failure: VoterFailure) -> FatalError {
+    match failure {
+        VoterFailure::Superseded(reason) => FatalError::new(reason).with_exit_code(EXIT_SUPERSEDED),
+        VoterFailure::Other(reason) => FatalError::new(reason),
     }
 }
 

@@ -86,7 +86,7 @@ impl DcsWait<'_> {
             return Ok(false);
         }
         match timeout(self.limit(DISK_TIMEOUT), self.step(|takeover| Ok(takeover.is_due()))).await {
-            Ok(is_due) => is_due.map_err(FatalError),
+            Ok(is_due) => is_due.map_err(FatalError::new),
             Err(_) => Err(self.fail(format!("the directory of {} does not respond", config.pgpass.display())).await),
         }
     }

@@ -89,7 +89,7 @@ impl Claimant {
                 tracing::info!("Why: the agent at {url} answers under the same name [{}]", Code::DuplicateName);
                 tracing::info!("Hint: {}", Duplicate::HINT);
             }
-            return Err(FatalError(format!("Can't start; there is already a node named '{name}' running")));
+            return Err(FatalError::new(format!("Can't start; there is already a node named '{name}' running")));
         }
         if !newcomer.may_claim(found) {
             // A pod keeps its identity when it gets a new address.
@@ -145,7 +145,7 @@ impl Claimant {
 pub async fn inspect<T: Send + 'static>(data_dir: &Path, read: fn(&Path) -> T) -> Result<T, FatalError> {
     let path = data_dir.to_owned();
     let result = tokio::time::timeout(INSPECT_TIMEOUT, tokio::task::spawn_blocking(move || read(&path))).await;
-    let hung = |_| FatalError(format!("the data directory {} does not respond", data_dir.display()));
+    let hung = |_| FatalError::new(format!("the data directory {} does not respond", data_dir.display()));
     result.map_err(hung)?.map_err(FatalError::new)
 }
 
