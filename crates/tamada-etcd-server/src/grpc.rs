@@ -39,7 +39,7 @@ const SMALL_BYTES_MAX: usize = 64 * 1024;
 const LOGIN_BYTES_MAX: usize = 4 * 1024;
 
 /// A flag and the length precede each message.
-const PREFIX_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// From the start of a call to its response. It covers the store's timeout and a slow sender.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);

@@ -7,6 +7,7 @@ use tamada_raft::keyspace::OPS_IN_ALL_MAX;
 use tonic::Status;
 
 use crate::errors::TOO_MANY_OPS;
+use crate::grpc::PREFIX_BYTES;
 
 /// The fields of `TxnRequest`.
 const COMPARE: u32 = 1;
@@ -23,7 +24,7 @@ enum Message {
 
 /// Checks each complete message in a gRPC body, because tonic also decodes those after the first.
 pub fn check(mut body: &[u8]) -> Result<(), Status> {
-    while let Some((&[_flag, length @ ..], rest)) = body.split_first_chunk::<5>()
+    while let Some((&[_flag, length @ ..], rest)) = body.split_first_chunk::<PREFIX_BYTES>()
         && let Some((txn, rest)) = rest.split_at_checked(u32::from_be_bytes(length) as usize)
     {
         check_txn(txn)?;
