@@ -160,7 +160,9 @@ impl Postgres {
         if !is_in_flux && (fresh || self.shared().control.is_none()) {
             self.refresh_control(deadline).await;
         }
-        let status = contents.pid_file.as_ref().map_or(Status::Unknown, |file| file.status);
+        // After a crash, the file describes the previous postmaster until the new one replaces it.
+        let pid_file = contents.pid_file.as_ref().filter(|file| postmaster.is_some_and(|known| known.pid == file.pid));
+        let status = pid_file.map_or(Status::Unknown, |file| file.status);
         let newest_timeline = self.newest_in_files(deadline).await;
         let shared = self.shared();
         let present = DataDirInfo {

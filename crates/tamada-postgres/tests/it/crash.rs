@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use tamada_model::*;
+use tamada_postgres::ProbeOptions;
 
-use crate::node::{Node, TIMEOUT};
+use crate::node::{Node, TIMEOUT, bin_dir};
 
 #[tokio::test]
 async fn crash_is_detected_and_the_primary_restarts_quickly() {
@@ -84,4 +85,23 @@ async fn reused_pid_is_not_taken_for_the_postmaster() {
     assert!(unrelated.try_wait().unwrap().is_none(), "the unrelated process is still running");
     unrelated.kill().unwrap();
     unrelated.wait().unwrap();
+}
+
+#[tokio::test]
+async fn a_starting_server_is_not_judged_by_the_pid_file_of_the_crashed_one() {
+    let mut node = Node::primary("a").await;
+    node.signal(libc::SIGKILL);
+    node.postgres.postmaster_exit().await;
+    let (script, real) = (node.dir().join("postgres"), bin_dir().join("postgres"));
+    let hold = "case \"$*\" in *-C\\ *) ;; *--port=*) until [ -e $0.go ]; do sleep 0.05; done;; esac";
+    tamada_testing::write_script(&script, &format!("#!/bin/sh\n{hold}\nexec {} \"$@\"\n", real.display()));
+    node.config.bin_names.insert("postgres".into(), script.display().to_string());
+    node.postgres = node.restarted_agent().await;
+    let (end, facts) = tokio::join!(node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }), async {
+        node.until("the postmaster is launched", |facts| facts.process != Process::Absent).await;
+        let facts = node.postgres.probe(ProbeOptions { leader_timeline: None, timeout: TIMEOUT }).await;
+        std::fs::write(script.with_extension("go"), "").unwrap();
+        facts
+    });
+    assert_eq!((end, facts.probe), (JobEnd::Done, Probe::Rejecting));
 }
