@@ -31,7 +31,7 @@ pub fn configure(cluster: &mut TestCluster) {
         let (name, port) = (&member.name, member.postgres);
         let (repository, data_dir, path) = (repository(cluster), cluster.data_dir(index), config(cluster, index));
         let text = format!(
-            "[global]\nrepo1-path={}\nrepo1-retention-full=9\nrepo1-bundle=y\ncompress-type=lz4\nstart-fast=y\n\
+            "[global]\nrepo1-path={}\nrepo1-retention-full=99\nrepo1-bundle=y\ncompress-type=lz4\nstart-fast=y\n\
              log-level-file=off\nlog-path={base}\nlock-path={base}/lock-{name}\nspool-path={base}/spool-{name}\n\
              [{STANZA}]\npg1-path={}\npg1-port={port}\npg1-user=postgres\npg1-socket-path={base}\n",
             repository.display(),
