@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::three_members::{NAMES, leader, sql, wait_for_rows, with_a_past};
+use super::three_members::{NAMES, SOCKETS, leader, sql, wait_for_rows, with_a_past};
 use crate::cluster::wait;
 
 /// Replaces the directory by a link in one step, so that its server can keep running.
@@ -28,7 +28,7 @@ fn standbys_link_in_their_own_layout_and_every_command_explains_the_reserve() {
     with_a_past(|hosts, primary| {
         let (standby, reserve) = ((primary + 1) % 3, NAMES[(primary + 2) % 3]);
         let ctl = |words: &str| hosts.run(standby, &format!("tamadactl {words}")).unwrap_or_else(|output| output);
-        let in_place = "PGOPTIONS='-c allow_in_place_tablespaces=on'";
+        let in_place = format!("PGHOST={SOCKETS} PGOPTIONS='-c allow_in_place_tablespaces=on'");
         hosts.succeeds(primary, &format!("{in_place} psql -X postgres -c \"create tablespace s location ''\""));
         sql(&hosts, primary, "create unlogged table u (n serial primary key); insert into u default values");
         sql(&hosts, primary, "alter table t set tablespace s; insert into t values (0)");
