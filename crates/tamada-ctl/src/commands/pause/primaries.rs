@@ -17,6 +17,8 @@ use crate::failure::Failure;
 use crate::members::NamedCluster;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time to read a warning and to interrupt. A prompt would stop the scripts that resume.
+const UNFENCED_DELAY: Duration = Duration::from_secs(15);
 
 /// Warns of each such primary. A leader that was just renamed gets the lock when that of its former name expires, so it
 /// is waited for.
@@ -24,6 +26,8 @@ pub async fn check(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failur
     let cluster = &named.cluster;
     if let Some(unfenced) = Unfenced::find(cluster, named.mode()) {
         ctx.console.print_error(&format!("Warning: {}", unfenced.warning()));
+        ctx.console.print_error(&format!("Resuming in {} s. Interrupt to stay paused", UNFENCED_DELAY.as_secs()));
+        sleep(UNFENCED_DELAY).await;
     }
     // A primary takes a free lock, unless it is ineligible.
     let Some(holder) = cluster.leader_name() else { return Ok(()) };
