@@ -168,15 +168,20 @@ fn completed(mut why: MemberWhy, survey: &Survey) -> MemberWhy {
     if is_leader && !survey.missing_addresses.is_empty() {
         let missing = survey.missing_addresses.iter();
         let missing = missing.map(|(ip, cause)| format!("the leader does not have the virtual IP {ip}: {cause}"));
-        why.cause = Some(why.cause.take().into_iter().chain(missing).collect::<Vec<_>>().join("; "));
+        missing.for_each(|cause| append(&mut why.cause, &cause));
         let hint = format!("remove the cause on {}, or switch over to a member that can take the address", why.name);
         why.hint.get_or_insert(hint);
     }
     if is_leader && let Some(lost) = survey.store.as_ref().and_then(lost_voters::cause) {
-        why.cause = Some(why.cause.take().map(|before| before + "; ").unwrap_or_default() + &lost);
-        why.hint.get_or_insert_with(|| lost_voters::HINT.to_owned());
+        append(&mut why.cause, &lost);
+        append(&mut why.hint, lost_voters::HINT);
     }
     why
+}
+
+fn append(text: &mut Option<String>, more: &str) {
+    let before = text.take().map(|before| format!("{}; ", before.trim_end_matches('.')));
+    *text = Some(before.unwrap_or_default() + more);
 }
 
 fn diagnosis(name: &str, code: Code) -> MemberWhy {

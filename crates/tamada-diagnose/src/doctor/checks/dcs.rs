@@ -87,6 +87,16 @@ fn redundancy(dcs: &DcsNodes, has_failsafe_mode: bool, findings: &mut Findings) 
         let plural = if voters == 1 { "" } else { "s" };
         findings
             .add(status, Code::DcsNotRedundant, format!("the DCS has {voters} voter{plural}: losing one {effect}"))
-            .hint("run three voters on separate hosts");
+            .hint(redundancy_hint(dcs));
     }
+}
+
+fn redundancy_hint(dcs: &DcsNodes) -> String {
+    let missing = 3 - dcs.nodes.len();
+    let learners = dcs.learners.iter().filter(|learner| learner.problem.is_none()).take(missing);
+    let commands: Vec<_> = learners.map(|learner| format!("tamadactl store promote {}", learner.address)).collect();
+    if commands.len() < missing {
+        return "run three voters on separate hosts".to_owned();
+    }
+    format!("enough nodes run, but not all of them vote: {}", commands.join("; "))
 }

@@ -291,6 +291,18 @@ fn the_dcs_must_survive_the_leaders_host() {
 }
 
 #[test]
+fn learners_are_named_if_they_make_three_voters() {
+    let hint = |case: &Case| {
+        case.outcomes().into_iter().find(|outcome| outcome.code == Some(Code::DcsNotRedundant)).unwrap().hint.unwrap()
+    };
+    let mut case = Case::healthy();
+    case.0.dcs.learners = case.0.dcs.nodes.split_off(1);
+    assert!(hint(&case).ends_with("store promote http://b:2379; tamadactl store promote http://c:2379"));
+    case.0.dcs.learners[0].problem = Some("refused".to_owned());
+    assert_eq!(hint(&case), "run three voters on separate hosts");
+}
+
+#[test]
 fn a_refusal_is_not_blamed_on_the_majority() {
     let mut case = Case::healthy();
     case.0.cluster = Err(DcsError::refused("ACL not found"));
