@@ -102,7 +102,8 @@ pub fn warnings(effective: &Document) -> Vec<String> {
     warn_if(
         verifies && has_tls && !is_set(key!("ctl.certfile")),
         "restapi.verify_client is set without ctl.certfile: members that require a client certificate will refuse \
-         this member's failsafe requests and, with verify_client: required, its queries in the leader race",
+         changes by tamadactl, this member's failsafe requests and, with verify_client: required, its queries in the \
+         leader race",
     );
     warnings
 }
