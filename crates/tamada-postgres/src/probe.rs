@@ -74,9 +74,9 @@ impl Postgres {
         let primary = answers.live().filter(|live| live.is_primary());
         let overdue = self.0.stall.overdue(primary.map(Live::wal_position));
         self.start_stall_checks(primary);
-        if primary.is_some() && !self.shared().diverged_standbys_shut_out.initialized() {
-            let postgres = self.clone();
-            tokio::spawn(async move { postgres.shut_out_diverged_standbys().await });
+        if primary.is_some() {
+            // This precedes any change of the synchronous standbys that these facts lead to.
+            deadline.limit(self.shut_out_diverged_standbys()).await;
         }
         if needs_post_bootstrap && primary.is_some() {
             self.resume_post_bootstrap();

@@ -8,6 +8,7 @@ use tamada_net::clock::Deadline;
 
 use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
+use crate::configure::parameters::manages_sync_names;
 use crate::inspect::local_wal;
 use crate::inspect::monitor::is_conflict;
 use crate::process::{child, table};
@@ -118,17 +119,22 @@ impl Postgres {
         }
     }
 
-    /// Runs once for a postmaster, when it is first seen as a primary. It may have been promoted by a job, by an operator
-    /// or by an earlier agent.
+    /// Runs when a postmaster is seen as a primary, until it has succeeded once. A job, an operator or an earlier agent
+    /// may have promoted the server.
     ///
     /// The order matters: after the switch, a diverged standby may have been sent more than it has flushed.
     pub(crate) async fn shut_out_diverged_standbys(&self) {
         let once = self.shared().diverged_standbys_shut_out.clone();
-        once.get_or_init(|| async {
-            self.terminate_diverged_walsenders().await;
-            self.switch_promotion_segment().await;
-        })
-        .await;
+        let attempt = || async {
+            self.terminate_diverged_walsenders().await?;
+            self.switch_promotion_segment().await
+        };
+        if let Err(error) = once.get_or_try_init(attempt).await {
+            tracing::warn!(
+                "cannot disconnect diverged standbys after a promotion, will retry: {}",
+                error.with_causes()
+            );
+        }
     }
 
     /// With synchronous replication, switches to a new WAL segment right after the promotion, so that a diverged
@@ -140,10 +146,15 @@ impl Postgres {
     /// 900 that no standby has.
     ///
     /// Without synchronous replication, the padding would put replicas beyond `maximum_lag_on_failover` until they stream.
-    async fn switch_promotion_segment(&self) {
-        if let Err(error) = self.heartbeat_row(SWITCH_PROMOTION_SEGMENT).await {
-            tracing::warn!("cannot switch to a new WAL segment after the promotion: {}", error.with_causes());
-        }
+    async fn switch_promotion_segment(&self) -> Result<(), PgError> {
+        // In synchronous mode, the first standby may be named only later.
+        let is_synchronous_mode = manages_sync_names(&self.config());
+        let sql = format!(
+            "SELECT CASE WHEN {HAS_LEFT_PROMOTION_SEGMENT} THEN NULL \
+             WHEN {is_synchronous_mode} OR current_setting('synchronous_standby_names') <> '' \
+             THEN pg_catalog.pg_switch_wal() END"
+        );
+        self.heartbeat_row(&sql).await.map(drop)
     }
 
     /// Before any reload, terminates each walsender whose standby has flushed more than it was sent and more than
@@ -152,10 +163,8 @@ impl Postgres {
     /// Example, seen with PostgreSQL 15: c is ahead of the standby a, streams from it, reports its flush position, and
     /// hangs. a is promoted, and a reload makes c synchronous. The position that c reported on the old timeline now
     /// acknowledges new commits that only a has.
-    async fn terminate_diverged_walsenders(&self) {
-        if let Err(error) = self.heartbeat_row(TERMINATE_DIVERGED_WALSENDERS).await {
-            tracing::warn!("cannot terminate the walsenders of diverged standbys: {}", error.with_causes());
-        }
+    async fn terminate_diverged_walsenders(&self) -> Result<(), PgError> {
+        self.heartbeat_row(TERMINATE_DIVERGED_WALSENDERS).await.map(drop)
     }
 
     /// Sends SIGHUP to the startup process, which wakes it and has no other effect.
@@ -184,11 +193,9 @@ fn is_startup(pid: i32) -> bool {
 const REPLAY_STATUS: &str = "SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.pg_last_wal_replay_lsn(), \
      (SELECT wait_event FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup')";
 
-/// Switches only away from the segment in which the promotion happened, so it is safe to repeat.
-const SWITCH_PROMOTION_SEGMENT: &str = "SELECT CASE WHEN current_setting('synchronous_standby_names') <> '' \
-      AND pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()) \
-        = pg_catalog.pg_walfile_name(pg_catalog.pg_last_wal_replay_lsn()) \
-     THEN pg_catalog.pg_switch_wal() END";
+/// Also true on a server that has started without recovery. Fails on a standby.
+const HAS_LEFT_PROMOTION_SEGMENT: &str = "pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()) \
+     IS DISTINCT FROM pg_catalog.pg_walfile_name(pg_catalog.pg_last_wal_replay_lsn())";
 
 /// On a primary, `pg_last_wal_replay_lsn()` stays at the promotion point. A standby that really follows has flushed no
 /// more than the primary. A logical walsender, which has a database, may start behind its subscriber.

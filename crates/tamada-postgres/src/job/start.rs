@@ -97,7 +97,12 @@ impl Postgres {
             let newest = self.newest_history().await;
             self.shared().newest_history_at_start = newest;
         }
+        let can_be_promoted = self.files(|config| Ok(data_dir::recovery_configured(&config.data_dir))).await?;
         let postmaster = self.launch(&parameters, output, deadline, handle).await?;
+        if !can_be_promoted {
+            // SQL cannot tell the end of crash recovery from a promotion, and a needless WAL switch counts as lag.
+            self.shared().diverged_standbys_shut_out = Arc::new(().into());
+        }
         self.await_ready(&postmaster, deadline, handle).await
     }
 

@@ -105,3 +105,16 @@ async fn a_starting_server_is_not_judged_by_the_pid_file_of_the_crashed_one() {
     });
     assert_eq!((end, facts.probe), (JobEnd::Done, Probe::Rejecting));
 }
+
+#[tokio::test]
+async fn crash_recovery_is_not_taken_for_a_promotion() {
+    let node = Node::primary_with("a", |config, _| config.synchronous_mode = SynchronousMode::On).await;
+    node.sql("SELECT pg_switch_wal(); CREATE TABLE t ()").await;
+    let segment = "SELECT pg_walfile_name(pg_current_wal_insert_lsn())";
+    let before = node.sql(segment).await;
+    node.signal(libc::SIGKILL);
+    node.postgres.postmaster_exit().await;
+    assert_eq!(node.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await, JobEnd::Done);
+    assert!(node.probe().await.probe.live().is_some());
+    assert_eq!(node.sql(segment).await, before);
+}

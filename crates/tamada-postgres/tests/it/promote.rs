@@ -302,9 +302,11 @@ async fn a_partly_received_segment_of_a_new_timeline_hides_no_commit() {
 async fn a_server_that_was_promoted_by_hand_leaves_its_segment_once() {
     let a = Node::primary("a").await;
     let archives = document(json!({"archive_mode": "on", "archive_command": "true"}));
-    let mut b = Node::standby_with(&a, "b", |config, _| config.parameters.extend(archives)).await;
-    b.sql("ALTER SYSTEM SET synchronous_standby_names = 'a'").await;
-    b.sql("SELECT pg_reload_conf()").await;
+    let mut b = Node::standby_with(&a, "b", |config, _| {
+        config.parameters.extend(archives);
+        config.synchronous_mode = SynchronousMode::On;
+    })
+    .await;
     a.sql("CREATE TABLE t ()").await;
     b.replays_all_of(&a).await;
     b.sql("SELECT pg_promote()").await;
@@ -317,6 +319,5 @@ async fn a_server_that_was_promoted_by_hand_leaves_its_segment_once() {
     let next = b.sql(current).await;
     b.postgres = b.restarted_agent().await;
     b.until("the new agent has seen the primary", |facts| facts.probe.live().is_some()).await;
-    assert!(b.postgres.checkpoint_after_promote().await.unwrap());
     assert_eq!(b.sql(current).await, next);
 }
