@@ -63,14 +63,14 @@ impl Action {
 pub async fn run(ctx: &mut Context, args: &Args, action: Action) -> Result<(), Failure> {
     let group = ctx.group_or_own(args);
     let scope = ctx.scope(args.text(CLUSTER))?;
-    let named = ctx.read(&scope, group).await?;
+    let mut named = ctx.read(&scope, group).await?;
     match (named.mode().pause, action) {
         (true, Action::Pause) => return Err(Failure::command("Cluster is already paused")),
         (false, Action::Resume) => return Err(Failure::command("Cluster is not paused")),
         (false, Action::Pause) | (true, Action::Resume) => {}
     }
     if action == Action::Resume {
-        primaries::check(ctx, &named).await?;
+        primaries::check(ctx, &mut named).await?;
     }
     let body = action.body();
     for (name, member) in leader_first(&named) {

@@ -22,13 +22,14 @@ const UNFENCED_DELAY: Duration = Duration::from_secs(15);
 
 /// Warns of each such primary. A leader that was just renamed gets the lock when that of its former name expires, so it
 /// is waited for.
-pub async fn check(ctx: &mut Context, named: &NamedCluster) -> Result<(), Failure> {
-    let cluster = &named.cluster;
-    if let Some(unfenced) = Unfenced::find(cluster, named.mode()) {
+pub async fn check(ctx: &mut Context, named: &mut NamedCluster) -> Result<(), Failure> {
+    if let Some(unfenced) = Unfenced::find(&named.cluster, named.mode()) {
         ctx.console.print_error(&format!("Warning: {}", unfenced.warning()));
         ctx.console.print_error(&format!("Resuming in {} s. Interrupt to stay paused", UNFENCED_DELAY.as_secs()));
         sleep(UNFENCED_DELAY).await;
+        *named = ctx.read_again(named).await?;
     }
+    let cluster = &named.cluster;
     // A primary takes a free lock, unless it is ineligible.
     let Some(holder) = cluster.leader_name() else { return Ok(()) };
     for (name, member) in cluster.members.iter().filter(|(name, _)| *name != holder) {
