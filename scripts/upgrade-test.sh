@@ -11,7 +11,7 @@ releases=(9805ad7 d6ff3f06)
 
 upgrade_from() { # BINARY
   say "Upgrading from $1"
-  TAMADA_TEST_UPGRADE_FROM=$1 cargo test --locked -p tamada --test it -- upgrade:: --skip major_upgrade:: \
+  TAMADA_TEST_UPGRADE_FROM=$1 cargo test --locked -p tamada --test it -- upgrade:: --skip _upgrade:: \
     --include-ignored --nocapture --test-threads 1
 }
 
