@@ -12,7 +12,8 @@ use crate::rules::divergence::follow_check::{
     reason_to_detach, target,
 };
 use crate::rules::divergence::rewind::{
-    DivergenceCheck, check_divergence, has_not_diverged, is_on_other_timeline, stale_history_file, with_findings,
+    DivergenceCheck, check_divergence, has_diverged, has_not_diverged, is_on_other_timeline, stale_history_file,
+    with_findings,
 };
 use crate::rules::explain::catch_up_remedy;
 use crate::rules::restart::ScheduledRestartStep;
@@ -97,7 +98,8 @@ fn primary_without_lock(view: &View<'_>, leader: &MemberName) -> Step {
     Decision::new(Verdict::Demote(DemotionMode::ImmediateNoLock), reason).update(StateUpdate::RaceSettled).into()
 }
 
-/// A check is pending, the local timeline is not the leader's, or the agent has just adopted this instance.
+/// A check is pending or has found a divergence, the local timeline is not the leader's, or the agent has just adopted
+/// this instance.
 fn needs_divergence_check(view: &View<'_>, cluster: &Cluster) -> bool {
     let rewind = view.state.divergence.rewind;
     match rewind {
@@ -107,6 +109,8 @@ fn needs_divergence_check(view: &View<'_>, cluster: &Cluster) -> bool {
         Rewind::Impossible if view.settings.remove_data_directory_on_diverged_timelines => return true,
         // The source may have moved to a timeline that reveals the fork, and the DCS would not show that.
         Rewind::Impossible if upstream::leads_standby_cluster(view) => return true,
+        // A server that accepts no connections reports no timeline, so only the comparison before following shows it.
+        Rewind::Unchecked | Rewind::NotNeeded if has_diverged(view) => return true,
         Rewind::Unchecked | Rewind::NotNeeded | Rewind::Impossible => {}
     }
     let adopted = !view.postgres().callback_called && matches!(rewind, Rewind::Unchecked | Rewind::Impossible);

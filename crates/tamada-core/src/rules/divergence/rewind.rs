@@ -108,9 +108,18 @@ fn no_longer_diverged(view: &View<'_>) -> Option<DivergenceCheck> {
 
 /// This cycle's comparison found no divergence from the current leader.
 pub fn has_not_diverged(view: &View<'_>) -> bool {
-    match view.divergence(CompareWith::Leader) {
-        Some(Divergence::Compared(facts)) => classify_in_cluster(view, facts) == DivergenceResult::NotDiverged,
-        Some(Divergence::ReadError(_)) | None => false,
+    comparison_result(view) == Some(DivergenceResult::NotDiverged)
+}
+
+/// This cycle's comparison found a divergence that pg_rewind can repair.
+pub fn has_diverged(view: &View<'_>) -> bool {
+    matches!(comparison_result(view), Some(DivergenceResult::Diverged | DivergenceResult::DivergedWithCollision(_)))
+}
+
+fn comparison_result(view: &View<'_>) -> Option<DivergenceResult> {
+    match view.divergence(CompareWith::Leader)? {
+        Divergence::Compared(facts) => Some(classify_in_cluster(view, facts)),
+        Divergence::ReadError(_) => None,
     }
 }
 
