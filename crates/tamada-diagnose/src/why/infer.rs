@@ -170,7 +170,7 @@ fn completed(mut why: MemberWhy, survey: &Survey) -> MemberWhy {
         let missing = missing.map(|(ip, cause)| format!("the leader does not have the virtual IP {ip}: {cause}"));
         missing.for_each(|cause| append(&mut why.cause, &cause));
         let hint = format!("remove the cause on {}, or switch over to a member that can take the address", why.name);
-        why.hint.get_or_insert(hint);
+        append(&mut why.hint, &hint);
     }
     if is_leader && let Some(lost) = survey.store.as_ref().and_then(lost_voters::cause) {
         append(&mut why.cause, &lost);
