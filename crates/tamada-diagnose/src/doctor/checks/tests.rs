@@ -150,6 +150,10 @@ impl Case {
         run(&self.0, Limits { backup_age: Duration::from_secs(2 * 86_400) })
     }
 
+    fn hint(&self, code: Code) -> String {
+        self.outcomes().into_iter().find(|outcome| outcome.code == Some(code)).unwrap().hint.unwrap()
+    }
+
     fn findings(&self) -> Vec<String> {
         let line = |outcome: &Outcome| Some(format!("{} {}", outcome.status.text(), outcome.code?.text()));
         self.outcomes().iter().filter_map(line).collect()
@@ -292,9 +296,7 @@ fn the_dcs_must_survive_the_leaders_host() {
 
 #[test]
 fn learners_are_named_if_they_make_three_voters() {
-    let hint = |case: &Case| {
-        case.outcomes().into_iter().find(|outcome| outcome.code == Some(Code::DcsNotRedundant)).unwrap().hint.unwrap()
-    };
+    let hint = |case: &Case| case.hint(Code::DcsNotRedundant);
     let mut case = Case::healthy();
     case.0.dcs.learners = case.0.dcs.nodes.split_off(1);
     assert!(hint(&case).ends_with("store promote http://b:2379; tamadactl store promote http://c:2379"));

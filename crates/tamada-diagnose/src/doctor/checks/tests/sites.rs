@@ -84,9 +84,7 @@ fn a_site_is_down_if_none_of_its_members_and_voters_responds() {
 
 #[test]
 fn the_hint_for_a_majority_names_a_learner_or_the_failed_voters() {
-    let hint = |case: &Case| {
-        case.outcomes().into_iter().find(|outcome| outcome.code == Some(Code::SiteLossStopsDcs)).unwrap().hint.unwrap()
-    };
+    let hint = |case: &Case| case.hint(Code::SiteLossStopsDcs);
     let mut case = in_sites(["x", "x", "y"], &["c"]);
     case.0.dcs.learners = vec![DcsNode { address: "w:2222".to_owned(), ..DcsNode::default() }];
     case.cluster().settings.voter_sites.insert("w".to_owned(), Site::new("y").unwrap());
