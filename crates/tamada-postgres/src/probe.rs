@@ -74,9 +74,9 @@ impl Postgres {
         let primary = answers.live().filter(|live| live.is_primary());
         let overdue = self.0.stall.overdue(primary.map(Live::wal_position));
         self.start_stall_checks(primary);
-        if primary.is_some() {
-            // This precedes any change of the synchronous standbys that these facts lead to.
-            deadline.limit(self.shut_out_diverged_standbys()).await;
+        // This precedes any change of the synchronous standbys that these facts lead to.
+        if primary.is_some() && deadline.limit(self.shut_out_diverged_standbys()).await.is_none() {
+            tracing::warn!("disconnecting diverged standbys after a promotion timed out, will retry");
         }
         if needs_post_bootstrap && primary.is_some() {
             self.resume_post_bootstrap();
