@@ -300,11 +300,21 @@ async fn a_partly_received_segment_of_a_new_timeline_hides_no_commit() {
 
 #[tokio::test]
 async fn a_server_that_was_promoted_by_hand_leaves_its_segment_once() {
+    leaves_its_segment_once(|config| config.synchronous_mode = SynchronousMode::On).await;
+}
+
+#[tokio::test]
+async fn a_server_with_the_users_own_synchronous_standbys_leaves_its_segment_once() {
+    leaves_its_segment_once(|config| config.parameters.extend(document(json!({"synchronous_standby_names": "a"}))))
+        .await;
+}
+
+async fn leaves_its_segment_once(make_synchronous: impl FnOnce(&mut PostgresConfig)) {
     let a = Node::primary("a").await;
     let archives = document(json!({"archive_mode": "on", "archive_command": "true"}));
     let mut b = Node::standby_with(&a, "b", |config, _| {
         config.parameters.extend(archives);
-        config.synchronous_mode = SynchronousMode::On;
+        make_synchronous(config);
     })
     .await;
     a.sql("CREATE TABLE t ()").await;
