@@ -54,7 +54,11 @@ pub fn run(path: Option<PathBuf>, name: &str) -> ExitCode {
     let configuration = match Configuration::load(path.as_deref()) {
         Ok(configuration) => configuration,
         Err(error) if name == "tamada" && path.as_ref().is_none_or(|path| matches!(path.try_exists(), Ok(false))) => {
-            return fail(format!("{error}\n{NO_FILE_HINT}"), data_dirs);
+            let hint = match path.and_then(|path| path.read_link().ok()) {
+                Some(target) => format!("Hint: it is a symbolic link to {}, which does not exist.", target.display()),
+                None => NO_FILE_HINT.to_owned(),
+            };
+            return fail(format!("{error}\n{hint}"), data_dirs);
         }
         Err(error) => return fail(error, data_dirs),
     };

@@ -189,4 +189,7 @@ fn tamada_without_a_file_points_to_the_help_and_to_tamadactl() {
         let stderr = String::from_utf8(cluster.command(&patroni).args(arguments).output().unwrap().stderr).unwrap();
         assert!(stderr.contains(error) && !stderr.contains("Hint"), "{stderr}");
     }
+    let link = cluster.base.join("link.yml");
+    std::os::unix::fs::symlink("gone.yml", &link).unwrap();
+    fails(&mut tamada(&cluster, &[link.to_str().unwrap()]), 1, "a symbolic link to gone.yml, which does not exist");
 }
