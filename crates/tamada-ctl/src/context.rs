@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
+use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -31,6 +32,8 @@ use crate::store;
 
 pub use tamada_api::client::member::Request;
 
+/// An ordinary restart takes less than this.
+const SLOW_RESPONSE: Duration = Duration::from_secs(15);
 const DCS_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this time the operator is warned that the DCS is unreachable.
 const DCS_FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -322,8 +325,28 @@ impl Context {
 
     /// Sends a request to the member's REST API.
     pub async fn call(&self, member: &Member, request: Request<'_>) -> Result<Response, CallError> {
-        let client = self.client().ok_or_else(|| CallError::Impossible("no cluster was read yet".to_owned()))?;
-        client.call_member(member, request).await
+        self.ready_client()?.call_member(member, request).await
+    }
+
+    /// Like `call`, for a request that may take minutes. Tells a waiting operator where to find the cause.
+    pub async fn call_slow(
+        &mut self,
+        scope: &str,
+        name: &MemberName,
+        member: &Member,
+        request: Request<'_>,
+    ) -> Result<Response, CallError> {
+        let client = self.ready_client()?.clone();
+        let mut response = pin!(client.call_member(member, request));
+        if let Some(result) = Deadline::after(SLOW_RESPONSE).limit(&mut response).await {
+            return result;
+        }
+        self.console.print_error(&format!("Still waiting for {name}; see: {} why {scope} {name}", self.prog));
+        response.await
+    }
+
+    fn ready_client(&self) -> Result<&Client, CallError> {
+        self.client().ok_or_else(|| CallError::Impossible("no cluster was read yet".to_owned()))
     }
 }
 

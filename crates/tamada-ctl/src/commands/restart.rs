@@ -147,7 +147,7 @@ async fn restart_each(
         }
         let timeout = request_timeout(args, clusters.of(name));
         let request = Request { method: Method::POST, path: "/restart", body: Some(body), timeout };
-        let result = ctx.call(member, request).await;
+        let result = ctx.call_slow(&clusters.of(name).scope, name, member, request).await;
         let response = outcomes.record(&mut ctx.console, name, result);
         if let Some(response) = &response {
             match response.status {

@@ -87,3 +87,14 @@ fn a_member_follows_a_new_leader_whose_connections_are_slow() {
     wait("a has the table", || cluster.sql(0, "table t").ok());
     assert!(cluster.log(0).contains("timed out"));
 }
+
+#[test]
+#[ignore = "make test-all"]
+fn a_slow_restart_points_to_why() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
+    cluster.write_configuration(0, "  before_stop: sh -c 'for second in $(seq 20); do echo working; sleep 1; done'");
+    cluster.start(0);
+    cluster.wait_for_cluster(0);
+    let (output, code) = cluster.ctl(0, &["restart", "test", "--force"]);
+    assert!(code == Some(0) && output.contains("Still waiting for a; see: tamadactl why test a"), "{output}");
+}
