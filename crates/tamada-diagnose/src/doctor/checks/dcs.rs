@@ -96,7 +96,11 @@ fn redundancy_hint(dcs: &DcsNodes) -> String {
     let learners = dcs.learners.iter().filter(|learner| learner.problem.is_none()).take(missing);
     let commands: Vec<_> = learners.map(|learner| format!("tamadactl store promote {}", learner.address)).collect();
     if commands.len() < missing {
-        return "run three voters on separate hosts".to_owned();
+        let how = match dcs.kind == DcsKind::Embedded {
+            true => "; `tamada init add` writes the files for another host or a witness",
+            false => "",
+        };
+        return format!("run three voters on separate hosts{how}");
     }
     format!("enough nodes run, but not all of them vote: {}", commands.join("; "))
 }

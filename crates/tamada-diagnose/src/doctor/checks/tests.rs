@@ -13,6 +13,7 @@ use tamada_wire::diagnostics::{
 };
 
 use super::*;
+use crate::dcs_kind::DcsKind;
 use crate::doctor::finding::{Code, Status};
 use crate::doctor::observe::{DcsNode, Repository};
 
@@ -301,7 +302,10 @@ fn learners_are_named_if_they_make_three_voters() {
     case.0.dcs.learners = case.0.dcs.nodes.split_off(1);
     assert!(hint(&case).ends_with("store promote http://b:2379; tamadactl store promote http://c:2379"));
     case.0.dcs.learners[0].problem = Some("refused".to_owned());
+    case.0.dcs.kind = DcsKind::Etcd3;
     assert_eq!(hint(&case), "run three voters on separate hosts");
+    case.0.dcs.kind = DcsKind::Embedded;
+    assert!(hint(&case).contains("`tamada init add`"));
 }
 
 #[test]
@@ -549,7 +553,7 @@ fn a_lost_majority_is_explained_once() {
     let node = |responds| DcsNode { problem: Some("no majority".to_owned()), responds, ..DcsNode::default() };
     let nodes = [true, false, false].map(node).into();
     case.0.dcs = DcsNodes {
-        kind: crate::dcs_kind::DcsKind::Embedded,
+        kind: DcsKind::Embedded,
         nodes,
         alarms: vec!["waiting for b".to_owned()],
         outage: Some(crate::store::Outage {
