@@ -74,7 +74,6 @@ impl Postgres {
         let primary = answers.live().filter(|live| live.is_primary());
         let overdue = self.0.stall.overdue(primary.map(Live::wal_position));
         self.start_stall_checks(primary);
-        // This precedes any change of the synchronous standbys that these facts lead to.
         if primary.is_some() && deadline.limit(self.shut_out_diverged_standbys()).await.is_none() {
             tracing::warn!("disconnecting diverged standbys after a promotion timed out, will retry");
         }

@@ -40,6 +40,11 @@ impl Postgres {
     pub async fn set_sync_names(&self, names: SyncNames) -> Result<(), PgError> {
         let _in_progress = InProgress::begin(&self.0.sync_names_writers);
         let text = names.text(self.major());
+        // A diverged standby would confirm commits that it does not have.
+        let may_admit_diverged = !text.is_empty() && !self.shared().diverged_standbys_shut_out.initialized();
+        if may_admit_diverged && !self.heartbeat_row("SELECT pg_catalog.pg_is_in_recovery()").await?.boolean(0) {
+            self.try_shut_out_diverged_standbys().await?;
+        }
         {
             let config_lock = self.lock_config().await?;
             self.record_aliases(&names.names);

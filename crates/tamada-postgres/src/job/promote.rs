@@ -121,20 +121,23 @@ impl Postgres {
 
     /// Runs when a postmaster is seen as a primary, until it has succeeded once. A job, an operator or an earlier agent
     /// may have promoted the server.
-    ///
-    /// The order matters: after the switch, a diverged standby may have been sent more than it has flushed.
     pub(crate) async fn shut_out_diverged_standbys(&self) {
-        let once = self.shared().diverged_standbys_shut_out.clone();
-        let attempt = || async {
-            self.terminate_diverged_walsenders().await?;
-            self.switch_promotion_segment().await
-        };
-        if let Err(error) = once.get_or_try_init(attempt).await {
+        if let Err(error) = self.try_shut_out_diverged_standbys().await {
             tracing::warn!(
                 "cannot disconnect diverged standbys after a promotion, will retry: {}",
                 error.with_causes()
             );
         }
+    }
+
+    /// The order matters: after the switch, a diverged standby may have been sent more than it has flushed.
+    pub(crate) async fn try_shut_out_diverged_standbys(&self) -> Result<(), PgError> {
+        let once = self.shared().diverged_standbys_shut_out.clone();
+        let attempt = || async {
+            self.terminate_diverged_walsenders().await?;
+            self.switch_promotion_segment().await
+        };
+        once.get_or_try_init(attempt).await.copied()
     }
 
     /// With synchronous replication, switches to a new WAL segment right after the promotion, so that a diverged

@@ -91,3 +91,18 @@ async fn probe_reports_sync_names_that_differ_from_the_file() {
     node.postgres.set_sync_names(only_c.clone()).await.unwrap();
     assert_eq!(sync_state(&node.probe().await), (only_c, PendingNames::Nothing));
 }
+
+#[tokio::test]
+async fn no_standby_is_named_until_diverged_standbys_are_shut_out() {
+    let a = Node::primary("a").await;
+    a.sql("ALTER FUNCTION pg_switch_wal RENAME TO hidden").await;
+    let c = Node::standby_with(&a, "c", |config, _| config.synchronous_mode = SynchronousMode::On).await;
+    c.sql("SELECT pg_promote()").await;
+    let error = c.postgres.set_sync_names(only_b()).await.unwrap_err();
+    assert!(error.with_causes().contains("pg_switch_wal"), "{error:?}");
+    assert!(!c.read("postgresql.conf").contains("synchronous_standby_names = 'b'"));
+
+    c.sql("ALTER FUNCTION hidden RENAME TO pg_switch_wal").await;
+    c.postgres.set_sync_names(only_b()).await.unwrap();
+    assert!(c.read("postgresql.conf").contains("synchronous_standby_names = 'b'"));
+}
