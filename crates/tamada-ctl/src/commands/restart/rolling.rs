@@ -277,19 +277,20 @@ impl Rolling<'_> {
 
     async fn post(
         &self,
-        ctx: &Context,
+        ctx: &mut Context,
         name: &MemberName,
         path: &str,
         body: &Value,
         timeout: Duration,
     ) -> Result<Response, String> {
         let member = self.named.cluster.member(name).ok_or_else(|| format!("{name} has left the cluster"))?;
-        let result = ctx.call(member, Request { method: Method::POST, path, body: Some(body), timeout }).await;
+        let request = Request { method: Method::POST, path, body: Some(body), timeout };
+        let result = ctx.call_slow(&self.named.scope, name, member, request).await;
         result.map_err(|error| format!("{name} did not respond to POST {path} ({})", describe_call_error(error)))
     }
 
     /// Returns the status of the restarted server.
-    async fn restart(&self, ctx: &Context, name: &MemberName) -> Result<Status, String> {
+    async fn restart(&self, ctx: &mut Context, name: &MemberName) -> Result<Status, String> {
         let old = self.status(ctx, name).await?;
         let body = self.args.text(TIMEOUT).map_or_else(|| json!({}), |timeout| json!({"timeout": timeout}));
         let response = self.post(ctx, name, "/restart", &body, super::request_timeout(self.args, self.named)).await?;
