@@ -78,10 +78,10 @@ impl Collector {
             Inquiry::Diagnostics => false,
             Inquiry::FullDiagnostics | Inquiry::FreshDiagnostics => true,
         };
+        let fresh = inquiry == Inquiry::FreshDiagnostics;
         let restricted = async {
             match may_write {
                 true => {
-                    let fresh = inquiry == Inquiry::FreshDiagnostics;
                     let trials = self.trials.results(&self.postgres, &layers, report, fresh);
                     let (hba_rules, trials) = tokio::join!(routing::hba_rules(&self.postgres), trials);
                     Some(exposure::restricted(
@@ -96,7 +96,7 @@ impl Collector {
             }
         };
         let (restricted, mut collected) =
-            tokio::join!(restricted, self.collect_or_reuse(&layers, report, received.mono));
+            tokio::join!(restricted, self.collect_or_reuse(&layers, report, received.mono, fresh));
         if let (Inquiry::Diagnostics, Ok(host)) = (inquiry, &mut collected.host) {
             exposure::hide_paths(host);
         }
@@ -104,9 +104,17 @@ impl Collector {
         json!(Diagnostics { received_at: received.wall, sent_at: clock::now().wall, restricted, ..collected })
     }
 
-    async fn collect_or_reuse(&self, layers: &Arc<Layers>, report: &Report, received: Mono) -> Diagnostics {
+    /// A `fresh` request shares only a collection that is under way: waiting for a second one could exceed its deadline.
+    async fn collect_or_reuse(
+        &self,
+        layers: &Arc<Layers>,
+        report: &Report,
+        received: Mono,
+        fresh: bool,
+    ) -> Diagnostics {
+        let reuse = if fresh { Duration::ZERO } else { REUSE };
         let mut last = self.last.lock().await;
-        match last.as_ref().filter(|(ended, _)| *ended + REUSE > received) {
+        match last.as_ref().filter(|(ended, _)| *ended + reuse > received) {
             Some((_, collected)) => collected.clone(),
             None => {
                 let collected = self.collect(layers, report).await;

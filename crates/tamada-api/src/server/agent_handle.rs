@@ -31,7 +31,7 @@ pub enum Inquiry {
     Diagnostics,
     /// The diagnostics with the facts that would help an attacker.
     FullDiagnostics,
-    /// The same, without reusing the results of earlier trials.
+    /// The same, without reusing earlier results.
     FreshDiagnostics,
     /// The effective configuration.
     Settings,

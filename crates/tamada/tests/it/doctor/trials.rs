@@ -190,4 +190,12 @@ fn what_hangs_costs_only_its_check_and_results_are_reused() {
     wait("an HA cycle has passed", || (seen() != before).then_some(()));
     assert_eq!(trials(""), Some(passed));
     assert!(trials("?fresh=true").unwrap().contains("not_admitted"));
+
+    let has_waldump = || {
+        let (_, body) = cluster.post(replica, "/tamada/diagnostics?fresh=true", "").unwrap();
+        serde_json::from_str::<Value>(&body).unwrap()["host"]["has_waldump"].as_bool()
+    };
+    assert_eq!(has_waldump(), Some(true));
+    fs::remove_file(cluster.base.join("bin/pg_waldump")).unwrap();
+    assert_eq!(has_waldump(), Some(false));
 }
