@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
+use futures_util::FutureExt as _;
 use postgres_protocol::message::backend::{ErrorFields, Message};
 use postgres_protocol::message::frontend;
 use tamada_model::{PgVersion, Secret};
@@ -73,6 +74,20 @@ pub(crate) struct Client {
     at: String,
     pub timeout: Option<Duration>,
     pub version: PgVersion,
+    /// The login is complete, and no message is half sent.
+    can_terminate: bool,
+}
+
+impl Drop for Client {
+    /// Sends `Terminate` if that needs no waiting. A backend that finds the connection closed instead handles SIGTERM
+    /// inside the signal handler. That can deadlock it while it logs the closure, and then a fast shutdown never ends.
+    fn drop(&mut self) {
+        if self.can_terminate {
+            let mut message = BytesMut::new();
+            frontend::terminate(&mut message);
+            let _ = tokio::task::unconstrained(self.send(&message)).now_or_never();
+        }
+    }
 }
 
 impl Client {
@@ -150,7 +165,9 @@ impl Client {
 
     async fn send(&mut self, bytes: &[u8]) -> Result<(), PgError> {
         let sent = async {
+            let could_terminate = std::mem::take(&mut self.can_terminate);
             self.stream.write_all(bytes).await?;
+            self.can_terminate = could_terminate;
             self.stream.flush().await
         };
         sent.await.map_err(|error| unreachable(&self.at, error))

@@ -73,12 +73,20 @@ async fn start(stream: Stream, target: &Target, security: Security) -> Result<Cl
     let mut packet = BytesMut::new();
     frontend::startup_message(parameters(target), &mut packet).map_err(|error| target.failed(error))?;
     let version = PgVersion::from_number(0);
-    let mut client = Client { stream, buffer: BytesMut::new(), at: target.at(), timeout: target.timeout, version };
+    let mut client = Client {
+        stream,
+        buffer: BytesMut::new(),
+        at: target.at(),
+        timeout: target.timeout,
+        version,
+        can_terminate: false,
+    };
     // In TLS 1.3 the server's rejection of a client certificate arrives only now. If it has closed the connection
     // already, the write fails without a reason, and the read gives the alert.
     let _ = client.send(&packet).await;
     authenticate(&mut client, target, security.channel_binding).await?;
     await_ready(&mut client).await?;
+    client.can_terminate = true;
     Ok(client)
 }
 

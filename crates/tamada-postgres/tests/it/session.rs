@@ -101,3 +101,17 @@ async fn post_bootstrap_works_with_one_listen_address_and_unusual_defaults() {
         .await;
     assert_eq!(facts.probe.live().unwrap().restore_command, restore_command);
 }
+
+#[tokio::test]
+async fn the_agent_announces_the_end_of_its_sessions() {
+    let node = Node::primary_with("a", |config, _| {
+        config.parameters.insert("log_min_messages".into(), "debug1".into());
+    })
+    .await;
+    probe(&node).await;
+    node.postgres.upkeep().await.unwrap();
+    node.run(Job::Stop(fast_stop())).await;
+    let log = node.log();
+    assert!(log.contains("DEBUG") && log.contains("database system is shut down"), "{log}");
+    assert!(!log.contains("unexpected EOF on client connection"), "{log}");
+}
