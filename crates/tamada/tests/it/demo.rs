@@ -170,6 +170,7 @@ fn fail_over_and_clean_up(dcs: &str) -> Duration {
     assert_eq!(processes_in(&temp.0), [""; 0]);
     let left: Vec<_> = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert!(left.len() >= 4 && left.iter().all(|path| path.extension().unwrap() == "log"), "{left:?}");
+    left.iter().for_each(|log| eprintln!("--- {}\n{}", log.display(), fs::read_to_string(log).unwrap()));
     outage
 }
 
