@@ -37,9 +37,9 @@ check() { # NAME COMMAND...
   if [ $result = passed ]; then say $(((SECONDS - started + 59) / 60)) >"$results/$1.passed"; fi
 }
 
-# Builds only once for a commit.
+# Builds only once for a commit. In a directory that commits share, cargo would take an earlier commit's build as current.
 install_from_git() {
-  cargo install --locked --root "$results/install" --target-dir "$target/release-check/build" \
+  cargo install --locked --root "$results/install" --target-dir "$results/build" \
     --git "file://$PWD" --rev "$commit" tamada && "$results/install/bin/tamada" --version
 }
 
