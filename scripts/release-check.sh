@@ -40,7 +40,7 @@ check() { # NAME COMMAND...
 # Builds only once for a commit. In a directory that commits share, cargo would take an earlier commit's build as current.
 install_from_git() {
   cargo install --locked --root "$results/install" --target-dir "$results/build" \
-    --git "file://$PWD" --rev "$commit" tamada && "$results/install/bin/tamada" --version
+    --git "file://$PWD" --rev "$commit" tamada && rm -rf "$results/build" && "$results/install/bin/tamada" --version
 }
 
 # `cargo install` makes the same release build as `make dist` would, so the packages get that binary.
