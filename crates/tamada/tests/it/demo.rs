@@ -113,6 +113,10 @@ impl TempDir {
 
 impl Drop for TempDir {
     fn drop(&mut self) {
+        let entries = |path| fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
+        for log in entries(self.0.clone()).flat_map(entries).filter(|path| path.extension() == Some("log".as_ref())) {
+            eprintln!("--- {}\n{}", log.display(), fs::read_to_string(&log).unwrap_or_default());
+        }
         let _ = fs::remove_dir_all(&self.0);
     }
 }
@@ -170,7 +174,6 @@ fn fail_over_and_clean_up(dcs: &str) -> Duration {
     assert_eq!(processes_in(&temp.0), [""; 0]);
     let left: Vec<_> = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert!(left.len() >= 4 && left.iter().all(|path| path.extension().unwrap() == "log"), "{left:?}");
-    left.iter().for_each(|log| eprintln!("--- {}\n{}", log.display(), fs::read_to_string(log).unwrap()));
     outage
 }
 

@@ -191,11 +191,9 @@ fn what_hangs_costs_only_its_check_and_results_are_reused() {
     assert_eq!(trials(""), Some(passed));
     assert!(trials("?fresh=true").unwrap().contains("not_admitted"));
 
-    let has_waldump = || {
-        let (_, body) = cluster.post(replica, "/tamada/diagnostics?fresh=true", "").unwrap();
-        serde_json::from_str::<Value>(&body).unwrap()["host"]["has_waldump"].as_bool()
-    };
-    assert_eq!(has_waldump(), Some(true));
+    let has_waldump =
+        |(_, body): (_, String)| serde_json::from_str::<Value>(&body).unwrap()["host"]["has_waldump"].as_bool();
+    assert_eq!(cluster.get(replica, "/tamada/diagnostics").and_then(has_waldump), Some(true));
     fs::remove_file(cluster.base.join("bin/pg_waldump")).unwrap();
-    assert_eq!(has_waldump(), Some(false));
+    assert_eq!(cluster.post(replica, "/tamada/diagnostics?fresh=true", "").and_then(has_waldump), Some(false));
 }
