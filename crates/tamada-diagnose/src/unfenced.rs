@@ -35,7 +35,8 @@ impl<'a> Unfenced<'a> {
         let names = self.0.iter().map(|name| name.as_str()).collect::<Vec<_>>().join(" or ");
         format!(
             "PostgreSQL on {names} may still run as a primary, and no agent fences it. Start the agent there, stop \
-             PostgreSQL with pg_ctl, or power off the host before a resume or a failover, or there can be two primaries"
+             PostgreSQL with pg_ctl and remove any virtual IP, or power off the host before a resume or a failover, \
+             or there can be two primaries"
         )
     }
 }
