@@ -134,20 +134,33 @@ unpack_debian() { # SUITE DIRECTORY PACKAGE…
   return "$result"
 }
 
+# Makes a program of another Debian suite runnable as PLACE/bin/NAME. Its package has the same name.
+unpack_program() { # SUITE PLACE PATH-IN-PACKAGE
+  local place=$2 name=${3##*/} loader
+  if [ -x "$place/bin/$name" ]; then return; fi
+  unpack_debian "$1" "$place/root" "$name" || return
+  loader=$(find "$place/root/usr/lib" -type f -name 'ld-linux-*' -print -quit)
+  mkdir -p "$place/bin"
+  # It needs its own suite's C library. pgBackRest starts its workers by the name that it was called with.
+  cat >"$place/bin/$name" <<END
+#!/bin/sh
+exec "$loader" --library-path "${loader%/*}" --argv0 "\$0" "$place/root$3" "\$@"
+END
+  chmod a+rx "$place" "$place/bin" "$place/bin/$name"
+}
+
 # A pgBackRest that knows PostgreSQL 18, which Debian 12's does not. Sets TAMADA_TEST_NEW_PGBACKREST_BIN.
 find_new_pgbackrest() {
-  local place=$cache/pgbackrest-new loader
-  if ! [ -x "$place/bin/pgbackrest" ]; then
-    unpack_debian sid "$place/root" pgbackrest ||
-      fail "Could not download pgBackRest. Name the directory of 2.56 or later in TAMADA_TEST_NEW_PGBACKREST_BIN."
-    loader=$(find "$place/root/usr/lib" -type f -name 'ld-linux-*' -print -quit)
-    mkdir -p "$place/bin"
-    # It needs its own suite's C library, and starts its workers by the name that it was called with.
-    cat >"$place/bin/pgbackrest" <<END
-#!/bin/sh
-exec "$loader" --library-path "${loader%/*}" --argv0 "\$0" "$place/root/usr/bin/pgbackrest" "\$@"
-END
-    chmod a+rx "$place" "$place/bin" "$place/bin/pgbackrest"
-  fi
-  export TAMADA_TEST_NEW_PGBACKREST_BIN=$place/bin
+  unpack_program sid "$cache/pgbackrest-new" /usr/bin/pgbackrest ||
+    fail "Could not download pgBackRest. Name the directory of 2.56 or later in TAMADA_TEST_NEW_PGBACKREST_BIN."
+  export TAMADA_TEST_NEW_PGBACKREST_BIN=$cache/pgbackrest-new/bin
+}
+
+# Debian 13's PgBouncer, which has the prepared statements that Debian 12's lacks. Sets TAMADA_TEST_NEW_PGBOUNCER_BIN,
+# unless it is set.
+find_new_pgbouncer() {
+  if [ -n "${TAMADA_TEST_NEW_PGBOUNCER_BIN:-}" ]; then return; fi
+  unpack_program trixie "$cache/pgbouncer-new" /usr/sbin/pgbouncer ||
+    fail "Could not download PgBouncer. Name the directory of 1.24 or later in TAMADA_TEST_NEW_PGBOUNCER_BIN."
+  export TAMADA_TEST_NEW_PGBOUNCER_BIN=$cache/pgbouncer-new/bin
 }

@@ -57,6 +57,7 @@ say "PostgreSQL: $("$TAMADA_TEST_PG_BIN/postgres" --version), $TAMADA_TEST_PG_BI
 say "etcd:       $(etcd --version | head -n 1)"
 start_installing_dcs_servers
 find_postgres_majors
+find_new_pgbouncer
 if [ -n "${TAMADA_TEST_MAJORS:-}" ]; then
   export TAMADA_TEST_PG17_BIN=${TAMADA_TEST_PG17_BIN:-$TAMADA_TEST_MAJORS/17/bin}
 fi
