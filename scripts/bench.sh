@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What `make bench` runs: installs Patroni and the other peers into the cache, builds Tamada, and measures both.
+# What `make bench` runs: installs Patroni, the other peers and the drivers into the cache, builds Tamada, and measures both.
 #
 # Without arguments it runs everything, and writes the tables and the chart of docs/performance.md. Arguments go to the
 # benchmark, which then leaves the manual alone: scripts/bench.sh --scenario dcs --dcs consul --runs 3
@@ -9,6 +9,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
 . scripts/test-servers.sh
+. scripts/drivers.sh
 
 # The servers run as `postgres` and must reach the cache, which they cannot in an ordinary user's home.
 if [ "$(id -u)" != 0 ]; then
@@ -22,6 +23,8 @@ fi
 start_installing_dcs_servers
 find_postgres_majors
 if [ -z "${TAMADA_TEST_NEW_PGBACKREST_BIN:-}" ]; then find_new_pgbackrest; fi
+find_new_pgbouncer
+install_drivers python java node
 peers=$cache/bench-patroni-4.1.5
 if ! [ -x "$peers/bin/patroni" ]; then
   /usr/bin/python3 -m venv "$peers"
@@ -44,6 +47,7 @@ wait "$dcs_installation"
 
 programs=(--tamada "$TAMADA" --patroni "$peers/bin/patroni" --vip-manager "$VIP_MANAGER" --pg-bin "$(pg_bin)")
 programs+=(--pgbackrest "$TAMADA_TEST_NEW_PGBACKREST_BIN/pgbackrest")
+programs+=(--driver-dir "$drivers" --new-pgbouncer "$TAMADA_TEST_NEW_PGBOUNCER_BIN/pgbouncer")
 if [ -n "${TAMADA_TEST_CONSUL_BIN:-}" ]; then programs+=(--consul "$TAMADA_TEST_CONSUL_BIN/consul"); fi
 if [ -n "${TAMADA_TEST_KUBERNETES_BIN:-}" ]; then programs+=(--kubernetes "$TAMADA_TEST_KUBERNETES_BIN"); fi
 if [ -n "${TAMADA_TEST_MAJORS:-}" ]; then programs+=(--majors "$TAMADA_TEST_MAJORS"); fi

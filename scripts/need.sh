@@ -15,7 +15,8 @@
 #   browser   Chromium and its driver, for the test of the dashboard
 #   patch     GNU patch, for the mutants
 #   pip       Python's installer, which fetches Patroni for one test
-#   bench     wrk, and a Python that can install Patroni
+#   drivers   a Java compiler, and a Python that can install drivers and Patroni
+#   bench     the same, wrk and Node.js
 #   packaging   dpkg-shlibdeps, rpmbuild and jq, for `make dist`
 #   containers  debootstrap, systemd-nspawn, lintian, rpmlint and Podman, for `make package-test`
 #   kernel    User-mode Linux, for the test of a kernel's watchdog; only where the distribution has it
@@ -95,6 +96,12 @@ need() {
       ;;
     bench)
       want wrk wrk
+      want node nodejs
+      want npm npm
+      need drivers
+      ;;
+    drivers)
+      want javac default-jdk-headless
       if ! /usr/bin/python3 -c 'import ensurepip' 2>/dev/null; then missing+=(python3-venv); fi
       ;;
     packaging)
@@ -132,7 +139,7 @@ need() {
       want ip iproute2
       if ! [ -e /usr/share/zoneinfo/Europe/Berlin ]; then missing+=(tzdata); fi
       ;;
-    *) fail "need.sh: unknown argument '$1'; expected make, compiler, c++, rust, cluster, etcd3, zookeeper, routing, backup, linters, promtool, browser, pip or kernel." ;;
+    *) fail "need.sh: unknown argument '$1'; expected make, compiler, c++, rust, cluster, etcd3, zookeeper, routing, backup, linters, promtool, browser, drivers, pip or kernel." ;;
   esac
 }
 

@@ -1,7 +1,7 @@
 """Measures failovers, resources and client routing, under Tamada and under its peers. Run it as root.
 
-The exit code is 0 if every job ran to its end, whether or not the targets were met. Only the scenarios real-size and
-endurance also fail if one of their conditions does not hold.
+The exit code is 0 if every job ran to its end, whether or not the targets were met. Only the scenarios drivers,
+real-size and endurance also fail if one of their conditions does not hold.
 """
 
 import argparse
@@ -20,8 +20,9 @@ from pathlib import Path
 if importlib.util.find_spec("psycopg") is None:
     sys.exit(f"psycopg 3 is missing; install it with: {sys.executable} -m pip install 'psycopg[binary]'")
 
-from . import plan
+from . import driver_cases, plan
 from .dcs import Dcs
+from .driver_cases import Driver, Event, Route, Trial
 from .model import Settings, System
 from .network import PATH
 from .results import Results
@@ -91,6 +92,16 @@ def parser() -> argparse.ArgumentParser:
     add("--pgbackrest", type=absolute, metavar="FILE", help="a pgBackRest that knows PostgreSQL 18, for real-size")
     add("--user", default="postgres", help="the servers' user (default: %(default)s)")
     add("--work", type=absolute, default="/var/tmp", metavar="DIR", help="for the data (default: %(default)s)")
+    drivers = result.add_argument_group("the scenario drivers", "--driver, --event and --route may be repeated.")
+    add = drivers.add_argument
+    add("--driver-dir", type=absolute, metavar="DIR", help="what scripts/drivers.sh has installed")
+    add("--new-pgbouncer", type=absolute, metavar="FILE", help="PgBouncer 1.24 or later")
+    add("--driver", action="append", default=[], choices=[driver.value for driver in Driver], help="default: all")
+    add("--event", action="append", default=[], choices=[event.value for event in Event], help="default: all")
+    routes = [route.value for route in Route]
+    add("--route", action="append", default=[], choices=routes, help="with --event, also an unusual one for it")
+    add("--driver-runs", type=positive, default=1, help="repetitions (default: %(default)s)")
+    add("--together", action="store_true", help="all drivers and routes at once, in memory: a test, not a measurement")
     return result
 
 
@@ -105,9 +116,25 @@ def check_machine(options: argparse.Namespace) -> None:
         sys.exit(f"--user {options.user} must be an existing user other than root")
 
 
-def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs]) -> dict[str, str]:
+def selected_trials(options: argparse.Namespace) -> list[Trial]:
+    if options.together and options.publish:
+        sys.exit("applications that run --together slow each other down; leave out --publish")
+    if options.work.resolve().is_relative_to("/tmp"):
+        sys.exit(f"--work {options.work} must be outside /tmp, because each host of the scenario drivers has its own")
+    if not options.driver_dir:
+        sys.exit("--driver-dir is missing; start the benchmark with scripts/bench.sh")
+    return driver_cases.trials(
+        options.event, options.route, options.driver, are_together=options.together, runs=options.driver_runs
+    )
+
+
+def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs], trials: list[Trial]) -> dict[str, str]:
     """The version of each program that the run needs. Exits if one is missing."""
     needed: dict[str, str | Path | None] = {"etcd": "etcd", "postgres": settings.pg_bin / "postgres"}
+    if any(Route.POOLER in trial.routes for trial in trials):
+        needed["new-pgbouncer"] = settings.new_pgbouncer
+    if any(trial.event is Event.MAJOR_UPGRADE for trial in trials):
+        needed["majors"] = settings.majors and settings.majors / "18/bin/postgres"
     if "pgbouncer" in scenarios:
         needed["pgbouncer"] = "pgbouncer"
     if "major-upgrade" in scenarios:
@@ -122,7 +149,7 @@ def versions(settings: Settings, scenarios: list[str], dcses: list[Dcs]) -> dict
         needed["baseline"] = settings.baseline
     if System.PEER in settings.systems:
         needed["patroni"] = settings.patroni
-        if not set(scenarios).isdisjoint([*plan.ROUTING, "fast-failover"]):
+        if not set(scenarios).isdisjoint([*plan.ROUTING, "fast-failover", "drivers"]):
             needed |= {"vip-manager": settings.vip_manager, "haproxy": "haproxy"}
     if "dcs" in scenarios and Dcs.CONSUL in dcses:
         needed["consul"] = settings.consul
@@ -153,6 +180,7 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     scenarios = options.scenario or list(plan.SCENARIOS)
     dcses = [Dcs(name) for name in options.dcs or Dcs]
+    trials = selected_trials(options) if "drivers" in scenarios else []
     settings = Settings(
         tamada=options.tamada,
         baseline=options.baseline,
@@ -163,6 +191,8 @@ def main() -> int:
         pg_bin=options.pg_bin,
         majors=options.majors,
         pgbackrest=options.pgbackrest,
+        drivers=options.driver_dir,
+        new_pgbouncer=options.new_pgbouncer,
         user=options.user,
         systems=(System(options.system),) if options.system else tuple(System),
         runs=options.runs,
@@ -177,10 +207,12 @@ def main() -> int:
         rounds=options.rounds,
         connections=possible_connections(options.connections) if "idle" in scenarios else options.connections,
     )
-    stages = plan.stages(scenarios, settings.systems, dcses, has_baseline=bool(settings.baseline), runs=settings.runs)
+    stages = plan.stages(
+        scenarios, settings.systems, dcses, trials, has_baseline=bool(settings.baseline), runs=settings.runs
+    )
     if not stages:
-        sys.exit("the selected scenario has no peer")
-    results = Results(options.output, settings, versions(settings, scenarios, dcses))
+        sys.exit("nothing is selected: the scenario has no peer, or the event no such route")
+    results = Results(options.output, settings, versions(settings, scenarios, dcses, trials))
     # The data is removed only at the end, because on some disks that takes long and would disturb the next job.
     with tempfile.TemporaryDirectory(prefix="tamada-bench-", dir=options.work) as work:
         os.chmod(work, 0o755)
@@ -194,7 +226,7 @@ def main() -> int:
             print(results.markdown(), flush=True)
     if options.publish and not results.failures:
         results.publish(options.publish)
-    return 1 if results.failures else 0
+    return 1 if results.failures or results.violations() else 0
 
 
 sys.exit(main())

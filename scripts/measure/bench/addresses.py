@@ -61,6 +61,9 @@ class VipMonitor:
     def holders(self) -> frozenset[Host]:
         return self._history[-1][1]
 
+    def first_arrival(self) -> float | None:
+        return next((moment for moment, holders in self._history if holders), None)
+
     def seconds_on_several_hosts(self) -> float:
         return sum(end - start for (start, holders), (end, _) in pairwise(self._history) if len(holders) > 1)
 

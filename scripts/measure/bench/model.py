@@ -31,6 +31,10 @@ class Settings:
     # The directory with 15/bin and 18/bin.
     majors: Path | None
     pgbackrest: Path | None
+    # What scripts/drivers.sh has installed.
+    drivers: Path | None
+    # One that supports prepared statements.
+    new_pgbouncer: Path | None
     user: str
     systems: tuple[System, ...]
     runs: int

@@ -21,6 +21,8 @@ CLONE_NEWNET = 0x40000000
 INTERFACE = "eth0"
 VIP = "10.0.0.100"
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+# The shell is process 1, and reaps orphans. PostgreSQL does not start while a former postmaster is a zombie.
+INIT = ["sh", "-c", '"$@"; exit $?', "init"]
 
 Command = Sequence[str | Path]
 Process = subprocess.Popen[bytes]
@@ -105,16 +107,16 @@ class Host:
     def log_file(self, program: str) -> Path:
         return self._network.logs / f"{self.name}-{program}.log"
 
-    def spawn(self, program: str, command: Command) -> Process:
-        """Starts a command in a session of its own. `program` names its log file."""
+    def spawn(self, program: str, command: Command, *, has_pipes: bool = False) -> Process:
+        """Starts a command in a session of its own. `program` names its log file, which with pipes gets only stderr."""
         directory = self._network.directory
         with self.entered(), self.log_file(program).open("ab") as log:
             return subprocess.Popen(
                 command,
                 env={"PATH": PATH, "HOME": str(directory), "LANG": "C.UTF-8"},
                 cwd=directory,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
+                stdin=subprocess.PIPE if has_pipes else subprocess.DEVNULL,
+                stdout=subprocess.PIPE if has_pipes else log,
                 stderr=log,
                 start_new_session=True,
             )

@@ -1,14 +1,16 @@
 """Which jobs make up each scenario, and which of them may run side by side."""
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 
 from .cluster import DEFAULT_TIMING, SHORT_TIMING, Timing
 from .dcs import Dcs
+from .driver_cases import Trial
 from .job import Environment, Job
 from .model import Sample, System
 from .scenarios import (
     defaults,
+    drivers,
     endurance,
     failover,
     false_failovers,
@@ -35,7 +37,7 @@ ROUTING = ("switchover-vip", "switchover-router", "pgbouncer", "silent-host", "v
 WITH_INIT = ("primary-hangs", "standby-stalls", "minority", "saturated", "idle-agent", "commit-latency")
 FAILURES = ("failover", "commit-stall", "dcs-outage", "fast-failover", "false-alarms")
 AT_SIZE = ("major-upgrade", "real-size", "endurance")
-SCENARIOS = (*FAILURES, "dcs", "resources", "false-failovers", "scale", *ROUTING, *WITH_INIT, *AT_SIZE)
+SCENARIOS = ("drivers", *FAILURES, "dcs", "resources", "false-failovers", "scale", *ROUTING, *WITH_INIT, *AT_SIZE)
 # For the jobs whose length depends on the size or the rounds. Each of their steps has its own timeout.
 DAY = 24 * 3600
 
@@ -44,7 +46,13 @@ SHORTEST_TIMINGS = dict.fromkeys(Dcs, Timing(2, 0.5, 0.75)) | {Dcs.EMBEDDED: LOA
 
 
 def stages(
-    scenarios: Collection[str], systems: Collection[System], dcses: Collection[Dcs], *, has_baseline: bool, runs: int
+    scenarios: Collection[str],
+    systems: Collection[System],
+    dcses: Collection[Dcs],
+    trials: Sequence[Trial],
+    *,
+    has_baseline: bool,
+    runs: int,
 ) -> list[list[Job]]:
     """The stages run one after another, and the jobs of a stage at the same time.
 
@@ -52,6 +60,7 @@ def stages(
     `false-failovers` share one, because each is meant to suffer from the load of the others.
     """
     planned: list[list[Job]] = []
+    planned += [[job] for system in systems for job in drivers.jobs(trials, system)]
     if "failover" in scenarios:
         planned += _failover(systems)
     if "commit-stall" in scenarios:

@@ -2,9 +2,10 @@
 
 import csv
 import socket
+from collections.abc import Collection
 from dataclasses import dataclass
 
-from .cluster import POSTGRES_PORT, REST_PORT, Cluster
+from .cluster import POSTGRES_PORT, REST_PORT, Cluster, Member
 from .network import Host, Process, as_user
 from .waiting import wait_for
 from .web import request
@@ -46,7 +47,9 @@ def start_router(cluster: Cluster, host: Host) -> Proxy:
     return _start(cluster, host, ROUTER_PORT, "router", [str(cluster.env.settings.tamada), "router", str(file)])
 
 
-def start_haproxy(cluster: Cluster, host: Host, connections: int = 100, backend_port: int = POSTGRES_PORT) -> Proxy:
+def start_haproxy(
+    cluster: Cluster, host: Host, connections: int = 100, backend_port: int = POSTGRES_PORT, role: str = "primary"
+) -> Proxy:
     """The check intervals and the timeouts are those of the sample that comes with Patroni."""
     servers = "\n".join(f"  server {m.host.name} {m.host.address}:{backend_port}" for m in cluster.members)
     text = f"""
@@ -62,36 +65,37 @@ frontend status
   mode http
   bind :{HAPROXY_STATS_PORT}
   stats uri /status
-listen primary
+listen {role}
   mode tcp
   bind :{HAPROXY_PORT}
-  option httpchk GET /primary
+  option httpchk GET /{role}
   default-server check port {REST_PORT} inter {HAPROXY_CHECK_SECONDS}s rise 2 fall 3 on-marked-down shutdown-sessions
 {servers}
 """
     proxy = _start(
         cluster, host, HAPROXY_PORT, "haproxy", ["haproxy", "-f", str(cluster.env.write("haproxy.cfg", text))]
     )
-    wait_for_haproxy(host)
+    primary = cluster.wait_for_primary()
+    wait_for_haproxy(host, [member for member in cluster.members if (member is primary) == (role == "primary")])
     return proxy
 
 
-def wait_for_haproxy(host: Host) -> None:
-    """Waits until HAProxy's checks have settled: one server is up, and the others are down."""
+def wait_for_haproxy(host: Host, up: Collection[Member]) -> None:
+    """Waits until HAProxy's checks have settled: these servers are up, and the others are down."""
 
     def settled() -> bool:
         rows = csv.DictReader(request(host, host.address, HAPROXY_STATS_PORT, "/status;csv")[1].splitlines())
-        states = [row["status"] for row in rows if row["svname"] not in ("FRONTEND", "BACKEND")]
-        return [state for state in states if state != "DOWN"] == ["UP"]
+        states = {row["svname"]: row["status"] for row in rows if row["svname"] not in ("FRONTEND", "BACKEND")}
+        return {name: state for name, state in states.items() if state != "DOWN"} == {m.host.name: "UP" for m in up}
 
-    wait_for("HAProxy has one server up", settled)
+    wait_for("HAProxy's checks have settled", settled)
 
 
 def pgbouncer_section(host: Host) -> dict[str, object]:
     return {"pgbouncer": {"consoles": [f"host={host.address} port={PGBOUNCER_PORT} user=postgres password=bench"]}}
 
 
-def start_pgbouncer(cluster: Cluster, host: Host, address: str, port: int) -> Proxy:
+def start_pgbouncer(cluster: Cluster, host: Host, address: str, port: int, program: str = "pgbouncer") -> Proxy:
     users = cluster.env.write("pgbouncer.users", '"postgres" "bench"\n')
     # After a failed login PgBouncer waits for 15 s by default, which would hide the time of the switchover.
     text = f"""
@@ -107,6 +111,4 @@ admin_users = postgres
 pool_mode = transaction
 server_login_retry = 1
 """
-    return _start(
-        cluster, host, PGBOUNCER_PORT, "pgbouncer", ["pgbouncer", str(cluster.env.write("pgbouncer.ini", text))]
-    )
+    return _start(cluster, host, PGBOUNCER_PORT, "pgbouncer", [program, str(cluster.env.write("pgbouncer.ini", text))])

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from .model import Sample, Settings, System
 from .rows import SECTIONS, ZERO, Row
 
-# Each row has a title, Tamada's figure, the other figure, and perhaps more. What was not measured is empty.
+# Each row has a title and figures, usually Tamada's and the other. What was not measured is empty.
 Table = list[list[str]]
 
 HEADER = "| | Tamada | Other | Target | |\n|---|---|---|---|---|\n"
@@ -63,6 +63,8 @@ def _cells(row: Row, samples: Sequence[Sample], settings: Settings) -> list[str]
     ours = values(samples, row.case, row.metric, System.TAMADA)
     others = values(samples, row.other_case or row.case, row.metric, System.TAMADA if row.other_case else System.PEER)
     expected = _expected_samples(row, settings)
+    if not ours and not (others and row.other):
+        return [row.title, "", "", "", ""]
     other = f"{_figure(row, others, expected)} ({row.other})" if others and row.other else ""
     return [row.title, _figure(row, ours, expected), other, _target(row), _verdict(row, ours, others, expected)]
 
@@ -75,4 +77,4 @@ def tables(samples: Sequence[Sample], settings: Settings) -> dict[str, Table]:
 
 def lines(table: Table) -> str:
     """The rows that have a figure."""
-    return "".join(f"| {' | '.join(cells)} |\n" for cells in table if any(cells[1:3]))
+    return "".join(f"| {' | '.join(cells)} |\n" for cells in table if any(cells[1:]))

@@ -7,7 +7,7 @@ import threading
 from dataclasses import asdict
 from pathlib import Path
 
-from . import chart, headline, report
+from . import chart, driver_report, headline, report
 from .model import Sample, Settings
 from .publish import publish
 
@@ -32,15 +32,22 @@ class Results:
             self.failures[job] = reason
             self._save()
 
+    def violations(self) -> list[str]:
+        return driver_report.violations(self._samples)
+
     def markdown(self) -> str:
         failures = "".join(f"\nThe job {job} failed: {reason}\n" for job, reason in self.failures.items())
         tables = report.tables(self._samples, self._settings)
-        sections = (f"## {section}\n\n{report.HEADER}{report.lines(table)}" for section, table in tables.items())
+        sections = [f"## {section}\n\n{report.HEADER}{report.lines(table)}" for section, table in tables.items()]
+        if rows := report.lines(driver_report.table(self._samples)):
+            verdicts = [f"\n**Failed**: {text}\n" for text in self.violations()]
+            verdicts += [f"\n**Missed**: {text}\n" for text in driver_report.missed_times(self._samples)]
+            sections.insert(0, f"## {driver_report.SECTION}\n\n{driver_report.HEADER}{rows}{''.join(verdicts)}")
         return "\n".join(sections) + failures
 
     def publish(self, docs: Path) -> None:
         samples = self._samples
-        tables = report.tables(samples, self._settings)
+        tables = report.tables(samples, self._settings) | {driver_report.SECTION: driver_report.table(samples)}
         publish(docs, tables, headline.table(samples))
 
     def _save(self) -> None:

@@ -16,11 +16,10 @@ from pathlib import Path
 from .disks import thawed_afterwards
 from .job import Job
 from .model import Sample, Settings, System
+from .network import INIT
 from .results import Results
 
 UNSHARE = ["unshare", "--net", "--ipc", "--pid", "--mount-proc", "--kill-child"]
-# The shell is process 1, and reaps orphans. PostgreSQL does not start while a former postmaster is a zombie.
-INIT = ["sh", "-c", '"$@"; exit $?', "init"]
 # Clusters that bootstrap at the same moment would saturate the machine.
 STAGGER_SECONDS = 3
 
@@ -81,7 +80,8 @@ class Runner:
                 sample = Sample(fields["case"], System(fields["system"]), fields["values"])
                 self._results.add(sample)
                 values = " ".join(f"{name}={round(value, 3):g}" for name, value in sample.values.items())
-                self._progress(job, values if job.name.endswith(sample.system) else f"{sample.system} {values}")
+                labels = [label for label in (sample.case, sample.system) if label not in job.name]
+                self._progress(job, " ".join([*labels, values]))
             timeout.cancel()
         if worker.returncode != 0:
             lines = (logs / "job.log").read_text().splitlines()

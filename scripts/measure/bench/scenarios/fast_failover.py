@@ -52,7 +52,7 @@ def silent_host(system: System, env: Environment, *, is_later: bool = False) -> 
     for run in range(env.settings.failovers):
         primary = cluster.wait_for_quorum()
         if system is System.PEER:
-            proxies.wait_for_haproxy(cluster.app)
+            proxies.wait_for_haproxy(cluster.app, [primary])
         elif (primary is (leader := cluster.raft_leader())) != bool(run % 2):
             cluster.make_primary(cluster.replicas(leader)[0] if primary is leader else leader)
         primary = _wait_until_ready(cluster)

@@ -50,7 +50,7 @@ def switchover(route: Route, system: System, env: Environment) -> Iterator[Sampl
     for _ in range(env.settings.runs):
         primary = cluster.wait_until_healthy()
         if route is Route.ROUTER and system is System.PEER:
-            proxies.wait_for_haproxy(cluster.app)
+            proxies.wait_for_haproxy(cluster.app, [primary])
             random_phase(proxies.HAPROXY_CHECK_SECONDS)
         writers = {"gap_s": Writer(cluster.app, address, port)}
         yield Sample(f"switchover-{route}", system, _measure(cluster, writers, partial(cluster.switch_over, primary)))

@@ -1,0 +1,57 @@
+"""A cluster and its application hosts, set up by the README's commands. No file is edited."""
+
+import ssl
+from collections.abc import Sequence
+from pathlib import Path
+
+from .cluster import POSTGRES_PORT, SCOPE, Member
+from .init_cluster import InitCluster, OnDisk
+from .job import Environment
+from .machines import Machine
+from .model import System
+from .network import Command, Host, as_user
+from .waiting import wait_for
+
+
+class InstalledCluster(InitCluster):
+    """Needs `machines.install_package`."""
+
+    def __init__(self, env: Environment, on_disk: OnDisk) -> None:
+        super().__init__(env, System.TAMADA, on_disk)
+        self._machines = {
+            host: Machine(host, env.network.directory, self._disk(host) if host in self.disks else None)
+            for host in (member.host for member in self.members)
+        }
+        self._first = self._machines[self.members[0].host]
+
+    def install(self, flags: Sequence[str]) -> None:
+        self._is_synchronous, self._has_vip = True, any(flag.startswith("--vip") for flag in flags)
+        hosts = [f"{host.name}={host.address}" for host in self._machines]
+        self._first.run(["tamada", "init", f"--name={SCOPE}", f"--bin-dir={self.env.settings.pg_bin}", *flags, *hosts])
+        self._tls = ssl.create_default_context(cafile=self.ca_certificate())
+        for member in self.members:
+            self._machines[member.host].install(f"{SCOPE}/{member.host.name}")
+            self.start_member(member)
+
+    def ca_certificate(self) -> Path:
+        return self.env.network.directory / SCOPE / "ca/ca.crt"
+
+    def add_client(self, host: Host, *, has_pooler: bool) -> None:
+        machine, named = Machine(host, self.env.network.directory), f"{host.name}={host.address}"
+        self._first.run(["tamada", "init", "client", SCOPE, named, *(["--pooler"] if has_pooler else [])])
+        for unit in machine.install(f"{SCOPE}/{host.name}"):
+            machine.start(unit, log=unit)
+        wait_for(f"{host.name} listens", lambda: host.run(["ss", "-Hltn", f"sport = :{POSTGRES_PORT}"]), timeout=30)
+        if has_pooler:
+            self.ctl("pooler", "add", SCOPE, named)
+
+    def start_member(self, member: Member) -> None:
+        self._machines[member.host].boot()
+        member.agent = self._machines[member.host].start("tamada", log="agent")
+
+    def sql(self, member: Member, statement: str) -> str:
+        psql: Command = [self.env.settings.pg_bin / "psql", "-AtXc", statement]
+        return self._machines[member.host].run(as_user("postgres", psql))
+
+    def ctl(self, *words: str) -> str:
+        return self._first.run(["tamadactl", *words])
