@@ -1,17 +1,18 @@
-//! `tamada init add` and `replace`: change the recorded hosts, and write the directories of those concerned.
+//! `tamada init add`, `replace` and `client`: change the recorded hosts, and write the directories of those concerned.
 //!
-//! Neither contacts the cluster, so the record keeps a removed host until `--forget` names it.
+//! None contacts the cluster, so the record keeps a removed host until `--forget` names it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use ipnet::IpNet;
 
+use crate::application::{APPLICATION_FILE, Application};
 use crate::citus::{Assignment, FormationError};
 use crate::cluster::{self, Cluster, ClusterError, Host, Options, Role, check_equals_signs, default_name};
 use crate::error::Error;
 use crate::files::{Batch, PRIVATE, read};
-use crate::generate::{next_steps, write_host};
+use crate::generate::{install_steps, next_steps, write_host};
 use crate::host::{Address, HostArgument};
 use crate::record::Record;
 use crate::render::{self, BOOTSTRAP_ONCE, CONFIG_DIR, MEMBER_FILE, WITNESS_FILE};
@@ -32,6 +33,11 @@ pub struct Replacement {
     /// Each name, and its new address.
     pub hosts: Vec<(String, Option<Address>)>,
     pub vips: Vec<IpNet>,
+    pub forgotten: Vec<String>,
+}
+
+pub struct Clients {
+    pub hosts: Vec<HostArgument>,
     pub forgotten: Vec<String>,
 }
 
@@ -75,7 +81,7 @@ pub fn add(directory: &Path, addition: &Addition) -> Result<String, Error> {
         record.options.citus.check_unmoved(host, &addition.citus_groups).map_err(ClusterError::from)?;
     }
     options.citus.groups.extend_from_slice(&addition.citus_groups);
-    let (names, steps) = write(&record, options, hosts, directory)?;
+    let (names, steps) = write(&record, options, hosts, &addition.forgotten, directory)?;
     Ok(format!("Added {names} to {}.{note}\n{steps}", directory.display()))
 }
 
@@ -87,6 +93,9 @@ pub fn replace(directory: &Path, replacement: &Replacement) -> Result<String, Er
     let (record, _lock) = Record::lock(directory)?;
     let mut hosts = recorded_hosts(&record, &replacement.forgotten)?;
     for (name, address) in &replacement.hosts {
+        if record.applications.iter().any(|application| application.name == *name) {
+            return Err(ClusterError::IsApplication(name.clone()).into());
+        }
         let index = position(&hosts, name)?;
         select(&mut hosts[index])?;
         if let Some(address) = address {
@@ -105,13 +114,67 @@ pub fn replace(directory: &Path, replacement: &Replacement) -> Result<String, Er
             .filter(|host| options.citus.serves_clients(host) && !is_selected(host))
             .try_for_each(select)?;
     }
-    let (names, steps) = write(&record, options, hosts, directory)?;
+    let (names, steps) = write(&record, options, hosts, &replacement.forgotten, directory)?;
     Ok(format!(
         "Wrote {names} to {}.\nA host that is installed already keeps its data and the edits of its file, and its service \
          restarts.\nIf it is the leader, run `tamadactl switchover` first.{}\n{steps}",
         directory.display(),
         rejoin_note("it")
     ))
+}
+
+/// Records application hosts or their new addresses, and writes their directories with the present members.
+pub fn client(directory: &Path, clients: &Clients) -> Result<String, Error> {
+    check_equals_signs(&clients.hosts)?;
+    let (record, _lock) = Record::lock(directory)?;
+    let hosts = recorded_hosts(&record, &clients.forgotten)?;
+    let (mut others, mut selected) = (recorded_applications(&record, &clients.forgotten), Vec::new());
+    for argument in &clients.hosts {
+        let application = application_for(argument, &[&others[..], &selected].concat());
+        if selected.iter().any(|earlier: &Application| earlier.name == application.name) {
+            return Err(ClusterError::HostTwice(application.name).into());
+        }
+        others.retain(|other| other.name != application.name);
+        selected.push(application);
+    }
+    let options = recorded_options(&record, &clients.forgotten);
+    let cluster = Cluster::with_applications(options, hosts.clone(), [&others[..], &selected].concat())
+        .map_err(|error| suggest_forgetting(error, &hosts, &others))?;
+    if cluster.client_members().next().is_none() {
+        return Err(ClusterError::NoMember.into());
+    }
+    let (mut batch, mut steps) = (Batch::default(), String::new());
+    for application in &selected {
+        check_no_former_host(&directory.join(&application.name), APPLICATION_FILE)?;
+        application.write(&cluster, &record, directory, &mut batch);
+        steps += &install_steps(&application.name, &application.address, directory);
+        steps += &application.admission_step(&cluster);
+    }
+    record.write_change(&cluster, &mut batch)?;
+    batch.skip_identical()?;
+    batch.replace()?;
+    let names: Vec<_> = selected.iter().map(|application| application.name.as_str()).collect();
+    Ok(match names.is_empty() {
+        true => format!("Forgot {} in {}.", clients.forgotten.join(", "), directory.display()),
+        false => format!("Wrote {} to {}.\n{}", names.join(", "), directory.display(), steps.trim_end()),
+    })
+}
+
+/// A single word stands for the known host with that name or address, if there is one.
+fn application_for(argument: &HostArgument, known: &[Application]) -> Application {
+    let is_meant = |host: &&Application| {
+        host.address == argument.address || host.name.eq_ignore_ascii_case(&argument.address.to_string())
+    };
+    if let Some(host) = known.iter().find(is_meant).filter(|_| argument.name.is_none()) {
+        return host.clone();
+    }
+    let is_free = |name: &String| known.iter().all(|host| host.name != *name);
+    let default = (1..=known.len() + 1).map(|number| format!("app{number}")).find(is_free).unwrap_or_default();
+    Application { name: argument.name_or(default), address: argument.address.clone() }
+}
+
+fn recorded_applications(record: &Record, forgotten: &[String]) -> Vec<Application> {
+    record.applications.iter().filter(|application| !forgotten.contains(&application.name)).cloned().collect()
 }
 
 fn recorded_options(record: &Record, forgotten: &[String]) -> Options {
@@ -123,7 +186,7 @@ fn recorded_options(record: &Record, forgotten: &[String]) -> Options {
 
 fn recorded_hosts(record: &Record, forgotten: &[String]) -> Result<Vec<Host>, ClusterError> {
     let mut hosts = record.cluster()?.hosts;
-    for name in forgotten {
+    for name in forgotten.iter().filter(|name| record.applications.iter().all(|host| host.name != **name)) {
         hosts.remove(position(&hosts, name)?);
     }
     Ok(hosts)
@@ -151,15 +214,20 @@ fn is_selected(host: &Host) -> bool {
 }
 
 /// Returns the names of the selected hosts, and what to do with their directories.
-fn write(record: &Record, options: Options, hosts: Vec<Host>, directory: &Path) -> Result<(String, String), Error> {
-    let cluster = Cluster::with_hosts(options, hosts.clone()).map_err(|error| suggest_forgetting(error, &hosts))?;
+fn write(
+    record: &Record,
+    options: Options,
+    hosts: Vec<Host>,
+    forgotten: &[String],
+    directory: &Path,
+) -> Result<(String, String), Error> {
+    let applications = recorded_applications(record, forgotten);
+    let cluster = Cluster::with_applications(options, hosts.clone(), applications.clone())
+        .map_err(|error| suggest_forgetting(error, &hosts, &applications))?;
     let selected = || cluster.hosts.iter().filter(|host| is_selected(host));
     let mut batch = Batch::default();
     for host in selected() {
-        let path = directory.join(&host.name).join(if host.role == Role::Witness { MEMBER_FILE } else { WITNESS_FILE });
-        if path.exists() {
-            return Err(Error::Exists { path, hint: "it is of a former host with this name; move it away." });
-        }
+        check_no_former_host(&directory.join(&host.name), render::file_name(host))?;
         write_host(&cluster, host, record, directory, &mut batch)?;
     }
     let mut note = update_first_host(&cluster, directory, &mut batch)?;
@@ -167,11 +235,36 @@ fn write(record: &Record, options: Options, hosts: Vec<Host>, directory: &Path) 
     if let Some(sites) = sites::of_witnesses(&cluster).filter(|sites| Some(sites) != before.as_ref()) {
         note += &voter_sites_step(&cluster, &sites);
     }
+    note += &applications_note(&record.cluster()?, &cluster, directory);
     record.write_change(&cluster, &mut batch)?;
     let steps = admission_step(record, &cluster)? + next_steps(selected(), directory).trim_end() + &note;
     batch.skip_identical()?;
     batch.replace()?;
     Ok((names(selected()), steps))
+}
+
+/// `own` is the file that marks the kind of host that the directory is for.
+fn check_no_former_host(directory: &Path, own: &str) -> Result<(), Error> {
+    let others = [MEMBER_FILE, WITNESS_FILE, APPLICATION_FILE].into_iter().filter(|file| *file != own);
+    match others.map(|file| directory.join(file)).find(|path| path.exists()) {
+        Some(path) => Err(Error::Exists { path, hint: "it is of a former host with this name; move it away." }),
+        None => Ok(()),
+    }
+}
+
+/// A router learns of new addresses from the members, provided that it still reaches one.
+fn applications_note(before: &Cluster, cluster: &Cluster, directory: &Path) -> String {
+    let stays = |host: &Host| before.client_members().any(|former| former.address == host.address);
+    if cluster.applications.is_empty() || cluster.client_members().any(stays) {
+        return String::new();
+    }
+    let names: Vec<_> = cluster.applications.iter().map(|application| application.name.as_str()).collect();
+    format!(
+        "\n\nThe application hosts know none of these addresses. Write their directories again, and install them:\n  \
+         tamada init client {} {}",
+        directory.display(),
+        names.join(" ")
+    )
 }
 
 /// Each Citus group has its own dynamic configuration.
@@ -207,15 +300,17 @@ fn update_first_host(cluster: &Cluster, directory: &Path, batch: &mut Batch) -> 
     Ok(format!("\n\nDelete any earlier copy of {}: it does not list the present hosts.", own.display()))
 }
 
-fn suggest_forgetting(error: ClusterError, hosts: &[Host]) -> ClusterError {
+/// `applications` are those that the command does not name.
+fn suggest_forgetting(error: ClusterError, hosts: &[Host], applications: &[Application]) -> ClusterError {
     let (ClusterError::NameTaken(first @ second)
     | ClusterError::SameName(first, second)
     | ClusterError::SameAddress(first, second, _)) = &error
     else {
         return error;
     };
-    match hosts.iter().find(|host| !is_selected(host) && [first, second].contains(&&host.name)) {
-        Some(host) => ClusterError::Recorded { conflict: Box::new(error), name: host.name.clone() },
+    let unselected = hosts.iter().filter(|host| !is_selected(host)).map(|host| &host.name);
+    match unselected.chain(applications.iter().map(|host| &host.name)).find(|name| [first, second].contains(name)) {
+        Some(name) => ClusterError::Recorded { conflict: Box::new(error), name: name.clone() },
         None => error,
     }
 }

@@ -11,7 +11,7 @@ use tamada_vip::{AddressError, VirtualIp};
 
 use crate::adopt::AdoptOptions;
 use crate::backups::Backups;
-use crate::change::{Addition, Replacement};
+use crate::change::{Addition, Clients, Replacement};
 use crate::citus::{self, Assignment, Formation};
 use crate::cluster::Options;
 use crate::host::{self, HostArgument};
@@ -21,6 +21,8 @@ use crate::render::{CONFIG_DIR, DEFAULT_INTERFACE};
 use crate::sites::{self, Placement};
 
 pub const INSTALL: &str = "install";
+pub const UNINSTALL: &str = "uninstall";
+pub const CLIENT: &str = "client";
 pub const ADD: &str = "add";
 pub const REPLACE: &str = "replace";
 pub const MIGRATE: &str = "migrate";
@@ -56,6 +58,12 @@ const SKIP_CHECKS: &str = "skip-network-checks";
 const EXAMPLE: &str = "\
 Example:
   tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.10/24";
+
+const CLIENT_EXAMPLE: &str = "\
+Example:
+  tamada init client main app1=10.0.0.5
+  scp -r main/app1 10.0.0.5:
+  sudo tamada init install --start app1    # on app1";
 
 pub fn definition() -> Command {
     let clients = option(CLIENTS, "NETWORK", "A network of applications, for pg_hba.conf; default: the hosts' subnets");
@@ -109,6 +117,27 @@ pub fn definition() -> Command {
         .args(adopt_arguments())
         .subcommands([install(), migrate()])
         .subcommands(changes())
+        .subcommands([client(), uninstall()])
+}
+
+fn client() -> Command {
+    Command::new(CLIENT)
+        .about("Generate the directories of application hosts, whose applications connect to localhost")
+        .after_help(CLIENT_EXAMPLE)
+        .args([
+            cluster_directory(),
+            hosts_argument()
+                .help("An application host, with its IP address or host name; a recorded one needs only its name")
+                .required(false)
+                .required_unless_present(FORGET),
+            forget_option(),
+        ])
+}
+
+fn uninstall() -> Command {
+    Command::new(UNINSTALL)
+        .about("Stop an application host's services and remove their files, as root")
+        .arg(option(TARGET, "DIR", "Where the files are").value_parser(absolute_path).default_value(CONFIG_DIR))
 }
 
 fn changes() -> [Command; 3] {
@@ -149,7 +178,7 @@ fn install() -> Command {
         bin_dir_option(),
         interface_option(),
         option(TARGET, "DIR", "Where to install").value_parser(absolute_path).default_value(CONFIG_DIR),
-        option(USER, "USER", "The user of the service; default: postgres, or tamada on a witness"),
+        option(USER, "USER", "The user of the service; default: postgres, or tamada on a host without PostgreSQL"),
         Arg::new(SKIP_CHECKS)
             .long(SKIP_CHECKS)
             .action(ArgAction::SetTrue)
@@ -165,7 +194,7 @@ fn migrate() -> Command {
 }
 
 pub fn migrate_options(matches: &ArgMatches) -> MigrateOptions {
-    MigrateOptions { config_dir: one(matches, TARGET).unwrap_or_default(), is_dry_run: matches.get_flag(DRY_RUN) }
+    MigrateOptions { config_dir: config_dir(matches), is_dry_run: matches.get_flag(DRY_RUN) }
 }
 
 fn adopt_arguments() -> [Arg; 4] {
@@ -338,7 +367,7 @@ pub fn arguments(options: &Options) -> Vec<String> {
 pub fn install_options(matches: &ArgMatches) -> InstallOptions {
     InstallOptions {
         source: directory(matches),
-        config_dir: one(matches, TARGET).unwrap_or_default(),
+        config_dir: config_dir(matches),
         user: one(matches, USER),
         bin_dir: one(matches, BIN_DIR),
         interface: one(matches, INTERFACE),
@@ -363,6 +392,14 @@ pub fn addition(matches: &ArgMatches) -> Addition {
 
 pub fn replacement(matches: &ArgMatches) -> Replacement {
     Replacement { hosts: all(matches, HOSTS), vips: all(matches, VIP), forgotten: all(matches, FORGET) }
+}
+
+pub fn clients(matches: &ArgMatches) -> Clients {
+    Clients { hosts: hosts(matches), forgotten: all(matches, FORGET) }
+}
+
+pub fn config_dir(matches: &ArgMatches) -> String {
+    one(matches, TARGET).unwrap_or_default()
 }
 
 pub fn directory(matches: &ArgMatches) -> PathBuf {

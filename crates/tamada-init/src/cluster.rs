@@ -6,6 +6,7 @@ use ipnet::IpNet;
 use tamada_model::MemberName;
 
 use crate::adopt::Adopted;
+use crate::application::Application;
 use crate::citus;
 use crate::host::{Address, HostArgument};
 use crate::record::AUTHORITY_DIR;
@@ -60,6 +61,7 @@ pub struct Host {
 pub struct Cluster {
     pub options: Options,
     pub hosts: Vec<Host>,
+    pub applications: Vec<Application>,
 }
 
 #[derive(PartialEq, Eq, Debug, thiserror::Error)]
@@ -99,6 +101,10 @@ pub enum ClusterError {
          its address, use `tamada init replace`."
     )]
     Recorded { conflict: Box<ClusterError>, name: String },
+    #[error("{0} is an application host\nHint: to write its directory again, run `tamada init client`.")]
+    IsApplication(String),
+    #[error("an application host needs a database host to contact, and none would remain")]
+    NoMember,
     #[error("the host {0} is given twice")]
     HostTwice(String),
     #[error("--site names {name}, but the hosts are {known}")]
@@ -152,7 +158,15 @@ impl Cluster {
 
     /// A cluster whose hosts have changed since `options`. The store decides how many of them vote.
     pub fn with_hosts(options: Options, hosts: Vec<Host>) -> Result<Self, ClusterError> {
-        let cluster = Self { options, hosts };
+        Self::with_applications(options, hosts, Vec::new())
+    }
+
+    pub fn with_applications(
+        options: Options,
+        hosts: Vec<Host>,
+        applications: Vec<Application>,
+    ) -> Result<Self, ClusterError> {
+        let cluster = Self { options, hosts, applications };
         cluster.check_hosts()?;
         cluster.check_vips()?;
         sites::check(&cluster)?;
@@ -168,25 +182,36 @@ impl Cluster {
         self.hosts.iter().filter(|host| host.role != Role::Witness)
     }
 
+    /// The members to which applications connect.
+    pub fn client_members(&self) -> impl Iterator<Item = &Host> {
+        self.hosts.iter().filter(|host| self.options.citus.serves_clients(host))
+    }
+
+    /// The name and the address of each host, also of the application hosts.
+    fn machines(&self) -> impl Iterator<Item = (&String, &Address)> {
+        let applications = self.applications.iter().map(|host| (&host.name, &host.address));
+        self.hosts.iter().map(|host| (&host.name, &host.address)).chain(applications)
+    }
+
     fn check_hosts(&self) -> Result<(), ClusterError> {
-        let slot = |host: &Host| MemberName::new(host.name.clone()).slot_name();
-        let has_network = self.hosts.iter().any(|host| !host.address.is_loopback());
-        for (index, host) in self.hosts.iter().enumerate() {
-            if slot(host) == AUTHORITY_DIR {
+        let slot = |name: &String| MemberName::new(name.clone()).slot_name();
+        let has_network = self.machines().any(|(_, address)| !address.is_loopback());
+        for (index, (name, address)) in self.machines().enumerate() {
+            if slot(name) == AUTHORITY_DIR {
                 return Err(ClusterError::ReservedName);
             }
-            if has_network && host.address.is_loopback() {
-                return Err(ClusterError::Loopback(host.address.clone()));
+            if has_network && address.is_loopback() {
+                return Err(ClusterError::Loopback(address.clone()));
             }
-            for earlier in &self.hosts[..index] {
-                let (first, second) = (earlier.name.clone(), host.name.clone());
-                if earlier.address == host.address {
-                    return Err(ClusterError::SameAddress(first, second, host.address.clone()));
+            for (earlier, its_address) in self.machines().take(index) {
+                let (first, second) = (earlier.clone(), name.clone());
+                if its_address == address {
+                    return Err(ClusterError::SameAddress(first, second, address.clone()));
                 }
                 if first == second {
                     return Err(ClusterError::NameTaken(first));
                 }
-                if slot(earlier) == slot(host) {
+                if slot(earlier) == slot(name) {
                     return Err(ClusterError::SameName(first, second));
                 }
             }
@@ -196,8 +221,8 @@ impl Cluster {
 
     fn check_vips(&self) -> Result<(), ClusterError> {
         for (index, ip) in self.options.vips.iter().map(IpNet::addr).enumerate() {
-            if let Some(host) = self.hosts.iter().find(|host| host.address == Address::Ip(ip)) {
-                return Err(ClusterError::VipInUse(ip, host.name.clone()));
+            if let Some((name, _)) = self.machines().find(|(_, address)| **address == Address::Ip(ip)) {
+                return Err(ClusterError::VipInUse(ip, name.clone()));
             }
             if self.options.vips[..index].iter().any(|earlier| earlier.addr() == ip) {
                 return Err(ClusterError::VipTwice(ip));
@@ -236,19 +261,8 @@ pub fn default_name(role: Role, number: usize) -> String {
     }
 }
 
-/// A host without a name is called by the first label of its host name, or else `default`.
 pub fn host(argument: &HostArgument, default: String, role: Role) -> Host {
-    let label = match &argument.address {
-        Address::Name(name) => name.split('.').next().map(str::to_owned),
-        Address::Ip(_) => None,
-    };
-    Host {
-        name: argument.name.clone().or(label).unwrap_or(default),
-        address: argument.address.clone(),
-        role,
-        is_added: false,
-        join_id: None,
-    }
+    Host { name: argument.name_or(default), address: argument.address.clone(), role, is_added: false, join_id: None }
 }
 
 #[cfg(test)]

@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 
 use crate::adopt::AdoptError;
 use crate::cluster::ClusterError;
-use crate::install::{HostError, UpdateError};
+use crate::install::{ApplicationError, HostError, UpdateError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
     Adopt(#[from] AdoptError),
+    #[error(transparent)]
+    Application(#[from] ApplicationError),
     #[error(transparent)]
     Backups(#[from] crate::backups::BackupsError),
     #[error(transparent)]

@@ -115,17 +115,18 @@ fn check(host: &Host, text: &str) -> Result<Vec<String>, String> {
 }
 
 pub fn next_steps<'a>(hosts: impl Iterator<Item = &'a Host>, directory: &Path) -> String {
+    hosts.map(|host| install_steps(&host.name, &host.address, directory)).collect()
+}
+
+pub fn install_steps(name: &str, address: &Address, directory: &Path) -> String {
     const INSTALL: &str = "sudo tamada init install --start";
-    let steps = |Host { name, address, .. }: &Host| {
-        let source = directory.join(name).display().to_string();
-        let target = match address {
-            Address::Ip(ip) if is_own_address(*ip) => return format!("\n{name}, this host:\n  {INSTALL} {source}\n"),
-            Address::Ip(ip) if ip.is_ipv6() => format!("'[{ip}]:'"),
-            Address::Ip(_) | Address::Name(_) => format!("{address}:"),
-        };
-        format!("\n{name}:\n  scp -r {source} {target}\n  # then, on that host:\n  {INSTALL} {name}\n")
+    let source = directory.join(name).display().to_string();
+    let target = match address {
+        Address::Ip(ip) if is_own_address(*ip) => return format!("\n{name}, this host:\n  {INSTALL} {source}\n"),
+        Address::Ip(ip) if ip.is_ipv6() => format!("'[{ip}]:'"),
+        Address::Ip(_) | Address::Name(_) => format!("{address}:"),
     };
-    hosts.map(steps).collect()
+    format!("\n{name}:\n  scp -r {source} {target}\n  # then, on that host:\n  {INSTALL} {name}\n")
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tamada_net::address::{authority, unbracket};
 
 /// PostgreSQL's limit for the name of a replication slot, and that of a label in DNS.
@@ -95,6 +96,29 @@ impl fmt::Display for Address {
             Self::Ip(ip) => ip.fmt(out),
             Self::Name(name) => name.fmt(out),
         }
+    }
+}
+
+impl Serialize for Address {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Address {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+    }
+}
+
+impl HostArgument {
+    /// A host without a name is called by the first label of its host name, or else `default`.
+    pub fn name_or(&self, default: String) -> String {
+        let label = match &self.address {
+            Address::Name(name) => name.split('.').next().map(str::to_owned),
+            Address::Ip(_) => None,
+        };
+        self.name.clone().or(label).unwrap_or(default)
     }
 }
 

@@ -2,6 +2,7 @@
 //! with the settings that only the host knows.
 
 mod addresses;
+mod application;
 mod mounts;
 mod network;
 mod programs;
@@ -23,6 +24,7 @@ use crate::generate::load;
 use crate::render::{
     BOOTSTRAP_ONCE, CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE, SET_BY_INSTALL, WITNESS_FILE, quoted,
 };
+pub use application::{ApplicationError, uninstall};
 pub use network::is_own_address;
 pub use programs::{bin_dirs, newest_bin_dir, with_placeholder};
 use service::Service;
@@ -95,6 +97,13 @@ pub fn run(options: &InstallOptions) -> Result<String, Error> {
     if options.source.try_exists().is_ok_and(|exists| !exists) {
         return Err(HostError::NoSource(options.source.clone()).into());
     }
+    if let Some(host) = application::found_in(&options.source)? {
+        return application::install(&host, options);
+    }
+    let is_of_cluster_host = [MEMBER_FILE, WITNESS_FILE].iter().any(|file| options.source.join(file).exists());
+    if is_of_cluster_host && application::found_in(Path::new(&options.config_dir))?.is_some() {
+        return Err(ApplicationError::ApplicationHost.into());
+    }
     if let Some(report) = update::run(options)? {
         return Ok(report);
     }
@@ -120,10 +129,7 @@ fn install_host(options: &InstallOptions, service: Service) -> Result<String, Er
 }
 
 fn install_files(options: &InstallOptions, service: Service, adoption: Option<&Installation>) -> Result<String, Error> {
-    let (file_name, default_user) = match service {
-        Service::Agent => (MEMBER_FILE, "postgres"),
-        Service::Witness => (WITNESS_FILE, "tamada"),
-    };
+    let (file_name, default_user) = (service.file(), service.user());
     let path = options.source.join(file_name);
     if path.try_exists().is_ok_and(|exists| !exists) {
         let expected = "a host's directory from `tamada init`, such as main/db1: it has no tamada.yml or witness.yml";

@@ -8,6 +8,7 @@
 //! Every command first plans all its files and then creates them together. A file that is replaced is kept as `NAME.old.N`.
 
 mod adopt;
+mod application;
 mod authority;
 mod backups;
 mod change;
@@ -42,6 +43,8 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
     let matches = definition().no_binary_name(true).bin_name("tamada init").get_matches_from(arguments);
     let outcome = match matches.subcommand() {
         Some((cli::INSTALL, matches)) => install::run(&cli::install_options(matches)),
+        Some((cli::UNINSTALL, matches)) => install::uninstall(&cli::config_dir(matches)),
+        Some((cli::CLIENT, matches)) => change::client(&cli::directory(matches), &cli::clients(matches)),
         Some((cli::ADD, matches)) => change::add(&cli::directory(matches), &cli::addition(matches)),
         Some((cli::REPLACE, matches)) => change::replace(&cli::directory(matches), &cli::replacement(matches)),
         Some((cli::MIGRATE, matches)) => migrate::run(&cli::migrate_options(matches)),

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
+use crate::application::Application;
 use crate::authority::{Authority, Identity};
 use crate::cli;
 use crate::cluster::{Cluster, ClusterError, Host, Options, Role};
@@ -20,6 +21,8 @@ const KEY: &str = "ca.key";
 const DESCRIPTION: &str = "cluster.json";
 /// The key of [`DESCRIPTION`] with the present hosts, once `add` or `replace` has run.
 const HOSTS: &str = "hosts";
+/// The key of [`DESCRIPTION`] with the application hosts, once `client` has run.
+const APPLICATIONS: &str = "applications";
 const ROLES: [(Role, &str); 3] =
     [(Role::VotingMember, "voting-member"), (Role::Member, "member"), (Role::Witness, "witness")];
 /// Up to release 0.2.0, each `tamada init add` wrote one more of these files.
@@ -78,6 +81,7 @@ pub struct Record {
     pub options: Options,
     pub secrets: Secrets,
     pub authority: Authority,
+    pub applications: Vec<Application>,
     hosts: Option<Vec<Host>>,
     /// The hosts in each of the files [`ADDED`].
     additions: Vec<Vec<HostArgument>>,
@@ -91,6 +95,7 @@ impl Record {
             options,
             secrets,
             authority,
+            applications: Vec::new(),
             hosts: None,
             additions: Vec::new(),
         })
@@ -105,11 +110,12 @@ impl Record {
             return Err(Error::Unexpected { path: cluster_dir.to_owned(), expected });
         }
         let text = read(&path)?;
-        let ((options, secrets), hosts) = parse(&text).zip(parse_hosts(&text)).ok_or_else(|| damaged(path))?;
+        let parsed = parse(&text).zip(parse_hosts(&text)).zip(parse_applications(&text));
+        let (((options, secrets), hosts), applications) = parsed.ok_or_else(|| damaged(path))?;
         let (certificate, key) = (read(&directory.join(CA_CERTIFICATE))?, read(&directory.join(KEY))?);
         let authority = Authority::open(&options.name, Identity { certificate, key });
         let authority = authority.map_err(|_| damaged(directory.join(KEY)))?;
-        let mut record = Self { directory, options, secrets, authority, hosts, additions: Vec::new() };
+        let mut record = Self { directory, options, secrets, authority, applications, hosts, additions: Vec::new() };
         while record.next_addition().exists() {
             let path = record.next_addition();
             let hosts = read(&path)?.lines().map(str::parse).collect::<Result<_, _>>();
@@ -136,7 +142,7 @@ impl Record {
         Ok((Self::read(cluster_dir)?, lock))
     }
 
-    /// The cluster with all hosts that have been added or moved.
+    /// The cluster with all hosts that have been added or moved, and without the application hosts.
     pub fn cluster(&self) -> Result<Cluster, ClusterError> {
         match &self.hosts {
             Some(hosts) => Cluster::with_hosts(self.options.clone(), hosts.clone()),
@@ -167,6 +173,9 @@ impl Record {
         };
         description["arguments"] = cli::arguments(&cluster.options).into();
         description[HOSTS] = cluster.hosts.iter().map(describe).collect();
+        if cluster.applications != self.applications {
+            description[APPLICATIONS] = json!(cluster.applications);
+        }
         batch.file(path, format!("{description:#}\n"), PRIVATE);
         Ok(())
     }
@@ -208,6 +217,12 @@ fn parse_hosts(text: &str) -> Option<Option<Vec<Host>>> {
         })
     };
     hosts.as_array()?.iter().map(parse).collect::<Option<_>>().map(Some)
+}
+
+fn parse_applications(text: &str) -> Option<Vec<Application>> {
+    let description: Value = serde_json::from_str(text).ok()?;
+    let applications: Option<Vec<Application>> = serde_json::from_value(description[APPLICATIONS].clone()).ok()?;
+    Some(applications.unwrap_or_default()).filter(|all| all.iter().all(|each| host::name(&each.name).is_ok()))
 }
 
 #[cfg(test)]

@@ -15,10 +15,13 @@ use super::{HostError, address};
 /// Another host's directory would start a second member of that name, or a voter that the others never reach.
 pub fn check_address(document: &Document) -> Result<(), HostError> {
     let own = address(document, "restapi.connect_address").or_else(|| address(document, "raft.self_addr"));
-    let Some((host, port)) = own else { return Ok(()) };
-    let resolved = (host.as_str(), port).to_socket_addrs();
-    let mut resolved = resolved.map_err(|error| HostError::Unresolved { host: host.clone(), error })?;
-    if resolved.any(|address| is_own_address(address.ip())) { Ok(()) } else { Err(HostError::OtherHost(host)) }
+    own.map_or(Ok(()), |(host, _)| check_own_host(&host))
+}
+
+pub fn check_own_host(host: &str) -> Result<(), HostError> {
+    let resolved = (host, 0).to_socket_addrs();
+    let mut resolved = resolved.map_err(|error| HostError::Unresolved { host: host.to_owned(), error })?;
+    if resolved.any(|address| is_own_address(address.ip())) { Ok(()) } else { Err(HostError::OtherHost(host.into())) }
 }
 
 pub fn is_own_address(ip: IpAddr) -> bool {
@@ -27,7 +30,12 @@ pub fn is_own_address(ip: IpAddr) -> bool {
 
 /// A server that is being adopted keeps its port.
 pub fn check_ports(document: &Document, adopts: bool) -> Result<(), HostError> {
-    for key in (!adopts).then_some("postgresql.listen").into_iter().chain(["restapi.listen", "raft.bind_addr"]) {
+    let postgresql = (!adopts).then_some("postgresql.listen");
+    check_listeners(document, postgresql.into_iter().chain(["restapi.listen", "raft.bind_addr"]))
+}
+
+pub fn check_listeners(document: &Document, keys: impl IntoIterator<Item = &'static str>) -> Result<(), HostError> {
+    for key in keys {
         let Some((host, port)) = address(document, key) else { continue };
         let is_taken = |address| TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
         let is_bound = listen_candidates(&host, port).unwrap_or_default().into_iter().any(is_taken);

@@ -1,14 +1,17 @@
-//! Enables and starts the packaged systemd unit.
+//! Enables, starts and stops the packaged systemd units.
 
 use std::path::Path;
 use std::process::Command;
 
 use super::HostError;
+use crate::application::ROUTER_FILE;
+use crate::render::{MEMBER_FILE, WITNESS_FILE};
 
 #[derive(Clone, Copy)]
 pub enum Service {
     Agent,
     Witness,
+    Router,
 }
 
 impl Service {
@@ -16,6 +19,23 @@ impl Service {
         match self {
             Self::Agent => "tamada",
             Self::Witness => "tamada-witness",
+            Self::Router => "tamada-router",
+        }
+    }
+
+    /// The configuration that the unit reads.
+    pub fn file(self) -> &'static str {
+        match self {
+            Self::Agent => MEMBER_FILE,
+            Self::Witness => WITNESS_FILE,
+            Self::Router => ROUTER_FILE,
+        }
+    }
+
+    pub fn user(self) -> &'static str {
+        match self {
+            Self::Agent => "postgres",
+            Self::Witness | Self::Router => "tamada",
         }
     }
 
@@ -23,7 +43,7 @@ impl Service {
     fn arguments(self) -> Vec<&'static str> {
         match self {
             Self::Agent => vec!["enable", "--now", "--no-block", self.unit()],
-            Self::Witness => vec!["enable", "--now", self.unit()],
+            Self::Witness | Self::Router => vec!["enable", "--now", self.unit()],
         }
     }
 
@@ -37,11 +57,20 @@ impl Service {
         if is_known { Ok(()) } else { Err(HostError::NoUnit(self.unit())) }
     }
 
-    /// `action` is `restart` or `reload-or-restart`. Either would otherwise wait until a majority of the voters runs.
+    /// `action` is `restart` or `reload-or-restart`. It does not wait for a voter, which needs a majority to be ready.
     pub fn enable_and(self, action: &str) -> Result<(), HostError> {
         let unit = self.unit();
-        let done = systemctl(&["enable", unit]).and_then(|()| systemctl(&[action, "--no-block", unit]));
+        let arguments = match self {
+            Self::Agent | Self::Witness => vec![action, "--no-block", unit],
+            Self::Router => vec![action, unit],
+        };
+        let done = systemctl(&["enable", unit]).and_then(|()| systemctl(&arguments));
         done.map_err(|reason| HostError::NotStarted { unit, reason })
+    }
+
+    /// Also stops the service. The error is what systemctl printed.
+    pub fn disable(self) -> Result<(), String> {
+        systemctl(&["disable", "--now", self.unit()])
     }
 
     pub fn start(self) -> Result<(), HostError> {

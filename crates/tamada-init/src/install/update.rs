@@ -14,7 +14,7 @@ use super::{HostError, InstallOptions, network, plan_state_directories, setting}
 use crate::error::Error;
 use crate::files::{Batch, PRIVATE, PUBLIC, read};
 use crate::generate::load;
-use crate::render::{CA_CERTIFICATE, CERTIFICATE, KEY, MEMBER_FILE, WITNESS_FILE};
+use crate::render::{CA_CERTIFICATE, CERTIFICATE, KEY};
 
 /// Exists from before a change of the configuration until `--start` has restarted the service.
 const RESTART_PENDING: &str = "restart-pending";
@@ -44,9 +44,10 @@ pub enum UpdateError {
 /// `None` if the directory is for a first installation.
 pub fn run(options: &InstallOptions) -> Result<Option<String>, Error> {
     let (source, target) = (options.source.as_path(), Path::new(&options.config_dir));
-    let kinds = [(Service::Witness, WITNESS_FILE, "tamada"), (Service::Agent, MEMBER_FILE, "postgres")];
-    let kind_in = |directory: &Path| kinds.into_iter().find(|(_, file, _)| directory.join(file).exists());
-    let Some((service, file, user)) = kind_in(source).or_else(|| kind_in(target)) else { return Ok(None) };
+    let kinds = [Service::Witness, Service::Agent];
+    let kind_in = |directory: &Path| kinds.into_iter().find(|service| directory.join(service.file()).exists());
+    let Some(service) = kind_in(source).or_else(|| kind_in(target)) else { return Ok(None) };
+    let (file, user) = (service.file(), service.user());
     if !target.join(file).exists() || !source.join(CERTIFICATE).exists() {
         return Ok(None);
     }

@@ -2,6 +2,7 @@
 //! The README's example is in `readme.rs`.
 
 pub mod adopt;
+mod application;
 mod backup_repair;
 mod backup_schedule;
 mod backups_setup;

@@ -246,6 +246,8 @@ fn the_directory_of_init_is_extended_and_installed() {
         assert_eq!([secrets("main/db3"), secrets("main/db4")], [secrets("old-db3"), secrets("old-db3")]);
         hosts.succeeds(0, "grep 10.0.0.10/24 main/db4/tamada.yml && grep 10.1.0.0/16 main/db4/tamada.yml");
         hosts.succeeds(0, "grep -F {members} main/db4/tamada.yml");
+        hosts.succeeds(0, "tamada init client main app1=10.1.0.5 && cmp main/app1/ca.crt main/db1/ca.crt");
+        hosts.succeeds(0, "grep '10.0.0.1:8008.*10.0.0.4:8008.*10.0.0.5:8008' main/app1/router.yml");
 
         hosts.succeeds(0, &hosts.install_command(0, "main/db1"));
         hosts.succeeds(0, "cmp main/db1/host.key etc/host.key && grep \"interface: 'net'\" etc/tamada.yml");

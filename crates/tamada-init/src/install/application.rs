@@ -1,0 +1,243 @@
+//! Installs an application host's directory, and takes it out again.
+
+mod primary_check;
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use tamada_config::LocalConfig;
+use tamada_model::Document;
+
+use super::service::Service;
+use super::user::User;
+use super::{HostError, InstallOptions, UpdateError, address, network, setting};
+use crate::application::{APPLICATION_FILE, Application, ROUTER_DATA_DIR, ROUTER_FILE};
+use crate::error::Error;
+use crate::files::{Access, Batch, PUBLIC, PUBLIC_DIRECTORY, read};
+use crate::generate::load;
+use crate::render::{CA_CERTIFICATE, CONFIG_DIR, MEMBER_FILE, WITNESS_FILE};
+use crate::yaml_text;
+
+const READ_WRITE: &str = "router.read_write";
+const READ_ONLY: &str = "router.read_only";
+const DATA_DIR: &str = "router.data_dir";
+const EXISTS_HINT: &str = "it is not from this directory. Stop the service that uses it, and move it away.";
+
+#[derive(Debug, thiserror::Error)]
+pub enum ApplicationError {
+    #[error(
+        "this is a database host or a witness, because it has {}; nothing was changed\n\
+         Hint: this command is for an application host, which is a machine of its own. To take this host out of its \
+         cluster, run `tamadactl member remove`.",
+        .0.display()
+    )]
+    ClusterHost(PathBuf),
+    #[error("this is an application host\nHint: to give it another purpose, first run `sudo tamada init uninstall`.")]
+    ApplicationHost,
+    #[error(
+        "this is an application host of another cluster: {} has another CA\n\
+         Hint: to change the cluster, first run `sudo tamada init uninstall`.",
+        .0.display()
+    )]
+    OtherCluster(PathBuf),
+    #[error("{conflict}\nOr choose another port in {}, and give it to the applications.", path.display())]
+    Port { conflict: HostError, path: PathBuf },
+    #[error(
+        "{} is not from `tamada init client`, and is left as it is\n\
+         Hint: to stop that router, run `sudo systemctl disable --now tamada-router`.",
+        .0.display()
+    )]
+    OwnRouter(PathBuf),
+    #[error("{unit}.service was not stopped, and no file was removed: {reason}")]
+    NotStopped { unit: &'static str, reason: String },
+}
+
+/// The host's files in the order of their installation. The first marks the others as Tamada's, so that an interrupted
+/// command can be repeated.
+fn files(_: &Application) -> Vec<(&'static str, Access)> {
+    vec![(APPLICATION_FILE, PUBLIC), (CA_CERTIFICATE, PUBLIC), (ROUTER_FILE, PUBLIC)]
+}
+
+/// The host's services in the order of their start.
+fn services(_: &Application) -> Vec<Service> {
+    vec![Service::Router]
+}
+
+/// `None` if the directory is not that of an application host.
+pub fn found_in(directory: &Path) -> Result<Option<Application>, Error> {
+    let path = directory.join(APPLICATION_FILE);
+    if path.try_exists().is_ok_and(|exists| !exists) {
+        return Ok(None);
+    }
+    let application = serde_json::from_str(&read(&path)?);
+    application.map(Some).map_err(|_| Error::Unexpected { path, expected: "as `tamada init client` wrote it" })
+}
+
+pub fn install(application: &Application, options: &InstallOptions) -> Result<String, Error> {
+    let (source, target) = (options.source.as_path(), Path::new(&options.config_dir));
+    check_no_cluster_host(target)?;
+    if options.checks_network {
+        network::check_own_host(&application.address.to_string())?;
+    }
+    let is_update = found_in(target)?.is_some();
+    let mut batch = Batch::default();
+    batch.directory(target, PUBLIC_DIRECTORY);
+    for (name, access) in files(application) {
+        batch.file(target.join(name), text_to_install(name, options, is_update)?, access);
+    }
+    let router = parse(&text_to_install(ROUTER_FILE, options, is_update)?, &source.join(ROUTER_FILE))?;
+    let user = User::find(options.user.as_deref().unwrap_or(Service::Router.user()))?;
+    if let Some(path) = setting(router.document(), DATA_DIR).map(Path::new) {
+        if user.is_barred_from(path) {
+            return Err(HostError::ForeignDirectory { path: path.to_owned(), user: user.name }.into());
+        }
+        batch.directory(path, user.owns(0o700));
+    }
+    let has_changes = batch.skip_identical()?;
+    // After the first installation, the services themselves may be using the ports.
+    if !is_update {
+        batch.check_absent(EXISTS_HINT)?;
+        if options.checks_network {
+            let conflict = |conflict| ApplicationError::Port { conflict, path: source.join(ROUTER_FILE) };
+            network::check_listeners(router.document(), [READ_WRITE, READ_ONLY]).map_err(conflict)?;
+        }
+    }
+    if options.starts {
+        services(application).into_iter().try_for_each(Service::check_available)?;
+    }
+    batch.replace()?;
+
+    let (from, to) = (source.display(), target.display());
+    let report = match (is_update, has_changes) {
+        (false, _) => format!("Installed the application host {} in {to}.", application.name),
+        (true, true) => format!("Updated {to} from {from}. The former files end in .old.N."),
+        (true, false) => format!("{from} is already installed in {to}."),
+    };
+    let authority = target.join(CA_CERTIFICATE);
+    let mut lines = vec![report];
+    lines.extend(unreadable_warning(target, &authority));
+    if options.starts {
+        // A reload keeps the applications' connections.
+        let action = if is_update { "reload-or-restart" } else { "restart" };
+        services(application).into_iter().try_for_each(|service| service.enable_and(action))?;
+    } else {
+        lines.push("To start or reload the services, run this command again with --start.".to_owned());
+    }
+    if let Some((host, port)) = address(router.document(), READ_WRITE).filter(|_| options.starts || !has_changes) {
+        lines.push(primary_check::report(&host, port, &authority));
+    }
+    lines.push(connection_settings(router.document(), &authority));
+    Ok(lines.join("\n"))
+}
+
+/// An update keeps the operator's edits of the router's file, and the further CAs beside the cluster's.
+fn text_to_install(name: &str, options: &InstallOptions, is_update: bool) -> Result<String, Error> {
+    let (source, target) = (options.source.join(name), Path::new(&options.config_dir).join(name));
+    let new = read(&source)?.replace(&format!("{CONFIG_DIR}/"), &format!("{}/", options.config_dir));
+    if !is_update || !target.exists() {
+        return Ok(new);
+    }
+    let old = read(&target)?;
+    match name {
+        CA_CERTIFICATE if old.contains(new.trim()) => Ok(old),
+        CA_CERTIFICATE => Err(ApplicationError::OtherCluster(target).into()),
+        ROUTER_FILE => {
+            let members = |local: LocalConfig| local.document().get("router")?.get("members").cloned();
+            let (installed, generated) = (members(parse(&old, &target)?), members(parse(&new, &source)?));
+            let Some(members) = generated.filter(|members| Some(members) != installed.as_ref()) else { return Ok(old) };
+            Ok(yaml_text::set(&old, &["router", "members"], &members).ok_or(UpdateError::Layout("router.members"))?)
+        }
+        _ => Ok(new),
+    }
+}
+
+fn parse(text: &str, path: &Path) -> Result<LocalConfig, HostError> {
+    load(text).map_err(|errors| HostError::Invalid { path: path.to_owned(), errors })
+}
+
+/// Both may have existed before, with modes of the operator's choice.
+fn unreadable_warning(directory: &Path, authority: &Path) -> Option<String> {
+    let lacks = |path: &Path, bit: u32| path.metadata().is_ok_and(|metadata| metadata.mode() & bit == 0);
+    let (from, file) = (directory.display(), authority.display());
+    (lacks(directory, 0o001) || lacks(authority, 0o004)).then(|| {
+        format!(
+            "Warning: not every user can read {file}, which the router and the applications need.\n\
+             Hint: sudo chmod o+x {from}; sudo chmod o+r {file}"
+        )
+    })
+}
+
+fn connection_settings(router: &Document, authority: &Path) -> String {
+    let line = |(key, purpose): (&str, &str)| {
+        let (host, port) = address(router, key)?;
+        Some(format!("\n  {purpose}  host={host} port={port} sslmode=verify-full sslrootcert={}", authority.display()))
+    };
+    let lines: String = [(READ_WRITE, "primary: "), (READ_ONLY, "replicas:")].into_iter().filter_map(line).collect();
+    format!("\nApplications connect with:{lines}")
+}
+
+/// Stops the services, and removes what [`install`] has created.
+pub fn uninstall(config_dir: &str) -> Result<String, Error> {
+    let target = Path::new(config_dir);
+    check_no_cluster_host(target)?;
+    let Some(application) = found_in(target)? else {
+        return match target.join(ROUTER_FILE) {
+            path if path.exists() => Err(ApplicationError::OwnRouter(path).into()),
+            _ => Ok(format!("No application host is installed in {config_dir}.")),
+        };
+    };
+    rustix::fs::access(target, rustix::fs::Access::WRITE_OK)
+        .map_err(|error| Error::io("change", target)(error.into()))?;
+    let mut report = String::new();
+    for service in services(&application).into_iter().rev() {
+        let unit = service.unit();
+        // The packaged units read only the default directory.
+        if config_dir == CONFIG_DIR && service.check_available().is_ok() {
+            service.disable().map_err(|reason| ApplicationError::NotStopped { unit, reason })?;
+            report += &format!("Stopped and disabled {unit}.service.\n");
+        } else {
+            report += &format!("If you have started {unit} by other means, stop it.\n");
+        }
+    }
+    let router = read(&target.join(ROUTER_FILE)).ok().and_then(|text| load(&text).ok());
+    // A directory of the operator's choice may have other files.
+    if router.is_some_and(|router| setting(router.document(), DATA_DIR) == Some(ROUTER_DATA_DIR)) {
+        remove(Path::new(ROUTER_DATA_DIR), |path| fs::remove_dir_all(path))?;
+    }
+    let present = fs::read_dir(target).map_err(Error::io("read", target))?;
+    let present: Vec<_> = present.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect();
+    // Another service, such as tamada-vip, may verify the members with the CA.
+    let keeps_authority = present.iter().any(|name| name.ends_with(".yml") && name != ROUTER_FILE);
+    for (name, _) in files(&application).into_iter().rev() {
+        let is_version = |found: &&String| *found == name || found.starts_with(&format!("{name}.old."));
+        if name != CA_CERTIFICATE || !keeps_authority {
+            present
+                .iter()
+                .filter(is_version)
+                .try_for_each(|found| remove(&target.join(found), |path| fs::remove_file(path)))?;
+        }
+    }
+    // It stays if the operator has own files in it.
+    let _ = fs::remove_dir(target);
+    Ok(format!(
+        "{report}Removed the application host {name} from {config_dir}.\n\
+         To free its name and address, run this where you keep the cluster's directory:\n  \
+         tamada init client DIR --forget {name}",
+        name = application.name
+    ))
+}
+
+fn check_no_cluster_host(config_dir: &Path) -> Result<(), ApplicationError> {
+    let found = [MEMBER_FILE, WITNESS_FILE].map(|name| config_dir.join(name)).into_iter().find(|path| path.exists());
+    found.map_or(Ok(()), |path| Err(ApplicationError::ClusterHost(path)))
+}
+
+/// The path need not exist.
+fn remove(path: &Path, removal: fn(&Path) -> io::Result<()>) -> Result<(), Error> {
+    match removal(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("remove", path)(error)),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
