@@ -3,6 +3,7 @@
 
 pub mod adopt;
 mod application;
+mod application_failover;
 mod backup_repair;
 mod backup_schedule;
 mod backups_setup;

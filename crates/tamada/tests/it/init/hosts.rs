@@ -13,6 +13,7 @@ use crate::testbed::Testbed;
 
 const AGENT_UNIT: &str = include_str!("../../../../../packaging/systemd/tamada.service");
 const WITNESS_UNIT: &str = include_str!("../../../../../packaging/systemd/tamada-witness.service");
+const ROUTER_UNIT: &str = include_str!("../../../../../packaging/systemd/tamada-router.service");
 
 pub struct Hosts {
     pub cluster: TestCluster,
@@ -74,7 +75,12 @@ impl Hosts {
     }
 
     fn is_witness(&self, host: usize) -> bool {
-        self.home(host).join("etc/witness.yml").exists()
+        self.unit(host) == WITNESS_UNIT
+    }
+
+    fn unit(&self, host: usize) -> &'static str {
+        let others = [("etc/witness.yml", WITNESS_UNIT), ("etc/application.json", ROUTER_UNIT)];
+        others.into_iter().find(|(file, _)| self.home(host).join(file).exists()).map_or(AGENT_UNIT, |(_, unit)| unit)
     }
 
     fn script(&self, host: usize, command: &str) -> String {
@@ -115,7 +121,7 @@ impl Hosts {
     pub fn set_up(&mut self, host: usize, name: &str) {
         self.succeeds(host, &format!("cp -r {}/main/{name} .", self.home(0).display()));
         self.succeeds(host, &self.install_command(host, name));
-        if !self.is_witness(host) {
+        if self.unit(host) == AGENT_UNIT {
             let notes = self.succeeds(host, "tamada --validate-config /etc/tamada/tamada.yml 2>&1");
             // Patroni's validator would object to voters that do not run yet, and to a member that does not vote.
             assert!(notes.lines().all(|line| line.starts_with("NOTE: raft.")), "{notes}");
@@ -125,8 +131,7 @@ impl Hosts {
 
     /// Runs the command of the packaged unit.
     pub fn start(&mut self, host: usize) {
-        let unit = if self.is_witness(host) { WITNESS_UNIT } else { AGENT_UNIT };
-        let command = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/bin/")).unwrap();
+        let command = self.unit(host).lines().find_map(|line| line.strip_prefix("ExecStart=/usr/bin/")).unwrap();
         let script = self.script(host, &format!("exec {command}"));
         self.cluster.start_program(host, Path::new("/bin/sh"), &[OsStr::new("-c"), OsStr::new(&script)]);
     }
