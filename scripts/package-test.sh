@@ -25,7 +25,9 @@ rpmlint --rpmlintrc packaging/rpm/rpmlintrc "$dist"/*.rpm
 
 as_root scripts/package-test/containers.sh "$dist"
 # Each of these begins with new hosts.
-for scenario in day_two adopt_a_server; do as_root env SCENARIOS=$scenario scripts/package-test/containers.sh "$dist"; done
+for scenario in day_two adopt_a_server application_host; do
+  as_root env SCENARIOS=$scenario scripts/package-test/containers.sh "$dist"
+done
 
 if conda_program >/dev/null; then
   as_root env PATH="$PATH" SCENARIOS=backups_and_a_major_upgrade scripts/package-test/containers.sh "$dist"

@@ -11,7 +11,8 @@ dist=$1
 hosts=(db1 db2 db3)
 # Two layers of one file system: Debian, and what apt needs to install the test's packages without a network.
 debian=$cache/bookworm
-downloads=$cache/bookworm-packages
+packages=(postgresql patroni pgbouncer vip-manager rpm)
+downloads=$cache/bookworm-packages-$(cksum <<<"${packages[*]}" | cut -d ' ' -f 1)
 
 prepare_layers() {
   if ! [ -d "$debian" ]; then
@@ -22,7 +23,7 @@ prepare_layers() {
     mv "$debian.new" "$debian"
   fi
   if [ -d "$downloads" ]; then return; fi
-  say "Downloading PostgreSQL and Patroni to $downloads; this is done once."
+  say "Downloading ${packages[*]} to $downloads; this is done once."
   rm -rf "$downloads.new"
   mkdir -p "$downloads.new"/{upper,work,root}
   # The packages are installed and purged again, which leaves their dependencies and their archives.
@@ -31,15 +32,16 @@ prepare_layers() {
     mount -t overlay overlay -o "lowerdir=$0,upperdir=$1/upper,workdir=$1/work" "$1/root"
     mount -t proc proc "$1/root/proc"
     cp /etc/resolv.conf /etc/hosts "$1/root/etc"
-    exec chroot "$1/root" bash -e' "$debian" "$downloads.new" >"$downloads.log" 2>&1 <<'EOF' || fail "The download failed; see $downloads.log."
+    exec chroot "$1/root" bash -es "${@:2}"
+  ' "$debian" "$downloads.new" "${packages[@]}" >"$downloads.log" 2>&1 <<'EOF' || fail "The download failed; see $downloads.log."
 export DEBIAN_FRONTEND=noninteractive LC_ALL=C
 printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
 chmod +x /usr/sbin/policy-rc.d
 echo force-unsafe-io >/etc/dpkg/dpkg.cfg.d/unsafe-io
 echo 'APT::Install-Recommends false; APT::Get::Assume-Yes true;' >/etc/apt/apt.conf.d/unattended
 apt-get update </dev/null
-apt-get install postgresql patroni vip-manager rpm </dev/null
-apt-get purge 'postgresql*' patroni vip-manager </dev/null
+apt-get install "$@" </dev/null
+apt-get purge 'postgresql*' patroni pgbouncer vip-manager </dev/null
 rm -rf /usr/sbin/policy-rc.d /var/{lib,log}/postgresql /etc/postgresql*
 userdel postgres
 echo '127.0.0.1 localhost' >/etc/hosts

@@ -7,11 +7,12 @@ declare -A container=([db1]=db1 [db2]=db2 [witness]=db3 [db3]=db4)
 # A switchover of an unoptimized build on a busy machine.
 longest_pause=10
 
-commands_under() { # HEADING
-  awk -v heading="$1" '/^#/ { sub(/^#+ /, ""); found = $0 == heading } /^```/ { code = !code; next } found && code' $day_two_page
+commands_under() { # HEADING [PAGE]
+  awk -v heading="$1" '/^#/ { sub(/^#+ /, ""); found = $0 == heading } /^```/ { code = $0 == "```sh"; next } found && code' \
+    "${2:-$day_two_page}"
 }
 
-run_as_printed() { # HEADING
+run_as_printed() { # HEADING [PAGE]
   local line name
   : >"$work/printed"
   while read -r line; do
@@ -27,8 +28,8 @@ run_as_printed() { # HEADING
       *) quietly db1 "$line" ;;
     esac
     cat "$work/output" >>"$work/printed"
-  done < <(commands_under "$1")
-  commands_under "$1" >>"$work/commands-run"
+  done < <(commands_under "$@")
+  commands_under "$@" >>"$work/commands-run"
 }
 
 printed() { grep -qF -- "$1" "$work/printed" || fail "The commands did not print \"$1\", but: $(<"$work/printed")"; }

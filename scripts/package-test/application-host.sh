@@ -1,0 +1,58 @@
+# shellcheck shell=bash disable=SC2016,SC2034,SC2154
+# Runs the manual's page "An application host" as printed, on a host without a PostgreSQL server. scenarios.sh sources
+# this after day-two.sh.
+
+container[app1]=app1
+application_page=docs/operate/application-host.md
+
+application_connects() { # ADDRESS OF THE PRIMARY
+  run_as_printed Connect $application_page
+  printed "$1"
+}
+
+prepare_application_host() {
+  local host
+  create app1 5
+  boot app1
+  hosts+=(app1)
+  for host in db1 db2 db3; do quietly "$host" 'apt install ./tamada_*.deb postgresql'; done
+  quietly app1 'apt install ./tamada_*.deb postgresql-client; ! id postgres && ! ls /usr/lib/postgresql/*/bin/postgres'
+  quietly db1 "$(readme 'init --name')"
+  for host in db1 db2 db3; do
+    copy "$host" "$host"
+    quietly "$host" "tamada init install --start $host"
+  done
+  settle db1 2
+  quietly "$leader" "$(readme 'create user')"
+}
+
+take_the_application_host_out() {
+  run_as_printed 'Take it out' $application_page
+  quietly app1 'test ! -e /etc/tamada; test ! -e /var/lib/tamada/router; test -z "$(ss -Hltn)$(pgrep --uid tamada)"
+    test -z "$(find /etc/systemd/system -name "tamada*")"'
+}
+
+application_host() {
+  local router lost
+  prepare_application_host
+  run_as_printed 'Set it up' $application_page
+  printed 'localhost:5432 leads to the primary, which admits this host.'
+  application_connects "10.0.0.${leader#db}"
+  quietly app1 "cd /; sudo -u nobody $(commands_under Connect $application_page)"
+
+  router=$(agent app1 tamada-router)
+  run_as_printed 'Set it up' $application_page
+  [ "$(agent app1 tamada-router)" = "$router" ] || fail "A repeated installation restarted the router."
+  expect db1 'tamada init uninstall' 'this is a database host'
+
+  # The application's host boots while the leader's host is lost.
+  lost=$leader
+  power_off app1
+  power_off "$lost"
+  boot app1
+  await "the application reaches a new primary" on app1 "$(commands_under Connect $application_page)"
+  boot "$lost"
+  settle db1 2
+  application_connects "10.0.0.${leader#db}"
+  take_the_application_host_out
+}
