@@ -10,7 +10,7 @@ mod settle;
 
 use std::time::Duration;
 
-pub use checks::{CERTIFICATE_WARNING, Limits, MAX_ARCHIVE_DELAY, run as check};
+pub use checks::{BYPASS_HINT, Bypassed, CERTIFICATE_WARNING, Limits, MAX_ARCHIVE_DELAY, run as check};
 pub use finding::{Code, Outcome, Status};
 pub(crate) use observe::dcs_nodes;
 pub use observe::{MemberFacts, Observed, Repository, TrialAge, elapsed, observe};

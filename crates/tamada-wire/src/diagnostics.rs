@@ -204,6 +204,8 @@ pub struct Restricted {
     pub ignored_settings: Vec<String>,
     /// In the order in which they apply. `None` from an older agent.
     pub hba_rules: Option<HbaRules>,
+    /// `None` from an older agent.
+    pub router_bypasses: Option<Vec<crate::hba::RouterBypass>>,
     /// Why the last reload was rejected, until a valid file is loaded.
     pub rejected_reload: Option<String>,
     /// `None` from an older agent.

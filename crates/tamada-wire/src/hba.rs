@@ -19,6 +19,19 @@ pub struct HbaStatus {
     pub problem: Option<String>,
     /// `None` if the request has no rules.
     pub verdict: Option<Verdict>,
+    /// For the rules in the request, or else the member's own.
+    #[serde(default)]
+    pub router_bypasses: Vec<RouterBypass>,
+}
+
+/// An address rule that the member's router lets clients past.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct RouterBypass {
+    pub rule: String,
+    /// Otherwise the rule admits only some addresses.
+    pub rejects: bool,
+    /// The rule that admits the router, which may be the same.
+    pub admitted_by: String,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

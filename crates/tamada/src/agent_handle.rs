@@ -101,8 +101,8 @@ impl AgentHandle for ChannelHandle {
     }
 
     fn hba(&self, proposed: Option<Vec<String>>) -> Pin<Box<dyn Future<Output = HbaStatus> + Send>> {
-        let diagnostics = self.diagnostics.clone();
-        Box::pin(async move { diagnostics.hba(proposed).await })
+        let (diagnostics, report) = (self.diagnostics.clone(), self.report());
+        Box::pin(async move { diagnostics.hba(proposed, &report).await })
     }
 
     fn beside(&self, request: tamada_api::server::BesideRequest) -> ReplyFuture {

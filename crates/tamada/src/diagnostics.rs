@@ -83,11 +83,14 @@ impl Collector {
             match may_write {
                 true => {
                     let trials = self.trials.results(&self.postgres, &layers, report, fresh);
-                    let (hba_rules, trials) = tokio::join!(routing::hba_rules(&self.postgres), trials);
+                    let bypasses = routing::bypasses(&self.postgres, &layers.checked, report, None);
+                    let (hba_rules, bypasses, trials) =
+                        tokio::join!(routing::hba_rules(&self.postgres), bypasses, trials);
                     Some(exposure::restricted(
                         &layers,
                         report,
                         hba_rules,
+                        bypasses,
                         trials,
                         self.rejected_reload.borrow().clone(),
                     ))

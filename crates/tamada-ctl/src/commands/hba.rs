@@ -8,6 +8,7 @@ mod survey;
 use serde_json::{Value, json};
 use tamada_config::dynamic::{in_force, review_change};
 use tamada_dcs::WriteResult;
+use tamada_diagnose::doctor::{BYPASS_HINT, Bypassed};
 use tamada_model::Document;
 use tamada_model::document::{self, scalar_text};
 use tamada_postgres::hba::line::{self, LineError};
@@ -111,8 +112,9 @@ async fn change(ctx: &mut Context, args: &Args, change: &Change<'_>) -> Result<(
             None => survey.common_rules(<[String]>::to_vec)?,
         };
         let (after, report) = change.apply(&before, &members::hosts(&named.cluster))?;
+        let mut verdicts = survey;
         if stored.as_ref() != Some(&after) {
-            let verdicts = Survey::take(ctx, &named, Some(&after)).await;
+            verdicts = Survey::take(ctx, &named, Some(&after)).await;
             verdicts.require_approval()?;
             if after.iter().any(|text| members::is_in(text) && !before.contains(text)) {
                 verdicts.require_all("An agent that does not know {members} could not load this rule")?;
@@ -130,11 +132,28 @@ async fn change(ctx: &mut Context, args: &Args, change: &Change<'_>) -> Result<(
                 .print(format_args!("Copied {} rules from pg_hba.conf to the dynamic configuration", before.len()));
         }
         report.iter().for_each(|text| ctx.console.print(text));
+        if let Change::Add { rule, .. } = change {
+            report_bypasses(ctx, &verdicts, rule);
+        }
         ctx.if_interrupted =
             Some(Failure::command("Stopped waiting; the change is stored, and the members will load it"));
         return survey::await_loaded(ctx, &named, None).await;
     }
     Err(conflict())
+}
+
+/// Says if a router lets clients past the new rule, or if the new rule lets a router's clients past a rejection.
+fn report_bypasses(ctx: &mut Context, survey: &Survey, rule: &str) {
+    let lists = survey.statuses().map(|(name, status)| (name.as_str(), status.router_bypasses.as_slice()));
+    let (mut bypassed, rule) = (Bypassed::collect(lists), line::normalized(rule));
+    bypassed.retain(|Bypassed { bypass, .. }| bypass.rule == rule || bypass.rejects && bypass.admitted_by == rule);
+    for found in bypassed {
+        let text = format!("{}; {BYPASS_HINT}", found.message());
+        match found.bypass.rejects {
+            true => warn(ctx, [text]),
+            false => ctx.console.print(format_args!("Note: {text}")),
+        }
+    }
 }
 
 fn conflict() -> Failure {

@@ -29,6 +29,7 @@ use crate::Unfenced;
 pub use data::MAX_ARCHIVE_DELAY;
 pub use failover::failover_obstacle;
 pub use hosts::CERTIFICATE_WARNING;
+pub use routing::bypasses::{BYPASS_HINT, Bypassed};
 
 /// The thresholds that the operator may choose.
 #[derive(Clone, Copy)]

@@ -67,17 +67,21 @@ pub fn is_in(line: &str) -> bool {
 pub fn expand(line: &str, hosts: &Hosts) -> Vec<String> {
     let Some(span) = placeholder(line) else { return vec![line.to_owned()] };
     let method: Vec<String> = fields(line).iter().skip(4).map(Field::text).collect();
-    let needs_certificate = method.iter().any(|word| word == "cert" || word.starts_with("clientcert=verify-"))
-        && method.iter().all(|word| word != "reject");
     let address = |host: &Host| match host {
         Host::Ip(ip) => format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }),
-        Host::Name(_) if needs_certificate => "all".to_owned(),
+        Host::Name(_) if needs_certificate(&method) => "all".to_owned(),
         Host::Name(name) => format!("\"{name}\""),
     };
     let (before, after) = (&line[..span.start], &line[span.end..]);
     let mut lines: Vec<_> = hosts.iter().map(|host| format!("{before}{}{after}", address(host))).collect();
     lines.dedup();
     lines
+}
+
+/// `method` is a rule's method with its options.
+pub(super) fn needs_certificate(method: &[String]) -> bool {
+    method.iter().any(|word| word == "cert" || word.starts_with("clientcert=verify-"))
+        && method.iter().all(|word| word != "reject")
 }
 
 /// A list without the placeholder stays as it is, byte for byte.

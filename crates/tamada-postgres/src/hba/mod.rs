@@ -4,6 +4,7 @@ pub mod line;
 mod lockout;
 pub mod members;
 pub mod order;
+pub mod router;
 mod rule;
 mod status;
 mod syntax;

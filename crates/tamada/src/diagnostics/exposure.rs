@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use tamada_config::Layers;
 use tamada_model::{Document, RaftConfig, Report, RestApiConfig, VerifyClient};
 use tamada_wire::diagnostics::{HbaRule, HbaRules, HbaSource, Host, Restricted, Trials};
+use tamada_wire::hba::RouterBypass;
 
 /// Without TLS, a recorded handshake lets an attacker test passwords offline.
 const MIN_PASSWORD_LENGTH: usize = 16;
@@ -15,6 +16,7 @@ pub fn restricted(
     layers: &Layers,
     report: &Report,
     hba_rules: Result<Vec<HbaRule>, String>,
+    router_bypasses: Vec<RouterBypass>,
     trials: Trials,
     rejected_reload: Option<String>,
 ) -> Restricted {
@@ -23,6 +25,7 @@ pub fn restricted(
         raft_weakness: layers.checked.dcs.raft().and_then(weakness),
         ignored_settings: layers.ignored(stored_config(report)),
         hba_rules: Some(HbaRules(hba_rules)),
+        router_bypasses: Some(router_bypasses),
         rejected_reload,
         hba_source: Some(hba_source(layers, report)),
         trials: Some(trials),

@@ -1,24 +1,26 @@
 //! Answers `POST /tamada/hba`.
 
 use tamada_config::Layers;
+use tamada_model::Report;
 use tamada_postgres::hba::{Objection, line};
 use tamada_wire::hba::{HbaStatus, Override, Verdict};
 
 use super::Collector;
 
 impl Collector {
-    pub async fn hba(&self, proposed: Option<Vec<String>>) -> HbaStatus {
+    pub async fn hba(&self, proposed: Option<Vec<String>>, report: &Report) -> HbaStatus {
         let (postgres, layers) = (&self.postgres, self.layers.borrow().clone());
-        let verdict = match proposed {
+        let verdict = match &proposed {
             None => None,
-            Some(rules) => Some(match postgres.check_hba(&rules).await {
+            Some(rules) => Some(match postgres.check_hba(rules).await {
                 Ok(()) => Verdict::Accepted,
                 Err(Objection::Invalid(message)) => Verdict::Invalid(message),
                 Err(Objection::LocksOut(lockout)) => Verdict::LocksOut(lockout.to_string()),
                 Err(Objection::Unchecked(error)) => Verdict::Unchecked(error.with_causes()),
             }),
         };
-        let status = postgres.hba_status().await;
+        let bypasses = super::routing::bypasses(postgres, &layers.checked, report, proposed.as_deref());
+        let (status, router_bypasses) = tokio::join!(postgres.hba_status(), bypasses);
         HbaStatus {
             overridden_by: overridden_by(&layers),
             rules: status.rules.map(|rules| rules.iter().map(|rule| line::masked(rule)).collect()),
@@ -26,6 +28,7 @@ impl Collector {
             loaded: status.is_loaded,
             problem: status.problem,
             verdict,
+            router_bypasses,
         }
     }
 }

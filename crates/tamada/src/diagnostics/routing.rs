@@ -1,5 +1,5 @@
-//! The diagnostics about client routing: what the optional parts fail to do, and the address from which this member's
-//! router reaches each PostgreSQL.
+//! The diagnostics about client routing: what the optional parts fail to do, the address from which this member's router
+//! reaches each PostgreSQL, and the rules that it lets clients past.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,10 +7,13 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
 use tamada_config::{CheckedConfig, RouterConfig, listen_warning};
-use tamada_model::Report;
-use tamada_net::address::source_towards;
+use tamada_model::{MemberName, Report};
+use tamada_net::address::{source_towards, unbracket};
 use tamada_postgres::Postgres;
+use tamada_postgres::hba::line;
+use tamada_postgres::hba::router::Bypass;
 use tamada_wire::diagnostics::{HbaRule, Problem, RouterSource, Routing};
+use tamada_wire::hba::RouterBypass;
 use tokio::time::timeout;
 
 use super::{TIMED_OUT, TIMEOUT};
@@ -19,32 +22,59 @@ use super::{TIMED_OUT, TIMEOUT};
 pub type ProblemSource = Arc<dyn Fn() -> BoxFuture<'static, Vec<Problem>> + Send + Sync>;
 
 pub async fn collect(problems: &[ProblemSource], checked: &CheckedConfig, report: &Report) -> Routing {
-    let has_router = checked.router.is_some();
-    let members = report.cluster.iter().flat_map(|cluster| &cluster.members).filter(|_| has_router);
+    let (sources, problems) =
+        tokio::join!(router_sources(checked, report), join_all(problems.iter().map(|source| source())));
+    let source = |(name, ip): (&MemberName, IpAddr)| RouterSource { member: name.to_string(), address: ip.to_string() };
+    Routing {
+        problems: problems.into_iter().flatten().chain(unserved_addresses(checked)).collect(),
+        has_router: checked.router.is_some(),
+        has_pgbouncer: checked.pgbouncer.is_some(),
+        router_sources: sources.into_iter().map(source).collect(),
+    }
+}
+
+/// Each member, with the address from which this member's router reaches it.
+async fn router_sources<'a>(checked: &CheckedConfig, report: &'a Report) -> Vec<(&'a MemberName, IpAddr)> {
+    let members = report.cluster.iter().flat_map(|cluster| &cluster.members).filter(|_| checked.router.is_some());
     let sources = members.map(|(name, member)| async move {
         let targets = timeout(TIMEOUT, tokio::net::lookup_host(member.address()?)).await.ok()?.ok()?;
         let addresses: BTreeSet<_> = targets.filter_map(|target| source_towards(target).ok()).collect();
-        Some(
-            addresses
-                .into_iter()
-                .map(move |address| RouterSource { member: name.to_string(), address: address.to_string() }),
-        )
+        Some(addresses.into_iter().map(move |address| (name, address)))
     });
-    let (sources, problems) = tokio::join!(join_all(sources), join_all(problems.iter().map(|source| source())));
-    Routing {
-        problems: problems.into_iter().flatten().chain(unserved_addresses(checked)).collect(),
-        has_router,
-        has_pgbouncer: checked.pgbouncer.is_some(),
-        router_sources: sources.into_iter().flatten().flatten().collect(),
+    join_all(sources).await.into_iter().flatten().flatten().collect()
+}
+
+/// The rules that this member's router lets clients past: of the `proposed` ones, or else of its own.
+pub async fn bypasses(
+    postgres: &Postgres,
+    checked: &CheckedConfig,
+    report: &Report,
+    proposed: Option<&[String]>,
+) -> Vec<RouterBypass> {
+    if router_hosts(checked).all(is_loopback) {
+        return Vec::new();
     }
+    let (sources, status) = tokio::join!(router_sources(checked, report), postgres.hba_status());
+    let sources: Vec<_> = sources.into_iter().map(|(_, address)| address).collect();
+    let rules = proposed.map(line::rules).or(status.rules).unwrap_or_default();
+    let bypass = |Bypass { rule, rejects, admitted_by }| RouterBypass { rule, rejects, admitted_by };
+    postgres.router_bypasses(&rules, &sources).into_iter().map(bypass).collect()
+}
+
+/// The hosts on which this member's router accepts clients.
+fn router_hosts(checked: &CheckedConfig) -> impl Iterator<Item = &str> {
+    let router = checked.router.iter().flat_map(|RouterConfig { read_write, read_only, .. }| [read_write, read_only]);
+    router.flatten().filter_map(|address| Some(address.rsplit_once(':')?.0))
+}
+
+fn is_loopback(host: &str) -> bool {
+    host.eq_ignore_ascii_case("localhost") || unbracket(host).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// The virtual IPs on which neither PostgreSQL nor this member's router would accept a connection.
 fn unserved_addresses(checked: &CheckedConfig) -> impl Iterator<Item = Problem> {
     let listen = &checked.postgres.listen_addresses;
-    let router = checked.router.iter().flat_map(|RouterConfig { read_write, read_only, .. }| [read_write, read_only]);
-    let router = router.flatten().filter_map(|address| Some(address.rsplit_once(':')?.0));
-    let hosts: Vec<&str> = listen.split(',').chain(router).collect();
+    let hosts: Vec<&str> = listen.split(',').chain(router_hosts(checked)).collect();
     let ips = checked.vip.addresses.iter().map(|address| address.vip.ip());
     ips.filter(move |ip| !is_served(*ip, &hosts, binds_absent_addresses(*ip))).filter_map(move |ip| {
         let hint = "a new postgresql.listen needs a reload and a restart of PostgreSQL; if another program serves the address, use --ignore vip-not-served";

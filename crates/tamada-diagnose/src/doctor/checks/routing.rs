@@ -1,7 +1,8 @@
 //! The check of client routing: what the router, the virtual IP and the pausing of PgBouncer fail to do, and whether
-//! `pg_hba.conf` admits the router's clients without a password.
+//! `pg_hba.conf` admits the router's clients without a password, or from any address.
 
 mod across_members;
+pub mod bypasses;
 
 use std::net::IpAddr;
 
@@ -58,12 +59,14 @@ pub fn routing(input: &Input<'_>, findings: &mut Findings) -> String {
         names if names.is_empty() => "no member runs a router".to_owned(),
         names => format!("no pg_hba.conf admits the clients of the router on {names} without a password"),
     };
-    match open_to_other_hosts.join(", ") {
+    let passed = match open_to_other_hosts.join(", ") {
         names if names.is_empty() => addresses + &routers,
         names => format!(
             "{addresses}{routers}; run no `tamada router` on the other hosts that pg_hba.conf trusts on {names}"
         ),
-    }
+    };
+    bypasses::report(&members, &passed, findings);
+    passed
 }
 
 /// A router, as one PostgreSQL server sees it.

@@ -69,6 +69,7 @@ fn member(name: &str) -> MemberFacts {
             raft_weakness: None,
             ignored_settings: Vec::new(),
             hba_rules: Some(HbaRules(Ok(Vec::new()))),
+            router_bypasses: Some(Vec::new()),
             hba_source: Some(HbaSource { own_users: vec!["replicator".to_owned()], ..HbaSource::default() }),
             trials: Some(Trials {
                 logins: Vec::new(),

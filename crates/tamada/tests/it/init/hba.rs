@@ -228,3 +228,39 @@ fn a_released_cluster_is_extended_before_it_is_migrated() {
         prints(&hosts, 0, &format!("tamadactl hba add '{APP}'"), "Loaded on db1, db2, db3, db4");
     });
 }
+
+#[test]
+fn the_rules_that_a_router_lets_clients_past_are_reported() {
+    on_hosts(3, |mut hosts| {
+        hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3");
+        for (name, host) in [("db1", "0.0.0.0"), ("db2", "127.0.0.1")] {
+            hosts.succeeds(0, &format!("echo 'router: {{read_write: \"{host}:5000\"}}' >> main/{name}/tamada.yml"));
+        }
+        for (host, name) in ["db1", "db2", "witness"].into_iter().enumerate() {
+            hosts.set_up(host, name);
+        }
+        hosts.wait_for_replicas(0, 1);
+        hosts.wait_until_healthy(0);
+        let doctor = "tamadactl doctor --ignore disk-space-low";
+        let samenet = "'hostssl all all samenet scram-sha-256'";
+        let limited = "does not limit the addresses of clients of the router on db1, because";
+        prints(&hosts, 0, doctor, &format!("{samenet} {limited} it admits the router"));
+        let rule = "'hostssl app app 10.20.0.0/24 scram-sha-256'";
+        prints(&hosts, 0, &format!("tamadactl hba add {rule}"), &format!("Note: {rule} {limited} {samenet}"));
+
+        let rule = "'host all all 10.0.0.3/32 reject'";
+        let bypassed = format!("{rule} does not keep out clients of the router on db1, because {samenet}");
+        for _ in ["added", "already present"] {
+            prints(&hosts, 0, &format!("tamadactl hba add {rule}"), &format!("Warning: {bypassed}"));
+        }
+        assert!(login(&hosts, 0).contains("rejects connection"));
+        let through_router = hosts.run(2, "psql -w 'host=10.0.0.1 port=5000 user=app' -c ''").unwrap_err();
+        assert!(through_router.contains("no password supplied"), "{through_router}");
+        let findings = hosts.run(0, doctor).unwrap_err();
+        assert!(findings.contains("router-bypasses-reject") && findings.contains(&bypassed), "{findings}");
+
+        edit(&hosts, 0, "0.0.0.0:5000", "localhost:5000");
+        hosts.wait_until_healthy(0);
+        assert!(!hosts.succeeds(0, doctor).contains("router-"));
+    });
+}
