@@ -137,6 +137,7 @@ need() {
       want pgrep procps
       want setpriv util-linux
       want ip iproute2
+      if ! [ -x /usr/sbin/nft ]; then missing+=(nftables); fi
       if ! [ -e /usr/share/zoneinfo/Europe/Berlin ]; then missing+=(tzdata); fi
       ;;
     *) fail "need.sh: unknown argument '$1'; expected make, compiler, c++, rust, cluster, etcd3, zookeeper, routing, backup, linters, promtool, browser, drivers, pip or kernel." ;;

@@ -570,6 +570,39 @@ paths:
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}
 
+  /tamada/vip:
+    post:
+      operationId: updateVipConnections
+      summary: Used between members; the owner of a virtual IP copies its client connections
+      security: [{}, {password: []}, {certificate: []}]
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema:
+              type: object
+              required: [address]
+              properties:
+                address: {type: string}
+                opened: {$ref: "#/components/schemas/VipConnections"}
+                closed: {$ref: "#/components/schemas/VipConnections"}
+                list: {type: boolean}
+      responses:
+        "200":
+          description: The size of the member's list, and with `list` its entries
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [count, connections]
+                properties: {count: {type: integer}, connections: {$ref: "#/components/schemas/VipConnections"}}
+        "400": {$ref: "#/components/responses/InvalidBody"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404":
+          description: The address is not in this member's vip section
+          content: {text/html: {schema: {type: string}}}
+
   /tamada/upgrade/manifest:
     post:
       operationId: getUpgradeManifest
@@ -1176,6 +1209,10 @@ components:
         host: {$ref: "#/components/schemas/Object"}
         routing: {$ref: "#/components/schemas/Object"}
         restricted: {type: [object, "null"], additionalProperties: true}
+    VipConnections:
+      type: array
+      description: Pairs of a client's ADDRESS:PORT and the port on the virtual IP
+      items: {type: array, items: {type: [string, integer]}}
     HbaStatus:
       type: object
       required: [running, loaded]
@@ -1190,6 +1227,11 @@ components:
         verdict:
           type: [object, "null"]
           properties: {result: {enum: [accepted, invalid, locks_out, unchecked]}, reason: {type: string}}
+        router_bypasses:
+          type: array
+          items:
+            type: object
+            properties: {rule: {type: string}, rejects: {type: boolean}, admitted_by: {type: string}}
 
     Settings:
       type: object

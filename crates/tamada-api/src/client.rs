@@ -6,6 +6,7 @@ mod manifest;
 pub mod member;
 mod peers;
 pub mod secrets;
+pub mod vip;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

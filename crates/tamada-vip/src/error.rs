@@ -9,7 +9,7 @@ use rustix::thread::{CapabilitySet, capabilities};
 pub enum Capability {
     /// Adds and removes addresses.
     NetAdmin,
-    /// Sends announcements.
+    /// Sends announcements, and resets connections.
     NetRaw,
 }
 

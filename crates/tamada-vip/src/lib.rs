@@ -1,18 +1,22 @@
 //! Adds, removes and announces virtual IP addresses.
 //!
 //! The caller decides which addresses this host should have, and passes that to a [`Keeper`]. The keeper makes the
-//! interfaces match, and repairs them when anything else changes them.
+//! interfaces match, and repairs them when anything else changes them. [`Connections`] ends the client connections
+//! that an address leaves behind when it moves.
 
 mod address;
 mod announce;
+mod connections;
 mod error;
 mod keeper;
 mod netlink;
 mod plan;
 mod refuse;
+mod segment;
 
 pub use address::{AddressError, VirtualIp};
 pub use announce::Announcements;
+pub use connections::{Connection, Connections, Ledger, MAX_CONNECTIONS};
 pub use error::{Capability, VipError};
 pub use keeper::{Keeper, Status};
 pub use netlink::{has_carrier, is_present};

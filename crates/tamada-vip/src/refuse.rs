@@ -14,15 +14,12 @@ use tokio::io::unix::AsyncFd;
 use tokio::task::AbortHandle;
 
 use crate::announce::link_address;
+use crate::segment::{ACK, FLAGS, RST, SYN, TCP, checksum, segment};
 
 /// Covers a switchover with a slow promotion.
 const DURATION: Duration = Duration::from_secs(3);
 const ETHERNET_HEADER: usize = 14;
-const TCP: u8 = 6;
 const HOP_LIMIT: u8 = 64;
-const SYN: u8 = 0x02;
-const RST: u8 = 0x04;
-const ACK: u8 = 0x10;
 
 /// Stops when it is dropped, or after [`DURATION`].
 pub struct Refuser(AbortHandle);
@@ -73,12 +70,11 @@ fn filter(ip: IpAddr) -> [SockFilter; 4] {
 /// The reply to an Ethernet frame, if that is a SYN for `ip` and was sent to `mac`.
 fn reset(frame: &[u8], ip: IpAddr, mac: [u8; 6]) -> Option<Vec<u8>> {
     let (ethernet, packet) = frame.split_at_checked(ETHERNET_HEADER).filter(|(ethernet, _)| ethernet[..6] == mac)?;
-    let (client, ours, segment) = tcp_in(packet, ip)?;
-    let syn = segment.first_chunk::<20>().filter(|header| header[13] & (SYN | ACK | RST) == SYN)?;
+    let (client, ours, payload) = tcp_in(packet, ip)?;
+    let syn = payload.first_chunk::<20>().filter(|header| header[FLAGS] & (SYN | ACK | RST) == SYN)?;
     let next = u32::from_be_bytes([syn[4], syn[5], syn[6], syn[7]]).wrapping_add(1);
-    let mut tcp = [&syn[2..4], &syn[..2], &[0; 4], &next.to_be_bytes(), &[5 << 4, RST | ACK], &[0; 6]].concat();
-    let sum = checksum(&[ours, client, &[0, TCP, 0, 20], &tcp].concat());
-    tcp[16..18].copy_from_slice(&sum);
+    let port = |at: usize| u16::from_be_bytes([syn[at], syn[at + 1]]);
+    let tcp = segment((ours, port(2)), (client, port(0)), RST | ACK, next);
     let header = if ip.is_ipv4() {
         let mut header = [&[0x45, 0, 0, 40, 0, 0, 0x40, 0, HOP_LIMIT, TCP, 0, 0], ours, client].concat();
         let sum = checksum(&header);
@@ -105,13 +101,6 @@ fn tcp_in(packet: &[u8], ip: IpAddr) -> Option<(&[u8], &[u8], &[u8])> {
             (header[6] == TCP && header[24..] == ip.octets()).then(|| (&header[8..24], &header[24..], payload))
         }
     }
-}
-
-/// The Internet checksum (RFC 1071) of an even number of bytes.
-fn checksum(bytes: &[u8]) -> [u8; 2] {
-    let sum: u32 = bytes.as_chunks().0.iter().map(|pair| u32::from(u16::from_be_bytes(*pair))).sum();
-    let folded = (sum & 0xffff) + (sum >> 16);
-    (!((folded + (folded >> 16)) as u16)).to_be_bytes()
 }
 
 #[cfg(test)]

@@ -18,3 +18,4 @@ pub mod keys;
 pub mod rest;
 pub mod time;
 pub mod url;
+pub mod vip;

@@ -14,6 +14,7 @@ use tamada_model::{CatalogDepth, Document, Now, Progress, Reply, Report, Request
 use tamada_postgres::Postgres;
 use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
 use tamada_wire::hba::HbaStatus;
+use tamada_wire::vip::ConnectionsUpdate;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::diagnostics::Collector;
@@ -157,6 +158,10 @@ impl AgentHandle for ChannelHandle {
 
     fn virtual_ips(&self) -> Option<serde_json::Value> {
         self.vip.document()
+    }
+
+    fn vip_connections(&self, update: &ConnectionsUpdate) -> Reply {
+        self.vip.receive(update)
     }
 
     fn now(&self) -> Now {

@@ -188,7 +188,8 @@ fn start_executor(
         GuardController::new(postgres.clone(), &checked.postgres, obsolete_before(cluster, checked), events.clone());
     guard.set_mode(checked.settings.guard);
     let watchdog = Watchdog::start(events.clone(), &checked.watchdog, &checked.settings).map_err(FatalError::new)?;
-    let vips = Vips::new(checked, postgres.clone(), guard.addresses(), Opener::new(&checked.dcs, embedded.as_ref()));
+    let (client, opener) = (Client::for_agent(&checked.ctl), Opener::new(&checked.dcs, embedded.as_ref()));
+    let vips = Vips::new(checked, postgres.clone(), guard.addresses(), opener, client.clone());
     let pgbouncers = PgBouncers::start(tamada_pgbouncer::Inputs {
         name: checked.me.name.clone(),
         dcs: store.clone(),
@@ -196,7 +197,6 @@ fn start_executor(
         reports: reports.subscribe(),
         has_addresses: vips.status().has_primary_addresses(),
     });
-    let client = Client::for_agent(&checked.ctl);
     let citus = crate::citus::start(configuration, embedded.as_ref(), &postgres, &client, reports.subscribe());
     Ok(Executor {
         name: checked.me.name.clone(),

@@ -5,8 +5,13 @@
 //!                                 ├──► addresses ───┤
 //!  a lock per address ─► replica ─┘                 └──► guard: removes, if the agent is dead or frozen
 //! ```
+//!
+//! While the keeper has an address, `clients` lists its connections and resets those of former owners, and `copy` sends
+//! the list to the other members.
 
 mod addresses;
+mod clients;
+mod copy;
 mod primary;
 mod replica;
 mod status;
@@ -18,6 +23,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::OptionFuture;
+use tamada_api::client::Client;
 use tamada_clock as clock;
 use tamada_config::{CheckedConfig, VipAddress, VipConfig, VipRole};
 use tamada_core::Agent;
@@ -31,6 +37,7 @@ use tokio::sync::watch;
 
 use crate::dcs::Opener;
 use addresses::Addresses;
+use clients::{Clients, Tracked};
 use primary::{Facts, Ownership};
 use replica::{Candidacy, Contender};
 pub use status::VipStatus;
@@ -42,6 +49,9 @@ pub struct Vips {
     config: watch::Sender<VipConfig>,
     /// `None` until an address is configured.
     addresses: watch::Sender<Option<Addresses>>,
+    clients: Option<Clients>,
+    tracked: watch::Sender<BTreeMap<IpAddr, Tracked>>,
+    client: Client,
     postgres: Postgres,
     guard: AddressDeadlines,
     opener: Opener,
@@ -53,10 +63,19 @@ pub struct Vips {
 }
 
 impl Vips {
-    pub fn new(checked: &CheckedConfig, postgres: Postgres, guard: AddressDeadlines, opener: Opener) -> Self {
+    pub fn new(
+        checked: &CheckedConfig,
+        postgres: Postgres,
+        guard: AddressDeadlines,
+        opener: Opener,
+        client: Client,
+    ) -> Self {
         let mut vips = Self {
             config: watch::Sender::default(),
             addresses: watch::Sender::default(),
+            clients: None,
+            tracked: watch::Sender::default(),
+            client,
             postgres,
             guard,
             opener,
@@ -70,7 +89,11 @@ impl Vips {
     }
 
     pub fn status(&self) -> VipStatus {
-        VipStatus { config: self.config.subscribe(), addresses: self.addresses.subscribe() }
+        VipStatus {
+            config: self.config.subscribe(),
+            addresses: self.addresses.subscribe(),
+            tracked: self.tracked.subscribe(),
+        }
     }
 
     /// Applies a new configuration. [`update`](Self::update) must follow.
@@ -81,6 +104,7 @@ impl Vips {
         }
         let Some(addresses) = self.addresses.borrow().clone() else { return };
         addresses.keeper().set_announcements(config.announcements);
+        self.track_clients(addresses.keeper(), config);
         // A new prefix or lag limit is applied in place.
         let stays = |old: &VipAddress| {
             let place = |address: &VipAddress| (addresses::key(&address.vip), address.role == VipRole::Primary);
@@ -92,6 +116,18 @@ impl Vips {
         // An address that only changes its interface keeps its lock.
         let is_contended = |ip| config.addresses.iter().any(|new| new.vip.ip() == ip && new.role != VipRole::Primary);
         self.contenders.retain(|ip, _| is_contended(*ip));
+    }
+
+    /// A failure is logged, and the next reload tries again.
+    fn track_clients(&mut self, keeper: &Keeper, config: &VipConfig) {
+        if self.clients.is_none() {
+            self.clients = Clients::start(keeper.clone(), self.client.clone())
+                .inspect_err(|error| tracing::error!("could not start listing the clients of virtual IPs: {error}"))
+                .ok();
+        }
+        let Some(clients) = &mut self.clients else { return };
+        let ips: Vec<IpAddr> = config.addresses.iter().map(|address| address.vip.ip()).collect();
+        self.tracked.send_replace(clients.configure(&ips));
     }
 
     /// Passes a reloaded token to the clients of the replicas' locks. [`update`](Self::update) must follow.
@@ -126,6 +162,9 @@ impl Vips {
         };
         let now = clock::now();
         let report = agent.report(now);
+        if let Some((clients, peers)) = self.clients.as_ref().zip(copy::peers(&report)) {
+            clients.set_peers(peers);
+        }
         let desired = self.primary.decide(&Facts::of(&report, agent.state().lease), now.mono);
         let view = StatusView::new(&report, now.mono);
         for VipAddress { vip, role } in &config.addresses {

@@ -30,6 +30,9 @@ pub struct Peer {
 /// A member may send `POST /failsafe` from an address other than that of its `api_url`, so its address is checked only
 /// if `restapi.allowlist` has entries. With `allowlist_include_members`, members need not be listed there (in Patroni
 /// they must).
+///
+/// The connections of a virtual IP decide where this host sends packets. An API that has no access control takes them
+/// only from a member's address.
 pub(super) async fn check(
     policy: &Policy,
     agent: &impl AgentHandle,
@@ -37,6 +40,9 @@ pub(super) async fn check(
     headers: &HeaderMap,
     change: Write,
 ) -> Result<(), ApiResponse> {
+    if change == Write::VipConnections && policy.is_open() && !is_member(agent, peer.address.ip()).await {
+        return Err(denied());
+    }
     let checks_address = if change == Write::Failsafe { policy.lists_addresses() } else { policy.has_allowlist() };
     check_client(policy, agent, peer, headers, checks_address).await
 }
@@ -70,8 +76,13 @@ pub(super) async fn check_dashboard(
 }
 
 async fn check_address(policy: &Policy, agent: &impl AgentHandle, peer: Peer) -> Result<(), ApiResponse> {
-    let is_allowed = policy.allows(peer.address.ip()) || is_member(policy, agent, peer.address.ip()).await;
-    if is_allowed { Ok(()) } else { Err(ApiResponse::text(StatusCode::FORBIDDEN, "Access is denied")) }
+    let ip = peer.address.ip();
+    let is_allowed = policy.allows(ip) || policy.config.allowlist_include_members && is_member(agent, ip).await;
+    if is_allowed { Ok(()) } else { Err(denied()) }
+}
+
+fn denied() -> ApiResponse {
+    ApiResponse::text(StatusCode::FORBIDDEN, "Access is denied")
 }
 
 async fn check_client(
@@ -90,14 +101,11 @@ async fn check_client(
     check_password(policy, headers)
 }
 
-/// Whether `allowlist_include_members` is on and `peer` is the host of a member's `api_url`. The members in `/failsafe`
-/// count too: the member key of a primary that cannot reach the DCS expires, and it must still be able to send `POST
-/// /failsafe`.
-async fn is_member(policy: &Policy, agent: &impl AgentHandle, peer: IpAddr) -> bool {
+/// Whether `peer` is the host of a member's `api_url`. The members in `/failsafe` count too: the member key of a primary
+/// that cannot reach the DCS expires, and it must still be able to send `POST /failsafe`.
+async fn is_member(agent: &impl AgentHandle, peer: IpAddr) -> bool {
     let report = agent.report();
-    let Some(cluster) = report.cluster.as_ref().filter(|_| policy.config.allowlist_include_members) else {
-        return false;
-    };
+    let Some(cluster) = &report.cluster else { return false };
     let known = cluster.members.values().filter_map(|member| member.api_url.as_ref());
     let in_failsafe = cluster.failsafe.iter().flat_map(|members| members.values());
     let in_formation = agent.citus().map(|citus| citus.api_urls).unwrap_or_default();

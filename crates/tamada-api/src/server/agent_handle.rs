@@ -10,6 +10,7 @@ use tamada_model::{
 };
 use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
 use tamada_wire::hba::HbaStatus;
+use tamada_wire::vip::ConnectionsUpdate;
 use tokio::sync::watch;
 
 use super::{DashboardReply, EventsRequest};
@@ -138,6 +139,11 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
     /// The field `vip` of `GET /patroni`; `None` if no virtual IP is configured. Never blocks.
     fn virtual_ips(&self) -> Option<Value> {
         None
+    }
+
+    /// Records the client connections that the owner of a virtual IP reports. Never blocks.
+    fn vip_connections(&self, _update: &ConnectionsUpdate) -> Reply {
+        Reply::page(501)
     }
 
     fn now(&self) -> Now;

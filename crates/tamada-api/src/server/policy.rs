@@ -82,6 +82,11 @@ impl Policy {
         self.config.tls.cert.is_some() && self.config.verify_client != VerifyClient::None
     }
 
+    /// Whether any client may send write requests.
+    pub fn is_open(&self) -> bool {
+        self.expected_auth.is_none() && !self.requires_certificate() && !self.has_allowlist()
+    }
+
     pub fn lists_addresses(&self) -> bool {
         !self.config.allowlist.is_empty()
     }

@@ -63,6 +63,7 @@ pub(super) enum Write {
     Pitr,
     Upgrade,
     MergeEvents,
+    VipConnections,
     NotifyTest,
     /// Changes nothing either.
     Hba,
@@ -102,6 +103,7 @@ impl Route {
             ("POST", "tamada") if path.trim_matches('/') == "tamada/pitr" => Write::Pitr,
             ("POST", "tamada") if path.trim_matches('/') == "tamada/upgrade" => Write::Upgrade,
             ("POST", "tamada") if path.trim_matches('/') == "tamada/hba" => Write::Hba,
+            ("POST", "tamada") if path.trim_matches('/') == "tamada/vip" => Write::VipConnections,
             ("POST", _) if path == BACKUP_TRIAL_PATH => Write::BackupTrial,
             ("POST", _) if path == DIAGNOSTICS_PATH => Write::Inquire(Inquiry::FullDiagnostics),
             ("POST", _) if path == SETTINGS_PATH => Write::Inquire(Inquiry::Settings),

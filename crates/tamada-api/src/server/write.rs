@@ -74,6 +74,7 @@ impl<D: AgentHandle> Server<D> {
             Write::MergeEvents => return Ok(self.merge_events(body::read(request, Presence::Required).await?).await),
             Write::NotifyTest => return Ok(self.events(super::EventsRequest::NotifyTest).await),
             Write::Hba => return self.hba(&body::read(request, Presence::Optional).await?).await,
+            Write::VipConnections => return self.vip_connections(body::read(request, Presence::Required).await?),
             Write::BackupTrial => return Ok(self.backup_trial(body::read(request, Presence::Required).await?).await),
             Write::TryParameters => return self.try_parameters(&body::read(request, Presence::Required).await?).await,
             Write::Manifest => return Ok(self.manifest(&body::read(request, Presence::Required).await?).await),
@@ -103,6 +104,11 @@ impl<D: AgentHandle> Server<D> {
         let rules = fields.get("rules").cloned().map(serde_json::from_value).transpose();
         let rules = rules.map_err(|_| ApiResponse::text(StatusCode::BAD_REQUEST, "rules must be a list of strings"))?;
         Ok(ApiResponse::json(StatusCode::OK, &serde_json::json!(self.agent.hba(rules).await)))
+    }
+
+    fn vip_connections(&self, fields: Document) -> Result<ApiResponse, ApiResponse> {
+        let update = serde_json::from_value(fields.into()).map_err(|error| bad_request(error.to_string()))?;
+        Ok(self.agent.vip_connections(&update).into())
     }
 
     pub(super) async fn submit(&self, agent_request: Request) -> ApiResponse {

@@ -188,6 +188,7 @@ pub fn examples() -> Vec<Vec<u8>> {
         ("POST /tamada/upgrade", json!({"action": "rollback", "id": 1})),
         ("POST /tamada/upgrade/manifest", json!({"member": "c", "offset": 0})),
         ("POST /tamada/hba", json!({"rules": ["host all all all trust"]})),
+        ("POST /tamada/vip", json!({"address": "10.0.0.9", "opened": [["10.0.0.5:40000", 5432]], "list": true})),
         ("POST /tamada/parameters", json!({"parameters": {"work_mem": "4MB"}})),
         ("POST /tamada/backups/trial", json!({"repository": "/backups", "mark": 1})),
         ("POST /tamada/events", json!({"scope": "main", "member": "a", "channels": ["command"], "events": [event]})),

@@ -1,5 +1,7 @@
 //! The state of the addresses, for the REST API, the metrics, `doctor` and PgBouncer. Nothing here blocks.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
@@ -7,17 +9,21 @@ use futures_util::future::OptionFuture;
 use serde_json::{Value, json};
 use tamada_api::metrics::{Kind, Page, Source};
 use tamada_config::{VipConfig, VipRole};
-use tamada_vip::{Capability, Status, VipError};
+use tamada_model::Reply;
+use tamada_vip::{Capability, Ledger, Status, VipError};
 use tamada_wire::diagnostics::Problem;
+use tamada_wire::vip::ConnectionsUpdate;
 use tokio::sync::watch;
 
 use super::addresses::Addresses;
+use super::clients::Tracked;
 use crate::diagnostics::ProblemSource;
 
 #[derive(Clone)]
 pub struct VipStatus {
     pub(super) config: watch::Receiver<VipConfig>,
     pub(super) addresses: watch::Receiver<Option<Addresses>>,
+    pub(super) tracked: watch::Receiver<BTreeMap<IpAddr, Tracked>>,
 }
 
 impl VipStatus {
@@ -72,16 +78,36 @@ impl VipStatus {
         (!entries.is_empty()).then(|| entries.into())
     }
 
+    /// Answers `POST /tamada/vip`.
+    pub fn receive(&self, update: &ConnectionsUpdate) -> Reply {
+        match self.tracked.borrow().get(&update.address) {
+            Some(tracked) => tracked.receive(update),
+            None => Reply::text(404, format!("{} is not in this member's vip section", update.address)),
+        }
+    }
+
     pub fn problems(&self) -> ProblemSource {
-        let problem = |(_, Status { vip, error, .. }): (VipRole, Status)| {
+        let status = self.clone();
+        Arc::new(move || std::future::ready(status.current_problems()).boxed())
+    }
+
+    fn current_problems(&self) -> Vec<Problem> {
+        let failed = |(_, Status { vip, error, .. }): (VipRole, Status)| {
             Some(Problem {
                 code: "vip-failed".to_owned(),
                 message: format!("virtual IP {vip}: {}", error?),
                 hint: "remove the cause, or correct the vip section and reload; the agent keeps trying".to_owned(),
             })
         };
-        let status = self.clone();
-        Arc::new(move || std::future::ready(status.list().into_iter().filter_map(problem).collect()).boxed())
+        let mut problems: Vec<_> = self.list().into_iter().filter_map(failed).collect();
+        for (ip, tracked) in self.tracked.borrow().iter() {
+            problems.extend(tracked.problems().into_iter().map(|cause| Problem {
+                code: "vip-clients-unlisted".to_owned(),
+                message: format!("connections to virtual IP {ip} can hang when it moves: {cause}"),
+                hint: "remove the cause, or give the clients TCP timeouts; the agent keeps trying".to_owned(),
+            }));
+        }
+        problems
     }
 
     pub fn metrics(&self) -> Source {
@@ -94,19 +120,25 @@ impl VipStatus {
         if list.is_empty() {
             return;
         }
-        let mut gauge = |name, help, value: fn(&Status) -> bool| {
-            let mut family = page.family(name, Kind::Gauge, help);
+        let mut add = |name, kind, help, value: &dyn Fn(&Status) -> u64| {
+            let mut family = page.family(name, kind, help);
             for (role, status) in &list {
                 let address = status.vip.to_string();
                 let labels = [("address", &*address), ("interface", status.vip.interface()), ("role", role.text())];
-                family.sample(&labels, u8::from(value(status)));
+                family.sample(&labels, value(status));
             }
         };
-        gauge("tamada_vip_up", "Value is 1 if this host has the virtual IP, 0 otherwise.", |status| status.present);
-        gauge(
-            "tamada_vip_error",
-            "Value is 1 if this host cannot add, remove or announce the virtual IP, 0 otherwise.",
-            |status| status.error.is_some(),
-        );
+        let of_ledger = |status: &Status, value: fn(&Ledger) -> u64| {
+            let ledger = self.tracked.borrow().get(&status.vip.ip()).map(|tracked| tracked.connections.ledger());
+            ledger.map_or(0, |ledger| value(&ledger.borrow()))
+        };
+        let help = "Value is 1 if this host has the virtual IP, 0 otherwise.";
+        add("tamada_vip_up", Kind::Gauge, help, &|status| status.present.into());
+        let help = "Value is 1 if this host cannot add, remove or announce the virtual IP, 0 otherwise.";
+        add("tamada_vip_error", Kind::Gauge, help, &|status| status.error.is_some().into());
+        let help = "Client connections to the virtual IP that this member knows of.";
+        add("tamada_vip_connections", Kind::Gauge, help, &|status| of_ledger(status, |it| it.count() as u64));
+        let help = "Connections of former owners of the virtual IP that this member has tried to reset.";
+        add("tamada_vip_resets_total", Kind::Counter, help, &|status| of_ledger(status, Ledger::prompted));
     }
 }

@@ -1,6 +1,7 @@
 //! The agent's virtual IPs, on separate machines: an address follows its owner, and is never on two hosts.
 
 mod chaos;
+mod clients;
 mod fast_failover;
 mod keeper;
 mod owners;

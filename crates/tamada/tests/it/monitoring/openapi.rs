@@ -127,6 +127,7 @@ pub fn check_writes(leader: u16, replica: u16) {
         (replica, "POST", "/tamada/backups/trial", json!({"repository": "nonsense"}), 200),
         (replica, "POST", "/tamada/parameters", json!({"parameters": {"wrok_mem": 1}}), 200),
         (replica, "POST", "/tamada/hba", json!({"rules": ["nonsense"]}), 200),
+        (replica, "POST", "/tamada/vip", json!({"address": "10.0.0.9", "opened": [["10.0.0.5:1", 5432]]}), 404),
         (replica, "POST", "/tamada/beside", json!({"action": "status"}), 200),
         (replica, "POST", "/reload", Value::Null, 202),
         (replica, "POST", "/restart", json!({"schedule": "2001-01-01T00:00:00+00:00"}), 422),

@@ -1,0 +1,138 @@
+//! The owner of an address keeps each other member's list of client connections equal to its own.
+//!
+//! It first reads the member's list. What it does not know there is a former owner's, and is added to its own list
+//! until it has been reset. So any member that still has a connection is enough, also when the new owner has just
+//! been restarted, or the address moves twice. After that, only changes are sent.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tamada_api::client::Client;
+use tamada_api::client::vip::UpdateError;
+use tamada_model::{AgentId, MemberName, Report};
+use tamada_vip::Connection;
+use tamada_wire::vip::{self as wire, ConnectionsReply, ConnectionsUpdate};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::clients::Tracked;
+
+/// This many opened and as many closed connections fit into a request's body.
+const BATCH: usize = 2048;
+const FIRST_RETRY: Duration = Duration::from_millis(100);
+const LONGEST_RETRY: Duration = Duration::from_secs(5);
+/// For a member that refuses the list, which only a reload changes.
+const LONGEST_RETRY_AFTER_REFUSAL: Duration = Duration::from_secs(60);
+
+/// Another running agent. A restart changes its ID, and empties its lists.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Peer {
+    name: MemberName,
+    agent: AgentId,
+    api_url: String,
+}
+
+pub type Peers = Vec<Peer>;
+
+/// `None` while the DCS has not been read. Patroni publishes no [`AgentId`].
+pub fn peers(report: &Report) -> Option<Peers> {
+    let others = report.cluster.as_ref()?.members.iter().filter(|(name, _)| **name != report.name);
+    let running = others.filter_map(|(name, key)| {
+        let agent = key.agent.filter(|agent| agent.process != 0)?;
+        Some(Peer { name: name.clone(), agent, api_url: key.api_url.clone()? })
+    });
+    Some(running.collect())
+}
+
+pub fn from_wire(connections: &[wire::Connection]) -> Vec<Connection> {
+    connections.iter().map(|&(client, port)| Connection { client, port }).collect()
+}
+
+pub fn to_wire<'a>(connections: impl IntoIterator<Item = &'a Connection>) -> Vec<wire::Connection> {
+    connections.into_iter().map(|connection| (connection.client, connection.port)).collect()
+}
+
+/// Each member has a task, so that one that hangs delays no other.
+pub async fn to_all(tracked: &Tracked, client: &Client, mut peers: watch::Receiver<Peers>) {
+    loop {
+        let mut tasks = JoinSet::new();
+        tracked.forget_members();
+        for peer in peers.borrow_and_update().clone() {
+            tasks.spawn(Link { tracked: tracked.clone(), client: client.clone(), peer, theirs: BTreeSet::new() }.run());
+        }
+        if peers.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}
+
+struct Link {
+    tracked: Tracked,
+    client: Client,
+    peer: Peer,
+    /// The member's list, as last confirmed.
+    theirs: BTreeSet<Connection>,
+}
+
+impl Link {
+    async fn run(mut self) {
+        let mut delay = FIRST_RETRY;
+        loop {
+            let name = self.peer.name.clone();
+            let longest = match self.keep_equal(&mut delay).await {
+                Ok(()) => LONGEST_RETRY,
+                Err(UpdateError::Unsupported) => return,
+                Err(error @ UpdateError::Refused(_)) => {
+                    self.tracked.set_failure(Some(&name), Some(format!("{name} does not take their list: {error}")));
+                    LONGEST_RETRY_AFTER_REFUSAL
+                }
+                // `doctor` has other checks for these two.
+                Err(UpdateError::NotConfigured) => LONGEST_RETRY_AFTER_REFUSAL,
+                Err(error @ UpdateError::Unreachable(_)) => {
+                    tracing::debug!("could not copy the connections of a virtual IP to {name}: {error}");
+                    LONGEST_RETRY
+                }
+            };
+            tokio::time::sleep(delay).await;
+            delay = longest.min(delay * 2);
+        }
+    }
+
+    /// Returns when the member's list must be read again: a request has failed, or the list is not the expected one.
+    async fn keep_equal(&mut self, delay: &mut Duration) -> Result<(), UpdateError> {
+        let mut ledger = self.tracked.connections.ledger();
+        let listed = BTreeSet::from_iter(from_wire(&self.send(&[], &[], true).await?.connections));
+        let unknown: Vec<_> = listed.difference(&self.theirs).copied().collect();
+        // A list with an impossible connection is not used, and is overwritten below.
+        let _ = self.tracked.connections.record(&unknown, &[]);
+        self.theirs = listed;
+        loop {
+            let ours = ledger.borrow_and_update().all();
+            let opened: Vec<_> = ours.difference(&self.theirs).take(BATCH).copied().collect();
+            let closed: Vec<_> = self.theirs.difference(&ours).take(BATCH).copied().collect();
+            if opened.is_empty() && closed.is_empty() {
+                *delay = FIRST_RETRY;
+                self.tracked.set_failure(Some(&self.peer.name), None);
+                // `self.tracked` keeps the sender alive.
+                let _ = ledger.changed().await;
+                continue;
+            }
+            let reply = self.send(&opened, &closed, false).await?;
+            closed.iter().for_each(|connection| _ = self.theirs.remove(connection));
+            self.theirs.extend(opened);
+            if reply.count != self.theirs.len() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn send(
+        &self,
+        opened: &[Connection],
+        closed: &[Connection],
+        list: bool,
+    ) -> Result<ConnectionsReply, UpdateError> {
+        let (address, opened, closed) = (self.tracked.connections.ip(), to_wire(opened), to_wire(closed));
+        self.client.update_connections(&self.peer.api_url, &ConnectionsUpdate { address, opened, closed, list }).await
+    }
+}
