@@ -362,6 +362,21 @@ mod tests {
     }
 
     #[test]
+    fn the_file_of_format_3_is_read() {
+        let page = blank_page();
+        let (words, _) = include_bytes!("../../../../fixtures/format-3/agent/guard").as_chunks();
+        page.iter().zip(words).for_each(|(word, bytes)| word.store(u64::from_le_bytes(*bytes), Ordering::Relaxed));
+        let shm = SharedMemory { page, boot: 9_314_782_476_108_244_114 };
+        let action = Action::Fence { at: instant(2_398_815_192_414), ends_at: instant(2_399_765_192_414) };
+        assert_eq!(shm.format(), Format::Current);
+        assert_eq!(shm.command(), Some(Command { number: 55, action, agent: Process { pid: 36, started: 210_890 } }));
+        assert_eq!(shm.active_guard(), Some(Process { pid: 130, started: 211_036 }));
+        assert_eq!(shm.ack(), Ack { received: 55, fenced: 0 });
+        let addresses: Vec<_> = shm.addresses().map(|slot| (slot.address, nanos(slot.deadline))).collect();
+        assert_eq!(addresses, [(Address::new("10.0.0.10".parse().unwrap(), 24, "vip1"), 2_398_815_192_414)]);
+    }
+
+    #[test]
     fn an_address_keeps_its_slot_until_its_last_deadline_is_freed() {
         let shm = SharedMemory::for_test();
         let v4 = Address::new("10.0.0.10".parse().unwrap(), 24, "fifteen-letters");

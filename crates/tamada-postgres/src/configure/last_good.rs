@@ -163,10 +163,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_record_of_format_2_is_read() {
-        let data_dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../../fixtures/format-2/agent");
-        let record = read_stored(Path::new(data_dir), "n1").unwrap();
-        assert_eq!(record.parameters.get("port").map(String::as_str), Some("5441"));
-        assert!(record.access.values().any(|text| text.contains("host all all samehost trust")));
+    fn the_record_of_each_format_is_read() {
+        for format in ["format-2", "format-3"] {
+            let data_dir = format!("{}/../../fixtures/{format}/agent", env!("CARGO_MANIFEST_DIR"));
+            let record = read_stored(Path::new(&data_dir), "n1").unwrap();
+            assert_eq!(record.parameters.get("port").map(String::as_str), Some("5441"));
+            assert!(record.access.values().any(|text| text.contains("host all all samehost trust")));
+        }
     }
 }

@@ -144,6 +144,7 @@ mod tests {
         };
         assert_eq!(read("format-1"), [(2, 0x8409_9B64), (3, 0x29A0_7C51)]);
         assert_eq!(read("format-2"), [(2, 0xD4D4_A2DF), (3, 0x0FD7_F956), (4, 0x485B_D998)]);
+        assert_eq!(read("format-3"), [(2, 0x4C0A_0F19), (3, 0xB509_A9C7), (4, 0x848F_A312)]);
     }
 
     #[test]

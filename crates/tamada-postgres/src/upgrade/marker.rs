@@ -142,3 +142,20 @@ impl LastSeen {
         self.seen().is_unreadable || self.get().is_some_and(|local| local.stage.forbids_start())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_markers_of_format_3_are_read_whole() {
+        for recorded in [
+            include_str!("../../../../fixtures/format-3/operations/data.upgrade-state"),
+            include_str!("../../../../fixtures/format-3/operations/reserve.upgrade-state"),
+        ] {
+            let written = Marker::parse(recorded.as_bytes()).unwrap().text();
+            let [written, recorded]: [Value; 2] = [&written, recorded].map(|text| serde_json::from_str(text).unwrap());
+            recorded.as_object().unwrap().iter().for_each(|(field, value)| assert_eq!(&written[field], value));
+        }
+    }
+}

@@ -1,10 +1,13 @@
 //! This build reads everything that the releases stored. The files are described in `fixtures/README.md`.
 
+mod operations;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
+use tamada_wire::backup_tasks::BackupTasks;
 use tamada_wire::keys;
 
 use crate::cluster::{SHORT_TTL, TestCluster, wait};
@@ -14,7 +17,7 @@ use crate::testbed::Testbed;
 use crate::testbed::namespaces::with_machines;
 use crate::testbed::pgbouncer::PgBouncer;
 
-const FORMATS: [&str; 2] = ["format-1", "format-2"];
+const FORMATS: [&str; 3] = ["format-1", "format-2", "format-3"];
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fixtures").join(name)
@@ -53,6 +56,11 @@ fn the_embedded_store_of_format_1_opens_with_all_keys_revisions_and_leases() {
 #[test]
 fn the_embedded_store_of_format_2_opens_with_all_keys_revisions_and_leases() {
     open_store("format-2");
+}
+
+#[test]
+fn the_embedded_store_of_format_3_opens_with_all_keys_revisions_and_leases() {
+    open_store("format-3");
 }
 
 fn open_store(format: &str) {
@@ -149,10 +157,11 @@ fn the_markers_of_an_interrupted_clone_and_rewind_are_understood() {
     }
 }
 
-/// The values that a key of format 2 has had.
+/// The values that a key has had, those of the oldest format first.
 fn recorded_values(key: &str) -> Vec<String> {
-    let entries = json_fixture("format-2/values.json");
-    let entries = entries.as_array().unwrap().iter().filter(|entry| entry["key"].as_str().unwrap().starts_with(key));
+    let files = ["format-2/values.json", "format-3/values.json", "format-3/operations/values.json"].map(json_fixture);
+    let entries = files.iter().flat_map(|entries| entries.as_array().unwrap());
+    let entries = entries.filter(|entry| entry["key"].as_str().unwrap().starts_with(key));
     let values: Vec<_> = entries.map(|entry| entry["value"].as_str().unwrap().to_owned()).collect();
     assert!(!values.is_empty(), "{key} was not recorded");
     values
@@ -160,22 +169,30 @@ fn recorded_values(key: &str) -> Vec<String> {
 
 /// Whether `written` has all that `recorded` has. A later format may add fields.
 fn includes(written: &Value, recorded: &Value) -> bool {
-    match recorded.as_object() {
-        Some(fields) => fields.iter().all(|(name, value)| includes(&written[name], value)),
-        None => written == recorded,
+    match (written, recorded) {
+        (_, Value::Object(fields)) => fields.iter().all(|(name, value)| includes(&written[name], value)),
+        (Value::Array(written), Value::Array(recorded)) => {
+            written.len() == recorded.len() && written.iter().zip(recorded).all(|(left, right)| includes(left, right))
+        }
+        _ => written == recorded,
     }
 }
 
 #[test]
 fn no_field_of_a_recorded_dcs_value_is_lost() {
     type Rewrite = fn(&[u8]) -> String;
-    let rewrites: [(&str, Rewrite); 6] = [
+    let rewrites: [(&str, Rewrite); 11] = [
         (keys::MEMBERS, |value| keys::member_json(&keys::parse_member(value))),
         (keys::STATUS, |value| keys::status_json(&keys::parse_status(value))),
         (keys::SYNC, |value| keys::sync_json(&keys::parse_sync(value))),
         (keys::HISTORY, |value| keys::history_json(&keys::parse_history(value).unwrap())),
         (keys::FAILOVER, |value| keys::parse_failover(value).map_or("{}".into(), |key| keys::failover_json(&key))),
         (keys::PITR, |value| keys::pitr_json(&keys::parse_pitr(value).unwrap())),
+        (keys::UPGRADE, |value| keys::upgrade_object(&keys::parse_upgrade(value).unwrap()).to_string()),
+        (keys::ROSTER, |value| keys::roster_json(&keys::parse_roster(value))),
+        (keys::RENEWAL, |value| keys::renewal_json(&keys::parse_renewal(value).unwrap())),
+        (keys::DUPLICATES, |value| keys::duplicates_json(&keys::parse_duplicates(value))),
+        (keys::BACKUPS, |value| json!(BackupTasks::parse(str::from_utf8(value).unwrap())).to_string()),
     ];
     for (key, rewrite) in rewrites {
         for recorded in recorded_values(key) {
@@ -194,7 +211,7 @@ fn a_recorded_pause_of_pgbouncer_is_ended_and_an_unfinished_recovery_is_not_star
     pgbouncer.admin("PAUSE");
     assert!(pgbouncer.is_paused());
     let record = recorded_values("pgbouncer").pop().unwrap().replace(":6432", &format!(":{}", pgbouncer.port));
-    let record = record.replace("n3", "a");
+    let record = ["n1", "n2", "n3"].into_iter().fold(record, |record, member| record.replace(member, "a"));
     cluster.etcdctl(&["put", "/service/test/pgbouncer", &record]);
     cluster.start(0);
     cluster.wait_for_cluster(0);
@@ -213,7 +230,7 @@ fn the_lock_of_a_replicas_address_has_the_recorded_name_and_value() {
     with_machines(|| {
         const KEY: &str = "vip/fd00::11/leader";
         let mut cluster = TestCluster::on(Testbed::separate_machines(4), DcsKind::Etcd, 2, SHORT_TTL);
-        assert_eq!(recorded_values(KEY), ["n2"]);
+        assert_eq!(recorded_values(KEY), ["n2", "n2"]);
         cluster.start(0);
         cluster.wait_for_cluster(0);
         cluster.testbed.machine(1).ip("address add fd00::2/64 dev net nodad");
@@ -224,12 +241,21 @@ fn the_lock_of_a_replicas_address_has_the_recorded_name_and_value() {
     });
 }
 
-/// No agent is started, and no certificate's time is checked, because the recorded ones expire.
 #[test]
-fn the_directory_of_init_is_extended_and_installed() {
+fn the_directory_of_init_of_format_2_is_extended_and_installed() {
+    extend_and_install_init("format-2");
+}
+
+#[test]
+fn the_directory_of_init_of_format_3_is_extended_and_installed() {
+    extend_and_install_init("format-3");
+}
+
+/// No agent is started, and no certificate's time is checked, because the recorded ones expire.
+fn extend_and_install_init(format: &str) {
     with_machines(|| {
         let hosts = Hosts::new(1);
-        install(&hosts.cluster, "format-2/init.tar.gz", &hosts.home(0).join("init.tar.gz"));
+        install(&hosts.cluster, &format!("{format}/init.tar.gz"), &hosts.home(0).join("init.tar.gz"));
         hosts.succeeds(0, "tar -xzf init.tar.gz && mv main/db3 old-db3");
         hosts
             .succeeds(0, "tamada init add main db4=10.0.0.5 && tamada init replace main db3 && tamada init renew main");

@@ -28,7 +28,7 @@ async fn the_backend_works_on_a_real_server() {
         objects::only_a_client_that_is_no_member_trusts_the_age_of_a_record(&shared),
         objects::a_lock_outlasts_the_deletion_and_the_restore_of_its_object(&shared),
         objects::an_oversized_status_does_not_cost_the_lock(&shared),
-        stored_formats::the_annotations_of_format_2_are_read(&shared),
+        stored_formats::the_annotations_of_each_format_are_read(&shared),
     );
     // This one counts all reads of the server.
     objects::a_read_fetches_no_objects_of_other_applications(&shared).await;

@@ -8,19 +8,22 @@ use tamada_wire::keys::{failover_json, history_json, member_json, pitr_json, sta
 
 use crate::kubernetes::support::{LONG_TTL, Shared, TIMEOUT, assert_contains, done, leader, open_at, read};
 
-pub async fn the_annotations_of_format_2_are_read(shared: &Shared) {
-    const NAMESPACE: &str = "format-2";
-    let recorded: Vec<Value> =
-        serde_json::from_str(include_str!("../../../../../fixtures/format-2/kubernetes.json")).unwrap();
+pub async fn the_annotations_of_each_format_are_read(shared: &Shared) {
+    read_annotations(shared, "format-2", include_str!("../../../../../fixtures/format-2/kubernetes.json")).await;
+    read_annotations(shared, "format-3", include_str!("../../../../../fixtures/format-3/kubernetes.json")).await;
+}
+
+async fn read_annotations(shared: &Shared, namespace: &str, recorded: &str) {
+    let recorded: Vec<Value> = serde_json::from_str(recorded).unwrap();
     for object in &recorded {
         let (name, mut metadata) = (object["metadata"]["name"].as_str().unwrap(), object["metadata"].clone());
         if object["kind"] == "Pod" {
-            shared.add_pod(NAMESPACE, "fixture", name);
-            shared.send("PATCH", NAMESPACE, &format!("pods/{name}"), json!({"metadata": metadata}));
+            shared.add_pod(namespace, "fixture", name);
+            shared.send("PATCH", namespace, &format!("pods/{name}"), json!({"metadata": metadata}));
         } else {
             // The locks must not expire on a busy machine.
             metadata["annotations"].get_mut("ttl").into_iter().for_each(|ttl| *ttl = "600".into());
-            shared.send("POST", NAMESPACE, "configmaps", json!({"metadata": metadata}));
+            shared.send("POST", namespace, "configmaps", json!({"metadata": metadata}));
         }
     }
     let annotation = |object: &str, name: &str| {
@@ -35,7 +38,7 @@ pub async fn the_annotations_of_format_2_are_read(shared: &Shared) {
         }
     };
 
-    let config = shared.config(KubernetesKind::ConfigMaps, NAMESPACE);
+    let config = shared.config(KubernetesKind::ConfigMaps, namespace);
     let dcs = open_at(&config, "/fixture", "n2", LONG_TTL);
     let cluster = read(&dcs).await;
     assert_eq!(cluster.leader_name(), Some(&"n1".into()));

@@ -1,0 +1,76 @@
+//! The repository, the secrets and the events of a release make a cluster of this build.
+
+use std::fs;
+
+use serde_json::Value;
+use tamada_config::secrets::{Keys, Name, Sealed};
+
+use super::{fixture, includes, install, json_fixture, recorded_values};
+use crate::cluster::wait;
+use crate::init::on_hosts;
+
+const ROTATED: [&str; 4] = ["replication", "rewind", "superuser", "restapi"];
+
+fn recorded_keys() -> String {
+    fs::read_to_string(fixture("format-3/operations/secrets-keys.yml")).unwrap()
+}
+
+#[test]
+fn the_recorded_key_of_the_secrets_is_decrypted() {
+    let document = tamada_config::yaml::parse(&recorded_keys()).unwrap();
+    let keys = Keys::of(document.as_object().unwrap());
+    let opened: Vec<_> = recorded_values("secrets").iter().map(|value| Sealed::parse(value).open(&keys)).collect();
+    let has = |name, value: &str| opened.iter().any(|it| it.get(name).is_some_and(|entry| entry.value == value));
+    for name in Name::ALL.into_iter().filter(|name| ROTATED.contains(&name.text())) {
+        assert!(has(name, &format!("rotated-{}", name.text())), "{name:?}");
+    }
+    assert!(has(Name::Webhook, "http://127.0.0.1:9/fixture"));
+}
+
+#[test]
+fn a_recorded_cluster_comes_back_with_its_rows_passwords_and_events() {
+    let Ok(majors) = std::env::var("TAMADA_TEST_MAJORS") else {
+        return tamada_testing::skip("set TAMADA_TEST_MAJORS");
+    };
+    on_hosts(1, |mut hosts| {
+        let (home, data_dir) = (hosts.home(0), hosts.cluster.data_dir(0));
+        let place = |name: &str, target| install(&hosts.cluster, &format!("format-3/operations/{name}"), target);
+        let events_file = data_dir.with_file_name(format!(".{}.events", data_dir.file_name().unwrap().display()));
+        let targets = [home.join("repository.tar.xz"), data_dir.with_file_name(".main.secrets"), events_file];
+        for (name, target) in ["repository.tar.xz", ".main.secrets", ".data.events"].into_iter().zip(&targets) {
+            place(name, target);
+        }
+        hosts.succeeds(0, "tar -xJf repository.tar.xz");
+        hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 --backup-repo $PWD/repository --restore");
+        let file = home.join("main/db1/tamada.yml");
+        let text = fs::read_to_string(&file).unwrap();
+        let generated: String = text[text.find("\nsecrets:").unwrap() + 1..].split_inclusive('\n').take(3).collect();
+        fs::write(&file, text.replace(&generated, &recorded_keys())).unwrap();
+        let command = hosts.install_command(0, "main/db1");
+        hosts.succeeds(0, &format!("{} --bin-dir {majors}/15/bin", command.split_once(" --bin-dir").unwrap().0));
+        hosts.start(0);
+        hosts.wait_for_replicas(0, 0);
+
+        let login = "host=10.0.0.1 user=postgres password=rotated-superuser sslcert=etc/host.crt sslkey=etc/host.key";
+        let rows =
+            wait("the rotated password works", || hosts.run(0, &format!("psql -XAt '{login}' -c 'table rows'")).ok());
+        assert_eq!(rows, "before the recovery\nin the differential backup\nonly in the WAL\n");
+        for purpose in ROTATED {
+            let shown = hosts.succeeds(0, &format!("tamadactl password show {purpose}"));
+            assert_eq!(shown.trim(), format!("rotated-{purpose}"));
+        }
+
+        let listed = |command: &str| -> Value { serde_json::from_str(&hosts.succeeds(0, command)).unwrap() };
+        let events = listed("tamadactl events -f json");
+        let recorded = json_fixture("format-3/operations/.data.events");
+        assert!(!recorded["events"].as_array().unwrap().is_empty());
+        for event in recorded["events"].as_array().unwrap() {
+            assert!(events.as_array().unwrap().iter().any(|listed| includes(listed, event)), "{event} is lost");
+        }
+        // The restored cluster takes a backup of its own, which may expire the oldest.
+        let (backups, recorded) =
+            (listed("tamadactl backups -f json"), json_fixture("format-3/operations/backups.json"));
+        let newest = recorded["backups"].as_array().unwrap().last().unwrap();
+        assert!(backups["backups"].as_array().unwrap().iter().any(|listed| includes(listed, newest)), "{backups}");
+    });
+}
