@@ -26,6 +26,7 @@ pub const DBNAME: &str = "dbname";
 pub const DCS_URL: &str = "dcs-url";
 pub const DELIMITER: &str = "delimiter";
 pub const DISCARD: &str = "discard";
+pub const DRIVER: &str = "driver";
 pub const DROP_LOGICAL_SLOTS: &str = "drop-logical-slots";
 pub const DRY_RUN: &str = "dry-run";
 pub const EFFECTIVE: &str = "effective";
@@ -146,6 +147,10 @@ fn inspection() -> Vec<Command> {
                 option(IGNORE, "CODE", "Do not count findings with this code. Repeatable").action(ArgAction::Append),
                 option(MAX_BACKUP_AGE, "TIME", "Warn if the last backup is older, e.g. 8d; default: 48h"),
             ]),
+        command("connect", "Print the connection settings for applications", [cluster(), group()]).arg(
+            option(DRIVER, "NAME", "Only for this driver; psql, psycopg, SQLAlchemy and Django use libpq")
+                .value_parser(Kind::OneOf(&DRIVERS)),
+        ),
         command("dsn", "Print the host and port of a member, by default the leader", [cluster(), group()])
             .args([role(), member()]),
         command("version", "Print the version of this tool and of the members", [group()])
@@ -164,6 +169,7 @@ fn inspection() -> Vec<Command> {
     ]
 }
 
+pub const DRIVERS: [&str; 4] = ["libpq", "jdbc", "node-postgres", "asyncpg"];
 pub const BACKUPS_VERBS: [&str; 2] = ["setup", "verify"];
 
 fn backups_verbs() -> Vec<Command> {

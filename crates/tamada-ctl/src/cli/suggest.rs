@@ -3,8 +3,20 @@
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// The commands that are harmless if they were not meant. `store` alone only prints its help.
-const READ_ONLY: [&str; 11] =
-    ["backups", "doctor", "dsn", "history", "list", "show-config", "status", "store", "topology", "version", "why"];
+const READ_ONLY: [&str; 12] = [
+    "backups",
+    "connect",
+    "doctor",
+    "dsn",
+    "history",
+    "list",
+    "show-config",
+    "status",
+    "store",
+    "topology",
+    "version",
+    "why",
+];
 
 /// Keeps the suggestion of a command that changes the cluster only if the word is one keystroke away from it.
 pub fn safely(mut error: clap::Error, prog: &str) -> clap::Error {

@@ -4,6 +4,7 @@ mod backup;
 mod backups;
 mod backups_setup;
 mod cluster_role;
+mod connect;
 pub mod doctor;
 mod dsn;
 mod edit_config;
@@ -64,6 +65,7 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
         "backups" => backups::run(ctx, args).await,
         "backups setup" => backups_setup::run(ctx, args).await,
         "backups verify" => backup::verify(ctx, args).await,
+        "connect" => connect::run(ctx, args).await,
         "demote-cluster" => cluster_role::demote(ctx, args).await,
         "doctor" => doctor::run(ctx, args).await,
         "dsn" => dsn::run(ctx, args).await,

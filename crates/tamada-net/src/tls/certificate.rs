@@ -13,6 +13,10 @@ impl Certificate {
         X509::stack_from_pem(pem.as_bytes()).into_iter().flatten().map(Self).collect()
     }
 
+    pub fn from_der(der: &[u8]) -> Option<Self> {
+        X509::from_der(der).ok().map(Self)
+    }
+
     pub fn common_name(&self) -> String {
         host_name::common_name(&self.0).unwrap_or_default()
     }

@@ -9,6 +9,7 @@ mod backup_schedule;
 mod backups_setup;
 mod beside;
 mod changes;
+mod connect;
 mod fast_failover;
 mod hba;
 pub mod hosts;
