@@ -84,6 +84,10 @@ fn follow_the_readme() {
     assert!(refusal.contains("requires a valid client certificate"), "{refusal}");
     let certificate = "sslcert=/etc/tamada/host.crt sslkey=/etc/tamada/host.key";
     as_superuser(&hosts, other, leader, certificate, sql).unwrap();
+    let printed = hosts.succeeds(other, "sudo tamadactl connect --driver libpq");
+    let printed = printed.lines().last().unwrap().trim_start_matches("  libpq").trim();
+    let printed = printed.replace(&format!("{}/etc/", hosts.home(other).display()), "/etc/tamada/");
+    assert!(psql.contains(&format!(" {printed}'")), "the README lacks the output of connect: {printed}");
     let client_reaches = |hosts: &Hosts, primary: usize| {
         hosts.run(other, psql).is_ok_and(|rows| rows.contains(&hosts.cluster.testbed.address(primary)))
     };
@@ -113,7 +117,7 @@ fn the_three_machine_example_makes_a_cluster_that_fails_over() {
 #[test]
 fn the_quick_start_page_has_the_same_commands() {
     let page = include_str!("../../../../docs/start/three-nodes.md");
-    for block in commands() {
+    for block in commands().into_iter().chain(code_blocks_of(README, "Connect your application", "sh")) {
         assert!(page.contains(block), "docs/start/three-nodes.md lacks this block of the README:\n{block}");
     }
 }
