@@ -19,7 +19,7 @@ use crate::{controlled, dynamic, effective, keys, redact};
 const PARAMETERS: &str = "postgresql.parameters";
 
 /// Sections whose defaults mean nothing unless the section exists.
-const OPTIONAL_FEATURES: [&str; 4] = ["backup", "citus", "pgbouncer", "standby_cluster"];
+const OPTIONAL_FEATURES: [&str; 3] = ["backup", "citus", "standby_cluster"];
 
 /// An agent's inputs, and what it made of them.
 #[derive(Clone)]
@@ -154,7 +154,10 @@ impl Walk<'_> {
 
     fn is_obeyed(&self, row: &Row) -> bool {
         let top = row.top_section();
-        let is_unused_feature = OPTIONAL_FEATURES.contains(&top) && at(self.document_of(row), top).is_none();
+        let is_unused_feature = match top {
+            "pgbouncer" => self.layers.checked.pgbouncer.is_none(),
+            _ => OPTIONAL_FEATURES.contains(&top) && at(self.document_of(row), top).is_none(),
+        };
         row.is_literal()
             && !is_unused_feature
             && row.kind != Kind::Section

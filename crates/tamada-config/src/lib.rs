@@ -20,6 +20,7 @@ mod legacy;
 mod local;
 mod nearest;
 mod path;
+pub mod pooler;
 mod private_file;
 mod probe;
 mod python;

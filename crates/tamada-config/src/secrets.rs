@@ -15,6 +15,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use overlay::login;
+pub(crate) use sealed::derive_password;
 pub use sealed::{Keys, NoRandomness, SealError, Sealed, random_password};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

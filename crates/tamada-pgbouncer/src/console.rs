@@ -85,6 +85,17 @@ impl Console {
         self.databases_where("SHOW POOLS", "database", ("pool_mode", "session")).await
     }
 
+    /// Such as `1.24.1`.
+    pub async fn version(&mut self) -> Result<Option<String>, ConsoleError> {
+        let text = self.session.execute("SHOW VERSION").await?.and_then(|set| set.rows.concat().pop()?);
+        Ok(text.and_then(|text| Some(text.split_whitespace().nth(1)?.to_owned())))
+    }
+
+    /// `None` if this version has no such setting.
+    pub async fn setting(&mut self, key: &str) -> Result<Option<String>, ConsoleError> {
+        Ok(self.show("SHOW CONFIG", ("key", key), ["value"]).await?.concat().pop())
+    }
+
     /// Returns when the last transaction has ended. After the future is dropped, only [`Self::resume`] may follow.
     pub async fn pause(&mut self) -> Result<(), ConsoleError> {
         self.is_pausing = true;
@@ -115,7 +126,7 @@ impl Console {
         }
         let own = self.admin_clients().await?;
         let is_direct = own.iter().any(|[address, port, ..]| self.target.is_at(address, port));
-        if is_direct && self.show("SHOW CONFIG", ("key", "so_reuseport"), ["value"]).await? != [["1"]] {
+        if is_direct && self.setting("so_reuseport").await?.as_deref() != Some("1") {
             return Ok(false);
         }
         let probe = async || Console::connect(&self.target).await?.admin_clients().await;

@@ -180,8 +180,8 @@ fn abandon_unlisted(shared: &Shared) {
         let is_listed = targets.iter().any(|target| target.name == *name);
         if !is_listed {
             tracing::warn!(
-                "no longer trying to resume PgBouncer {name}, because pgbouncer.consoles does not list it; if it \
-                 still runs, send RESUME by hand"
+                "no longer trying to resume PgBouncer {name}, because neither pgbouncer.consoles nor poolers lists \
+                 it; if it still runs, send RESUME by hand"
             );
         }
         is_listed

@@ -9,10 +9,14 @@
 //!   nor its host.
 //!
 //! What an operator has paused is not recorded, and is not resumed.
+//!
+//! A PgBouncer is either among a member's `pgbouncer.consoles`, or a *pooler*, which is registered for the whole cluster.
+//! The leader also lets the poolers look users up.
 
 mod console;
 mod converge;
 pub mod holder;
+mod lookup;
 mod message;
 mod pause;
 pub mod record;
@@ -24,11 +28,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tamada_config::{Layers, PgBouncerConfig};
 use tamada_dcs::Dcs;
 use tamada_model::{MemberName, Report};
+use tamada_postgres::Postgres;
 use tokio::sync::watch;
 
 pub use console::ConsoleError;
 pub use pause::Pause;
-pub use status::{Finding, Outcome, Statistics, TargetStatus};
+pub use status::{Finding, Inspection, Kind, Outcome, Statistics, TargetStatus};
 pub use target::{InvalidConsole, check};
 
 use pause::OwnPause;
@@ -39,6 +44,7 @@ use target::Target;
 pub struct Inputs {
     pub name: MemberName,
     pub dcs: Arc<dyn Dcs>,
+    pub postgres: Postgres,
     pub configuration: watch::Receiver<Arc<Layers>>,
     pub reports: watch::Receiver<Arc<Report>>,
     /// Whether this host has the primary's virtual IP addresses; `true` if there are none.
@@ -54,14 +60,17 @@ struct Shared {
     /// The record as last read from the DCS.
     record: watch::Sender<Option<Record>>,
     own: watch::Sender<OwnPause>,
+    lookups: watch::Sender<lookup::Lookups>,
     status: Mutex<status::Status>,
 }
 
 impl PgBouncers {
-    /// Starts a task, which only waits for a reload while there is no `pgbouncer` section.
+    /// Starts the tasks, which only wait for a change of the configuration while there is no PgBouncer.
     pub fn start(inputs: Inputs) -> Self {
         let (record, own) = (watch::Sender::new(None), watch::Sender::new(OwnPause::None));
-        let shared = Arc::new(Shared { inputs, record, own, status: Mutex::default() });
+        let shared =
+            Arc::new(Shared { inputs, record, own, lookups: watch::Sender::default(), status: Mutex::default() });
+        tokio::spawn(lookup::run(shared.clone()));
         tokio::spawn(converge::run(shared.clone()));
         Self(shared)
     }
@@ -77,7 +86,10 @@ impl Shared {
     }
 
     fn targets(&self) -> Vec<Target> {
-        self.config().map(|config| target::all(&config, &self.inputs.name)).unwrap_or_default()
+        let checked = &self.inputs.configuration.borrow().checked;
+        let Some(config) = &checked.pgbouncer else { return Vec::new() };
+        let poolers = config.poolers.iter().filter_map(|pooler| target::of_pooler(pooler, checked));
+        target::of_consoles(config, &self.inputs.name).into_iter().chain(poolers).collect()
     }
 
     fn status(&self) -> MutexGuard<'_, status::Status> {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use tamada_clock as clock;
 use tamada_config::PgBouncerConfig;
 use tamada_dcs::DcsError;
+use tamada_model::PgMajor;
 use tamada_net::clock::Deadline;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{ChildStdin, ChildStdout, Command};
@@ -19,7 +20,7 @@ use crate::console::{self, ConsoleError};
 use crate::message::{Plan, Reply};
 use crate::record::{self, Record};
 use crate::status::Outcome;
-use crate::{PgBouncers, Shared, converge, holder, target, until};
+use crate::{PgBouncers, Shared, converge, holder, lookup, until};
 
 /// How long the holder may take to report on `RESUME`: one attempt on its connection, and one on a new one.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
@@ -110,6 +111,7 @@ async fn run(
     ended: oneshot::Receiver<()>,
 ) {
     let (id, deadline) = (clock::now().wall.micros(), Deadline::after(config.pause_timeout));
+    let major = lookup::served_major(&shared);
     let begun = begin(&shared, &config, id, &proceed).await;
     let mut holder = match begun {
         Ok(Some(holder)) => holder,
@@ -124,7 +126,7 @@ async fn run(
     }
     drop(proceed);
     tokio::select! {
-        () = pause_is_over(&shared, id, ended) => {}
+        () = pause_is_over(&shared, id, major, ended) => {}
         () = holder.await_resumed() => {}
     }
     let mut settled = holder.resume().await;
@@ -147,7 +149,7 @@ async fn begin(
     // Clients are not held yet, and at least a quarter of the time is left for their transactions.
     let login_timeout = config.pause_timeout / 2;
     let (logged_in_by, recorded_by) = (Deadline::after(login_timeout), Deadline::after(config.pause_timeout * 3 / 4));
-    let plan = Plan { targets: target::all(config, &shared.inputs.name), max_pause: config.max_pause };
+    let plan = Plan { targets: shared.targets(), max_pause: config.max_pause };
     // A pause that is just ending would be taken for an operator's.
     let is_recorded = |record: &Record| plan.targets.iter().any(|target| record.paused.contains(&target.name));
     let is_resumed = until(shared.record.subscribe(), |record| !record.iter().any(is_recorded));
@@ -178,7 +180,7 @@ async fn begin(
 }
 
 /// Waits until another member has marked the record, or this member takes writes again after the job.
-async fn pause_is_over(shared: &Shared, id: i64, job_ended: oneshot::Receiver<()>) {
+async fn pause_is_over(shared: &Shared, id: i64, major: Option<PgMajor>, job_ended: oneshot::Receiver<()>) {
     let marked = async {
         let is_this = |record: &Option<Record>| record.as_ref().is_some_and(|record| record.id == id);
         until(shared.record.subscribe(), is_this).await;
@@ -188,6 +190,7 @@ async fn pause_is_over(shared: &Shared, id: i64, job_ended: oneshot::Receiver<()
         // The sender is only ever dropped.
         let _ = job_ended.await;
         converge::takes_writes(&shared.inputs, clock::now().mono).await;
+        lookup::await_upgrade(shared, major).await;
     };
     tokio::select! {
         () = marked => {}

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tamada_config::CheckedConfig;
+use tamada_config::pooler::Pooler;
 
-use crate::PgBouncers;
 use crate::console::{self, Console, ConsoleError};
 use crate::target::{self, Target};
+use crate::{PgBouncers, lookup};
 
 #[derive(Default)]
 pub(crate) struct Status {
@@ -48,6 +50,28 @@ pub struct TargetStatus {
     pub resume_is_failing: bool,
 }
 
+pub struct Inspection {
+    pub name: String,
+    pub kind: Kind,
+    /// `None` if it could not be paused now.
+    pub version: Option<String>,
+    pub findings: Vec<Finding>,
+}
+
+impl Inspection {
+    fn new(name: String, kind: Kind) -> Self {
+        Self { name, kind, version: None, findings: Vec::new() }
+    }
+}
+
+pub enum Kind {
+    /// An entry of `pgbouncer.consoles`.
+    Console,
+    Pooler(Pooler),
+    /// The leader has not dropped its role yet.
+    RemovedPooler,
+}
+
 /// What is wrong with a target.
 #[derive(PartialEq, Debug)]
 pub enum Finding {
@@ -60,6 +84,15 @@ pub enum Finding {
     },
     /// These databases have pools in session mode.
     SessionPools(Vec<String>),
+    /// This version does not follow prepared statements across server connections.
+    TooOldToPrepare,
+    /// `max_prepared_statements` is 0.
+    PreparingIsOff,
+    /// This member cannot derive a pooler's passwords.
+    NoKey,
+    LookupFailed(ConsoleError),
+    /// The leader cannot change a role or the function.
+    LookupOutdated(String),
 }
 
 impl PgBouncers {
@@ -76,20 +109,60 @@ impl PgBouncers {
         self.0.targets().into_iter().map(status).collect()
     }
 
-    /// Connects to every console, and returns the findings with the names of their targets.
-    pub async fn inspect(&self) -> Vec<(String, Finding)> {
-        let inspect = |target: Target| async move { Some((target.name.clone(), self.finding(&target).await?)) };
-        join_all(self.0.targets().into_iter().map(inspect)).await.into_iter().flatten().collect()
+    /// Connects to every console, and tries every pooler's lookup of users.
+    pub async fn inspect(&self) -> Vec<Inspection> {
+        let layers = self.0.inputs.configuration.borrow().clone();
+        let (checked, lookups) = (&layers.checked, self.0.lookups.borrow().clone());
+        let consoles = checked.pgbouncer.iter().flat_map(|config| target::of_consoles(config, &self.0.inputs.name));
+        let poolers = checked.pgbouncer.as_ref().map_or(&[][..], |config| &config.poolers);
+        let (mut inspections, mut registered) = tokio::join!(
+            join_all(consoles.map(|target| self.inspect_console(target))),
+            join_all(poolers.iter().map(|pooler| self.inspect_pooler(pooler, checked)))
+        );
+        let removed = lookups.with_role.into_iter().filter(|name| poolers.iter().all(|pooler| pooler.name != *name));
+        registered.extend(removed.map(|name| Inspection::new(name, Kind::RemovedPooler)));
+        for inspection in &mut registered {
+            inspection.findings.extend(lookups.error.clone().map(Finding::LookupOutdated));
+        }
+        inspections.append(&mut registered);
+        inspections
     }
 
-    async fn finding(&self, target: &Target) -> Option<Finding> {
+    async fn inspect_pooler(&self, pooler: &Pooler, checked: &CheckedConfig) -> Inspection {
+        let kind = Kind::Pooler(pooler.clone());
+        let Some((target, login)) = target::of_pooler(pooler, checked).zip(target::lookup_login(pooler, checked))
+        else {
+            return Inspection { findings: vec![Finding::NoKey], ..Inspection::new(pooler.name.clone(), kind) };
+        };
+        let (mut inspection, looked_up) = tokio::join!(self.inspect_console(target), lookup::try_through(&login));
+        // The lookup also fails while the pooler is paused or unreachable, which has its own finding.
+        if inspection.version.is_some() {
+            inspection.findings.extend(looked_up.err().map(Finding::LookupFailed));
+        }
+        Inspection { kind, ..inspection }
+    }
+
+    async fn inspect_console(&self, target: Target) -> Inspection {
+        let mut inspection = Inspection::new(target.name.clone(), Kind::Console);
         let resume_error = self.0.status().resume_errors.get(&target.name).cloned();
         if let Some(error) = resume_error {
-            return Some(Finding::NotResumed(error));
+            return Inspection { findings: vec![Finding::NotResumed(error)], ..inspection };
         }
-        match console::attempt(async { Console::connect(target).await?.inspect().await }).await {
-            Ok(databases) => (!databases.is_empty()).then_some(Finding::SessionPools(databases)),
-            Err(ConsoleError::AlreadyPaused) => (!self.is_recorded(target)).then_some(Finding::Paused),
+        let facts = console::attempt(async {
+            let mut console = Console::connect(&target).await?;
+            Ok((console.inspect().await?, console.version().await?, console.setting("max_prepared_statements").await?))
+        });
+        let finding = match facts.await {
+            Ok((session_pools, version, max_prepared_statements)) => {
+                inspection.version = version;
+                match max_prepared_statements.as_deref() {
+                    _ if !session_pools.is_empty() => Some(Finding::SessionPools(session_pools)),
+                    None => Some(Finding::TooOldToPrepare),
+                    Some("0") => Some(Finding::PreparingIsOff),
+                    Some(_) => None,
+                }
+            }
+            Err(ConsoleError::AlreadyPaused) => (!self.is_recorded(&target)).then_some(Finding::Paused),
             Err(
                 error @ (ConsoleError::Unreachable(_)
                 | ConsoleError::Refused(_)
@@ -99,7 +172,8 @@ impl PgBouncers {
                 let user = target::conninfo(&target.console).ok().and_then(|info| info.get("user").map(str::to_owned));
                 Some(Finding::Unusable { user, error })
             }
-        }
+        };
+        Inspection { findings: finding.into_iter().collect(), ..inspection }
     }
 
     fn is_recorded(&self, target: &Target) -> bool {

@@ -2,8 +2,10 @@
 
 use std::net::IpAddr;
 
-use tamada_config::PgBouncerConfig;
+use tamada_config::pooler::{CONSOLE_USER, Passwords, Pooler};
+use tamada_config::{CheckedConfig, PgBouncerConfig};
 use tamada_model::{MemberName, Secret};
+use tamada_postgres::pooler::{TRIAL_DATABASE, lookup_role};
 use tamada_postgres::{ConnInfo, ConnInfoError};
 
 const DEFAULT_PORT: &str = "6432";
@@ -11,7 +13,8 @@ pub(crate) const CONSOLE_DATABASE: &str = "pgbouncer";
 
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Target {
-    /// Identifies it in logs, metrics and the record: `10.0.0.5:6432`, `10.0.0.5:6432/app` or `127.0.0.1:6432 on n1`.
+    /// Identifies it in logs, metrics and the record: `10.0.0.5:6432`, `10.0.0.5:6432/app`, `127.0.0.1:6432 on n1`, or
+    /// the name of a pooler.
     pub name: String,
     pub console: Secret,
     pub database: Option<String>,
@@ -65,7 +68,7 @@ pub fn check(config: &PgBouncerConfig) -> Result<(), InvalidConsole> {
 }
 
 /// The targets of a configuration that has passed [`check`].
-pub(crate) fn all(config: &PgBouncerConfig, member: &MemberName) -> Vec<Target> {
+pub(crate) fn of_consoles(config: &PgBouncerConfig, member: &MemberName) -> Vec<Target> {
     let databases: Vec<_> = match config.databases.as_slice() {
         [] => vec![None],
         names => names.iter().map(Some).collect(),
@@ -82,6 +85,32 @@ pub(crate) fn all(config: &PgBouncerConfig, member: &MemberName) -> Vec<Target> 
         }));
     }
     targets
+}
+
+/// `None` if this member has no `secrets.key`.
+pub(crate) fn of_pooler(pooler: &Pooler, checked: &CheckedConfig) -> Option<Target> {
+    let console = Secret::new(pooler_login(pooler, checked, CONSOLE_USER, &passwords(pooler, checked)?.console));
+    Some(Target { name: pooler.name.clone(), console, database: None })
+}
+
+/// The login through the pooler as the role that looks users up.
+pub(crate) fn lookup_login(pooler: &Pooler, checked: &CheckedConfig) -> Option<ConnInfo> {
+    let login = pooler_login(pooler, checked, &lookup_role(&pooler.name), &passwords(pooler, checked)?.lookup);
+    ConnInfo::parse(&format!("{login} dbname={TRIAL_DATABASE} application_name=tamada")).ok()
+}
+
+fn passwords(pooler: &Pooler, checked: &CheckedConfig) -> Option<Passwords> {
+    Some(Passwords::derive(checked.secrets_keys.key()?.expose(), &pooler.name))
+}
+
+/// The pooler's certificate is from the CA of the members' REST APIs.
+fn pooler_login(Pooler { host, port, .. }: &Pooler, checked: &CheckedConfig, user: &str, password: &Secret) -> String {
+    let authority = checked.ctl.tls.ca.as_ref().map(|path| path.to_string_lossy()).unwrap_or_default();
+    format!(
+        "host={host} port={port} user={user} password={} sslmode=verify-full sslrootcert='{}'",
+        password.expose(),
+        authority.replace('\\', "\\\\").replace('\'', "\\'")
+    )
 }
 
 /// The connection parameters, with PgBouncer's defaults in place of PostgreSQL's.
@@ -131,13 +160,17 @@ mod tests {
         PgBouncerConfig {
             consoles: consoles.iter().copied().map(Secret::new).collect(),
             databases: databases.iter().copied().map(str::to_owned).collect(),
+            poolers: Vec::new(),
             pause_timeout: Duration::from_secs(3),
             max_pause: Duration::from_secs(30),
         }
     }
 
     fn names(consoles: &[&str], databases: &[&str]) -> Vec<String> {
-        all(&config(consoles, databases), &MemberName::new("n1")).into_iter().map(|target| target.name).collect()
+        of_consoles(&config(consoles, databases), &MemberName::new("n1"))
+            .into_iter()
+            .map(|target| target.name)
+            .collect()
     }
 
     #[test]

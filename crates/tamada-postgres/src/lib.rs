@@ -40,6 +40,7 @@ mod options;
 mod passwords;
 mod pgbackrest;
 mod pgpass;
+pub mod pooler;
 mod probe;
 mod process;
 mod programs;

@@ -158,8 +158,23 @@ pub struct ArchiveBacklog {
 pub struct Routing {
     pub problems: Vec<Problem>,
     pub has_router: bool,
+    /// Whether the member has `pgbouncer.consoles`.
     pub has_pgbouncer: bool,
+    /// `None` if the agent knows no registered poolers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub poolers: Option<Vec<PoolerStatus>>,
     pub router_sources: Vec<RouterSource>,
+}
+
+/// What the member has found when it tried a pooler.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct PoolerStatus {
+    pub name: String,
+    /// `None` if it is no longer registered, but the leader has not dropped its role yet.
+    pub address: Option<String>,
+    pub version: Option<String>,
+    /// They are among [`Routing::problems`] too.
+    pub problems: Vec<Problem>,
 }
 
 /// Something that the member is configured to do, and fails to do.

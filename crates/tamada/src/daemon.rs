@@ -193,6 +193,7 @@ fn start_executor(
     let pgbouncers = PgBouncers::start(tamada_pgbouncer::Inputs {
         name: checked.me.name.clone(),
         dcs: store.clone(),
+        postgres: postgres.clone(),
         configuration: configuration.layers(),
         reports: reports.subscribe(),
         has_addresses: vips.status().has_primary_addresses(),
@@ -245,8 +246,7 @@ fn start_services(
         .set_manifest_source(crate::manifest_source::over_rest(executor.client.clone(), executor.name.clone()));
     let vip = executor.vips.status();
     let router = MemberRouter::start(configuration.layers(), latest.borrow().scope.clone(), client.clone());
-    let mut problems: Vec<ProblemSource> =
-        vec![vip.problems(), router.problems(), pgbouncer::problems(pgbouncers.clone())];
+    let mut problems: Vec<ProblemSource> = vec![vip.problems(), router.problems()];
     problems.extend(executor.citus.clone().map(crate::citus::problems));
     let diagnostics = Arc::new(Collector::new(
         executor.postgres.clone(),
@@ -255,6 +255,7 @@ fn start_services(
         configuration.rejected_reload(),
         SecretsKeeper::start(executor, configuration.layers()),
         problems,
+        pgbouncers.clone(),
     ));
     let mut metrics: Vec<metrics::Source> = vec![vip.metrics(), router.metrics(), pgbouncer::metrics(pgbouncers)];
     metrics.extend(embedded.and_then(|node| node.metrics(&checked.dcs)));

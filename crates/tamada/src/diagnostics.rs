@@ -20,6 +20,7 @@ use tamada_api::server::Inquiry;
 use tamada_clock as clock;
 use tamada_config::Layers;
 use tamada_model::{Member, MemberName, Mono, Report, Unverified};
+use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::{Postgres, Upkeep};
 use tamada_wire::diagnostics::{Diagnostics, Host, Peer, SecretsStatus, Server, Setting, Settings, Slot};
 use tokio::net::TcpStream;
@@ -44,6 +45,7 @@ pub struct Collector {
     host: host::Inspector,
     trials: trials::Runner,
     problems: Vec<ProblemSource>,
+    pgbouncers: PgBouncers,
     /// The last collection, and when it ended.
     last: Mutex<Option<(Mono, Diagnostics)>>,
 }
@@ -56,6 +58,7 @@ impl Collector {
         rejected_reload: watch::Receiver<Option<String>>,
         secrets: watch::Receiver<SecretsStatus>,
         problems: Vec<ProblemSource>,
+        pgbouncers: PgBouncers,
     ) -> Self {
         Self {
             postgres,
@@ -66,6 +69,7 @@ impl Collector {
             host: host::Inspector::default(),
             trials: trials::Runner::default(),
             problems,
+            pgbouncers,
             last: Mutex::default(),
         }
     }
@@ -131,7 +135,7 @@ impl Collector {
         let now = clock::now();
         let members = report.cluster.iter().flat_map(|cluster| &cluster.members);
         let peers = members.filter(|(name, _)| **name != report.name).map(|(name, member)| self.reach(name, member));
-        let routing = routing::collect(&self.problems, &layers.checked, report);
+        let routing = routing::collect(&self.problems, &self.pgbouncers, &layers.checked, report);
         let (peers, (server, host), routing) = tokio::join!(join_all(peers), self.local(), routing);
         let unapplied = report.postgres.iter().flat_map(|facts| &facts.pending_configuration);
         let waits = report.postgres.as_ref().map(|facts| &facts.waits);

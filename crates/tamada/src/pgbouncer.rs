@@ -1,44 +1,115 @@
 //! Connects `tamada-pgbouncer` to the agent: its metrics, and its findings for `doctor`.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use tamada_api::metrics::{self, Kind, Page};
-use tamada_pgbouncer::{ConsoleError, Finding, Outcome, PgBouncers};
-use tamada_wire::diagnostics::Problem;
+use tamada_config::pooler::{PREPARED, Pooler, TOO_OLD_HINT};
+use tamada_pgbouncer::{ConsoleError, Finding, Inspection, Kind as Listed, Outcome, PgBouncers};
+use tamada_postgres::pooler::lookup_role;
+use tamada_wire::diagnostics::{PoolerStatus, Problem};
 
-use crate::diagnostics::ProblemSource;
-
-/// What `tamadactl doctor` reports. The consoles are contacted only when it asks.
-pub fn problems(pgbouncers: PgBouncers) -> ProblemSource {
-    Arc::new(move || {
-        let pgbouncers = pgbouncers.clone();
-        Box::pin(async move { pgbouncers.inspect().await.into_iter().map(problem).collect() })
-    })
+/// What `tamadactl doctor` and `tamadactl pooler` report. The consoles are contacted only when they ask.
+pub async fn diagnose(pgbouncers: &PgBouncers) -> (Vec<Problem>, Vec<PoolerStatus>) {
+    let (mut all, mut poolers) = (Vec::new(), Vec::new());
+    for inspection in pgbouncers.inspect().await {
+        let problems: Vec<_> = inspection.findings.iter().map(|finding| problem(&inspection, finding)).collect();
+        all.extend_from_slice(&problems);
+        let address = match inspection.kind {
+            Listed::Console => continue,
+            Listed::Pooler(pooler) => Some(pooler.address()),
+            Listed::RemovedPooler => None,
+        };
+        poolers.push(PoolerStatus { name: inspection.name, address, version: inspection.version, problems });
+    }
+    (all, poolers)
 }
 
-fn problem((name, finding): (String, Finding)) -> Problem {
+fn problem(Inspection { name, kind, version, .. }: &Inspection, finding: &Finding) -> Problem {
+    let pooler = match kind {
+        Listed::Pooler(pooler) => Some(pooler),
+        Listed::Console | Listed::RemovedPooler => None,
+    };
     let (code, message, hint) = match finding {
         Finding::NotResumed(error) => (
             "pgbouncer-paused",
             format!("may still be paused, because RESUME fails: {error}"),
-            "make its console reachable; the members retry until RESUME succeeds",
+            "make its console reachable; the members retry until RESUME succeeds".to_owned(),
         ),
         Finding::Paused => (
             "pgbouncer-paused",
             "is paused, but not by Tamada, so its clients wait".to_owned(),
-            "if that is not intended, run RESUME on its console",
+            "if that is not intended, run RESUME on its console".to_owned(),
         ),
         Finding::Unusable { user, error } => {
-            let user = user.map_or_else(|| "the default user".to_owned(), |user| format!("the user {user}"));
-            ("pgbouncer-unusable", format!("cannot be paused for a switchover by {user}: {error}"), remedy(&error))
+            let user = user.as_ref().map_or_else(|| "the default user".to_owned(), |user| format!("the user {user}"));
+            let hint = pooler.map_or_else(|| remedy(error).to_owned(), |pooler| pooler_remedy(pooler, error));
+            ("pgbouncer-unusable", format!("cannot be paused for a switchover by {user}: {error}"), hint)
         }
+        Finding::NoKey => (
+            "pgbouncer-unusable",
+            "cannot be paused for a switchover, because this member has no secrets.key".to_owned(),
+            "run `sudo tamada init migrate` on this member, or copy the secrets section from another, and reload"
+                .to_owned(),
+        ),
         Finding::SessionPools(databases) => (
             "pgbouncer-session-mode",
             format!("has pool_mode = session for {}, whose clients a switchover disconnects", databases.join(", ")),
-            "use pool_mode = transaction, or list only the other databases in pgbouncer.databases",
+            "use pool_mode = transaction, or list only the other databases in pgbouncer.databases".to_owned(),
+        ),
+        Finding::TooOldToPrepare => (
+            "pgbouncer-prepared-statements",
+            format!("is too old for {PREPARED}: it has version {}", version.as_deref().unwrap_or("unknown")),
+            TOO_OLD_HINT.to_owned(),
+        ),
+        Finding::PreparingIsOff => (
+            "pgbouncer-prepared-statements",
+            format!("does not support {PREPARED}: its max_prepared_statements is 0"),
+            "set max_prepared_statements = 200 in its pgbouncer.ini, and reload it".to_owned(),
+        ),
+        Finding::LookupFailed(error) => {
+            ("pooler-lookup-failed", format!("cannot look users up: {error}"), lookup_remedy(name, error))
+        }
+        Finding::LookupOutdated(error) => (
+            "pooler-lookup-failed",
+            format!("may have the wrong access to the users, because the leader {error}"),
+            "remove that cause; the leader retries every second".to_owned(),
         ),
     };
-    Problem { code: code.to_owned(), message: format!("PgBouncer {name} {message}"), hint: hint.to_owned() }
+    Problem { code: code.to_owned(), message: format!("PgBouncer {name} {message}"), hint }
+}
+
+fn pooler_remedy(pooler: &Pooler, error: &ConsoleError) -> String {
+    let (name, address) = (&pooler.name, pooler.address());
+    match error {
+        ConsoleError::Unreachable(_) => format!(
+            "check that tamada-pgbouncer.service runs on {name}, and that the members may connect to {address}; if the \
+             host is gone, run `tamadactl pooler remove {name}`"
+        ),
+        ConsoleError::NotAdmin | ConsoleError::SeveralProcesses => remedy(error).to_owned(),
+        ConsoleError::Refused(_) | ConsoleError::AlreadyPaused => format!(
+            "{address} must have the files that `tamada init client --pooler` writes for this name and address, with \
+             the present secrets.key"
+        ),
+    }
+}
+
+/// PgBouncer passes PostgreSQL's message on, without its SQLSTATE.
+fn lookup_remedy(name: &str, error: &ConsoleError) -> String {
+    let (why, role) = (error.to_string(), lookup_role(name));
+    if why.contains("pg_hba.conf") {
+        let seen = why.split('"').find_map(|part| part.parse::<IpAddr>().ok());
+        let source =
+            seen.map_or_else(|| "IP/32".to_owned(), |ip| format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }));
+        format!("run `tamadactl hba add 'hostssl all {role} {source} scram-sha-256'`; the applications need a rule too")
+    } else if why.contains("password authentication failed") {
+        format!(
+            "the leader creates the role {role}, unless it runs an older Tamada. If secrets.key has changed since, run \
+             `tamadactl pooler remove {name}`, and add it again"
+        )
+    } else {
+        format!("the cluster needs a primary; on {name}, see `journalctl -u tamada-pgbouncer -u tamada-router`")
+    }
 }
 
 /// PgBouncer's errors differ only in their text.
@@ -103,7 +174,9 @@ mod tests {
             (ConsoleError::NotAdmin, "admin_users"),
             (ConsoleError::Unreachable("Connection refused".to_owned()), "that it runs"),
         ] {
-            let found = problem(("pool:6432".to_owned(), Finding::Unusable { user: Some("bob".to_owned()), error }));
+            let name = "pool:6432".to_owned();
+            let console = Inspection { name, kind: Listed::Console, version: None, findings: Vec::new() };
+            let found = problem(&console, &Finding::Unusable { user: Some("bob".to_owned()), error });
             assert!(found.message.contains("the user bob") && found.hint.contains(remedy), "{found:?}");
         }
     }

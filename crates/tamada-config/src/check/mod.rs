@@ -171,7 +171,7 @@ fn check_with(
         watchdog: watchdog::watchdog(&effective),
         notify: notify::notify(&effective),
         backup_schedule: backup_schedule(&dynamic_in_force),
-        pgbouncer: pgbouncer::pgbouncer(&effective, &mut warnings),
+        pgbouncer: pgbouncer::pgbouncer(&effective, &dynamic_in_force, &mut warnings),
         vip: vip::vip(&effective, &postgres, &mut warnings),
         me,
         settings,

@@ -1,4 +1,4 @@
-//! The `pgbouncer` section. `tamada-pgbouncer` parses the connection strings.
+//! The `pgbouncer` section, and the registered poolers. `tamada-pgbouncer` parses the connection strings.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use super::required::error_at;
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
 use crate::path::{at, section, texts};
+use crate::pooler::{self, Pooler};
 use crate::rows::{Row, key, row};
 
 const CONSOLES: Row = row!("pgbouncer.consoles");
@@ -23,8 +24,9 @@ const LONGEST_ADVISED_TIMEOUT: f64 = 15.0;
 pub struct PgBouncerConfig {
     /// Connection strings, which may hold passwords.
     pub consoles: Vec<Secret>,
-    /// Empty: all.
+    /// Of the consoles. Empty: all.
     pub databases: Vec<String>,
+    pub poolers: Vec<Pooler>,
     pub pause_timeout: Duration,
     pub max_pause: Duration,
 }
@@ -39,7 +41,10 @@ pub fn errors(local: &LocalConfig, effective: &Document) -> Vec<ValidationError>
         return Vec::new();
     }
     let mut problems = Vec::new();
-    if consoles(effective).is_empty() {
+    // The times alone are for the registered poolers.
+    let has = |row: Row| at(effective, row.path).is_some();
+    let has_only_times = (has(PAUSE_TIMEOUT) || has(MAX_PAUSE)) && !has(CONSOLES) && !has(DATABASES);
+    if consoles(effective).is_empty() && !has_only_times {
         let problem =
             "is missing or empty: list the admin consoles, for example ['host=10.0.0.5 port=6432 user=admin']";
         problems.push((CONSOLES, problem.to_owned()));
@@ -57,8 +62,15 @@ pub fn errors(local: &LocalConfig, effective: &Document) -> Vec<ValidationError>
     problems.into_iter().map(|(row, problem)| error_at(local, row.path, problem)).collect()
 }
 
-pub fn pgbouncer(effective: &Document, warnings: &mut Vec<String>) -> Option<PgBouncerConfig> {
-    section(effective, key!("pgbouncer"))?;
+/// `None` if there is nothing to pause.
+pub fn pgbouncer(effective: &Document, dynamic: &Document, warnings: &mut Vec<String>) -> Option<PgBouncerConfig> {
+    let (consoles, poolers) = (consoles(effective), pooler::registered(dynamic, warnings));
+    if consoles.is_empty() && poolers.is_empty() {
+        if section(effective, key!("pgbouncer")).is_some() {
+            warnings.push("pgbouncer has no effect: it lists no consoles, and no pooler is registered".to_owned());
+        }
+        return None;
+    }
     let pause_timeout = PAUSE_TIMEOUT.real(effective);
     if pause_timeout > LONGEST_ADVISED_TIMEOUT {
         warnings.push(format!(
@@ -68,7 +80,8 @@ pub fn pgbouncer(effective: &Document, warnings: &mut Vec<String>) -> Option<PgB
         ));
     }
     Some(PgBouncerConfig {
-        consoles: consoles(effective),
+        consoles,
+        poolers,
         databases: databases(effective),
         pause_timeout: Duration::from_secs_f64(pause_timeout),
         max_pause: Duration::from_secs_f64(MAX_PAUSE.real(effective)),

@@ -41,6 +41,11 @@ impl Keys {
         Self { key: secret(document, key!("secrets.key")), restapi_key: secret(document, key!("secrets.restapi_key")) }
     }
 
+    /// `secrets.key`, from which the poolers' passwords are derived.
+    pub fn key(&self) -> Option<&Secret> {
+        self.key.as_ref()
+    }
+
     /// Identifies the key of this secret without revealing it. `None` if there is no key.
     pub fn id(&self, name: Name) -> Option<String> {
         Some(hex(&self.derive(name, "key id")?.as_ref()[..6]))
@@ -52,8 +57,16 @@ impl Keys {
 
     fn derive(&self, name: Name, purpose: &str) -> Option<hmac::Tag> {
         let key = self.restapi_key.as_ref().filter(|_| name.is_for_witnesses()).or(self.key.as_ref())?;
-        Some(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.expose().as_bytes()), purpose.as_bytes()))
+        Some(derive(key.expose(), purpose))
     }
+}
+
+fn derive(key: &str, purpose: &str) -> hmac::Tag {
+    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes()), purpose.as_bytes())
+}
+
+pub(crate) fn derive_password(key: &str, purpose: &str) -> Secret {
+    Secret::new(hex(derive(key, purpose).as_ref()))
 }
 
 /// Fields that this version does not know, or has no key for, are kept as they are.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::fixture::{checked, errors_of, with};
+use crate::fixture::{checked, checked_with, errors_of, with};
 
 #[test]
 fn the_section_is_optional_and_has_defaults() {
@@ -14,9 +14,23 @@ fn the_section_is_optional_and_has_defaults() {
 }
 
 #[test]
+fn a_registered_pooler_needs_no_section_and_takes_its_times() {
+    let dynamic = "{poolers: {app1: 10.0.0.5, app2: 'a b'}}";
+    for (file, max_pause) in [("", 30), ("pgbouncer: {max_pause: 100}\n", 100)] {
+        let checked = checked_with(&with(file), Some(dynamic));
+        let config = checked.pgbouncer.unwrap();
+        assert_eq!(config.poolers.iter().map(|pooler| pooler.address()).collect::<Vec<_>>(), ["10.0.0.5:5432"]);
+        assert_eq!(config.max_pause, Duration::from_secs(max_pause));
+        assert!(checked.warnings.iter().any(|warning| warning.starts_with("poolers.app2 is ignored: the address")));
+    }
+    let unused = checked(&with("pgbouncer: {max_pause: 100}\n"));
+    assert!(unused.pgbouncer.is_none() && unused.warnings.iter().any(|text| text.contains("lists no consoles")));
+}
+
+#[test]
 fn unusable_values_are_errors() {
     for (section, expected) in [
-        ("pause_timeout: 1", "pgbouncer.consoles: is missing or empty"),
+        ("pause_timeout: 1, databases: [app]", "pgbouncer.consoles: is missing or empty"),
         ("consoles: []", "pgbouncer.consoles: is missing or empty"),
         ("consoles: [{host: a}]", "pgbouncer.consoles: is not a list of strings"),
         ("consoles: [host=a], databases: ['*']", "pgbouncer.databases: must name databases that clients use"),

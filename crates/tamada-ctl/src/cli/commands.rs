@@ -10,6 +10,7 @@ pub const CLUSTER: &str = "CLUSTER_NAME";
 pub const RULE: &str = "LINE";
 pub const MEMBERS: &str = "MEMBER_NAMES";
 pub const NAME: &str = "NAME";
+pub const POOLER: &str = "NAME=ADDRESS";
 pub const FLUSH_TARGET: &str = "TARGET";
 pub const ABORT: &str = "abort";
 pub const ALL: &str = "all";
@@ -85,7 +86,7 @@ pub const WITHOUT_BACKUP: &str = "without-backup";
 pub const WEBHOOK: &str = "URL";
 
 /// The required arguments that follow an optional cluster name.
-pub const OPERANDS: [&str; 3] = [NAME, RULE, WEBHOOK];
+pub const OPERANDS: [&str; 4] = [NAME, POOLER, RULE, WEBHOOK];
 
 /// All commands except `store` have the names and options of patronictl's.
 pub fn definition(prog: &str) -> Command {
@@ -93,6 +94,7 @@ pub fn definition(prog: &str) -> Command {
         inspection(),
         member_actions(prog),
         cluster_actions(),
+        vec![pooler(prog)],
         vec![hba(prog), member(prog), notify(prog), password(prog), pitr(), store(), upgrade()],
     ]
     .concat();
@@ -357,6 +359,19 @@ fn pitr() -> Command {
             ]
             .map(for_new),
         )
+}
+
+fn pooler(prog: &str) -> Command {
+    let host = operand(POOLER, "The application host, as for `tamada init client`; add :PORT unless it is 5432");
+    let name = operand(NAME, "The application host's name");
+    let commands = vec![
+        command("add", "Let a pooler look users up and have it paused, and try both", [cluster(), host, group()])
+            .override_usage(usage(prog, "pooler add", POOLER)),
+        command("list", "List the poolers, and try them", [cluster(), group(), format()]),
+        command("remove", "Take a pooler's access to the users away", [cluster(), name, group()])
+            .override_usage(usage(prog, "pooler remove", NAME)),
+    ];
+    group_of("pooler", "Register the PgBouncers of application hosts", commands)
 }
 
 fn upgrade() -> Command {

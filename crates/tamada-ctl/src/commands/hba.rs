@@ -23,7 +23,7 @@ use crate::members::NamedCluster;
 use survey::Survey;
 
 /// How often a change is made again after another edit of `/config` came first.
-const ATTEMPTS: usize = 10;
+pub(super) const ATTEMPTS: usize = 10;
 
 enum Change<'a> {
     Add { rule: &'a str, before: Option<i64> },
@@ -83,7 +83,7 @@ fn warn(ctx: &mut Context, warnings: impl IntoIterator<Item = String>) {
     warnings.into_iter().for_each(|warning| ctx.console.print_error(&format!("Warning: {warning}")));
 }
 
-async fn read(ctx: &mut Context, args: &Args) -> Result<NamedCluster, Failure> {
+pub(super) async fn read(ctx: &mut Context, args: &Args) -> Result<NamedCluster, Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
     let named = ctx.read(&scope, ctx.group_or_own(args)).await?;
     match named.cluster.config {
@@ -156,7 +156,7 @@ fn report_bypasses(ctx: &mut Context, survey: &Survey, rule: &str) {
     }
 }
 
-fn conflict() -> Failure {
+pub(super) fn conflict() -> Failure {
     Failure::command("Nothing was changed, because the configuration was edited concurrently; repeat the command")
 }
 

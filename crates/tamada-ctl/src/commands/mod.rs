@@ -18,6 +18,7 @@ mod operation;
 mod password;
 mod pause;
 mod pitr;
+mod pooler;
 mod query;
 mod reinit;
 mod reload;
@@ -36,7 +37,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 
 /// The commands that act on one Citus group, by default the configured one.
-const FOR_ONE_GROUP: [&str; 10] = [
+const FOR_ONE_GROUP: [&str; 12] = [
     "backup",
     "backups setup",
     "backups verify",
@@ -46,6 +47,8 @@ const FOR_ONE_GROUP: [&str; 10] = [
     "member remove",
     "notify test",
     "pause",
+    "pooler add",
+    "pooler remove",
     "resume",
 ];
 
@@ -85,6 +88,9 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
         "password show" => password::show(ctx, args).await,
         "pause" => pause::run(ctx, args, pause::Action::Pause).await,
         "pitr" => pitr::run(ctx, args).await,
+        "pooler add" => pooler::add(ctx, args).await,
+        "pooler list" => pooler::list(ctx, args).await,
+        "pooler remove" => pooler::remove(ctx, args).await,
         "promote-cluster" => cluster_role::promote(ctx, args).await,
         "query" => query::run(ctx, args).await,
         "reinit" => reinit::run(ctx, args).await,

@@ -138,6 +138,8 @@ codes! {
     PgBouncerUnusable = "pgbouncer-unusable",
     PgBouncerPaused = "pgbouncer-paused",
     PgBouncerSessionMode = "pgbouncer-session-mode",
+    PgBouncerPreparedStatements = "pgbouncer-prepared-statements",
+    PoolerLookupFailed = "pooler-lookup-failed",
     CitusNotSetUp = "citus-not-set-up",
     CitusMetadataOutdated = "citus-metadata-outdated",
     CitusCoordinatorUnreachable = "citus-coordinator-unreachable",

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 const PROGRAMS: [&str; 2] = ["tamadactl ", "patronictl "];
 
 /// The commands that would fail, or act on other groups, without the option. A subcommand precedes its parent.
-const COMMANDS: [&str; 28] = [
+const COMMANDS: [&str; 31] = [
     "backup",
     "backups setup",
     "backups verify",
@@ -25,6 +25,9 @@ const COMMANDS: [&str; 28] = [
     "notify test",
     "pause",
     "pitr",
+    "pooler add",
+    "pooler list",
+    "pooler remove",
     "promote-cluster",
     "query",
     "reinit",

@@ -9,6 +9,7 @@ use futures_util::future::{BoxFuture, join_all};
 use tamada_config::{CheckedConfig, RouterConfig, listen_warning};
 use tamada_model::{MemberName, Report};
 use tamada_net::address::{source_towards, unbracket};
+use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::Postgres;
 use tamada_postgres::hba::line;
 use tamada_postgres::hba::router::Bypass;
@@ -21,14 +22,22 @@ use super::{TIMED_OUT, TIMEOUT};
 /// Finds one part's current problems, within 3 s. It runs on the REST thread, so it must not block.
 pub type ProblemSource = Arc<dyn Fn() -> BoxFuture<'static, Vec<Problem>> + Send + Sync>;
 
-pub async fn collect(problems: &[ProblemSource], checked: &CheckedConfig, report: &Report) -> Routing {
-    let (sources, problems) =
-        tokio::join!(router_sources(checked, report), join_all(problems.iter().map(|source| source())));
+pub async fn collect(
+    problems: &[ProblemSource],
+    pgbouncers: &PgBouncers,
+    checked: &CheckedConfig,
+    report: &Report,
+) -> Routing {
+    let problems = join_all(problems.iter().map(|source| source()));
+    let (sources, mut problems, (of_pgbouncers, poolers)) =
+        tokio::join!(router_sources(checked, report), problems, crate::pgbouncer::diagnose(pgbouncers));
+    problems.push(of_pgbouncers);
     let source = |(name, ip): (&MemberName, IpAddr)| RouterSource { member: name.to_string(), address: ip.to_string() };
     Routing {
         problems: problems.into_iter().flatten().chain(unserved_addresses(checked)).collect(),
         has_router: checked.router.is_some(),
-        has_pgbouncer: checked.pgbouncer.is_some(),
+        has_pgbouncer: checked.pgbouncer.as_ref().is_some_and(|config| !config.consoles.is_empty()),
+        poolers: Some(poolers),
         router_sources: sources.into_iter().map(source).collect(),
     }
 }

@@ -523,8 +523,13 @@ fn the_slot_of_a_member_is_not_to_be_dropped() {
 fn every_possible_leader_needs_the_sections_that_the_others_have() {
     let mut case = Case::healthy();
     case.set_vip(0, true);
-    case.diagnosed(0).facts.routing =
-        Some(Routing { problems: Vec::new(), has_router: false, has_pgbouncer: true, router_sources: Vec::new() });
+    case.diagnosed(0).facts.routing = Some(Routing {
+        problems: Vec::new(),
+        has_router: false,
+        has_pgbouncer: true,
+        poolers: None,
+        router_sources: Vec::new(),
+    });
     case.cluster().members[2].key.tags = Tags([("nofailover".to_owned(), json!(true))].into_iter().collect());
     assert_eq!(case.findings(), ["warning vip-not-configured", "warning pgbouncer-not-configured"]);
     assert!(case.message("routing").ends_with("10.0.0.10 as the leader: it is in vip.addresses on a, but not on b"));

@@ -1,0 +1,135 @@
+//! The poolers' lookup of users: the leader provides it in the database, and any member can try it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tamada_clock as clock;
+use tamada_config::Layers;
+use tamada_model::{PgMajor, Report, Secret, Wall};
+use tamada_net::clock::Deadline;
+use tamada_postgres::pooler::{AccessError, LOOKUP_FUNCTION, PoolerAccess};
+use tamada_postgres::{ConnInfo, Session};
+use tokio::time::sleep;
+
+use crate::console::{self, ConsoleError};
+use crate::{Shared, until};
+
+/// How soon a new database, or one that has lost `CONNECT` for `PUBLIC`, is served.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// How long a pause is prolonged for the function after a major upgrade.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What the leader knows. Other members have the default.
+#[derive(Clone, Default)]
+pub(crate) struct Lookups {
+    /// The poolers that may have a role, registered or not.
+    pub with_role: BTreeSet<String>,
+    /// The major version of the primary, once a round has ended on it.
+    major: Option<PgMajor>,
+    pub error: Option<String>,
+}
+
+/// The roles' passwords by the poolers' names. `None` without `secrets.key`: such a member changes nothing.
+fn wanted(layers: &Layers) -> Option<BTreeMap<String, Secret>> {
+    let key = layers.checked.secrets_keys.key()?;
+    let poolers = layers.checked.pgbouncer.iter().flat_map(|config| &config.poolers);
+    let passwords = |name: &str| tamada_config::pooler::Passwords::derive(key.expose(), name);
+    Some(poolers.map(|pooler| (pooler.name.clone(), passwords(&pooler.name).lookup)).collect())
+}
+
+/// Identifies the run of this member's primary, while it has the leader lock.
+fn primary(report: &Report) -> Option<(Wall, PgMajor)> {
+    let live = report.postgres.as_ref()?.probe.live()?;
+    (live.is_primary() && report.is_locked(clock::now().mono))
+        .then(|| (live.postmaster_start_time, live.server_version.major()))
+}
+
+/// Starts over after each promotion, restore or upgrade, because the data may then be older than the registrations.
+pub(crate) async fn run(shared: Arc<Shared>) -> Infallible {
+    let inputs = &shared.inputs;
+    loop {
+        let (server, passwords) = (primary(&inputs.reports.borrow()), wanted(&inputs.configuration.borrow()));
+        let maintained = async {
+            if let (Some((_, major)), Some(passwords)) = (server, &passwords) {
+                maintain(&shared, major, passwords).await;
+            }
+            shared.lookups.send_replace(Lookups::default());
+            pending::<Infallible>().await
+        };
+        tokio::select! {
+            biased;
+            () = until(inputs.reports.clone(), |report| primary(report) != server) => {}
+            () = until(inputs.configuration.clone(), |layers| wanted(layers) != passwords) => {}
+            never = maintained => match never {},
+        }
+    }
+}
+
+/// Returns when there is no pooler, and nothing is left of one.
+async fn maintain(shared: &Shared, major: PgMajor, passwords: &BTreeMap<String, Secret>) {
+    shared.lookups.send_modify(|lookups| lookups.with_role.extend(passwords.keys().cloned()));
+    // The search for leftovers must not compete with the first commits after a promotion.
+    if shared.lookups.borrow().with_role.is_empty() {
+        sleep(INTERVAL).await;
+    }
+    let mut access = PoolerAccess::new(shared.inputs.postgres.clone());
+    loop {
+        let error = match round(shared, &mut access, passwords).await {
+            Ok(()) if passwords.is_empty() => return,
+            Ok(()) => None,
+            // The HA cycle reports a primary that cannot be queried.
+            Err(AccessError::Query(_)) if shared.lookups.borrow().with_role.is_empty() => None,
+            Err(error) => Some(error.to_string()),
+        };
+        shared.lookups.send_modify(|lookups| {
+            if let Some(error) = error.as_ref().filter(|_| lookups.error != error) {
+                tracing::warn!("the poolers' lookup of users is not up to date: {error}; retrying");
+            }
+            (lookups.error, lookups.major) = (error, Some(major));
+        });
+        sleep(INTERVAL).await;
+    }
+}
+
+async fn round(
+    shared: &Shared,
+    access: &mut PoolerAccess,
+    passwords: &BTreeMap<String, Secret>,
+) -> Result<(), AccessError> {
+    let roles = access.converge_roles(passwords).await;
+    if roles.is_ok() {
+        shared.lookups.send_modify(|lookups| lookups.with_role = passwords.keys().cloned().collect());
+    }
+    match (roles, passwords.is_empty()) {
+        (Ok(true), true) => access.remove_function().await,
+        (roles, true) | (roles @ Err(AccessError::Query(_) | AccessError::Group(_)), false) => roles.map(drop),
+        // One pooler's role must not keep the function from the others.
+        (roles, false) => roles.and(access.provide_function().await),
+    }
+}
+
+/// The major version on which the lookup works, if there are poolers and this member is the leader.
+pub(crate) fn served_major(shared: &Shared) -> Option<PgMajor> {
+    shared.lookups.borrow().major
+}
+
+/// `pg_upgrade` leaves the function behind, and the logins that have waited for the pause would fail without it.
+pub(crate) async fn await_upgrade(shared: &Shared, before: Option<PgMajor>) {
+    let now = primary(&shared.inputs.reports.borrow()).map(|(_, major)| major);
+    if before.is_some() && now.is_some() && now != before {
+        Deadline::after(UPGRADE_TIMEOUT).limit(until(shared.lookups.subscribe(), |lookups| lookups.major == now)).await;
+    }
+}
+
+/// Runs the lookup through the pooler, as its role. That needs all that a client's login needs: the router, TLS to the
+/// primary, a rule in `pg_hba.conf`, the role's password and the function.
+pub(crate) async fn try_through(login: &ConnInfo) -> Result<(), ConsoleError> {
+    console::attempt(async {
+        Session::connect(login).await?.execute(&format!("SELECT * FROM {LOOKUP_FUNCTION}('')")).await?;
+        Ok(())
+    })
+    .await
+}
