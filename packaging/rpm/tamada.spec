@@ -2,7 +2,7 @@
 %global debug_package %{nil}
 %global __os_install_post %{nil}
 %global _build_id_links none
-%global units tamada.service tamada-witness.service tamada-router.service tamada-vip.service
+%global units tamada.service tamada-witness.service tamada-router.service tamada-pgbouncer.service tamada-vip.service
 
 Name:           tamada
 Version:        %{tamada_version}

@@ -2,12 +2,15 @@
 //!
 //! It is no member, has no vote, and gets none of the cluster's secrets.
 
+pub mod pooler;
+
 use std::path::Path;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
+use crate::error::Error;
 use crate::files::{Batch, PUBLIC};
 use crate::host::Address;
 use crate::record::Record;
@@ -19,22 +22,27 @@ pub const ROUTER_FILE: &str = "router.yml";
 pub const ROUTER_DATA_DIR: &str = "/var/lib/tamada/router";
 
 const READ_WRITE_PORT: u16 = 5432;
+/// The router's port behind a pooler, which has [`READ_WRITE_PORT`] then.
+const POOLED_PORT: u16 = 5000;
 const READ_ONLY_PORT: u16 = 5433;
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Application {
     pub name: String,
     pub address: Address,
+    #[serde(rename = "pooler", default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_pooler: bool,
 }
 
 impl Application {
     /// Plans the host's directory in `base`.
-    pub fn write(&self, cluster: &Cluster, record: &Record, base: &Path, batch: &mut Batch) {
+    pub fn write(&self, cluster: &Cluster, record: &Record, base: &Path, batch: &mut Batch) -> Result<(), Error> {
         let directory = base.join(&self.name);
         batch.private_directory(&directory);
         batch.file(directory.join(APPLICATION_FILE), format!("{:#}\n", serde_json::json!(self)), PUBLIC);
         batch.file(directory.join(CA_CERTIFICATE), record.authority.certificate.clone(), PUBLIC);
         batch.file(directory.join(ROUTER_FILE), self.router_configuration(cluster), PUBLIC);
+        if self.has_pooler { pooler::write(self, cluster, record, &directory, batch) } else { Ok(()) }
     }
 
     fn router_configuration(&self, cluster: &Cluster) -> String {
@@ -42,6 +50,7 @@ impl Application {
         let members = cluster.client_members().map(|host| format!("'https://{}'", host.address.with_port(REST_PORT)));
         let members = members.collect::<Vec<_>>().join(", ");
         let citus: String = cluster.client_members().take(1).map(|host| cluster.options.citus.section(host)).collect();
+        let read_write = if self.has_pooler { POOLED_PORT } else { READ_WRITE_PORT };
         format!(
             "# Application host {name} of the cluster {scope}, written by `tamada init client`. This file has no secret.
 scope: '{scope}'
@@ -53,7 +62,7 @@ router:
   # The router learns of other members from these, and remembers them in data_dir.
   members: [{members}]
   data_dir: {ROUTER_DATA_DIR}
-  read_write: 'localhost:{READ_WRITE_PORT}'
+  read_write: 'localhost:{read_write}'
   read_only: 'localhost:{READ_ONLY_PORT}'
   # Without a usable replica, read_only leads to the primary.
   fallback_to_primary: true
@@ -90,7 +99,7 @@ mod tests {
     use crate::cluster::tests::cluster;
 
     fn application(address: &str) -> Application {
-        Application { name: "app1".to_owned(), address: address.parse().unwrap() }
+        Application { name: "app1".to_owned(), address: address.parse().unwrap(), has_pooler: false }
     }
 
     #[test]

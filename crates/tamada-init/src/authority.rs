@@ -1,7 +1,7 @@
 //! The cluster's private certificate authority.
 //!
 //! A host has one certificate, as a server and as a client of REST, Raft and PostgreSQL. Separate ones would protect
-//! nothing, because one user reads them all.
+//! nothing, because one user reads them all. An application host's pooler gets one that is valid only for a server.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use rcgen::{
     KeyUsagePurpose, SanType,
 };
 
+use crate::application::Application;
 use crate::cluster::{Cluster, Host, Role};
 use crate::host::Address;
 
@@ -47,12 +48,28 @@ impl Authority {
     }
 
     pub fn issue(&self, cluster: &Cluster, host: &Host) -> Result<Identity, rcgen::Error> {
-        let mut params = params(&cluster.options.name, &host.name, HOST_YEARS);
+        let purposes = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        self.sign(params(&cluster.options.name, &host.name, HOST_YEARS), purposes, addresses(cluster, host))
+    }
+
+    /// A client certificate of this CA is one of the two things that open the store, the REST API and the superuser.
+    pub fn issue_for_pooler(&self, cluster: &Cluster, host: &Application) -> Result<Identity, rcgen::Error> {
+        let addresses = [host.address.clone()].into_iter().chain(loopback_besides(&host.address)).collect();
+        let params = params(&cluster.options.name, &host.name, HOST_YEARS);
+        self.sign(params, vec![ExtendedKeyUsagePurpose::ServerAuth], addresses)
+    }
+
+    fn sign(
+        &self,
+        mut params: CertificateParams,
+        purposes: Vec<ExtendedKeyUsagePurpose>,
+        addresses: Vec<Address>,
+    ) -> Result<Identity, rcgen::Error> {
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        for address in addresses(cluster, host) {
+        params.extended_key_usages = purposes;
+        for address in addresses {
             if let Address::Ip(ip) = address {
                 params.subject_alt_names.push(SanType::IpAddress(ip));
             }
@@ -69,11 +86,14 @@ fn addresses(cluster: &Cluster, host: &Host) -> Vec<Address> {
     let mut addresses = vec![host.address.clone()];
     if host.role != Role::Witness {
         addresses.extend(cluster.options.vips.iter().map(|vip| Address::Ip(vip.addr())));
-        let loopback = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()].map(Address::Ip);
-        let local = loopback.into_iter().chain([Address::Name("localhost".to_owned())]);
-        addresses.extend(local.filter(|address| *address != host.address));
+        addresses.extend(loopback_besides(&host.address));
     }
     addresses
+}
+
+fn loopback_besides(own: &Address) -> impl Iterator<Item = Address> {
+    let loopback = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()].map(Address::Ip);
+    loopback.into_iter().chain([Address::Name("localhost".to_owned())]).filter(move |address| address != own)
 }
 
 fn authority_params(cluster: &str) -> CertificateParams {

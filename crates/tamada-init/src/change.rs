@@ -7,7 +7,7 @@ use std::path::Path;
 
 use ipnet::IpNet;
 
-use crate::application::{APPLICATION_FILE, Application};
+use crate::application::{APPLICATION_FILE, Application, pooler};
 use crate::citus::{Assignment, FormationError};
 use crate::cluster::{self, Cluster, ClusterError, Host, Options, Role, check_equals_signs, default_name};
 use crate::error::Error;
@@ -38,6 +38,7 @@ pub struct Replacement {
 
 pub struct Clients {
     pub hosts: Vec<HostArgument>,
+    pub adds_pooler: bool,
     pub forgotten: Vec<String>,
 }
 
@@ -130,7 +131,11 @@ pub fn client(directory: &Path, clients: &Clients) -> Result<String, Error> {
     let hosts = recorded_hosts(&record, &clients.forgotten)?;
     let (mut others, mut selected) = (recorded_applications(&record, &clients.forgotten), Vec::new());
     for argument in &clients.hosts {
-        let application = application_for(argument, &[&others[..], &selected].concat());
+        let mut application = application_for(argument, &[&others[..], &selected].concat());
+        application.has_pooler |= clients.adds_pooler;
+        if application.has_pooler {
+            tamada_config::pooler::check_name(&application.name)?;
+        }
         if selected.iter().any(|earlier: &Application| earlier.name == application.name) {
             return Err(ClusterError::HostTwice(application.name).into());
         }
@@ -146,8 +151,11 @@ pub fn client(directory: &Path, clients: &Clients) -> Result<String, Error> {
     let (mut batch, mut steps) = (Batch::default(), String::new());
     for application in &selected {
         check_no_former_host(&directory.join(&application.name), APPLICATION_FILE)?;
-        application.write(&cluster, &record, directory, &mut batch);
+        application.write(&cluster, &record, directory, &mut batch)?;
         steps += &install_steps(&application.name, &application.address, directory);
+        if application.has_pooler {
+            steps += &pooler::registration_step(application, &cluster.options.name);
+        }
         steps += &application.admission_step(&cluster);
     }
     record.write_change(&cluster, &mut batch)?;
@@ -170,7 +178,9 @@ fn application_for(argument: &HostArgument, known: &[Application]) -> Applicatio
     }
     let is_free = |name: &String| known.iter().all(|host| host.name != *name);
     let default = (1..=known.len() + 1).map(|number| format!("app{number}")).find(is_free).unwrap_or_default();
-    Application { name: argument.name_or(default), address: argument.address.clone() }
+    let name = argument.name_or(default);
+    let has_pooler = known.iter().any(|host| host.name == name && host.has_pooler);
+    Application { name, address: argument.address.clone(), has_pooler }
 }
 
 fn recorded_applications(record: &Record, forgotten: &[String]) -> Vec<Application> {

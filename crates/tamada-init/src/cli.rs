@@ -30,6 +30,7 @@ pub const RENEW: &str = "renew";
 
 const NAME: &str = "name";
 const HOSTS: &str = "hosts";
+const POOLER: &str = "pooler";
 const FORGET: &str = "forget";
 const WITNESS: &str = "witness";
 const SITE: &str = "site";
@@ -130,6 +131,10 @@ fn client() -> Command {
                 .help("An application host, with its IP address or host name; a recorded one needs only its name")
                 .required(false)
                 .required_unless_present(FORGET),
+            Arg::new(POOLER)
+                .long(POOLER)
+                .action(ArgAction::SetTrue)
+                .help("Add a PgBouncer, which hides switchovers from the applications; a recorded host keeps its own"),
             forget_option(),
         ])
 }
@@ -395,7 +400,7 @@ pub fn replacement(matches: &ArgMatches) -> Replacement {
 }
 
 pub fn clients(matches: &ArgMatches) -> Clients {
-    Clients { hosts: hosts(matches), forgotten: all(matches, FORGET) }
+    Clients { hosts: hosts(matches), adds_pooler: matches.get_flag(POOLER), forgotten: all(matches, FORGET) }
 }
 
 pub fn config_dir(matches: &ArgMatches) -> String {

@@ -11,6 +11,8 @@ use crate::install::{ApplicationError, HostError, UpdateError};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
+    Pooler(#[from] tamada_config::pooler::InvalidPooler),
+    #[error(transparent)]
     Adopt(#[from] AdoptError),
     #[error(transparent)]
     Application(#[from] ApplicationError),

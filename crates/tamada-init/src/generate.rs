@@ -65,6 +65,9 @@ pub fn renew(directory: &Path, output: Option<PathBuf>) -> Result<String, Error>
     for host in &cluster.hosts {
         write_identity(&cluster, host, &record, &output.join(&host.name), &mut batch)?;
     }
+    for application in record.applications.iter().filter(|application| application.has_pooler) {
+        application.write(&cluster, &record, &output, &mut batch)?;
+    }
     batch.create("choose another directory with --output.")?;
     Ok(format!(
         "Wrote new keys and certificates, valid for {HOST_YEARS} years, to {}.\n\

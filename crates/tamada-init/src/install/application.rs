@@ -1,5 +1,6 @@
 //! Installs an application host's directory, and takes it out again.
 
+mod pooler;
 mod primary_check;
 
 use std::fs;
@@ -13,9 +14,10 @@ use tamada_model::Document;
 use super::service::Service;
 use super::user::User;
 use super::{HostError, InstallOptions, UpdateError, address, network, setting};
+use crate::application::pooler::{CERTIFICATE, KEY, PASSWORDS, RULES, SETTINGS};
 use crate::application::{APPLICATION_FILE, Application, ROUTER_DATA_DIR, ROUTER_FILE};
 use crate::error::Error;
-use crate::files::{Access, Batch, PUBLIC, PUBLIC_DIRECTORY, read};
+use crate::files::{Batch, PUBLIC, PUBLIC_DIRECTORY, read};
 use crate::generate::load;
 use crate::render::{CA_CERTIFICATE, CONFIG_DIR, MEMBER_FILE, WITNESS_FILE};
 use crate::yaml_text;
@@ -42,6 +44,13 @@ pub enum ApplicationError {
         .0.display()
     )]
     OtherCluster(PathBuf),
+    #[error(
+        "the installed application host {0} differs from this one in its pooler, or in the name that the pooler has\n\
+         Hint: first run `sudo tamada init uninstall`, which closes the applications' connections."
+    )]
+    OtherPooler(String),
+    #[error("PgBouncer is not installed\nHint: install the package pgbouncer. Its own service is not needed.")]
+    NoPgBouncer,
     #[error("{conflict}\nOr choose another port in {}, and give it to the applications.", path.display())]
     Port { conflict: HostError, path: PathBuf },
     #[error(
@@ -56,13 +65,14 @@ pub enum ApplicationError {
 
 /// The host's files in the order of their installation. The first marks the others as Tamada's, so that an interrupted
 /// command can be repeated.
-fn files(_: &Application) -> Vec<(&'static str, Access)> {
-    vec![(APPLICATION_FILE, PUBLIC), (CA_CERTIFICATE, PUBLIC), (ROUTER_FILE, PUBLIC)]
+fn files(application: &Application) -> Vec<&'static str> {
+    let of_pooler = [KEY, CERTIFICATE, PASSWORDS, RULES, SETTINGS].into_iter().filter(|_| application.has_pooler);
+    [APPLICATION_FILE, CA_CERTIFICATE, ROUTER_FILE].into_iter().chain(of_pooler).collect()
 }
 
 /// The host's services in the order of their start.
-fn services(_: &Application) -> Vec<Service> {
-    vec![Service::Router]
+fn services(application: &Application) -> Vec<Service> {
+    [Service::Router].into_iter().chain(application.has_pooler.then_some(Service::Pooler)).collect()
 }
 
 /// `None` if the directory is not that of an application host.
@@ -81,14 +91,19 @@ pub fn install(application: &Application, options: &InstallOptions) -> Result<St
     if options.checks_network {
         network::check_own_host(&application.address.to_string())?;
     }
-    let is_update = found_in(target)?.is_some();
-    let mut batch = Batch::default();
+    let is_update = is_update(application, target)?;
+    let user = User::find(options.user.as_deref().unwrap_or(Service::Router.user()))?;
+    let pgbouncer = application.has_pooler.then(pooler::Version::installed).transpose()?;
+    let (mut batch, mut pooler_port) = (Batch::default(), None);
     batch.directory(target, PUBLIC_DIRECTORY);
-    for (name, access) in files(application) {
-        batch.file(target.join(name), text_to_install(name, options, is_update)?, access);
+    for name in files(application) {
+        let mut text = text_to_install(name, options, is_update)?;
+        if let Some(version) = pgbouncer.filter(|_| name == SETTINGS) {
+            (pooler_port, text) = (pooler::port(&text), version.complete(&text));
+        }
+        batch.file(target.join(name), text, if [KEY, PASSWORDS].contains(&name) { user.owns(0o600) } else { PUBLIC });
     }
     let router = parse(&text_to_install(ROUTER_FILE, options, is_update)?, &source.join(ROUTER_FILE))?;
-    let user = User::find(options.user.as_deref().unwrap_or(Service::Router.user()))?;
     if let Some(path) = setting(router.document(), DATA_DIR).map(Path::new) {
         if user.is_barred_from(path) {
             return Err(HostError::ForeignDirectory { path: path.to_owned(), user: user.name }.into());
@@ -100,8 +115,11 @@ pub fn install(application: &Application, options: &InstallOptions) -> Result<St
     if !is_update {
         batch.check_absent(EXISTS_HINT)?;
         if options.checks_network {
-            let conflict = |conflict| ApplicationError::Port { conflict, path: source.join(ROUTER_FILE) };
-            network::check_listeners(router.document(), [READ_WRITE, READ_ONLY]).map_err(conflict)?;
+            let conflict_in = |file| move |conflict| ApplicationError::Port { conflict, path: source.join(file) };
+            network::check_listeners(router.document(), [READ_WRITE, READ_ONLY]).map_err(conflict_in(ROUTER_FILE))?;
+            if let Some(port) = pooler_port {
+                network::check_listener("*", port, "listen_port").map_err(conflict_in(SETTINGS))?;
+            }
         }
     }
     if options.starts {
@@ -128,11 +146,30 @@ pub fn install(application: &Application, options: &InstallOptions) -> Result<St
     if let Some((host, port)) = address(router.document(), READ_WRITE).filter(|_| options.starts || !has_changes) {
         lines.push(primary_check::report(&host, port, &authority));
     }
-    lines.push(connection_settings(router.document(), &authority));
+    lines.extend(pgbouncer.and_then(pooler::Version::warning));
+    if application.has_pooler && !is_update {
+        let Application { name, address, .. } = application;
+        lines.push(format!(
+            "The pooler admits applications once you have run this on a database host:\n  \
+             sudo tamadactl pooler add {name}={address}"
+        ));
+    }
+    lines.push(connection_settings(router.document(), pooler_port, &authority));
     Ok(lines.join("\n"))
 }
 
-/// An update keeps the operator's edits of the router's file, and the further CAs beside the cluster's.
+/// A pooler takes the router's port, and its files have its name, so neither changes while the services run.
+fn is_update(application: &Application, target: &Path) -> Result<bool, Error> {
+    let pooler = |host: &Application| host.has_pooler.then(|| host.name.clone());
+    match found_in(target)? {
+        Some(installed) if pooler(&installed) != pooler(application) => {
+            Err(ApplicationError::OtherPooler(installed.name).into())
+        }
+        installed => Ok(installed.is_some()),
+    }
+}
+
+/// An update keeps the operator's edits of the services' settings, and the further CAs beside the cluster's.
 fn text_to_install(name: &str, options: &InstallOptions, is_update: bool) -> Result<String, Error> {
     let (source, target) = (options.source.join(name), Path::new(&options.config_dir).join(name));
     let new = read(&source)?.replace(&format!("{CONFIG_DIR}/"), &format!("{}/", options.config_dir));
@@ -143,6 +180,7 @@ fn text_to_install(name: &str, options: &InstallOptions, is_update: bool) -> Res
     match name {
         CA_CERTIFICATE if old.contains(new.trim()) => Ok(old),
         CA_CERTIFICATE => Err(ApplicationError::OtherCluster(target).into()),
+        SETTINGS | RULES => Ok(old),
         ROUTER_FILE => {
             let members = |local: LocalConfig| local.document().get("router")?.get("members").cloned();
             let (installed, generated) = (members(parse(&old, &target)?), members(parse(&new, &source)?));
@@ -169,9 +207,10 @@ fn unreadable_warning(directory: &Path, authority: &Path) -> Option<String> {
     })
 }
 
-fn connection_settings(router: &Document, authority: &Path) -> String {
+fn connection_settings(router: &Document, pooler_port: Option<u16>, authority: &Path) -> String {
     let line = |(key, purpose): (&str, &str)| {
-        let (host, port) = address(router, key)?;
+        let pooler = pooler_port.filter(|_| key == READ_WRITE).map(|port| ("localhost".to_owned(), port));
+        let (host, port) = pooler.or_else(|| address(router, key))?;
         Some(format!("\n  {purpose}  host={host} port={port} sslmode=verify-full sslrootcert={}", authority.display()))
     };
     let lines: String = [(READ_WRITE, "primary: "), (READ_ONLY, "replicas:")].into_iter().filter_map(line).collect();
@@ -210,7 +249,7 @@ pub fn uninstall(config_dir: &str) -> Result<String, Error> {
     let present: Vec<_> = present.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect();
     // Another service, such as tamada-vip, may verify the members with the CA.
     let keeps_authority = present.iter().any(|name| name.ends_with(".yml") && name != ROUTER_FILE);
-    for (name, _) in files(&application).into_iter().rev() {
+    for name in files(&application).into_iter().rev() {
         let is_version = |found: &&String| *found == name || found.starts_with(&format!("{name}.old."));
         if name != CA_CERTIFICATE || !keeps_authority {
             present
@@ -221,8 +260,12 @@ pub fn uninstall(config_dir: &str) -> Result<String, Error> {
     }
     // It stays if the operator has own files in it.
     let _ = fs::remove_dir(target);
+    let registration = match application.has_pooler {
+        true => format!("\nOn a database host, run:\n  sudo tamadactl pooler remove {}", application.name),
+        false => String::new(),
+    };
     Ok(format!(
-        "{report}Removed the application host {name} from {config_dir}.\n\
+        "{report}Removed the application host {name} from {config_dir}.{registration}\n\
          To free its name and address, run this where you keep the cluster's directory:\n  \
          tamada init client DIR --forget {name}",
         name = application.name

@@ -37,11 +37,15 @@ pub fn check_ports(document: &Document, adopts: bool) -> Result<(), HostError> {
 pub fn check_listeners(document: &Document, keys: impl IntoIterator<Item = &'static str>) -> Result<(), HostError> {
     for key in keys {
         let Some((host, port)) = address(document, key) else { continue };
-        let is_taken = |address| TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
-        let is_bound = listen_candidates(&host, port).unwrap_or_default().into_iter().any(is_taken);
-        check_port(port, key, is_bound, debian_cluster(port))?;
+        check_listener(&host, port, key)?;
     }
     Ok(())
+}
+
+pub fn check_listener(host: &str, port: u16, key: &'static str) -> Result<(), HostError> {
+    let is_taken = |address| TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
+    let is_bound = listen_candidates(host, port).unwrap_or_default().into_iter().any(is_taken);
+    check_port(port, key, is_bound, debian_cluster(port))
 }
 
 fn check_port(port: u16, key: &'static str, is_bound: bool, cluster: Option<DebianCluster>) -> Result<(), HostError> {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::HostError;
-use crate::application::ROUTER_FILE;
+use crate::application::{ROUTER_FILE, pooler};
 use crate::render::{MEMBER_FILE, WITNESS_FILE};
 
 #[derive(Clone, Copy)]
@@ -12,6 +12,7 @@ pub enum Service {
     Agent,
     Witness,
     Router,
+    Pooler,
 }
 
 impl Service {
@@ -20,6 +21,7 @@ impl Service {
             Self::Agent => "tamada",
             Self::Witness => "tamada-witness",
             Self::Router => "tamada-router",
+            Self::Pooler => "tamada-pgbouncer",
         }
     }
 
@@ -29,13 +31,14 @@ impl Service {
             Self::Agent => MEMBER_FILE,
             Self::Witness => WITNESS_FILE,
             Self::Router => ROUTER_FILE,
+            Self::Pooler => pooler::SETTINGS,
         }
     }
 
     pub fn user(self) -> &'static str {
         match self {
             Self::Agent => "postgres",
-            Self::Witness | Self::Router => "tamada",
+            Self::Witness | Self::Router | Self::Pooler => "tamada",
         }
     }
 
@@ -43,7 +46,7 @@ impl Service {
     fn arguments(self) -> Vec<&'static str> {
         match self {
             Self::Agent => vec!["enable", "--now", "--no-block", self.unit()],
-            Self::Witness | Self::Router => vec!["enable", "--now", self.unit()],
+            Self::Witness | Self::Router | Self::Pooler => vec!["enable", "--now", self.unit()],
         }
     }
 
@@ -62,7 +65,7 @@ impl Service {
         let unit = self.unit();
         let arguments = match self {
             Self::Agent | Self::Witness => vec![action, "--no-block", unit],
-            Self::Router => vec![action, unit],
+            Self::Router | Self::Pooler => vec![action, unit],
         };
         let done = systemctl(&["enable", unit]).and_then(|()| systemctl(&arguments));
         done.map_err(|reason| HostError::NotStarted { unit, reason })

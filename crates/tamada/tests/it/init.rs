@@ -13,6 +13,7 @@ mod connect;
 mod fast_failover;
 mod hba;
 pub mod hosts;
+mod pooler;
 mod sites;
 mod standby_slots;
 mod store;

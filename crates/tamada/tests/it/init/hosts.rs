@@ -4,12 +4,14 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use rustix::process::Signal;
 
 use crate::cluster::{SHORT_TTL, TestCluster, pg_bin, signal, wait};
 use crate::dcs::DcsKind;
 use crate::testbed::Testbed;
+use crate::testbed::pgbouncer::Client;
 
 const AGENT_UNIT: &str = include_str!("../../../../../packaging/systemd/tamada.service");
 const WITNESS_UNIT: &str = include_str!("../../../../../packaging/systemd/tamada-witness.service");
@@ -98,6 +100,13 @@ impl Hosts {
         let output = self.cluster.testbed.machine(host).run_blocking(move || shell.output()).unwrap();
         let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         if output.status.success() { Ok(stdout) } else { Err(stdout + &stderr) }
+    }
+
+    /// Starts a command that ends in `exec`. Its standard error goes to the cluster's log of this name.
+    pub fn spawn(&self, host: usize, command: &str, log: &str) -> Client {
+        let mut shell = self.cluster.command(Path::new("/bin/sh"));
+        shell.arg("-c").arg(self.script(host, command)).stdout(Stdio::null()).stderr(self.cluster.log_file(log));
+        Client(self.cluster.testbed.machine(host).spawn(shell).unwrap())
     }
 
     pub fn succeeds(&self, host: usize, command: &str) -> String {
