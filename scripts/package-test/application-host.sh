@@ -32,6 +32,19 @@ take_the_application_host_out() {
     test -z "$(find /etc/systemd/system -name "tamada*")"'
 }
 
+# Debian 12's PgBouncer, whose own service runs beside it.
+application_host_with_a_pooler() {
+  run_as_printed 'Add a pooler' $application_page
+  printed 'is too old for the prepared statements'
+  printed 'It looks users up'
+  application_connects "10.0.0.${leader#db}"
+  quietly app1 'systemctl is-active pgbouncer; systemctl reload tamada-pgbouncer; systemctl restart tamada-pgbouncer'
+  application_connects "10.0.0.${leader#db}"
+  quietly db1 'tamadactl pooler remove main app1'
+  quietly app1 'systemctl stop pgbouncer'
+  take_the_application_host_out
+}
+
 application_host() {
   local router lost
   prepare_application_host
@@ -55,4 +68,5 @@ application_host() {
   settle db1 2
   application_connects "10.0.0.${leader#db}"
   take_the_application_host_out
+  application_host_with_a_pooler
 }
