@@ -155,6 +155,7 @@ mod tests {
             let (cluster, secrets) = (cluster(line).unwrap(), Secrets::generate().unwrap());
             let text = render::configuration(&cluster, &cluster.hosts[0], &secrets);
             assert_eq!(text.contains("\n    synchronous_mode: quorum\n"), expected, "{text}");
+            assert_eq!(text.contains("\n    manage_synchronized_standby_slots: true\n"), expected, "{text}");
             assert_eq!(text.contains("\n    check_timeline: true\n"), !expected, "{text}");
             assert_eq!(check(&cluster.hosts[0], &text), Ok(Vec::new()), "{text}");
         }

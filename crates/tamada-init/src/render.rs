@@ -172,6 +172,12 @@ pub fn bootstrap(cluster: &Cluster, group: Option<Group>) -> String {
         // Such a member would reuse a timeline ID, which pg_rewind and a WAL archive cannot tell from the first.
         false => "    # Do not promote a member that has missed the last failover.\n    check_timeline: true\n",
     };
+    let consumers = match cluster.options.is_synchronous {
+        true => {
+            "    # From PostgreSQL 17, logical replication waits for the standbys too.\n    manage_synchronized_standby_slots: true\n"
+        }
+        false => "",
+    };
     // Several whole WAL segments are written and synced between a promotion and the first synchronous commit.
     let (fast_failover, segment_size) = match cluster.options.has_fast_failover {
         true => ("    fast_failover: true\n", ", {wal-segsize: '4'}"),
@@ -194,7 +200,7 @@ bootstrap:
     postgresql:
       use_pg_rewind: true
       parameters: {{password_encryption: scram-sha-256}}
-{pg_hba}{synchronous}{sites}{fast_failover}{backup}  initdb: [{{encoding: UTF8}}, data-checksums{segment_size}]
+{pg_hba}{synchronous}{consumers}{sites}{fast_failover}{backup}  initdb: [{{encoding: UTF8}}, data-checksums{segment_size}]
 {major}"
     )
 }

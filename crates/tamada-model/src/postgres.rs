@@ -331,7 +331,7 @@ pub struct Live {
     pub recovery: RecoveryStatus,
     pub replication: Vec<WalSender>,
     pub slots: Vec<Slot>,
-    /// The failover slots (PostgreSQL 17 and later) that are valid on a primary, or ready for a promotion on a standby.
+    /// The [native](Slot::is_native) failover slots that are valid on a primary, or ready for a promotion on a standby.
     pub failover_slots: Vec<String>,
     /// The current setting; empty when none. Versions before 12: from the recovery configuration.
     pub restore_command: String,
@@ -384,7 +384,7 @@ impl Live {
     /// The logical slots that a consumer can use here, on a standby after its promotion. A former primary's own failover
     /// slot does not count, because it is about to be dropped.
     pub fn logical_slots(&self) -> impl Iterator<Item = &String> {
-        let others = self.slots.iter().filter(|slot| slot.logical && !slot.failover && !slot.is_lost());
+        let others = self.slots.iter().filter(|slot| slot.logical && !slot.is_native() && !slot.is_lost());
         others.map(|slot| &slot.name).chain(&self.failover_slots)
     }
 
@@ -534,11 +534,20 @@ pub struct Slot {
     pub database: Option<String>,
     pub plugin: Option<String>,
     pub wal_status: Option<String>,
-    /// A failover slot, which PostgreSQL 17 and later synchronize to standbys. False for the synchronized copy.
+    /// From PostgreSQL 17: its consumer waits for `synchronized_standby_slots`, and PostgreSQL can copy it to standbys.
     pub failover: bool,
+    /// PostgreSQL copied it while this primary was a standby. A standby does not list such slots.
+    pub synced: bool,
+    /// It has `failover`, but the agent copies and drops it like any other permanent slot.
+    pub permanent: bool,
 }
 
 impl Slot {
+    /// Whether it is PostgreSQL's task to copy this slot.
+    pub fn is_native(&self) -> bool {
+        self.failover && !self.permanent
+    }
+
     /// The slot is invalidated: WAL that it needs has been removed.
     pub fn is_lost(&self) -> bool {
         self.wal_status.as_deref() == Some("lost")

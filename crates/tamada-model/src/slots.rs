@@ -20,6 +20,10 @@ pub struct SlotPlan {
     pub ignore: Vec<Document>,
     /// `hot_standby_feedback` must be on, so that the leader keeps the catalog rows that the local logical slots need.
     pub feedback: bool,
+    /// The leader's failover slots that are not permanent ones, if this member needs copies. Only PostgreSQL makes those.
+    pub failover_slots: Vec<String>,
+    /// The member's tags keep it from streaming from the leader, so PostgreSQL copies no slot to it.
+    pub is_indirect: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -81,6 +81,7 @@ pub use process::primary::{RunningPrimary, RunningServer};
 pub use process::shell::{ShellError, run_shell};
 pub use process::table as process_table;
 pub use shell_words::split as split_command;
+pub use slots::{SlotGap, SlotIdentity};
 pub use storage::DiskSpace;
 pub use supervisor::Postgres;
 pub use tools::has_waldump;

@@ -398,6 +398,7 @@ impl Postgres {
             true => PendingNames::BeingWritten,
             false => self.pending_sync_names(&live),
         };
+        self.observe_slots(&mut live);
         self.adopt_promotion(client, &live).await?;
         let left_behind = self.shared().sender_names.left_behind(&live.replication);
         for (pid, name) in left_behind {

@@ -5,7 +5,11 @@
 //! `slots/logical.rs`, because that may take long.
 
 mod copied;
+mod gaps;
+mod hold;
 mod logical;
+mod native;
+mod record;
 pub mod slot_files;
 
 use postgres_protocol::escape::escape_literal;
@@ -19,6 +23,16 @@ use crate::inspect::monitor;
 use crate::{PgError, Postgres};
 
 pub(crate) use copied::SlotCopies;
+pub use gaps::{SlotGap, SlotIdentity};
+
+/// What the agent knows about logical slots and their consumers.
+#[derive(Default)]
+pub(crate) struct Consumers {
+    record: record::SlotRecord,
+    has_read_record: bool,
+    pub native: native::NativeSync,
+    watch: gaps::Watch,
+}
 
 #[derive(Clone, Debug, PartialEq)]
 enum SlotAction {
@@ -38,8 +52,12 @@ impl Postgres {
     ///
     /// Returns whether a slot was created, which the leader has to publish.
     pub async fn sync_slots(&self, plan: &SlotPlan) -> Result<bool, PgError> {
-        let feedback = self.enforce_feedback(plan.feedback).await;
+        self.read_slot_record().await;
+        self.record_permanent_slots(plan);
+        let native_sync = self.needs_native_sync(plan);
+        let feedback = self.enforce_parameters(plan.feedback || native_sync, native_sync).await;
         let made = self.apply_slot_plan(plan).await;
+        self.save_slot_record().await;
         if let (Err(error), Err(_)) = (&feedback, &made) {
             tracing::error!("hot_standby_feedback could not be set: {}", error.with_causes());
         }
@@ -47,8 +65,12 @@ impl Postgres {
     }
 
     async fn apply_slot_plan(&self, plan: &SlotPlan) -> Result<bool, PgError> {
+        let actions = |mut existing: Vec<Slot>| {
+            self.mark_permanent(&mut existing, plan.place == SlotServerRole::Primary);
+            plan_actions(plan, &self.without_citus_slots(plan, &existing))
+        };
         let seen = self.shared().slots.clone();
-        if seen.is_some_and(|existing| plan_actions(plan, &self.without_citus_slots(plan, &existing)).is_empty()) {
+        if seen.is_some_and(|existing| actions(existing).is_empty()) {
             return Ok(false);
         }
         let Some(postmaster) = self.postmaster() else { return Ok(false) };
@@ -56,7 +78,7 @@ impl Postgres {
         let existing = monitor::slots(&mut turn.client).await?;
         self.shared().slots = None;
         let mut created = false;
-        for action in plan_actions(plan, &self.without_citus_slots(plan, &existing)) {
+        for action in actions(existing) {
             created |= self.perform(&mut turn.client, action, &plan.place).await?;
         }
         turn.keep();
@@ -131,17 +153,21 @@ impl Postgres {
         }
     }
 
-    /// Forces `hot_standby_feedback` on, or returns it to its configured value. Skipped while a job runs, because the
-    /// job writes the configuration file.
-    async fn enforce_feedback(&self, on: bool) -> Result<(), PgError> {
-        let before = self.needs_feedback().await;
-        if before != on && self.is_busy() {
+    /// Turns `hot_standby_feedback` and `sync_replication_slots` on, or returns them to their configured values. Skipped
+    /// while a job runs, because the job writes the configuration file.
+    async fn enforce_parameters(&self, feedback: bool, native_sync: bool) -> Result<(), PgError> {
+        let (before, wanted) = ((self.needs_feedback().await, self.derives_native_sync()), (feedback, native_sync));
+        if before != wanted && self.is_busy() {
             return Ok(());
         }
-        self.shared().feedback = Some(on);
-        let applied = if before == on { Ok(()) } else { self.apply().await };
+        let decide = |(feedback, native_sync)| {
+            let mut shared = self.shared();
+            (shared.feedback, shared.consumers.native.decided) = (Some(feedback), Some(native_sync));
+        };
+        decide(wanted);
+        let applied = if before == wanted { Ok(()) } else { self.apply().await };
         if applied.is_err() {
-            self.shared().feedback = Some(before);
+            decide(before);
         }
         applied
     }
@@ -195,8 +221,8 @@ fn unwanted(plan: &SlotPlan, existing: &[Slot]) -> Vec<(String, String)> {
 
 fn drop_reason(plan: &SlotPlan, slot: &Slot) -> Option<String> {
     let name = &slot.name;
-    if slot.failover {
-        return is_former_primarys_failover_slot(plan)
+    if slot.is_native() {
+        return (!slot.synced && is_former_primarys_failover_slot(plan))
             .then(|| format!("logical replication slot '{name}' with failover=true and synced=false"));
     }
     let is = kind(slot);
@@ -205,12 +231,21 @@ fn drop_reason(plan: &SlotPlan, slot: &Slot) -> Option<String> {
             Some(format!("replication slot '{name}' because value is changing from {is} to {wanted}"))
         }
         _ if plan.keep_unknown => None,
+        None if slot.logical && plan.place == SlotServerRole::Primary && is_table_copy(name) => None,
         None => Some(format!("unknown replication slot '{name}'")),
         // Keep even a lost slot: its consumer would continue from a new one without noticing the gap.
         Some(_) if slot.logical && plan.place == SlotServerRole::Primary => None,
         Some(_) if slot.is_lost() => Some(format!("replication slot '{name}' with wal_status=lost")),
         Some(_) => None,
     }
+}
+
+/// A subscription makes such a slot for each table that it copies, and drops it afterwards. The slot is inactive during
+/// the copy, and without it the table never becomes ready.
+pub(crate) fn is_table_copy(name: &str) -> bool {
+    let is_number = |part: &str| part.parse::<u64>().is_ok();
+    let parts: Vec<&str> = name.split('_').collect();
+    matches!(parts[..], ["pg", subscription, "sync", table, system] if [subscription, table, system].into_iter().all(is_number))
 }
 
 /// PostgreSQL 17 synchronizes failover slots from the primary, but not while the standby has an unsynced one of the
@@ -368,6 +403,23 @@ mod tests {
         // With a leader, the slot would block the synchronized one, or would never advance.
         plan.has_leader = true;
         assert_eq!(names(&plan, &existing), ["cdc"]);
+    }
+
+    #[test]
+    fn permanent_failover_slot_lives_as_long_as_its_entry() {
+        let existing = [Slot { failover: true, permanent: true, ..logical("cdc", "pgoutput") }];
+        for place in [SlotServerRole::Primary, SlotServerRole::Standby { leader: None, feedback_slot: None }] {
+            let plan = SlotPlan { place, has_leader: true, ..SlotPlan::default() };
+            assert_eq!(names(&plan, &existing), ["cdc"]);
+            assert!(names(&SlotPlan { logical: vec![wanted_logical("cdc")], ..plan }, &existing).is_empty());
+        }
+    }
+
+    #[test]
+    fn slot_of_a_table_copy_is_left_to_its_subscription() {
+        let existing =
+            ["pg_16394_sync_16385_7412345678901234567", "pg_my_sync_of_x"].map(|name| logical(name, "pgoutput"));
+        assert_eq!(names(&SlotPlan::default(), &existing), ["pg_my_sync_of_x"]);
     }
 
     fn logical(name: &str, plugin: &str) -> Slot {

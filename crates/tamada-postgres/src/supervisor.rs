@@ -32,7 +32,7 @@ use crate::process::binary::{Binary, Installed};
 use crate::process::postmaster::Postmaster;
 use crate::process::tool_run::CurrentRun;
 use crate::process::watched::ProcessHandle;
-use crate::slots::SlotCopies;
+use crate::slots::{Consumers, SlotCopies};
 use crate::tools::Tools;
 
 /// The local PostgreSQL instance. Clones are cheap and share all state.
@@ -197,6 +197,8 @@ pub(crate) struct SharedState {
     pub feedback: Option<bool>,
     /// Reset when the postmaster changes.
     pub slot_copies: SlotCopies,
+    /// Outlives the postmaster, because a member restarts between its times as a standby and as the primary.
+    pub consumers: Consumers,
     /// The pid of the backend that is advancing a logical slot.
     pub advancing_backend: Option<i32>,
     /// The error of the last monitoring query; it is logged when it changes.
@@ -298,6 +300,7 @@ impl Postgres {
             discarded: None,
             feedback: None,
             slot_copies: SlotCopies::default(),
+            consumers: Consumers::default(),
             advancing_backend: None,
             query_error: None,
             query_failure_logged: false,

@@ -134,6 +134,7 @@ impl Postgres {
         self.shared().sender_names.record(cluster, ttl, mono());
         self.record_leader_name(cluster);
         self.record_member_hosts(cluster);
+        self.record_published_slots(cluster);
         self.record_aliases(cluster.members.keys().chain(cluster.sync.iter().flat_map(|sync| &sync.value.standbys)));
     }
 

@@ -90,13 +90,19 @@ pub struct Server {
     pub blocking_slots: Vec<String>,
 }
 
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Slot {
     pub name: String,
     pub active: bool,
     pub retained_bytes: u64,
     /// PostgreSQL has removed WAL that the slot needs.
     pub lost: bool,
+    /// For a primary's logical slot: whether its consumer waits for the standbys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held: Option<bool>,
+    /// The text of the slot's open `slot-gap` event.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gap: Option<String>,
 }
 
 /// What the host's file systems and devices show.

@@ -26,7 +26,7 @@ pub struct Event {
     #[serde(with = "iso")]
     pub at: Wall,
     pub kind: Kind,
-    /// The member that it is about (after a change of the leader, the new one), or the address of a DCS node.
+    /// The member that it is about (after a change of the leader, the new one), a slot, or the address of a DCS node.
     pub subject: Option<String>,
     /// One line for the operator.
     pub text: String,
@@ -71,6 +71,9 @@ pub enum Kind {
     VerificationWorks,
     CertificateExpiring,
     CertificateRenewed,
+    /// The consumer of a logical slot may have missed changes.
+    SlotGap,
+    SlotDropped,
     DcsLost,
     DcsBack,
     DcsNodeLost,
@@ -123,6 +126,8 @@ impl Kind {
             VerificationFails => (Critical, Some(VerificationWorks)),
             BackupWorks | VerificationWorks => (Info, None),
             CertificateExpiring => (Warning, Some(CertificateRenewed)),
+            SlotGap => (Critical, Some(SlotDropped)),
+            SlotDropped => (Info, None),
             DcsNodeLost => (Warning, Some(DcsNodeBack)),
             RecoveryStarted => (Warning, Some(RecoveryCompleted)),
             UpgradeStarted => (Warning, Some(UpgradeCompleted)),

@@ -248,19 +248,20 @@ fn start_services(
     let router = MemberRouter::start(configuration.layers(), latest.borrow().scope.clone(), client.clone());
     let mut problems: Vec<ProblemSource> = vec![vip.problems(), router.problems()];
     problems.extend(executor.citus.clone().map(crate::citus::problems));
+    let events = Events::start(executor, configuration.layers(), embedded).map_err(FatalError::new)?;
     let diagnostics = Arc::new(Collector::new(
         executor.postgres.clone(),
         client.clone(),
         configuration.layers(),
         configuration.rejected_reload(),
         SecretsKeeper::start(executor, configuration.layers()),
+        events.list(),
         problems,
         pgbouncers.clone(),
     ));
     let mut metrics: Vec<metrics::Source> = vec![vip.metrics(), router.metrics(), pgbouncer::metrics(pgbouncers)];
     metrics.extend(embedded.and_then(|node| node.metrics(&checked.dcs)));
     let (postgres, metrics) = (executor.postgres.clone(), metrics.into());
-    let events = Events::start(executor, configuration.layers(), embedded).map_err(FatalError::new)?;
     Ok(ChannelHandle {
         dashboard: Dashboard::new(configuration.layers(), latest.clone(), events.list()),
         beside: crate::beside::Beside::start(postgres.clone()),

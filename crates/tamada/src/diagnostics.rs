@@ -23,6 +23,7 @@ use tamada_model::{Member, MemberName, Mono, Report, Unverified};
 use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::{Postgres, Upkeep};
 use tamada_wire::diagnostics::{Diagnostics, Host, Peer, SecretsStatus, Server, Setting, Settings, Slot};
+use tamada_wire::events::{Event, EventList, Kind};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
@@ -42,6 +43,7 @@ pub struct Collector {
     layers: watch::Receiver<Arc<Layers>>,
     rejected_reload: watch::Receiver<Option<String>>,
     secrets: watch::Receiver<SecretsStatus>,
+    events: watch::Receiver<Arc<EventList>>,
     host: host::Inspector,
     trials: trials::Runner,
     problems: Vec<ProblemSource>,
@@ -57,6 +59,7 @@ impl Collector {
         layers: watch::Receiver<Arc<Layers>>,
         rejected_reload: watch::Receiver<Option<String>>,
         secrets: watch::Receiver<SecretsStatus>,
+        events: watch::Receiver<Arc<EventList>>,
         problems: Vec<ProblemSource>,
         pgbouncers: PgBouncers,
     ) -> Self {
@@ -66,6 +69,7 @@ impl Collector {
             layers,
             rejected_reload,
             secrets,
+            events,
             host: host::Inspector::default(),
             trials: trials::Runner::default(),
             problems,
@@ -165,7 +169,8 @@ impl Collector {
             Err(_) => Err(TIMED_OUT.to_owned()),
         };
         let tls_files = upkeep.as_ref().map(|upkeep| upkeep.tls_files.clone()).unwrap_or_default();
-        (upkeep.map(server), self.host.inspect(layers, tls_files).await)
+        let events = self.events.borrow().clone();
+        (upkeep.map(|upkeep| server(upkeep, &events)), self.host.inspect(layers, tls_files).await)
     }
 
     /// Connects as this member would in a leader race, and as a replica of that member would.
@@ -188,12 +193,21 @@ impl Collector {
     }
 }
 
-fn server(Upkeep { archives, failed_archive, max_wal_bytes, slots, blocking_slots, .. }: Upkeep) -> Server {
+fn server(
+    Upkeep { archives, failed_archive, max_wal_bytes, slots, blocking_slots, .. }: Upkeep,
+    events: &EventList,
+) -> Server {
+    let gap = |name: &str| {
+        let is_gap = |event: &&Event| event.kind == Kind::SlotGap && event.subject.as_deref() == Some(name);
+        events.open().filter(is_gap).last().map(|event| event.text.clone())
+    };
     let slots = slots.into_iter().map(|slot| Slot {
+        gap: gap(&slot.name),
         name: slot.name,
         active: slot.active,
         retained_bytes: slot.retained_bytes,
         lost: slot.lost,
+        held: slot.held,
     });
     Server { archives, failed_archive, max_wal_bytes, slots: slots.collect(), blocking_slots }
 }

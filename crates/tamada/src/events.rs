@@ -10,6 +10,7 @@ mod exchange;
 mod file;
 mod inspect;
 mod send;
+mod slots;
 pub mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,6 +98,7 @@ impl Events {
             tokio::spawn(deliver::run(shared.clone(), Channel::Webhook));
             tokio::spawn(deliver::run(shared.clone(), Channel::Command));
             tokio::spawn(exchange::run(shared.clone()));
+            tokio::spawn(slots::run(shared.clone()));
             tokio::spawn(inspect::host(shared.clone()));
             tokio::spawn(inspect::cluster(shared));
         });

@@ -146,9 +146,12 @@ fn placeholders(local: &Document) -> impl Iterator<Item = Finding> {
     unfilled.map(|row| finding(row.path, format!("is still the placeholder {PLACEHOLDER}; replace it")))
 }
 
+/// `tamada init` turns the setting on for every synchronous cluster, and it matters only with logical decoding.
 fn standby_slots(dynamic: &Document) -> Option<Finding> {
     let path = key!("manage_synchronized_standby_slots");
-    let obstacle = flag(dynamic, path).then(|| standby_slots_obstacle(dynamic))??;
+    let decodes =
+        text(dynamic, "postgresql.parameters.wal_level").is_some_and(|level| level.eq_ignore_ascii_case("logical"));
+    let obstacle = (decodes && flag(dynamic, path)).then(|| standby_slots_obstacle(dynamic))??;
     Some(finding(path, format!("has no effect while {obstacle} is off")))
 }
 

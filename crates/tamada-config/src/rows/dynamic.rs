@@ -99,8 +99,8 @@ pub(super) const ROWS: &[Row] = table![
     /// Slots that are never dropped. A slot must match all of `name`, `type`, `database` and `plugin` that an entry
     /// has.
     dynamic("ignore_slots", Kind::Maps).default("[]"),
-    /// In a synchronous mode on PostgreSQL 17 or later, keep `synchronized_standby_slots` equal to the slots of the
-    /// synchronous standbys.
+    /// In a synchronous mode on PostgreSQL 17.7, 18.1 or later, make the consumers of permanent and failover slots wait for
+    /// the synchronous standbys. `tamada init` turns it on.
     dynamic("manage_synchronized_standby_slots", Kind::Bool).default("false"),
     /// Makes this a standby cluster, which replicates from another cluster. Needs `host`, `port` or `restore_command`.
     dynamic("standby_cluster", Kind::Section),

@@ -54,9 +54,13 @@ fn dynamic_keys_without_effect_are_named() {
         ("{use_pg_rewind: true}", "did you mean postgresql.use_pg_rewind?"),
         ("{postgresql: {listen: 'h:1'}}", "postgresql.listen: is ignored here"),
         ("{slots: {a: {database: d, plugn: p}}}", "slots.a.plugn: unknown key, ignored; did you mean plugin?"),
-        ("{manage_synchronized_standby_slots: true}", "has no effect while synchronous_mode is off"),
         (
-            "{manage_synchronized_standby_slots: true, synchronous_mode: on, postgresql: {use_slots: false}}",
+            "{manage_synchronized_standby_slots: true, postgresql: {parameters: {wal_level: logical}}}",
+            "has no effect while synchronous_mode is off",
+        ),
+        (
+            "{manage_synchronized_standby_slots: true, synchronous_mode: on, \
+             postgresql: {use_slots: false, parameters: {wal_level: logical}}}",
             "has no effect while postgresql.use_slots is off",
         ),
         ("{standby_cluster: {host: h, port: 70000}}", "standby_cluster.port: 70000 is out of range"),
@@ -65,6 +69,7 @@ fn dynamic_keys_without_effect_are_named() {
     for (text, expected) in table {
         assert_one(&dynamic(text).warnings, expected);
     }
+    assert!(dynamic("{manage_synchronized_standby_slots: true}").warnings.is_empty());
 }
 
 #[test]

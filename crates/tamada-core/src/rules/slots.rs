@@ -44,6 +44,8 @@ pub fn plan(view: &View<'_>, cluster: &Cluster) -> Option<Arc<SlotPlan>> {
     plan.logical = permanent::logical(view, cluster, &wanted);
     plan.wanted = wanted.into_values().collect();
     plan.feedback = permanent::needs_feedback(view, cluster);
+    plan.failover_slots = survival::failover_slots(view, cluster);
+    plan.is_indirect = view.me.tags.nostream() || view.me.tags.replicatefrom().is_some();
     Some(Arc::new(plan))
 }
 

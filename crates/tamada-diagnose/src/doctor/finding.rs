@@ -124,6 +124,8 @@ codes! {
     SlotLost = "slot-lost",
     SlotNotCopied = "slot-not-copied",
     SlotBlocksConsumers = "slot-blocks-consumers",
+    SlotNotHeld = "slot-not-held",
+    SlotGap = "slot-gap",
     DiskSpaceLow = "disk-space-low",
     CertificateExpiring = "certificate-expiring",
     CertificateUnreadable = "certificate-unreadable",

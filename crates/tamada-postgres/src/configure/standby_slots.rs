@@ -1,34 +1,43 @@
 //! `manage_synchronized_standby_slots`: consumers of failover slots wait for the synchronous standbys.
 //!
-//! The parameter is derived from `synchronous_standby_names` whenever the file is written. So one reload changes both,
-//! also before a promotion, and there is no state to lose.
+//! `synchronized_standby_slots` is derived from `synchronous_standby_names` whenever the file is written. So one reload
+//! changes both, also before a promotion, and there is no state to lose. A server that cannot decode, or is too old,
+//! gets no parameter, so the same configuration serves every version.
 
-use tamada_model::{PendingConfiguration, PgVersion, SyncNames};
+use tamada_model::{PgMajor, PgVersion, PostgresConfig, SyncNames};
 
 use super::parameters::{Parameters, SYNC_NAMES};
 use crate::Postgres;
 
 pub(crate) const STANDBY_SLOTS: &str = "synchronized_standby_slots";
-const SETTING: &str = "manage_synchronized_standby_slots";
+pub(crate) const SLOT_SYNC: &str = "sync_replication_slots";
 
 /// The parameter is new in 17. Before 17.7 and 18.1, the server can fail while it names a slot that does not exist.
-fn obstacle(version: Option<PgVersion>) -> Option<&'static str> {
-    match version.map(PgVersion::number) {
-        None => Some("needs the version of PostgreSQL, and `postgres --version` has failed"),
-        Some(..170_007 | 180_000) => Some("needs PostgreSQL 17.7, 18.1 or later"),
-        Some(_) => None,
-    }
+fn is_supported(version: PgVersion) -> bool {
+    !matches!(version.number(), ..170_007 | 180_000)
 }
 
 impl Postgres {
-    pub(super) async fn derive_standby_slots(&self, parameters: &mut Parameters, problems: &mut PendingConfiguration) {
-        if let Some(obstacle) = obstacle(self.release().await) {
-            problems.insert(SETTING.to_owned(), format!("{SETTING} {obstacle}"));
-        } else if let Some(names) = parameters.get(SYNC_NAMES) {
-            let mut names = SyncNames::parse(names);
+    pub(super) async fn derive_slot_parameters(&self, config: &PostgresConfig, parameters: &mut Parameters) {
+        let (manages, syncs) = (config.manage_synchronized_standby_slots, self.derives_native_sync());
+        // From version 19 a logical slot raises the WAL level by itself.
+        let decodes =
+            parameters.get("wal_level").is_some_and(|level| level == "logical") || self.major() >= PgMajor::of(19);
+        if !(decodes && (manages || syncs) && self.release().await.is_some_and(is_supported)) {
+            return;
+        }
+        if let Some(mut names) = parameters.get(SYNC_NAMES).filter(|_| manages).map(|names| SyncNames::parse(names)) {
             self.resolve_aliases(&mut names);
             parameters.insert(STANDBY_SLOTS.to_owned(), names.slots());
         }
+        if syncs {
+            parameters.entry(SLOT_SYNC.to_owned()).or_insert_with(|| "on".to_owned());
+        }
+    }
+
+    /// Whether consumers of failover slots wait for the standbys when this server is the primary.
+    pub(crate) fn holds_consumers(&self) -> bool {
+        self.config().manage_synchronized_standby_slots && self.shared().server_version.is_some_and(is_supported)
     }
 }
 
@@ -38,9 +47,8 @@ mod tests {
 
     #[test]
     fn releases_that_fail_on_a_missing_slot_are_not_supported() {
-        let supports = |version| obstacle(PgVersion::parse(version)).is_none();
+        let supports = |version| is_supported(PgVersion::parse(version).unwrap());
         assert!(["17.7", "18.1", "19rc1"].into_iter().all(supports));
         assert!(!["16.11", "17.6", "18.0"].into_iter().any(supports));
-        assert!(obstacle(None).unwrap().contains("has failed"));
     }
 }

@@ -70,11 +70,11 @@ SELECT pid, usename, application_name, client_addr, state, sync_state, sync_prio
        (SELECT bool_or(slot_type = 'logical') FROM pg_replication_slots WHERE active_pid = pid)
   FROM pg_stat_replication;";
 
-/// Omits the slots that PostgreSQL's own slot synchronization manages.
+/// Omits the slots that PostgreSQL's own slot synchronization manages on a standby.
 fn slots_sql(major: PgMajor) -> String {
     let (failover, synced) = match major >= PgMajor::of(17) {
-        true => ("failover", " AND NOT (failover AND synced)"),
-        false => ("false", ""),
+        true => ("failover, synced", " AND NOT (failover AND synced AND pg_is_in_recovery())"),
+        false => ("false, false", ""),
     };
     format!(
         "SELECT slot_name, slot_type, active, xmin, catalog_xmin, restart_lsn, confirmed_flush_lsn, database, plugin, \
@@ -167,6 +167,8 @@ fn slots_from(rows: &Rows) -> Vec<Slot> {
         plugin: row.get(8).map(str::to_owned),
         wal_status: row.get(9).map(str::to_owned),
         failover: row.boolean(10),
+        synced: row.boolean(11),
+        permanent: false,
     };
     rows.iter().map(slot).collect()
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use crate::client::Client;
 use crate::connect::StatementTimeout;
+use crate::slots::is_table_copy;
 use crate::{PgError, Postgres};
 
 const SERVER: &str = "SELECT current_setting('archive_mode') = 'always' \
@@ -12,11 +13,14 @@ const SERVER: &str = "SELECT current_setting('archive_mode') = 'always' \
     CASE WHEN last_failed_time > coalesce(last_archived_time, '-infinity') THEN last_failed_wal END, \
     pg_size_bytes(current_setting('max_wal_size')) FROM pg_catalog.pg_stat_archiver";
 
-/// `wal_status` exists from PostgreSQL 13.
+/// `wal_status` exists from PostgreSQL 13, and `failover` from 17.
 const SLOTS: &str = "SELECT slot_name, active, \
     pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, \
         restart_lsn), \
-    to_json(slot) ->> 'wal_status' = 'lost' FROM pg_catalog.pg_replication_slots AS slot ORDER BY 1";
+    to_json(slot) ->> 'wal_status' = 'lost', \
+    CASE WHEN slot_type = 'logical' AND NOT temporary AND NOT pg_is_in_recovery() THEN coalesce( \
+        to_json(slot) ->> 'failover' = 'true' AND current_setting('synchronized_standby_slots', true) <> '', false) END \
+    FROM pg_catalog.pg_replication_slots AS slot ORDER BY 1";
 
 /// The parameter and the column `failover` exist from PostgreSQL 17.
 const BLOCKING_SLOTS: &str = "SELECT listed[1] \
@@ -46,6 +50,8 @@ pub struct SlotUsage {
     pub active: bool,
     pub retained_bytes: u64,
     pub lost: bool,
+    /// For a primary's logical slot: whether its consumer waits for the standbys.
+    pub held: Option<bool>,
 }
 
 impl Postgres {
@@ -71,6 +77,7 @@ async fn slots(client: &mut Client) -> Result<Vec<SlotUsage>, PgError> {
         // A slot without a position, or ahead of a standby's replay, retains nothing.
         retained_bytes: row.number(2).unwrap_or(0),
         lost: row.boolean(3),
+        held: row.get(4).filter(|_| !is_table_copy(&row.text(0))).map(|_| row.boolean(4)),
     });
     Ok(slots.collect())
 }

@@ -103,6 +103,9 @@ impl Postgres {
             if deadline.has_passed() || self.postmaster().is_none() {
                 return JobEnd::StillStarting;
             }
+            if replay.as_ref().is_some_and(|row| row.get(2) == Some("ReplicationSlotsyncShutdown")) {
+                self.terminate_slot_sync().await;
+            }
             if next_wake.has_passed() {
                 let wait_event = replay.as_ref().and_then(|row| row.get(2)).map(str::to_owned);
                 if wait_event.as_deref().is_some_and(is_conflict) {

@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tamada_model::{CopyProofs, PendingConfiguration};
+use tamada_net::clock::Deadline;
+
+use super::record::SlotRecord;
 
 /// Reset when the postmaster changes.
 #[derive(Default)]
@@ -10,6 +13,10 @@ pub(crate) struct SlotCopies {
     pub proofs: CopyProofs,
     /// Why PostgreSQL refused to create a slot in the last round, by `slots.NAME`.
     pub refused: PendingConfiguration,
+    /// When to try again to make a failover slot of each slot for which that has failed.
+    pub hold_retries: BTreeMap<String, Deadline>,
+    /// What the data directory is known to hold. A clone or a rewind brings another member's record.
+    pub saved_record: Option<SlotRecord>,
     /// Copies that the server cannot advance any more.
     unusable: BTreeSet<String>,
     /// The last warning about each slot.

@@ -28,14 +28,24 @@ const STEP: u64 = 1 << 30;
 
 impl Postgres {
     /// One round of work on the permanent logical slots. Returns whether the HA cycle has new work: a created slot to
-    /// publish, or a slot to copy.
+    /// publish, a gap to report, or a slot to copy.
     pub async fn sync_logical_slots(&self, plan: &SlotPlan) -> Result<bool, PgError> {
+        let existing = self.shared().slots.clone();
+        self.read_slot_record().await;
+        let found_gap = self.watch_consumers(plan, existing.as_deref()).await?;
+        self.end_abandoned_slot_sync().await?;
+        let has_work = self.sync_permanent_slots(plan, existing).await;
+        self.save_slot_record().await;
+        Ok(has_work? || found_gap)
+    }
+
+    async fn sync_permanent_slots(&self, plan: &SlotPlan, existing: Option<Vec<Slot>>) -> Result<bool, PgError> {
         if plan.logical.is_empty() {
             self.shared().slot_copies.refused.clear();
             self.shared().slot_copies.proofs.discard_proofs();
             return Ok(false);
         }
-        let Some(existing) = self.shared().slots.clone() else { return Ok(false) };
+        let Some(existing) = existing else { return Ok(false) };
         match &plan.place {
             SlotServerRole::Primary => self.create_logical_slots(plan, &existing).await,
             SlotServerRole::Standby { leader, feedback_slot } => {
@@ -71,7 +81,8 @@ impl Postgres {
             match existing.iter().find(|slot| slot.name == wanted.name) {
                 None => created |= self.create_logical_slot(wanted, &mut refused).await?,
                 Some(slot) if slot.is_lost() => self.warn_about_slot(&wanted.name, &lost_warning(&wanted.name)),
-                Some(_) => {}
+                Some(slot) if plan.keep_unknown || !slot.logical => {}
+                Some(slot) => self.hold_consumer(slot).await,
             }
         }
         self.shared().slot_copies.refused = refused;
@@ -84,9 +95,10 @@ impl Postgres {
         refused: &mut PendingConfiguration,
     ) -> Result<bool, PgError> {
         let LogicalSlot { name, database, plugin, lsn } = wanted;
+        let options = if self.holds_consumers() { ", failover => true" } else { "" };
         let sql = format!(
             "SELECT lsn, ('x' || substr(pg_walfile_name(lsn), 1, 8))::bit(32)::int \
-             FROM pg_create_logical_replication_slot({name}, {plugin}) \
+             FROM pg_create_logical_replication_slot({name}, {plugin}{options}) \
              WHERE NOT EXISTS (SELECT 1 FROM pg_replication_slots WHERE slot_name = {name})",
             name = escape_literal(name),
             plugin = escape_literal(plugin),
@@ -97,12 +109,15 @@ impl Postgres {
         };
         let created = match made.await {
             Ok(row) => {
-                if let (Some(begins), Some(timeline)) = (row.lsn(0), row.timeline(1))
-                    && let Some(gap_warning) = gap_warning(begins, timeline, *lsn)
-                {
-                    tracing::warn!(
-                        "logical replication slot '{name}' did not exist on this member and was created at {begins}: {gap_warning}"
-                    );
+                if let (Some(begins), Some(timeline)) = (row.lsn(0), row.timeline(1)) {
+                    if let Some(gap_warning) = gap_warning(begins, timeline, *lsn) {
+                        tracing::warn!(
+                            "logical replication slot '{name}' did not exist on this member and was created at {begins}: {gap_warning}"
+                        );
+                    }
+                    if lsn.is_some() || timeline != Timeline::FIRST {
+                        self.watch_new_slot(name, begins);
+                    }
                 }
                 row.lsn(0).is_some()
             }
@@ -174,7 +189,7 @@ impl Postgres {
         }
     }
 
-    /// Finds out which copies are safe to use after a failover, and which slots still have to be copied.
+    /// Finds out which copies can be used after a failover, and which slots still have to be copied.
     async fn compare_with_leader(
         &self,
         plan: &SlotPlan,
@@ -187,17 +202,25 @@ impl Postgres {
         let replayed = client.query_row("SELECT pg_last_wal_replay_lsn()").await?.lsn(0).unwrap_or_default();
         let feedback = self.leader_catalog_xmin(&leaders, feedback_slot, &mut client).await?;
         let mut found = CopiedSlots::default();
+        let needs_native_sync = |slot: &LogicalSlot| {
+            find(&here, &slot.name).is_none() && find(&leaders, &slot.name).is_some_and(|theirs| theirs.synced)
+        };
+        self.shared().consumers.native.leader_has_synced_slot = plan.logical.iter().any(needs_native_sync);
         for slot in &plan.logical {
             let ours = find(&here, &slot.name).filter(|ours| !ours.is_lost());
             let usable = ours.filter(|_| !self.shared().slot_copies.is_unusable(&slot.name));
             match (usable, find(&leaders, &slot.name)) {
-                (_, Some(theirs)) if theirs.failover => {
-                    self.drop_copy_for_native_sync(ours, &mut client).await?;
+                (_, Some(theirs)) if theirs.failover && self.has_native_slot_sync() => {
+                    // PostgreSQL does not copy a slot while another one has its name.
+                    if let Some(copy) = ours.filter(|copy| copy.logical) {
+                        super::drop_slot(&mut client, &copy.name).await?;
+                    }
                     continue;
                 }
                 (Some(ours), Some(theirs)) => {
-                    if self.shared().slot_copies.proofs.compare(ours, theirs, feedback, replayed) {
-                        tracing::info!("Logical slot {} is safe to be used after a failover", ours.name);
+                    let is_proven = self.shared().slot_copies.proofs.compare(ours, theirs, feedback, replayed);
+                    if is_proven {
+                        log_proof(&ours.name, theirs.failover && self.holds_consumers());
                     }
                 }
                 (None, Some(theirs)) => {
@@ -213,22 +236,6 @@ impl Postgres {
         }
         self.shared().slot_copies.proofs.conclude(found);
         Ok(())
-    }
-
-    /// Drops the agent's copy of a slot that now has `failover = true`. PostgreSQL 17 and later synchronize such a slot
-    /// themselves, but not while another one has its name.
-    async fn drop_copy_for_native_sync(&self, copy: Option<&Slot>, client: &mut Client) -> Result<(), PgError> {
-        match copy.filter(|copy| copy.logical && self.has_native_slot_sync()) {
-            Some(copy) => super::drop_slot(client, &copy.name).await.map(drop),
-            None => Ok(()),
-        }
-    }
-
-    fn has_native_slot_sync(&self) -> bool {
-        self.shared()
-            .parameters
-            .get("sync_replication_slots")
-            .is_some_and(|value| tamada_model::units::boolean(value) == Some(true))
     }
 
     /// `None` if the leader is not a primary, so that there is nothing to compare with.
@@ -275,6 +282,10 @@ impl Postgres {
         if is != super::logical_kind(&slot.database, &slot.plugin) {
             return Ok(Some(format!("the leader's slot is {is}")));
         }
+        // The slot's file would carry that mark, and a standby can neither advance nor drop a slot that has it.
+        if theirs.synced {
+            return Ok(Some("PostgreSQL has copied it before, so it needs sync_replication_slots".to_owned()));
+        }
         let Some(needed) = theirs.restart_lsn.filter(|_| !theirs.is_lost()) else {
             return Ok(Some("the leader's slot has lost its WAL".to_owned()));
         };
@@ -307,6 +318,16 @@ impl Postgres {
         let most = value("max_replication_slots");
         let fits = most.parse::<usize>().is_ok_and(|most| slots.len() <= most);
         Ok((!fits).then(|| format!("max_replication_slots is {most}")))
+    }
+}
+
+fn log_proof(name: &str, is_held: bool) {
+    match is_held {
+        true => tracing::info!("Logical slot {name} is safe to be used after a failover"),
+        false => tracing::info!(
+            "Logical slot {name} has a usable copy here; its consumer does not wait for the standbys, and can miss \
+             changes in a failover"
+        ),
     }
 }
 

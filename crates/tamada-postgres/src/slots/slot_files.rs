@@ -24,14 +24,22 @@ pub(crate) struct SlotFiles {
     snapshot: Option<(String, Vec<u8>)>,
 }
 
-/// Reads the slots from a primary. A slot that does not match the configuration is skipped.
-pub(crate) async fn read(client: &mut Client, slots: &[LogicalSlot]) -> Result<Vec<SlotFiles>, PgError> {
+/// Reads the slots from a primary. A slot that does not match the configuration is skipped, and so is one that
+/// PostgreSQL has to copy.
+pub(crate) async fn read(
+    client: &mut Client,
+    slots: &[LogicalSlot],
+    has_native_sync: bool,
+) -> Result<Vec<SlotFiles>, PgError> {
     let names: Vec<String> = slots.iter().map(|slot| escape_literal(&slot.name)).collect();
-    // PostgreSQL synchronizes failover slots itself.
-    let not_failover = if client.version.major() >= PgMajor::of(17) { "NOT failover" } else { "true" };
+    let is_ours = match (client.version.major() >= PgMajor::of(17), has_native_sync) {
+        (true, true) => "NOT failover",
+        (true, false) => "NOT synced",
+        (false, _) => "true",
+    };
     let sql = format!(
         "SELECT slot_name, database, plugin, encode(pg_read_binary_file('pg_replslot/' || slot_name || '/state'), 'hex') \
-         FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT pg_is_in_recovery() AND {not_failover} AND slot_name IN ({})",
+         FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT pg_is_in_recovery() AND {is_ours} AND slot_name IN ({})",
         names.join(", ")
     );
     let rows = client.query(&sql).await?.into_iter().flatten().collect::<Vec<Row>>();

@@ -32,6 +32,17 @@ impl Node {
     }
 }
 
+async fn await_native_copy(leader: &Node, standby: &Node) {
+    let started = std::time::Instant::now();
+    while !standby.slot_is("synced AND NOT temporary").await {
+        assert!(started.elapsed() < TIMEOUT, "PostgreSQL has not copied it: {}", standby.log());
+        // The slot is synchronized only once its consumer needs nothing that the standby lacks.
+        leader.sql("SELECT pg_log_standby_snapshot()").await;
+        leader.sql("SELECT pg_replication_slot_advance('cdc', pg_current_wal_lsn())").await;
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+}
+
 #[tokio::test]
 async fn failover_slots_are_left_to_postgresql() {
     let Some(bin_dir) = release_17() else { return };
@@ -48,14 +59,7 @@ async fn failover_slots_are_left_to_postgresql() {
     assert_eq!(standby.run(clone_from(&leader)).await, JobEnd::Done);
     standby.until("it streams", Node::streams).await;
 
-    let started = std::time::Instant::now();
-    while !standby.slot_is("synced AND NOT temporary").await {
-        assert!(started.elapsed() < TIMEOUT, "PostgreSQL has not copied it: {}", standby.log());
-        // The slot is synchronized only once its consumer needs nothing that the standby lacks.
-        leader.sql("SELECT pg_log_standby_snapshot()").await;
-        leader.sql("SELECT pg_replication_slot_advance('cdc', pg_current_wal_lsn())").await;
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-    }
+    await_native_copy(&leader, &standby).await;
 
     let place = SlotServerRole::Standby { leader: Some(leader.member()), feedback_slot: Some("b".into()) };
     let plan = SlotPlan {
@@ -87,6 +91,57 @@ async fn failover_slots_are_left_to_postgresql() {
     standby.probe().await;
     standby.postgres.sync_slots(&SlotPlan { keep_unknown: false, ..SlotPlan::default() }).await.unwrap();
     assert!(standby.slot_is("failover").await, "its consumer finds it");
+}
+
+fn holding(config: &mut PostgresConfig, bin_dir: &Path) {
+    config.bin_dir = bin_dir.to_owned();
+    config.parameters.insert("wal_level".into(), "logical".into());
+    (config.synchronous_mode, config.manage_synchronized_standby_slots) = (SynchronousMode::Quorum, true);
+}
+
+#[tokio::test]
+async fn postgresql_copies_slots_only_while_there_is_a_failover_slot() {
+    let Some(bin_dir) = release_17() else { return };
+    let leader = Node::with("a", |config, _| holding(config, &bin_dir)).await;
+    leader.bootstrap().await;
+    let standby = Node::standby_with(&leader, "b", |config, _| holding(config, &bin_dir)).await;
+    let place = SlotServerRole::Standby { leader: Some(leader.member()), feedback_slot: Some("b".into()) };
+    let unused = SlotPlan { place, has_leader: true, ..SlotPlan::default() };
+    let is_on_after = async |plan: &SlotPlan| {
+        standby.probe().await;
+        standby.postgres.sync_slots(plan).await.unwrap();
+        standby.read("postgresql.conf").contains("sync_replication_slots")
+    };
+    assert!(!is_on_after(&unused).await);
+
+    leader.sql("SELECT pg_create_logical_replication_slot('cdc', 'pgoutput', failover => true)").await;
+    let used = SlotPlan { failover_slots: vec!["cdc".into()], ..unused.clone() };
+    assert!(!is_on_after(&SlotPlan { is_indirect: true, ..used.clone() }).await);
+    assert!(is_on_after(&used).await);
+    await_native_copy(&leader, &standby).await;
+    assert!(is_on_after(&unused).await, "only PostgreSQL can drop its copy");
+
+    leader.sql("SELECT pg_drop_replication_slot('cdc')").await;
+    standby
+        .until("the copy is gone", |facts| facts.probe.live().is_some_and(|live| live.failover_slots.is_empty()))
+        .await;
+    assert!(!is_on_after(&unused).await && !standby.read("postgresql.conf").contains("hot_standby_feedback"));
+}
+
+#[tokio::test]
+async fn a_restarted_agent_drops_the_failover_slot_that_was_permanent() {
+    let Some(bin_dir) = release_17() else { return };
+    let leader = Node::with("a", |config, _| holding(config, &bin_dir)).await;
+    leader.bootstrap().await;
+    leader.sql("SELECT pg_create_logical_replication_slot('users', 'pgoutput', failover => true)").await;
+    let plan = SlotPlan { logical: vec![slot("cdc")], ..SlotPlan::default() };
+    leader.probe().await;
+    leader.postgres.sync_slots(&plan).await.unwrap();
+    leader.postgres.sync_logical_slots(&plan).await.unwrap();
+    assert!(leader.slot_is("failover").await);
+
+    leader.restarted_agent().await.sync_slots(&SlotPlan::default()).await.unwrap();
+    assert_eq!(leader.sql("SELECT string_agg(slot_name, ' ') FROM pg_replication_slots").await.unwrap(), "users");
 }
 
 #[tokio::test]

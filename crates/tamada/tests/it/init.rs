@@ -17,6 +17,7 @@ mod pooler;
 mod sites;
 mod standby_slots;
 mod store;
+mod subscription;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -27,10 +27,16 @@ pub fn published(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
     })
 }
 
+/// The published slots that are not permanent ones, unless this member is never promoted.
+pub fn failover_slots(view: &View<'_>, cluster: &Cluster) -> Vec<String> {
+    let is_needed = |name: &&String| !view.me.tags.nofailover() && !view.settings.permanent_slots.contains_key(*name);
+    cluster.status.logical_slots.iter().filter(is_needed).cloned().collect()
+}
+
 /// The warning for a promotion. A former primary that is promoted again still has its own failover slots.
 pub fn lost_by_promotion(view: &View<'_>, cluster: &Cluster) -> Option<Note> {
     let live = view.live()?;
-    let own = live.slots.iter().filter(|slot| slot.failover && !slot.is_lost()).map(|slot| &slot.name);
+    let own = live.slots.iter().filter(|slot| slot.is_native() && !slot.is_lost()).map(|slot| &slot.name);
     let usable: Vec<String> = live.logical_slots().chain(own).cloned().collect();
     let lost = MissingSlots::among(&cluster.status.logical_slots, &usable)?;
     Some(Note::warning(format!(

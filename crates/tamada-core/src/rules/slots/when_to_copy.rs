@@ -46,7 +46,7 @@ fn may_restart(view: &View<'_>, cluster: &Cluster) -> bool {
 pub fn unproven(view: &View<'_>) -> Option<Note> {
     let found = view.postgres().copied_slots.as_ref();
     let is_unproven = |name: &String| found.is_none_or(|found| found.unverified.contains(name));
-    let ours = view.live()?.slots.iter().filter(|slot| slot.logical && !slot.failover).map(|slot| &slot.name);
+    let ours = view.live()?.slots.iter().filter(|slot| slot.logical && !slot.is_native()).map(|slot| &slot.name);
     let permanent = ours.filter(|name| view.settings.permanent_slots.contains_key(*name));
     let names: Vec<String> = permanent.filter(|name| is_unproven(name)).map(|name| format!("'{name}'")).collect();
     let set = names.join(", ");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tamada_model::{PeerResponse, WalBytes, rough_duration};
-use tamada_wire::diagnostics::{Trial, Verdict};
+use tamada_wire::diagnostics::{Slot, Trial, Verdict};
 
 use super::{Input, elapsed, host, server, trials};
 use crate::doctor::finding::{Code, Findings, Status};
@@ -197,9 +197,9 @@ fn slot_copies(input: &Input<'_>, findings: &mut Findings) {
             )
         } else {
             format!(
-                "a copy becomes usable once the consumer has advanced; a failover slot also needs \
-                 sync_replication_slots and hot_standby_feedback. If this lasts, see the logs of the agent and of \
-                 PostgreSQL on {name}"
+                "a copy becomes usable once the consumer has advanced; without manage_synchronized_standby_slots, a \
+                 failover slot also needs sync_replication_slots and hot_standby_feedback. If this lasts, see the logs \
+                 of the agent and of PostgreSQL on {name}"
             )
         };
         findings.add(Status::Warning, Code::SlotNotCopied, message).on(name).hint(hint);
@@ -212,6 +212,9 @@ pub fn slots(input: &Input<'_>, findings: &mut Findings) -> String {
     for (name, server) in input.each(findings, server) {
         blocked_consumers(input, name, &server.blocking_slots, findings);
         for slot in &server.slots {
+            if input.is_leader(name) {
+                consumer(input, name, slot, findings);
+            }
             most = most.max(slot.retained_bytes);
             let owner = input.cluster.members.iter().find(|member| member.name.slot_name() == slot.name);
             let hint = match owner {
@@ -241,6 +244,41 @@ pub fn slots(input: &Input<'_>, findings: &mut Findings) -> String {
         }
     }
     format!("no slot retains more than {} of WAL", WalBytes::new(most).pretty())
+}
+
+/// Whether the consumer of one of the leader's slots has missed changes, or could in a failover.
+fn consumer(input: &Input<'_>, leader: &str, slot: &Slot, findings: &mut Findings) {
+    let (name, scope, settings) = (&slot.name, input.scope, &input.cluster.settings);
+    if let Some(text) = &slot.gap {
+        let hint = "copy the consumer's data again, with a new slot: on a subscriber, DROP SUBSCRIPTION, empty its tables, \
+                    and CREATE SUBSCRIPTION. This finding ends when the slot is dropped";
+        findings.add(Status::Warning, Code::SlotGap, text).on(leader).hint(hint);
+    }
+    if slot.held != Some(false) || input.cluster.members.len() < 2 {
+        return;
+    }
+    let (message, hint) = if input.cluster.keys.status.logical_slots.contains(name) {
+        let hint = match settings.manage_synchronized_standby_slots {
+            true => "that needs PostgreSQL 17.7, 18.1 or later, and a synchronous standby".to_owned(),
+            false => format!(
+                "in a synchronous mode on PostgreSQL 17.7, 18.1 or later: tamadactl edit-config {scope} -s \
+                 manage_synchronized_standby_slots=true"
+            ),
+        };
+        (
+            format!(
+                "the consumer of the slot {name} does not wait for the standbys, so it can miss changes in a failover"
+            ),
+            hint,
+        )
+    } else {
+        let hint = format!(
+            "make it permanent: tamadactl edit-config {scope} -s 'slots.{name}={{type: logical, database: DATABASE, \
+             plugin: PLUGIN}}'"
+        );
+        (format!("the logical slot {name} exists only on {leader}, and is lost when the leader changes"), hint)
+    };
+    findings.add(Status::Note, Code::SlotNotHeld, message).on(leader).hint(hint);
 }
 
 fn blocked_consumers(input: &Input<'_>, name: &str, slots: &[String], findings: &mut Findings) {

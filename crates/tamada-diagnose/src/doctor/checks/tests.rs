@@ -508,9 +508,24 @@ fn a_first_backup_that_runs_is_shown() {
 }
 
 #[test]
+fn a_consumer_that_can_miss_changes_or_has_is_named() {
+    let mut case = Case::healthy();
+    let slot =
+        |held, gap: Option<&str>| Slot { name: "cdc".to_owned(), held, gap: gap.map(Into::into), ..Slot::default() };
+    case.server(0).slots = vec![slot(Some(true), None)];
+    assert!(case.findings().is_empty());
+    case.server(0).slots = vec![slot(Some(false), None)];
+    assert!(case.message("slots").ends_with("is lost when the leader changes"));
+    case.cluster().keys.status.logical_slots = vec!["cdc".to_owned()];
+    assert!(format!("{:?}", case.outcomes()).contains("does not wait for the standbys"));
+    case.server(0).slots = vec![slot(Some(true), Some("from 0/1 to 0/2"))];
+    assert!(case.findings().contains(&"warning slot-gap".to_owned()));
+}
+
+#[test]
 fn the_slot_of_a_member_is_not_to_be_dropped() {
     let mut case = Case::healthy();
-    let slot = |name: &str, lost| Slot { name: name.to_owned(), active: false, retained_bytes: 2 << 30, lost };
+    let slot = |name: &str, lost| Slot { name: name.to_owned(), retained_bytes: 2 << 30, lost, ..Slot::default() };
     case.server(0).slots = vec![slot("b", false), slot("etl", true)];
     assert_eq!(case.findings(), ["warning slot-retains-wal", "warning slot-lost"]);
     let hints: Vec<_> = case.outcomes().into_iter().filter_map(|outcome| outcome.hint).collect();

@@ -48,8 +48,8 @@ fn a_consumer_goes_on_after_a_switchover_a_stall_and_a_failover() {
             |hosts: &Hosts, options: &str| hosts.succeeds(0, &format!("tamadactl edit-config --force {options}"));
         let slots_of = |members: &[usize]| members.iter().map(|host| NAMES[*host]).collect::<Vec<_>>().join(",");
         let doctor = |hosts: &Hosts| hosts.run(0, "tamadactl doctor").unwrap_or_else(|findings| findings);
-        edit(&hosts, "-p wal_level=logical -p sync_replication_slots=on -p hot_standby_feedback=on");
-        (0..3).for_each(|host| await_value(&hosts, host, "show sync_replication_slots", "on"));
+        edit(&hosts, "-p wal_level=logical -p work_mem=8MB -s manage_synchronized_standby_slots=false");
+        (0..3).for_each(|host| await_value(&hosts, host, "show work_mem", "8MB"));
         hosts.succeeds(0, "tamadactl restart main --force");
         (0..3).for_each(|host| await_value(&hosts, host, "show wal_level", "logical"));
 

@@ -1,0 +1,115 @@
+//! Makes the consumers of permanent logical slots wait for the standbys.
+//!
+//! PostgreSQL holds back only the consumers of slots with `failover`, so the primary's agent sets that flag. The agents
+//! still copy such a slot themselves: unlike PostgreSQL's copy, theirs needs no running consumer, and reaches cascading
+//! replicas. The flag is in the copied file, so it applies from the moment of a promotion.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use postgres_protocol::escape::{escape_identifier, escape_literal};
+use tamada_model::{Live, PgMajor, Slot, SlotPlan};
+use tamada_net::clock::Deadline;
+
+use crate::client::Client;
+use crate::connect::StatementTimeout;
+use crate::{PgError, Postgres};
+
+/// Each attempt may disconnect the consumer.
+const RETRY: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(4);
+/// Long enough for the command to be waiting for the slot, so that it comes before a consumer that reconnects at once.
+const DISCONNECT_INTERVAL: Duration = Duration::from_millis(200);
+
+impl Postgres {
+    /// Sets `failover` on a primary's slot that was made without it, or that `ALTER SUBSCRIPTION` has reset.
+    pub(super) async fn hold_consumer(&self, slot: &Slot) {
+        let name = &slot.name;
+        let backs_off = self.shared().slot_copies.hold_retries.get(name).is_some_and(|retry| !retry.has_passed());
+        // A slot without a position is still being created.
+        if slot.failover || slot.confirmed_flush_lsn.is_none() || backs_off || !self.holds_consumers() {
+            return;
+        }
+        match self.set_failover(name).await {
+            Ok(()) => tracing::info!("the consumer of the logical slot {name} now waits for the standbys"),
+            Err(error) => {
+                self.shared().slot_copies.hold_retries.insert(name.clone(), Deadline::after(RETRY));
+                let why = error.with_causes();
+                self.warn_about_slot(
+                    name,
+                    &format!("cannot set failover on the logical slot {name}, will retry: {why}"),
+                );
+            }
+        }
+    }
+
+    async fn set_failover(&self, name: &str) -> Result<(), PgError> {
+        let command = format!("ALTER_REPLICATION_SLOT {} (FAILOVER true)", escape_identifier(name));
+        let mut replication = self.connect_replication_locally().await?;
+        let mut session = self.connect_locally("slots", StatementTimeout::Short).await?;
+        let altered = tokio::select! {
+            altered = replication.query(&command) => altered.map(drop),
+            Err(error) = disconnect_consumer(&mut session, name) => Err(error),
+            () = tokio::time::sleep(TIMEOUT) => Err(PgError::TimedOut(TIMEOUT)),
+        };
+        if altered.is_err() {
+            // A replication command has no timeout, and would keep its walsender until the slot is free.
+            let command = escape_literal(&command);
+            self.heartbeat_row(&format!(
+                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query = {command}"
+            ))
+            .await?;
+        }
+        altered
+    }
+
+    /// A slot that has left `slots` stays in the record until it is gone. It would otherwise pass for a failover slot that
+    /// the user has made, and retain WAL forever.
+    pub(super) fn record_permanent_slots(&self, plan: &SlotPlan) {
+        let are_ours = self.major() >= PgMajor::of(17) && (self.holds_consumers() || !self.has_native_slot_sync());
+        let shared = &mut *self.shared();
+        let exists = |name: &String| {
+            plan.failover_slots.contains(name)
+                || shared.slots.as_ref().is_none_or(|slots| slots.iter().any(|slot| slot.name == *name))
+        };
+        let permanent = &mut shared.consumers.record.permanent;
+        permanent.retain(|name| exists(name) && !plan.logical.iter().any(|slot| slot.name == *name));
+        permanent.extend(plan.logical.iter().filter(|_| are_ours).map(|slot| slot.name.clone()));
+    }
+
+    pub(super) fn mark_permanent(&self, slots: &mut [Slot], is_primary: bool) {
+        let are_ours = is_primary || !self.has_native_slot_sync();
+        let shared = self.shared();
+        for slot in slots {
+            slot.permanent = are_ours && slot.failover && shared.consumers.record.permanent.contains(&slot.name);
+        }
+    }
+
+    /// Called with the result of each probe.
+    pub(crate) fn observe_slots(&self, live: &mut Live) {
+        let is_primary = live.is_primary();
+        self.mark_permanent(&mut live.slots, is_primary);
+        live.failover_slots.retain(|name| !live.slots.iter().any(|slot| slot.permanent && slot.name == *name));
+        let consumers = &mut self.shared().consumers;
+        consumers.watch.was_standby |= !is_primary;
+        consumers.native.has_synced_slot = match is_primary {
+            true => live.slots.iter().any(|slot| slot.synced),
+            false => !live.failover_slots.is_empty(),
+        };
+    }
+}
+
+/// A slot can be altered only while no consumer uses it. A session that reads it with SQL is waited for.
+async fn disconnect_consumer(session: &mut Client, name: &str) -> Result<Infallible, PgError> {
+    let sql = format!(
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_replication JOIN pg_replication_slots ON active_pid = pid \
+         WHERE slot_name = {} AND NOT failover AND state <> 'startup'",
+        escape_literal(name)
+    );
+    loop {
+        tokio::time::sleep(DISCONNECT_INTERVAL).await;
+        if session.query_row(&sql).await?.boolean(0) {
+            tracing::warn!("disconnecting the consumer of the logical slot {name}, to set failover on the slot");
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! PostgreSQL's own copying of failover slots, from version 17: when it runs, and when its worker has to be ended.
+//!
+//! It costs each standby a process, a connection to the primary and `hot_standby_feedback`, so the agent turns it on
+//! only for a slot that the agent cannot copy. PostgreSQL then copies every slot with `failover`, permanent ones too.
+
+use tamada_model::{SlotPlan, units};
+
+use crate::configure::standby_slots::SLOT_SYNC;
+use crate::{PgError, Postgres};
+
+const TERMINATE_WORKER: &str = "SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity \
+     WHERE backend_type = 'slotsync worker'";
+const IS_ABANDONED: &str = "wait_event LIKE 'Libpq%' \
+     AND backend_start < (SELECT backend_start FROM pg_catalog.pg_stat_activity WHERE backend_type = 'walreceiver')";
+
+#[derive(Default)]
+pub(crate) struct NativeSync {
+    /// Whether the last slot plan needs it. `None` before the first plan; the value in the file applies meanwhile.
+    pub(super) decided: Option<bool>,
+    /// As in the last slot plan.
+    is_indirect: bool,
+    /// PostgreSQL has made one of the local slots.
+    pub(super) has_synced_slot: bool,
+    /// PostgreSQL has made one of the leader's permanent slots, of which the agent has no copy.
+    pub(super) leader_has_synced_slot: bool,
+    /// The upstream for which the worker was last checked.
+    checked_conninfo: Option<String>,
+}
+
+impl Postgres {
+    /// Once on, it stays on while one of its copies exists, because nothing else can advance or drop that.
+    pub(super) fn needs_native_sync(&self, plan: &SlotPlan) -> bool {
+        let (may_start, is_on) = (self.holds_consumers() && !plan.is_indirect, self.derives_native_sync());
+        let consumers = &mut self.shared().consumers;
+        let native = &mut consumers.native;
+        native.is_indirect = plan.is_indirect;
+        let is_needed = plan.failover_slots.iter().any(|name| !consumers.record.permanent.contains(name))
+            || native.leader_has_synced_slot && !plan.logical.is_empty();
+        may_start && is_needed || is_on && native.has_synced_slot
+    }
+
+    /// Whether `sync_replication_slots` is on unless it is configured.
+    pub(crate) fn derives_native_sync(&self) -> bool {
+        let decided = self.shared().consumers.native.decided;
+        decided.unwrap_or_else(|| self.is_slot_sync_written())
+    }
+
+    /// Whether PostgreSQL copies the leader's failover slots to this member.
+    pub(crate) fn has_native_slot_sync(&self) -> bool {
+        self.is_slot_sync_written() && !self.shared().consumers.native.is_indirect
+    }
+
+    fn is_slot_sync_written(&self) -> bool {
+        self.shared().parameters.get(SLOT_SYNC).is_some_and(|value| units::boolean(value) == Some(true))
+    }
+
+    /// For a promotion that waits for the worker. Before PostgreSQL 17.10 and 18.4, a worker that awaits the response of a
+    /// lost primary does not notice the request to stop. It cannot be ended beforehand: the postmaster would restart it.
+    pub(crate) async fn terminate_slot_sync(&self) {
+        if let Err(error) = self.heartbeat_row(TERMINATE_WORKER).await {
+            tracing::debug!("cannot terminate the slot sync worker: {}", error.with_causes());
+        }
+    }
+
+    /// Ends a worker that still awaits the former primary while this standby streams from the new one. It would copy
+    /// nothing until TCP gives up.
+    pub(super) async fn end_abandoned_slot_sync(&self) -> Result<(), PgError> {
+        let receiver = self.shared().receiver.clone().filter(|receiver| receiver.status == "streaming");
+        let Some(receiver) = receiver.filter(|_| self.has_native_slot_sync()) else { return Ok(()) };
+        let checked = self.shared().consumers.native.checked_conninfo.clone();
+        if checked.is_some_and(|checked| checked != receiver.conninfo) {
+            self.heartbeat_row(&format!("{TERMINATE_WORKER} AND {IS_ABANDONED}")).await?;
+        }
+        self.shared().consumers.native.checked_conninfo = Some(receiver.conninfo);
+        Ok(())
+    }
+}

@@ -1,0 +1,112 @@
+//! What a restarted agent needs to know about logical slots, and PostgreSQL does not record. The file exists only while
+//! there is something to record.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::{fs, io};
+
+use serde_json::{Map, Value, json};
+use tamada_model::Lsn;
+
+use super::gaps::Start;
+use crate::configure::files;
+use crate::{PgError, Postgres};
+
+const FILE: &str = "tamada.slots.json";
+
+#[derive(Clone, Default, PartialEq, Debug)]
+pub(crate) struct SlotRecord {
+    /// The failover slots that are, or were until now, permanent slots. Other failover slots are never dropped.
+    pub(super) permanent: BTreeSet<String>,
+    /// The slots whose consumers have not connected to this primary yet.
+    pub(super) awaited: BTreeMap<String, Start>,
+}
+
+impl SlotRecord {
+    fn parse(bytes: &[u8]) -> Self {
+        let stored: Value = serde_json::from_slice(bytes).unwrap_or_default();
+        let awaited = stored["awaited"].as_object().into_iter().flatten().filter_map(|(name, start)| {
+            let lsn = |key: &str| Lsn::parse(start[key].as_str()?);
+            Some((name.clone(), lsn("fork").map(Start::Fork).or(lsn("created").map(Start::Created))?))
+        });
+        Self {
+            permanent: serde_json::from_value(stored["permanent"].clone()).unwrap_or_default(),
+            awaited: awaited.collect(),
+        }
+    }
+
+    fn text(&self) -> String {
+        let start = |start: &Start| match start {
+            Start::Fork(lsn) => json!({"fork": lsn.to_string()}),
+            Start::Created(lsn) => json!({"created": lsn.to_string()}),
+        };
+        let awaited: Map<_, _> = self.awaited.iter().map(|(name, at)| (name.clone(), start(at))).collect();
+        json!({"permanent": self.permanent, "awaited": awaited}).to_string()
+    }
+}
+
+impl Postgres {
+    /// Adds what an earlier agent has recorded. Does nothing after the first success.
+    pub(super) async fn read_slot_record(&self) {
+        if self.shared().consumers.has_read_record {
+            return;
+        }
+        let read = self.files_quick(|config| Ok(fs::read(config.data_dir.join(FILE)).unwrap_or_default()));
+        let Ok(bytes) = read.await else { return };
+        let (mut stored, consumers) = (SlotRecord::parse(&bytes), &mut self.shared().consumers);
+        if !std::mem::replace(&mut consumers.has_read_record, true) {
+            stored.permanent.append(&mut consumers.record.permanent);
+            stored.awaited.append(&mut consumers.record.awaited);
+            consumers.record = stored;
+        }
+    }
+
+    /// A record that cannot be saved still serves this agent, and the next round tries again.
+    pub(super) async fn save_slot_record(&self) {
+        // A job may be replacing the data directory.
+        if self.is_busy() || self.postmaster().is_none() {
+            return;
+        }
+        let record = {
+            let shared = self.shared();
+            let record = &shared.consumers.record;
+            if !shared.consumers.has_read_record || shared.slot_copies.saved_record.as_ref() == Some(record) {
+                return;
+            }
+            record.clone()
+        };
+        let text = (record != SlotRecord::default()).then(|| record.text());
+        let saved = self.files_quick(move |config| {
+            let path = config.data_dir.join(FILE);
+            match text {
+                Some(text) => files::write(config, &path, &text),
+                None => match fs::remove_file(&path) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                    removed => removed.map_err(PgError::file("removing", &path)),
+                },
+            }
+        });
+        match saved.await {
+            Ok(()) => self.shared().slot_copies.saved_record = Some(record),
+            Err(error) => self.warn_about_slot(FILE, &format!("cannot save {FILE}: {}", error.with_causes())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_is_read_back_and_a_damaged_one_is_empty() {
+        let text = br#"{"permanent": ["a"], "awaited": {"a": {"fork": "0/10"}, "b": {"created": "0/20"}, "c": 1}}"#;
+        let record = SlotRecord {
+            permanent: ["a".to_owned()].into(),
+            awaited: [("a".into(), Start::Fork(Lsn::new(16))), ("b".into(), Start::Created(Lsn::new(32)))].into(),
+        };
+        assert_eq!(SlotRecord::parse(text), record);
+        assert_eq!(SlotRecord::parse(record.text().as_bytes()), record);
+        for damaged in [&b""[..], b"[1]", &text[..30]] {
+            assert_eq!(SlotRecord::parse(damaged), SlotRecord::default());
+        }
+    }
+}

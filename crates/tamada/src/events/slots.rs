@@ -1,0 +1,50 @@
+//! Records the gaps that the primary finds in what its logical consumers receive. Only a new copy of the consumer's data
+//! closes a gap, and that begins with a new slot, so the event ends when the slot is dropped.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tamada_clock as clock;
+use tamada_model::Live;
+use tamada_postgres::SlotIdentity;
+use tamada_wire::events::{Event, Kind};
+
+use super::Shared;
+use super::detect::Input;
+
+pub(super) async fn run(shared: Arc<Shared>) {
+    let (mut reports, mut identities) = (shared.inputs.reports.clone(), BTreeMap::new());
+    while reports.changed().await.is_ok() {
+        for gap in shared.inputs.postgres.take_slot_gaps() {
+            record(&shared, Kind::SlotGap, &gap.slot, gap.to_string(), Vec::new());
+        }
+        let report = shared.report();
+        match report.postgres.as_ref().and_then(|facts| facts.probe.live()).is_some_and(Live::is_primary) {
+            true => end_gaps(&shared, &mut identities).await,
+            false => identities.clear(),
+        }
+    }
+}
+
+/// `identities` has the slot that each open event was first seen with, because it may be replaced between two reports.
+async fn end_gaps(shared: &Shared, identities: &mut BTreeMap<String, SlotIdentity>) {
+    let list = shared.list.borrow().clone();
+    let gaps: Vec<&Event> = list.open().filter(|event| event.kind == Kind::SlotGap).collect();
+    identities.retain(|id, _| gaps.iter().any(|gap| gap.id == *id));
+    for gap in gaps {
+        let slot = gap.subject.as_deref().unwrap_or_default();
+        let Ok(identity) = shared.inputs.postgres.slot_identity(slot).await else { continue };
+        if identity.is_none_or(|now| *identities.entry(gap.id.clone()).or_insert(now) != now) {
+            let text = format!("the logical slot {slot}, whose consumer may have missed commits, was dropped");
+            record(shared, Kind::SlotDropped, slot, text, vec![gap.id.clone()]);
+        }
+    }
+}
+
+fn record(shared: &Shared, kind: Kind, slot: &str, text: String, ends: Vec<String>) {
+    let (report, list) = (shared.report(), shared.list.borrow().clone());
+    let input = Input { report: &report, list: &list, rank: None, now: clock::now() };
+    let event = Event { ends, ..input.event(kind, Some(slot), text) };
+    tracing::info!("recorded the event {}", event.id);
+    shared.merge(&[event]);
+}

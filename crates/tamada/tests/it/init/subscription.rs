@@ -1,0 +1,160 @@
+//! A real subscription to a cluster from `tamada init`, whose primary is cut off from the members but not from the
+//! subscriber.
+
+use std::ffi::OsStr;
+use std::path::Path;
+
+use tamada_model::Lsn;
+
+use super::hosts::Hosts;
+use super::on_hosts;
+use crate::cluster::{pg_bin, wait};
+use crate::major_upgrade::three_members::{SOCKETS, leader, sql, try_sql};
+
+const WITNESS: usize = 2;
+const SUBSCRIBER: usize = 3;
+const SUBSCRIBE: &str = "create subscription shop connection 'host=10.0.0.1,10.0.0.2 user=feed password=feed \
+    dbname=postgres target_session_attrs=read-write connect_timeout=2' publication shop";
+const ROWS: &str = "select string_agg(n::text, ' ' order by n) from t";
+
+/// Runs each statement once, in a transaction of its own, and returns the output.
+fn execute(hosts: &Hosts, host: usize, statements: &[&str]) -> String {
+    let options = statements.iter().map(|statement| format!("-c \"{statement}\"")).collect::<Vec<_>>().join(" ");
+    hosts.succeeds(host, &format!("psql -h {SOCKETS} -AtXq -v ON_ERROR_STOP=1 postgres {options}")).trim().to_owned()
+}
+
+fn await_value(hosts: &Hosts, host: usize, query: &str, expected: &str) {
+    wait(&format!("{query} returns '{expected}'"), || (try_sql(hosts, host, query)? == expected).then_some(()));
+}
+
+fn doctor(hosts: &Hosts, host: usize) -> String {
+    hosts.run(host, "tamadactl doctor").unwrap_or_else(|findings| findings)
+}
+
+fn gaps(hosts: &Hosts, host: usize) -> Vec<String> {
+    let events: Vec<serde_json::Value> =
+        serde_json::from_str(&hosts.succeeds(host, "tamadactl events -f json")).unwrap();
+    events.iter().filter(|event| event["kind"] == "slot-gap").map(|event| event["text"].to_string()).collect()
+}
+
+/// Subscribes with the defaults, and makes the slot permanent afterwards. Returns the leader.
+fn subscribe(hosts: &mut Hosts, major: u32) -> usize {
+    let majors = std::env::var("TAMADA_TEST_MAJORS").expect("scripts/test-servers.sh sets TAMADA_TEST_MAJORS");
+    let bin = format!("{majors}/{major}/bin");
+    hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3");
+    // The primary needs time to write after it is cut off.
+    let edits = "s/^    ttl: 3/    ttl: 8/; s/{password_encryption/{wal_level: logical, wal_receiver_status_interval: 1, password_encryption/";
+    hosts.succeeds(0, &format!("sed -i '{edits}' main/db*/tamada.yml"));
+    for (host, name) in ["db1", "db2", "witness"].into_iter().enumerate() {
+        hosts.succeeds(host, &format!("cp -r {}/main/{name} .", hosts.home(0).display()));
+        hosts.succeeds(host, &hosts.install_command(host, name).replace(pg_bin().to_str().unwrap(), &bin));
+        hosts.start(host);
+    }
+    let data = hosts.cluster.data_dir(SUBSCRIBER).display().to_string();
+    hosts.succeeds(SUBSCRIBER, &format!("{bin}/initdb -N {data}"));
+    let server = format!("exec {bin}/postgres -D {data} -c wal_retrieve_retry_interval=1s");
+    hosts.cluster.start_program(SUBSCRIBER, Path::new("/bin/sh"), &["-c", &server].map(OsStr::new));
+
+    let primary = leader(hosts, 0, 1);
+    let table = "create table t (n int primary key)";
+    let publish =
+        "create publication shop for table t; create user feed replication password 'feed'; grant select on t to feed";
+    execute(hosts, primary, &[table, publish, "insert into t values (1)"]);
+    sql(hosts, SUBSCRIBER, table);
+    hosts.succeeds(primary, "tamadactl pause --wait");
+    execute(hosts, SUBSCRIBER, &[SUBSCRIBE]);
+    await_value(hosts, SUBSCRIBER, "select srsubstate from pg_subscription_rel", "r");
+    wait("doctor names the slot", || doctor(hosts, primary).find("the logical slot shop exists only on"));
+    let slot = "slots.shop={type: logical, database: postgres, plugin: pgoutput}";
+    hosts.succeeds(primary, &format!("tamadactl edit-config --force -s '{slot}' -s pause=null"));
+    primary
+}
+
+/// `message` is what the agent logs when it has verified its copy.
+fn await_copy(hosts: &Hosts, standby: usize, message: &str) {
+    wait("the standby has verified its copy", || {
+        // The slot's `catalog_xmin` advances only after a checkpoint's record of the running transactions.
+        try_sql(hosts, 1 - standby, "checkpoint");
+        hosts.cluster.log(standby).find(message)
+    });
+    leader(hosts, standby, 1);
+}
+
+/// Row 2 is committed after a switchover. The cut-off primary then commits -1 without a standby, and its successor commits 3
+/// below that position and 4 above it. Returns the successor, and where it has committed 3.
+fn switch_over_and_fail_over(hosts: &mut Hosts, first: usize, message: &str) -> (usize, Lsn) {
+    let second = 1 - first;
+    await_copy(hosts, second, message);
+    hosts.switch_over(first);
+    sql(hosts, second, "insert into t values (2)");
+    await_value(hosts, SUBSCRIBER, ROWS, "1 2");
+    await_copy(hosts, first, message);
+    assert_eq!(gaps(hosts, second), [""; 0]);
+
+    let next_segment = "select pg_logical_emit_message(false, 'filler', ''), pg_switch_wal()";
+    for member in [first, WITNESS] {
+        hosts.cluster.testbed.cut(second, member);
+        hosts.cluster.testbed.cut(member, second);
+    }
+    execute(
+        hosts,
+        second,
+        &["set synchronous_commit = local", next_segment, next_segment, "insert into t values (-1)"],
+    );
+    await_value(hosts, first, "select pg_is_in_recovery()", "f");
+    hosts.cluster.kill_host(second);
+    let committed = execute(hosts, first, &["insert into t values (3)", "select pg_current_wal_lsn()"]);
+    execute(hosts, first, &[next_segment, next_segment, next_segment, "insert into t values (4)"]);
+    await_value(hosts, SUBSCRIBER, "select max(n) from t", "4");
+    (first, Lsn::parse(&committed).unwrap())
+}
+
+#[test]
+fn a_subscription_that_waits_for_the_standby_misses_nothing() {
+    on_hosts(4, |mut hosts| {
+        let first = subscribe(&mut hosts, 18);
+        let is_held = "select failover from pg_replication_slots where slot_name = 'shop'";
+        await_value(&hosts, first, is_held, "t");
+        let (primary, _) = switch_over_and_fail_over(&mut hosts, first, "shop is safe to be used after a failover");
+        assert_eq!(sql(&hosts, SUBSCRIBER, ROWS), "1 2 3 4");
+        assert_eq!(sql(&hosts, primary, "show sync_replication_slots"), "off");
+
+        execute(
+            &hosts,
+            SUBSCRIBER,
+            &["alter subscription shop disable", "alter subscription shop set (failover = false)"],
+        );
+        await_value(&hosts, primary, is_held, "t");
+        assert_eq!(gaps(&hosts, primary), [""; 0]);
+        hosts.succeeds(primary, "tamadactl edit-config --force -s slots.shop=null");
+        await_value(&hosts, primary, is_held, "");
+    });
+}
+
+#[test]
+fn the_wal_that_a_subscription_has_missed_is_reported_until_it_is_made_again() {
+    on_hosts(4, |mut hosts| {
+        let first = subscribe(&mut hosts, 15);
+        wait("doctor states the limit", || doctor(&hosts, first).find("shop does not wait for the standbys"));
+        assert!(!doctor(&hosts, first).contains("setting-not-applied"));
+        let (primary, missed) = switch_over_and_fail_over(&mut hosts, first, "shop has a usable copy here");
+        assert_eq!(sql(&hosts, SUBSCRIBER, ROWS), "-1 1 2 4");
+        let gap = wait("the gap is an event", || gaps(&hosts, primary).pop());
+        let range: Vec<Lsn> = gap.split([' ', ':']).filter_map(Lsn::parse).collect();
+        assert!(range[0] < missed && missed < range[1], "{gap} lacks {missed}");
+        wait("doctor reports it", || doctor(&hosts, primary).find("slot-gap"));
+        assert!(!hosts.cluster.log(primary).contains("is safe to be used"));
+
+        execute(&hosts, SUBSCRIBER, &["drop subscription shop", "truncate t"]);
+        await_value(
+            &hosts,
+            primary,
+            "select confirmed_flush_lsn is not null from pg_replication_slots where slot_name = 'shop'",
+            "t",
+        );
+        execute(&hosts, SUBSCRIBER, &[&format!("{SUBSCRIBE} with (create_slot = false)")]);
+        await_value(&hosts, SUBSCRIBER, ROWS, "1 2 3 4");
+        wait("the finding has ended", || (!doctor(&hosts, primary).contains("slot-gap")).then_some(()));
+        assert_eq!(gaps(&hosts, primary), [gap]);
+    });
+}
