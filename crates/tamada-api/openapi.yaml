@@ -448,6 +448,26 @@ paths:
           description: The progress
           content: {application/json: {schema: {$ref: "#/components/schemas/ProgressDocument"}}}
 
+  /tamada/topology:
+    get:
+      operationId: getTopology
+      summary: What a router needs of the DCS, which is read for this request
+      responses:
+        "200":
+          description: The keys, or after 2 s those of the agent's last read
+          content: {application/json: {schema: {$ref: "#/components/schemas/Topology"}}}
+
+  /tamada/watch:
+    get:
+      operationId: watch
+      summary: Waits up to 20 s for a change of this member's state, the leader, the members, the configuration or a switchover request
+      parameters:
+        - {name: version, in: query, description: The version in this member's previous response, schema: {type: string}}
+      responses:
+        "200":
+          description: The present version
+          content: {application/json: {schema: {type: object, required: [version], properties: {version: {type: string}}}}}
+
   /tamada/backups:
     get:
       operationId: getBackups
@@ -1012,6 +1032,7 @@ components:
           description: Tamada. The logical slots that a consumer could use after this standby's promotion.
         stalled: {type: string, description: Tamada. What makes no progress on this member.}
         stuck: {type: string, description: Tamada. Why this standby cannot catch up.}
+        stale: {type: string, description: Tamada. Why this standby fails the health checks that have the parameter lag.}
         replication:
           type: array
           items:
@@ -1131,6 +1152,27 @@ components:
         stalled: {type: string}
         primary_without_lock: {type: boolean}
         site: {type: string}
+    Topology:
+      type: object
+      required: [scope, current, leader, members]
+      properties:
+        scope: {type: string}
+        database_system_identifier: {type: [string, "null"]}
+        current: {type: boolean, description: The DCS was read after the request had arrived.}
+        leader: {type: [string, "null"]}
+        switchover: {type: [string, "null"], description: Identifies a request that the leader step down now.}
+        fast_failover: {type: boolean}
+        mode:
+          type: [object, "null"]
+          properties:
+            ttl: {type: [number, "null"]}
+            pause: {type: boolean}
+            standby_cluster: {type: boolean}
+        optime: {$ref: "#/components/schemas/Position"}
+        members:
+          type: object
+          description: By name, the fields of each member key that a router uses.
+          additionalProperties: {$ref: "#/components/schemas/Object"}
     History:
       type: array
       items:

@@ -26,6 +26,7 @@ mod response;
 mod route;
 mod switchover;
 mod tls;
+mod topology;
 mod upgrade;
 mod why;
 mod write;
@@ -49,6 +50,7 @@ pub use dashboard::DashboardReply;
 pub use events::EventsRequest;
 pub use health::is_healthy_replica;
 pub use listen::{ListenError, Listener};
+pub use topology::{TOPOLOGY_TIMEOUT, WATCH_TIMEOUT};
 
 use policy::Policy;
 use read::StatusCache;

@@ -11,6 +11,7 @@ mod metrics;
 mod peer;
 mod progress;
 mod status;
+mod topology;
 mod view;
 mod why;
 
@@ -25,5 +26,6 @@ pub use metrics::{escape_label, metrics_text};
 pub use peer::parse_peer_status;
 pub use progress::{parse_progress, progress_document};
 pub use status::status_document;
+pub use topology::{TopologyDocument, TopologyMode};
 pub use view::{ReportedState, StatusView, TimedFlags};
 pub use why::{MemberWhy, WhyDocument, api_urls};

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tamada_model::{
-    Catalog, CatalogDepth, CatalogError, Document, Now, Progress, Reply, Report, Request, RestorePlan, Timeline,
+    Catalog, CatalogDepth, CatalogError, Cluster, Document, Now, Progress, Reply, Report, Request, RestorePlan,
+    Timeline,
 };
 use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
 use tamada_wire::hba::HbaStatus;
@@ -55,6 +56,16 @@ pub trait AgentHandle: Clone + Send + Sync + 'static {
     fn refresh_status(&self, leader_timeline: Option<Timeline>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
         let _ = leader_timeline;
         Box::pin(std::future::ready(()))
+    }
+
+    /// The result of a read of the DCS that begins after this call; `None` if it fails. The caller must limit the wait.
+    fn read_cluster(&self) -> Pin<Box<dyn Future<Output = Option<Arc<Cluster>>> + Send>> {
+        Box::pin(std::future::ready(None))
+    }
+
+    /// Why this replica's data is old, however few bytes it is known to lack. Never blocks.
+    fn staleness(&self) -> Option<&'static str> {
+        None
     }
 
     /// Reads the pgBackRest repository, which takes up to a minute.

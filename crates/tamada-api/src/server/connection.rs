@@ -105,10 +105,8 @@ pub async fn serve_http<D: AgentHandle>(
     let requested = Notify::new();
     let service = service_fn(|mut request: hyper::Request<_>| {
         let in_flight = activity.begin();
-        if !request.method().is_safe() {
-            // For `body::read`.
-            request.extensions_mut().insert(activity.clone());
-        }
+        // For the waits during which the connection may be evicted.
+        request.extensions_mut().insert(activity.clone());
         requested.notify_one();
         async move {
             let response = server.respond(peer, request).await;

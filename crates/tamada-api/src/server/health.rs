@@ -13,8 +13,8 @@ use tamada_wire::rest::StatusView;
 use super::query::Query;
 
 /// Whether a GET, HEAD or OPTIONS request for this path gets 200 rather than 503.
-pub(super) fn is_healthy(path: &str, query: &Query, view: &StatusView) -> bool {
-    let check = Check { query, view };
+pub(super) fn is_healthy(path: &str, query: &Query, view: &StatusView, is_stale: bool) -> bool {
+    let check = Check { query, view, is_stale };
     match Endpoint::of_path(path) {
         Endpoint::Leader => check.leader(),
         _ if makes_no_progress(view) => false,
@@ -34,10 +34,10 @@ pub(super) fn makes_no_progress(view: &StatusView) -> bool {
     view.is_stalled() || view.agent_stall().is_some() && !view.report().pause
 }
 
-/// Whether `GET /replica?lag=MAX_LAG` gets 200.
+/// Whether `GET /replica?lag=MAX_LAG` gets 200, unless the replica is stale.
 pub fn is_healthy_replica(view: &StatusView, max_lag: Option<u64>) -> bool {
     let query = max_lag.map(|bytes| format!("lag={bytes}"));
-    is_healthy("/replica", &Query::parse(query.as_deref()), view)
+    is_healthy("/replica", &Query::parse(query.as_deref()), view, false)
 }
 
 /// How old the facts about PostgreSQL may be for a health check. A flood of checks costs about five queries a second.
@@ -119,6 +119,8 @@ enum Leadership {
 struct Check<'a> {
     query: &'a Query,
     view: &'a StatusView<'a>,
+    /// See [`super::AgentHandle::staleness`].
+    is_stale: bool,
 }
 
 impl Check<'_> {
@@ -189,7 +191,7 @@ impl Check<'_> {
     fn is_lagging(&self) -> bool {
         let Some(lag) = self.query.bytes("lag") else { return false };
         let replayed = self.view.replayed_location().unwrap_or_default().bytes();
-        i128::from(leader_position(self.view)) > i128::from(replayed) + i128::from(lag)
+        self.is_stale || i128::from(leader_position(self.view)) > i128::from(replayed) + i128::from(lag)
     }
 
     fn sync_check(&self, kind: SyncCheck) -> bool {
@@ -241,7 +243,7 @@ mod tests {
 
     fn codes(path: &str, reports: &[Report], at: Mono) -> String {
         let (path, query) = path.split_once('?').map_or((path, None), |(path, query)| (path, Some(query)));
-        let healthy = |report: &Report| is_healthy(path, &Query::parse(query), &StatusView::new(report, at));
+        let healthy = |report: &Report| is_healthy(path, &Query::parse(query), &StatusView::new(report, at), false);
         reports.iter().map(|report| if healthy(report) { '+' } else { '-' }).collect()
     }
 

@@ -36,6 +36,8 @@ impl<D: AgentHandle> Server<D> {
                 }
                 self.handle_read(endpoint, &request, requested_at)
             }
+            Route::Topology => Box::pin(self.topology(&request)).await,
+            Route::Watch => Box::pin(self.watch(&request)).await,
             Route::Diagnostics => self.inquire(Inquiry::Diagnostics).await,
             Route::Events => self.events(super::EventsRequest::List).await,
             Route::HealthStatusOnly => {
@@ -68,13 +70,17 @@ impl<D: AgentHandle> Server<D> {
             Read::Readiness => ApiResponse::StatusOnly(ApiResponse::health_status(probe::is_ready(&query(), &view))),
             Read::Status => {
                 let (addresses, age) = (self.agent.virtual_ips(), position_age_ms(&report, requested_at));
-                if addresses.is_none() && age.is_none() {
+                let stale = self.agent.staleness();
+                if addresses.is_none() && age.is_none() && stale.is_none() {
                     let body = self.status.body(&report, now);
                     return ApiResponse::Body { status: StatusCode::OK, content_type: ContentType::Json, body };
                 }
                 let mut document = rest::status_document(&report, now.mono);
                 if let Some(addresses) = addresses {
                     document["vip"] = addresses;
+                }
+                if let Some(why) = stale {
+                    document["stale"] = why.into();
                 }
                 if let Some(age) = age {
                     document["xlog_age_ms"] = age.into();
@@ -120,8 +126,13 @@ impl<D: AgentHandle> Server<D> {
         let (report, now) = (self.agent.report(), self.agent.now());
         let view = StatusView::new(&report, now.mono);
         let query = Query::parse(request.uri().query());
-        let healthy = health::is_healthy(request.uri().path(), &query, &view);
-        (ApiResponse::health_status(healthy), self.status.body(&report, now))
+        let stale = self.agent.staleness();
+        let status =
+            ApiResponse::health_status(health::is_healthy(request.uri().path(), &query, &view, stale.is_some()));
+        let Some(why) = stale else { return (status, self.status.body(&report, now)) };
+        let mut document = rest::status_document(&report, now.mono);
+        document["stale"] = why.into();
+        (status, json::spaced(&document).into())
     }
 }
 

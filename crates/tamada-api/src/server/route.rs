@@ -16,6 +16,10 @@ pub(super) enum Route {
     /// `GET /tamada/diagnostics`, which is not served from the report.
     Diagnostics,
     Events,
+    /// A read that waits for the DCS.
+    Topology,
+    /// A read that waits for a change.
+    Watch,
     /// `GET /ui`, and every path below it.
     Dashboard,
     /// HEAD and OPTIONS: only the status code of the health check.
@@ -85,6 +89,8 @@ impl Route {
             ("GET", "tamada") if path.trim_matches('/') == "tamada/openapi.yaml" => return Route::Read(Read::OpenApi),
             ("GET", _) if path == EVENTS_PATH => return Route::Events,
             ("GET", "tamada") if path.trim_matches('/') == "tamada/upgrade" => return Route::Read(Read::Upgrade),
+            ("GET", _) if path == "/tamada/topology" => return Route::Topology,
+            ("GET", _) if path == "/tamada/watch" => return Route::Watch,
             ("GET", "ui") => return Route::Dashboard,
             ("GET", segment) => return Route::Read(Read::of(segment)),
             ("HEAD" | "OPTIONS", _) => return Route::HealthStatusOnly,

@@ -6,6 +6,7 @@ mod client;
 mod dashboard;
 mod harness;
 mod listen;
+mod routers;
 mod slow_clients;
 mod switchover;
 mod tls;

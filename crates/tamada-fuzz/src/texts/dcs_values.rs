@@ -44,6 +44,7 @@ pub(super) const READERS: &[Reader] = &[
     Text(kubernetes_object, kubernetes_objects),
     Text(catalog, || owned(&[sample!("backups")])),
     Text(why, || owned(&[sample!("why")])),
+    Text(topology, || vec![rest::TopologyDocument::of(&fixture::three_members(), "main").to_json().to_string()]),
     Text(events, || vec![EVENTS.to_owned()]),
     Text(response::<Diagnostics>, || owned(&[sample!("diagnostics")])),
     Text(response::<diagnostics::Settings>, || owned(&[sample!("settings")])),
@@ -308,6 +309,12 @@ pub fn response<T: Serialize + DeserializeOwned + PartialEq + Debug>(text: &str)
 fn why(text: &str) -> bool {
     let read = |text: &str| rest::WhyDocument::parse(&serde_json::from_str(text).ok()?).map(|why| json!(why));
     reads_back(text, read, json::spaced)
+}
+
+fn topology(text: &str) -> bool {
+    let Ok(body) = serde_json::from_str(text) else { return false };
+    let document = rest::TopologyDocument::parse(&body).or(rest::TopologyDocument::parse_legacy(&body, &body));
+    document.inspect(|document| assert!(rest::TopologyDocument::parse(&document.to_json()).is_some())).is_some()
 }
 
 fn events(text: &str) -> bool {
