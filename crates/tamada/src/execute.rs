@@ -168,11 +168,15 @@ impl Executor {
 
     fn start(&mut self, id: JobId, job: Job) {
         self.slow_comparisons.forget();
-        let handle = JobHandle::new(initial_state(&job, self.postgres.state()));
+        let mut handle = JobHandle::new(initial_state(&job, self.postgres.state()));
         self.running.insert(id, (job.text(), handle.cancel.clone()));
         let ends_postgres = matches!(job, Job::Stop(_) | Job::AbandonBootstrap);
         self.follow_progress(id, handle.progress.subscribe(), ends_postgres);
-        let (postgres, pauses) = (self.postgres.clone(), self.pauses(&job));
+        let stop = self.planned_stop(&job);
+        if stop.is_some() {
+            planned_stop::announce(&mut handle, self.postgres.clone(), self.reports.clone());
+        }
+        let (postgres, pauses) = (self.postgres.clone(), stop.and_then(|stop| self.pauses(stop)));
         let changes = self.recovery_changes.clone();
         self.spawn(async move {
             // A stop does not wait, because it must end even while the disk hangs.
@@ -200,10 +204,12 @@ impl Executor {
         });
     }
 
-    fn pauses(&self, job: &Job) -> Option<Pauses> {
+    fn planned_stop(&self, job: &Job) -> Option<PlannedStop> {
         let serves_clients = self.postgres.role() == Role::Primary && self.postgres.state() == State::Running;
-        let stop = planned_stop::classify(job, &self.name, &self.cluster, *self.shutdown.borrow())
-            .filter(|_| serves_clients)?;
+        planned_stop::classify(job, &self.name, &self.cluster, *self.shutdown.borrow()).filter(|_| serves_clients)
+    }
+
+    fn pauses(&self, stop: PlannedStop) -> Option<Pauses> {
         let pgbouncer = (self.pgbouncers.is_configured() && stop == PlannedStop::PrimaryFollows)
             .then(|| self.pgbouncers.prepare_pause());
         let citus = self.citus.clone().filter(|citus| citus.is_worker());

@@ -121,13 +121,22 @@ pub async fn probe_on_demand(
     let mut waiting = Vec::new();
     while requests.recv_many(&mut waiting, 64).await > 0 {
         let leader_timeline = waiting.iter().map(|request| request.leader_timeline).min().flatten();
-        let facts = Arc::new(postgres.probe(ProbeOptions { leader_timeline, timeout: PROBE_TIMEOUT }).await);
-        reports.send_modify(|report| Arc::make_mut(report).update_postgres(facts));
+        probe_into_report(&postgres, &reports, leader_timeline).await;
         for request in waiting.drain(..) {
             // The requester may have timed out.
             let _ = request.done.send(());
         }
     }
+}
+
+/// Probes PostgreSQL between two HA cycles.
+pub async fn probe_into_report(
+    postgres: &Postgres,
+    reports: &watch::Sender<Arc<Report>>,
+    leader_timeline: Option<Timeline>,
+) {
+    let facts = Arc::new(postgres.probe(ProbeOptions { leader_timeline, timeout: PROBE_TIMEOUT }).await);
+    reports.send_modify(|report| Arc::make_mut(report).update_postgres(facts));
 }
 
 /// `leader_timeout` limits what only a leader gathers, because it does not renew its lease meanwhile.

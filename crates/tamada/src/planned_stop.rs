@@ -1,8 +1,18 @@
 //! Planned stops of the leader's server, during which PgBouncer and the Citus coordinator pause their clients.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use tamada_citus::Citus;
-use tamada_model::{CheckpointFirst, Cluster, FailoverKind, Job, JobEnd, MemberName, StopMode, UpgradePhase};
-use tamada_postgres::{JobHandle, Postgres};
+use tamada_model::{
+    CheckpointFirst, Cluster, FailoverKind, Job, JobEnd, MemberName, Report, State, StopMode, UpgradePhase,
+};
+use tamada_postgres::{JobHandle, JobProgress, Postgres};
+use tokio::sync::watch;
+
+/// The time that routers get to learn of the stop. A server that shuts down refuses clients inside TLS, where a router
+/// cannot retry.
+const ROUTER_NOTICE: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PlannedStop {
@@ -31,6 +41,20 @@ pub fn classify(job: &Job, me: &MemberName, cluster: &Cluster, is_shutting_down:
         CheckpointFirst::Yes => (hands_over && is_switchover || is_upgrade).then_some(PlannedStop::PrimaryFollows),
         CheckpointFirst::No => (hands_over && is_shutting_down).then_some(shutdown),
     }
+}
+
+/// Makes the routers hold new connections from just before the job signals the server: after the checkpoint, and after
+/// PgBouncer is paused. The report must not wait for an HA cycle.
+pub fn announce(handle: &mut JobHandle, postgres: Postgres, reports: watch::Sender<Arc<Report>>) {
+    handle.stop_notice = ROUTER_NOTICE;
+    let mut progress = handle.progress.subscribe();
+    tokio::spawn(async move {
+        while progress.changed().await.is_ok() {
+            if matches!(*progress.borrow(), JobProgress::Working(State::Stopping | State::Restarting)) {
+                return crate::gather::probe_into_report(&postgres, &reports, None).await;
+            }
+        }
+    });
 }
 
 pub struct Pauses {
@@ -70,8 +94,6 @@ impl Pauses {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use tamada_model::{FailoverRequest, KeyVersion, Member, Stop, Versioned};
 
     use super::*;

@@ -23,6 +23,8 @@ pub enum JobProgress {
 pub struct JobHandle {
     pub progress: watch::Sender<JobProgress>,
     pub cancel: CancelToken,
+    /// How long a stop waits between reporting its state and signalling the server.
+    pub stop_notice: std::time::Duration,
     pub(crate) has_checkpointed: bool,
     pub(crate) has_run_before_stop: bool,
 }
@@ -30,7 +32,13 @@ pub struct JobHandle {
 impl JobHandle {
     pub fn new(state: State) -> Self {
         let progress = watch::Sender::new(JobProgress::Working(state));
-        Self { progress, cancel: CancelToken::default(), has_checkpointed: false, has_run_before_stop: false }
+        Self {
+            progress,
+            cancel: CancelToken::default(),
+            stop_notice: Default::default(),
+            has_checkpointed: false,
+            has_run_before_stop: false,
+        }
     }
 
     /// For a restart that follows [`crate::Postgres::prepare_stop`], and so needs no checkpoint of its own.

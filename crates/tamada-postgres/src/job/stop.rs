@@ -68,6 +68,9 @@ impl Postgres {
             self.enter_state(State::Stopping, handle);
         }
         self.before_stop(handle).await;
+        if !handle.stop_notice.is_zero() {
+            tokio::time::sleep(handle.stop_notice).await;
+        }
         self.close_connections();
         if let Err(error) = self.shut_down(stop, &postmaster, handle).await {
             self.enter_state(State::StopFailed, handle);
