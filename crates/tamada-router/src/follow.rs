@@ -1,55 +1,58 @@
 //! Follows the cluster: reads the DCS when it changes, checks the members, and publishes the routes.
 //!
-//! All requests run concurrently, one per member and one for the DCS, so that an unreachable host delays nothing else.
+//! All requests run concurrently, a check and a watch per member and one read of the DCS, so that an unreachable host
+//! delays nothing else.
 
 mod check;
 mod decide;
 mod log;
+mod members;
 mod pace;
 mod reason;
+mod source;
 mod topology;
+mod watch;
 
 use std::collections::BTreeMap;
+use std::mem::{Discriminant, discriminant};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::client::Client;
 use tamada_clock::mono;
-use tamada_dcs::{Dcs, DcsError};
-use tamada_model::{Cluster, Member, MemberName, Mono};
+use tamada_model::{Member, MemberName, Mono, WatchedHost};
 use tamada_net::silence::{Host, HostWatch, Liveness};
-use tokio::sync::{mpsc, watch};
+use tamada_wire::rest::TopologyDocument;
+use tokio::sync::mpsc;
+use tokio::sync::watch::{Receiver, Sender};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use self::check::Probe;
 use self::decide::{Decision, decide};
+pub use self::members::{MemberError, Members, try_members};
 use self::pace::{MIN_INTERVAL, Pace};
-use self::reason::{NoCluster, Reason};
+use self::reason::Reason;
+use self::source::Reading;
+pub use self::source::Source;
 use self::topology::{Check, Health, Lock, Topology};
+use self::watch::{Answer, Watch};
 use crate::proxy::{Backend, Routes};
-use crate::settings::{Policy, Settings};
-
-/// After this time the router asks the members who the leader is.
-const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// For a DCS that has just failed: connecting and logging in may take longer than a read.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(6);
-/// While the cluster has no keys, the namespace is listed at most this often.
-const LIST_INTERVAL: Duration = Duration::from_secs(10);
+use crate::settings::{ClusterAccess, Policy, Settings};
 
 pub struct Follower {
-    dcs: Arc<dyn Dcs>,
+    source: Arc<Source>,
     client: Client,
     scope: Arc<str>,
     topology: Topology,
     decision: Decision,
     changed_at: Mono,
-    has_dcs_error: bool,
-    /// When the other clusters were last listed, and their names.
-    listed: Option<(Mono, Vec<String>)>,
+    /// How the last read failed.
+    read_failure: Option<Discriminant<Reading>>,
     read: Schedule,
     checks: BTreeMap<MemberName, Schedule>,
+    watches: BTreeMap<MemberName, Watch>,
     tasks: JoinSet<Done>,
     log: log::RouteLog,
     /// With `fast_failover`. The watch of the DCS may go silent with this host.
@@ -84,23 +87,26 @@ impl Schedule {
 }
 
 enum Done {
-    Read { began: Mono, cluster: Box<Result<Cluster, DcsError>>, other_clusters: Option<Vec<String>> },
+    Read { began: Mono, reading: Reading },
+    Watch { name: MemberName, answer: Answer },
     Check { name: MemberName, key: Arc<Member>, began: Mono, outcome: Option<(Health, Option<SocketAddr>)> },
 }
 
 impl Follower {
-    pub fn new(dcs: Arc<dyn Dcs>, client: Client, scope: &str) -> Self {
+    pub fn new(source: Arc<Source>, cluster: ClusterAccess) -> Self {
+        let mut topology = Topology::new(mono());
+        topology.own_member = cluster.member;
         Self {
-            dcs,
-            client,
-            scope: scope.into(),
-            topology: Topology::new(mono()),
+            source,
+            client: cluster.client,
+            scope: cluster.scope.into(),
+            topology,
             decision: Decision::default(),
             changed_at: mono(),
-            has_dcs_error: false,
-            listed: None,
+            read_failure: None,
             read: Schedule::default(),
             checks: BTreeMap::new(),
+            watches: BTreeMap::new(),
             tasks: JoinSet::new(),
             log: log::RouteLog::default(),
             leader_host: HostWatch::default(),
@@ -110,15 +116,16 @@ impl Follower {
     /// Never returns.
     pub async fn run(
         mut self,
-        mut settings: watch::Receiver<Settings>,
+        mut settings: Receiver<Settings>,
         mut suspects: mpsc::Receiver<Backend>,
-        routes: &watch::Sender<Routes>,
+        routes: &Sender<Routes>,
     ) {
-        let mut dcs_changed = self.dcs.changed();
+        // A channel without a sender never notifies.
+        let mut dcs_changed = self.source.dcs().map_or_else(|| Sender::new(0).subscribe(), |dcs| dcs.changed());
+        let mut policy = self.configure(&settings.borrow_and_update());
         loop {
-            let policy = settings.borrow_and_update().policy;
-            self.topology.own_site.clone_from(&settings.borrow().site);
             self.decide(policy, routes);
+            self.start_watches();
             let wake = self.start_due(policy);
             tokio::select! {
                 Some(done) = self.tasks.join_next() => match done {
@@ -128,13 +135,34 @@ impl Follower {
                 Ok(()) = dcs_changed.changed() => self.read.is_requested = true,
                 liveness = self.leader_host.changed() => self.record_liveness(&liveness),
                 Some(suspect) = suspects.recv() => self.suspect(&MemberName::new(suspect.name)),
-                Ok(()) = settings.changed() => self.check_all(),
+                Ok(()) = settings.changed() => policy = self.configure(&settings.borrow_and_update()),
                 () = tokio::time::sleep(wake) => {}
             }
         }
     }
 
-    fn decide(&mut self, policy: Policy, routes: &watch::Sender<Routes>) {
+    fn configure(&mut self, settings: &Settings) -> Policy {
+        self.topology.own_site.clone_from(&settings.site);
+        if let Source::Members(members) = &*self.source {
+            members.configure(&settings.members, settings.data_dir.as_ref());
+            self.read.is_requested = true;
+        }
+        self.check_all();
+        settings.policy
+    }
+
+    fn start_watches(&mut self) {
+        self.watches.retain(|name, watch| watch.is_running || self.topology.nodes.contains_key(name));
+        for (name, node) in &self.topology.nodes {
+            let watch = self.watches.entry(name.clone()).or_default();
+            if let Some(api_url) = node.key.api_url.as_deref().filter(|_| !watch.is_running) {
+                let (name, answer) = (name.clone(), watch.begin(self.client.clone(), api_url, mono()));
+                self.tasks.spawn(async move { Done::Watch { name, answer: answer.await } });
+            }
+        }
+    }
+
+    fn decide(&mut self, policy: Policy, routes: &Sender<Routes>) {
         let now = mono();
         let decision = decide(&self.topology, &self.decision, policy, now);
         if self.decision.read_write.routes() && !decision.read_write.routes() {
@@ -166,17 +194,8 @@ impl Follower {
         };
         if is_due(self.read.due(pace.read_interval())) {
             self.read.begin();
-            let timeout = if topology.lock == Lock::Unknown { RECONNECT_TIMEOUT } else { READ_TIMEOUT };
-            let dcs = self.dcs.clone();
-            let may_list = self.listed.as_ref().is_none_or(|(at, _)| now.since(*at) >= LIST_INTERVAL);
-            self.tasks.spawn(async move {
-                let cluster = dcs.read(timeout).await;
-                let other_clusters = match may_list && has_no_keys(&cluster) {
-                    true => Some(dcs.other_clusters(READ_TIMEOUT).await.unwrap_or_default()),
-                    false => None,
-                };
-                Done::Read { began: now, cluster: Box::new(cluster), other_clusters }
-            });
+            let (source, has_failed) = (self.source.clone(), topology.lock == Lock::Unknown);
+            self.tasks.spawn(async move { Done::Read { began: now, reading: source.read(has_failed).await } });
         }
         self.checks.retain(|name, schedule| schedule.is_running || topology.nodes.contains_key(name));
         for (name, node) in &topology.nodes {
@@ -205,21 +224,30 @@ impl Follower {
     fn record(&mut self, done: Done) {
         let now = mono();
         match done {
-            Done::Read { began, cluster, other_clusters } => {
-                self.listed = other_clusters.map(|names| (now, names)).or(self.listed.take());
+            Done::Read { began, reading } => {
                 self.read.end(now);
-                self.record_read(*cluster, began, now);
+                self.record_read(reading, began, now);
+            }
+            Done::Watch { name, answer } => {
+                let watch = self.watches.entry(name.clone()).or_default();
+                if watch.end(answer, now) {
+                    self.checks.entry(name.clone()).or_default().is_requested = true;
+                    self.read.is_requested = true;
+                }
+                if let Some(node) = self.topology.nodes.get_mut(&name) {
+                    node.is_watched = watch.is_established();
+                }
             }
             Done::Check { name, key, began, outcome } => {
                 self.checks.entry(name.clone()).or_default().end(now);
                 if let Some((health, address)) = outcome {
-                    self.topology.record_check(&name, &key, Check { began, health }, address);
+                    self.topology.record_check(&name, &key, Check { began, ended: now, health }, address);
                 }
             }
         }
     }
 
-    fn record_read(&mut self, cluster: Result<Cluster, DcsError>, began: Mono, now: Mono) {
+    fn record_read(&mut self, reading: Reading, began: Mono, now: Mono) {
         let state = |topology: &Topology| {
             (
                 topology.lock.clone(),
@@ -228,23 +256,19 @@ impl Follower {
             )
         };
         let before = state(&self.topology);
-        self.topology.no_cluster = has_no_keys(&cluster).then(|| NoCluster {
-            scope: self.scope.to_string(),
-            others: self.listed.iter().flat_map(|(_, names)| names.clone()).collect(),
-        });
-        match (&cluster, std::mem::replace(&mut self.has_dcs_error, cluster.is_err())) {
-            (Err(error), false) => warn!("router: cannot read the DCS ({error}); relying on the members' REST APIs"),
-            (Ok(_), true) => info!("router: the DCS can be read again"),
-            (Err(_), true) | (Ok(_), false) => {}
+        let failure = reading.failure();
+        let earlier = std::mem::replace(&mut self.read_failure, failure.as_ref().map(|_| discriminant(&reading)));
+        match failure {
+            _ if earlier == self.read_failure => {}
+            Some(failure) => warn!("router: {failure}"),
+            None => info!("router: the DCS can be read again"),
         }
-        match cluster {
-            Ok(cluster) => {
-                let leader = cluster.leader_name().and_then(|leader| cluster.watched_host(leader));
-                self.leader_host.set(leader.as_ref().and_then(Host::of_member));
-                self.topology.record_read(&cluster, began, now);
-            }
-            Err(_) => self.topology.record_failed_read(now),
+        match &reading {
+            Reading::Current(document) => self.leader_host.set(leader_host(document)),
+            Reading::NoCluster(_) => self.leader_host.set(None),
+            Reading::Failed(_) | Reading::Outdated(_) | Reading::NoMember(_) => {}
         }
+        self.topology.record_read(reading, began, now);
         if state(&self.topology) != before {
             self.changed_at = now;
             self.check_all();
@@ -252,8 +276,8 @@ impl Follower {
     }
 
     fn record_liveness(&mut self, liveness: &Liveness) {
-        if let Liveness::Silent(names) = liveness {
-            self.dcs.leave_host(names);
+        if let (Liveness::Silent(names), Some(dcs)) = (liveness, self.source.dcs()) {
+            dcs.leave_host(names);
         }
         (self.changed_at, self.read.is_requested) = (mono(), true);
     }
@@ -270,6 +294,8 @@ impl Follower {
     }
 }
 
-fn has_no_keys(cluster: &Result<Cluster, DcsError>) -> bool {
-    cluster.as_ref().is_ok_and(|cluster| *cluster == Cluster::default())
+fn leader_host(document: &TopologyDocument) -> Option<Host> {
+    let name = document.leader.clone().filter(|_| document.fast_failover)?;
+    let Member { api_url, conn_url, .. } = &**document.members.get(&name)?;
+    Host::of_member(&WatchedHost { name, api_url: api_url.clone()?, conn_url: conn_url.clone()?, is_leader: true })
 }

@@ -9,7 +9,10 @@ pub mod proxy;
 mod router;
 mod settings;
 mod status;
+mod wal_history;
 
+pub use follow::{MemberError, try_members};
 pub use router::Router;
 pub use settings::{ClusterAccess, Policy, Settings};
 pub use status::Monitor;
+pub use wal_history::{STALE_AFTER, WalHistory};

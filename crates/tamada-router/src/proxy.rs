@@ -38,8 +38,8 @@ use self::worker::Worker;
 /// Every option can be changed while the proxy runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
-    pub read_write: Option<SocketAddr>,
-    pub read_only: Option<SocketAddr>,
+    pub read_write: Vec<SocketAddr>,
+    pub read_only: Vec<SocketAddr>,
     /// How long a new client waits for a server before it gets an error.
     pub hold_timeout: Duration,
     /// How many clients may wait on each port.
@@ -54,10 +54,10 @@ pub struct Options {
 }
 
 impl Options {
-    fn address(&self, port: Port) -> Option<SocketAddr> {
+    pub(crate) fn addresses(&self, port: Port) -> &[SocketAddr] {
         match port {
-            Port::ReadWrite => self.read_write,
-            Port::ReadOnly => self.read_only,
+            Port::ReadWrite => &self.read_write,
+            Port::ReadOnly => &self.read_only,
         }
     }
 }

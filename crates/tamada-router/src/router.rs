@@ -3,18 +3,18 @@
 //! It has its own runtime and its own DCS client, so nothing that it does can delay an agent's lease renewal.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::DcsConfig;
-use tamada_net::address::resolve_listen;
+use tamada_net::address::{hosts_and_port, resolve_listen};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tracing::{error, info};
 
-use crate::follow::Follower;
+use crate::follow::{Follower, Members, Source};
 use crate::http;
 use crate::proxy::{Backend, Listeners, Options, Port, Proxy, Routes};
 use crate::settings::{ClusterAccess, Settings};
@@ -30,7 +30,7 @@ const MAX_LOOKUP_THREADS: usize = 64;
 /// Dropping it stops the router and closes its connections.
 pub struct Router {
     settings: watch::Sender<Settings>,
-    dcs: watch::Sender<DcsConfig>,
+    dcs: watch::Sender<Option<DcsConfig>>,
     monitor: Monitor,
 }
 
@@ -38,7 +38,7 @@ impl Router {
     /// Returns at once. What fails after that is retried, and shown by the [`Monitor`].
     pub fn start(cluster: ClusterAccess, settings: Settings) -> io::Result<Self> {
         let (settings, current) = watch::channel(settings);
-        let (dcs, current_dcs) = watch::channel(cluster.dcs.clone());
+        let (dcs, current_dcs) = watch::channel(cluster.dcs.clone().map(|(config, _)| config));
         let (state, routes) = (watch::Sender::new(State::default()), watch::Sender::new(Routes::default()));
         let monitor = Monitor { state: state.subscribe(), routes: routes.subscribe() };
         let (suspects, suspect_inbox) = mpsc::channel(SUSPECT_QUEUE);
@@ -68,7 +68,7 @@ impl Router {
 
     /// Applies what the DCS client can change while it runs, such as Consul's token.
     pub fn configure_dcs(&self, dcs: DcsConfig) {
-        self.dcs.send_if_modified(|old| std::mem::replace(old, dcs.clone()) != dcs);
+        self.dcs.send_if_modified(|old| old.replace(dcs.clone()) != Some(dcs));
     }
 
     pub fn monitor(&self) -> Monitor {
@@ -80,23 +80,29 @@ impl Router {
 async fn run(
     cluster: ClusterAccess,
     settings: watch::Receiver<Settings>,
-    mut dcs_config: watch::Receiver<DcsConfig>,
+    mut dcs_config: watch::Receiver<Option<DcsConfig>>,
     ports: Ports,
     suspects: mpsc::Receiver<Backend>,
     routes: watch::Sender<Routes>,
 ) {
-    let dcs = loop {
-        match tamada_dcs_backends::open(&cluster.dcs, cluster.dcs_scope.clone()) {
-            Ok(dcs) => break dcs,
+    let source = loop {
+        let Some((config, scope)) = &cluster.dcs else {
+            break Source::Members(Members::new(cluster.client.clone(), &cluster.scope));
+        };
+        match tamada_dcs_backends::open(config, scope.clone()) {
+            Ok(dcs) => break Source::of_dcs(dcs, &cluster.scope),
             Err(_) if settings.has_changed().is_err() => return,
             Err(failure) => ports.publish(Err(format!("the router cannot use the DCS: {failure}"))),
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     };
-    let follower = Follower::new(dcs.clone(), cluster.client, &cluster.scope);
+    let source = Arc::new(source);
+    let follower = Follower::new(source.clone(), cluster);
     let follow_reloads = async {
         while dcs_config.changed().await.is_ok() {
-            dcs.reconfigure(&dcs_config.borrow_and_update());
+            if let (Some(dcs), Some(config)) = (source.dcs(), &*dcs_config.borrow_and_update()) {
+                dcs.reconfigure(config);
+            }
         }
     };
     tokio::select! {
@@ -114,7 +120,7 @@ struct Ports {
     state: watch::Sender<State>,
     suspects: mpsc::Sender<Backend>,
     proxy: Option<(Proxy, Options)>,
-    /// The address as configured, and the task that serves it.
+    /// The address as configured, and the tasks that serve it.
     http: Option<(String, JoinSet<()>)>,
 }
 
@@ -134,8 +140,8 @@ impl Ports {
 
     fn publish(&self, outcome: Result<(), String>) {
         let (meter, options) = self.proxy.as_ref().map(|(proxy, options)| (proxy.meter(), options)).unzip();
-        let addresses = options.map_or([None; 2], |options| [options.read_write, options.read_only]);
-        let listening = Port::ALL.into_iter().zip(addresses).filter_map(|(port, address)| address.and(Some(port)));
+        let listening =
+            Port::ALL.into_iter().filter(|port| options.is_some_and(|options| !options.addresses(*port).is_empty()));
         let state = State { outcome: Some(outcome.clone()), meter, listening: listening.collect() };
         if let Err(failure) = &outcome
             && self.state.borrow().outcome != state.outcome
@@ -149,9 +155,9 @@ impl Ports {
     async fn listen_for_clients(&mut self, settings: &Settings) -> Result<(), String> {
         let read_write = resolve("read_write", settings.read_write.as_deref()).await?;
         let read_only = resolve("read_only", settings.read_only.as_deref()).await?;
-        let options = |pick: fn(&[SocketAddr]) -> Option<&SocketAddr>| Options {
-            read_write: pick(&read_write).copied(),
-            read_only: pick(&read_only).copied(),
+        let options = |pick: fn(&[Addresses]) -> Option<&Addresses>| Options {
+            read_write: pick(&read_write).cloned().unwrap_or_default(),
+            read_only: pick(&read_only).cloned().unwrap_or_default(),
             ..settings.proxy.clone()
         };
         let (first, last) = (options(<[_]>::first), options(<[_]>::last));
@@ -162,7 +168,7 @@ impl Ports {
     }
 
     fn apply(&mut self, options: Options) -> Result<(), String> {
-        let before = self.proxy.as_ref().map(|(_, old)| (old.read_write, old.read_only)).unwrap_or_default();
+        let before = self.proxy.as_ref().map(|(_, old)| old.clone());
         match &mut self.proxy {
             Some((_, old)) if *old == options => {}
             Some((proxy, old)) => {
@@ -176,10 +182,9 @@ impl Ports {
                 self.proxy = Some((started.map_err(|failure| failure.to_string())?, options.clone()));
             }
         }
-        for (kind, old, new) in
-            [("read-write", before.0, options.read_write), ("read-only", before.1, options.read_only)]
-        {
-            if let Some(address) = new.filter(|_| new != old) {
+        for (kind, port) in [("read-write", Port::ReadWrite), ("read-only", Port::ReadOnly)] {
+            let old = before.as_ref().map(|old| old.addresses(port)).unwrap_or_default();
+            for address in options.addresses(port).iter().filter(|address| !old.contains(address)) {
                 info!("router: listening for {kind} connections on {address}");
             }
         }
@@ -194,19 +199,36 @@ impl Ports {
             task.shutdown().await;
         }
         let Some(address) = &settings.http_listen else { return Ok(()) };
-        let listener = TcpListener::bind(resolve("http_listen", Some(address)).await?.as_slice()).await;
-        let listener =
-            listener.map_err(|failure| format!("router.http_listen: could not listen on {address}: {failure}"))?;
-        let mut task = JoinSet::new();
-        task.spawn(http::serve(listener, self.monitor.clone(), self.scope.clone()));
-        self.http = Some((address.clone(), task));
+        let mut bound = Err(io::ErrorKind::AddrNotAvailable.into());
+        for addresses in resolve("http_listen", Some(address)).await? {
+            bound = futures_util::future::try_join_all(addresses.into_iter().map(TcpListener::bind)).await;
+            if bound.is_ok() {
+                break;
+            }
+        }
+        let mut tasks = JoinSet::new();
+        for listener in
+            bound.map_err(|failure| format!("router.http_listen: could not listen on {address}: {failure}"))?
+        {
+            tasks.spawn(http::serve(listener, self.monitor.clone(), self.scope.clone()));
+        }
+        self.http = Some((address.clone(), tasks));
         Ok(())
     }
 }
 
-async fn resolve(key: &str, address: Option<&str>) -> Result<Vec<SocketAddr>, String> {
+/// The addresses on which one port listens at the same time.
+type Addresses = Vec<SocketAddr>;
+
+/// The alternatives for a port. `localhost` is every loopback address, because clients differ in which one they try.
+async fn resolve(key: &str, address: Option<&str>) -> Result<Vec<Addresses>, String> {
     let Some(address) = address else { return Ok(Vec::new()) };
+    if let Some((_, port)) = hosts_and_port(address, None).filter(|(host, _)| host.eq_ignore_ascii_case("localhost")) {
+        let ipv6 = UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).ok().map(|_| (Ipv6Addr::LOCALHOST, port).into());
+        return Ok(vec![[(Ipv4Addr::LOCALHOST, port).into()].into_iter().chain(ipv6).collect()]);
+    }
     let found = tokio::time::timeout(LOOKUP_TIMEOUT, resolve_listen(address)).await;
     let found = found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    found.map_err(|failure| format!("router.{key}: could not resolve {address}: {failure}"))
+    let found = found.map_err(|failure| format!("router.{key}: could not resolve {address}: {failure}"))?;
+    Ok(found.into_iter().map(|address| vec![address]).collect())
 }

@@ -10,7 +10,7 @@ use tamada_api::server::{
 };
 use tamada_clock as clock;
 use tamada_dashboard::Dashboard;
-use tamada_model::{CatalogDepth, Document, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
+use tamada_model::{CatalogDepth, Cluster, Document, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
 use tamada_postgres::Postgres;
 use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
 use tamada_wire::hba::HbaStatus;
@@ -21,6 +21,8 @@ use crate::diagnostics::Collector;
 use crate::events::Events;
 use crate::gather::ProbeRequest;
 use crate::metrics::AgentMetrics;
+use crate::router_reads::RouterReads;
+use crate::staleness::Staleness;
 use crate::vip::VipStatus;
 
 /// A request and the channel for its reply.
@@ -32,6 +34,8 @@ pub struct ChannelHandle {
     pub requests: mpsc::Sender<PendingRequest>,
     /// Requests for a new probe of PostgreSQL. Each completes when the report contains the result.
     pub probes: mpsc::Sender<ProbeRequest>,
+    pub router_reads: RouterReads,
+    pub staleness: Staleness,
     pub diagnostics: Arc<Collector>,
     pub events: Events,
     pub client: Client,
@@ -75,6 +79,14 @@ impl AgentHandle for ChannelHandle {
                 let _ = receiver.await;
             }
         })
+    }
+
+    fn read_cluster(&self) -> Pin<Box<dyn Future<Output = Option<Arc<Cluster>>> + Send>> {
+        Box::pin(self.router_reads.clone().read())
+    }
+
+    fn staleness(&self) -> Option<&'static str> {
+        *self.staleness.borrow()
     }
 
     fn backups(&self, depth: CatalogDepth) -> CatalogFuture {

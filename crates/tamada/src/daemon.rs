@@ -33,6 +33,7 @@ use crate::execute::Executor;
 use crate::metrics::AgentMetrics;
 use crate::name::Name;
 use crate::router::MemberRouter;
+use crate::router_reads::RouterReads;
 use crate::runtime::{self, FatalError};
 use crate::secrets::SecretsKeeper;
 use crate::signals::Signals;
@@ -264,6 +265,8 @@ fn start_services(
     let (postgres, metrics) = (executor.postgres.clone(), metrics.into());
     Ok(ChannelHandle {
         dashboard: Dashboard::new(configuration.layers(), latest.clone(), events.list()),
+        router_reads: RouterReads::start(Opener::new(&checked.dcs, embedded), configuration.layers(), latest.clone()),
+        staleness: crate::staleness::start(postgres.clone(), client.clone(), executor.reports.clone()),
         beside: crate::beside::Beside::start(postgres.clone()),
         citus: executor.citus.clone(),
         agent_metrics: executor.metrics.clone(),

@@ -15,7 +15,7 @@ use tamada_core::Exit;
 use tamada_log as log;
 use tamada_model::{DcsScope, MemberName};
 use tamada_router::proxy::Options;
-use tamada_router::{ClusterAccess, Monitor, Policy, Router, Settings};
+use tamada_router::{ClusterAccess, MemberError, Monitor, Policy, Router, Settings, try_members};
 use tamada_wire::diagnostics::Problem;
 use tokio::sync::watch;
 
@@ -104,7 +104,8 @@ fn converge(
     }
     // Without a name, the DCS client never takes the member's keys for its own.
     let dcs_scope = DcsScope { name: MemberName::new(""), ..checked.dcs_scope.clone() };
-    let cluster = ClusterAccess { scope: scope.to_owned(), dcs, dcs_scope, client: client.clone() };
+    let (dcs, member) = (Some((dcs, dcs_scope)), Some(checked.me.name.clone()));
+    let cluster = ClusterAccess { scope: scope.to_owned(), dcs, member, client: client.clone() };
     let started =
         Router::start(cluster, settings).map_err(|error| format!("cannot start the router's thread: {error}"));
     if let (Err(failure), None) = (&started, &router) {
@@ -118,6 +119,8 @@ fn settings(config: &RouterConfig) -> Settings {
         read_write: config.read_write.clone(),
         read_only: config.read_only.clone(),
         http_listen: config.http_listen.clone(),
+        members: config.members.clone(),
+        data_dir: config.data_dir.clone(),
         site: config.site.clone(),
         proxy: Options {
             hold_timeout: config.hold_timeout,
@@ -126,8 +129,8 @@ fn settings(config: &RouterConfig) -> Settings {
             connect_timeout: config.connect_timeout,
             threads: config.threads,
             read_only_affinity: config.read_only_affinity,
-            read_write: None,
-            read_only: None,
+            read_write: Vec::new(),
+            read_only: Vec::new(),
         },
         policy: Policy {
             uses_replicas: config.read_only.is_some(),
@@ -155,13 +158,29 @@ pub fn run(path: Option<PathBuf>) -> ExitCode {
 
 /// `tamada router --validate-config`
 pub fn validate(path: Option<&Path>) -> ExitCode {
-    match Standalone::load(path) {
-        Ok(standalone) => {
-            standalone.checked.warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
-            ExitCode::SUCCESS
+    let validated = Standalone::load(path).and_then(|Standalone { checked, .. }| {
+        checked.warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
+        validate_members(&checked)
+    });
+    validated.map_or_else(runtime::fail, |()| ExitCode::SUCCESS)
+}
+
+/// A cluster that is down is no mistake in the file, and one member is enough to find the others.
+fn validate_members(RouterSettings { scope, ctl, router, .. }: &RouterSettings) -> Result<(), String> {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
+    let outcomes = runtime.block_on(try_members(&Client::new(ctl), scope, &router.members));
+    runtime.shutdown_background();
+    for (url, outcome) in router.members.iter().zip(&outcomes) {
+        if let Err(error) = outcome {
+            eprintln!("WARNING: router.members: {url}: {error}");
         }
-        Err(errors) => runtime::fail(errors),
     }
+    let has_mismatch = outcomes.iter().any(|outcome| matches!(outcome, Err(MemberError::Mismatch(_))));
+    if has_mismatch && outcomes.iter().all(Result::is_err) {
+        return Err("router.members: no member can be used; check these URLs, scope and ctl.cacert".to_owned());
+    }
+    Ok(())
 }
 
 impl Standalone {
@@ -180,8 +199,8 @@ impl Standalone {
         self.checked.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let mut signals = Signals::new().map_err(FatalError::new)?;
         let client = Client::new(&self.checked.ctl);
-        let RouterSettings { scope, dcs, dcs_scope, router, .. } = self.checked.clone();
-        let cluster = ClusterAccess { scope, dcs, dcs_scope, client: client.clone() };
+        let RouterSettings { scope, dcs, router, .. } = self.checked.clone();
+        let cluster = ClusterAccess { scope, dcs, member: None, client: client.clone() };
         let router = Router::start(cluster, settings(&router)).map_err(FatalError::new)?;
         let mut monitor = router.monitor();
         if monitor.started().await.is_err() {
@@ -213,8 +232,8 @@ impl Standalone {
                     tracing::warn!(
                         "scope, namespace or the DCS section has changed; restart the router to use the change"
                     );
-                } else {
-                    router.configure_dcs(checked.dcs);
+                } else if let Some((dcs, _)) = checked.dcs {
+                    router.configure_dcs(dcs);
                 }
                 // The log file is reopened even if nothing has changed, for logrotate.
                 if let Err(error) = log.apply(&checked.log) {

@@ -52,10 +52,10 @@ pub fn check_for_ctl(local: &LocalConfig, dcs_url: Option<&str>) -> Result<CtlSe
         }
         document.extend(replaced);
     }
-    let mut errors = required::incomplete_credentials(local, &document);
-    errors.extend(super::restapi::problems(local, &document));
+    let mut errors = client_errors(local, &document);
     errors.extend(required::invalid_values(local, &document, |path| {
-        is_used_by_ctl(path) && !required::is_in_unused_dcs(&document, path)
+        rows::DCS_SECTIONS.iter().any(|section| path.starts_with(section))
+            && !required::is_in_unused_dcs(&document, path)
     }));
     errors.extend(required::dcs_errors(local, &document));
     if !errors.is_empty() {
@@ -68,6 +68,19 @@ pub fn check_for_ctl(local: &LocalConfig, dcs_url: Option<&str>) -> Result<CtlSe
         ctl: local.secrets().applied_to(ctl(&document)),
         member: member(&document),
     })
+}
+
+/// The `ctl` section alone, for a program that uses no DCS.
+pub(super) fn check_rest_client(local: &LocalConfig) -> Result<CtlConfig, Vec<ValidationError>> {
+    let errors = client_errors(local, local.document());
+    if errors.is_empty() { Ok(ctl(local.document())) } else { Err(errors) }
+}
+
+fn client_errors(local: &LocalConfig, document: &Document) -> Vec<ValidationError> {
+    let mut errors = required::incomplete_credentials(local, document);
+    errors.extend(super::restapi::problems(local, document));
+    errors.extend(required::invalid_values(local, document, is_used_by_client));
+    errors
 }
 
 /// A client that is no member registers no service, and may run where the API servers' own addresses are unreachable.
@@ -84,12 +97,9 @@ fn member(document: &Document) -> Option<(MemberName, String)> {
     (!host.is_empty()).then(|| (MemberName::new(name), super::member::api_url(&restapi)))
 }
 
-fn is_used_by_ctl(path: &str) -> bool {
+fn is_used_by_client(path: &str) -> bool {
     ["scope", "namespace", "ctl", "restapi.auth", "restapi.authentication", "restapi.cafile"].contains(&path)
-        || ["ctl.", "restapi.authentication."]
-            .iter()
-            .chain(&rows::DCS_SECTIONS)
-            .any(|section| path.starts_with(section))
+        || ["ctl.", "restapi.authentication."].iter().any(|section| path.starts_with(section))
 }
 
 /// The `ctl` section. Credentials and the CA file default to those of `restapi`.

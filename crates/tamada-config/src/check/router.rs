@@ -1,6 +1,7 @@
 //! The `router` section, and the settings of `tamada router`. That program ignores the sections it does not need, so a
 //! member's complete file works too.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use tamada_model::{CtlConfig, DcsConfig, DcsScope, Document, LogConfig, Site, WalBytes};
@@ -8,10 +9,10 @@ use tamada_model::{CtlConfig, DcsConfig, DcsScope, Document, LogConfig, Site, Wa
 use crate::address::hosts_and_port;
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
-use crate::path::{at, text};
+use crate::path::{at, file, text, texts};
 use crate::rows::{DCS_SECTIONS, POSTGRES_PORT, Row, key, row};
 
-use super::ctl::check_for_ctl;
+use super::ctl::{check_for_ctl, check_rest_client};
 use super::raft::WILDCARD_HOSTS;
 use super::{dcs, log, required};
 
@@ -24,6 +25,7 @@ const MEMBER_LISTENERS: [(&str, Option<u16>); 5] = [
     (key!("raft.bind_addr"), None),
     (key!("raft.etcd_addr"), None),
 ];
+const MEMBERS_EXAMPLE: &str = "for example `members: ['https://10.0.0.1:8008']`";
 /// Longer times count as this, so that no deadline overflows.
 const MAX_SECONDS: f64 = 86_400.0;
 
@@ -33,6 +35,9 @@ pub struct RouterConfig {
     pub read_write: Option<String>,
     pub read_only: Option<String>,
     pub http_listen: Option<String>,
+    /// URLs as written.
+    pub members: Vec<String>,
+    pub data_dir: Option<PathBuf>,
     /// The top-level `site`.
     pub site: Option<Site>,
     pub max_lag: WalBytes,
@@ -51,8 +56,8 @@ pub struct RouterConfig {
 #[derive(Clone, PartialEq, Debug)]
 pub struct RouterSettings {
     pub scope: String,
-    pub dcs: DcsConfig,
-    pub dcs_scope: DcsScope,
+    /// `None` with `router.members`.
+    pub dcs: Option<(DcsConfig, DcsScope)>,
     pub ctl: CtlConfig,
     pub router: RouterConfig,
     pub log: LogConfig,
@@ -75,21 +80,35 @@ pub fn check_for_router(local: &LocalConfig) -> Result<RouterSettings, Vec<Valid
     for (path, what) in needed.into_iter().filter(|(path, _)| at(document, path).is_none_or(|value| value == "")) {
         errors.push(required::error_at(local, path, format!("is missing: {what}")));
     }
-    let access = check_for_ctl(local, None).map_err(|more| errors.extend(more)).ok();
     let scope = text(document, key!("scope"));
-    let Some(((access, scope), router)) = access.zip(scope).zip(router(document)).filter(|_| errors.is_empty()) else {
+    let access = match at(document, key!("router.members")) {
+        Some(_) => check_rest_client(local).map(|ctl| (ctl, None)),
+        None if DCS_SECTIONS.iter().all(|section| at(document, section).is_none()) => {
+            let problem =
+                format!("is missing, and no DCS is configured: list the members' REST APIs, {MEMBERS_EXAMPLE}");
+            Err(vec![required::error_at(local, key!("router.members"), problem)])
+        }
+        None => check_for_ctl(local, None).map(|access| {
+            let dcs_scope = access.dcs_scope(scope.as_deref().unwrap_or_default(), super::citus_group(local));
+            (access.ctl, Some((access.dcs, dcs_scope)))
+        }),
+    };
+    let access = access.map_err(|more| errors.extend(more)).ok();
+    let Some((((ctl, dcs), scope), router)) = access.zip(scope).zip(router(document)).filter(|_| errors.is_empty())
+    else {
         return Err(errors);
     };
     let mut warnings = local.warnings().to_vec();
     warnings.extend(crate::keys::in_sections(local, &[&["router", "log", "ctl"][..], &DCS_SECTIONS].concat()));
-    let (dcs_scope, log) = (access.dcs_scope(&scope, super::citus_group(local)), log::log(document, &mut warnings));
-    Ok(RouterSettings { scope, dcs: access.dcs, dcs_scope, ctl: access.ctl, router, log, warnings })
+    let log = log::log(document, &mut warnings);
+    Ok(RouterSettings { scope, dcs, ctl, router, log, warnings })
 }
 
 impl RouterSettings {
     /// Whether the cluster or its DCS differs from `earlier` in more than a reload can change.
     pub fn needs_restart_after(&self, earlier: &Self) -> bool {
-        self.dcs_scope != earlier.dcs_scope || dcs::fixed_part(&self.dcs) != dcs::fixed_part(&earlier.dcs)
+        let fixed = |settings: &Self| settings.dcs.as_ref().map(|(dcs, scope)| (dcs::fixed_part(dcs), scope.clone()));
+        self.scope != earlier.scope || fixed(self) != fixed(earlier)
     }
 }
 
@@ -102,6 +121,8 @@ pub fn router(document: &Document) -> Option<RouterConfig> {
         read_write: text(document, key!("router.read_write")),
         read_only: text(document, key!("router.read_only")),
         http_listen: text(document, key!("router.http_listen")),
+        members: texts(document, key!("router.members")).unwrap_or_default(),
+        data_dir: file(document, key!("router.data_dir")),
         site: text(document, key!("site")).and_then(Site::new),
         max_lag: WalBytes::new(row!("router.max_lag").clamped(document)),
         fallback_to_primary: row!("router.fallback_to_primary").flag(document),
@@ -123,6 +144,14 @@ pub fn problems(local: &LocalConfig, document: &Document) -> Vec<ValidationError
     let is_section = at(document, key!("router")).is_some_and(|section| section.is_object());
     if is_section && at(document, key!("router.read_write")).or(at(document, key!("router.read_only"))).is_none() {
         errors.push(error("router", "has no address: set read_write, read_only or both".to_owned()));
+    }
+    if let Some(urls) = texts(document, key!("router.members")) {
+        let empty = urls.is_empty().then(|| "is empty: list the members' REST APIs".to_owned());
+        let invalid = urls.iter().filter(|url| !tamada_net::http::is_url(url) || url.contains(['@', '?', '#']));
+        let invalid =
+            invalid.take(1).map(|_| "has an entry that is not http://HOST:PORT or https://HOST:PORT".to_owned());
+        let problems = empty.into_iter().chain(invalid);
+        errors.extend(problems.map(|problem| error(key!("router.members"), format!("{problem}, {MEMBERS_EXAMPLE}"))));
     }
     let address =
         |(path, port): (&'static str, Option<u16>)| Some((path, hosts_and_port(&text(document, path)?, port)?));

@@ -8,10 +8,15 @@ const SHORT_SECONDS: Kind = Kind::Real { min: 0.05, above: false };
 pub(super) const ROWS: &[Row] = table![
     /// Ports that lead to the primary and to the replicas; see [Router](../operate/router.md).
     local("router", Kind::Section),
-    /// Address whose connections go to the primary.
+    /// Address whose connections go to the primary. The host `localhost` stands for 127.0.0.1 and ::1.
     local("router.read_write", LISTEN),
     /// Address whose connections are balanced over the replicas.
     local("router.read_only", LISTEN),
+    /// URLs of members' REST APIs, such as `https://10.0.0.1:8008`. With them, `tamada router` needs no DCS section, and
+    /// ignores one. A member's own router always uses the DCS.
+    local("router.members", Kind::Texts),
+    /// Directory in which a router with `members` remembers the members that it has learnt of.
+    local("router.data_dir", Kind::Text),
     /// A replica whose replay is further behind the primary gets no new connections.
     local("router.max_lag", Kind::Integer(Range::from(0).unit("B"))).default("16MB"),
     /// Send read-only connections to the primary if no replica is usable.

@@ -15,10 +15,30 @@ fn settings(text: &str) -> Result<RouterSettings, String> {
 #[test]
 fn a_router_needs_no_member_and_has_the_documented_defaults() {
     let short = settings(&format!("{ALONE}router: {{read_write: '*:5000'}}")).unwrap();
-    assert_eq!((short.dcs_scope.base.as_str(), short.warnings.len()), ("/service/main", 0));
+    assert_eq!((short.dcs.as_ref().unwrap().1.base.as_str(), short.warnings.len()), ("/service/main", 0));
     let defaults = rows::all().filter(|row| row.section() == "router" && !row.default_text().is_empty());
     let defaults: String = defaults.map(|row| format!(", {}: {}", row.key(), row.default_text())).collect();
     assert_eq!(settings(&format!("{ALONE}router: {{read_write: '*:5000'{defaults}}}")).unwrap().router, short.router);
+}
+
+#[test]
+fn with_members_a_router_needs_no_dcs() {
+    let with =
+        |keys: &str| settings(&format!("scope: main\nctl: {{cacert: /ca}}\nrouter: {{read_write: 'a:1', {keys}}}"));
+    let alone = with("members: ['https://db1:8008'], data_dir: /r").unwrap();
+    assert_eq!((&alone.dcs, alone.ctl.tls.ca.as_deref(), alone.warnings.len()), (&None, Some("/ca".as_ref()), 0));
+    assert!(!with("members: ['https://db2:8008']").unwrap().needs_restart_after(&alone));
+    assert!(settings(&format!("{ALONE}router: {{read_write: 'a:1'}}")).unwrap().needs_restart_after(&alone));
+    for (keys, expected) in [
+        ("", "router.members: is missing, and no DCS is configured"),
+        ("members: []", "router.members: is empty"),
+        ("members: ['db1:8008']", "router.members: has an entry that is not"),
+        ("members: ['https://user:password@db1:8008']", "router.members: has an entry that is not"),
+        ("members: 8008", "router.members: "),
+    ] {
+        let errors = with(keys).unwrap_err();
+        assert!(errors.contains(expected), "{keys}: {errors}");
+    }
 }
 
 #[test]

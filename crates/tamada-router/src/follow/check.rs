@@ -89,13 +89,13 @@ impl Probe {
     async fn request_status(&self) -> Result<Status, RestError> {
         let api_url = self.key.api_url.as_deref();
         let api_url = api_url.ok_or_else(|| RestError::NoResponse("it publishes no api_url".to_owned()))?;
-        let url = format!("{}/leader", api_url.trim_end_matches('/').trim_end_matches("/patroni"));
+        let url = format!("{}/leader", base_url(api_url));
         let response = self.client.get(&url, self.timeout).await;
         let response = response.map_err(|error| RestError::NoResponse(error.to_string()))?;
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let scope = body["patroni"]["scope"].as_str().unwrap_or(&self.scope);
         let name = body["patroni"]["name"].as_str().unwrap_or(self.name.as_str());
-        if name != self.name.as_str() || scope.trim_matches('/') != self.scope.trim_matches('/') {
+        if name != self.name.as_str() || !is_same_scope(scope, &self.scope) {
             return Err(RestError::OtherMember(format!("{name} of the cluster {scope}")));
         }
         let status = parse_status(response.status, &body, self.leader_position);
@@ -121,6 +121,17 @@ impl Probe {
     }
 }
 
+/// An `api_url` without the path of the status document.
+pub fn base_url(api_url: &str) -> &str {
+    let url = api_url.trim_end_matches('/');
+    // The host may have that name too.
+    url.strip_suffix("/patroni").filter(|base| !base.ends_with('/')).unwrap_or(url)
+}
+
+pub fn is_same_scope(a: &str, b: &str) -> bool {
+    a.trim_matches('/') == b.trim_matches('/')
+}
+
 fn parse_status(code: u16, body: &Value, leader_position: Lsn) -> Option<Status> {
     let wal = &body["xlog"];
     let position = Lsn::new(wal["location"].as_u64().or(wal["replayed_location"].as_u64()).unwrap_or(0));
@@ -130,9 +141,11 @@ fn parse_status(code: u16, body: &Value, leader_position: Lsn) -> Option<Status>
         role: body["role"].as_str().and_then(Role::parse),
         timeline: body["timeline"].as_u64().unwrap_or(0),
         position,
+        received: position.max(Lsn::new(wal["received_location"].as_u64().unwrap_or(0))),
         lag: leader_position.since(position),
         noloadbalance: body["tags"].as_object().is_some_and(|tags| Tags(tags.clone()).noloadbalance()),
         is_stuck: truthy(&body["stuck"]),
+        stale: body["stale"].as_str().map(str::to_owned),
     })
 }
 

@@ -15,8 +15,11 @@ use super::topology::{Health, Lock, Node, Status, Topology};
 use crate::proxy::{Backend, Routes};
 use crate::settings::Policy;
 
-/// New connections are held from the request of a switchover on, because a server that shuts down refuses them inside
-/// TLS, where the router cannot retry. The limit is for a request that the leader is slow to act on.
+/// A server that shuts down refuses connections inside TLS, where the router cannot retry. For a leader that does not
+/// announce its stop, they are therefore held for this long from the request of a switchover on.
+///
+/// For other leaders that would be too early. PgBouncer's `PAUSE` closes a server connection that the router holds, and
+/// counts it as a failed login, for which it then rejects clients.
 const SWITCHOVER_HOLD: Duration = Duration::from_secs(1);
 
 #[derive(Clone, PartialEq, Debug)]
@@ -29,6 +32,25 @@ pub struct Decision {
     /// When the leader was last known to hold the lease and take writes.
     pub confirmed_at: Option<Mono>,
     pub read_only: Vec<(MemberName, Verdict)>,
+    /// The leader that last took writes, until another member becomes the leader.
+    tenure: Option<Tenure>,
+    /// The tenure that ended last, and when.
+    deposed: Option<(Tenure, Mono)>,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+struct Tenure {
+    leader: MemberName,
+    timeline: u64,
+}
+
+impl Decision {
+    /// A leader that was cut off and has lost the lock by a takeover reports its lease until that ends.
+    fn is_deposed(&self, name: &MemberName, status: &Status, ttl: Duration, now: Mono) -> bool {
+        self.deposed.as_ref().is_some_and(|(tenure, ended_at)| {
+            tenure.leader == *name && status.timeline <= tenure.timeline && now.since(*ended_at) < ttl
+        })
+    }
 }
 
 /// What a port does with the connections to one member.
@@ -60,18 +82,15 @@ impl Verdict {
 impl Default for Decision {
     fn default() -> Self {
         let read_write = Verdict::Close(Reason::DcsUnreadable);
-        Self { leader: None, read_write, checked_at: None, confirmed_at: None, read_only: Vec::new() }
+        let (tenure, deposed) = (None, None);
+        Self { leader: None, read_write, checked_at: None, confirmed_at: None, read_only: Vec::new(), tenure, deposed }
     }
 }
 
 pub fn decide(topology: &Topology, previous: &Decision, policy: Policy, now: Mono) -> Decision {
     let (leader, read_write) = match &topology.lock {
         Lock::Held(holder) => (Some(holder), of_holder(topology, holder, now)),
-        Lock::Free => {
-            let reason = topology.no_cluster.clone().map_or(Reason::NoLeader, Reason::NoCluster);
-            without_holder(topology, previous, reason, now)
-        }
-        Lock::Unknown => without_holder(topology, previous, Reason::DcsUnreadable, now),
+        Lock::Free | Lock::Unknown => without_holder(topology, previous, now),
     };
     let node = leader.and_then(|name| topology.nodes.get(name));
     let read_write = with_address(read_write, node);
@@ -82,8 +101,17 @@ pub fn decide(topology: &Topology, previous: &Decision, policy: Policy, now: Mon
     // A server whose connections were closed may be a standby by the time it responds again.
     let stays_leader = leader == previous.leader.as_ref() && !read_write.closes();
     let confirmed_at = if is_confirmed { checked_at } else { previous.confirmed_at.filter(|_| stays_leader) };
+    let mut tenure = previous.tenure.clone();
+    let ended = tenure.take_if(|tenure| leader.is_some_and(|leader| *leader != tenure.leader));
+    let deposed = ended.map(|tenure| (tenure, now)).or_else(|| previous.deposed.clone());
+    if let Some((leader, status)) = leader.zip(node.and_then(Node::reported)).filter(|_| is_confirmed) {
+        // A primary that is too busy to answer its agent reports no timeline.
+        let timeline = status.timeline.max(tenure.map_or(0, |tenure| tenure.timeline));
+        tenure = Some(Tenure { leader: leader.clone(), timeline });
+    }
+    let leader = leader.cloned();
     let mut decision =
-        Decision { leader: leader.cloned(), read_write, checked_at, confirmed_at, read_only: Vec::new() };
+        Decision { leader, read_write, checked_at, confirmed_at, read_only: Vec::new(), tenure, deposed };
     if policy.uses_replicas {
         let verdict = |name, node| with_address(of_replica(topology, &decision, name, node, policy), Some(node));
         decision.read_only = topology.nodes.iter().map(|(name, node)| (name.clone(), verdict(name, node))).collect();
@@ -126,7 +154,9 @@ fn of_holder(topology: &Topology, holder: &MemberName, now: Mono) -> Verdict {
         Verdict::Keep(Reason::not_ready(&status))
     } else if !status.has_lease {
         Verdict::Keep(Reason::NoLease)
-    } else if topology.switchover.as_ref().is_some_and(|request| now.since(request.since) < SWITCHOVER_HOLD) {
+    } else if !node.is_watched
+        && topology.switchover.as_ref().is_some_and(|request| now.since(request.since) < SWITCHOVER_HOLD)
+    {
         Verdict::Keep(Reason::Switchover)
     } else {
         Verdict::Route(reason)
@@ -135,12 +165,7 @@ fn of_holder(topology: &Topology, holder: &MemberName, now: Mono) -> Verdict {
 
 /// The DCS names no leader, or cannot be read. A member may still hold the lease: in failsafe mode, or because only the
 /// router has lost the DCS.
-fn without_holder<'a>(
-    topology: &'a Topology,
-    previous: &'a Decision,
-    no_leader: Reason,
-    now: Mono,
-) -> (Option<&'a MemberName>, Verdict) {
+fn without_holder<'a>(topology: &'a Topology, previous: &'a Decision, now: Mono) -> (Option<&'a MemberName>, Verdict) {
     let former = previous.leader.as_ref().zip(previous.confirmed_at);
     let is_former = |name: &MemberName| former.is_some_and(|(former, _)| former == name);
     // A report from before the lock was released says nothing. A failed read outdates no report of the current leader.
@@ -148,7 +173,8 @@ fn without_holder<'a>(
         node.is_checked_since(topology.lock_since) || topology.lock == Lock::Unknown && is_former(name)
     };
     let current = topology.nodes.iter().filter(|(name, node)| is_current(name, node));
-    let reports: Vec<_> = current.filter_map(|(name, node)| Some((name, node.reported()?))).collect();
+    let mut reports: Vec<_> = current.filter_map(|(name, node)| Some((name, node.reported()?))).collect();
+    reports.retain(|(name, status)| is_former(name) || !previous.is_deposed(name, status, topology.ttl, now));
     // In a paused cluster without the DCS every primary claims the lease, also one that was promoted by hand.
     let rank = |(name, status): &&(&MemberName, &Status)| {
         (topology.is_paused && is_former(name), status.timeline, is_former(name))
@@ -167,7 +193,7 @@ fn without_holder<'a>(
         };
         Some((Some(name), verdict))
     });
-    verdict.unwrap_or((None, Verdict::Close(no_leader)))
+    verdict.unwrap_or_else(|| (None, Verdict::Close(topology.no_holder.clone())))
 }
 
 /// `None` if the member is no longer the primary.
@@ -222,8 +248,21 @@ fn of_replica(topology: &Topology, decision: &Decision, name: &MemberName, node:
         Verdict::Keep(Reason::Stuck)
     } else if status.lag > policy.max_lag {
         Verdict::Keep(Reason::Lags { lag: status.lag, limit: policy.max_lag })
+    } else if let Some(why) = staleness(topology, decision, name, node) {
+        Verdict::Keep(Reason::Stale(why.to_owned()))
     } else {
         Verdict::Route(reason)
+    }
+}
+
+/// Without a leader no replica gets older, so all keep serving. A member's own router cannot tell that from being cut off
+/// together with the member, and goes by what the member has found.
+fn staleness<'a>(topology: &Topology, decision: &Decision, name: &MemberName, node: &'a Node) -> Option<&'a str> {
+    let has_leader = !decision.read_write.closes() || *decision.read_write.reason() == Reason::StandbyCluster;
+    let reported = node.reported()?.stale.as_deref();
+    match has_leader {
+        true => reported.or(node.lacks_wal.then_some("it has lacked WAL that the leader has for some seconds")),
+        false => reported.filter(|_| topology.own_member.as_ref() == Some(name)),
     }
 }
 
@@ -259,7 +298,9 @@ impl Decision {
         let left_out = self.read_only.iter().filter(|(_, verdict)| !verdict.routes());
         let reasons: Vec<_> = left_out.map(|(name, verdict)| verdict.reason().about(Some(name))).collect();
         match (self.read_only.is_empty(), reasons.is_empty()) {
-            (true, _) if matches!(self.read_write.reason(), Reason::NoCluster(_)) => self.explain_read_write(),
+            (true, _) if matches!(self.read_write.reason(), Reason::NoCluster(_) | Reason::NoMember(_)) => {
+                self.explain_read_write()
+            }
             (true, _) => "no member of the cluster is known".to_owned(),
             (false, true) => "no member is left out".to_owned(),
             (false, false) => reasons.join("; "),

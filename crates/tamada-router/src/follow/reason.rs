@@ -20,6 +20,8 @@ pub enum Reason {
     NoLeader,
     NoCluster(NoCluster),
     DcsUnreadable,
+    /// The errors of all REST addresses, for a router without the DCS.
+    NoMember(String),
     StandbyCluster,
     Switchover,
     NotChecked,
@@ -35,6 +37,8 @@ pub enum Reason {
         lag: WalBytes,
         limit: WalBytes,
     },
+    /// Why its data is old.
+    Stale(String),
     Stuck,
     NoLoadBalance,
     OtherSite,
@@ -78,6 +82,7 @@ impl fmt::Display for Reason {
                 others => write!(f, "the DCS has no cluster {scope}; this namespace has: {others}"),
             },
             Reason::DcsUnreadable => f.write_str("the DCS cannot be read, and no known member reports a valid lease"),
+            Reason::NoMember(errors) => write!(f, "no member answers ({errors})"),
             Reason::StandbyCluster => f.write_str("is a standby leader, which takes no writes"),
             Reason::Switchover => f.write_str("is about to switch over"),
             Reason::NotChecked => f.write_str("is being checked"),
@@ -93,6 +98,7 @@ impl fmt::Display for Reason {
             Reason::OtherMember(other) => write!(f, "has an api_url that leads to {other}"),
             Reason::IsLeader => f.write_str("is the leader"),
             Reason::Lags { lag, limit } => write!(f, "is {} behind, and max_lag is {}", lag.pretty(), limit.pretty()),
+            Reason::Stale(why) => write!(f, "is stale: {why}"),
             Reason::Stuck => f.write_str("cannot catch up with the leader"),
             Reason::NoLoadBalance => f.write_str("is tagged noloadbalance"),
             Reason::OtherSite => f.write_str("is not in this router's site, which has a usable replica"),

@@ -5,10 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_model::document::{boolean, scalar_text, truthy};
-use tamada_model::{Cluster, KeyVersion, Lsn, Member, MemberName, Mono, Role, Settings, Site, State, WalBytes, units};
+use tamada_model::{KeyVersion, Lsn, Member, MemberName, Members, Mono, Role, Settings, Site, State, WalBytes};
+use tamada_wire::rest::{TopologyDocument, TopologyMode};
 
-use super::reason::NoCluster;
+use super::reason::Reason;
+use super::source::Reading;
+use crate::wal_history::WalHistory;
 
 /// A member stays known for this long after it has lost its key and stopped responding. A primary in failsafe mode has
 /// no key, and could not be found again after one failed check.
@@ -20,8 +22,8 @@ pub struct Topology {
     pub lock_since: Mono,
     /// When the last successful read began.
     pub read_at: Option<Mono>,
-    /// Set if that read found no key at all.
-    pub no_cluster: Option<NoCluster>,
+    /// Why the last read names no holder of the lock.
+    pub no_holder: Reason,
     pub nodes: BTreeMap<MemberName, Node>,
     pub switchover: Option<Switchover>,
     pub ttl: Duration,
@@ -31,6 +33,9 @@ pub struct Topology {
     pub optime: Lsn,
     /// The site of this router.
     pub own_site: Option<Site>,
+    /// The member whose agent runs this router.
+    pub own_member: Option<MemberName>,
+    wal: WalHistory,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -57,6 +62,10 @@ pub struct Node {
     pub check: Option<Check>,
     /// Its agent's last report was that it takes no writes. This outlasts checks that get no report.
     pub denied_writes: bool,
+    /// At its last check it had lacked some of the leader's WAL for too long.
+    pub lacks_wal: bool,
+    /// The router watches its agent, which announces a planned stop in time.
+    pub is_watched: bool,
     /// When it last had a key or responded.
     seen_at: Mono,
 }
@@ -64,6 +73,7 @@ pub struct Node {
 #[derive(Clone, Debug)]
 pub struct Check {
     pub began: Mono,
+    pub ended: Mono,
     pub health: Health,
 }
 
@@ -88,10 +98,14 @@ pub struct Status {
     pub timeline: u64,
     /// What a primary has written, or a standby has replayed.
     pub position: Lsn,
+    /// What a standby has received or replayed, whichever is more.
+    pub received: Lsn,
     pub lag: WalBytes,
     pub noloadbalance: bool,
     /// The standby can never catch up by itself.
     pub is_stuck: bool,
+    /// Why the standby takes its own data to be old.
+    pub stale: Option<String>,
 }
 
 impl Status {
@@ -132,7 +146,7 @@ impl Topology {
             lock: Lock::Unknown,
             lock_since: now,
             read_at: None,
-            no_cluster: None,
+            no_holder: Reason::DcsUnreadable,
             nodes: BTreeMap::new(),
             switchover: None,
             ttl: Settings::default().ttl,
@@ -140,6 +154,8 @@ impl Topology {
             is_standby_cluster: false,
             optime: Lsn::ZERO,
             own_site: None,
+            own_member: None,
+            wal: WalHistory::default(),
         }
     }
 
@@ -150,27 +166,57 @@ impl Topology {
         }
     }
 
-    pub fn record_read(&mut self, cluster: &Cluster, began: Mono, now: Mono) {
-        self.set_lock(cluster.leader_name().cloned().map_or(Lock::Free, Lock::Held), now);
-        (self.read_at, self.optime) = (Some(began), cluster.status.optime);
-        self.record_switchover(cluster, now);
-        self.record_members(cluster, now);
-        let Some(config) = &cluster.config else { return };
-        let ttl = config.value.get("ttl").and_then(|ttl| units::real(&scalar_text(ttl), None));
-        self.ttl = ttl.and_then(|ttl| Duration::try_from_secs_f64(ttl).ok()).unwrap_or(Settings::default().ttl);
-        self.is_paused = config.value.get("pause").is_some_and(|pause| boolean(pause).unwrap_or_else(|| truthy(pause)));
-        let has_source =
-            |source: &serde_json::Value| ["host", "port", "restore_command"].iter().any(|key| truthy(&source[*key]));
-        self.is_standby_cluster = config.value.get("standby_cluster").is_some_and(has_source);
+    pub fn record_read(&mut self, reading: Reading, began: Mono, now: Mono) {
+        let (keys, no_holder) = match reading {
+            Reading::Current(document) => (Some(document), Reason::NoLeader),
+            Reading::NoCluster(details) => (Some(TopologyDocument::default()), Reason::NoCluster(details)),
+            Reading::Failed(_) => (None, Reason::DcsUnreadable),
+            Reading::NoMember(errors) => (None, Reason::NoMember(errors)),
+            Reading::Outdated(document) => {
+                self.record_outdated_keys(document, now);
+                (None, Reason::DcsUnreadable)
+            }
+        };
+        self.no_holder = no_holder;
+        match keys {
+            Some(document) => self.record_keys(document, began, now),
+            None => {
+                self.set_lock(Lock::Unknown, now);
+                self.switchover = None;
+            }
+        }
     }
 
-    pub fn record_failed_read(&mut self, now: Mono) {
-        self.set_lock(Lock::Unknown, now);
-        self.switchover = None;
+    fn record_keys(&mut self, document: TopologyDocument, began: Mono, now: Mono) {
+        self.set_lock(document.leader.map_or(Lock::Free, Lock::Held), now);
+        (self.read_at, self.optime) = (Some(began), document.optime);
+        self.switchover = document.switchover.map(|version| {
+            let known = self.switchover.take().filter(|known| known.version == version);
+            known.unwrap_or(Switchover { version, since: now })
+        });
+        self.record_members(&document.members, now);
+        self.record_mode(document.mode);
+    }
+
+    /// Old keys must not move a member away from an address at which it responds.
+    fn record_outdated_keys(&mut self, mut document: TopologyDocument, now: Mono) {
+        document.members.retain(|name, key| {
+            let known = self.nodes.get(name).filter(|node| node.reported().is_some());
+            known.is_none_or(|node| (node.key.address(), &node.key.api_url) == (key.address(), &key.api_url))
+        });
+        self.record_members(&document.members, now);
+        self.record_mode(document.mode);
+    }
+
+    fn record_mode(&mut self, mode: Option<TopologyMode>) {
+        let Some(TopologyMode { ttl, pause, standby_cluster }) = mode else { return };
+        self.ttl = ttl.unwrap_or(Settings::default().ttl);
+        (self.is_paused, self.is_standby_cluster) = (pause, standby_cluster);
     }
 
     /// `key` is the member key that the check was made for.
     pub fn record_check(&mut self, name: &MemberName, key: &Member, check: Check, address: Option<SocketAddr>) {
+        let may_lead = self.holder().is_none_or(|holder| holder == name);
         let Some(node) = self.nodes.get_mut(name).filter(|node| node.key.address() == key.address()) else { return };
         match check.health {
             Health::Reported(_) | Health::AgentUnreachable(_) => node.seen_at = node.seen_at.max(check.began),
@@ -178,6 +224,10 @@ impl Topology {
         }
         if let Health::Reported(status) = &check.health {
             node.denied_writes = !status.takes_writes();
+            node.lacks_wal = self.wal.is_stale(status.received, check.began);
+            if status.has_lease && may_lead && !status.position.is_zero() {
+                self.wal.record(status.timeline, status.position, check.ended);
+            }
         }
         (node.check, node.address) = (Some(check), address);
     }
@@ -188,33 +238,24 @@ impl Topology {
         }
     }
 
-    fn record_switchover(&mut self, cluster: &Cluster, now: Mono) {
-        let holder = cluster.leader_name();
-        let request = cluster.failover.as_ref().filter(|request| {
-            let (from, to) = (request.value.leader.as_ref(), request.value.candidate.as_ref());
-            holder.is_some()
-                && request.value.scheduled_at.is_none()
-                && to != holder
-                && (from.is_none() || from == holder)
-        });
-        self.switchover = request.map(|request| {
-            let known = self.switchover.take().filter(|known| known.version == request.version);
-            known.unwrap_or_else(|| Switchover { version: request.version.clone(), since: now })
-        });
-    }
-
-    fn record_members(&mut self, cluster: &Cluster, now: Mono) {
+    fn record_members(&mut self, members: &Members, now: Mono) {
         self.nodes.retain(|name, node| {
-            node.has_key = cluster.members.contains_key(name);
+            node.has_key = members.contains_key(name);
             node.has_key || now.since(node.seen_at) < FORGET_AFTER
         });
-        for (name, key) in &cluster.members {
+        for (name, key) in members {
             let known = self.nodes.remove(name).filter(|node| node.key.address() == key.address());
-            let literal = key.address().and_then(|(host, port)| Some(SocketAddr::new(host.parse().ok()?, port)));
-            let (address, check, denied_writes) =
-                known.map_or((literal, None, false), |node| (node.address, node.check, node.denied_writes));
-            let node = Node { key: key.clone(), has_key: true, address, check, denied_writes, seen_at: now };
-            self.nodes.insert(name.clone(), node);
+            let node = known.unwrap_or_else(|| Node {
+                key: key.clone(),
+                has_key: true,
+                address: key.address().and_then(|(host, port)| Some(SocketAddr::new(host.parse().ok()?, port))),
+                check: None,
+                denied_writes: false,
+                lacks_wal: false,
+                is_watched: false,
+                seen_at: now,
+            });
+            self.nodes.insert(name.clone(), Node { key: key.clone(), seen_at: now, ..node });
         }
     }
 
@@ -236,9 +277,11 @@ impl Topology {
             role: key.role,
             timeline: key.timeline.map_or(0, |timeline| timeline.number().into()),
             position,
+            received: position,
             lag: self.optime.since(position),
             noloadbalance: key.tags.noloadbalance(),
             is_stuck: key.stuck.is_some(),
+            stale: None,
         })
     }
 }

@@ -38,16 +38,16 @@ impl Listeners {
 
     /// Binds the new addresses, and only then closes the old ones.
     pub(super) fn rebind(&mut self, options: &Options) -> Result<(), ProxyError> {
-        if let (Some(read_write), Some(read_only)) = (options.read_write, options.read_only)
-            && overlap(read_write, read_only)
-        {
-            return Err(ProxyError::SamePort { read_write, read_only });
+        for &read_write in &options.read_write {
+            if let Some(&read_only) = options.read_only.iter().find(|read_only| overlap(read_write, **read_only)) {
+                return Err(ProxyError::SamePort { read_write, read_only });
+            }
         }
-        let stays = |listener: &Listener| options.address(listener.port) == Some(listener.configured);
+        let stays = |listener: &Listener| options.addresses(listener.port).contains(&listener.configured);
         let mut added = Vec::new();
-        for port in Port::ALL {
-            let Some(address) = options.address(port) else { continue };
-            if self.0.iter().any(|listener| listener.port == port && stays(listener)) {
+        let wanted = |port| options.addresses(port).iter().map(move |address| (port, *address));
+        for (port, address) in Port::ALL.into_iter().flat_map(wanted) {
+            if self.0.iter().any(|listener| (listener.port, listener.configured) == (port, address)) {
                 continue;
             }
             let replaced = self.0.iter().filter(|old| !stays(old) && overlap(old.configured, address));

@@ -51,7 +51,7 @@ impl Meter {
     }
 
     pub fn statistics(&self) -> Statistics {
-        let ports = Port::ALL.into_iter().filter(|port| self.0.options().address(*port).is_some());
+        let ports = Port::ALL.into_iter().filter(|port| !self.0.options().addresses(*port).is_empty());
         let ports = ports.map(|port| self.0.counters(port).snapshot(port)).collect();
         let max_connections = self.0.max_connections();
         let table = self.0.table();

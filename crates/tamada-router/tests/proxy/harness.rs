@@ -41,8 +41,8 @@ pub struct Router {
 impl Router {
     pub fn start(routes: Routes) -> Self {
         let options = Options {
-            read_write: Some(free_address()),
-            read_only: Some(free_address()),
+            read_write: vec![free_address()],
+            read_only: vec![free_address()],
             hold_timeout: TIMEOUT,
             connect_timeout: TIMEOUT,
             max_held: 1000,
@@ -71,8 +71,8 @@ impl Router {
 
     pub fn address(&self, port: Port) -> SocketAddr {
         match port {
-            Port::ReadWrite => self.options.read_write.unwrap(),
-            Port::ReadOnly => self.options.read_only.unwrap(),
+            Port::ReadWrite => self.options.read_write[0],
+            Port::ReadOnly => self.options.read_only[0],
         }
     }
 

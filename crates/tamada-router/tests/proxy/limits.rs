@@ -42,16 +42,16 @@ fn a_reload_moves_ports_and_keeps_sessions() {
 
     let error = Listeners::bind(&router.options).err().unwrap().to_string();
     assert!(error.starts_with(&format!("router.read_write: could not listen on {first}: Address already")), "{error}");
-    let same = Options { read_write: Some(second), ..router.options.clone() };
+    let same = Options { read_write: vec![second], ..router.options.clone() };
     assert!(router.proxy.reconfigure(same).unwrap_err().to_string().contains("overlap"));
-    let taken = Options { read_write: Some(third), read_only: Some(server.backend.address), ..router.options.clone() };
+    let taken = Options { read_write: vec![third], read_only: vec![server.backend.address], ..router.options.clone() };
     assert!(router.proxy.reconfigure(taken).unwrap_err().to_string().starts_with("router.read_only: could not listen"));
     let _unchanged = router.session(ReadWrite, &server);
 
-    router.configure(|options| (options.read_write, options.read_only) = (Some(second), Some(first)));
+    router.configure(|options| (options.read_write, options.read_only) = (vec![second], vec![first]));
     let _swapped = router.session(ReadWrite, &server);
     assert!(Listeners::bind(&router.options).is_err(), "the ports are exclusive again");
-    router.configure(|options| (options.read_write, options.read_only) = (Some(third), None));
+    router.configure(|options| (options.read_write, options.read_only) = (vec![third], Vec::new()));
     let _moved = router.session(ReadWrite, &server);
     ping(&mut session);
 

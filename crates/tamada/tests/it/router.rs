@@ -1,5 +1,7 @@
 //! The router on real clusters: inside a member's agent, and alone as `tamada router`.
 
+mod members;
+
 use std::fs;
 use std::io::Read;
 use std::net::TcpListener;
@@ -40,7 +42,7 @@ impl Ports {
     fn section(&self, more: &str) -> String {
         let Self { read_write, read_only, http } = self;
         format!(
-            "router: {{read_write: '127.0.0.1:{read_write}', read_only: '127.0.0.1:{read_only}', \
+            "router: {{read_write: 'localhost:{read_write}', read_only: '127.0.0.1:{read_only}', \
              http_listen: '127.0.0.1:{http}', {more}}}\n"
         )
     }
@@ -69,9 +71,17 @@ impl Ports {
 impl<'a> Standalone<'a> {
     /// `sections` are further top-level sections, and `more` further keys of `router`.
     pub fn start(cluster: &TestCluster, ports: &'a Ports, sections: &str, more: &str) -> Self {
+        Self::launch(cluster, ports, &format!("{}\n{sections}", cluster.dcs.section(&cluster.base, None)), more)
+    }
+
+    /// `more` must have `members`.
+    pub fn without_dcs(cluster: &TestCluster, ports: &'a Ports, more: &str) -> Self {
+        Self::launch(cluster, ports, "", more)
+    }
+
+    fn launch(cluster: &TestCluster, ports: &'a Ports, sections: &str, more: &str) -> Self {
         let file = cluster.base.join("router.yml");
-        let dcs = cluster.dcs.section(&cluster.base, None);
-        fs::write(&file, format!("scope: test\n{dcs}\n{sections}\n{}", ports.section(more))).unwrap();
+        fs::write(&file, format!("scope: test\n{sections}\n{}", ports.section(more))).unwrap();
         let mut command = router_command(cluster);
         command.stderr(cluster.log_file("router"));
         in_own_session(&mut command);

@@ -1,10 +1,12 @@
 //! Each test is a sequence of reads and checks, with the routes that must follow from each step.
 
 use serde_json::{Value, json};
-use tamada_model::{Cluster, FailoverRequest, KeyVersion, Member, Role, Site, Versioned, WalBytes};
+use tamada_model::{Cluster, FailoverRequest, KeyVersion, Lsn, Member, Role, Site, Versioned, WalBytes};
+use tamada_wire::rest::TopologyDocument;
 
 use super::*;
 use crate::follow::pace::Pace;
+use crate::follow::source::Reading;
 use crate::follow::topology::Check;
 
 struct Case {
@@ -93,19 +95,19 @@ impl Case {
 
     fn read(&mut self, leader: Option<&str>) -> String {
         self.cluster.leader = leader.and_then(|name| versioned(name.into()));
-        self.topology.record_read(&self.cluster, self.now, self.now);
+        self.topology.record_read(Reading::Current(TopologyDocument::of(&self.cluster, "main")), self.now, self.now);
         self.after(1)
     }
 
     fn lose_dcs(&mut self) -> String {
-        self.topology.record_failed_read(self.now);
+        self.topology.record_read(Reading::Failed(String::new()), self.now, self.now);
         self.after(1)
     }
 
     fn check(&mut self, name: &str, health: Health) -> String {
         let name = MemberName::new(name);
         let (key, address) = (self.topology.nodes[&name].key.clone(), self.topology.nodes[&name].address);
-        self.topology.record_check(&name, &key, Check { began: self.now, health }, address);
+        self.topology.record_check(&name, &key, Check { began: self.now, ended: self.now, health }, address);
         self.after(1)
     }
 
@@ -142,6 +144,54 @@ fn a_switchover_holds_connections_until_the_new_leader_takes_writes() {
     assert_eq!(case.pace(500).check_interval(&"b".into()), Duration::from_millis(10));
     assert_eq!(case.pace(60_000).check_interval(&"b".into()), case.policy.check_interval);
     assert_eq!(case.check("b", primary()), "to b");
+}
+
+#[test]
+fn a_leader_that_announces_its_stop_gets_connections_until_then() {
+    let mut case = Case::healthy();
+    case.topology.nodes.get_mut(&MemberName::new("a")).unwrap().is_watched = true;
+    case.cluster.failover = versioned(FailoverRequest { leader: Some("a".into()), ..FailoverRequest::default() });
+    assert_eq!(case.read(Some("a")), "to a");
+    let stopping = Status { state: "stopping".to_owned(), ..status(Role::Primary, true) };
+    assert_eq!(case.check("a", Health::Reported(stopping)), "hold, keep a");
+}
+
+#[test]
+fn the_route_never_returns_to_a_deposed_leader_that_still_reports_its_lease() {
+    let mut case = Case::healthy();
+    let outdated = TopologyDocument::of(&case.cluster, "main");
+    assert_eq!(case.read(Some("b")), "hold");
+    case.topology.record_read(Reading::Outdated(outdated), case.now, case.now);
+    assert_eq!(case.check("a", primary()), "hold");
+    assert_eq!(case.check("b", Health::Reported(Status { timeline: 2, ..status(Role::Primary, true) })), "to b");
+    assert_eq!(case.check("b", agent_down()), "to b");
+    assert_eq!(case.check("b", silent()), "hold");
+    assert_eq!(case.check("a", Health::Reported(Status { timeline: 3, ..status(Role::Primary, true) })), "to a");
+}
+
+#[test]
+fn a_stale_replica_gets_no_new_connections_while_there_is_a_primary() {
+    let at = |role, position| {
+        let position = Lsn::new(position);
+        Health::Reported(Status { position, received: position, ..status(role, role == Role::Primary) })
+    };
+    let mut case = Case::healthy();
+    case.check("a", at(Role::Primary, 11));
+    for (wait, routed) in [(4000, "bc"), (1000, "c"), (60_000, "c")] {
+        case.after(wait);
+        case.check("a", at(Role::Primary, 11));
+        case.check("b", at(Role::Replica, 10));
+        case.check("c", at(Role::Replica, 11));
+        assert_eq!(case.read_only(), (routed.to_owned(), "bc".to_owned()));
+    }
+    let cut_off = Status { stale: Some("cut off".to_owned()), received: Lsn::new(11), ..status(Role::Replica, false) };
+    case.check("c", Health::Reported(cut_off));
+    assert_eq!(case.read_only().0, "");
+    case.check("a", silent());
+    assert_eq!(case.read_only().0, "bc");
+    case.topology.own_member = Some("c".into());
+    case.after(1);
+    assert_eq!(case.read_only().0, "b");
 }
 
 #[test]

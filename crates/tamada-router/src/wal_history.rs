@@ -1,0 +1,56 @@
+//! Tells whether a replica has lacked WAL for some seconds. A limit in bytes cannot: a quiet database needs hours for it.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tamada_model::{Lsn, Mono};
+
+/// A replica is stale when it has lacked WAL, or has reached no member, for this long.
+pub const STALE_AFTER: Duration = Duration::from_secs(5);
+/// A replica's position is evaluated when its check has ended, as of the time when it began.
+const RETENTION: Duration = Duration::from_secs(30);
+
+/// When each of the primary's recent positions was first seen.
+#[derive(Default)]
+pub struct WalHistory {
+    timeline: u64,
+    positions: VecDeque<(Mono, Lsn)>,
+}
+
+impl WalHistory {
+    pub fn record(&mut self, timeline: u64, position: Lsn, now: Mono) {
+        // A failover or a recovery may have discarded WAL, which no replica will get.
+        let is_same_timeline = std::mem::replace(&mut self.timeline, timeline) == timeline;
+        self.positions.retain(|(_, earlier)| is_same_timeline && *earlier <= position);
+        if self.positions.back().is_none_or(|(_, last)| *last < position) {
+            self.positions.push_back((now, position));
+        }
+        while self.positions.get(1).is_some_and(|(seen_at, _)| now.since(*seen_at) > RETENTION) {
+            self.positions.pop_front();
+        }
+    }
+
+    /// Whether a replica that had received WAL up to `received` at the time `at` was stale then.
+    pub fn is_stale(&self, received: Lsn, at: Mono) -> bool {
+        self.positions.iter().any(|(seen_at, position)| *position > received && at.since(*seen_at) >= STALE_AFTER)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_that_stays_behind_stays_stale_until_the_timeline_changes() {
+        let (mut history, at) = (WalHistory::default(), |second| Mono::new(Duration::from_secs(second)));
+        for second in 10..100 {
+            history.record(1, Lsn::new(second), at(second));
+            assert!(!history.is_stale(Lsn::new(second - 5), at(second)));
+            assert_eq!(history.is_stale(Lsn::new(second - 6), at(second)), second >= 15);
+        }
+        assert!(history.positions.len() < 40);
+        assert!(!history.is_stale(Lsn::new(99), at(9999)), "the primary is idle");
+        history.record(2, Lsn::new(200), at(100));
+        assert!(!history.is_stale(Lsn::new(50), at(104)));
+    }
+}

@@ -1,0 +1,173 @@
+//! Finds out whether this replica is stale, for `GET /replica?lag=` and the routers.
+//!
+//! A replica that receives no WAL cannot tell an idle primary from a broken link. The DCS normally tells it. If the DCS is
+//! unreachable, or has a position that the replica lacks, the replica asks the other members.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde_json::Value;
+use tamada_api::client::Client;
+use tamada_clock::mono;
+use tamada_model::{Lsn, Member, Mono, Report};
+use tamada_postgres::Postgres;
+use tamada_router::{STALE_AFTER, WalHistory};
+use tamada_wire::rest::StatusView;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::gather;
+
+/// The pause between two rounds of requests, and the timeout of each request.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+const LACKS_WAL: &str = "it has lacked WAL that another member has for some seconds";
+const CUT_OFF: &str = "it reaches no other member";
+
+/// Why this replica is stale.
+pub type Staleness = watch::Receiver<Option<&'static str>>;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Peer {
+    /// A primary, a standby leader or a streaming replica, with its timeline and position.
+    Current(u64, Lsn),
+    /// Its agent or its PostgreSQL answers.
+    Reachable,
+    /// Its host answers, and runs no PostgreSQL.
+    Stopped,
+    Silent,
+}
+
+pub fn start(postgres: Postgres, client: Client, reports: watch::Sender<Arc<Report>>) -> Staleness {
+    let (published, staleness) = watch::channel(None);
+    tokio::spawn(async move {
+        let (mut updates, mut evidence) = (reports.subscribe(), Evidence::default());
+        loop {
+            let (report, began) = (updates.borrow_and_update().clone(), mono());
+            if !needs_peers(&report, began, evidence.is_behind) {
+                evidence = Evidence::default();
+                publish(&published, None);
+                match updates.changed().await {
+                    Ok(()) => continue,
+                    Err(_) => return,
+                }
+            }
+            let members = report.cluster.iter().flat_map(|cluster| &cluster.members);
+            let others = members.filter(|(name, _)| **name != report.name);
+            let peers = join_all(others.map(|(_, member)| ask(&client, member))).await;
+            // This member's position is read last, so that the time between the two never looks like lag.
+            let asked_at = mono();
+            gather::probe_into_report(&postgres, &reports, StatusView::new(&report, began).timeline()).await;
+            let own = received(&reports.borrow(), asked_at);
+            publish(&published, own.and_then(|own| evidence.add(&peers, own, asked_at)));
+            sleep(INTERVAL).await;
+        }
+    });
+    staleness
+}
+
+fn publish(published: &watch::Sender<Option<&'static str>>, stale: Option<&'static str>) {
+    match (published.send_replace(stale), stale) {
+        (None, Some(why)) => tracing::warn!("this replica is stale, and fails health checks that limit the lag: {why}"),
+        (Some(_), None) => tracing::info!("this member is no longer stale"),
+        (None, None) | (Some(_), Some(_)) => {}
+    }
+}
+
+/// `None` unless this member runs as a standby.
+fn received(report: &Report, now: Mono) -> Option<Lsn> {
+    let view = StatusView::new(report, now);
+    view.received_location().max(view.replayed_location())
+}
+
+fn needs_peers(report: &Report, now: Mono, was_behind: bool) -> bool {
+    let (Some(own), Some(cluster)) = (received(report, now), &report.cluster) else { return false };
+    let has_dcs = report.cluster_seen_at.is_some_and(|at| now.since(at) < report.loop_wait + INTERVAL * 2);
+    let follows = cluster.leader_name().is_some_and(|leader| *leader != report.name);
+    !has_dcs || follows && (was_behind || cluster.status.optime > own)
+}
+
+async fn ask(client: &Client, member: &Member) -> Peer {
+    if let Some(url) = &member.api_url
+        && let Ok(response) = client.get(url, INTERVAL).await
+    {
+        let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        let is_fed = status["replication_state"] == "streaming" || status["role"] == "standby_leader";
+        let position = status["xlog"]["location"].as_u64();
+        let position = position.or(status["xlog"]["replayed_location"].as_u64().filter(|_| is_fed));
+        let timeline = status["timeline"].as_u64().unwrap_or(0);
+        return position.map_or(Peer::Reachable, |position| Peer::Current(timeline, Lsn::new(position)));
+    }
+    let Some(address) = member.address() else { return Peer::Stopped };
+    match timeout(INTERVAL, TcpStream::connect(address)).await {
+        Ok(Ok(_)) => Peer::Reachable,
+        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Peer::Stopped,
+        Ok(Err(_)) | Err(_) => Peer::Silent,
+    }
+}
+
+/// What the rounds so far have shown.
+#[derive(Default)]
+struct Evidence {
+    history: WalHistory,
+    /// In the last round, another member had more WAL.
+    is_behind: bool,
+    cut_off_since: Option<Mono>,
+    /// This member's position in the last round.
+    own: Option<Lsn>,
+}
+
+impl Evidence {
+    /// Returns why this replica is stale.
+    fn add(&mut self, peers: &[Peer], own: Lsn, now: Mono) -> Option<&'static str> {
+        let position = |peer: &Peer| match *peer {
+            Peer::Current(timeline, position) => Some((timeline, position)),
+            Peer::Reachable | Peer::Stopped | Peer::Silent => None,
+        };
+        let newest = peers.iter().filter_map(position).max();
+        let has_received = self.own.replace(own).is_some_and(|earlier| own > earlier);
+        // Only a silent member can be a primary that takes writes.
+        let is_cut_off = !has_received
+            && peers.contains(&Peer::Silent)
+            && peers.iter().all(|peer| matches!(peer, Peer::Silent | Peer::Stopped));
+        self.cut_off_since = is_cut_off.then(|| self.cut_off_since.unwrap_or(now));
+        self.is_behind = newest.is_some_and(|(_, position)| position > own);
+        match newest {
+            Some((timeline, position)) => {
+                self.history.record(timeline, position, now);
+                self.history.is_stale(own, now).then_some(LACKS_WAL)
+            }
+            None => self.cut_off_since.filter(|since| now.since(*since) >= STALE_AFTER).map(|_| CUT_OFF),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Peer::{Reachable, Silent, Stopped};
+    use super::*;
+
+    #[test]
+    fn a_replica_is_stale_only_while_another_member_may_be_ahead() {
+        let current = |position| Peer::Current(1, Lsn::new(position));
+        for (peers, growth, expected) in [
+            ([current(100), Silent], 0, None),
+            ([current(101), Reachable], 0, Some(LACKS_WAL)),
+            ([current(101), Reachable], 1, None),
+            ([Silent, Silent], 0, Some(CUT_OFF)),
+            ([Silent, Stopped], 0, Some(CUT_OFF)),
+            ([Silent, Silent], 1, None),
+            ([Silent, Reachable], 0, None),
+            ([Stopped, Stopped], 0, None),
+        ] {
+            let mut evidence = Evidence::default();
+            let verdicts = [0, 4, 5].map(|second| {
+                evidence.add(&peers, Lsn::new(100 + growth * second), Mono::new(Duration::from_secs(second)))
+            });
+            assert_eq!(verdicts, [None, None, expected], "{peers:?} {growth}");
+        }
+    }
+}
