@@ -18,14 +18,12 @@ use super::{JobHandle, Outcome};
 use crate::inspect::local_wal;
 use crate::inspect::monitor::is_conflict;
 use crate::process::table;
-use crate::process::watched::ProcessHandle;
+use crate::process::watched::{ProcessHandle, settled};
 use crate::supervisor::conf_path;
 use crate::{PgError, Postgres};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// At least 10 ms of CPU time, where each of the steps above takes microseconds. A busy process may never sleep.
-const BUSY_TICKS: u64 = 3;
 const UNBLOCK_TIMEOUT: Duration = Duration::from_secs(30);
 const UNBLOCK_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -146,15 +144,6 @@ impl Postgres {
             }
         }
         Ok(found)
-    }
-}
-
-/// Returns when the process sleeps, has exited, or has run for a while.
-async fn settled(pid: i32) {
-    let Some(first) = table::stat(pid) else { return };
-    while table::stat(pid).is_some_and(|now| !now.sleeps && !now.zombie && now.cpu_ticks < first.cpu_ticks + BUSY_TICKS)
-    {
-        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -17,6 +17,7 @@ use crate::callbacks::Callback;
 use crate::connect::StatementTimeout;
 use crate::inspect::{control, waldump};
 use crate::process::postmaster::Postmaster;
+use crate::process::sessions::{self, Suspended};
 use crate::process::{child, table};
 use crate::shell_words;
 use crate::{PgError, Postgres};
@@ -139,9 +140,9 @@ impl Postgres {
     }
 
     async fn shut_down(&self, stop: &Stop, postmaster: &Postmaster, handle: &JobHandle) -> Result<(), PgError> {
-        let signal = match stop.mode {
-            StopMode::Fast => Signal::INT,
-            StopMode::Immediate => Signal::QUIT,
+        let (signal, sessions) = match stop.mode {
+            StopMode::Fast => (Signal::INT, Some(self.suspend_sessions(postmaster.pid).await)),
+            StopMode::Immediate => (Signal::QUIT, None),
         };
         send(postmaster, signal)?;
         let timeout = match stop.mode {
@@ -149,7 +150,7 @@ impl Postgres {
             StopMode::Immediate => Some(stop.timeout.unwrap_or(QUIT_TIMEOUT)),
         };
         let deadline = timeout.map(Deadline::after);
-        if self.await_exit(stop, postmaster, deadline, handle).await {
+        if self.await_exit(stop, postmaster, sessions, deadline, handle).await {
             handle.report_no_clients_unless_shut_down();
             return Ok(());
         }
@@ -166,15 +167,27 @@ impl Postgres {
         Ok(())
     }
 
+    /// If the titles cannot be read, all children count as sessions.
+    async fn suspend_sessions(&self, postmaster: i32) -> Suspended {
+        let found = self.0.disk.samples.run(TITLES_TIMEOUT, move || sessions::of(postmaster).collect()).await;
+        Suspended::new(postmaster, found.unwrap_or_else(|_| table::children(postmaster)))
+    }
+
     /// Waits for the postmaster to exit, and reports meanwhile when the last client is gone and when the WAL has ended.
     async fn await_exit(
         &self,
         stop: &Stop,
         postmaster: &Postmaster,
+        sessions: Option<Suspended>,
         deadline: Option<Deadline>,
         handle: &JobHandle,
     ) -> bool {
-        let watching = self.watch_shutdown(stop, postmaster, handle);
+        let watching = async {
+            if let Some(sessions) = sessions {
+                sessions.resume_when_signalled().await;
+            }
+            self.watch_shutdown(stop, postmaster, handle).await
+        };
         let expired = async {
             match deadline {
                 Some(deadline) => tokio::time::sleep(deadline.left()).await,
@@ -197,8 +210,8 @@ impl Postgres {
     /// Never returns; the caller drops it when the server has exited.
     async fn watch_shutdown(&self, stop: &Stop, postmaster: &Postmaster, handle: &JobHandle) -> Infallible {
         let (pid, since) = (postmaster.pid, mono());
-        // Reading the title of a process that waits for a hung disk can block too. Clients are then assumed to remain.
-        while self.0.disk.samples.run(READ_TIMEOUT, move || has_clients(pid)).await.unwrap_or(true) {
+        // If the titles cannot be read, clients are assumed to remain.
+        while self.0.disk.samples.run(READ_TIMEOUT, move || sessions::of(pid).next().is_some()).await.unwrap_or(true) {
             tokio::time::sleep(poll_interval(since)).await;
         }
         handle.report(JobProgress::NoClients);
@@ -253,6 +266,8 @@ fn poll_interval(since: Mono) -> Duration {
 /// How long an immediate shutdown may take before the postmaster and its children are killed. The backends of a frozen
 /// postmaster would keep writing forever. Crash recovery follows either way.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A demotion has only a fraction of its lease left.
+const TITLES_TIMEOUT: Duration = Duration::from_millis(200);
 /// pg_control is one small file.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -268,41 +283,6 @@ pub(super) fn send(postmaster: &Postmaster, signal: Signal) -> Result<(), PgErro
     })
 }
 
-/// Process titles of the server's auxiliary processes. Any other process serves a client.
-const AUXILIARY: [&str; 18] = [
-    "archiver",
-    "startup",
-    "autovacuum launcher",
-    "autovacuum worker",
-    "checkpointer",
-    "logger",
-    "syslogger",
-    "stats collector",
-    "walreceiver",
-    "walwriter",
-    "walsender",
-    "background writer",
-    "logical replication",
-    "datachecksums",
-    "slotsync",
-    "walsummarizer",
-    "io worker",
-    "bgworker",
-];
-
-fn has_clients(postmaster: i32) -> bool {
-    table::children(postmaster).into_iter().map(table::title).any(|title| is_client(&title))
-}
-
-fn is_client(title: &str) -> bool {
-    // A client's title begins with its role, which may be `logger_app`.
-    let matches_name = |purpose: &str, name| {
-        purpose.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', ':']))
-    };
-    let is_auxiliary = |purpose: &str| AUXILIARY.iter().any(|name| matches_name(purpose, *name));
-    table::process_type(title).is_some_and(|purpose| !(is_auxiliary(purpose) || purpose.contains("parallel worker")))
-}
-
 impl JobHandle {
     /// A server that has exited has no clients. A reported shutdown position must not be overwritten.
     fn report_no_clients_unless_shut_down(&self) {
@@ -311,23 +291,5 @@ impl JobHandle {
             JobProgress::ShutDown(_) | JobProgress::NoClients => {}
             JobProgress::Working(_) => self.report(JobProgress::NoClients),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn auxiliary_processes_are_not_clients() {
-        assert!(!is_client("postgres: batman: checkpointer "));
-        assert!(!is_client("postgres: walwriter"));
-        assert!(!is_client("postgres: batman: syslogger "));
-        assert!(!is_client("postgres: batman: walsender repl 127.0.0.1(4711) streaming 0/3000060"));
-        assert!(!is_client("postgres: batman: logical replication launcher"));
-        assert!(!is_client("/usr/lib/postgresql/15/bin/postgres -D /data"));
-        assert!(is_client("postgres: batman: postgres postgres 127.0.0.1(4711) idle"));
-        assert!(is_client("postgres: app app [local] COMMIT"));
-        assert!(is_client("postgres: logger_app app [local] idle"));
     }
 }

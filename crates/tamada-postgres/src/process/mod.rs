@@ -12,6 +12,7 @@ pub mod pid_file;
 pub(crate) mod postmaster;
 pub(crate) mod primary;
 mod secrets;
+pub(crate) mod sessions;
 pub(crate) mod shell;
 pub(crate) mod sockets;
 pub mod table;

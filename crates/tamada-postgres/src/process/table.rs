@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use rustix::process::Signal;
 use tamada_net::clock::boottime;
 
 /// The fields of `/proc/<pid>/stat` that the agent uses.
@@ -90,6 +91,14 @@ pub(crate) fn context_switches(pid: i32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let counts = status.lines().filter_map(|line| line.split_once("voluntary_ctxt_switches:"));
     counts.map(|(_, count)| count.trim().parse::<u64>().ok()).sum()
+}
+
+/// Whether the process has yet to handle one of these signals; `None` if it is gone, or the kernel does not say.
+pub(crate) fn has_pending(pid: i32, signals: &[Signal]) -> Option<bool> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("ShdPnd:"))?;
+    let mask = u128::from_str_radix(mask.trim(), 16).ok()?;
+    Some(signals.iter().any(|signal| mask & (1 << (signal.as_raw() - 1)) != 0))
 }
 
 pub(crate) fn executable(pid: i32) -> Option<PathBuf> {

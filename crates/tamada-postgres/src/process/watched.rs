@@ -25,6 +25,9 @@ enum Watch {
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const SETTLE_INTERVAL: Duration = Duration::from_millis(1);
+/// At least 10 ms of CPU time, where handling a signal takes microseconds. A busy process may never sleep.
+const BUSY_TICKS: u64 = 3;
 
 impl ProcessHandle {
     /// `None` if no such process is running.
@@ -81,5 +84,14 @@ impl ProcessHandle {
             Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+/// Returns when the process sleeps, has exited, or has run for a while.
+pub(crate) async fn settled(pid: i32) {
+    let Some(first) = table::stat(pid) else { return };
+    while table::stat(pid).is_some_and(|now| !now.sleeps && !now.zombie && now.cpu_ticks < first.cpu_ticks + BUSY_TICKS)
+    {
+        tokio::time::sleep(SETTLE_INTERVAL).await;
     }
 }

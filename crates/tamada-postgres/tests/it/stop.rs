@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tamada_model::*;
-use tamada_postgres::{JobHandle, JobProgress};
+use tamada_postgres::{JobHandle, JobProgress, ProbeOptions};
 
 use crate::node::{Node, TIMEOUT, fast_stop};
 
@@ -68,6 +68,78 @@ async fn an_immediate_stop_leaves_a_crashed_primary() {
     assert_eq!(node.run(Job::Stop(stop)).await, JobEnd::Stopped(None));
     let DataDir::DataDirInfo(present) = node.probe().await.data else { panic!() };
     assert!(present.control.unwrap().state.is_dirty_primary());
+}
+
+async fn session(node: &Node) -> (tokio_postgres::Client, i32) {
+    let client = node.connect().await;
+    let pid = client.query_one("SELECT pg_backend_pid()", &[]).await.unwrap().get(0);
+    (client, pid)
+}
+
+fn signal(pid: i32, signal: i32) {
+    // SAFETY: signals a process of a server that this test started.
+    assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
+}
+
+async fn until_suspended(pid: i32) {
+    let is_suspended = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap().contains(") T ");
+    let suspended = async {
+        while !is_suspended() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, suspended).await.expect("the session is suspended");
+}
+
+/// The test takes the place of a postmaster that loses the CPU after its first signal.
+#[tokio::test]
+async fn no_session_sees_a_commit_whose_wait_a_fast_shutdown_has_ended() {
+    for job in [Job::Stop(Stop { checkpoint: CheckpointFirst::No, ..fast_stop() }), Job::Restart { timeout: None }] {
+        let node = Node::primary_with("a", |config, _| config.synchronous_mode = SynchronousMode::On).await;
+        node.sql("CREATE TABLE t (id int PRIMARY KEY); CREATE UNLOGGED TABLE kept AS SELECT 1").await;
+        node.postgres.set_sync_names(SyncNames::new(SyncMethod::Quorum, 1, ["b".into()].into())).await.unwrap();
+        // The checkpointer tells the sessions that commits wait.
+        node.sql("CHECKPOINT").await;
+        let mut requests = Vec::new();
+        for wait_event in ["SyncRep", "transactionid"] {
+            let (client, pid) = session(&node).await;
+            let insert = "SET synchronous_commit TO on; INSERT INTO t VALUES (1) ON CONFLICT DO NOTHING";
+            requests.push((pid, tokio::spawn(async move { client.batch_execute(insert).await })));
+            let waits = format!("SELECT 1 FROM pg_stat_activity WHERE pid = {pid} AND wait_event = '{wait_event}'");
+            tokio::time::timeout(TIMEOUT, async { while node.sql(&waits).await.is_none() {} }).await.unwrap();
+        }
+        node.signal(libc::SIGSTOP);
+        let (postgres, handle) = (node.postgres.clone(), JobHandle::new(State::Running).after_checkpoint());
+        let is_restart = matches!(job, Job::Restart { .. });
+        let stopping = tokio::spawn(async move { postgres.run(job, handle).await });
+        for (pid, _) in &requests {
+            until_suspended(*pid).await;
+        }
+        signal(requests[0].0, libc::SIGTERM);
+        let repeated = tokio::time::timeout(Duration::from_millis(200), &mut requests[1].1).await;
+        assert!(repeated.is_err(), "the repeated request has ended: {repeated:?}");
+        node.signal(libc::SIGCONT);
+        for (_, request) in requests {
+            request.await.unwrap().expect_err("no standby has the row");
+        }
+        match stopping.await.unwrap() {
+            JobEnd::Done if is_restart => assert_eq!(node.sql("TABLE kept").await.as_deref(), Some("1")),
+            end => assert!(matches!(end, JobEnd::Stopped(Some(_))), "the shutdown is not clean: {end:?}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_new_agent_resumes_the_sessions_of_a_shutdown() {
+    let node = Node::primary("a").await;
+    let (_client, pid) = session(&node).await;
+    signal(pid, libc::SIGSTOP);
+    until_suspended(pid).await;
+    node.signal(libc::SIGINT);
+    node.until("the shutdown has begun", |_| node.read("postmaster.pid").contains("stopping")).await;
+    let options = ProbeOptions { leader_timeline: None, timeout: TIMEOUT };
+    node.restarted_agent().await.probe(options).await;
+    node.until("the shutdown has ended", |facts| facts.process == Process::Absent).await;
 }
 
 #[tokio::test]

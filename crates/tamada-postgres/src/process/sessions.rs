@@ -1,0 +1,122 @@
+//! The server's sessions as processes, and how a fast shutdown reaches all of them at the same instant.
+//!
+//! The postmaster sends SIGTERM to one session after another. A session that waits for a synchronous standby then gives
+//! up, which makes its commit visible and releases its locks. A session whose turn has not come yet can read that row, or
+//! finish an `INSERT … ON CONFLICT DO NOTHING` that waited for it, and report success for a row that no standby has.
+//!
+//! So the sessions are suspended until the postmaster has signalled them. Each then handles its SIGTERM before it does
+//! anything else. An immediate shutdown would be as safe, but it empties unlogged tables and keeps the last WAL from the
+//! standbys, and no check before it can tell whether they will confirm the next commit.
+
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+use tamada_net::clock::Deadline;
+
+use super::table;
+use super::watched::settled;
+
+/// How long an idle postmaster may leave a session without a signal. One that is already shutting down sends none.
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Process titles of the server's auxiliary processes. Any other process serves a client.
+const AUXILIARY: [&str; 18] = [
+    "archiver",
+    "startup",
+    "autovacuum launcher",
+    "autovacuum worker",
+    "checkpointer",
+    "logger",
+    "syslogger",
+    "stats collector",
+    "walreceiver",
+    "walwriter",
+    "walsender",
+    "background writer",
+    "logical replication",
+    "datachecksums",
+    "slotsync",
+    "walsummarizer",
+    "io worker",
+    "bgworker",
+];
+
+/// Reading the title of a process that waits for a hung disk can block.
+pub(crate) fn of(postmaster: i32) -> impl Iterator<Item = i32> {
+    table::children(postmaster).into_iter().filter(|pid| is_client(&table::title(*pid)))
+}
+
+fn is_client(title: &str) -> bool {
+    // A client's title begins with its role, which may be `logger_app`.
+    let matches_name = |purpose: &str, name| {
+        purpose.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', ':']))
+    };
+    let is_auxiliary = |purpose: &str| AUXILIARY.iter().any(|name| matches_name(purpose, *name));
+    table::process_type(title).is_some_and(|purpose| !(is_auxiliary(purpose) || purpose.contains("parallel worker")))
+}
+
+/// Sessions that are suspended until this is dropped.
+pub(crate) struct Suspended {
+    postmaster: i32,
+    sessions: Vec<i32>,
+}
+
+impl Suspended {
+    pub fn new(postmaster: i32, mut sessions: Vec<i32>) -> Self {
+        sessions.retain(|pid| table::stat(*pid).is_some_and(|stat| stat.parent == postmaster && !stat.stopped));
+        signal_all(&sessions, Signal::STOP);
+        Self { postmaster, sessions }
+    }
+
+    /// Waits for as long as the postmaster is suspended or waits for its disk. The shutdown's own limits end that.
+    pub async fn resume_when_signalled(self) {
+        let deadline = Deadline::after(SIGNAL_TIMEOUT);
+        let is_spared = |pid: &i32| table::has_pending(*pid, &[Signal::TERM, Signal::QUIT]) == Some(false);
+        while self.sessions.iter().any(is_spared) {
+            settled(self.postmaster).await;
+            if deadline.has_passed() {
+                break;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        // Not every kernel shows pending signals. The postmaster does not sleep between its first signal and its last.
+        settled(self.postmaster).await;
+    }
+}
+
+impl Drop for Suspended {
+    fn drop(&mut self) {
+        signal_all(&self.sessions, Signal::CONT);
+    }
+}
+
+/// For a shutdown that an earlier agent began: it may have been killed while the sessions were suspended.
+pub(crate) fn resume_all(postmaster: i32) {
+    signal_all(&table::children(postmaster), Signal::CONT);
+}
+
+fn signal_all(processes: &[i32], signal: Signal) {
+    for pid in processes.iter().copied().filter_map(Pid::from_raw) {
+        // A process that is gone needs no signal.
+        let _ = kill_process(pid, signal);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn auxiliary_processes_are_not_clients() {
+        assert!(!is_client("postgres: batman: checkpointer "));
+        assert!(!is_client("postgres: walwriter"));
+        assert!(!is_client("postgres: batman: syslogger "));
+        assert!(!is_client("postgres: batman: walsender repl 127.0.0.1(4711) streaming 0/3000060"));
+        assert!(!is_client("postgres: batman: logical replication launcher"));
+        assert!(!is_client("/usr/lib/postgresql/15/bin/postgres -D /data"));
+        assert!(is_client("postgres: batman: postgres postgres 127.0.0.1(4711) idle"));
+        assert!(is_client("postgres: app app [local] COMMIT"));
+        assert!(is_client("postgres: logger_app app [local] idle"));
+    }
+}
