@@ -14,6 +14,7 @@ use crate::types::decision::{Exit, Note, Reason};
 use crate::types::lease::HeldLease;
 use crate::types::state::complete_standbys::CompleteStandbys;
 use crate::types::state::copy_backoff::CopyBackoff;
+use crate::types::state::replay_progress::ReplayProgress;
 use crate::types::state::standby_progress::StandbyProgress;
 use crate::types::state::switchback::{Attempt, Switchback};
 use crate::types::state::sync_proof::Proof;
@@ -43,6 +44,7 @@ impl Agent {
         let request = cluster.failover.as_ref().map(|request| &request.version);
         let known = self.state.leader.request_seen.take().filter(|(version, _)| Some(version) == request);
         self.state.leader.request_seen = known.or(request.map(|version| (version.clone(), now.mono)));
+        self.track_replay_progress(cluster, now.mono);
         self.invalidate_outdated_rewind(cluster, now);
         self.state.pitr.stopped_for.take_if(|_| cluster.active_pitr().is_none());
         self.state.upgrade.observe(cluster.upgrade.as_ref().map(|key| &key.value), now.mono);
@@ -181,6 +183,14 @@ impl Agent {
         history.replay_blocked = blocked
             .and_then(|standby| standby.replayed)
             .map(|at| history.replay_blocked.filter(|(before, _)| *before == at).unwrap_or((at, now)));
+    }
+
+    fn track_replay_progress(&mut self, cluster: &Cluster, now: Mono) {
+        let leader = &mut self.state.leader;
+        match leader.tenure.primary_since().is_some_and(|since| now.since(since) < synchronous::first_standby::LIMIT) {
+            true => leader.replay_progress.observe(cluster, now),
+            false => leader.replay_progress = ReplayProgress::default(),
+        }
     }
 
     fn track_standby_progress(&mut self, live: &Live, probed_at: Mono) {

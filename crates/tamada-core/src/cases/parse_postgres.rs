@@ -498,6 +498,10 @@ pub fn peer(name: &MemberName, tokens: &mut Tokens<'_>) -> Peer {
             status.failsafe_active = true;
         } else if tokens.eat("replayed to") {
             status.replayed = tokens.lsn();
+        } else if tokens.eat("has replayed") {
+            record.replay_lsn = Some(tokens.lsn());
+            assert!(tokens.eat("of"), "a peer has replayed `0/4000 of 0/5000`");
+            record.receive_lsn = Some(tokens.lsn());
         } else if tokens.eat("supports quorum failsafe") {
             record.supports_quorum_failsafe = true;
         } else if tokens.eat("replays local WAL") {

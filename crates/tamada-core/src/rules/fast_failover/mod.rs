@@ -15,9 +15,8 @@ mod every_order;
 pub mod leader;
 pub mod standby;
 
-use tamada_model::{Cluster, KeyVersion, Member, MemberName, Settings, WatchedHost};
+use tamada_model::{Cluster, KeyVersion, MemberName, Settings, WatchedHost};
 
-use crate::rules::divergence::rewind::is_on_other_timeline;
 use crate::types::view::View;
 
 /// Whether this member must not be given an upstream. Only the key decides, so the rule outlasts a restart of the agent
@@ -32,23 +31,6 @@ pub fn forbids_streaming(view: &View<'_>, cluster: &Cluster) -> bool {
 pub fn required_detachment<'c>(view: &View<'_>, cluster: &'c Cluster) -> Option<&'c KeyVersion> {
     cluster.leader_name().filter(|leader| **leader != view.me.name)?;
     cluster.revocation().map(|key| &key.version)
-}
-
-/// Whether queries keep this member from streaming while the primary has no synchronous standby. PostgreSQL ends the WAL
-/// receiver of the former upstream, and starts the next one, only when replay continues.
-pub fn must_unblock_replay(view: &View<'_>, cluster: &Cluster) -> bool {
-    let can_follow = cluster.leader_member().is_some_and(Member::is_running)
-        && !forbids_streaming(view, cluster)
-        && !view.state.divergence.rewind.needs_reinitialize();
-    let Some(live) = view.live().filter(|_| can_follow) else { return false };
-    let others = cluster.sync.iter().flat_map(|key| &key.value.standbys).filter(|name| **name != view.me.name);
-    let leaders_site = cluster.leader_name().and_then(|leader| cluster.site_of(leader));
-    live.standby().is_some_and(|standby| standby.replay_conflict.is_some())
-        && view.settings.fast_failover_obstacle().is_none()
-        && !(view.me.tags.nosync() || view.me.tags.nostream())
-        && view.settings.synchronous_cross_site.allows(leaders_site, view.me.site.as_ref())
-        && (!live.is_streaming() || is_on_other_timeline(view, cluster))
-        && !others.filter_map(|name| cluster.member(name)).any(Member::is_streaming)
 }
 
 /// A listed standby watches the leader, and the leader its listed standbys.

@@ -1,52 +1,104 @@
-//! A primary's wait for a synchronous standby. No event announces that one has connected.
+//! A primary's wait for a synchronous standby, and what that standby does to end it. No event announces that one has
+//! connected.
 
 use std::time::Duration;
 
-use tamada_model::{Cluster, Live, Member, Mono, Role};
+use tamada_model::{Cluster, Live, Member, MemberName, Mono, Role};
 
+use crate::rules::divergence::rewind::is_on_other_timeline;
+use crate::rules::fast_failover::forbids_streaming;
 use crate::types::decision::Note;
 use crate::types::state::AgentState;
 use crate::types::view::View;
 
-use super::{SyncStep, SyncView, candidates};
+use super::{SyncStep, SyncView, candidates, sites};
 
-/// How long a new leader's commits wait for a listed standby to connect, outside strict mode.
+/// How long a new leader's commits wait for a running standby to connect, outside strict mode.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// How long they wait for one that makes progress.
+pub const LIMIT: Duration = Duration::from_secs(10);
+/// A standby publishes its positions every `loop_wait`. It makes no progress if they stand still for this much longer.
+const PROGRESS_MARGIN: Duration = Duration::from_secs(2);
 /// How long the checkpoint after a promotion waits for a synchronous standby. A rewind waits for that checkpoint.
 const CHECKPOINT_DELAY: Duration = Duration::from_secs(5);
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Until [`LIMIT`].
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl SyncView<'_> {
-    /// A standby stops streaming for a moment to follow a promotion. If the new leader dropped it then, the first
-    /// commits would be asynchronous, and no member could take over. A former primary takes too long to wait for.
+    /// A standby follows a promotion only when it has replayed the WAL that it has. If the new leader did not wait, the
+    /// first commits would be asynchronous, and no member could take over. A former primary takes too long to wait for.
+    ///
+    /// The standby need not be listed: commits wait for those that are, until it has replaced them.
     pub(super) fn await_first_standby(&self) -> Option<SyncStep> {
-        let (since, cluster) = (self.view.state.leader.tenure.primary_since()?, self.view.cluster()?);
-        let will_connect = |member: &Member| member.role == Some(Role::Replica) && candidates::is_eligible(member);
+        let since = self.view.state.leader.tenure.primary_since()?;
         let waits = self.candidates.is_empty()
-            && self.view.now.mono.since(since) < TIMEOUT
+            && self.view.now.mono.since(since) < LIMIT
+            && self.parameter.holds_commits()
             && self.key_is_safe()
-            && self.key.standbys.iter().any(|name| cluster.member(name).is_some_and(will_connect));
+            && self.cluster.members.iter().any(|(name, member)| self.will_stream(name, member, since));
         waits.then(|| SyncStep { write: None, notes: vec![Note::info("Waiting for a synchronous standby to connect")] })
     }
+
+    fn will_stream(&self, name: &MemberName, member: &Member, promoted_at: Mono) -> bool {
+        let view = self.view;
+        let is_usable = *name != view.me.name
+            && member.role == Some(Role::Replica)
+            && candidates::is_eligible(member)
+            && !member.tags.nostream()
+            && sites::allows(view, self.cluster, name);
+        let mut senders = view.live().into_iter().flat_map(|live| &live.replication);
+        let has_work = member.replay_lsn < member.receive_lsn
+            || senders.any(|sender| sender.state == "catchup" && name.is_application(&sender.application_name));
+        let progress_at = view.state.leader.replay_progress.moved_at(name).or(has_work.then_some(promoted_at));
+        let is_within = |at, time| view.now.mono.since(at) < time;
+        let makes_progress = progress_at.is_some_and(|at| is_within(at, view.settings.loop_wait + PROGRESS_MARGIN));
+        is_usable && (is_within(promoted_at, TIMEOUT) || makes_progress)
+    }
+}
+
+/// Whether queries keep this member from streaming while the primary has no synchronous standby. PostgreSQL ends the WAL
+/// receiver of the former upstream, and starts the next one, only when replay continues. Until then, the member seems
+/// to stream on the former timeline.
+pub fn must_unblock_replay(view: &View<'_>, cluster: &Cluster) -> bool {
+    let Some((leader, live)) = cluster.leader_member().zip(view.live()) else { return false };
+    let others = cluster.sync.iter().flat_map(|key| &key.value.standbys).filter(|name| **name != view.me.name);
+    let leaders_site = cluster.leader_name().and_then(|leader| cluster.site_of(leader));
+    let follows_leader = |other: &Member| other.is_streaming() && other.timeline == leader.timeline;
+    live.standby().is_some_and(|standby| standby.replay_conflict.is_some())
+        && super::is_on(view.settings)
+        && !view.settings.pause
+        && leader.is_running()
+        && !forbids_streaming(view, cluster)
+        && !view.state.divergence.rewind.needs_reinitialize()
+        && !(view.me.tags.nosync() || view.me.tags.nostream())
+        && view.settings.synchronous_cross_site.allows(leaders_site, view.me.site.as_ref())
+        && (!live.is_streaming() || is_on_other_timeline(view, cluster))
+        && !others.filter_map(|name| cluster.member(name)).any(follows_leader)
 }
 
 /// Whether the checkpoint after a promotion waits for a member that may become the first synchronous standby.
 ///
 /// The checkpointer loads no configuration during an immediate checkpoint, so a parameter that was empty would not come
-/// into force until its end. In strict mode the parameter is never empty, and the standbys of a point-in-time recovery
-/// start only after that checkpoint.
+/// into force until its end, and commits that wait for a standby in vain would not be released. In strict mode the
+/// parameter is never empty, and the standbys of a point-in-time recovery start only after that checkpoint.
 pub fn postpones_checkpoint(view: &View<'_>, cluster: &Cluster) -> bool {
+    let candidates = candidates::of(view, cluster);
+    let commits_wait = candidates.is_empty() && view.live().is_some_and(|live| live.synchronous.names.holds_commits());
+    let delay = if commits_wait { LIMIT + CHECKPOINT_DELAY } else { CHECKPOINT_DELAY };
     super::is_on(view.settings)
         && !view.settings.synchronous_mode_strict
         && cluster.active_pitr().is_none()
-        && view.state.leader.tenure.primary_since().is_some_and(|since| view.now.mono.since(since) < CHECKPOINT_DELAY)
+        && view.state.leader.tenure.primary_since().is_some_and(|since| view.now.mono.since(since) < delay)
         && cluster.members.iter().any(|(name, member)| *name != view.me.name && !member.tags.nosync())
-        && !candidates::of(view, cluster).iter().any(|candidate| candidate.ready)
+        && !candidates.iter().any(|candidate| candidate.ready)
 }
 
 /// The time between HA cycles while commits lack a standby, or a new leader has none. It grows with the wait.
 pub fn poll_interval(state: &AgentState, live: &Live, now: Mono) -> Option<Duration> {
     let alone_since = state.leader.tenure.primary_since().filter(|_| !live.synchronous.names.holds_commits());
     let since = state.postgres.lacks_standbys_since.or(alone_since)?;
-    Some(MIN_POLL_INTERVAL.max(now.since(since).saturating_sub(TIMEOUT) / 4))
+    let interval = MIN_POLL_INTERVAL.max(now.since(since).saturating_sub(TIMEOUT) / 4);
+    let is_new = state.leader.tenure.primary_since().is_some_and(|since| now.since(since) < LIMIT);
+    Some(if is_new && alone_since.is_none() { interval.min(MAX_POLL_INTERVAL) } else { interval })
 }

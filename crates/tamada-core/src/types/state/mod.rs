@@ -4,6 +4,7 @@
 pub mod complete_standbys;
 pub mod copy_backoff;
 pub mod failsafe;
+pub mod replay_progress;
 pub mod standby_progress;
 pub mod switchback;
 pub mod sync_proof;
@@ -27,6 +28,7 @@ use crate::types::upgrade::UpgradeState;
 use complete_standbys::CompleteStandbys;
 use copy_backoff::CopyBackoff;
 use failsafe::{FailsafeGrant, FailsafeMembers};
+use replay_progress::ReplayProgress;
 use standby_progress::StandbyProgress;
 use switchback::Switchback;
 use sync_proof::Proof;
@@ -86,6 +88,8 @@ pub struct JobFailure {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct LeaderState {
     pub tenure: Tenure,
+    /// Empty except while a new primary's commits may wait for its first standby.
+    pub replay_progress: ReplayProgress,
     /// The data that the failover to this member may lose; `None` if no loss is known.
     pub potential_loss: Option<PotentialLoss>,
     /// Since when the promotion has waited for synchronous replication to be set up. Cleared by the promotion, and
