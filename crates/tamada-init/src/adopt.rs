@@ -63,6 +63,9 @@ pub struct Adopted {
 
 pub fn run(mut options: Options, adopt: &AdoptOptions, output: Option<PathBuf>) -> Result<String, Error> {
     check_equals_signs(&options.members)?;
+    if options.is_strict {
+        return Err(AdoptError::Strict.into());
+    }
     let directory = output.unwrap_or_else(|| PathBuf::from(&options.name));
     let first = Cluster::new(options.clone(), &[])?.hosts.swap_remove(0);
     if adopt.checks_network && !is_this_host(&first) {

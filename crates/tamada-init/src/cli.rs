@@ -43,6 +43,7 @@ const INTERFACE: &str = "interface";
 const BIN_DIR: &str = "bin-dir";
 const DATA_DIR: &str = "data-dir";
 const ASYNC: &str = "async";
+const SYNC_STRICT: &str = "sync-strict";
 const BACKUP_REPO: &str = "backup-repo";
 const RESTORE: &str = "restore";
 const FAST_FAILOVER: &str = "fast-failover";
@@ -98,6 +99,10 @@ pub fn definition() -> Command {
                 .long(ASYNC)
                 .action(ArgAction::SetTrue)
                 .help("Do not let commits wait for a standby: they are faster, but a failover can lose the last ones"),
+            Arg::new(SYNC_STRICT)
+                .long(SYNC_STRICT)
+                .action(ArgAction::SetTrue)
+                .help("Never commit without a standby: commits wait while there is none, also for the first clone"),
             Arg::new(FAST_FAILOVER)
                 .long(FAST_FAILOVER)
                 .action(ArgAction::SetTrue)
@@ -342,6 +347,7 @@ pub fn options(matches: &ArgMatches) -> Options {
         bin_dir: one(matches, BIN_DIR),
         data_dir: one(matches, DATA_DIR),
         is_synchronous: !matches.get_flag(ASYNC),
+        is_strict: matches.get_flag(SYNC_STRICT),
         has_fast_failover: matches.get_flag(FAST_FAILOVER),
         adopted: None,
         backups: Backups { repository: one(matches, BACKUP_REPO), s3_keys: None, restores: matches.get_flag(RESTORE) },
@@ -361,6 +367,7 @@ pub fn arguments(options: &Options) -> Vec<String> {
     words.extend(options.vips.iter().map(|net| format!("--{VIP}={net}")));
     words.extend(options.clients.iter().map(|net| format!("--{CLIENTS}={net}")));
     words.extend(options.backups.repository.iter().map(|url| format!("--{BACKUP_REPO}={url}")));
+    words.extend(options.is_strict.then(|| format!("--{SYNC_STRICT}")));
     words.extend(options.has_fast_failover.then(|| format!("--{FAST_FAILOVER}")));
     words.extend(options.backups.restores.then(|| format!("--{RESTORE}")));
     for (name, value) in [(INTERFACE, &options.interface), (BIN_DIR, &options.bin_dir), (DATA_DIR, &options.data_dir)] {

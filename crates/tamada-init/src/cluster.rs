@@ -32,6 +32,7 @@ pub struct Options {
     pub bin_dir: Option<String>,
     pub data_dir: Option<String>,
     pub is_synchronous: bool,
+    pub is_strict: bool,
     pub has_fast_failover: bool,
     pub adopted: Option<Adopted>,
     pub backups: crate::backups::Backups,
@@ -124,6 +125,13 @@ pub enum ClusterError {
          confirming them\nHint: leave out --async or --fast-failover."
     )]
     AsynchronousFastFailover,
+    #[error("--sync-strict makes every commit wait for a standby, and --async none\nHint: leave out one of them.")]
+    AsynchronousStrict,
+    #[error(
+        "with --sync-strict, {0} could never commit, because it has no standby\nHint: add a database host, or leave \
+         out --sync-strict."
+    )]
+    StrictWithoutStandby(String),
     #[error("the configuration of {host} would be invalid:\n{errors}")]
     Invalid { host: String, errors: String },
 }
@@ -150,6 +158,7 @@ impl Cluster {
         if cluster.options.has_fast_failover && !cluster.options.is_synchronous {
             return Err(ClusterError::AsynchronousFastFailover);
         }
+        cluster.check_strict()?;
         match cluster.options.port {
             port @ (RAFT_PORT | REST_PORT) => Err(ClusterError::Port(port)),
             _ => Ok(cluster),
@@ -172,6 +181,17 @@ impl Cluster {
         sites::check(&cluster)?;
         citus::check(&cluster)?;
         Ok(cluster)
+    }
+
+    fn check_strict(&self) -> Result<(), ClusterError> {
+        let group = |host: &Host| self.options.citus.group_of(host);
+        let is_alone = |host: &&Host| self.members().filter(|other| group(other) == group(host)).count() == 1;
+        match self.members().find(is_alone) {
+            _ if !self.options.is_strict => Ok(()),
+            _ if !self.options.is_synchronous => Err(ClusterError::AsynchronousStrict),
+            Some(host) => Err(ClusterError::StrictWithoutStandby(host.name.clone())),
+            None => Ok(()),
+        }
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &Host> {
@@ -303,6 +323,9 @@ pub mod tests {
             ("a b c --vip 10.0.0.9/24 --vip 10.0.0.9", "10.0.0.9 is given twice"),
             ("a b c --port 8008", "port 8008 is used"),
             ("a b c --async --fast-failover", "needs synchronous replication"),
+            ("a b c --async --sync-strict", "leave out one of them"),
+            ("a=10.0.0.1 --sync-strict", "a could never commit"),
+            ("a=x b=y c=z --citus-group 0=a,b --citus-group 1=c --sync-strict", "c could never commit"),
         ] {
             let message = cluster(line).err().map(|error| error.to_string()).unwrap_or_default();
             assert!(message.contains(expected), "{line}: {message}");

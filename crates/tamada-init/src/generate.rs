@@ -162,6 +162,16 @@ mod tests {
     }
 
     #[test]
+    fn strict_mode_is_set_only_on_request() {
+        for (line, expected) in [("a b c", false), ("a b --witness w --sync-strict", true)] {
+            let (cluster, secrets) = (cluster(line).unwrap(), Secrets::generate().unwrap());
+            let text = render::configuration(&cluster, &cluster.hosts[0], &secrets);
+            assert_eq!(text.contains(": quorum\n    synchronous_mode_strict: true\n"), expected, "{text}");
+            assert_eq!(check(&cluster.hosts[0], &text), Ok(Vec::new()), "{text}");
+        }
+    }
+
+    #[test]
     fn the_history_key_is_limited() {
         let cluster = cluster("a b c").unwrap();
         let section = tamada_config::yaml::parse(&render::bootstrap(&cluster, None)).unwrap();

@@ -235,7 +235,7 @@ mod tests {
         let line = "a=fd00::1 b --witness w=10.0.0.3 --vip 10.0.0.9 --clients 10.1.0.0/16 --port 6000 --interface e \
                     --bin-dir /b --data-dir /d";
         let formation = format!("{line} --citus-group 0=a --citus-group 1=b --citus-database shop");
-        for line in [line.to_owned(), format!("{line} --async"), formation] {
+        for line in [line.to_owned(), format!("{line} --async"), format!("{line} --sync-strict"), formation] {
             let (options, secrets) = (cluster(&line).unwrap().options, Secrets::generate().unwrap());
             assert_eq!(parse(&describe(&options, &secrets).to_string()), Some((options, secrets)));
         }

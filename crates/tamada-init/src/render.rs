@@ -166,8 +166,12 @@ fn witness_ctl(secrets: &Secrets) -> String {
 }
 
 pub fn bootstrap(cluster: &Cluster, group: Option<Group>) -> String {
-    // Not strict: with two databases, the loss of the standby would otherwise stop all commits.
+    // Strict only on request: a restore, an adoption or the loss of the only standby would stop all commits.
     let synchronous = match cluster.options.is_synchronous {
+        true if cluster.options.is_strict => {
+            "    # A commit waits for any one standby, also while there is none.\n    synchronous_mode: quorum\n    \
+             synchronous_mode_strict: true\n"
+        }
         true => "    # A commit waits for any one standby, if there is one.\n    synchronous_mode: quorum\n",
         // Such a member would reuse a timeline ID, which pg_rewind and a WAL archive cannot tell from the first.
         false => "    # Do not promote a member that has missed the last failover.\n    check_timeline: true\n",

@@ -14,6 +14,11 @@ pub enum AdoptError {
     )]
     OtherHost(Address),
     #[error(
+        "with --sync-strict, the server's commits would wait until the first replica is cloned\n\
+         Hint: leave it out. When a replica streams, run `sudo tamadactl edit-config -s synchronous_mode_strict=true`."
+    )]
+    Strict,
+    #[error(
         "no running PostgreSQL server found{}\nHint: start the server, and run the command with sudo.",
         .0.map(|port| format!(" on port {port}")).unwrap_or_default()
     )]
