@@ -32,6 +32,8 @@ struct Failover<'a> {
     at: Wall,
     from: Option<&'a str>,
     loss: DataLoss,
+    /// Commits that no standby had confirmed are gone. A client that cancelled its wait may have seen one.
+    has_discarded: bool,
     detail: String,
 }
 
@@ -62,6 +64,9 @@ pub fn recent(overview: &Overview<'_>) -> Option<Incident> {
     let loss = match (is_lost, is_possible) {
         (true, _) => "commits were lost",
         (false, true) => "commits may be lost",
+        (false, false) if failovers.iter().any(|failover| failover.has_discarded) => {
+            "no acknowledged commit lost, unless its wait for a standby was cancelled"
+        }
         (false, false) => "no acknowledged commit lost",
     };
     let what = match failovers.len() {
@@ -89,6 +94,7 @@ fn failovers<'a>(facts: &Facts<'a>) -> Vec<Failover<'a>> {
                 at: event.at,
                 from: Some(&change.from),
                 loss: known.loss,
+                has_discarded: last.kind == Kind::FailoverLoss && change.loss == DataLoss::None,
                 detail: last.text.clone(),
             })
         });
@@ -96,7 +102,7 @@ fn failovers<'a>(facts: &Facts<'a>) -> Vec<Failover<'a>> {
     let of_history = uncovered.filter_map(|entry| {
         let (loss, leader) = (entry.loss.as_ref()?, entry.new_leader.as_ref()?);
         let detail = format!("{leader} was promoted, and the cluster {loss}");
-        Some(Failover { at: time_of(entry)?, from: None, loss: data_loss(loss), detail })
+        Some(Failover { at: time_of(entry)?, from: None, loss: data_loss(loss), has_discarded: false, detail })
     });
     of_events.chain(of_history).collect()
 }
@@ -165,6 +171,9 @@ mod tests {
             summary(&[possible, "r"], &[("failover", 1, "none")], 5),
             "Failover 4 h ago, no acknowledged commit lost"
         );
+        let settled = |first| summary(&["r"], &[("failover", 1, first), ("failover-loss", 1, "none")], 5);
+        assert!(settled("none").ends_with("unless its wait for a standby was cancelled"));
+        assert!(settled("possible").ends_with("no acknowledged commit lost"));
         let events = [("failover", 1, "possible"), ("failover-loss", 1, "lost"), ("failover", 2, "none")];
         assert_eq!(summary(&[possible, "r"], &events, 5), "2 failovers, the last 3 h ago, commits were lost");
         let recovered = summary(&[possible, "r", "after LSN 0/1"], &events, 5);

@@ -61,6 +61,9 @@ pub enum Kind {
     MemberRemoved,
     FailoverImpossible,
     FailoverPossible,
+    /// In synchronous mode, commits wait for no standby.
+    CommittingAlone,
+    SyncStandbyBack,
     Stall,
     StallEnded,
     ArchivingFails,
@@ -121,6 +124,8 @@ impl Kind {
             Stall => (Critical, Some(StallEnded)),
             MemberLost => (Warning, Some(MemberBack)),
             FailoverImpossible => (Warning, Some(FailoverPossible)),
+            CommittingAlone => (Warning, Some(SyncStandbyBack)),
+            SyncStandbyBack => (Info, None),
             ArchivingFails => (Warning, Some(ArchivingWorks)),
             BackupFails => (Warning, Some(BackupWorks)),
             VerificationFails => (Critical, Some(VerificationWorks)),

@@ -82,11 +82,14 @@ pub struct Detector {
     since: BTreeMap<(Kind, Option<String>), Waiting>,
     leaders: leader::Tracker,
     interruptions: interruption::Tracker,
+    /// `/sync` has listed a standby since it was created. Until then the cluster is still being built.
+    had_sync_standby: bool,
 }
 
 impl Detector {
     pub fn new(last_leader: Option<MemberName>) -> Self {
-        Self { since: BTreeMap::new(), leaders: leader::Tracker::new(last_leader), interruptions: Default::default() }
+        let leaders = leader::Tracker::new(last_leader);
+        Self { since: BTreeMap::new(), leaders, interruptions: Default::default(), had_sync_standby: false }
     }
 
     pub fn leader(&self) -> Option<&MemberName> {
@@ -106,7 +109,9 @@ impl Detector {
                 events.extend(leader::actual_loss(input, cluster));
                 events.extend(operations::events(input, cluster));
             }
-            of_cluster = conditions::of_cluster(input, cluster, inspected.redundancy.as_ref());
+            self.had_sync_standby =
+                cluster.sync.as_ref().is_some_and(|key| self.had_sync_standby || !key.value.standbys.is_empty());
+            of_cluster = conditions::of_cluster(input, cluster, inspected.redundancy.as_ref(), self.had_sync_standby);
         }
         events.extend(self.interruptions.step(input));
         let own =

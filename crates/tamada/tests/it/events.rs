@@ -78,6 +78,7 @@ fn a_failover_is_sent_and_the_events_outlive_the_leader_and_the_dcs() {
         hosts.cluster.kill_host(old);
         let failover = sent(&hosts, new, "failover", 2);
         assert_eq!(failover["change"]["loss"], "none", "{failover}");
+        sent(&hosts, new, "committing-alone", 2);
         assert!(mail(&hosts).contains("failover lock-expired Cluster main, "), "{}", mail(&hosts));
         let count = |event: &Value| posted.lock().unwrap().iter().filter(|posted| posted["id"] == event["id"]).count();
         assert_eq!([count(&switchover), count(&failover)], [0, 1]);

@@ -81,7 +81,12 @@ pub(super) fn of_this_member(input: &Input<'_>, inspected: &Inspected) -> Vec<Fi
     found.1
 }
 
-pub(super) fn of_cluster(input: &Input<'_>, cluster: &Cluster, redundancy: Option<&Redundancy>) -> Vec<Finding> {
+pub(super) fn of_cluster(
+    input: &Input<'_>,
+    cluster: &Cluster,
+    redundancy: Option<&Redundancy>,
+    had_sync_standby: bool,
+) -> Vec<Finding> {
     let mut found = Findings(input, Vec::new());
     if cluster.is_bootstrapping() || cluster.initialize.is_none() && input.report.system_id.is_none() {
         return found.1;
@@ -109,6 +114,7 @@ pub(super) fn of_cluster(input: &Input<'_>, cluster: &Cluster, redundancy: Optio
     // A recovery stops all members on purpose, and has events of its own.
     if cluster.active_pitr().is_none() {
         leadership(&mut found, cluster);
+        commits(&mut found, cluster, had_sync_standby);
         redundancy.into_iter().for_each(|redundancy| failover(&mut found, cluster, redundancy));
     }
     redundancy.into_iter().for_each(|redundancy| voters(&mut found, cluster, redundancy));
@@ -153,6 +159,28 @@ fn leadership(found: &mut Findings<'_>, cluster: &Cluster) {
                 format_args!("the cluster has no leader; {name} reports: {cause}"),
             );
         }
+    }
+}
+
+/// Only the primary knows whether commits wait. `/sync` is empty in strict mode too, and while a standby is replaced.
+fn commits(found: &mut Findings<'_>, cluster: &Cluster, had_sync_standby: bool) {
+    let (report, kind) = (found.0.report, Kind::CommittingAlone);
+    if !report.is_synchronous_mode || report.is_standby_cluster {
+        return found.is_over(kind, None, format_args!("synchronous mode was turned off"));
+    }
+    if cluster.members.len() + cluster.lost_members().count() < 2 {
+        return found.is_over(kind, None, format_args!("the cluster has only one member now"));
+    }
+    let (name, live) = (&report.name, report.postgres.as_ref().and_then(|facts| facts.probe.live()));
+    let Some(live) = live.filter(|live| live.is_primary() && cluster.leader_name() == Some(name)) else { return };
+    if !live.synchronous.names.holds_commits() && had_sync_standby {
+        let text = format_args!(
+            "{name} commits without a synchronous standby; if it fails now, no member is promoted, and a manual \
+             failover loses those commits"
+        );
+        found.holds(kind, None, Duration::ZERO, text);
+    } else if live.synchronous.names.holds_commits() && cluster.sync.iter().any(|key| !key.value.standbys.is_empty()) {
+        found.is_over(kind, None, format_args!("the commits of {name} wait for a synchronous standby again"));
     }
 }
 

@@ -289,14 +289,15 @@ impl Handover {
         });
     }
 
+    fn has_all_wal(&self, entry: Option<&HistoryEntry>) -> bool {
+        let both = self.own_shutdown().zip(entry);
+        both.is_some_and(|((timeline, end), entry)| entry.timeline == timeline && entry.lsn >= end)
+    }
+
     /// Whether it is proven that `to` has every acknowledged commit. A request for a switchover proves nothing, because
     /// the leader may fail meanwhile.
     fn has_all_commits(&self, input: &Input<'_>, to: &MemberName, entry: Option<&HistoryEntry>) -> bool {
         let report = input.report;
-        let has_all_wal = self
-            .own_shutdown()
-            .zip(entry)
-            .is_some_and(|((timeline, end), entry)| entry.timeline == timeline && entry.lsn >= end);
         // An operator's choice overrides the comparison of the candidates.
         let is_manual = self.request == Some(FailoverKind::ManualFailover);
         let was_elected = !report.pause && !is_manual;
@@ -308,7 +309,7 @@ impl Handover {
         let is_listed = (self.is_watched || self.is_election_watched) && self.synchronous.contains(to);
         let took_over = self.is_watched && self.cause == Some(Cause::HostSilent);
         report.is_standby_cluster
-            || has_all_wal
+            || self.has_all_wal(entry)
             || took_over
             || is_listed && (was_elected || needs_no_votes)
             || self.is_watched && was_elected && would_record_loss
@@ -355,7 +356,12 @@ impl Handover {
         };
         let loss = match entry.and_then(|entry| entry.loss.as_ref()) {
             Some(loss) => set_loss(&mut change, loss),
-            None if has_all => "lost no acknowledged commit".to_owned(),
+            None if has_all && (report.is_standby_cluster || self.has_all_wal(entry)) => {
+                "lost no acknowledged commit".to_owned()
+            }
+            None if has_all => {
+                "lost no acknowledged commit (one that wrote, and returned without a warning)".to_owned()
+            }
             None => format!("may have lost the last commits on {from}"),
         };
         let time = duration_seconds.zip(self.down_since).map(|(seconds, down)| gap.describe(down.mono, seconds));
@@ -409,9 +415,10 @@ pub fn actual_loss(input: &Input<'_>, cluster: &Cluster) -> Option<Event> {
         let loss = match (change.loss == DataLoss::Possible, loss) {
             (true, Some(loss @ (Loss::Nothing | Loss::Discarded(_)))) => set_loss(&mut change, loss),
             (true, None) if is_empty => set_loss(&mut change, &Loss::Nothing),
-            (false, Some(Loss::Discarded(wal))) => {
-                format!("lost no acknowledged commit; it discarded only unacknowledged ones: {wal}")
-            }
+            (false, Some(Loss::Discarded(wal))) => format!(
+                "discarded commits that no synchronous standby had confirmed: {wal}; clients may have seen those whose \
+                 wait was cancelled"
+            ),
             (_, _) => return None,
         };
         let text = format!("the {} from {} to {} {loss}", word(failover.kind), change.from, change.to);

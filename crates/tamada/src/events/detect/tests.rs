@@ -191,7 +191,8 @@ fn no_loss_is_claimed_only_with_proof() {
         b.sees(1, cluster("a", "a b", &[sync("a")]));
         b.sees(1, cluster("", "a:stopped b", &keys));
         b.sees(1, promoted("a b", "r"));
-        assert_eq!(b.last_text().ends_with("lost no acknowledged commit"), is_proven, "{keys:?}");
+        assert_eq!(b.last_text().contains("lost no acknowledged commit"), is_proven, "{keys:?}");
+        assert_eq!(b.last_text().ends_with("without a warning)"), is_proven && keys[1].0 == "sync", "{keys:?}");
     }
     let mut restarted = Watcher { detector: Detector::new(Some("a".into())), ..Watcher::new() };
     restarted.sees(1, promoted("b", "r"));
@@ -204,10 +205,10 @@ fn the_former_leaders_return_settles_the_loss() {
     b.sees(100, None);
     b.sees(1, cluster("", "b", &[("sync", json!({"leader": "a", "sync_standby": "b"}))]));
     b.sees(1, promoted("a b", "r"));
-    assert!(b.last_text().ends_with("lost no acknowledged commit"), "{}", b.last_text());
+    assert!(b.last_text().contains("lost no acknowledged commit"), "{}", b.last_text());
     b.sees(10, promoted("a b", "r"));
     assert_eq!(b.sees(100, promoted("a b", "r; lost 7 transactions, 2 bytes of WAL from 0/7 to 0/9")), "failover-loss");
-    assert!(b.last_text().contains("only unacknowledged ones: 7 transactions"), "{}", b.last_text());
+    assert!(b.last_text().contains("no synchronous standby had confirmed: 7 transactions"), "{}", b.last_text());
 
     let mut b = Watcher::new();
     b.sees(1, cluster("", "b", &[("failover", json!({"member": "b"}))]));
@@ -246,6 +247,27 @@ fn restarts_raise_no_alarm_unless_they_go_on() {
     b.inspected.redundancy = found(None);
     assert_eq!(b.sees(10, cluster("a", "a b", &[])), "failover-possible");
     assert_eq!(b.sees(1000, cluster("", "a b", &[("initialize", json!(""))])), "");
+}
+
+#[test]
+fn committing_alone_is_recorded_at_once_unless_the_cluster_is_being_built() {
+    let mut b = Watcher { detector: Detector::new(None), ..Watcher::new() };
+    b.report = Report { name: "b".into(), is_synchronous_mode: true, ..fixture::leader() };
+    let sees = |b: &mut Watcher, seconds, listed: Option<&str>, parameter: &str| {
+        let facts = Arc::make_mut(b.report.postgres.as_mut().unwrap());
+        let tamada_model::Probe::Live(live) = &mut facts.probe else { panic!("{facts:?}") };
+        live.synchronous.names = tamada_model::SyncNames::parse(parameter);
+        b.sees(seconds, cluster("b", "a b", &[("sync", json!({"leader": "b", "sync_standby": listed}))]))
+    };
+    assert_eq!(sees(&mut b, 100, None, "") + &sees(&mut b, 100, Some("a"), "a"), "");
+    assert_eq!(sees(&mut b, 100, None, "a"), "", "commits still wait");
+    assert_eq!(sees(&mut b, 1, None, ""), "committing-alone");
+    assert_eq!(sees(&mut b, 100, None, "") + &sees(&mut b, 100, None, "a"), "");
+    assert_eq!(sees(&mut b, 100, Some("a"), "a"), "sync-standby-back");
+    assert_eq!(sees(&mut b, 1, None, ""), "committing-alone");
+    b.report.is_synchronous_mode = false;
+    assert_eq!(sees(&mut b, 100, None, ""), "sync-standby-back");
+    assert_eq!(b.last_text(), "synchronous mode was turned off");
 }
 
 #[test]
