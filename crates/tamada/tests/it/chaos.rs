@@ -3,7 +3,8 @@
 //!
 //! A test runs rounds in a [`harness`]; each round is a row of the [`table`] that `make chaos` prints. The [`client`]s
 //! log every write in a [`record`]. After each round the [`checker`] verifies that acknowledged rows exist (within the
-//! allowed loss), that no other rows appeared, and that no two members acknowledged writes at the same time.
+//! allowed loss), that no other rows appeared, and that no two members acknowledged writes at the same time. In
+//! synchronous mode, further clients repeat, read and cancel their [`requests`].
 //!
 //! The number in a test's name selects it: `make chaos SCENARIO=14`. `make test` runs a subset, see [`scenario`].
 
@@ -18,7 +19,9 @@ mod partitions;
 mod processes;
 mod random;
 mod record;
+mod requests;
 pub mod scenario;
+pub mod session;
 mod switchover;
 mod synchronous;
 mod table;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::chaos::session::{Session, Target};
 use crate::cluster::{TestCluster, Timing, clock, wait};
 use crate::dcs::DcsKind;
 use crate::processes::signal;
@@ -228,4 +229,36 @@ fn strict_mode_blocks_commits_until_a_standby_returns() {
     cluster.wait_for_cluster(1);
     cluster.sql(leader, "insert into t values (1)").expect("commits are acknowledged");
     assert_eq!(cluster.sql(other, "select count(*) from t").as_deref(), Ok("1"));
+}
+
+#[test]
+fn a_report_on_the_only_standby_does_not_make_a_new_leader_commit_alone() {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 3);
+    cluster.start_all();
+    let old = cluster.wait_for_cluster(2);
+    let parameters = serde_json::json!({"max_standby_streaming_delay": -1});
+    configure(&cluster, &serde_json::json!({"synchronous_mode": "quorum", "postgresql": {"parameters": parameters}}));
+    wait("both standbys are synchronous", || (cluster.listed("/quorum").count() == 2).then_some(()));
+    cluster.sql(old, "create table t (n int)").expect("commits are acknowledged");
+    let standbys = [(old + 1) % 3, (old + 2) % 3];
+    let finds = |member, query| cluster.sql(member, query).ok().filter(|rows| !rows.is_empty());
+    let reports = standbys.map(|standby| {
+        wait("the table is there", || finds(standby, "select count(*) from t"));
+        let members = [(cluster.testbed.address(standby), cluster.members[standby].postgres)];
+        cluster.client_machine().block_on(async move {
+            let session = Session::open(&members, Target::Member(0), "").await.expect("the standby admits clients");
+            session.client.batch_execute("begin; table t").await.expect("it has the table");
+            session
+        })
+    });
+    cluster.sql(old, "truncate t").expect("the standbys confirm what they cannot replay");
+    for standby in standbys {
+        wait("replay is blocked", || finds(standby, "select pid from pg_locks where not granted"));
+    }
+    cluster.kill_host(old);
+    let writes = |member: &usize| cluster.sql(*member, "insert into t values (1)").is_ok();
+    let new = wait("a commit is acknowledged", || standbys.into_iter().find(writes));
+    let log = cluster.log(new);
+    assert!(!log.contains("Assigning synchronous_standby_names to None"), "{log}");
+    wait("both reports are ended", || reports.iter().all(|report| report.client.is_closed()).then_some(()));
 }

@@ -6,17 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
-use tokio_postgres::config::TargetSessionAttrs;
 use tokio_postgres::error::Severity;
-use tokio_postgres::{Config, Error, NoTls, SimpleQueryMessage, SimpleQueryRow};
+use tokio_postgres::{Error, SimpleQueryMessage, SimpleQueryRow};
 
 use super::history::{self, History};
 use super::record::{Record, Writer};
+use super::session::{Session, Target};
 
-/// Per address.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pauses between two rows, after a refused write, and after a failed connection.
 const PAUSES: [Duration; 3] = [Duration::from_millis(5), Duration::from_millis(50), Duration::from_millis(100)];
@@ -31,24 +28,6 @@ pub struct Client {
     next_row: u64,
     /// The command-line options of its sessions.
     options: &'static str,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Target {
-    Member(usize),
-    AnyPrimary,
-}
-
-/// A connection, and the task that serves it.
-struct Session {
-    client: tokio_postgres::Client,
-    task: JoinHandle<()>,
-}
-
-impl Drop for Session {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
 }
 
 enum Outcome {
@@ -69,7 +48,7 @@ impl Client {
     pub async fn work(mut self) {
         let [row, refusal, failure] = PAUSES;
         while !self.record.is_over() {
-            let Some(session) = self.connect().await else {
+            let Some(session) = Session::open(&self.members, self.target, self.options).await else {
                 sleep(failure).await;
                 continue;
             };
@@ -83,27 +62,6 @@ impl Client {
             // Pause, so that reconnects do not overload a server that refuses every write.
             sleep(refusal).await;
         }
-    }
-
-    async fn connect(&self) -> Option<Session> {
-        let mut config = Config::new();
-        config.user("postgres").dbname("postgres").options(self.options).connect_timeout(CONNECT_TIMEOUT);
-        let wanted = match self.target {
-            Target::Member(index) => &self.members[index..=index],
-            Target::AnyPrimary => {
-                config.target_session_attrs(TargetSessionAttrs::ReadWrite);
-                &self.members[..]
-            }
-        };
-        for (host, port) in wanted {
-            config.host(host).port(*port);
-        }
-        // `connect_timeout` covers only TCP. A frozen server accepts the connection and never responds.
-        let (client, connection) = timeout(CONNECT_TIMEOUT * 4, config.connect(NoTls)).await.ok()?.ok()?;
-        let task = tokio::spawn(async move {
-            let _ = connection.await;
-        });
-        Some(Session { client, task })
     }
 
     async fn write(&mut self, session: &Session) -> Outcome {

@@ -11,9 +11,11 @@ use rustix::process::Signal;
 use tokio::task::JoinHandle;
 
 use super::checker::{self, Loss, Tally};
-use super::client::{Client, Target};
+use super::client::Client;
 use super::history::{self, History};
 use super::record::Record;
+use super::requests::{self, Reaction, Requests};
+use super::session::Target;
 use super::table::Row;
 use crate::cluster::{TestCluster, Timing, signal, wait};
 use crate::dcs::DcsKind;
@@ -31,6 +33,9 @@ pub const ASYNC_LOSS: Loss = Loss::AtMost(2 << 20);
 pub struct Harness {
     pub cluster: TestCluster,
     pub record: Arc<Record>,
+    pub(super) requests: Arc<Requests>,
+    /// One for each client that makes such requests in the next rounds.
+    pub(super) reactions: Vec<Reaction>,
     number: u32,
     frozen: BTreeSet<usize>,
     clients: usize,
@@ -39,7 +44,8 @@ pub struct Harness {
 impl Harness {
     pub fn new(number: u32, testbed: Testbed, store: DcsKind, timing: Timing) -> Self {
         let cluster = TestCluster::on(testbed, store, MEMBERS, timing);
-        Self { cluster, record: Arc::new(Record::new()), number, frozen: BTreeSet::new(), clients: 0 }
+        let (record, requests) = (Arc::new(Record::new()), Arc::default());
+        Self { cluster, record, requests, reactions: Vec::new(), number, frozen: BTreeSet::new(), clients: 0 }
     }
 
     /// Starts all members at once.
@@ -48,12 +54,11 @@ impl Harness {
         self.prepare();
     }
 
-    /// Waits for a healthy cluster, and creates the table.
+    /// Waits for a healthy cluster, and creates the tables.
     pub fn prepare(&mut self) {
         let leader = self.cluster.wait_for_cluster(MEMBERS - 1);
-        wait("the table is made", || {
-            self.cluster.sql(leader, "create table if not exists chaos (row bigint not null)").ok()
-        });
+        let tables = format!("create table if not exists chaos (row bigint not null); {}", requests::CREATE_TABLE);
+        wait("the tables are made", || self.cluster.sql(leader, &tables).ok());
     }
 
     pub fn all(&self) -> std::ops::Range<usize> {
@@ -84,8 +89,12 @@ impl Harness {
         inject(self, leader);
         let healed = self.heal();
         let resumed = self.resumed_since(healed);
-        self.cluster.wait_for_cluster(MEMBERS - 1);
+        let leader = self.cluster.wait_for_cluster(MEMBERS - 1);
         self.stop_clients(clients);
+        if !self.reactions.is_empty() {
+            let rows = wait("the requests are read", || self.cluster.sql(leader, requests::ROWS).ok());
+            eprintln!("{}", self.requests.check(&rows).unwrap_or_else(|why| panic!("{what}: {why}")));
+        }
         let tally = self.check(begun, allowed).unwrap_or_else(|why| panic!("{what}: {why}"));
         self.print_row(what, begun, resumed, &tally);
         self.record.accept_loss(&tally.lost);
@@ -98,6 +107,7 @@ impl Harness {
             .all()
             .map(|index| (self.cluster.testbed.address(index), self.cluster.members[index].postgres))
             .collect();
+        self.requests.start(&self.cluster, &members, &self.reactions);
         let target = self.all().map(Target::Member).chain([Target::AnyPrimary; 2]);
         let clients = target.map(|target| {
             self.clients += 1;
@@ -110,6 +120,7 @@ impl Harness {
     /// Stops the clients and waits for them.
     fn stop_clients(&self, clients: Vec<JoinHandle<()>>) {
         self.record.close();
+        self.requests.stop(&self.cluster);
         for client in clients {
             wait("a client stops", || client.is_finished().then_some(()));
             self.cluster.client_machine().block_on(client).expect("no client panicked");

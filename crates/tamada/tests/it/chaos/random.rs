@@ -14,10 +14,12 @@ use fastrand::Rng;
 use tokio::task::JoinHandle;
 
 use super::checker::{self, Loss};
-use super::client::{Client, Target};
+use super::client::Client;
 use super::harness::{ASYNC_LOSS, MEMBERS};
 use super::history::{self, History};
 use super::record::Record;
+use super::requests::{self, Reaction, Requests};
+use super::session::Target;
 use crate::cluster::{LIMIT, poll_for, wait};
 use crate::init::hosts::Hosts;
 use crate::testbed::Testbed;
@@ -50,6 +52,7 @@ fn random_faults() {
     failures.extend((run.injector.exits > 0).then(|| format!("{} agents exited by themselves", run.injector.exits)));
     let allowed = if options.is_synchronous() { Loss::Nothing } else { ASYNC_LOSS };
     failures.extend(run.check("commits", "public", &run.commits, allowed).err());
+    failures.extend(run.check_requests().err());
     let overlap = if options.fast_failover { FAST_FAILOVER_OVERLAP } else { Duration::ZERO };
     failures.extend(run.check("local commits", "probes", &run.probes, Loss::Unconfirmed(overlap)).err());
     assert!(failures.is_empty(), "{options}:\n{}", failures.join("\n"));
@@ -62,6 +65,7 @@ struct Run<'d> {
     hosts: Hosts,
     commits: Arc<Record>,
     probes: Arc<Record>,
+    requests: Arc<Requests>,
     clients: Vec<JoinHandle<()>>,
     faults: BTreeMap<Fault, usize>,
 }
@@ -69,11 +73,13 @@ struct Run<'d> {
 impl<'d> Run<'d> {
     fn start(options: &Options, hosts: Hosts, injector: Injector<'d>) -> Self {
         let [commits, probes] = [(); 2].map(|()| Arc::new(Record::new()));
-        let mut run = Self { injector, hosts, commits, probes, clients: Vec::new(), faults: BTreeMap::new() };
+        let (requests, clients, faults) = Default::default();
+        let mut run = Self { injector, hosts, commits, probes, requests, clients, faults };
         run.create_cluster(options);
         let tables = "create table chaos (row bigint); create schema probes; create table probes.chaos (row bigint)";
-        wait("the tables are made", || (0..MEMBERS).find_map(|member| run.hosts.cluster.sql(member, tables).ok()));
-        run.start_clients();
+        let tables = format!("{tables}; {}", requests::CREATE_TABLE);
+        wait("the tables are made", || (0..MEMBERS).find_map(|member| run.hosts.cluster.sql(member, &tables).ok()));
+        run.start_clients(options);
         run.await_writes().expect("the new cluster accepts writes");
         run
     }
@@ -102,9 +108,12 @@ impl<'d> Run<'d> {
     }
 
     /// One client and one probe are pinned to each member, and two clients connect to whichever is writable.
-    fn start_clients(&mut self) {
+    fn start_clients(&mut self, options: &Options) {
         let cluster = &self.hosts.cluster;
         let members: Vec<_> = (0..MEMBERS).map(|member| (cluster.testbed.address(member), POSTGRES_PORT)).collect();
+        if options.is_synchronous() {
+            self.requests.start(cluster, &members, &Reaction::ALL.repeat(3));
+        }
         let pinned = || (0..MEMBERS).map(Target::Member);
         let clients = pinned().chain([Target::AnyPrimary; 2]).map(|target| (&self.commits, target, ""));
         let probes = pinned().map(|target| (&self.probes, target, PROBE_OPTIONS));
@@ -116,6 +125,7 @@ impl<'d> Run<'d> {
 
     fn stop_clients(&mut self) {
         [&self.commits, &self.probes].iter().for_each(|record| record.close());
+        self.requests.stop(&self.hosts.cluster);
         for client in self.clients.drain(..) {
             self.hosts.cluster.client_machine().block_on(client).expect("no client panicked");
         }
@@ -131,6 +141,9 @@ impl<'d> Run<'d> {
                 let fault = Fault::ALL[rng.usize(..Fault::ALL.len())];
                 let (at, names) = (self.commits.now().as_secs_f64(), [member + 1, primary + 1]);
                 eprintln!("{at:7.1} s: {fault:?} on db{}; the last write was on db{}", names[0], names[1]);
+                if [Fault::KillServer, Fault::KillBoth].contains(&fault) {
+                    self.requests.expect_kill();
+                }
                 self.injector.inject(fault, member, &self.hosts, &mut rng.fork());
                 *self.faults.entry(fault).or_default() += 1;
                 self.pause(rng.u64(200..=fault.longest_ms()));
@@ -175,6 +188,16 @@ impl<'d> Run<'d> {
         healthy.map(drop).ok_or_else(|| format!("the cluster is not healthy after {LIMIT:?}:\n{findings}"))
     }
 
+    fn primary(&self) -> Option<usize> {
+        (0..MEMBERS).find(|member| self.hosts.cluster.sql(*member, "select pg_is_in_recovery()").as_deref() == Ok("f"))
+    }
+
+    fn check_requests(&self) -> Result<(), String> {
+        let rows = self.primary().and_then(|primary| self.hosts.cluster.sql(primary, requests::ROWS).ok());
+        eprintln!("  requests: {}", self.requests.check(&rows.ok_or("cannot read the requests")?)?);
+        Ok(())
+    }
+
     /// Checks the primary's rows first, so that a member that does not catch up hides no loss.
     fn check(&self, what: &str, schema: &str, record: &Record, allowed: Loss) -> Result<(), String> {
         let sql = |member: usize, sql: &str| self.hosts.cluster.sql(member, sql).ok();
@@ -182,8 +205,7 @@ impl<'d> Run<'d> {
             let text = sql(member, &format!("select row from {schema}.chaos order by row"))?;
             text.lines().map(|row| row.parse().ok()).collect()
         };
-        let is_primary = |member: &usize| sql(*member, "select pg_is_in_recovery()").as_deref() == Some("f");
-        let primary = (0..MEMBERS).find(is_primary).ok_or_else(|| format!("{what}: there is no primary to check"))?;
+        let primary = self.primary().ok_or_else(|| format!("{what}: there is no primary to check"))?;
         let (writes, table) = (record.writes(), rows(primary).ok_or_else(|| format!("{what}: cannot read the rows"))?);
         let last = sql(primary, &format!("select {}", history::CURRENT)).and_then(|text| History::parse(&text));
         let histories = record.histories(last.ok_or_else(|| format!("{what}: cannot read the timeline history"))?);

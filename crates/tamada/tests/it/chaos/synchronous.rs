@@ -1,9 +1,10 @@
-//! Synchronous replication: the failure of any one member loses no acknowledged write.
+//! Synchronous replication: the failure of any one member loses no write that was acknowledged or read.
 
 use serde_json::json;
 
 use super::checker::Loss;
 use super::harness::{Harness, MEMBERS};
+use super::requests::Reaction;
 use super::scenario::{EMBEDDED, Needs, is_full_run, run_scenario};
 use crate::cluster::{SHORT_TTL, wait};
 use crate::dcs::DcsKind;
@@ -26,7 +27,8 @@ fn scenario_26_synchronous_replication_loses_nothing() {
 }
 
 impl Harness {
-    fn set_synchronous_mode(&self, mode: &str) {
+    fn set_synchronous_mode(&mut self, mode: &str) {
+        self.reactions = Reaction::ALL.into();
         let leader = self.cluster.wait_for_cluster(MEMBERS - 1);
         self.cluster.configure(leader, &json!({"synchronous_mode": mode}));
     }
@@ -44,14 +46,18 @@ fn primary_is_lost(harness: &mut Harness, standbys: &str) {
         &format!("synchronous replication to {standbys}; the primary's host is lost"),
         Loss::Nothing,
         |harness, leader| {
+            harness.requests.expect_kill();
             harness.cluster.kill_host(leader);
             harness.wait_for_other_writer(leader);
         },
     );
 }
 
-/// The primary cannot remove its standbys from `/sync`, so it acknowledges no more commits.
+/// The primary cannot remove its standbys from `/sync`, so it acknowledges no more commits. Its shutdown ends their
+/// waits, and it takes many clients to hit the moment between two of the postmaster's signals.
 fn primary_is_cut_off(harness: &mut Harness, standbys: &str) {
+    harness.reactions = [&[Reaction::Repeat; 32][..], &[Reaction::Read, Reaction::Cancel].repeat(2)].concat();
+    let before = Reaction::ALL.map(|reaction| harness.requests.count(reaction));
     harness.wait_for_synchronous();
     harness.round(
         &format!(
@@ -66,6 +72,9 @@ fn primary_is_cut_off(harness: &mut Harness, standbys: &str) {
             harness.hold_for_ttls(1.0);
         },
     );
+    for (reaction, before) in Reaction::ALL.into_iter().zip(before) {
+        assert!(harness.requests.count(reaction) > before, "no commit was slow enough for {reaction:?}");
+    }
 }
 
 fn standby_is_lost(harness: &mut Harness) {
