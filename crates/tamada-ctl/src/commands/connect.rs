@@ -42,8 +42,8 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let target = ctx.target(&scope, None)?;
     let ca = target.credentials.and_then(|(_, ctl)| ctl.tls.ca);
     let (servers, vips) = tokio::join!(
-        Servers::inspect(cluster.members.values().filter_map(Member::address), ca.as_deref()),
-        PrimaryAddresses::request(&target.client, cluster.members.iter()),
+        Servers::inspect(cluster.members.values().filter_map(|member| member.address()), ca.as_deref()),
+        PrimaryAddresses::request(&target.client, cluster.members.iter().map(|(name, member)| (name, &**member))),
     );
     let Some(servers) = servers else {
         let message = format!("No member of {scope} has a running PostgreSQL, so its TLS settings cannot be tried");

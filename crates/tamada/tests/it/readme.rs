@@ -85,7 +85,7 @@ fn follow_the_readme() {
     let certificate = "sslcert=/etc/tamada/host.crt sslkey=/etc/tamada/host.key";
     as_superuser(&hosts, other, leader, certificate, sql).unwrap();
     let printed = hosts.succeeds(other, "sudo tamadactl connect --driver libpq");
-    let printed = printed.lines().last().unwrap().trim_start_matches("  libpq").trim();
+    let printed = printed.lines().rev().find_map(|line| line.strip_prefix("  libpq")).unwrap().trim();
     let printed = printed.replace(&format!("{}/etc/", hosts.home(other).display()), "/etc/tamada/");
     assert!(psql.contains(&format!(" {printed}'")), "the README lacks the output of connect: {printed}");
     let client_reaches = |hosts: &Hosts, primary: usize| {

@@ -74,7 +74,11 @@ impl Driver {
             ))
         };
         match (self, route.kind) {
-            (Driver::Libpq, _) | (_, RouteKind::ApplicationHost) => None,
+            (_, RouteKind::ApplicationHost) => None,
+            (Driver::Libpq, RouteKind::VirtualIp | RouteKind::Members) => Some(
+                "tcp_user_timeout also ends a COPY FROM that the server does not read for 5 s. Raise it for bulk loads."
+                    .to_owned(),
+            ),
             (Driver::Jdbc, RouteKind::VirtualIp | RouteKind::Members) => limit("socketTimeout"),
             (Driver::NodePostgres, RouteKind::Members) if route.addresses.len() > 1 => {
                 Some("node-postgres takes only one host. Use an application host or a virtual IP.".to_owned())

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tamada_net::tls::{Certificate, ClientOptions, Roots, TlsClient, Verify};
+use tamada_net::tls::{Certificate, ClientOptions, HandshakeError, Roots, TlsClient, Verify};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -136,7 +136,14 @@ async fn handshake(host: &str, port: u16, client: Option<&TlsClient>) -> Option<
         (b'S', None) => return Some(Offer::UnknownCertificate),
         _ => return None,
     };
-    let Ok(mut stream) = client.connect(host, socket).await else { return Some(Offer::UnknownCertificate) };
+    let mut stream = match client.connect(host, socket).await {
+        Ok(stream) => stream,
+        Err(HandshakeError::Certificate { .. } | HandshakeError::HostName { .. }) => {
+            return Some(Offer::UnknownCertificate);
+        }
+        // A server that is stopping must not weaken the advice.
+        Err(HandshakeError::Io(_) | HandshakeError::Protocol(_)) => return None,
+    };
     let certificate = stream.peer_certificate().and_then(|der| Certificate::from_der(&der));
     // PostgreSQL logs an error for a TLS connection that is only dropped.
     let _ = stream.shutdown().await;
