@@ -466,7 +466,14 @@ paths:
       responses:
         "200":
           description: The present version
-          content: {application/json: {schema: {type: object, required: [version], properties: {version: {type: string}}}}}
+          content:
+            application/json:
+              schema:
+                type: object
+                required: [version, stopping]
+                properties:
+                  version: {type: string}
+                  stopping: {type: boolean, description: This member's PostgreSQL is about to shut down or is doing so.}
 
   /tamada/backups:
     get:

@@ -230,12 +230,15 @@ impl Follower {
             }
             Done::Watch { name, answer } => {
                 let watch = self.watches.entry(name.clone()).or_default();
-                if watch.end(answer, now) {
+                let is_stopping = matches!(answer, Answer::Version { is_stopping: true, .. });
+                let has_changed = watch.end(answer, now);
+                if has_changed {
                     self.checks.entry(name.clone()).or_default().is_requested = true;
                     self.read.is_requested = true;
                 }
                 if let Some(node) = self.topology.nodes.get_mut(&name) {
                     node.is_watched = watch.is_established();
+                    node.announced_stop_at = (has_changed && is_stopping).then_some(now).or(node.announced_stop_at);
                 }
             }
             Done::Check { name, key, began, outcome } => {

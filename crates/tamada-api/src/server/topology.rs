@@ -1,6 +1,6 @@
 //! The routes for routers: `GET /tamada/topology` reads the DCS for them, and `GET /tamada/watch` says when to.
 //!
-//! As with the DCS's own watch, a notification carries no data. A member that is cut off or stalled can therefore fail to
+//! As with the DCS's own watch, a notification has no cluster data. A member that is cut off or stalled can therefore fail to
 //! notify, but cannot make a router believe an old state.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode};
 use serde_json::json;
-use tamada_model::{Mono, Report};
+use tamada_model::{Mono, Report, State};
 use tamada_net::connections::Activity;
 use tamada_wire::rest::{StatusView, TopologyDocument};
 use tokio::time::timeout;
@@ -40,7 +40,10 @@ impl<D: AgentHandle> Server<D> {
             async { while query.get("version") == Some(current().as_str()) && reports.changed().await.is_ok() {} };
         // The version tells the client whether the time has run out.
         let _ = evictable(request, timeout(WATCH_TIMEOUT, changed)).await;
-        ApiResponse::json(StatusCode::OK, &json!({"version": current()}))
+        let report = self.agent.report();
+        let is_stopping = matches!(report.state, State::Stopping | State::Restarting);
+        let version = version(&report, self.agent.now().mono);
+        ApiResponse::json(StatusCode::OK, &json!({"version": version, "stopping": is_stopping}))
     }
 }
 

@@ -30,7 +30,9 @@ async fn a_watch_ends_with_a_change_that_matters_to_a_router() {
     server.publish(written);
     assert!(timeout(Duration::from_millis(200), &mut answer).await.is_err());
     server.publish(Report { state: State::Stopping, ..fixture::leader() });
-    assert!(!path.ends_with(answer.await["version"].as_str().expect("a version")));
+    let answer = answer.await;
+    assert!(!path.ends_with(answer["version"].as_str().expect("a version")));
+    assert_eq!(answer["stopping"], true);
 }
 
 #[tokio::test]

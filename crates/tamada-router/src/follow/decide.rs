@@ -93,7 +93,7 @@ pub fn decide(topology: &Topology, previous: &Decision, policy: Policy, now: Mon
         Lock::Free | Lock::Unknown => without_holder(topology, previous, now),
     };
     let node = leader.and_then(|name| topology.nodes.get(name));
-    let read_write = with_address(read_write, node);
+    let read_write = if_connectable(read_write, node);
     let began = node.and_then(|node| node.check.as_ref()).map(|check| check.began);
     let checked_at =
         if matches!(read_write.reason(), Reason::Published(_)) { began.min(topology.read_at) } else { began };
@@ -113,7 +113,7 @@ pub fn decide(topology: &Topology, previous: &Decision, policy: Policy, now: Mon
     let mut decision =
         Decision { leader, read_write, checked_at, confirmed_at, read_only: Vec::new(), tenure, deposed };
     if policy.uses_replicas {
-        let verdict = |name, node| with_address(of_replica(topology, &decision, name, node, policy), Some(node));
+        let verdict = |name, node| if_connectable(of_replica(topology, &decision, name, node, policy), Some(node));
         decision.read_only = topology.nodes.iter().map(|(name, node)| (name.clone(), verdict(name, node))).collect();
         prefer_own_site(topology, &mut decision.read_only);
     }
@@ -130,9 +130,15 @@ fn prefer_own_site(topology: &Topology, replicas: &mut [(MemberName, Verdict)]) 
     }
 }
 
-fn with_address(verdict: Verdict, node: Option<&Node>) -> Verdict {
-    let lacks_address = node.is_none_or(|node| node.address.is_none());
-    if verdict.routes() && lacks_address { Verdict::Close(Reason::NoAddress) } else { verdict }
+/// What both ports need of a member. An announced stop counts until the next check, which may take too long.
+fn if_connectable(verdict: Verdict, node: Option<&Node>) -> Verdict {
+    let is_stopping = |node: &Node| node.announced_stop_at.is_some_and(|at| !node.is_checked_since(at));
+    match node.filter(|node| node.address.is_some()) {
+        _ if !verdict.routes() => verdict,
+        None => Verdict::Close(Reason::NoAddress),
+        Some(node) if is_stopping(node) => Verdict::Keep(Reason::Stopping),
+        Some(_) => verdict,
+    }
 }
 
 /// The DCS names the leader, so no other member is considered.

@@ -71,7 +71,8 @@ impl Pace<'_> {
 
     fn is_waiting(&self) -> bool {
         let has_route = self.decision.read_write.routes() || self.is_steady();
-        !has_route || self.topology.switchover.is_some()
+        let holder = self.topology.holder().and_then(|name| self.topology.nodes.get(name));
+        !has_route || self.topology.switchover.is_some() && !holder.is_some_and(|holder| holder.is_watched)
     }
 
     fn backoff(&self, min: Duration) -> Duration {

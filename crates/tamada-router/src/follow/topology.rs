@@ -66,6 +66,7 @@ pub struct Node {
     pub lacks_wal: bool,
     /// The router watches its agent, which announces a planned stop in time.
     pub is_watched: bool,
+    pub announced_stop_at: Option<Mono>,
     /// When it last had a key or responded.
     seen_at: Mono,
 }
@@ -253,6 +254,7 @@ impl Topology {
                 denied_writes: false,
                 lacks_wal: false,
                 is_watched: false,
+                announced_stop_at: None,
                 seen_at: now,
             });
             self.nodes.insert(name.clone(), Node { key: key.clone(), seen_at: now, ..node });

@@ -23,7 +23,10 @@ pub struct Watch {
 }
 
 pub enum Answer {
-    Version(String),
+    Version {
+        version: String,
+        is_stopping: bool,
+    },
     /// The member runs Patroni, or a release up to 0.3.0.
     Unsupported,
     Failed,
@@ -42,14 +45,15 @@ impl Watch {
             tokio::time::sleep(pause).await;
             let Ok(response) = client.get(&url, TIMEOUT).await else { return Answer::Failed };
             let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-            body["version"].as_str().map_or(Answer::Unsupported, |version| Answer::Version(version.to_owned()))
+            let Some(version) = body["version"].as_str() else { return Answer::Unsupported };
+            Answer::Version { version: version.to_owned(), is_stopping: body["stopping"] == true }
         }
     }
 
     /// Returns whether something may have changed.
     pub fn end(&mut self, answer: Answer, now: Mono) -> bool {
         let (version, pause) = match answer {
-            Answer::Version(version) => (Some(version), MIN_INTERVAL),
+            Answer::Version { version, .. } => (Some(version), MIN_INTERVAL),
             Answer::Unsupported => (None, WATCH_TIMEOUT),
             Answer::Failed => (None, RETRY_INTERVAL),
         };

@@ -152,8 +152,9 @@ fn a_leader_that_announces_its_stop_gets_connections_until_then() {
     case.topology.nodes.get_mut(&MemberName::new("a")).unwrap().is_watched = true;
     case.cluster.failover = versioned(FailoverRequest { leader: Some("a".into()), ..FailoverRequest::default() });
     assert_eq!(case.read(Some("a")), "to a");
-    let stopping = Status { state: "stopping".to_owned(), ..status(Role::Primary, true) };
-    assert_eq!(case.check("a", Health::Reported(stopping)), "hold, keep a");
+    case.topology.nodes.get_mut(&MemberName::new("a")).unwrap().announced_stop_at = Some(case.now);
+    assert_eq!(case.after(1), "hold, keep a", "no check is needed");
+    assert_eq!(case.check("a", primary()), "to a", "it has restarted");
 }
 
 #[test]
