@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use tamada_config::LocalConfig;
+use tamada_config::{LocalConfig, check_for_router, format_errors};
 use tamada_model::Document;
 
 use super::service::Service;
@@ -103,7 +103,10 @@ pub fn install(application: &Application, options: &InstallOptions) -> Result<St
         }
         batch.file(target.join(name), text, if [KEY, PASSWORDS].contains(&name) { user.owns(0o600) } else { PUBLIC });
     }
-    let router = parse(&text_to_install(ROUTER_FILE, options, is_update)?, &source.join(ROUTER_FILE))?;
+    // The operator may have edited either file.
+    let path = if is_update { target } else { source }.join(ROUTER_FILE);
+    let router = parse(&text_to_install(ROUTER_FILE, options, is_update)?, &path)?;
+    check_for_router(&router).map_err(|errors| HostError::Invalid { path, errors: format_errors(&errors) })?;
     if let Some(path) = setting(router.document(), DATA_DIR).map(Path::new) {
         if user.is_barred_from(path) {
             return Err(HostError::ForeignDirectory { path: path.to_owned(), user: user.name }.into());

@@ -57,6 +57,8 @@ fn an_application_host_is_installed_updated_and_taken_out() {
             let _taken = hosts.cluster.testbed.machine(0).run(move || TcpListener::bind(("127.0.0.1", port)).unwrap());
             refused(&hosts, &install("main/app1"), &format!("port {port} (router.{key}) is in use"));
         }
+        hosts.succeeds(0, "cp -r main/app1 edited && sed -i s/5433/5432/ edited/router.yml");
+        refused(&hosts, &install("edited"), "uses port 5432, as router.read_write does");
         assert!(!etc.exists());
         for (file, of_install, of_uninstall) in [
             ("tamada.yml", "is a database host or a witness", "is a database host or a witness"),

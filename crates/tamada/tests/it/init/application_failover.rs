@@ -24,14 +24,23 @@ fn an_application_follows_a_switchover_a_new_member_and_a_lost_leader() {
     on_hosts(5, |mut hosts| {
         let init = "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3 --clients 10.9.0.0/24";
         let advice = hosts.succeeds(0, &format!("{init} >/dev/null && tamada init client main app1=10.0.0.5"));
-        for (host, name) in [(0, "db1"), (1, "db2"), (2, "witness"), (APP, "app1")] {
+        hosts.succeeds(0, "echo '  hold_timeout: 0' >> main/app1/router.yml");
+        hosts.set_up(APP, "app1");
+        let install = hosts.install_command(APP, "app1");
+        wait("install gives the reason of a router without a cluster", || {
+            hosts.succeeds(APP, &install).contains("lead to a primary: no primary is available").then_some(())
+        });
+        hosts.succeeds(APP, "sed -i /hold_timeout/d etc/router.yml");
+        hosts.reload(APP);
+
+        for (host, name) in ["db1", "db2", "witness"].into_iter().enumerate() {
             hosts.set_up(host, name);
         }
         let first = usize::from(hosts.wait_for_replicas(0, 1) == "db2");
         hosts.succeeds(first, "psql -c \"create user app password 'secret'\"");
         hosts.succeeds(first, "psql -c 'create table visits (server inet); grant all on visits to app'");
 
-        let (install, cure) = (hosts.install_command(APP, "app1"), advice.lines().last().unwrap().trim());
+        let cure = advice.lines().last().unwrap().trim();
         let report = hosts.succeeds(APP, &install);
         assert!(report.contains("leads to the primary, which refuses this host") && report.contains(cure), "{report}");
         hosts.succeeds(0, cure);
