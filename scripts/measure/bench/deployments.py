@@ -77,9 +77,7 @@ class UnderTamada(Deployment):
         return primary
 
     def switch_over(self, primary: Member) -> None:
-        self.cluster.ctl("switchover", "--force")
-        if self.cluster.wait_for_primary() is primary:
-            raise BenchError(f"{primary.host.name} is still the primary after the switchover")
+        self.cluster.repeat_ctl("switchover", "--force", until="Successfully switched over")
 
     def restart_all(self, primary: Member) -> None:
         self.cluster.ctl("restart", "--rolling", "--all", "--force")

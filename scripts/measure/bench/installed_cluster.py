@@ -2,13 +2,14 @@
 
 import ssl
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from .cluster import POSTGRES_PORT, SCOPE, Member
 from .init_cluster import InitCluster, OnDisk
 from .job import Environment
 from .machines import Machine
-from .model import System
+from .model import BenchError, System
 from .network import Command, Host, as_user
 from .waiting import wait_for
 
@@ -43,7 +44,7 @@ class InstalledCluster(InitCluster):
             machine.start(unit, log=unit)
         wait_for(f"{host.name} listens", lambda: host.run(["ss", "-Hltn", f"sport = :{POSTGRES_PORT}"]), timeout=30)
         if has_pooler:
-            self.ctl("pooler", "add", SCOPE, named)
+            self.repeat_ctl("pooler", "add", SCOPE, named)
 
     def start_member(self, member: Member) -> None:
         self._machines[member.host].boot()
@@ -55,3 +56,13 @@ class InstalledCluster(InitCluster):
 
     def ctl(self, *words: str) -> str:
         return self._first.run(["tamadactl", *words])
+
+    def repeat_ctl(self, *words: str, until: str = "") -> None:
+        """For a command that gives up if a member is slow to respond. Ends when it succeeds and prints `until`."""
+
+        def succeeds() -> bool:
+            with suppress(BenchError):
+                return until in self.ctl(*words)
+            return False
+
+        wait_for(f"tamadactl {' '.join(words)} succeeds; see {self._first.host.log_file('commands')}", succeeds, 60)

@@ -84,7 +84,9 @@ class Machine:
             try:
                 output = self.host.run([*self._enter, *command])
             except BenchError as error:
-                raise BenchError(f"{shlex.join(map(str, command))} on {self.host.name}: {error}") from None
+                print(error, file=log)
+                reason = " ".join(str(error).split())
+                raise BenchError(f"`{shlex.join(map(str, command))}` failed on {self.host.name}: {reason}") from None
             print(output, file=log)
         return output
 
