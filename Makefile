@@ -6,7 +6,7 @@
 #   make test-all      the same, and the slow tests: faults and mixed clusters with Patroni on each DCS; the packages
 #   make dist          the .deb and .rpm packages and a tarball, in target/dist
 #   make docs          the manual as a book, in target/book
-#   make bench         Tamada beside Patroni, for about four hours; writes the tables and the chart of docs/performance.md
+#   make bench         Tamada beside Patroni, for about five hours; writes the tables and the chart of docs/performance.md
 #   make chaos         real clusters under faults, for twenty minutes; SCENARIO=14 runs only that one;
 #                      SCENARIO=random mixes faults at random: MINUTES=5, SYNC=off|on|quorum, STRICT=1, FAST=1, SEED=1
 #   make soak          simulated clusters under faults, until Ctrl-C; SECONDS=600, SEEDS=100000, FIRST=1;
@@ -36,7 +36,7 @@ quick: rust-if-missing
 	@scripts/need.sh rust compiler linters patch
 	@scripts/quick.sh
 
-TEST_NEEDS = rust compiler cluster etcd3 zookeeper routing backup linters promtool patch
+TEST_NEEDS = rust compiler cluster etcd3 zookeeper routing drivers backup linters promtool patch
 
 test: rust-if-missing
 	@scripts/need.sh $(TEST_NEEDS)
