@@ -279,6 +279,9 @@ fn what_cannot_be_paused_does_not_prevent_a_restart() {
     restart(&cluster, 0);
     settle(&cluster);
     wait_for_doctor(&cluster, &["pgbouncer-unusable", "pgbouncer-session-mode"]);
+    if !pgbouncer.admin("SHOW CONFIG").contains("max_prepared_statements|200") {
+        wait_for_doctor(&cluster, &["pgbouncer-prepared-statements"]);
+    }
     frozen.signal(Signal::CONT);
     assert!(![&pgbouncer, &session, &frozen].iter().any(|pgbouncer| pgbouncer.is_paused()));
     for text in [

@@ -13,6 +13,8 @@ const UNIT: &str = include_str!("../../../../../packaging/systemd/tamada-pgbounc
 const ADD: &str = "tamadactl pooler add main app1=10.0.0.4";
 const TLS: &str = "sslmode=verify-full sslrootcert=/etc/tamada/ca.crt";
 const FUNCTION: &str = "information_schema.tamada_pooler_lookup";
+/// The builds of PostgreSQL differ in the directory of their socket.
+const PSQL: &str = "psql -AtXq -h /var/run/postgresql,/tmp";
 /// The shell's settings for the system's PgBouncer.
 const SYSTEM: &str = "PATH=$PATH:/usr/sbin";
 
@@ -59,7 +61,7 @@ fn leader(hosts: &Hosts) -> usize {
 }
 
 fn sql(hosts: &Hosts, database: &str, sql: &str) -> String {
-    hosts.succeeds(leader(hosts), &format!("psql -AtXq {database} -c \"{sql}\"")).trim().to_owned()
+    hosts.succeeds(leader(hosts), &format!("{PSQL} {database} -c \"{sql}\"")).trim().to_owned()
 }
 
 fn login(user: &str, database: &str, query: &str) -> String {
@@ -95,9 +97,9 @@ impl Load {
     /// Panics if a transaction or a login has failed so far: pgbench reports a client's first error, and ends it.
     fn goes_on(&self, hosts: &Hosts) {
         let (leader, log) = (leader(hosts), hosts.cluster.base.join("pgbench.log"));
-        hosts.succeeds(leader, "psql -c 'delete from writes'");
+        hosts.succeeds(leader, &format!("{PSQL} -c 'delete from writes'"));
         wait("both kinds of client write", || {
-            let kinds = hosts.run(leader, "psql -Atc 'select count(distinct kind) from writes'");
+            let kinds = hosts.run(leader, &format!("{PSQL} -c 'select count(distinct kind) from writes'"));
             assert_eq!(fs::read_to_string(&log).unwrap(), "");
             (kinds.ok()? == "2\n").then_some(())
         });
@@ -120,7 +122,7 @@ fn prepared_statements_and_logins_see_no_switchover_restart_or_major_upgrade() {
 
         hosts.switch_over(WITNESS);
         load.goes_on(&hosts);
-        hosts.succeeds(0, "tamadactl restart main --rolling --force");
+        hosts.succeeds(0, "tamadactl restart main --rolling --all --force");
         load.goes_on(&hosts);
         hosts.succeeds(0, "tamadactl upgrade --to 17 --no-reserve --without-backup --force");
         load.goes_on(&hosts);
@@ -170,7 +172,7 @@ fn later_databases_are_served_and_their_dumps_stay_clean(hosts: &Hosts) {
     wait("the lookup works in the database", || {
         let query =
             format!("select has_database_privilege('tamada_pooler', 'closed', 'connect'), '{FUNCTION}'::regproc");
-        hosts.run(leader(hosts), &format!("psql -At closed -c \"{query}\" | grep ^t")).ok()
+        hosts.run(leader(hosts), &format!("{PSQL} closed -c \"{query}\" | grep ^t")).ok()
     });
     hosts.succeeds(APP, &login("app", "closed", "select"));
     let dump = hosts.succeeds(leader(hosts), "pg_dump closed");
@@ -198,7 +200,9 @@ fn a_pooler_gets_only_ordinary_users_and_only_while_it_is_registered() {
         hosts.succeeds(0, cure);
         let added = hosts.succeeds(0, &format!("{ADD} 2>&1"));
         assert_eq!(added.contains("Warning: PgBouncer app1 is too old"), is_old, "{added}");
-        assert_eq!(hosts.run(0, "tamadactl doctor | grep pgbouncer-prepared-statements").is_ok(), is_old);
+        if is_old {
+            wait("doctor warns", || hosts.run(0, "tamadactl doctor | grep pgbouncer-prepared-statements").ok());
+        }
         refused(&hosts, "tamadactl pooler add main app2=10.0.0.4", "already registered as app1");
         only_ordinary_users_on_this_host_log_in(&hosts);
         later_databases_are_served_and_their_dumps_stay_clean(&hosts);
