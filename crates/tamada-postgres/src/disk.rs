@@ -118,7 +118,9 @@ impl KeptThread {
 /// That pool can be exhausted: when the DCS and DNS are both down, the host name lookups for failsafe requests hang in
 /// it. A disk probe would then find no thread, and a healthy primary would be stopped because its data seems
 /// unreadable.
-async fn run_on_new_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, PgError> {
+pub(crate) async fn run_on_new_thread<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, PgError> {
     run_with(spawn, work).await
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tamada_model::UpgradeStage;
 
-use crate::process::pid_file::{self, PidFile, Status};
+use crate::process::pid_file::{self, PidFile};
 use crate::process::postmaster::{Postmaster, is_postmaster};
 use crate::process::{child, sessions, table};
 use crate::stall::{self, Killed};
@@ -45,9 +45,7 @@ impl Postgres {
             .and_then(|file| Postmaster::watch(file.pid, file.started, file.port))
             .filter(|postmaster| !self.is_fenced(postmaster.pid))
             .map(Arc::new);
-        if let Some(postmaster) = &found
-            && file.is_some_and(|file| file.status == Status::Stopping)
-        {
+        if let Some(postmaster) = &found {
             sessions::resume_all(postmaster.pid);
         }
         self.set_postmaster(found.clone());

@@ -16,9 +16,9 @@ use super::{JobHandle, JobProgress, Outcome};
 use crate::callbacks::Callback;
 use crate::connect::StatementTimeout;
 use crate::inspect::{control, waldump};
+use crate::process::child;
 use crate::process::postmaster::Postmaster;
 use crate::process::sessions::{self, Suspended};
-use crate::process::{child, table};
 use crate::shell_words;
 use crate::{PgError, Postgres};
 
@@ -140,11 +140,11 @@ impl Postgres {
     }
 
     async fn shut_down(&self, stop: &Stop, postmaster: &Postmaster, handle: &JobHandle) -> Result<(), PgError> {
-        let (signal, sessions) = match stop.mode {
-            StopMode::Fast => (Signal::INT, Some(self.suspend_sessions(postmaster.pid).await)),
-            StopMode::Immediate => (Signal::QUIT, None),
+        let requested = match stop.mode {
+            StopMode::Fast => sessions::request_fast_shutdown(postmaster).await.map(Some),
+            StopMode::Immediate => postmaster.signal(Signal::QUIT).map(|()| None),
         };
-        send(postmaster, signal)?;
+        let sessions = requested.map_err(|error| signal_error(postmaster, &error))?;
         let timeout = match stop.mode {
             StopMode::Fast => stop.timeout,
             StopMode::Immediate => Some(stop.timeout.unwrap_or(QUIT_TIMEOUT)),
@@ -165,12 +165,6 @@ impl Postgres {
         }
         self.kill(postmaster).await;
         Ok(())
-    }
-
-    /// If the titles cannot be read, all children count as sessions.
-    async fn suspend_sessions(&self, postmaster: i32) -> Suspended {
-        let found = self.0.disk.samples.run(TITLES_TIMEOUT, move || sessions::of(postmaster).collect()).await;
-        Suspended::new(postmaster, found.unwrap_or_else(|_| table::children(postmaster)))
     }
 
     /// Waits for the postmaster to exit, and reports meanwhile when the last client is gone and when the WAL has ended.
@@ -266,8 +260,6 @@ fn poll_interval(since: Mono) -> Duration {
 /// How long an immediate shutdown may take before the postmaster and its children are killed. The backends of a frozen
 /// postmaster would keep writing forever. Crash recovery follows either way.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A demotion has only a fraction of its lease left.
-const TITLES_TIMEOUT: Duration = Duration::from_millis(200);
 /// pg_control is one small file.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -277,10 +269,12 @@ pub(crate) fn checkpoint_before_shutdown(major: PgMajor) -> &'static str {
 }
 
 pub(super) fn send(postmaster: &Postmaster, signal: Signal) -> Result<(), PgError> {
-    postmaster.signal(signal).map_err(|error| {
-        tracing::warn!("pg_ctl stop failed");
-        PgError::Misconfigured(format!("cannot send the stop signal to postmaster {}: {error}", postmaster.pid))
-    })
+    postmaster.signal(signal).map_err(|error| signal_error(postmaster, &error))
+}
+
+fn signal_error(postmaster: &Postmaster, error: &std::io::Error) -> PgError {
+    tracing::warn!("pg_ctl stop failed");
+    PgError::Misconfigured(format!("cannot send the stop signal to postmaster {}: {error}", postmaster.pid))
 }
 
 impl JobHandle {

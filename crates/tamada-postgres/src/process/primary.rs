@@ -11,7 +11,7 @@ use rustix::process::Signal;
 
 use super::pid_file::PidFile;
 use super::postmaster::{Postmaster, is_postmaster};
-use super::{child, pid_file, table};
+use super::{child, pid_file, sessions, table};
 use crate::inspect::data_dir::recovery_configured;
 
 /// A fast shutdown disconnects the clients at once; this is the time for its checkpoint.
@@ -37,11 +37,17 @@ impl RunningPrimary {
 
     /// A fast shutdown, then an immediate one, then SIGKILL.
     pub async fn stop(&self) -> io::Result<()> {
-        for (signal, timeout) in [(Signal::INT, FAST_TIMEOUT), (Signal::QUIT, IMMEDIATE_TIMEOUT)] {
-            self.0.signal(signal)?;
-            if self.0.exited_within(timeout).await {
-                return Ok(());
-            }
+        let sessions = sessions::request_fast_shutdown(&self.0).await?;
+        let exited = async {
+            sessions.resume_when_signalled().await;
+            self.0.exited().await;
+        };
+        if tokio::time::timeout(FAST_TIMEOUT, exited).await.is_ok() {
+            return Ok(());
+        }
+        self.0.signal(Signal::QUIT)?;
+        if self.0.exited_within(IMMEDIATE_TIMEOUT).await {
+            return Ok(());
         }
         child::kill_all(&table::descendants(self.0.pid));
         self.0.signal(Signal::KILL)

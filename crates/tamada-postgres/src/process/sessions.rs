@@ -8,16 +8,21 @@
 //! anything else. An immediate shutdown would be as safe, but it empties unlogged tables and keeps the last WAL from the
 //! standbys, and no check before it can tell whether they will confirm the next commit.
 
+use std::io;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_net::clock::Deadline;
 
+use super::postmaster::Postmaster;
 use super::table;
 use super::watched::settled;
+use crate::disk::run_on_new_thread;
 
 /// How long an idle postmaster may leave a session without a signal. One that is already shutting down sends none.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// A demotion has only a fraction of its lease left.
+const TITLES_TIMEOUT: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Process titles of the server's auxiliary processes. Any other process serves a client.
@@ -48,12 +53,25 @@ pub(crate) fn of(postmaster: i32) -> impl Iterator<Item = i32> {
 }
 
 fn is_client(title: &str) -> bool {
-    // A client's title begins with its role, which may be `logger_app`.
-    let matches_name = |purpose: &str, name| {
-        purpose.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', ':']))
-    };
-    let is_auxiliary = |purpose: &str| AUXILIARY.iter().any(|name| matches_name(purpose, *name));
-    table::process_type(title).is_some_and(|purpose| !(is_auxiliary(purpose) || purpose.contains("parallel worker")))
+    let Some(purpose) = table::process_type(title) else { return false };
+    let begins_with =
+        |name: &&str| purpose.strip_prefix(*name).is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', ':']));
+    // A client's title begins with its role, which may be `logger`. Only clients and walsenders show an address.
+    match purpose.split(' ').any(|word| word == "[local]" || word.ends_with(')')) {
+        true => !begins_with(&"walsender"),
+        false => !(AUXILIARY.iter().any(begins_with) || purpose.contains("parallel worker")),
+    }
+}
+
+/// Suspends the sessions, and sends SIGINT. If the titles cannot be read, all children count as sessions.
+pub(crate) async fn request_fast_shutdown(postmaster: &Postmaster) -> io::Result<Suspended> {
+    let pid = postmaster.pid;
+    let found = tokio::time::timeout(TITLES_TIMEOUT, run_on_new_thread(move || of(pid).collect())).await;
+    let mut sessions: Vec<i32> = found.ok().and_then(Result::ok).unwrap_or_else(|| table::children(pid));
+    sessions.retain(|session| table::stat(*session).is_some_and(|stat| stat.parent == pid && !stat.stopped));
+    signal_all(&sessions, Signal::STOP);
+    let suspended = Suspended { postmaster: pid, sessions };
+    postmaster.signal(Signal::INT).map(|()| suspended)
 }
 
 /// Sessions that are suspended until this is dropped.
@@ -63,12 +81,6 @@ pub(crate) struct Suspended {
 }
 
 impl Suspended {
-    pub fn new(postmaster: i32, mut sessions: Vec<i32>) -> Self {
-        sessions.retain(|pid| table::stat(*pid).is_some_and(|stat| stat.parent == postmaster && !stat.stopped));
-        signal_all(&sessions, Signal::STOP);
-        Self { postmaster, sessions }
-    }
-
     /// Waits for as long as the postmaster is suspended or waits for its disk. The shutdown's own limits end that.
     pub async fn resume_when_signalled(self) {
         let deadline = Deadline::after(SIGNAL_TIMEOUT);
@@ -91,9 +103,12 @@ impl Drop for Suspended {
     }
 }
 
-/// For a shutdown that an earlier agent began: it may have been killed while the sessions were suspended.
+/// For an adopted server: the previous agent may have been killed while the sessions were suspended. A suspended process
+/// does not wait for a disk, so its title can be read.
 pub(crate) fn resume_all(postmaster: i32) {
-    signal_all(&table::children(postmaster), Signal::CONT);
+    let mut sessions = table::children(postmaster);
+    sessions.retain(|pid| table::stat(*pid).is_some_and(|stat| stat.stopped) && is_client(&table::title(*pid)));
+    signal_all(&sessions, Signal::CONT);
 }
 
 fn signal_all(processes: &[i32], signal: Signal) {
@@ -118,5 +133,8 @@ mod tests {
         assert!(is_client("postgres: batman: postgres postgres 127.0.0.1(4711) idle"));
         assert!(is_client("postgres: app app [local] COMMIT"));
         assert!(is_client("postgres: logger_app app [local] idle"));
+        assert!(is_client("postgres: batman: logger shop 10.0.0.5(4711) idle"));
+        assert!(is_client("postgres: batman: app parallel worker [local] idle"));
+        assert!(!is_client("postgres: batman: parallel worker for PID 4711"));
     }
 }

@@ -130,16 +130,14 @@ async fn no_session_sees_a_commit_whose_wait_a_fast_shutdown_has_ended() {
 }
 
 #[tokio::test]
-async fn a_new_agent_resumes_the_sessions_of_a_shutdown() {
+async fn a_new_agent_resumes_suspended_sessions() {
     let node = Node::primary("a").await;
-    let (_client, pid) = session(&node).await;
+    let (client, pid) = session(&node).await;
     signal(pid, libc::SIGSTOP);
     until_suspended(pid).await;
-    node.signal(libc::SIGINT);
-    node.until("the shutdown has begun", |_| node.read("postmaster.pid").contains("stopping")).await;
     let options = ProbeOptions { leader_timeline: None, timeout: TIMEOUT };
     node.restarted_agent().await.probe(options).await;
-    node.until("the shutdown has ended", |facts| facts.process == Process::Absent).await;
+    tokio::time::timeout(TIMEOUT, client.batch_execute("SELECT")).await.expect("the session runs").unwrap();
 }
 
 #[tokio::test]
