@@ -15,9 +15,9 @@ const HEADER: usize = size_of::<libc::nlmsghdr>();
 /// The part of `struct inet_diag_req` before the states, and the whole.
 const BEFORE_STATES: usize = 52;
 const REQUEST: usize = 60;
-/// `ESTABLISHED`, and `FIN_WAIT1`, in which the client has not confirmed the end. An unfinished handshake is left out,
-/// because its source address may be forged.
-const STATES: u32 = 1 << 1 | 1 << 4;
+/// The states in which a client may wait: `ESTABLISHED`, `FIN_WAIT1` and `CLOSE_WAIT`. An unfinished handshake is left
+/// out, because its source address may be forged.
+const STATES: u32 = 1 << 1 | 1 << 4 | 1 << 8;
 /// The most that the kernel puts into one datagram.
 const DATAGRAM: usize = 32 * 1024;
 

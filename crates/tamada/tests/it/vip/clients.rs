@@ -1,7 +1,7 @@
 //! The next owner of an address ends the connections that its former owner has left behind.
 
 use std::io::{ErrorKind, Read as _, Write as _};
-use std::net::{IpAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -71,7 +71,8 @@ fn a_statement_on_a_lost_host_fails_within_two_seconds_of_the_move() {
         for (host, name) in ["db1", "db2"].into_iter().enumerate() {
             hosts.succeeds(host, &format!("cp -r {}/main/{name} .", hosts.home(0).display()));
             hosts.succeeds(host, &hosts.install_command(host, name));
-            std::fs::copy(hosts.home(host).join("etc/tamada.yml"), hosts.cluster.config(host)).unwrap();
+            let installed = std::fs::read(hosts.home(host).join("etc/tamada.yml")).unwrap();
+            std::fs::write(hosts.cluster.config(host), installed).unwrap();
             start(&mut hosts.cluster, host);
         }
         hosts.set_up(2, "witness");
@@ -114,9 +115,10 @@ fn any_member_that_has_the_list_is_enough_for_any_address_and_port() {
             cluster.wait_for_cluster(member);
             wait_until_served(&cluster, READER, new);
         }
-        let _listeners = [old, new].map(|member| listen(cluster.testbed.machine(member)));
+        let listeners = [old, new].map(|member| listen(cluster.testbed.machine(member)));
         wait_until_served(&cluster, V6, old);
-        let [v4, v6, reader, closed] = [V4, V6, READER, V4].map(|ip| connect(cluster.client_machine(), ip));
+        let closed = (connect(cluster.client_machine(), V4), listeners[old].accept().unwrap());
+        let [v4, v6, reader] = [V4, V6, READER].map(|ip| connect(cluster.client_machine(), ip));
         wait_until_listed(&cluster, new, V4, 2);
         drop(closed);
         for (member, ip) in [(new, V4), (third, V4), (new, V6), (third, V6), (third, READER)] {
@@ -195,6 +197,10 @@ fn prompts_pass_a_firewall_outlast_a_stale_neighbour_and_harm_no_live_connection
         point_to(1);
         let (mut live, mut server) = (connect(client, V4), listeners[1].accept().unwrap().0);
         point_to(0);
+
+        // A client that has only closed its own direction still waits.
+        streams[0].0.shutdown(Shutdown::Write).unwrap();
+        assert_eq!((&streams[0].1.0).read(&mut [0]).unwrap(), 0);
 
         let (former, next) = (Connections::new(ip), Connections::new(ip));
         let listing = former.clone();
