@@ -15,4 +15,4 @@ pub use follow::{MemberError, try_members};
 pub use router::Router;
 pub use settings::{ClusterAccess, Policy, Settings};
 pub use status::Monitor;
-pub use wal_history::{STALE_AFTER, WalHistory};
+pub use wal_history::{ReplicaWal, STALE_AFTER, WalHistory};

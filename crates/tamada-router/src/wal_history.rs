@@ -10,6 +10,15 @@ pub const STALE_AFTER: Duration = Duration::from_secs(5);
 /// A replica's position is evaluated when its check has ended, as of the time when it began.
 const RETENTION: Duration = Duration::from_secs(30);
 
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaWal {
+    /// The timeline that it replays; 0 if unknown.
+    pub timeline: u64,
+    pub replayed: Lsn,
+    /// At least `replayed`.
+    pub received: Lsn,
+}
+
 /// When each of the primary's recent positions was first seen.
 #[derive(Default)]
 pub struct WalHistory {
@@ -30,9 +39,12 @@ impl WalHistory {
         }
     }
 
-    /// Whether a replica that had received WAL up to `received` at the time `at` was stale then.
-    pub fn is_stale(&self, received: Lsn, at: Mono) -> bool {
-        self.positions.iter().any(|(seen_at, position)| *position > received && at.since(*seen_at) >= STALE_AFTER)
+    /// Whether a replica that had this WAL at the time `at` was stale then.
+    pub fn is_stale(&self, replica: ReplicaWal, at: Mono) -> bool {
+        // A replica that has replayed up to a position on an earlier timeline has other WAL there.
+        let is_earlier = (1..self.timeline).contains(&replica.timeline);
+        let lacks = |position: Lsn| position > replica.received || is_earlier && position <= replica.replayed;
+        self.positions.iter().any(|(seen_at, position)| lacks(*position) && at.since(*seen_at) >= STALE_AFTER)
     }
 }
 
@@ -40,17 +52,33 @@ impl WalHistory {
 mod tests {
     use super::*;
 
+    fn at(second: u64) -> Mono {
+        Mono::new(Duration::from_secs(second))
+    }
+
+    fn wal(timeline: u64, replayed: u64, received: u64) -> ReplicaWal {
+        ReplicaWal { timeline, replayed: Lsn::new(replayed), received: Lsn::new(received) }
+    }
+
     #[test]
     fn a_replica_that_stays_behind_stays_stale_until_the_timeline_changes() {
-        let (mut history, at) = (WalHistory::default(), |second| Mono::new(Duration::from_secs(second)));
+        let mut history = WalHistory::default();
         for second in 10..100 {
             history.record(1, Lsn::new(second), at(second));
-            assert!(!history.is_stale(Lsn::new(second - 5), at(second)));
-            assert_eq!(history.is_stale(Lsn::new(second - 6), at(second)), second >= 15);
+            assert!(!history.is_stale(wal(1, 0, second - 5), at(second)));
+            assert_eq!(history.is_stale(wal(1, 0, second - 6), at(second)), second >= 15);
         }
         assert!(history.positions.len() < 40);
-        assert!(!history.is_stale(Lsn::new(99), at(9999)), "the primary is idle");
+        assert!(!history.is_stale(wal(1, 99, 99), at(9999)), "the primary is idle");
         history.record(2, Lsn::new(200), at(100));
-        assert!(!history.is_stale(Lsn::new(50), at(104)));
+        assert!(!history.is_stale(wal(1, 50, 50), at(104)));
+    }
+
+    #[test]
+    fn a_higher_position_on_an_abandoned_timeline_is_stale() {
+        let mut history = WalHistory::default();
+        history.record(2, Lsn::new(100), at(0));
+        assert!(history.is_stale(wal(1, 900, 900), at(5)));
+        assert!(!history.is_stale(wal(1, 50, 100), at(5)), "only its replay is delayed");
     }
 }

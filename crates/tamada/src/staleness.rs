@@ -13,7 +13,7 @@ use tamada_api::client::Client;
 use tamada_clock::mono;
 use tamada_model::{Lsn, Member, Mono, Report};
 use tamada_postgres::Postgres;
-use tamada_router::{STALE_AFTER, WalHistory};
+use tamada_router::{ReplicaWal, STALE_AFTER, WalHistory};
 use tamada_wire::rest::StatusView;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -60,8 +60,9 @@ pub fn start(postgres: Postgres, client: Client, reports: watch::Sender<Arc<Repo
             let peers = join_all(others.map(|(_, member)| ask(&client, member))).await;
             // This member's position is read last, so that the time between the two never looks like lag.
             let asked_at = mono();
-            gather::probe_into_report(&postgres, &reports, StatusView::new(&report, began).timeline()).await;
-            let own = received(&reports.borrow(), asked_at);
+            let leader_timeline = report.cluster.as_ref().and_then(|cluster| cluster.leader_member()?.timeline);
+            gather::probe_into_report(&postgres, &reports, leader_timeline).await;
+            let own = own_wal(&reports.borrow(), asked_at);
             publish(&published, own.and_then(|own| evidence.add(&peers, own, asked_at)));
             sleep(INTERVAL).await;
         }
@@ -77,17 +78,21 @@ fn publish(published: &watch::Sender<Option<&'static str>>, stale: Option<&'stat
     }
 }
 
-/// `None` unless this member runs as a standby.
-fn received(report: &Report, now: Mono) -> Option<Lsn> {
+/// `None` unless this member runs as a standby that is meant to stream.
+fn own_wal(report: &Report, now: Mono) -> Option<ReplicaWal> {
     let view = StatusView::new(report, now);
-    view.received_location().max(view.replayed_location())
+    let replayed = view.replayed_location().filter(|_| !report.tags.nostream())?;
+    let timeline = view.timeline().map_or(0, |timeline| timeline.number().into());
+    Some(ReplicaWal { timeline, replayed, received: replayed.max(view.received_location()?) })
 }
 
 fn needs_peers(report: &Report, now: Mono, was_behind: bool) -> bool {
-    let (Some(own), Some(cluster)) = (received(report, now), &report.cluster) else { return false };
+    let (Some(own), Some(cluster)) = (own_wal(report, now), &report.cluster) else { return false };
     let has_dcs = report.cluster_seen_at.is_some_and(|at| now.since(at) < report.loop_wait + INTERVAL * 2);
     let follows = cluster.leader_name().is_some_and(|leader| *leader != report.name);
-    !has_dcs || follows && (was_behind || cluster.status.optime > own)
+    let leader_timeline = cluster.leader_member().and_then(|leader| leader.timeline);
+    let is_on_earlier_timeline = leader_timeline.is_some_and(|timeline| u64::from(timeline.number()) > own.timeline);
+    !has_dcs || follows && (was_behind || is_on_earlier_timeline || cluster.status.optime > own.received)
 }
 
 async fn ask(client: &Client, member: &Member) -> Peer {
@@ -122,19 +127,19 @@ struct Evidence {
 
 impl Evidence {
     /// Returns why this replica is stale.
-    fn add(&mut self, peers: &[Peer], own: Lsn, now: Mono) -> Option<&'static str> {
+    fn add(&mut self, peers: &[Peer], own: ReplicaWal, now: Mono) -> Option<&'static str> {
         let position = |peer: &Peer| match *peer {
             Peer::Current(timeline, position) => Some((timeline, position)),
             Peer::Reachable | Peer::Stopped | Peer::Silent => None,
         };
         let newest = peers.iter().filter_map(position).max();
-        let has_received = self.own.replace(own).is_some_and(|earlier| own > earlier);
+        let has_received = self.own.replace(own.received).is_some_and(|earlier| own.received > earlier);
         // Only a silent member can be a primary that takes writes.
         let is_cut_off = !has_received
             && peers.contains(&Peer::Silent)
             && peers.iter().all(|peer| matches!(peer, Peer::Silent | Peer::Stopped));
         self.cut_off_since = is_cut_off.then(|| self.cut_off_since.unwrap_or(now));
-        self.is_behind = newest.is_some_and(|(_, position)| position > own);
+        self.is_behind = newest.is_some_and(|(_, position)| position > own.received);
         match newest {
             Some((timeline, position)) => {
                 self.history.record(timeline, position, now);
@@ -165,7 +170,9 @@ mod tests {
         ] {
             let mut evidence = Evidence::default();
             let verdicts = [0, 4, 5].map(|second| {
-                evidence.add(&peers, Lsn::new(100 + growth * second), Mono::new(Duration::from_secs(second)))
+                let received = Lsn::new(100 + growth * second);
+                let own = ReplicaWal { timeline: 1, replayed: received, received };
+                evidence.add(&peers, own, Mono::new(Duration::from_secs(second)))
             });
             assert_eq!(verdicts, [None, None, expected], "{peers:?} {growth}");
         }

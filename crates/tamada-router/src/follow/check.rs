@@ -135,6 +135,7 @@ pub fn is_same_scope(a: &str, b: &str) -> bool {
 fn parse_status(code: u16, body: &Value, leader_position: Lsn) -> Option<Status> {
     let wal = &body["xlog"];
     let position = Lsn::new(wal["location"].as_u64().or(wal["replayed_location"].as_u64()).unwrap_or(0));
+    let tags = Tags(body["tags"].as_object().cloned().unwrap_or_default());
     Some(Status {
         has_lease: code == 200,
         state: body["state"].as_str()?.to_owned(),
@@ -143,7 +144,8 @@ fn parse_status(code: u16, body: &Value, leader_position: Lsn) -> Option<Status>
         position,
         received: position.max(Lsn::new(wal["received_location"].as_u64().unwrap_or(0))),
         lag: leader_position.since(position),
-        noloadbalance: body["tags"].as_object().is_some_and(|tags| Tags(tags.clone()).noloadbalance()),
+        noloadbalance: tags.noloadbalance(),
+        nostream: tags.nostream(),
         is_stuck: truthy(&body["stuck"]),
         stale: body["stale"].as_str().map(str::to_owned),
     })

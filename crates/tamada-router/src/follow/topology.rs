@@ -10,7 +10,7 @@ use tamada_wire::rest::{TopologyDocument, TopologyMode};
 
 use super::reason::Reason;
 use super::source::Reading;
-use crate::wal_history::WalHistory;
+use crate::wal_history::{ReplicaWal, WalHistory};
 
 /// A member stays known for this long after it has lost its key and stopped responding. A primary in failsafe mode has
 /// no key, and could not be found again after one failed check.
@@ -103,6 +103,8 @@ pub struct Status {
     pub received: Lsn,
     pub lag: WalBytes,
     pub noloadbalance: bool,
+    /// The standby gets its WAL from the archive, and so is meant to lack the latest.
+    pub nostream: bool,
     /// The standby can never catch up by itself.
     pub is_stuck: bool,
     /// Why the standby takes its own data to be old.
@@ -225,7 +227,8 @@ impl Topology {
         }
         if let Health::Reported(status) = &check.health {
             node.denied_writes = !status.takes_writes();
-            node.lacks_wal = self.wal.is_stale(status.received, check.began);
+            let wal = ReplicaWal { timeline: status.timeline, replayed: status.position, received: status.received };
+            node.lacks_wal = !status.nostream && self.wal.is_stale(wal, check.began);
             if status.has_lease && may_lead && !status.position.is_zero() {
                 self.wal.record(status.timeline, status.position, check.ended);
             }
@@ -282,6 +285,7 @@ impl Topology {
             received: position,
             lag: self.optime.since(position),
             noloadbalance: key.tags.noloadbalance(),
+            nostream: key.tags.nostream(),
             is_stuck: key.stuck.is_some(),
             stale: None,
         })
