@@ -49,7 +49,7 @@ fn cluster(leader: &str, members: &[&Played]) -> TopologyDocument {
     };
     TopologyDocument {
         scope: "main".to_owned(),
-        system_id: SystemId::parse("1"),
+        system_id: SystemId::parse("7000000001"),
         is_current: true,
         leader: Some(leader.into()),
         members: members.iter().map(member).collect(),
@@ -80,7 +80,7 @@ async fn only_a_member_that_has_read_the_dcs_names_the_leader() {
     assert_eq!(read(&members).await, "leader new");
     assert_eq!(locked(&members.book).urls()[0], healthy.url);
 
-    let status = json!({"state": "running", "database_system_identifier": "1", "patroni": {"scope": "main"}});
+    let status = json!({"state": "running", "database_system_identifier": "7000000001", "patroni": {"scope": "main"}});
     let listed = json!({"members": [{"name": "p", "role": "leader", "api_url": hung.url}]});
     *locked(&hung.bodies) = vec![("/tamada/topology", status), ("/cluster", listed)];
     healthy.answers(TopologyDocument { is_current: false, ..cluster("new", &[&healthy]) });
@@ -102,15 +102,15 @@ async fn a_restarted_router_finds_its_cluster_although_the_configured_address_is
     tokio::time::timeout(Duration::from_secs(60), is_written).await.unwrap();
 
     let members = source(&[&first], Some(&data_dir));
-    first.answers(TopologyDocument { system_id: SystemId::parse("2"), ..cluster("theirs", &[&first]) });
+    first.answers(TopologyDocument { system_id: SystemId::parse("7000000002"), ..cluster("theirs", &[&first]) });
     second.answers(TopologyDocument { scope: "other".to_owned(), ..cluster("theirs", &[&second]) });
     let errors = read(&members).await;
-    assert!(errors.contains("system identifier 2, not 1") && errors.contains("cluster other, not main"), "{errors}");
-    second.answers(TopologyDocument { system_id: SystemId::parse("3"), ..cluster("upgraded", &[&second]) });
+    assert!(errors.contains("7000000002, not 7000000001") && errors.contains("cluster other, not main"), "{errors}");
+    second.answers(TopologyDocument { system_id: SystemId::parse("7000000003"), ..cluster("upgraded", &[&second]) });
     assert_eq!(read(&members).await, "leader upgraded");
 
     let third = Played::start().await;
-    third.answers(TopologyDocument { system_id: SystemId::parse("4"), ..cluster("chosen", &[&third]) });
+    third.answers(TopologyDocument { system_id: SystemId::parse("7000000004"), ..cluster("chosen", &[&third]) });
     members.configure(std::slice::from_ref(&third.url), None);
     assert_eq!(read(&members).await, "leader chosen");
     // The last write may still be under way.
