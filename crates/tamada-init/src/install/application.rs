@@ -94,13 +94,14 @@ pub fn install(application: &Application, options: &InstallOptions) -> Result<St
     let is_update = is_update(application, target)?;
     let user = User::find(options.user.as_deref().unwrap_or(Service::Router.user()))?;
     let pgbouncer = application.has_pooler.then(pooler::Version::installed).transpose()?;
-    let (mut batch, mut pooler_port) = (Batch::default(), None);
+    let (mut batch, mut pooler_port, mut kept) = (Batch::default(), None, Vec::new());
     batch.directory(target, PUBLIC_DIRECTORY);
     for name in files(application) {
-        let mut text = text_to_install(name, options, is_update)?;
+        let (mut text, mut new) = (text_to_install(name, options, is_update)?, generated_text(name, options)?);
         if let Some(version) = pgbouncer.filter(|_| name == SETTINGS) {
-            (pooler_port, text) = (pooler::port(&text), version.complete(&text));
+            (pooler_port, text, new) = (pooler::port(&text), version.complete(&text), version.complete(&new));
         }
+        kept.extend((text != new).then_some(name));
         batch.file(target.join(name), text, if [KEY, PASSWORDS].contains(&name) { user.owns(0o600) } else { PUBLIC });
     }
     // The operator may have edited either file.
@@ -138,6 +139,8 @@ pub fn install(application: &Application, options: &InstallOptions) -> Result<St
     };
     let authority = target.join(CA_CERTIFICATE);
     let mut lines = vec![report];
+    let note = |name| format!("NOTE: {name} keeps lines that differ from the new file: diff {to}/{name} {from}/{name}");
+    lines.extend(kept.into_iter().map(note));
     lines.extend(unreadable_warning(target, &authority));
     if options.starts {
         // A reload keeps the applications' connections.
@@ -150,10 +153,10 @@ pub fn install(application: &Application, options: &InstallOptions) -> Result<St
         lines.push(primary_check::report(&host, port, &authority));
     }
     lines.extend(pgbouncer.and_then(pooler::Version::warning));
-    if application.has_pooler && !is_update {
+    if application.has_pooler {
         let Application { name, address, .. } = application;
         lines.push(format!(
-            "The pooler admits applications once you have run this on a database host:\n  \
+            "Unless that is done, register the pooler on a database host, or it admits no application:\n  \
              sudo tamadactl pooler add {name}={address}"
         ));
     }
@@ -172,10 +175,14 @@ fn is_update(application: &Application, target: &Path) -> Result<bool, Error> {
     }
 }
 
+fn generated_text(name: &str, options: &InstallOptions) -> Result<String, Error> {
+    Ok(read(&options.source.join(name))?.replace(&format!("{CONFIG_DIR}/"), &format!("{}/", options.config_dir)))
+}
+
 /// An update keeps the operator's edits of the services' settings, and the further CAs beside the cluster's.
 fn text_to_install(name: &str, options: &InstallOptions, is_update: bool) -> Result<String, Error> {
     let (source, target) = (options.source.join(name), Path::new(&options.config_dir).join(name));
-    let new = read(&source)?.replace(&format!("{CONFIG_DIR}/"), &format!("{}/", options.config_dir));
+    let new = generated_text(name, options)?;
     if !is_update || !target.exists() {
         return Ok(new);
     }

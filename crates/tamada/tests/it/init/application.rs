@@ -84,7 +84,8 @@ fn an_application_host_is_installed_updated_and_taken_out() {
         hosts.succeeds(0, "diff -r etc etc0");
 
         hosts.succeeds(0, "tamada init add main db2=10.0.0.8 && tamada init client main app1");
-        assert!(hosts.succeeds(0, &install("main/app1")).contains("Updated"));
+        let report = hosts.succeeds(0, &install("main/app1"));
+        assert!(report.contains("Updated") && report.contains("router.yml keeps lines that differ"), "{report}");
         hosts.succeeds(0, "grep 10.0.0.8:8008 etc/router.yml && grep '# edited' etc/router.yml");
 
         assert!(hosts.succeeds(0, UNINSTALL).contains("Removed the application host app1") && !etc.exists());
