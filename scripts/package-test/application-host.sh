@@ -16,7 +16,7 @@ prepare_application_host() {
   boot app1
   hosts+=(app1)
   for host in db1 db2 db3; do quietly "$host" 'apt install ./tamada_*.deb postgresql'; done
-  quietly app1 'apt install ./tamada_*.deb postgresql-client; ! id postgres && ! ls /usr/lib/postgresql/*/bin/postgres'
+  quietly app1 'apt install ./tamada_*.deb postgresql-client-15; ! id postgres && ! ls /usr/lib/postgresql/*/bin/postgres'
   quietly db1 "$(readme 'init --name')"
   for host in db1 db2 db3; do
     copy "$host" "$host"
