@@ -99,15 +99,16 @@ impl Requests {
 
     async fn work(self: Arc<Self>, members: Vec<(String, u16)>, reaction: Reaction) {
         loop {
-            // The postmaster signals the newer session first.
-            if let Some(second) = Session::open(&members, Target::AnyPrimary, "").await
+            // The postmaster signals the newest sessions first. The pause puts all waiting commits before the rest.
+            let second = Session::open(&members, Target::AnyPrimary, "").await;
+            sleep(PAUSE).await;
+            if let Some(second) = second
                 && let Some(first) = Session::open(&members, Target::AnyPrimary, "").await
             {
                 while self.request(&first, &second, reaction).await.is_ok() {
                     sleep(PAUSE).await;
                 }
             }
-            sleep(PAUSE).await;
         }
     }
 

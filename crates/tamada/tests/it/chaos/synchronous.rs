@@ -16,7 +16,7 @@ fn scenario_26_synchronous_replication_loses_nothing() {
         harness.set_synchronous_mode("quorum");
         primary_is_lost(&mut harness, "any standby");
         if is_full_run() {
-            primary_is_cut_off(&mut harness, "any standby");
+            (0..3).for_each(|_| primary_is_cut_off(&mut harness, "any standby"));
             let mut harness = context.cluster(DcsKind::Etcd, SHORT_TTL);
             harness.set_synchronous_mode("on");
             primary_is_lost(&mut harness, "one standby");
@@ -56,7 +56,8 @@ fn primary_is_lost(harness: &mut Harness, standbys: &str) {
 /// The primary cannot remove its standbys from `/sync`, so it acknowledges no more commits. Its shutdown ends their
 /// waits, and it takes many clients to hit the moment between two of the postmaster's signals.
 fn primary_is_cut_off(harness: &mut Harness, standbys: &str) {
-    harness.reactions = [&[Reaction::Repeat; 32][..], &[Reaction::Read, Reaction::Cancel].repeat(2)].concat();
+    // Each has two of the 50 connections.
+    harness.reactions = [&[Reaction::Repeat; 14][..], &Reaction::ALL].concat();
     let before = Reaction::ALL.map(|reaction| harness.requests.count(reaction));
     harness.wait_for_synchronous();
     harness.round(
