@@ -11,6 +11,7 @@ use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tamada_model::{Live, PgMajor, Slot, SlotPlan};
 use tamada_net::clock::Deadline;
 
+use super::is_table_copy;
 use crate::client::Client;
 use crate::connect::StatementTimeout;
 use crate::{PgError, Postgres};
@@ -96,6 +97,9 @@ impl Postgres {
             true => live.slots.iter().any(|slot| slot.synced),
             false => !live.failover_slots.is_empty(),
         };
+        // Such a slot inherits its subscription's `failover`, and is gone after the copy. It must not turn PostgreSQL's
+        // copying on, for which the standbys would drop their copies of the permanent slots.
+        live.failover_slots.retain(|name| !is_table_copy(name));
     }
 }
 

@@ -139,6 +139,9 @@ async fn a_restarted_agent_drops_the_failover_slot_that_was_permanent() {
     leader.postgres.sync_slots(&plan).await.unwrap();
     leader.postgres.sync_logical_slots(&plan).await.unwrap();
     assert!(leader.slot_is("failover").await);
+    leader.sql("SELECT pg_create_logical_replication_slot('pg_1_sync_2_3', 'pgoutput', failover => true)").await;
+    assert_eq!(leader.probe().await.probe.live().unwrap().failover_slots, ["users"], "only PostgreSQL copies these");
+    leader.sql("SELECT pg_drop_replication_slot('pg_1_sync_2_3')").await;
 
     leader.restarted_agent().await.sync_slots(&SlotPlan::default()).await.unwrap();
     assert_eq!(leader.sql("SELECT string_agg(slot_name, ' ') FROM pg_replication_slots").await.unwrap(), "users");
