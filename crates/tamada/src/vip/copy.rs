@@ -21,6 +21,8 @@ use super::clients::Tracked;
 const BATCH: usize = 2048;
 const FIRST_RETRY: Duration = Duration::from_millis(100);
 const LONGEST_RETRY: Duration = Duration::from_secs(5);
+/// An agent that has just started knows no members yet, and may refuse their requests for about this long.
+const STARTUP: Duration = Duration::from_secs(3);
 /// For a member that refuses the list, which only a reload changes.
 const LONGEST_RETRY_AFTER_REFUSAL: Duration = Duration::from_secs(60);
 
@@ -82,6 +84,7 @@ impl Link {
             let longest = match self.keep_equal(&mut delay).await {
                 Ok(()) => LONGEST_RETRY,
                 Err(UpdateError::Unsupported) => return,
+                Err(UpdateError::Refused(_)) if delay < STARTUP => LONGEST_RETRY,
                 Err(error @ UpdateError::Refused(_)) => {
                     self.tracked.set_failure(Some(&name), Some(format!("{name} does not take their list: {error}")));
                     LONGEST_RETRY_AFTER_REFUSAL

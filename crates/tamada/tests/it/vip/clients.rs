@@ -139,6 +139,7 @@ fn any_member_that_has_the_list_is_enough_for_any_address_and_port() {
         wait_until_listed(&cluster, third, V4, 1);
         wait_until_listed(&cluster, third, V6, 1);
         wait_until_listed(&cluster, third, READER, 1);
+        assert!(!cluster.log(old).contains("can hang"), "a member's start is no failure");
 
         // The guard removes the address of a dead agent, whose host keeps the connection.
         cluster.kill_agent(new);
