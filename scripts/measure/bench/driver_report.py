@@ -93,7 +93,7 @@ def _measured(samples: Sequence[Sample]) -> Iterator[tuple[Event, Route, Driver,
 
 
 def _is_resettable(route: Route, driver: Driver) -> bool:
-    """Django connects for each request, and the next owner of the address cannot know of so new a connection."""
+    """Django connects for each request, and the next owner of the address can miss a connection that was just opened."""
     return (route, driver) != (Route.VIP, Driver.DJANGO)
 
 
