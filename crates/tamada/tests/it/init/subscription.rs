@@ -70,25 +70,38 @@ fn subscribe(hosts: &mut Hosts, major: u32) -> usize {
     primary
 }
 
-/// `message` is what the agent logs when it has verified its copy.
-fn await_copy(hosts: &Hosts, standby: usize, message: &str) {
-    wait("the standby has verified its copy", || {
+/// How a standby shows that it has a usable copy.
+#[derive(Clone, Copy)]
+enum Copied {
+    Logs(&'static str),
+    /// It has this many slots for which the condition holds.
+    Has(usize, &'static str),
+}
+
+fn await_copy(hosts: &Hosts, standby: usize, copied: Copied) {
+    wait("the standby has a usable copy", || {
         // The slot's `catalog_xmin` advances only after a checkpoint's record of the running transactions.
         try_sql(hosts, 1 - standby, "checkpoint");
-        hosts.cluster.log(standby).find(message)
+        match copied {
+            Copied::Logs(message) => hosts.cluster.log(standby).find(message).map(drop),
+            Copied::Has(count, condition) => {
+                let query = format!("select count(*) from pg_replication_slots where {condition}");
+                (try_sql(hosts, standby, &query)? == count.to_string()).then_some(())
+            }
+        }
     });
     leader(hosts, standby, 1);
 }
 
 /// Row 2 is committed after a switchover. The cut-off primary then commits -1 without a standby, and its successor commits 3
 /// below that position and 4 above it. Returns the successor, and where it has committed 3.
-fn switch_over_and_fail_over(hosts: &mut Hosts, first: usize, message: &str) -> (usize, Lsn) {
+fn switch_over_and_fail_over(hosts: &mut Hosts, first: usize, copied: Copied) -> (usize, Lsn) {
     let second = 1 - first;
-    await_copy(hosts, second, message);
+    await_copy(hosts, second, copied);
     hosts.switch_over(first);
     sql(hosts, second, "insert into t values (2)");
     await_value(hosts, SUBSCRIBER, ROWS, "1 2");
-    await_copy(hosts, first, message);
+    await_copy(hosts, first, copied);
     assert_eq!(gaps(hosts, second), [""; 0]);
 
     let next_segment = "select pg_logical_emit_message(false, 'filler', ''), pg_switch_wal()";
@@ -115,7 +128,8 @@ fn a_subscription_that_waits_for_the_standby_misses_nothing() {
         let first = subscribe(&mut hosts, 18);
         let is_held = "select failover from pg_replication_slots where slot_name = 'shop'";
         await_value(&hosts, first, is_held, "t");
-        let (primary, _) = switch_over_and_fail_over(&mut hosts, first, "shop is safe to be used after a failover");
+        let (primary, _) =
+            switch_over_and_fail_over(&mut hosts, first, Copied::Logs("shop is safe to be used after a failover"));
         assert_eq!(sql(&hosts, SUBSCRIBER, ROWS), "1 2 3 4");
         assert_eq!(sql(&hosts, primary, "show sync_replication_slots"), "off");
 
@@ -137,7 +151,8 @@ fn the_wal_that_a_subscription_has_missed_is_reported_until_it_is_made_again() {
         let first = subscribe(&mut hosts, 15);
         wait("doctor states the limit", || doctor(&hosts, first).find("shop does not wait for the standbys"));
         assert!(!doctor(&hosts, first).contains("setting-not-applied"));
-        let (primary, missed) = switch_over_and_fail_over(&mut hosts, first, "shop has a usable copy here");
+        let (primary, missed) =
+            switch_over_and_fail_over(&mut hosts, first, Copied::Logs("shop has a usable copy here"));
         assert_eq!(sql(&hosts, SUBSCRIBER, ROWS), "-1 1 2 4");
         let gap = wait("the gap is an event", || gaps(&hosts, primary).pop());
         let range: Vec<Lsn> = gap.split([' ', ':']).filter_map(Lsn::parse).collect();
@@ -156,5 +171,51 @@ fn the_wal_that_a_subscription_has_missed_is_reported_until_it_is_made_again() {
         await_value(&hosts, SUBSCRIBER, ROWS, "1 2 3 4");
         wait("the finding has ended", || (!doctor(&hosts, primary).contains("slot-gap")).then_some(()));
         assert_eq!(gaps(&hosts, primary), [gap]);
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn postgresql_copies_a_permanent_slot_beside_a_failover_slot() {
+    on_hosts(4, |mut hosts| {
+        let first = subscribe(&mut hosts, 17);
+        await_copy(&hosts, 1 - first, Copied::Has(1, "failover and not synced"));
+        execute(&hosts, first, &["create publication nothing"]);
+        let second = SUBSCRIBE
+            .replace("subscription shop", "subscription own")
+            .replace("publication shop", "publication nothing");
+        execute(&hosts, SUBSCRIBER, &[&format!("{second} with (failover = true)")]);
+        let (primary, _) = switch_over_and_fail_over(&mut hosts, first, Copied::Has(2, "synced and not temporary"));
+        assert_eq!(sql(&hosts, SUBSCRIBER, ROWS), "1 2 3 4");
+        assert_eq!(gaps(&hosts, primary), [""; 0]);
+
+        // The former primary has no copies after its rewind, and only PostgreSQL can copy a slot that it has copied before.
+        execute(&hosts, SUBSCRIBER, &["drop subscription own"]);
+        hosts.cluster.testbed.heal_network();
+        hosts.start(1 - primary);
+        await_copy(&hosts, 1 - primary, Copied::Has(1, "synced and not temporary"));
+    });
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_subscription_waits_for_the_standby_after_major_upgrades() {
+    on_hosts(4, |mut hosts| {
+        let upgrade = |hosts: &Hosts, options: &str| {
+            hosts.succeeds(0, &format!("tamadactl upgrade --force --no-reserve --without-backup {options}"));
+            let primary = leader(hosts, 0, 1);
+            await_copy(hosts, 1 - primary, Copied::Has(1, "failover"));
+            hosts.succeeds(0, "tamadactl upgrade --force --finalize");
+            primary
+        };
+        let first = subscribe(&mut hosts, 15);
+        await_copy(&hosts, 1 - first, Copied::Logs("shop has a usable copy here"));
+        let primary = upgrade(&hosts, "--to 17 --drop-logical-slots");
+        // The subscription has a position only once it has applied a commit, which this one has not.
+        assert_eq!(gaps(&hosts, primary), [""; 0]);
+        let primary = upgrade(&hosts, "--to 18");
+        let (primary, _) = switch_over_and_fail_over(&mut hosts, primary, Copied::Has(1, "failover"));
+        assert_eq!(sql(&hosts, SUBSCRIBER, ROWS), "1 2 3 4");
+        assert_eq!(gaps(&hosts, primary), [""; 0]);
     });
 }
