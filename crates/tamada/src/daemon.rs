@@ -253,8 +253,7 @@ fn start_services(
     let diagnostics = Arc::new(Collector::new(
         executor.postgres.clone(),
         client.clone(),
-        configuration.layers(),
-        configuration.rejected_reload(),
+        configuration,
         SecretsKeeper::start(executor, configuration.layers()),
         events.list(),
         problems,

@@ -28,6 +28,8 @@ use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
+use crate::configuration::Configuration;
+
 pub use host::{archive_backlog, certificates};
 pub use routing::ProblemSource;
 
@@ -56,8 +58,7 @@ impl Collector {
     pub fn new(
         postgres: Postgres,
         client: Client,
-        layers: watch::Receiver<Arc<Layers>>,
-        rejected_reload: watch::Receiver<Option<String>>,
+        configuration: &Configuration,
         secrets: watch::Receiver<SecretsStatus>,
         events: watch::Receiver<Arc<EventList>>,
         problems: Vec<ProblemSource>,
@@ -66,8 +67,8 @@ impl Collector {
         Self {
             postgres,
             client,
-            layers,
-            rejected_reload,
+            layers: configuration.layers(),
+            rejected_reload: configuration.rejected_reload(),
             secrets,
             events,
             host: host::Inspector::default(),
