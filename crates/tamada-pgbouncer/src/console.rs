@@ -62,7 +62,7 @@ pub(crate) struct Console {
 impl Console {
     pub async fn connect(target: &Target) -> Result<Self, ConsoleError> {
         let info = target::conninfo(&target.console).map_err(|problem| ConsoleError::Refused(problem.to_string()))?;
-        Ok(Self { session: Session::connect(&info).await?, target: target.clone(), is_pausing: false })
+        Ok(Self { session: Session::connect_untrusted(&info).await?, target: target.clone(), is_pausing: false })
     }
 
     /// Checks that the target could be paused, and changes nothing. Returns its pools in session mode, which a pause

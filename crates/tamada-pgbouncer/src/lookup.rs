@@ -128,7 +128,7 @@ pub(crate) async fn await_upgrade(shared: &Shared, before: Option<PgMajor>) {
 /// primary, a rule in `pg_hba.conf`, the role's password and the function.
 pub(crate) async fn try_through(login: &ConnInfo) -> Result<(), ConsoleError> {
     console::attempt(async {
-        Session::connect(login).await?.execute(&format!("SELECT * FROM {LOOKUP_FUNCTION}('')")).await?;
+        Session::connect_untrusted(login).await?.execute(&format!("SELECT * FROM {LOOKUP_FUNCTION}('')")).await?;
         Ok(())
     })
     .await

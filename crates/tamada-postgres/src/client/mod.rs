@@ -76,6 +76,8 @@ pub(crate) struct Client {
     pub version: PgVersion,
     /// The login is complete, and no message is half sent.
     can_terminate: bool,
+    /// How many more bytes the server may send.
+    budget: usize,
 }
 
 impl Drop for Client {
@@ -178,7 +180,11 @@ impl Client {
             if self.buffer.starts_with(COPY_BOTH_RESPONSE) {
                 self.buffer.advance(COPY_BOTH_RESPONSE.len());
             }
+            // Parsing reserves the length that a header announces.
+            let length = self.buffer.get(1..5).map_or(0, |mut length| length.get_u32() as usize);
+            let left = self.budget.checked_sub(length).ok_or_else(|| unreachable(&self.at, "its reply is too long"))?;
             if let Some(message) = Message::parse(&mut self.buffer).map_err(|error| unreachable(&self.at, error))? {
+                self.budget = left;
                 return Ok(message);
             }
             match self.stream.read_buf(&mut self.buffer).await {

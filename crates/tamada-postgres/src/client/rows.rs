@@ -21,6 +21,10 @@ impl Row {
         body.ranges().map(text).collect().map(Self)
     }
 
+    pub fn into_values(self) -> Vec<Option<String>> {
+        self.0
+    }
+
     pub fn get(&self, column: usize) -> Option<&str> {
         self.0.get(column).and_then(Option::as_deref)
     }

@@ -13,12 +13,15 @@ use crate::{ConnInfo, PgError};
 
 /// libpq has no default limit; a command that a script runs should end.
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// PgBouncer's `SHOW CLIENTS` has about 300 bytes for each client.
+const MAX_UNTRUSTED_REPLY_BYTES: usize = 16 << 20;
 const COPY_UNSUPPORTED: &str = "COPY FROM STDIN and COPY TO STDOUT are not supported; use psql";
 
 pub struct Session {
     client: Client,
     unix_socket: bool,
     in_transaction: bool,
+    max_reply_bytes: usize,
 }
 
 pub struct ResultColumn {
@@ -39,7 +42,13 @@ impl Session {
         let timeout = timeout.map_or(DEFAULT_CONNECT_TIMEOUT, |seconds| Duration::from_secs(seconds.into()));
         let connected = tokio::time::timeout(timeout, Client::connect(&target)).await;
         let client = connected.unwrap_or_else(|_| Err(unreachable(&target.at(), PgError::TimedOut(timeout))))?;
-        Ok(Self { client, unix_socket: matches!(target.host, Host::Socket(_)), in_transaction: false })
+        let unix_socket = matches!(target.host, Host::Socket(_));
+        Ok(Self { client, unix_socket, in_transaction: false, max_reply_bytes: usize::MAX })
+    }
+
+    /// For a server outside the cluster, which must not be able to exhaust an agent's memory.
+    pub async fn connect_untrusted(info: &ConnInfo) -> Result<Self, PgError> {
+        Ok(Self { max_reply_bytes: MAX_UNTRUSTED_REPLY_BYTES, ..Self::connect(info).await? })
     }
 
     pub fn server_version(&self) -> PgVersion {
@@ -62,6 +71,7 @@ impl Session {
         frontend::query(sql, &mut request)
             .map_err(|error| PgError::Misconfigured(format!("the SQL text cannot be sent: {error}")))?;
         self.client.send(&request).await?;
+        self.client.budget = self.max_reply_bytes;
         let (mut result, mut error) = (None, None);
         loop {
             // After a FATAL error the server closes the connection, and that error is the better explanation.
@@ -100,8 +110,11 @@ impl ResultSet {
     }
 
     fn push(&mut self, body: &DataRowBody) -> std::io::Result<()> {
-        let row = Row::read(body)?;
-        self.rows.push((0..self.columns.len()).map(|column| row.get(column).map(str::to_owned)).collect());
+        let values = Row::read(body)?.into_values();
+        if values.len() != self.columns.len() {
+            return Err(std::io::Error::other("a row does not match its description"));
+        }
+        self.rows.push(values);
         Ok(())
     }
 }
@@ -133,4 +146,44 @@ fn target(info: &ConnInfo) -> Result<Target, PgError> {
 fn number(info: &ConnInfo, keyword: &str) -> Result<Option<u16>, PgError> {
     let invalid = |_| PgError::Misconfigured(format!("connection option \"{keyword}\" is not a valid number"));
     info.get(keyword).map(|text| text.trim().parse().map_err(invalid)).transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    const LOGIN: &[u8] = b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I";
+    const ONE_COLUMN: &[u8] = b"T\0\0\0\x1a\0\x01a\0\0\0\0\0\0\0\0\0\0\x19\0\0\0\0\0\0\0\0";
+
+    /// The error of a session whose server sends these bytes, and keeps the connection open.
+    async fn error_after(reply: Vec<u8>) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(async move {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            socket.write_all(&reply).await?;
+            socket.read_to_end(&mut Vec::new()).await
+        });
+        let info = ConnInfo::parse(&format!("host=127.0.0.1 port={port} user=u sslmode=disable")).unwrap();
+        let result = async { Session::connect_untrusted(&info).await?.execute("SHOW CLIENTS").await };
+        result.await.err().unwrap().to_string()
+    }
+
+    #[tokio::test]
+    async fn an_untrusted_server_cannot_make_the_client_allocate_without_a_bound() {
+        let huge = b"N\x7f\0\0\0";
+        let row = [b"D\0\x01\0\x0a\0\x01\0\x01\0\0".as_slice(), &[b'x'; 1 << 16]].concat();
+        for (reply, expected) in [
+            (huge.to_vec(), "too long"),
+            ([LOGIN, huge].concat(), "too long"),
+            ([LOGIN, ONE_COLUMN, &row.repeat(300)].concat(), "too long"),
+            ([LOGIN, ONE_COLUMN, b"D\0\0\0\x06\0\0"].concat(), "does not match"),
+        ] {
+            let error = error_after(reply).await;
+            assert!(error.contains(expected), "{error}");
+        }
+    }
 }

@@ -11,6 +11,9 @@ use super::stream::{Negotiated, Stream};
 use super::{Client, Host, Target, server_error};
 use crate::PgError;
 
+/// A login takes about a kilobyte, and the server is not authenticated until it ends.
+const MAX_LOGIN_BYTES: usize = 1 << 20;
+
 /// The SQLSTATE class of a `pg_hba.conf` rejection and of a failed authentication.
 const INVALID_AUTHORIZATION: &str = "28";
 
@@ -80,13 +83,14 @@ async fn start(stream: Stream, target: &Target, security: Security) -> Result<Cl
         timeout: target.timeout,
         version,
         can_terminate: false,
+        budget: MAX_LOGIN_BYTES,
     };
     // In TLS 1.3 the server's rejection of a client certificate arrives only now. If it has closed the connection
     // already, the write fails without a reason, and the read gives the alert.
     let _ = client.send(&packet).await;
     authenticate(&mut client, target, security.channel_binding).await?;
     await_ready(&mut client).await?;
-    client.can_terminate = true;
+    (client.can_terminate, client.budget) = (true, usize::MAX);
     Ok(client)
 }
 
