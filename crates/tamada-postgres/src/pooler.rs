@@ -22,8 +22,9 @@ pub const TRIAL_DATABASE: &str = "postgres";
 const GROUP: &str = "tamada_pooler";
 /// A role without this comment is an operator's, whatever its name.
 const COMMENT: &str = "Managed by tamadactl pooler";
-/// These can read the agent's file, and so the superuser's password, or can run programs.
-const FILE_ROLES: [&str; 3] = ["pg_execute_server_program", "pg_read_server_files", "pg_write_server_files"];
+/// These can read the superuser's password in the agent's file or its verifier in `pg_authid`, or can run programs.
+const PRIVILEGED_ROLES: [&str; 4] =
+    ["pg_execute_server_program", "pg_read_all_data", "pg_read_server_files", "pg_write_server_files"];
 
 /// The role as which this pooler looks users up.
 pub fn lookup_role(pooler: &str) -> String {
@@ -161,11 +162,13 @@ impl PoolerAccess {
         Ok(self.rows(&sql).await?.iter().map(database).collect())
     }
 
+    /// Only the last transaction has to succeed.
     async fn change_role(&mut self, role: &str, transactions: &[String]) -> Result<(), AccessError> {
+        let mut result = Ok(());
         for sql in transactions {
-            self.rows(sql).await.map_err(|error| AccessError::Role(role.to_owned(), error))?;
+            result = self.rows(sql).await.map(drop);
         }
-        Ok(())
+        result.map_err(|error| AccessError::Role(role.to_owned(), error))
     }
 
     /// The connection is kept unless it has failed.
@@ -201,25 +204,31 @@ fn create_role(name: &str, options: &str) -> String {
     format!("CREATE ROLE {name} {options}; COMMENT ON ROLE {name} IS '{COMMENT}'")
 }
 
-/// The access ends before `DROP ROLE`, which fails if the role has created an object.
+/// The access ends before `DROP ROLE`, which fails if the role has created an object. Its sessions also end before
+/// `ALTER ROLE`, which one of them could block with an uncommitted change of its own password.
 fn drop_role(role: &str) -> Vec<String> {
     let (name, text) = (escape_identifier(role), escape_literal(role));
+    let terminate = format!("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = {text}");
     vec![
+        format!("REVOKE {GROUP} FROM {name}"),
+        terminate.clone(),
         format!("ALTER ROLE {name} NOLOGIN PASSWORD NULL"),
-        format!("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = {text}"),
+        terminate,
         format!("DROP ROLE {name}"),
     ]
 }
 
-/// A role that can become a privileged one counts as privileged. An MD5 hash is withheld, because it logs in like the
-/// password. The function checks its caller too, since `ALTER DEFAULT PRIVILEGES` may have let others execute it.
+/// A role that can become a privileged one counts as privileged, as `CREATEROLE` can before PostgreSQL 16.
+/// An MD5 hash is withheld, because it logs in like the password. The function checks its caller too, since
+/// `ALTER DEFAULT PRIVILEGES` may have let others execute it.
 fn function_body<'a>(own_roles: impl Iterator<Item = &'a str>) -> String {
-    let privileged: Vec<_> = own_roles.chain(FILE_ROLES).chain([GROUP]).map(escape_literal).collect();
+    let privileged: Vec<_> = own_roles.chain(PRIVILEGED_ROLES).chain([GROUP]).map(escape_literal).collect();
     format!(
         "SELECT r.rolname, r.rolpassword FROM pg_authid r \
          WHERE r.rolname = $1 AND pg_has_role(session_user, '{GROUP}', 'MEMBER') \
          AND r.rolcanlogin AND starts_with(r.rolpassword, 'SCRAM-SHA-256$') AND coalesce(r.rolvaliduntil > now(), true) \
-         AND NOT EXISTS (SELECT FROM pg_authid p WHERE (p.rolsuper OR p.rolreplication OR p.rolname IN ({})) \
+         AND NOT EXISTS (SELECT FROM pg_authid p WHERE (p.rolsuper OR p.rolreplication OR p.rolname IN ({}) \
+         OR p.rolcreaterole AND current_setting('server_version_num')::int < 160000) \
          AND pg_has_role(r.oid, p.oid, 'MEMBER'))",
         privileged.join(", ")
     )

@@ -57,6 +57,12 @@ fn settings(Application { name, address, .. }: &Application, scope: &str, role: 
 [databases]
 ; Every database, through this host's router.
 * = host=127.0.0.1 port={POOLED_PORT} auth_user={role}
+; Without a lookup, whose idle session would make CREATE DATABASE fail.
+template1 = host=127.0.0.1 port={POOLED_PORT}
+
+[users]
+; Any peer can cause a lookup, in any database.
+{role} = max_user_connections=10
 
 [pgbouncer]
 ; The members connect to the console. {RULES} admits applications only from this host.

@@ -138,6 +138,7 @@ fn only_ordinary_users_on_this_host_log_in(hosts: &Hosts) {
         ("copier", "replication"),
         ("helper", "in role rewinder"),
         ("reader", "in role pg_read_server_files"),
+        ("auditor", "in role pg_read_all_data"),
         ("former", "valid until '2001-01-01'"),
         ("locked", "nologin"),
     ];
@@ -146,6 +147,10 @@ fn only_ordinary_users_on_this_host_log_in(hosts: &Hosts) {
     let others = ["hashed", "postgres", "replicator", "rewinder"];
     for user in roles.map(|(name, _)| name).into_iter().chain(others) {
         fails(hosts, APP, &login(user, "postgres", "select"), "no such user");
+    }
+    if sql(hosts, "postgres", "show server_version_num").as_str() < "160000" {
+        sql(hosts, "postgres", "create user creator password 'secret' createrole");
+        fails(hosts, APP, &login("creator", "postgres", "select"), "no such user");
     }
     fails(hosts, APP, &login("app", "postgres", "select").replace("=secret", "=wrong"), "authentication failed");
     fails(hosts, APP, &login("app", "postgres", &format!("select {FUNCTION}('app')")), "permission denied");
@@ -165,6 +170,7 @@ fn only_ordinary_users_on_this_host_log_in(hosts: &Hosts) {
 }
 
 fn later_databases_are_served_and_their_dumps_stay_clean(hosts: &Hosts) {
+    fails(hosts, APP, &login("app", "template1", "select"), "FATAL");
     sql(hosts, "postgres", "create database copied");
     hosts.succeeds(APP, &login("app", "copied", "select"));
     sql(hosts, "postgres", "create database closed template template0");
@@ -224,6 +230,13 @@ fn a_pooler_gets_only_ordinary_users_and_only_while_it_is_registered() {
         state_is("pgbouncer-prepared-statements");
         hosts.succeeds(APP, &login("app", "postgres", "select"));
 
+        // The role's own uncommitted change must not delay its removal.
+        let password = "$(grep tamada_pooler_app1 etc/pgbouncer.users | cut -d'\"' -f4)";
+        let blocker = "begin; alter role current_user password 'x'; select pg_sleep(3600)";
+        let as_role = login("tamada_pooler_app1", "postgres", blocker).replace("localhost", "localhost port=5000");
+        let _blocker = hosts.spawn(APP, &as_role.replace("=secret ", &format!("={password} exec ")), "blocker");
+        let sleeps = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
+        wait("the role holds its row", || (sql(&hosts, "postgres", sleeps) == "1").then_some(()));
         hosts.succeeds(0, "tamadactl pooler remove main app1");
         fails(&hosts, APP, &login("app", "postgres", "select"), "FATAL");
         // The group can be dropped only after every privilege has been revoked.
