@@ -80,7 +80,14 @@ class UnderTamada(Deployment):
         self.cluster.repeat_ctl("switchover", "--force", until="Successfully switched over")
 
     def restart_all(self, primary: Member) -> None:
+        def start_times() -> set[str]:
+            self.cluster.wait_for_quorum()
+            return {self.cluster.sql(member, "select pg_postmaster_start_time()") for member in self.cluster.members}
+
+        before = start_times()
         self.cluster.ctl("restart", "--rolling", "--all", "--force")
+        if before & start_times():
+            raise BenchError("the rolling restart has left a server running")
 
     def upgrade(self, major: int) -> None:
         """Finalizes too, so that the reserve runs again."""

@@ -15,6 +15,8 @@ SECTION = "drivers"
 HEADER = "| | pgJDBC, HikariCP | node-postgres | psycopg_pool | SQLAlchemy | Django | asyncpg |\n" + "|---" * 7 + "|\n"
 FAST_GAP_SECONDS = 1.2
 AFTER_MOVE_SECONDS = 2
+# A slow machine meets this too, unless only the last of the new owner's resets has worked.
+LATEST_AFTER_MOVE_SECONDS = 20
 
 EVENTS = {
     Event.LEADER_LOST: "Leader's host lost",
@@ -102,7 +104,8 @@ def violations(samples: Sequence[Sample]) -> list[str]:
     found = []
     for event, route, driver, runs in _measured(samples):
         cell = Cell.of(runs)
-        hangs = cell.hung and _is_resettable(route, driver)
+        is_late = (_after_move(runs) or 0) > LATEST_AFTER_MOVE_SECONDS
+        hangs = (cell.hung or is_late) and _is_resettable(route, driver)
         if cell.gap == inf or cell.lost or hangs or (cell.errors and route is Route.POOLER and event in PLANNED):
             found.append(f"{case(event, route, driver)}: {cell}")
     return found
