@@ -262,7 +262,7 @@ fn of_replica(topology: &Topology, decision: &Decision, name: &MemberName, node:
 }
 
 /// Without a leader no replica gets older, so all keep serving. A member's own router cannot tell that from being cut off
-/// together with the member, and goes by what the member has found.
+/// together with the member, and uses what the member has found.
 fn staleness<'a>(topology: &Topology, decision: &Decision, name: &MemberName, node: &'a Node) -> Option<&'a str> {
     let has_leader = !decision.read_write.closes() || *decision.read_write.reason() == Reason::StandbyCluster;
     let reported = node.reported()?.stale.as_deref();

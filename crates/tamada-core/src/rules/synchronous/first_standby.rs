@@ -17,7 +17,7 @@ use super::{SyncStep, SyncView, candidates, sites};
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// How long they wait for one that makes progress.
 pub const LIMIT: Duration = Duration::from_secs(10);
-/// A standby publishes its positions every `loop_wait`. It makes no progress if they stand still for this much longer.
+/// A standby publishes its positions every `loop_wait`. It makes no progress if they do not change for this much longer.
 const PROGRESS_MARGIN: Duration = Duration::from_secs(2);
 /// How long the checkpoint after a promotion waits for a synchronous standby. A rewind waits for that checkpoint.
 const CHECKPOINT_DELAY: Duration = Duration::from_secs(5);
