@@ -197,7 +197,12 @@ fn recorded_options(record: &Record, forgotten: &[String]) -> Options {
 fn recorded_hosts(record: &Record, forgotten: &[String]) -> Result<Vec<Host>, ClusterError> {
     let mut hosts = record.cluster()?.hosts;
     for name in forgotten.iter().filter(|name| record.applications.iter().all(|host| host.name != **name)) {
-        hosts.remove(position(&hosts, name)?);
+        let Some(index) = hosts.iter().position(|host| host.name == *name) else {
+            let known = hosts.iter().map(|host| &host.name).chain(record.applications.iter().map(|host| &host.name));
+            let known = known.map(String::as_str).collect::<Vec<_>>().join(", ");
+            return Err(ClusterError::NothingToForget { name: name.clone(), known });
+        };
+        hosts.remove(index);
     }
     Ok(hosts)
 }

@@ -91,12 +91,14 @@ pub enum ClusterError {
     ReservedName,
     #[error("the address {0} is a loopback address, which the other hosts cannot reach")]
     Loopback(Address),
-    #[error("the virtual IP {0} is the address of {1}; choose an unused address")]
+    #[error("the virtual IP {0} is the address of {1}; the two need different addresses")]
     VipInUse(IpAddr, String),
     #[error("the virtual IP {0} is given twice")]
     VipTwice(IpAddr),
     #[error("the cluster has no host {name}; its hosts are {known}\nHint: for a new host, run `tamada init add`.")]
     UnknownHost { name: String, known: String },
+    #[error("the cluster has no host {name} to forget; its hosts are {known}")]
+    NothingToForget { name: String, known: String },
     #[error(
         "{conflict}\nHint: if {name} was removed from the cluster, repeat this command with `--forget {name}`. To change \
          its address, use `tamada init replace`."

@@ -24,7 +24,7 @@ fn application_hosts_are_recorded_beside_the_members() {
             ("client main app3=10.0.0.10", "10.0.0.10 is the address of app3"),
             ("client main app3=10.0.0.7 app3=10.0.0.8", "app3 is given twice"),
             ("client main app3 10.0.0.7", "write app3=10.0.0.7"),
-            ("client main --forget app3", "has no host app3"),
+            ("client main --forget app3", "has no host app3 to forget; its hosts are db1, db2, witness, app1"),
             ("client main --forget db1 --forget db2", "needs a database host"),
             ("client main witness=10.0.0.3 --forget witness", "main/witness/witness.yml already exists"),
             ("add main db3=10.0.0.5", "with `--forget app1`"),
