@@ -149,7 +149,7 @@ fn inspection() -> Vec<Command> {
                 option(IGNORE, "CODE", "Do not count findings with this code. Repeatable").action(ArgAction::Append),
                 option(MAX_BACKUP_AGE, "TIME", "Warn if the last backup is older, e.g. 8d; default: 48h"),
             ]),
-        command("connect", "Print the connection settings for applications", [cluster(), group()]).arg(
+        command("connect", "Print the connection settings for applications", [cluster()]).arg(
             option(DRIVER, "NAME", "Only for this driver; psql, psycopg, SQLAlchemy and Django use libpq")
                 .value_parser(Kind::OneOf(&DRIVERS)),
         ),
