@@ -47,6 +47,7 @@ fn two_values(row: &Row) -> [Value; 2] {
         Kind::Maps if row.path == "vip.addresses" => {
             ["eth0", "eth1"].map(|interface| json!([{"address": "10.0.0.10/24", "interface": interface}]))
         }
+        Kind::Texts if row.path == "router.members" => [json!(["http://a:1"]), json!(["http://b:2"])],
         Kind::Anything if row.key() == "retriable_http_codes" => [json!([401]), json!([402])],
         Kind::Secret if row.section() == "secrets" => ["a", "b"].map(|letter| json!(letter.repeat(32))),
         Kind::Text if row.path == "backup.repository" => [json!("/one"), json!("/two")],
