@@ -106,7 +106,9 @@ impl Load {
     }
 }
 
+/// `make test` covers the switchover with real drivers.
 #[test]
+#[ignore = "make test-all"]
 fn prepared_statements_and_logins_see_no_switchover_restart_or_major_upgrade() {
     let Some(recent) = recent() else { return };
     let Ok(majors) = std::env::var("TAMADA_TEST_MAJORS") else {
