@@ -12,6 +12,7 @@ use tamada_api::server::{
 };
 use tamada_citus::event::Event;
 use tamada_model::*;
+use tamada_wire::vip::ConnectionsUpdate;
 use tamada_wire::{backups, fixture, json, keys, rest, time};
 use tokio::sync::watch;
 
@@ -154,6 +155,11 @@ impl AgentHandle for Agent {
 
     fn citus_event(&self, body: Document) -> ReplyFuture {
         Event::parse(&body).map_or_else(|_| Box::pin(ready(Reply::page(400))) as ReplyFuture, |_| done())
+    }
+
+    fn vip_connections(&self, update: &ConnectionsUpdate) -> Reply {
+        assert_eq!(serde_json::from_value(json!(update)).ok().as_ref(), Some(update));
+        Reply::text(200, "done")
     }
 
     fn now(&self) -> Now {
