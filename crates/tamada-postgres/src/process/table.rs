@@ -94,10 +94,13 @@ pub(crate) fn context_switches(pid: i32) -> Option<u64> {
 }
 
 /// Whether the process has yet to handle one of these signals; `None` if it is gone, or the kernel does not say.
+///
+/// A process that gets the CPU only after both SIGSTOP and SIGTERM have arrived takes SIGTERM first, and is suspended on
+/// entry to its handler. The signal is then no longer pending, but blocked.
 pub(crate) fn has_pending(pid: i32, signals: &[Signal]) -> Option<bool> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let mask = status.lines().find_map(|line| line.strip_prefix("ShdPnd:"))?;
-    let mask = u128::from_str_radix(mask.trim(), 16).ok()?;
+    let field = |name| u128::from_str_radix(status.lines().find_map(|line| line.strip_prefix(name))?.trim(), 16).ok();
+    let mask = field("ShdPnd:")? | field("SigBlk:")?;
     Some(signals.iter().any(|signal| mask & (1 << (signal.as_raw() - 1)) != 0))
 }
 
