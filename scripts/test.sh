@@ -90,6 +90,6 @@ if ! wait "$lints"; then
   cat "$lints_log"
   fail "The linters failed; their output is above."
 fi
-# After the others, because its clusters have the short leases of `tamada init`, and it allows no stray error.
+# After the others, because it keeps both cores busy, and allows no stray error.
 step scripts/test-drivers.sh || result=$?
 exit "$result"

@@ -64,6 +64,10 @@ class UnderTamada(Deployment):
             if route is not Route.VIP:
                 self.cluster.add_client(host, has_pooler=route is Route.POOLER)
 
+    def tolerate_overload(self) -> None:
+        """For a test. The logins of several applications can keep a new leader from renewing a lease of 3 s."""
+        self.cluster.ctl("edit-config", "--force", "-s", "ttl=12", "-s", "retry_timeout=5")
+
     def url(self, route: Route) -> str:
         host = VIP if route is Route.VIP else "localhost"
         port = READ_ONLY_PORT if route is Route.REPLICAS else POSTGRES_PORT

@@ -47,6 +47,8 @@ def _measure(trials: Sequence[Trial], system: System, env: Environment) -> Itera
         assert env.settings.majors
         env = replace(env, settings=replace(env.settings, pg_bin=env.settings.majors / f"{OLD}/bin"))
     deployment = (UnderTamada if system is System.TAMADA else UnderPatroni)(env, events, routes)
+    if isinstance(deployment, UnderTamada) and len(trials[0].drivers) > 1:
+        deployment.tolerate_overload()
     deployment.cluster.sql(deployment.cluster.wait_for_primary(), SCHEMA)
     for trial in trials:
         yield from _try(deployment, trial)
