@@ -17,6 +17,10 @@ FAST_GAP_SECONDS = 1.2
 AFTER_MOVE_SECONDS = 2
 # A slow machine meets this too, unless only the last of the new owner's resets has worked.
 LATEST_AFTER_MOVE_SECONDS = 20
+# And this, unless a route has missed the new leader. It is over twice the longest lease, and the stall timeout.
+LONGEST_GAP_SECONDS = 30
+
+LEADER_LOSSES = (Event.LEADER_LOST, Event.LEADER_LOST_FAST)
 
 EVENTS = {
     Event.LEADER_LOST: "Leader's host lost",
@@ -104,10 +108,12 @@ def violations(samples: Sequence[Sample]) -> list[str]:
     found = []
     for event, route, driver, runs in _measured(samples):
         cell = Cell.of(runs)
-        is_late = (_after_move(runs) or 0) > LATEST_AFTER_MOVE_SECONDS
+        is_late = cell.gap > LONGEST_GAP_SECONDS or (_after_move(runs) or 0) > LATEST_AFTER_MOVE_SECONDS
         hangs = (cell.hung or is_late) and _is_resettable(route, driver)
         if cell.gap == inf or cell.lost or hangs or (cell.errors and route is Route.POOLER and event in PLANNED):
             found.append(f"{case(event, route, driver)}: {cell}")
+        if route is Route.VIP and event in LEADER_LOSSES and any("after_move_s" not in run for run in runs):
+            found.append(f"{case(event, route, driver)}: the address was not seen to move")
     return found
 
 
