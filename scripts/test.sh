@@ -10,6 +10,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/lib.sh
 . scripts/test-servers.sh
+. scripts/drivers.sh
 find_cargo
 
 # Clusters that clone and rewind side by side keep a disk so busy that their leases expire, so they live in memory if it has
@@ -55,9 +56,15 @@ doc_tests() {
 
 say "PostgreSQL: $("$TAMADA_TEST_PG_BIN/postgres" --version), $TAMADA_TEST_PG_BIN"
 say "etcd:       $(etcd --version | head -n 1)"
+# The downloads mostly wait, so the build runs beside them.
+cargo test --locked --workspace --lib --bins --tests --no-run &
+build=$!
+# Ctrl-C does not reach a background job.
+trap 'kill "$build" 2>/dev/null' EXIT
 start_installing_dcs_servers
 find_postgres_majors
 find_new_pgbouncer
+if [ "$(id -u)" = 0 ]; then install_drivers python java; fi
 if [ -n "${TAMADA_TEST_MAJORS:-}" ]; then
   export TAMADA_TEST_PG17_BIN=${TAMADA_TEST_PG17_BIN:-$TAMADA_TEST_MAJORS/17/bin}
 fi
@@ -71,7 +78,7 @@ if [ "${1:-}" = --all ]; then
   if [ -z "${TAMADA_TEST_S3_BIN:-}" ]; then find_s3_server; fi
   if [ -z "${TAMADA_TEST_NEW_PGBACKREST_BIN:-}" ]; then find_new_pgbackrest; fi
 fi
-step cargo test --locked --workspace --lib --bins --tests --no-run
+wait "$build"
 wait "$dcs_installation" || fail "The DCS servers for the tests could not be installed; see above."
 
 # The tests leave processor time unused, so the linters run beside them at idle priority.
