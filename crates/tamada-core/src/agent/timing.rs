@@ -146,7 +146,13 @@ impl Agent {
         };
         let overdue =
             self.observed.as_ref().and_then(|seen| stall::cycle_interval(&seen.postgres, &self.setup.settings));
-        [overdue, self.standby_poll_interval()].into_iter().flatten().fold(interval.min(loop_wait), Duration::min)
+        let polls = [overdue, self.standby_poll_interval(), self.replay_poll_interval()];
+        polls.into_iter().flatten().fold(interval.min(loop_wait), Duration::min)
+    }
+
+    fn replay_poll_interval(&self) -> Option<Duration> {
+        let seen = self.observed.as_ref().filter(|_| matches!(self.status.reason, Some(Reason::Following { .. })))?;
+        first_standby::replay_poll_interval(&self.view(seen, self.cycle.last_started?), self.cluster()?)
     }
 
     fn standby_poll_interval(&self) -> Option<Duration> {

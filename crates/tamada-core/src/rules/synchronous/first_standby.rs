@@ -57,16 +57,29 @@ impl SyncView<'_> {
     }
 }
 
-/// Whether queries keep this member from streaming while the primary has no synchronous standby. PostgreSQL ends the WAL
+/// Whether queries keep this member from streaming while the primary has no synchronous standby.
+pub fn must_unblock_replay(view: &View<'_>, cluster: &Cluster) -> bool {
+    view.live().and_then(Live::standby).is_some_and(|standby| standby.replay_conflict.is_some())
+        && is_awaited(view, cluster)
+}
+
+/// The time between HA cycles on a standby that the primary waits for. Replay can meet a query at any record that is
+/// left, and no event announces that. After `loop_wait` the primary may have given up.
+pub fn replay_poll_interval(view: &View<'_>, cluster: &Cluster) -> Option<Duration> {
+    let standby = view.live()?.standby()?;
+    let replays = !standby.waits_for_delay && (standby.received.is_none() || standby.replayed < standby.received);
+    (replays && is_awaited(view, cluster)).then_some(MAX_POLL_INTERVAL)
+}
+
+/// Whether the primary has no synchronous standby, and this member could be one if it streamed. PostgreSQL ends the WAL
 /// receiver of the former upstream, and starts the next one, only when replay continues. Until then, the member seems
 /// to stream on the former timeline.
-pub fn must_unblock_replay(view: &View<'_>, cluster: &Cluster) -> bool {
+fn is_awaited(view: &View<'_>, cluster: &Cluster) -> bool {
     let Some((leader, live)) = cluster.leader_member().zip(view.live()) else { return false };
     let others = cluster.sync.iter().flat_map(|key| &key.value.standbys).filter(|name| **name != view.me.name);
     let leaders_site = cluster.leader_name().and_then(|leader| cluster.site_of(leader));
     let follows_leader = |other: &Member| other.is_streaming() && other.timeline == leader.timeline;
-    live.standby().is_some_and(|standby| standby.replay_conflict.is_some())
-        && super::is_on(view.settings)
+    super::is_on(view.settings)
         && !view.settings.pause
         && leader.is_running()
         && !forbids_streaming(view, cluster)
