@@ -5,6 +5,7 @@ use serde_json::{Map, Value, json};
 use tamada_api::client::member::endpoint;
 use tamada_config::masked_entry;
 use tamada_diagnose::doctor::elapsed;
+use tamada_model::address::authority;
 use tamada_model::{Cluster, Code, Lsn, MemberName, RosterEntry, Timeline};
 use tamada_wire::rest::{ClusterMode, MemberWhy};
 
@@ -108,10 +109,7 @@ fn view(why: &MemberWhy, facts: &Facts<'_>, mode: ClusterMode, head: Lsn) -> Mem
         upstream: upstream(&why.name, facts).or_else(|| intended_upstream(&name, status, keys)),
         address: key
             .and_then(|key| key.address())
-            .map(|(host, port)| match host.contains(':') {
-                true => format!("[{host}]:{port}"),
-                false => format!("{host}:{port}"),
-            })
+            .map(|(host, port)| authority(&host, port))
             .or_else(|| keys.hosts_by_member().remove(&name)),
         dashboard_url: key.and_then(|key| endpoint(key.api_url.as_deref()?, "/ui/")).filter(is_web),
         lsn: newest_position(status).map(|lsn| lsn.to_string()),

@@ -1,6 +1,7 @@
 //! The data types that all crates share: names, WAL positions, the DCS keys, facts about PostgreSQL and validated
 //! settings. This crate has no I/O, no clock and no wire formats (those are in `tamada-wire`).
 
+pub mod address;
 pub mod backup;
 pub mod bin_dir;
 pub mod candidate;

@@ -92,6 +92,11 @@ impl Security {
     }
 }
 
+/// A value in a connection string.
+pub fn quoted(value: &str) -> String {
+    format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
+}
+
 /// The meaning of the option `key`, if it is set. Like libpq, this is case-sensitive.
 ///
 /// # Errors

@@ -3,6 +3,8 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 
+pub use tamada_model::address::authority;
+
 /// Splits at the last colon that is not inside brackets. The host keeps its brackets, and the port is not checked.
 pub fn split(address: &str) -> (&str, Option<&str>) {
     match address.rsplit_once(':') {
@@ -45,11 +47,6 @@ pub async fn resolve_listen(address: &str) -> io::Result<Vec<SocketAddr>> {
         return listen_candidates(&host, port);
     }
     Ok(tokio::net::lookup_host((unbracket(&host), port)).await?.collect())
-}
-
-/// `host:port`, with brackets where an IPv6 address needs them.
-pub fn authority(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// The value of a `Host` header. It omits the scheme's default port, because gateways compare it with a bare name.

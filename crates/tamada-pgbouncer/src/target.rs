@@ -4,6 +4,8 @@ use std::net::IpAddr;
 
 use tamada_config::pooler::{CONSOLE_USER, Passwords, Pooler};
 use tamada_config::{CheckedConfig, PgBouncerConfig};
+use tamada_model::address::authority;
+use tamada_model::libpq;
 use tamada_model::{MemberName, Secret};
 use tamada_postgres::pooler::{TRIAL_DATABASE, lookup_role};
 use tamada_postgres::{ConnInfo, ConnInfoError};
@@ -105,11 +107,11 @@ fn passwords(pooler: &Pooler, checked: &CheckedConfig) -> Option<Passwords> {
 
 /// The pooler's certificate is from the CA of the members' REST APIs.
 fn pooler_login(Pooler { host, port, .. }: &Pooler, checked: &CheckedConfig, user: &str, password: &Secret) -> String {
-    let authority = checked.ctl.tls.ca.as_ref().map(|path| path.to_string_lossy()).unwrap_or_default();
+    let ca = checked.ctl.tls.ca.as_ref().map(|path| path.to_string_lossy()).unwrap_or_default();
     format!(
-        "host={host} port={port} user={user} password={} sslmode=verify-full sslrootcert='{}'",
+        "host={host} port={port} user={user} password={} sslmode=verify-full sslrootcert={}",
         password.expose(),
-        authority.replace('\\', "\\\\").replace('\'', "\\'")
+        libpq::quoted(&ca)
     )
 }
 
@@ -142,8 +144,7 @@ fn host(info: &ConnInfo) -> &str {
 }
 
 fn address(info: &ConnInfo) -> String {
-    let (host, port) = (host(info), info.get("port").unwrap_or(DEFAULT_PORT));
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    authority(host(info), info.get("port").unwrap_or(DEFAULT_PORT))
 }
 
 fn is_local(host: &str) -> bool {

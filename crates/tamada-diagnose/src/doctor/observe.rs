@@ -11,6 +11,7 @@ use tamada_api::client::member::Request;
 use tamada_api::client::{Client, Response};
 use tamada_dcs::DcsError;
 use tamada_dcs_backends::etcd3::survey::survey;
+use tamada_model::address::authority;
 use tamada_model::{Cluster, DcsConfig, Etcd3Config, Member, MemberName, PeerResponse, Settings, SystemId, Wall};
 use tamada_net::tls::expiry_times;
 use tamada_net::{Cause, Detail};
@@ -177,7 +178,7 @@ pub async fn dcs_nodes(config: &DcsConfig) -> DcsNodes {
 /// Only whether each configured server accepts a connection is known.
 async fn configured_nodes(config: &DcsConfig) -> DcsNodes {
     let node = |(host, port): (String, u16)| async move {
-        let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        let address = authority(&host, port);
         let problem = match tokio::time::timeout(DCS_TIMEOUT, TcpStream::connect((host, port))).await {
             Ok(connected) => connected.err().map(|error| error.to_string()),
             Err(_) => Some(format!("no connection within {} s", DCS_TIMEOUT.as_secs())),

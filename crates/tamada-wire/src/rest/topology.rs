@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tamada_model::address::authority;
 use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{Cluster, Document, KeyVersion, Lsn, Member, MemberName, Members, Site, SystemId, units};
 
@@ -155,7 +156,7 @@ fn public_key(member: &Member) -> Value {
 }
 
 fn conn_url(host: &str, port: u16) -> String {
-    if host.contains(':') { format!("postgres://[{host}]:{port}") } else { format!("postgres://{host}:{port}") }
+    format!("postgres://{}", authority(host, port))
 }
 
 fn seconds(value: &Value) -> Option<Duration> {
