@@ -56,6 +56,8 @@ pub struct Member {
     pub supports_fast_failover: bool,
     /// The member runs with `switchback_after`, and keeps [`crate::Status::switchback`] when it is the leader.
     pub supports_switchback: bool,
+    /// The member runs with `manage_synchronized_standby_slots`, and copies a permanent slot that has `failover`.
+    pub supports_held_slots: bool,
     /// The [`crate::Cluster::sync_version`] that this member found after the DCS had lost data. It informs the members
     /// that could not notice the loss.
     pub outdated_sync: Option<crate::KeyVersion>,

@@ -24,6 +24,8 @@ pub struct SlotPlan {
     pub failover_slots: Vec<String>,
     /// The member's tags keep it from streaming from the leader, so PostgreSQL copies no slot to it.
     pub is_indirect: bool,
+    /// The primary sets `failover` on no permanent slot, because another member would keep no copy of it.
+    pub defers_failover_flag: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -183,6 +183,7 @@ impl Setup {
             supports_upgrade: true,
             supports_fast_failover: self.settings.fast_failover,
             supports_switchback: self.settings.switchback_target().is_some(),
+            supports_held_slots: self.settings.manage_synchronized_standby_slots,
             ..Member::default()
         }
     }

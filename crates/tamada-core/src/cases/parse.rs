@@ -70,6 +70,8 @@ fn switches(tokens: &mut Tokens<'_>, settings: &mut Settings) -> bool {
         settings.failsafe_mode = FailsafeMode::All;
     } else if tokens.eat("fast_failover") {
         settings.fast_failover = true;
+    } else if tokens.eat("manage_synchronized_standby_slots") {
+        settings.manage_synchronized_standby_slots = true;
     } else if tokens.eat("guard required") {
         settings.guard = GuardMode::Required;
     } else if tokens.eat("synchronous_mode on") {

@@ -571,6 +571,8 @@ fn member_fields(tokens: &mut Tokens<'_>, record: &mut Member) -> bool {
         record.site = Site::new(tokens.word());
     } else if tokens.eat("switchback") {
         record.supports_switchback = true;
+    } else if tokens.eat("held_slots") {
+        record.supports_held_slots = true;
     } else if tokens.eat("without api") {
         record.api_url = None;
     } else if tokens.eat("checkpoint pending") {

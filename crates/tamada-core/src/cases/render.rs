@@ -275,7 +275,8 @@ fn logical_slots(plan: &SlotPlan) -> String {
         }
         SlotServerRole::Standby { .. } | SlotServerRole::Primary => ", hot_standby_feedback".into(),
     };
-    format!("{logical}{feedback}")
+    let deferred = if plan.defers_failover_flag { " without failover" } else { "" };
+    format!("{logical}{deferred}{feedback}")
 }
 
 pub fn job(job: &Job) -> String {

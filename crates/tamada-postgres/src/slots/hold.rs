@@ -23,12 +23,16 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 const DISCONNECT_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Postgres {
+    pub(super) fn sets_failover(&self, plan: &SlotPlan) -> bool {
+        self.holds_consumers() && !plan.defers_failover_flag
+    }
+
     /// Sets `failover` on a primary's slot that was made without it, or that `ALTER SUBSCRIPTION` has reset.
-    pub(super) async fn hold_consumer(&self, slot: &Slot) {
+    pub(super) async fn hold_consumer(&self, plan: &SlotPlan, slot: &Slot) {
         let name = &slot.name;
         let backs_off = self.shared().slot_copies.hold_retries.get(name).is_some_and(|retry| !retry.has_passed());
         // A slot without a position is still being created.
-        if slot.failover || slot.confirmed_flush_lsn.is_none() || backs_off || !self.holds_consumers() {
+        if slot.failover || slot.confirmed_flush_lsn.is_none() || backs_off || !self.sets_failover(plan) {
             return;
         }
         match self.set_failover(name).await {

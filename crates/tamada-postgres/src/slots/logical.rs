@@ -79,10 +79,10 @@ impl Postgres {
         let (mut created, mut refused) = (false, PendingConfiguration::new());
         for wanted in &plan.logical {
             match existing.iter().find(|slot| slot.name == wanted.name) {
-                None => created |= self.create_logical_slot(wanted, &mut refused).await?,
+                None => created |= self.create_logical_slot(plan, wanted, &mut refused).await?,
                 Some(slot) if slot.is_lost() => self.warn_about_slot(&wanted.name, &lost_warning(&wanted.name)),
                 Some(slot) if plan.keep_unknown || !slot.logical => {}
-                Some(slot) => self.hold_consumer(slot).await,
+                Some(slot) => self.hold_consumer(plan, slot).await,
             }
         }
         self.shared().slot_copies.refused = refused;
@@ -91,11 +91,12 @@ impl Postgres {
 
     async fn create_logical_slot(
         &self,
+        plan: &SlotPlan,
         wanted: &LogicalSlot,
         refused: &mut PendingConfiguration,
     ) -> Result<bool, PgError> {
         let LogicalSlot { name, database, plugin, lsn } = wanted;
-        let options = if self.holds_consumers() { ", failover => true" } else { "" };
+        let options = if self.sets_failover(plan) { ", failover => true" } else { "" };
         let sql = format!(
             "SELECT lsn, ('x' || substr(pg_walfile_name(lsn), 1, 8))::bit(32)::int \
              FROM pg_create_logical_replication_slot({name}, {plugin}{options}) \

@@ -46,6 +46,7 @@ fn read_field(member: &mut Member, key: &str, value: Value) {
         "upgrade" => member.supports_upgrade = truthy(&value),
         "fast_failover" => member.supports_fast_failover = truthy(&value),
         "switchback" => member.supports_switchback = truthy(&value),
+        "held_slots" => member.supports_held_slots = truthy(&value),
         "outdated_sync" => member.outdated_sync = value.as_str().map(tamada_model::KeyVersion::new),
         "agent" => member.agent = value.as_str().and_then(AgentId::parse),
         _ => {}
@@ -134,6 +135,7 @@ fn put_member(member: &Member, fields: &mut ObjectWriter) {
     fields.put_flag("upgrade", member.supports_upgrade);
     fields.put_flag("fast_failover", member.supports_fast_failover);
     fields.put_flag("switchback", member.supports_switchback);
+    fields.put_flag("held_slots", member.supports_held_slots);
     fields.put_some("outdated_sync", member.outdated_sync.as_ref().map(tamada_model::KeyVersion::as_str));
     fields.put_some("agent", member.agent.map(|agent| agent.to_string()).as_deref());
 }

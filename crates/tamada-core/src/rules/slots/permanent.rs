@@ -73,6 +73,14 @@ pub fn logical(view: &View<'_>, cluster: &Cluster, wanted: &BTreeMap<String, Wan
         .collect()
 }
 
+/// Patroni and releases up to 0.3.0 do not copy a slot that has `failover`, and drop a copy that has it.
+///
+/// An absent member does not count: a failure would otherwise leave the consumers unprotected for the next one.
+pub fn defers_failover_flag(view: &View<'_>, cluster: &Cluster) -> bool {
+    view.settings.manage_synchronized_standby_slots
+        && others(view, cluster).any(|(_, member)| !member.supports_held_slots)
+}
+
 /// The published position of the slot's consumer. A standby advances its slot to it. A primary only uses it to report
 /// the gap when it recreates the slot.
 fn consumer_position(view: &View<'_>, cluster: &Cluster, name: &str) -> Option<Lsn> {

@@ -259,7 +259,11 @@ fn consumer(input: &Input<'_>, leader: &str, slot: &Slot, findings: &mut Finding
     }
     let (message, hint) = if input.cluster.keys.status.logical_slots.contains(name) {
         let hint = match settings.manage_synchronized_standby_slots {
-            true => "that needs PostgreSQL 17.7, 18.1 or later, and a synchronous standby".to_owned(),
+            true => {
+                "that needs PostgreSQL 17.7, 18.1 or later, a synchronous standby, and for a permanent slot no member \
+                     that runs Patroni or an older Tamada"
+                    .to_owned()
+            }
             false => format!(
                 "in a synchronous mode on PostgreSQL 17.7, 18.1 or later: tamadactl edit-config {scope} -s \
                  manage_synchronized_standby_slots=true"
