@@ -63,7 +63,7 @@ mod watch;
 
 pub use callbacks::Callback;
 pub use citus::CitusSession;
-pub use client::{ResultColumn, ResultSet, Session};
+pub use client::{ResultColumn, ResultSet, Session, TlsResponse, request_tls};
 pub use configure::files::setting as append_setting;
 pub use conninfo::{ConnInfo, ConnInfoError};
 pub use copy::{CopyProgress, RestoredCopy, Verified};

@@ -27,6 +27,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 pub(crate) use rows::{Row, Rows};
 pub use session::{ResultColumn, ResultSet, Session};
 pub(crate) use stream::{Host, connect_tcp};
+pub use stream::{TlsResponse, request_tls};
 
 use crate::PgError;
 use fallible_iterator::FallibleIterator as _;

@@ -55,6 +55,18 @@ pub(super) enum Negotiated {
     Declined(TcpStream),
 }
 
+/// A server's response to [`request_tls`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TlsResponse {
+    /// The handshake is next.
+    Accepted,
+    /// The client may go on without encryption.
+    Declined,
+    /// The rest of an `ErrorResponse` follows.
+    Error,
+    Invalid(u8),
+}
+
 impl Stream {
     /// A stream without TLS.
     pub async fn open(target: &Target) -> Result<Self, PgError> {
@@ -71,11 +83,11 @@ impl Stream {
             return Ok(Negotiated::Tls(stream));
         }
         match request_tls(&mut stream).await.map_err(|error| unreachable(&target.at(), error))? {
-            b'S' => Ok(Negotiated::Tls(stream)),
-            b'N' => Ok(Negotiated::Declined(stream)),
+            TlsResponse::Accepted => Ok(Negotiated::Tls(stream)),
+            TlsResponse::Declined => Ok(Negotiated::Declined(stream)),
             // The text of the error is not shown, because the server is not authenticated yet.
-            b'E' => Err(unreachable(&target.at(), "server sent an error response during SSL exchange")),
-            other => {
+            TlsResponse::Error => Err(unreachable(&target.at(), "server sent an error response during SSL exchange")),
+            TlsResponse::Invalid(other) => {
                 Err(target.failed(format!("received invalid response to SSL negotiation: {:?}", char::from(other))))
             }
         }
@@ -112,12 +124,17 @@ async fn open_tcp(target: &Target) -> Result<TcpStream, PgError> {
     stream.map_err(|error| unreachable(&target.at(), error))
 }
 
-/// Reads exactly one byte, so that nothing sent before the handshake can pass for encrypted data.
-async fn request_tls(stream: &mut TcpStream) -> io::Result<u8> {
+/// Sends `SSLRequest`. Reads exactly one byte, so that nothing sent before the handshake can pass for encrypted data.
+pub async fn request_tls(stream: &mut TcpStream) -> io::Result<TlsResponse> {
     let mut request = BytesMut::new();
     frontend::ssl_request(&mut request);
     stream.write_all(&request).await?;
-    stream.read_u8().await
+    Ok(match stream.read_u8().await? {
+        b'S' => TlsResponse::Accepted,
+        b'N' => TlsResponse::Declined,
+        b'E' => TlsResponse::Error,
+        other => TlsResponse::Invalid(other),
+    })
 }
 
 /// libpq's `requirepeer`: the operating system user that must own the server's end of the socket.

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tamada_net::tls::{Certificate, ClientOptions, HandshakeError, Roots, TlsClient, Verify};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tamada_postgres::{TlsResponse, request_tls};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// PostgreSQL's `SSLRequest` message.
-const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
 /// What a client can require of every server.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -129,12 +128,11 @@ impl Servers {
 /// `None` if no PostgreSQL responds.
 async fn handshake(host: &str, port: u16, client: Option<&TlsClient>) -> Option<Offer> {
     let mut socket = TcpStream::connect((host, port)).await.ok()?;
-    socket.write_all(&SSL_REQUEST).await.ok()?;
-    let client = match (socket.read_u8().await.ok()?, client) {
-        (b'N', _) => return Some(Offer::NoTls),
-        (b'S', Some(client)) => client,
-        (b'S', None) => return Some(Offer::UnknownCertificate),
-        _ => return None,
+    let client = match (request_tls(&mut socket).await.ok()?, client) {
+        (TlsResponse::Declined, _) => return Some(Offer::NoTls),
+        (TlsResponse::Accepted, Some(client)) => client,
+        (TlsResponse::Accepted, None) => return Some(Offer::UnknownCertificate),
+        (TlsResponse::Error | TlsResponse::Invalid(_), _) => return None,
     };
     let mut stream = match client.connect(host, socket).await {
         Ok(stream) => stream,

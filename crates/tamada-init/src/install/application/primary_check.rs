@@ -7,6 +7,7 @@ use std::time::Duration;
 use postgres_protocol::message::frontend;
 use tamada_net::address::{authority, unbracket};
 use tamada_net::tls::{ClientOptions, Roots, TlsClient};
+use tamada_postgres::{TlsResponse, request_tls};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -62,11 +63,9 @@ pub fn report(host: &str, port: u16, ca: &Path) -> String {
 async fn connect(host: &str, port: u16, ca: &Path) -> io::Result<Primary> {
     let options = ClientOptions { roots: Roots::File(ca.to_owned()), ..ClientOptions::default() };
     let tls = TlsClient::load(&options).map_err(io::Error::other)?;
-    let (mut stream, mut request) = (TcpStream::connect((unbracket(host), port)).await?, Default::default());
-    frontend::ssl_request(&mut request);
-    stream.write_all(&request).await?;
+    let mut stream = TcpStream::connect((unbracket(host), port)).await?;
     // A router without a primary declines TLS, and gives its reason in reply to the startup message.
-    if stream.read_u8().await? != b'S' {
+    if request_tls(&mut stream).await? != TlsResponse::Accepted {
         let reason = start_up(&mut stream).await?.map(|refusal| refusal.message);
         return Err(io::Error::other(reason.unwrap_or_else(|| "the server does not offer TLS".to_owned())));
     }
