@@ -171,7 +171,8 @@ fn inspection() -> Vec<Command> {
     ]
 }
 
-pub const DRIVERS: [&str; 4] = ["libpq", "jdbc", "node-postgres", "asyncpg"];
+/// Those after the first four are other names for libpq.
+pub const DRIVERS: [&str; 8] = ["libpq", "jdbc", "node-postgres", "asyncpg", "psql", "psycopg", "sqlalchemy", "django"];
 pub const BACKUPS_VERBS: [&str; 2] = ["setup", "verify"];
 
 fn backups_verbs() -> Vec<Command> {

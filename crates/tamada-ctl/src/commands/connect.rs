@@ -50,8 +50,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         return Err(Failure::Command(message).with_hints([format!("`{} why` shows the cause", ctx.prog)]));
     };
     let routes = routes(&cluster, &servers, &vips.all());
-    let drivers: Vec<_> =
-        Driver::ALL.into_iter().filter(|it| args.text(DRIVER).is_none_or(|name| name == it.name())).collect();
+    let drivers = args.text(DRIVER).map_or_else(|| Driver::ALL.to_vec(), |name| vec![Driver::named(name)]);
     ctx.console.print(text(&scope, &routes, &drivers));
     Ok(())
 }

@@ -26,6 +26,11 @@ type Parameter = (&'static str, String);
 impl Driver {
     pub const ALL: [Self; 4] = [Self::Libpq, Self::Jdbc, Self::NodePostgres, Self::Asyncpg];
 
+    /// Takes one of [`crate::cli::DRIVERS`].
+    pub fn named(name: &str) -> Self {
+        Self::ALL.into_iter().find(|driver| driver.name() == name).unwrap_or(Self::Libpq)
+    }
+
     pub fn name(self) -> &'static str {
         crate::cli::DRIVERS[self as usize]
     }

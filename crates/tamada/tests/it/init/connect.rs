@@ -16,6 +16,8 @@ fn the_printed_settings_verify_the_server_and_end_a_hang() {
         let leader = usize::from(hosts.wait_for_replicas(0, 1) == "db2");
         hosts.succeeds(leader, "psql -c \"create user app password 'app'\"");
         refused(&hosts, "tamadactl connect --driver odbc", "expected one of libpq, jdbc, node-postgres, asyncpg");
+        let only = |driver: &str| hosts.succeeds(2, &format!("tamadactl connect --driver {driver}"));
+        assert_eq!(only("psycopg"), only("libpq"));
         let all = hosts.succeeds(2, "tamadactl connect");
         assert!(all.contains("node-postgres takes only one host") && !all.contains("Warning"), "{all}");
         let [application_host, members] = &settings(&hosts, 2)[..] else { panic!("{all}") };
