@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use tamada_clock as clock;
 use tamada_config::Layers;
-use tamada_model::{PgMajor, Report, Secret, Wall};
-use tamada_net::clock::Deadline;
+use tamada_model::{Report, Secret, Wall};
 use tamada_postgres::pooler::{AccessError, LOOKUP_FUNCTION, PoolerAccess};
 use tamada_postgres::{ConnInfo, Session};
 use tokio::time::sleep;
@@ -19,16 +18,12 @@ use crate::{Shared, until};
 
 /// How soon a new database, or one that has lost `CONNECT` for `PUBLIC`, is served.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long a pause is prolonged for the function after a major upgrade.
-const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the leader knows. Other members have the default.
 #[derive(Clone, Default)]
 pub(crate) struct Lookups {
     /// The poolers that may have a role, registered or not.
     pub with_role: BTreeSet<String>,
-    /// The major version of the primary, once a round has ended on it.
-    major: Option<PgMajor>,
     pub error: Option<String>,
 }
 
@@ -41,10 +36,9 @@ fn wanted(layers: &Layers) -> Option<BTreeMap<String, Secret>> {
 }
 
 /// Identifies the run of this member's primary, while it has the leader lock.
-fn primary(report: &Report) -> Option<(Wall, PgMajor)> {
+fn primary(report: &Report) -> Option<Wall> {
     let live = report.postgres.as_ref()?.probe.live()?;
-    (live.is_primary() && report.is_locked(clock::now().mono))
-        .then(|| (live.postmaster_start_time, live.server_version.major()))
+    (live.is_primary() && report.is_locked(clock::now().mono)).then_some(live.postmaster_start_time)
 }
 
 /// Starts over after each promotion, restore or upgrade, because the data may then be older than the registrations.
@@ -53,8 +47,8 @@ pub(crate) async fn run(shared: Arc<Shared>) -> Infallible {
     loop {
         let (server, passwords) = (primary(&inputs.reports.borrow()), wanted(&inputs.configuration.borrow()));
         let maintained = async {
-            if let (Some((_, major)), Some(passwords)) = (server, &passwords) {
-                maintain(&shared, major, passwords).await;
+            if let (Some(_), Some(passwords)) = (server, &passwords) {
+                maintain(&shared, passwords).await;
             }
             shared.lookups.send_replace(Lookups::default());
             pending::<Infallible>().await
@@ -69,7 +63,7 @@ pub(crate) async fn run(shared: Arc<Shared>) -> Infallible {
 }
 
 /// Returns when there is no pooler, and nothing is left of one.
-async fn maintain(shared: &Shared, major: PgMajor, passwords: &BTreeMap<String, Secret>) {
+async fn maintain(shared: &Shared, passwords: &BTreeMap<String, Secret>) {
     shared.lookups.send_modify(|lookups| lookups.with_role.extend(passwords.keys().cloned()));
     // The search for leftovers must not compete with the first commits after a promotion.
     if shared.lookups.borrow().with_role.is_empty() {
@@ -88,7 +82,7 @@ async fn maintain(shared: &Shared, major: PgMajor, passwords: &BTreeMap<String, 
             if let Some(error) = error.as_ref().filter(|_| lookups.error != error) {
                 tracing::warn!("the poolers' lookup of users is not up to date: {error}; retrying");
             }
-            (lookups.error, lookups.major) = (error, Some(major));
+            lookups.error = error;
         });
         sleep(INTERVAL).await;
     }
@@ -108,19 +102,6 @@ async fn round(
         (roles, true) | (roles @ Err(AccessError::Query(_) | AccessError::Group(_)), false) => roles.map(drop),
         // One pooler's role must not keep the function from the others.
         (roles, false) => roles.and(access.provide_function().await),
-    }
-}
-
-/// The major version on which the lookup works, if there are poolers and this member is the leader.
-pub(crate) fn served_major(shared: &Shared) -> Option<PgMajor> {
-    shared.lookups.borrow().major
-}
-
-/// `pg_upgrade` leaves the function behind, and the logins that have waited for the pause would fail without it.
-pub(crate) async fn await_upgrade(shared: &Shared, before: Option<PgMajor>) {
-    let now = primary(&shared.inputs.reports.borrow()).map(|(_, major)| major);
-    if before.is_some() && now.is_some() && now != before {
-        Deadline::after(UPGRADE_TIMEOUT).limit(until(shared.lookups.subscribe(), |lookups| lookups.major == now)).await;
     }
 }
 

@@ -10,7 +10,6 @@ use std::time::Duration;
 use tamada_clock as clock;
 use tamada_config::PgBouncerConfig;
 use tamada_dcs::DcsError;
-use tamada_model::PgMajor;
 use tamada_net::clock::Deadline;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{ChildStdin, ChildStdout, Command};
@@ -20,7 +19,7 @@ use crate::console::{self, ConsoleError};
 use crate::message::{Plan, Reply};
 use crate::record::{self, Record};
 use crate::status::Outcome;
-use crate::{PgBouncers, Shared, converge, holder, lookup, until};
+use crate::{PgBouncers, Shared, converge, holder, until};
 
 /// How long the holder may take to report on `RESUME`: one attempt on its connection, and one on a new one.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
@@ -111,7 +110,6 @@ async fn run(
     ended: oneshot::Receiver<()>,
 ) {
     let (id, deadline) = (clock::now().wall.micros(), Deadline::after(config.pause_timeout));
-    let major = lookup::served_major(&shared);
     let begun = begin(&shared, &config, id, &proceed).await;
     let mut holder = match begun {
         Ok(Some(holder)) => holder,
@@ -126,7 +124,7 @@ async fn run(
     }
     drop(proceed);
     tokio::select! {
-        () = pause_is_over(&shared, id, major, ended) => {}
+        () = pause_is_over(&shared, id, ended) => {}
         () = holder.await_resumed() => {}
     }
     let mut settled = holder.resume().await;
@@ -180,7 +178,7 @@ async fn begin(
 }
 
 /// Waits until another member has marked the record, or this member takes writes again after the job.
-async fn pause_is_over(shared: &Shared, id: i64, major: Option<PgMajor>, job_ended: oneshot::Receiver<()>) {
+async fn pause_is_over(shared: &Shared, id: i64, job_ended: oneshot::Receiver<()>) {
     let marked = async {
         let is_this = |record: &Option<Record>| record.as_ref().is_some_and(|record| record.id == id);
         until(shared.record.subscribe(), is_this).await;
@@ -190,7 +188,6 @@ async fn pause_is_over(shared: &Shared, id: i64, major: Option<PgMajor>, job_end
         // The sender is only ever dropped.
         let _ = job_ended.await;
         converge::takes_writes(&shared.inputs, clock::now().mono).await;
-        lookup::await_upgrade(shared, major).await;
     };
     tokio::select! {
         () = marked => {}

@@ -2,15 +2,15 @@
 //!
 //! PgBouncer runs the query in its client's database; only from version 1.19 can it use another. The function is in
 //! `information_schema`, which only a superuser can change, and which `pg_dump` and schema migration tools leave out.
-//! So does `pg_upgrade`. A new database inherits the function from its template.
+//! So does `pg_upgrade`, so a major upgrade creates it again. A new database inherits the function from its template.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tamada_model::Secret;
 
-use crate::client::{Client, Row};
-use crate::connect::StatementTimeout;
+use crate::client::{Client, Row, Target};
+use crate::connect::{StatementTimeout, connect};
 use crate::job::disable_logging_and_sync_commit;
 use crate::{PgError, Postgres, password_verifier};
 
@@ -46,6 +46,8 @@ pub enum AccessError {
 /// Converges one run of the local primary. A call that finds nothing to do costs one query on an open connection.
 pub struct PoolerAccess {
     postgres: Postgres,
+    /// A major upgrade's own server, which takes the place of the local primary.
+    upgraded: Option<Target>,
     client: Option<Client>,
     /// The OIDs of the databases that have been found to have the function.
     checked: BTreeSet<String>,
@@ -53,7 +55,14 @@ pub struct PoolerAccess {
 
 impl PoolerAccess {
     pub fn new(postgres: Postgres) -> Self {
-        Self { postgres, client: None, checked: BTreeSet::new() }
+        Self { postgres, upgraded: None, client: None, checked: BTreeSet::new() }
+    }
+
+    /// Provides the function on a major upgrade's own server, unless the last pooler has been removed since the check.
+    pub(crate) async fn provide_function_at(postgres: &Postgres, server: Target) -> Result<(), AccessError> {
+        let mut access = Self { upgraded: Some(server), ..Self::new(postgres.clone()) };
+        let client = access.connect(None).await?;
+        if has_group(access.client.insert(client)).await? { access.provide_function().await } else { Ok(()) }
     }
 
     /// Leaves exactly these poolers with a role, and returns whether the group exists.
@@ -119,7 +128,7 @@ impl PoolerAccess {
                  REVOKE ALL ON DATABASE {} FROM {GROUP}",
                 escape_identifier(&name)
             );
-            let removed = async { connect(&self.postgres, Some(&name)).await?.query(&sql).await }.await;
+            let removed = async { self.connect(Some(&name)).await?.query(&sql).await }.await;
             removed.map_err(|error| AccessError::Database(name, error))?;
         }
         self.rows(&format!("DROP ROLE {GROUP}")).await.map(drop).map_err(AccessError::Group)
@@ -130,7 +139,7 @@ impl PoolerAccess {
         let own = [&config.superuser, &config.replication].into_iter().chain(&config.rewind);
         let body = escape_literal(&function_body(own.filter_map(|login| login.username.as_deref())));
         let function = format!("{LOOKUP_FUNCTION}(text)");
-        let mut client = connect(&self.postgres, Some(&database.name)).await?;
+        let mut client = self.connect(Some(&database.name)).await?;
         let is_current = format!(
             "SELECT prosrc = {body} AND has_function_privilege('{GROUP}', oid, 'EXECUTE') FROM pg_proc \
              WHERE oid = to_regprocedure('{function}')"
@@ -175,13 +184,27 @@ impl PoolerAccess {
     async fn rows(&mut self, sql: &str) -> Result<Vec<Row>, PgError> {
         let mut client = match self.client.take() {
             Some(client) => client,
-            None => connect(&self.postgres, None).await?,
+            None => self.connect(None).await?,
         };
         let result = client.query(sql).await;
         if matches!(result, Ok(_) | Err(PgError::Refused { .. })) {
             self.client = Some(client);
         }
         Ok(result?.pop().unwrap_or_default())
+    }
+
+    /// The changes are for this cluster alone, so neither event triggers nor Citus pass them on. A commit waits for no
+    /// standby: the next primary repeats what it lacks.
+    async fn connect(&self, database: Option<&str>) -> Result<Client, PgError> {
+        let mut client = match &self.upgraded {
+            Some(server) => {
+                connect(&Target { database: database.unwrap_or(&server.database).to_owned(), ..server.clone() }).await?
+            }
+            None => self.postgres.connect_to_database("poolers", StatementTimeout::Short, database).await?,
+        };
+        disable_logging_and_sync_commit(&mut client).await?;
+        client.query("SET session_replication_role = replica; SET citus.enable_ddl_propagation = off").await?;
+        Ok(client)
     }
 }
 
@@ -191,13 +214,10 @@ struct Database {
     admits_group: bool,
 }
 
-/// The changes are for this cluster alone, so neither event triggers nor Citus pass them on. A commit waits for no
-/// standby: the next primary repeats what it lacks.
-async fn connect(postgres: &Postgres, database: Option<&str>) -> Result<Client, PgError> {
-    let mut client = postgres.connect_to_database("poolers", StatementTimeout::Short, database).await?;
-    disable_logging_and_sync_commit(&mut client).await?;
-    client.query("SET session_replication_role = replica; SET citus.enable_ddl_propagation = off").await?;
-    Ok(client)
+/// The group exists from the registration of the first pooler until the removal of the last.
+pub(crate) async fn has_group(client: &mut Client) -> Result<bool, PgError> {
+    let sql = format!("SELECT shobj_description(to_regrole('{GROUP}'), 'pg_authid') IS NOT DISTINCT FROM '{COMMENT}'");
+    Ok(client.query_row(&sql).await?.boolean(0))
 }
 
 fn create_role(name: &str, options: &str) -> String {

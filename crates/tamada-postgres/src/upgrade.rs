@@ -10,6 +10,7 @@ pub(crate) mod manifest;
 pub mod marker;
 mod pg_upgrade;
 mod programs;
+mod servers;
 mod trial;
 
 pub(crate) use marker::LastSeen;

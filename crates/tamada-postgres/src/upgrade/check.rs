@@ -11,7 +11,7 @@ use super::trial::Trial;
 use crate::job::stop::checkpoint_before_shutdown;
 use crate::storage::{self, tree};
 use crate::tools::{self, Tool};
-use crate::{CancelToken, PgError, Postgres, setup};
+use crate::{CancelToken, PgError, Postgres, pooler, setup};
 
 /// Any member may be the primary that gathers the statistics.
 const PROGRAMS: [&str; 7] = ["pg_upgrade", "pg_resetwal", "pg_dump", "pg_dumpall", "pg_restore", "psql", "vacuumdb"];
@@ -74,6 +74,7 @@ impl Postgres {
         }
         let mut marker = self.files(move |config| Marker::begin(config, &plan)).await?;
         marker.install_user = Some(inventory.install_user.clone());
+        marker.has_poolers = self.has_poolers().await?;
         let (schema, segment) = (inventory.schema_bytes, inventory.segment_bytes);
         self.with_marker(&marker, move |marker| {
             check_space(marker, schema, segment, is_leader)?;
@@ -101,9 +102,15 @@ impl Postgres {
         if is_leader && !plan.options.check_only {
             self.with_marker(&marker, |marker| tree::remove(&marker.trial_dir())).await?;
             trial.initdb(plan.to, &marker.new_dir()).await?;
+            // The first pooler may have been registered during the rehearsal.
+            marker.has_poolers = self.has_poolers().await?;
             self.with_marker(&marker, |marker| marker.sync_new().and_then(|()| marker.save())).await?;
         }
         Ok(UpgradeCheck { estimate, warnings })
+    }
+
+    async fn has_poolers(&self) -> Result<bool, PgError> {
+        pooler::has_group(&mut self.upgrade_session(None).await?).await
     }
 
     async fn check_new_programs(&self, to: PgMajor) -> Result<(), PgError> {

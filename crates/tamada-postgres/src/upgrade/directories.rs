@@ -72,6 +72,7 @@ impl Marker {
             tablespaces: Vec::new(),
             socket_dir: PathBuf::new(),
             install_user: None,
+            has_poolers: false,
             old_control: None,
         };
         marker.survey(config)?;

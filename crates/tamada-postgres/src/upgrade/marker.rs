@@ -37,6 +37,8 @@ pub struct Marker {
     pub socket_dir: PathBuf,
     /// The role that initdb has created. Set when the leader's check has left a fresh directory.
     pub install_user: Option<String>,
+    /// Whether the leader's check has found the poolers' group. Other clusters are spared a start of the new version.
+    pub has_poolers: bool,
     /// The checksum of the old `pg_control` at `Built`.
     pub old_control: Option<u32>,
 }
@@ -78,6 +80,7 @@ impl Marker {
             tablespaces: serde_json::from_value(saved["tablespaces"].clone()).ok()?,
             socket_dir: text("socket_dir")?.into(),
             install_user: text("install_user").map(str::to_owned),
+            has_poolers: saved["has_poolers"] == true,
             old_control: serde_json::from_value(saved["old_control"].clone()).ok()?,
         })
     }
@@ -100,6 +103,7 @@ impl Marker {
             "tablespaces": self.tablespaces.iter().map(text).collect::<Value>(),
             "socket_dir": text(&self.socket_dir),
             "install_user": self.install_user,
+            "has_poolers": self.has_poolers,
             "old_control": self.old_control,
         });
         format!("{saved:#}\n")

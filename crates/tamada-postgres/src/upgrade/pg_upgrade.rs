@@ -8,7 +8,10 @@ use tamada_model::PgMajor;
 use super::directories::create_private;
 use super::marker::Marker;
 use super::programs::{PORT, quote};
+use super::refused;
+use super::servers::PrivateServer;
 use crate::configure::{controlled, files};
+use crate::pooler::PoolerAccess;
 use crate::storage::tree;
 use crate::{CancelToken, PgError, Postgres};
 
@@ -76,7 +79,9 @@ impl Postgres {
             .path("--old-datadir", old)
             .path("--new-datadir", new)
             .path("--socketdir", &marker.socket_dir);
-        let Err(error) = self.run_program(program, Some(marker), cancel).await else { return Ok(()) };
+        let Err(error) = self.run_program(program, Some(marker), cancel).await else {
+            return Box::pin(self.restore_pooler_lookup(marker, new, cancel)).await;
+        };
         self.end_upgrade_processes(marker).await?;
         let new = new.to_owned();
         // Before version 15, the reports are in the working directory.
@@ -86,6 +91,23 @@ impl Postgres {
             Err(with_reports(error, &directories))
         })
         .await
+    }
+
+    /// `pg_upgrade` leaves the poolers' function behind. It is created before the standbys get the new catalogs, so
+    /// that no member ever admits a client without it.
+    async fn restore_pooler_lookup(&self, marker: &Marker, new: &Path, cancel: &CancelToken) -> Result<(), PgError> {
+        if !marker.has_poolers {
+            return Ok(());
+        }
+        let server = PrivateServer { postgres: self, marker, major: marker.to, directory: new, cancel };
+        server.start().await?;
+        tokio::select! {
+            provided = PoolerAccess::provide_function_at(self, server.target()) => {
+                provided.map_err(|error| refused(error.to_string()))?;
+            }
+            () = cancel.cancelled() => return Err(PgError::Cancelled),
+        }
+        server.stop().await
     }
 }
 

@@ -14,15 +14,17 @@ use tamada_model::PgMajor;
 use tamada_model::document::scalar_text;
 use tamada_net::clock::mono;
 
-use super::inventory::{Inventory, QUERY_TIMEOUT, names, rows};
+use super::inventory::{Inventory, names, rows};
 use super::marker::Marker;
-use super::pg_upgrade::{QUIET, with_reports};
-use super::programs::{PORT, Program, quote};
+use super::pg_upgrade::QUIET;
+use super::programs::{Program, quote};
 use super::refused;
-use crate::client::{Client, Host, Target};
+use super::servers::PrivateServer;
+use crate::client::Client;
 use crate::configure::files;
 use crate::configure::parameters::Parameters;
-use crate::{CancelToken, PgError, Postgres, connect};
+use crate::connect::connect;
+use crate::{CancelToken, PgError, Postgres};
 
 /// What the schema and the slots need, and what a standby compares with `pg_control`.
 const INHERITED: &str = "shared_preload_libraries dynamic_library_path extension_control_path output_plugin_libraries \
@@ -90,56 +92,27 @@ impl Trial<'_> {
         self.postgres.files(append).await
     }
 
-    /// `-b` is the mode of `pg_upgrade`: it keeps OIDs, and runs no autovacuum.
-    async fn start(&self, major: PgMajor) -> Result<(), PgError> {
-        let start = self.program(major, "pg_ctl").args(["start", "--options=-b"]);
-        let log = self.marker.trial_dir().join(format!("{major}.log"));
-        let Err(error) = self.run(start.path("--pgdata", &self.directory(major)).path("--log", &log)).await else {
-            return Ok(());
-        };
-        let with_log = self.postgres.with_marker(self.marker, |marker| Ok(with_reports(error, &[marker.trial_dir()])));
-        Err(match with_log.await? {
-            PgError::Exited { detail, .. } => refused(format!("PostgreSQL {major} does not start here: {detail}")),
-            other => other,
-        })
-    }
-
-    async fn stop(&self, major: PgMajor) -> Result<(), PgError> {
-        self.run(self.program(major, "pg_ctl").args(["stop"]).path("--pgdata", &self.directory(major))).await
-    }
-
-    async fn connect(&self) -> Result<Client, PgError> {
-        connect::connect(&Target {
-            host: Host::new(&self.marker.socket_dir.to_string_lossy()),
-            port: PORT,
-            user: self.inventory.install_user.clone(),
-            password: None,
-            database: "template1".to_owned(),
-            application_name: "Patroni upgrade".to_owned(),
-            options: String::new(),
-            replication: false,
-            timeout: Some(QUERY_TIMEOUT),
-            ssl: [("channel_binding".to_owned(), "disable".to_owned())].into(),
-            local: true,
-        })
-        .await
+    fn server<'s>(&'s self, major: PgMajor, directory: &'s Path) -> PrivateServer<'s> {
+        PrivateServer { postgres: self.postgres, marker: self.marker, major, directory, cancel: self.cancel }
     }
 
     /// Lets the new version load the cluster's libraries and read its `pg_hba.conf`. Returns the extensions that have
     /// another default version there.
     pub async fn try_new_version(&self) -> Result<Vec<String>, PgError> {
-        let to = self.marker.to;
-        self.start(to).await?;
+        let (to, directory) = (self.marker.to, self.directory(self.marker.to));
+        let server = self.server(to, &directory);
+        server.start().await?;
+        let target = server.target();
         for (library, database) in &self.inventory.libraries {
             // Two versions of TimescaleDB cannot share a session. The names of its libraries contain the version.
-            if let Err(error) = self.connect().await?.query(&format!("LOAD {}", escape_literal(library))).await {
+            if let Err(error) = connect(&target).await?.query(&format!("LOAD {}", escape_literal(library))).await {
                 return Err(refused(format!(
                     "PostgreSQL {to} cannot load {library}, which the database {database} uses: {error}. Install the \
                      same version of that extension for PostgreSQL {to}, or first update or drop the extension"
                 )));
             }
         }
-        let client = &mut self.connect().await?;
+        let client = &mut connect(&target).await?;
         let available = rows(client, "SELECT name, default_version FROM pg_available_extensions").await?;
         let outdated = self.inventory.extensions.iter().filter_map(|(name, version)| {
             let new = available.iter().find(|row| row.text(0) == *name).map_or("none".to_owned(), |row| row.text(1));
@@ -147,7 +120,7 @@ impl Trial<'_> {
         });
         let outdated = outdated.collect();
         self.try_hba(client).await?;
-        self.stop(to).await.map(|()| outdated)
+        server.stop().await.map(|()| outdated)
     }
 
     async fn try_hba(&self, client: &mut Client) -> Result<(), PgError> {
@@ -170,12 +143,13 @@ impl Trial<'_> {
 
     /// Returns how long `pg_upgrade` took on a copy of the schema.
     pub async fn rehearse(&self) -> Result<Duration, PgError> {
-        let (from, to) = (self.marker.from, self.marker.to);
-        self.start(from).await?;
+        let (old, new) = (self.directory(self.marker.from), self.directory(self.marker.to));
+        let server = self.server(self.marker.from, &old);
+        server.start().await?;
         self.copy_schema().await?;
-        self.stop(from).await?;
+        server.stop().await?;
         let begin = mono();
-        self.postgres.pg_upgrade(self.marker, [&self.directory(from), &self.directory(to)], "", self.cancel).await?;
+        self.postgres.pg_upgrade(self.marker, [&old, &new], "", self.cancel).await?;
         Ok(mono().since(begin))
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use tamada_model::*;
+use tamada_postgres::pooler::{LOOKUP_FUNCTION, PoolerAccess};
 use tamada_postgres::{FetchError, JobHandle};
 
 use crate::node::{Node, TIMEOUT, credentials, fast_stop};
@@ -152,7 +153,13 @@ async fn upgrade(a: &Node, plan: UpgradePlan) {
 #[tokio::test]
 async fn a_leader_and_a_linked_standby_go_from_15_to_18() {
     let Some(a) = Box::pin(leader(plan(15), |_, _| {})).await else { return };
+    let mut access = PoolerAccess::new(a.postgres.clone());
+    access.converge_roles(&[("app1".to_owned(), Secret::new("secret"))].into()).await.unwrap();
+    access.provide_function().await.unwrap();
     Box::pin(upgrade(&a, plan(15))).await;
+    let may_look_up =
+        format!("SELECT has_function_privilege('tamada_pooler_app1', '{LOOKUP_FUNCTION}(text)', 'EXECUTE')");
+    assert_eq!(a.sql(&may_look_up).await.as_deref(), Some("t"));
 }
 
 #[tokio::test]

@@ -1,0 +1,63 @@
+//! Starts and stops the upgrade's own servers, which no application can reach, and says how to connect to them.
+
+use std::path::Path;
+
+use tamada_model::PgMajor;
+
+use super::inventory::QUERY_TIMEOUT;
+use super::marker::Marker;
+use super::pg_upgrade::with_reports;
+use super::programs::PORT;
+use super::refused;
+use crate::client::{Host, Target};
+use crate::{CancelToken, PgError, Postgres, session_settings};
+
+/// A server on a directory from the upgrade's initdb. If it is not stopped, the removal of the upgrade ends it.
+pub(super) struct PrivateServer<'s> {
+    pub postgres: &'s Postgres,
+    pub marker: &'s Marker,
+    pub major: PgMajor,
+    pub directory: &'s Path,
+    pub cancel: &'s CancelToken,
+}
+
+impl PrivateServer<'_> {
+    /// `-b` is the mode of `pg_upgrade`: it keeps OIDs, and runs no autovacuum.
+    pub async fn start(&self) -> Result<(), PgError> {
+        let log = format!("--log={}", self.directory.join("server.log").display());
+        let Err(error) = self.pg_ctl(&["start", "--options=-b", &log]).await else { return Ok(()) };
+        let (major, directory) = (self.major, self.directory.to_owned());
+        Err(match self.postgres.files(move |_| Ok(with_reports(error, &[directory]))).await? {
+            PgError::Exited { detail, .. } => refused(format!("PostgreSQL {major} does not start here: {detail}")),
+            other => other,
+        })
+    }
+
+    pub async fn stop(&self) -> Result<(), PgError> {
+        self.pg_ctl(&["stop"]).await
+    }
+
+    /// The install user in `template1`. No login trigger fires, because it could write to a file that standbys link.
+    pub fn target(&self) -> Target {
+        let ssl = [("channel_binding", "disable"), ("client_encoding", session_settings::CLIENT_ENCODING)];
+        Target {
+            host: Host::Socket(self.marker.socket_dir.clone()),
+            port: PORT,
+            user: self.marker.install_user.clone().unwrap_or_default(),
+            password: None,
+            database: "template1".to_owned(),
+            application_name: "Patroni upgrade".to_owned(),
+            options: session_settings::options(self.major, 0) + " -c session_replication_role=replica",
+            replication: false,
+            timeout: Some(QUERY_TIMEOUT),
+            ssl: ssl.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+            local: true,
+        }
+    }
+
+    async fn pg_ctl(&self, args: &[&str]) -> Result<(), PgError> {
+        let program = self.postgres.upgrade_program(self.marker, self.major, "pg_ctl");
+        let program = program.args(args).path("--pgdata", self.directory);
+        self.postgres.run_program(program, Some(self.marker), self.cancel).await
+    }
+}
