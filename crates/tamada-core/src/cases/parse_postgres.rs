@@ -79,6 +79,7 @@ struct Extra {
     replay_paused: bool,
     waits_for_delay: bool,
     has_replay_conflict: bool,
+    received: Option<Lsn>,
     standstill: Option<Standstill>,
     slots: Vec<Slot>,
     failover_slots: Vec<String>,
@@ -225,6 +226,8 @@ impl LocalPostgres {
             self.live.waits_for_delay = true;
         } else if tokens.eat("replay conflicts") {
             self.live.has_replay_conflict = true;
+        } else if tokens.eat("has WAL to") {
+            self.live.received = Some(tokens.lsn());
         } else if tokens.eat("checkpoint on tl") {
             self.control_timeline = Some(tokens.timeline());
         } else if tokens.eat("misses logical slot") {
@@ -397,7 +400,7 @@ impl LocalPostgres {
             ..WalReceiver::default()
         });
         Standby {
-            received: Some(self.at),
+            received: self.live.received.or(Some(self.at)),
             replayed: Some(self.at),
             replay_paused: self.live.replay_paused,
             waits_for_delay: self.live.waits_for_delay,
