@@ -71,7 +71,9 @@ impl PoolerAccess {
     /// applications out.
     pub async fn converge_roles(&mut self, passwords: &BTreeMap<String, Secret>) -> Result<bool, AccessError> {
         let sql = format!(
-            "SELECT rolname, rolcanlogin FROM pg_authid WHERE starts_with(rolname, '{GROUP}') \
+            "SELECT rolname, rolcanlogin \
+             AND oid IN (SELECT member FROM pg_auth_members WHERE roleid = to_regrole('{GROUP}')) \
+             FROM pg_authid WHERE starts_with(rolname, '{GROUP}') \
              AND shobj_description(oid, 'pg_authid') = '{COMMENT}'"
         );
         let mut found: BTreeMap<_, _> =
@@ -88,8 +90,8 @@ impl PoolerAccess {
             let name = escape_identifier(&role);
             let login = || format!("LOGIN PASSWORD {}", escape_literal(&password_verifier(password.expose())));
             let sql = match found.remove(&role) {
-                Some(true) if has_group => continue,
-                Some(_) => format!("ALTER ROLE {name} {}", login()),
+                Some(true) => continue,
+                Some(false) => format!("ALTER ROLE {name} {}", login()),
                 None => create_role(&name, &login()),
             };
             changes.push(("created", role, vec![format!("{sql}; GRANT {GROUP} TO {name}")]));

@@ -20,6 +20,7 @@ mod frozen;
 mod libpq;
 mod member_names;
 mod pending_restart;
+mod pooler;
 mod promote;
 mod repository;
 mod restore;
