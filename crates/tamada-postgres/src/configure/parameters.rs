@@ -37,7 +37,7 @@ impl Postgres {
         if manages_sync_names(config) {
             parameters.insert(SYNC_NAMES.to_owned(), self.sync_names().await?);
         }
-        self.derive_slot_parameters(config, &mut parameters).await;
+        self.derive_slot_parameters(config, &mut parameters, &mut problems).await;
         if self.needs_feedback().await {
             parameters.insert(FEEDBACK.to_owned(), "on".to_owned());
         }

@@ -4,13 +4,14 @@
 //! changes both, also before a promotion, and there is no state to lose. A server that cannot decode, or is too old,
 //! gets no parameter, so the same configuration serves every version.
 
-use tamada_model::{PgMajor, PgVersion, PostgresConfig, SyncNames};
+use tamada_model::{PendingConfiguration, PgMajor, PgVersion, PostgresConfig, SyncNames};
 
 use super::parameters::{Parameters, SYNC_NAMES};
 use crate::Postgres;
 
 pub(crate) const STANDBY_SLOTS: &str = "synchronized_standby_slots";
 pub(crate) const SLOT_SYNC: &str = "sync_replication_slots";
+const SETTING: &str = "manage_synchronized_standby_slots";
 
 /// The parameter is new in 17. Before 17.7 and 18.1, the server can fail while it names a slot that does not exist.
 fn is_supported(version: PgVersion) -> bool {
@@ -18,12 +19,25 @@ fn is_supported(version: PgVersion) -> bool {
 }
 
 impl Postgres {
-    pub(super) async fn derive_slot_parameters(&self, config: &PostgresConfig, parameters: &mut Parameters) {
+    pub(super) async fn derive_slot_parameters(
+        &self,
+        config: &PostgresConfig,
+        parameters: &mut Parameters,
+        problems: &mut PendingConfiguration,
+    ) {
         let (manages, syncs) = (config.manage_synchronized_standby_slots, self.derives_native_sync());
         // From version 19 a logical slot raises the WAL level by itself.
         let decodes =
             parameters.get("wal_level").is_some_and(|level| level == "logical") || self.major() >= PgMajor::of(19);
-        if !(decodes && (manages || syncs) && self.release().await.is_some_and(is_supported)) {
+        if !(decodes && (manages || syncs)) {
+            return;
+        }
+        let release = self.release().await;
+        if release.is_none() && self.major() >= PgMajor::of(17) {
+            let problem = format!("{SETTING} needs the version of PostgreSQL, and `postgres --version` has failed");
+            problems.insert(SETTING.to_owned(), problem);
+        }
+        if !release.is_some_and(is_supported) {
             return;
         }
         if let Some(mut names) = parameters.get(SYNC_NAMES).filter(|_| manages).map(|names| SyncNames::parse(names)) {
@@ -44,6 +58,19 @@ impl Postgres {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn an_unknown_release_is_a_problem_if_it_may_have_the_parameter() {
+        let bin_dir = "/nonexistent/bin".into();
+        let config = PostgresConfig { bin_dir, manage_synchronized_standby_slots: true, ..crate::testing::config() };
+        for (major, is_problem) in [(16, false), (17, true)] {
+            let mut parameters = Parameters::from([("wal_level".to_owned(), "logical".to_owned())]);
+            let postgres = Postgres::new(config.clone(), PgMajor::of(major));
+            let mut problems = PendingConfiguration::new();
+            postgres.derive_slot_parameters(&config, &mut parameters, &mut problems).await;
+            assert_eq!(problems.contains_key(SETTING), is_problem, "{major}");
+        }
+    }
 
     #[test]
     fn releases_that_fail_on_a_missing_slot_are_not_supported() {
