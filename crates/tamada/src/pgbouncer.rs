@@ -1,11 +1,11 @@
 //! Connects `tamada-pgbouncer` to the agent: its metrics, and its findings for `doctor`.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use tamada_api::metrics::{self, Kind, Page};
 use tamada_config::pooler::{PREPARED, Pooler, TOO_OLD_HINT};
 use tamada_pgbouncer::{ConsoleError, Finding, Inspection, Kind as Listed, Outcome, PgBouncers};
+use tamada_postgres::hba;
 use tamada_postgres::pooler::lookup_role;
 use tamada_wire::diagnostics::{PoolerStatus, Problem};
 
@@ -98,9 +98,7 @@ fn pooler_remedy(pooler: &Pooler, error: &ConsoleError) -> String {
 fn lookup_remedy(name: &str, error: &ConsoleError) -> String {
     let (why, role) = (error.to_string(), lookup_role(name));
     if why.contains("pg_hba.conf") {
-        let seen = why.split('"').find_map(|part| part.parse::<IpAddr>().ok());
-        let source =
-            seen.map_or_else(|| "IP/32".to_owned(), |ip| format!("{ip}/{}", if ip.is_ipv4() { 32 } else { 128 }));
+        let source = hba::refused_address(&why);
         format!("run `tamadactl hba add 'hostssl all {role} {source} scram-sha-256'`; the applications need a rule too")
     } else if why.contains("password authentication failed") {
         format!(

@@ -4,10 +4,12 @@ pub mod line;
 mod lockout;
 pub mod members;
 pub mod order;
+mod refusal;
 pub mod router;
 mod rule;
 mod status;
 mod syntax;
 
+pub use refusal::refused_address;
 pub use status::{Objection, Status};
 pub use syntax::first_error;

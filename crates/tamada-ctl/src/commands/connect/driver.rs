@@ -1,6 +1,7 @@
 //! How each driver spells a route, its TLS settings and the timeouts that end a hang.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use tamada_model::libpq::quoted;
 use tamada_net::address::authority;
 
 use super::tls::Tls;
@@ -127,6 +128,7 @@ fn url(route: &Route, parameters: &[Parameter]) -> String {
     format!("postgresql://{}/DATABASE?{}", hosts.join(","), query.join("&")).trim_end_matches('?').to_owned()
 }
 
+/// JavaScript quotes a string as libpq does.
 fn node_options(route: &Route, timeouts: Vec<Parameter>) -> Option<String> {
     let [(host, port)] = &route.addresses[..] else { return None };
     let host = quoted(host);
@@ -142,11 +144,6 @@ fn node_options(route: &Route, timeouts: Vec<Parameter>) -> Option<String> {
     let options = [("host", host), ("port", port.to_string())].into_iter().chain(ssl.map(|ssl| ("ssl", ssl)));
     let options: Vec<_> = options.chain(timeouts).map(|(name, value)| format!("{name}: {value}")).collect();
     Some(format!("{{{}}}", options.join(", ")))
-}
-
-/// For libpq and for JavaScript.
-fn quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
 #[cfg(test)]

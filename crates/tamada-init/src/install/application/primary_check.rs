@@ -44,8 +44,7 @@ pub fn report(host: &str, port: u16, ca: &Path) -> String {
     match outcome {
         Ok(Primary::Admits) => format!("{address} leads to the primary, which admits this host."),
         Ok(Primary::Refuses(message)) => {
-            let seen = message.split('"').find_map(|part| part.parse::<std::net::IpAddr>().ok());
-            let source = seen.map_or_else(|| "IP/32".to_owned(), |ip| ipnet::IpNet::from(ip).to_string());
+            let source = tamada_postgres::hba::refused_address(&message);
             format!(
                 "Warning: {address} leads to the primary, which refuses this host: {message}\n\
                  Hint: unless there is a rule for your application's user, run this on a database host:\n  {}",
