@@ -27,7 +27,7 @@ use crate::render::{
 pub use application::{ApplicationError, uninstall};
 pub use network::is_own_address;
 pub use programs::{bin_dirs, newest_bin_dir, with_placeholder};
-use service::Service;
+use service::{HostKind, Service};
 pub use update::UpdateError;
 use user::User;
 
@@ -107,29 +107,29 @@ pub fn run(options: &InstallOptions) -> Result<String, Error> {
     if let Some(report) = update::run(options)? {
         return Ok(report);
     }
-    let service = if options.source.join(WITNESS_FILE).exists() { Service::Witness } else { Service::Agent };
+    let kind = if options.source.join(WITNESS_FILE).exists() { HostKind::Witness } else { HostKind::Member };
     if !options.starts {
-        let report = install_host(options, service)?;
-        return Ok(format!("{report}\nStart the service, unless it runs:\n\n  {}", service.start_command()));
+        let report = install_host(options, kind)?;
+        return Ok(format!("{report}\nStart the service, unless it runs:\n\n  {}", kind.start_command()));
     }
-    service.check_available()?;
-    let report = install_host(options, service)?;
-    service.start()?;
-    let unit = service.unit();
+    kind.service().check_available()?;
+    let report = install_host(options, kind)?;
+    kind.start()?;
+    let unit = kind.service().unit();
     Ok(format!(
         "{report}\n{unit}.service is enabled and starting; `systemctl status {unit}` shows its progress.\n\
          When all hosts run, `sudo tamadactl list` shows the members."
     ))
 }
 
-fn install_host(options: &InstallOptions, service: Service) -> Result<String, Error> {
-    let Some(adoption) = Installation::read(options)? else { return install_files(options, service, None) };
-    let report = install_files(&adoption.with_programs(options)?, service, Some(&adoption))?;
+fn install_host(options: &InstallOptions, kind: HostKind) -> Result<String, Error> {
+    let Some(adoption) = Installation::read(options)? else { return install_files(options, kind, None) };
+    let report = install_files(&adoption.with_programs(options)?, kind, Some(&adoption))?;
     Ok(format!("{report}\n{}", adoption.finish()?))
 }
 
-fn install_files(options: &InstallOptions, service: Service, adoption: Option<&Installation>) -> Result<String, Error> {
-    let (file_name, default_user) = (service.file(), service.user());
+fn install_files(options: &InstallOptions, kind: HostKind, adoption: Option<&Installation>) -> Result<String, Error> {
+    let (file_name, default_user) = (kind.file(), kind.service().user());
     let path = options.source.join(file_name);
     if path.try_exists().is_ok_and(|exists| !exists) {
         let expected = "a host's directory from `tamada init`, such as main/db1: it has no tamada.yml or witness.yml";
@@ -170,7 +170,8 @@ fn install_files(options: &InstallOptions, service: Service, adoption: Option<&I
         batch.file(target.join(name), read(&options.source.join(name))?, PUBLIC);
     }
     // The packaged unit reads only the default directory.
-    let mounts = if options.config_dir == CONFIG_DIR { plan_drop_ins(document, service, &mut batch) } else { None };
+    let mounts =
+        if options.config_dir == CONFIG_DIR { plan_drop_ins(document, kind.service(), &mut batch) } else { None };
     let complete_mounts = || mounts.as_ref().map_or(Ok(()), |file| mounts::complete(file, data_directories(document)));
     // The service may read its configuration, and may not change it.
     batch.file(target.join(file_name), text, Access { uid: None, ..user.owns(0o640) });

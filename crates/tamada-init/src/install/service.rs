@@ -4,7 +4,6 @@ use std::path::Path;
 use std::process::Command;
 
 use super::HostError;
-use crate::application::{ROUTER_FILE, pooler};
 use crate::render::{MEMBER_FILE, WITNESS_FILE};
 
 #[derive(Clone, Copy)]
@@ -25,33 +24,11 @@ impl Service {
         }
     }
 
-    /// The configuration that the unit reads.
-    pub fn file(self) -> &'static str {
-        match self {
-            Self::Agent => MEMBER_FILE,
-            Self::Witness => WITNESS_FILE,
-            Self::Router => ROUTER_FILE,
-            Self::Pooler => pooler::SETTINGS,
-        }
-    }
-
     pub fn user(self) -> &'static str {
         match self {
             Self::Agent => "postgres",
             Self::Witness | Self::Router | Self::Pooler => "tamada",
         }
-    }
-
-    /// Without `--no-block`, systemctl would wait until the other voters run too.
-    fn arguments(self) -> Vec<&'static str> {
-        match self {
-            Self::Agent => vec!["enable", "--now", "--no-block", self.unit()],
-            Self::Witness | Self::Router | Self::Pooler => vec!["enable", "--now", self.unit()],
-        }
-    }
-
-    pub fn start_command(self) -> String {
-        format!("sudo systemctl {}", self.arguments().join(" "))
     }
 
     /// Checks, before any file is written, that systemd runs and has the unit.
@@ -75,9 +52,45 @@ impl Service {
     pub fn disable(self) -> Result<(), String> {
         systemctl(&["disable", "--now", self.unit()])
     }
+}
+
+/// A host of the cluster, which has one service and one configuration file.
+#[derive(Clone, Copy)]
+pub enum HostKind {
+    Member,
+    Witness,
+}
+
+impl HostKind {
+    pub fn service(self) -> Service {
+        match self {
+            Self::Member => Service::Agent,
+            Self::Witness => Service::Witness,
+        }
+    }
+
+    pub fn file(self) -> &'static str {
+        match self {
+            Self::Member => MEMBER_FILE,
+            Self::Witness => WITNESS_FILE,
+        }
+    }
+
+    /// Without `--no-block`, systemctl would wait until the other voters run too.
+    fn arguments(self) -> Vec<&'static str> {
+        let unit = self.service().unit();
+        match self {
+            Self::Member => vec!["enable", "--now", "--no-block", unit],
+            Self::Witness => vec!["enable", "--now", unit],
+        }
+    }
+
+    pub fn start_command(self) -> String {
+        format!("sudo systemctl {}", self.arguments().join(" "))
+    }
 
     pub fn start(self) -> Result<(), HostError> {
-        systemctl(&self.arguments()).map_err(|reason| HostError::NotStarted { unit: self.unit(), reason })
+        systemctl(&self.arguments()).map_err(|reason| HostError::NotStarted { unit: self.service().unit(), reason })
     }
 }
 

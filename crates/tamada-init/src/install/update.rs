@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use tamada_net::tls::Certificate;
 
 use super::addresses::{self, own_host};
-use super::service::Service;
+use super::service::{HostKind, Service};
 use super::user::User;
 use super::{HostError, InstallOptions, network, plan_state_directories, setting};
 use crate::error::Error;
@@ -44,10 +44,10 @@ pub enum UpdateError {
 /// `None` if the directory is for a first installation.
 pub fn run(options: &InstallOptions) -> Result<Option<String>, Error> {
     let (source, target) = (options.source.as_path(), Path::new(&options.config_dir));
-    let kinds = [Service::Witness, Service::Agent];
-    let kind_in = |directory: &Path| kinds.into_iter().find(|service| directory.join(service.file()).exists());
-    let Some(service) = kind_in(source).or_else(|| kind_in(target)) else { return Ok(None) };
-    let (file, user) = (service.file(), service.user());
+    let kinds = [HostKind::Witness, HostKind::Member];
+    let kind_in = |directory: &Path| kinds.into_iter().find(|kind| directory.join(kind.file()).exists());
+    let Some(kind) = kind_in(source).or_else(|| kind_in(target)) else { return Ok(None) };
+    let (file, service) = (kind.file(), kind.service());
     if !target.join(file).exists() || !source.join(CERTIFICATE).exists() {
         return Ok(None);
     }
@@ -68,7 +68,7 @@ pub fn run(options: &InstallOptions) -> Result<Option<String>, Error> {
             network::check_address(new)?;
         }
         // The disk with the data may be new.
-        plan_state_directories(old, &User::find(options.user.as_deref().unwrap_or(user))?, &mut batch)?;
+        plan_state_directories(old, &User::find(options.user.as_deref().unwrap_or(service.user()))?, &mut batch)?;
         let text = addresses::with_addresses(&old_text, old, new)?;
         let was_recorded = |ip: IpAddr| old_certificate.covers(&ip.to_string());
         let (text, missing) = addresses::with_vips(&text, old, new, was_recorded, options.interface.as_deref());
