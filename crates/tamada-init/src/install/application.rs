@@ -94,16 +94,17 @@ pub fn install(application: &Application, options: &InstallOptions) -> Result<St
     let is_update = is_update(application, target)?;
     let user = User::find(options.user.as_deref().unwrap_or(Service::Router.user()))?;
     let pgbouncer = application.has_pooler.then(pooler::Version::installed).transpose()?;
-    let (mut batch, mut pooler_port, mut kept) = (Batch::default(), None, Vec::new());
+    let (mut batch, mut pooler_settings, mut kept) = (Batch::default(), String::new(), Vec::new());
     batch.directory(target, PUBLIC_DIRECTORY);
     for name in files(application) {
         let (mut text, mut new) = (text_to_install(name, options, is_update)?, generated_text(name, options)?);
         if let Some(version) = pgbouncer.filter(|_| name == SETTINGS) {
-            (pooler_port, text, new) = (pooler::port(&text), version.complete(&text), version.complete(&new));
+            (pooler_settings, text, new) = (text.clone(), version.complete(&text), version.complete(&new));
         }
         kept.extend((text != new).then_some(name));
         batch.file(target.join(name), text, if [KEY, PASSWORDS].contains(&name) { user.owns(0o600) } else { PUBLIC });
     }
+    let pooler_port = pooler::port(&pooler_settings);
     // The operator may have edited either file.
     let path = if is_update { target } else { source }.join(ROUTER_FILE);
     let router = parse(&text_to_install(ROUTER_FILE, options, is_update)?, &path)?;
@@ -153,6 +154,7 @@ pub fn install(application: &Application, options: &InstallOptions) -> Result<St
         lines.push(primary_check::report(&host, port, &authority));
     }
     lines.extend(pgbouncer.and_then(pooler::Version::warning));
+    lines.extend(pooler::firewall_note(&pooler_settings));
     if application.has_pooler {
         let Application { name, address, .. } = application;
         lines.push(format!(

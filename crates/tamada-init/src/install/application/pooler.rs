@@ -47,6 +47,15 @@ pub fn port(settings: &str) -> Option<u16> {
     value(settings, "listen_port")?.parse().ok()
 }
 
+/// `None` if PgBouncer does not listen on every address.
+pub fn firewall_note(settings: &str) -> Option<String> {
+    let port = port(settings).filter(|_| value(settings, "listen_addr") == Some("*"))?;
+    Some(format!(
+        "NOTE: open port {port} of this host to the members, and to no other host. PgBouncer rejects other hosts only \
+         after it has looked their user up."
+    ))
+}
+
 fn value<'a>(settings: &'a str, key: &str) -> Option<&'a str> {
     let mut entries = settings.lines().filter_map(|line| line.split_once('='));
     entries.rfind(|(name, _)| name.trim() == key).map(|(_, value)| value.trim())
@@ -55,6 +64,13 @@ fn value<'a>(settings: &'a str, key: &str) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_port_on_every_address_is_for_the_members_only() {
+        let note = |listen| firewall_note(&format!("listen_addr = {listen}\nlisten_port = 6432\n"));
+        assert!(note("*").unwrap().contains("open port 6432 of this host to the members, and to no other host"));
+        assert_eq!(note("localhost, 127.0.0.5"), None);
+    }
 
     #[test]
     fn prepared_statements_are_turned_on_where_pgbouncer_has_them() {
