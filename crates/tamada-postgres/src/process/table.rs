@@ -82,8 +82,12 @@ pub(crate) fn process_type(title: &str) -> Option<&str> {
 
 /// A client's title begins with its role, which may have the same name, and goes on with its database and address.
 pub(crate) fn is_auxiliary(title: &str, name: &str) -> bool {
-    let mut words = process_type(title).unwrap_or_default().split(' ');
-    words.next() == Some(name) && !words.any(|word| word == "[local]" || word.ends_with(')'))
+    process_type(title).is_some_and(|purpose| purpose.split(' ').next() == Some(name) && !shows_address(purpose))
+}
+
+/// Whether a [`process_type`] has a peer's address, as `[local]` or `10.0.0.5(4711)`.
+pub(crate) fn shows_address(purpose: &str) -> bool {
+    purpose.split(' ').any(|word| word == "[local]" || word.ends_with(')'))
 }
 
 /// Changes whenever the process or thread has run. The kernel answers from memory.
@@ -97,7 +101,7 @@ pub(crate) fn context_switches(pid: i32) -> Option<u64> {
 ///
 /// A process that gets the CPU only after both SIGSTOP and SIGTERM have arrived takes SIGTERM first, and is suspended on
 /// entry to its handler. The signal is then no longer pending, but blocked.
-pub(crate) fn has_pending(pid: i32, signals: &[Signal]) -> Option<bool> {
+pub fn has_pending(pid: i32, signals: &[Signal]) -> Option<bool> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let field = |name| u128::from_str_radix(status.lines().find_map(|line| line.strip_prefix(name))?.trim(), 16).ok();
     let mask = field("ShdPnd:")? | field("SigBlk:")?;

@@ -1,10 +1,13 @@
 //! Failover slots, which PostgreSQL 17 and later synchronize to a standby themselves.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use rustix::process::Signal;
 use tamada_model::*;
+use tamada_postgres::process_table;
 
-use crate::node::{Node, TIMEOUT, clone_from};
+use crate::node::{Node, TIMEOUT, clone_from, signal, until_suspended};
 
 /// The `bin` directory of PostgreSQL 17, if it is installed.
 fn release_17() -> Option<PathBuf> {
@@ -39,8 +42,37 @@ async fn await_native_copy(leader: &Node, standby: &Node) {
         // The slot is synchronized only once its consumer needs nothing that the standby lacks.
         leader.sql("SELECT pg_log_standby_snapshot()").await;
         leader.sql("SELECT pg_replication_slot_advance('cdc', pg_current_wal_lsn())").await;
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
+}
+
+/// Before PostgreSQL 17.10 and 18.4, only SIGTERM ends a slot sync worker that awaits a lost primary. Suspending the
+/// worker until it has that signal gives every release this behaviour.
+async fn promote_while_the_worker_ignores_it(standby: &Node) {
+    let idle_worker = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'ReplicationSlotsyncMain'";
+    let found = async {
+        loop {
+            if let Some(pid) = standby.sql(idle_worker).await {
+                return pid.parse().unwrap();
+            }
+        }
+    };
+    let worker = tokio::time::timeout(TIMEOUT, found).await.expect("the worker runs");
+    signal(worker, libc::SIGSTOP);
+    until_suspended(worker).await;
+    let has_sigterm = || process_table::has_pending(worker, &[Signal::TERM]);
+    assert_ne!(has_sigterm(), Some(true));
+    let resume = async {
+        while has_sigterm() == Some(false) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        signal(worker, libc::SIGCONT);
+    };
+    // The agent restarts a server whose promotion takes 30 s.
+    let resumed = tokio::time::timeout(Duration::from_secs(20), resume);
+    let terminated = async { resumed.await.expect("the agent terminates the worker") };
+    let (end, ()) = tokio::join!(standby.run(Job::Promote { wait: TIMEOUT }), terminated);
+    assert_eq!(end, JobEnd::Done);
 }
 
 #[tokio::test]
@@ -87,7 +119,7 @@ async fn failover_slots_are_left_to_postgresql() {
         assert!(matches!(end, JobEnd::Deferred(_)), "{name}: {end:?}");
     }
 
-    assert_eq!(standby.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    promote_while_the_worker_ignores_it(&standby).await;
     standby.probe().await;
     standby.postgres.sync_slots(&SlotPlan { keep_unknown: false, ..SlotPlan::default() }).await.unwrap();
     assert!(standby.slot_is("failover").await, "its consumer finds it");
@@ -145,6 +177,22 @@ async fn a_restarted_agent_drops_the_failover_slot_that_was_permanent() {
 
     leader.restarted_agent().await.sync_slots(&SlotPlan::default()).await.unwrap();
     assert_eq!(leader.sql("SELECT string_agg(slot_name, ' ') FROM pg_replication_slots").await.unwrap(), "users");
+}
+
+#[tokio::test]
+async fn a_permanent_slot_gets_failover_once_every_member_would_copy_it() {
+    let Some(bin_dir) = release_17() else { return };
+    let leader = Node::with("a", |config, _| holding(config, &bin_dir)).await;
+    leader.bootstrap().await;
+    // The first round creates the slot, and the others find it. A flag that is set stays.
+    for (defers_failover_flag, state) in
+        [(true, "NOT failover"), (true, "NOT failover"), (false, "failover"), (true, "failover")]
+    {
+        let plan = SlotPlan { logical: vec![slot("cdc")], defers_failover_flag, ..SlotPlan::default() };
+        leader.probe().await;
+        leader.postgres.sync_logical_slots(&plan).await.unwrap();
+        assert!(leader.slot_is(state).await, "{state} with {plan:?}");
+    }
 }
 
 #[tokio::test]

@@ -296,8 +296,7 @@ impl Node {
     }
 
     pub fn signal(&self, signal: i32) {
-        // SAFETY: signals a server that this test started.
-        assert_eq!(unsafe { libc::kill(self.pid(), signal) }, 0);
+        self::signal(self.pid(), signal);
     }
 
     pub fn read(&self, file: &str) -> String {
@@ -330,6 +329,21 @@ pub fn fast_stop() -> Stop {
         report_shutdown: true,
         purpose: "stop".into(),
     }
+}
+
+pub fn signal(pid: i32, signal: i32) {
+    // SAFETY: signals a process of a server that this test started.
+    assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
+}
+
+pub async fn until_suspended(pid: i32) {
+    let is_suspended = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap().contains(") T ");
+    let suspended = async {
+        while !is_suspended() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, suspended).await.expect("the process is suspended");
 }
 
 impl Drop for Node {

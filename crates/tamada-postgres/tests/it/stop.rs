@@ -1,11 +1,12 @@
 //! Shutdown modes, fencing and restarts.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use tamada_model::*;
-use tamada_postgres::{JobHandle, JobProgress, ProbeOptions};
+use tamada_postgres::{JobHandle, JobProgress, ProbeOptions, RunningPrimary, process_table};
 
-use crate::node::{Node, TIMEOUT, fast_stop};
+use crate::node::{Node, TIMEOUT, fast_stop, signal, until_suspended};
 
 #[tokio::test]
 async fn fast_stop_reports_the_end_of_wal() {
@@ -76,42 +77,23 @@ async fn session(node: &Node) -> (tokio_postgres::Client, i32) {
     (client, pid)
 }
 
-fn signal(pid: i32, signal: i32) {
-    // SAFETY: signals a process of a server that this test started.
-    assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
-}
-
-async fn until_suspended(pid: i32) {
-    let is_suspended = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap().contains(") T ");
-    let suspended = async {
-        while !is_suspended() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, suspended).await.expect("the session is suspended");
-}
-
 /// The test takes the place of a postmaster that loses the CPU after its first signal.
-#[tokio::test]
-async fn no_session_sees_a_commit_whose_wait_a_fast_shutdown_has_ended() {
-    for job in [Job::Stop(Stop { checkpoint: CheckpointFirst::No, ..fast_stop() }), Job::Restart { timeout: None }] {
-        let node = Node::primary_with("a", |config, _| config.synchronous_mode = SynchronousMode::On).await;
-        node.sql("CREATE TABLE t (id int PRIMARY KEY); CREATE UNLOGGED TABLE kept AS SELECT 1").await;
-        node.postgres.set_sync_names(SyncNames::new(SyncMethod::Quorum, 1, ["b".into()].into())).await.unwrap();
-        // The checkpointer tells the sessions that commits wait.
-        node.sql("CHECKPOINT").await;
-        let mut requests = Vec::new();
-        for wait_event in ["SyncRep", "transactionid"] {
-            let (client, pid) = session(&node).await;
-            let insert = "SET synchronous_commit TO on; INSERT INTO t VALUES (1) ON CONFLICT DO NOTHING";
-            requests.push((pid, tokio::spawn(async move { client.batch_execute(insert).await })));
-            let waits = format!("SELECT 1 FROM pg_stat_activity WHERE pid = {pid} AND wait_event = '{wait_event}'");
-            tokio::time::timeout(TIMEOUT, async { while node.sql(&waits).await.is_none() {} }).await.unwrap();
-        }
-        node.signal(libc::SIGSTOP);
-        let (postgres, handle) = (node.postgres.clone(), JobHandle::new(State::Running).after_checkpoint());
-        let is_restart = matches!(job, Job::Restart { .. });
-        let stopping = tokio::spawn(async move { postgres.run(job, handle).await });
+async fn shut_down_between_two_requests<T>(shut_down: impl AsyncFnOnce(&Node) -> T) -> (Node, T) {
+    let node = Node::primary_with("a", |config, _| config.synchronous_mode = SynchronousMode::On).await;
+    node.sql("CREATE TABLE t (id int PRIMARY KEY); CREATE UNLOGGED TABLE kept AS SELECT 1").await;
+    node.postgres.set_sync_names(SyncNames::new(SyncMethod::Quorum, 1, ["b".into()].into())).await.unwrap();
+    // The checkpointer tells the sessions that commits wait.
+    node.sql("CHECKPOINT").await;
+    let mut requests = Vec::new();
+    for wait_event in ["SyncRep", "transactionid"] {
+        let (client, pid) = session(&node).await;
+        let insert = "SET synchronous_commit TO on; INSERT INTO t VALUES (1) ON CONFLICT DO NOTHING";
+        requests.push((pid, tokio::spawn(async move { client.batch_execute(insert).await })));
+        let waits = format!("SELECT 1 FROM pg_stat_activity WHERE pid = {pid} AND wait_event = '{wait_event}'");
+        tokio::time::timeout(TIMEOUT, async { while node.sql(&waits).await.is_none() {} }).await.unwrap();
+    }
+    node.signal(libc::SIGSTOP);
+    let postmaster = async {
         for (pid, _) in &requests {
             until_suspended(*pid).await;
         }
@@ -122,22 +104,120 @@ async fn no_session_sees_a_commit_whose_wait_a_fast_shutdown_has_ended() {
         for (_, request) in requests {
             request.await.unwrap().expect_err("no standby has the row");
         }
-        match stopping.await.unwrap() {
-            JobEnd::Done if is_restart => assert_eq!(node.sql("TABLE kept").await.as_deref(), Some("1")),
-            end => assert!(matches!(end, JobEnd::Stopped(Some(_))), "the shutdown is not clean: {end:?}"),
-        }
+    };
+    let (end, ()) = tokio::join!(shut_down(&node), postmaster);
+    (node, end)
+}
+
+async fn run_without_checkpoint(node: &Node, job: Job) -> JobEnd {
+    node.postgres.run(job, JobHandle::new(State::Running).after_checkpoint()).await
+}
+
+async fn stop_without_checkpoint(node: &Node) {
+    let end = run_without_checkpoint(node, Job::Stop(Stop { checkpoint: CheckpointFirst::No, ..fast_stop() })).await;
+    assert!(matches!(end, JobEnd::Stopped(Some(_))), "the shutdown is not clean: {end:?}");
+}
+
+#[tokio::test]
+async fn no_session_sees_a_commit_whose_wait_a_fast_shutdown_has_ended() {
+    shut_down_between_two_requests(stop_without_checkpoint).await;
+
+    let restart = async |node: &Node| run_without_checkpoint(node, Job::Restart { timeout: None }).await;
+    let (node, end) = shut_down_between_two_requests(restart).await;
+    assert_eq!((end, node.sql("TABLE kept").await.as_deref()), (JobEnd::Done, Some("1")));
+}
+
+#[tokio::test]
+async fn an_agent_that_cannot_start_also_suspends_the_sessions() {
+    let stop = async |node: &Node| RunningPrimary::find(&node.config.data_dir).unwrap().stop().await.unwrap();
+    let (node, ()) = shut_down_between_two_requests(stop).await;
+    let DataDir::DataDirInfo(present) = node.probe().await.data else { panic!() };
+    assert_eq!(present.control.unwrap().state, ControlState::ShutDown);
+}
+
+/// A line of `/proc/<pid>/status`.
+fn status(pid: i32, name: &str) -> Option<String> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    text.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()))
+}
+
+fn is_in_state(pid: i32, state: char) -> bool {
+    status(pid, "State:").is_some_and(|found| found.starts_with(state))
+}
+
+fn has_queued_sigterm(pid: i32) -> bool {
+    status(pid, "ShdPnd:")
+        .is_some_and(|mask| u128::from_str_radix(&mask, 16).unwrap() & (1 << (libc::SIGTERM - 1)) != 0)
+}
+
+/// Blocks the runtime, so that the agent does nothing meanwhile.
+fn block_until(what: &str, condition: impl Fn() -> bool) {
+    let started = Instant::now();
+    while !condition() {
+        assert!(started.elapsed() < TIMEOUT, "{what}");
+        std::thread::sleep(Duration::from_millis(1));
     }
+}
+
+/// Gives a suspended process the CPU only after a new SIGSTOP has arrived: it shares this thread's CPU, and does not
+/// preempt the thread when it wakes.
+fn suspend_again(pid: i32) {
+    let both_signals = move || {
+        // SAFETY: plain system calls on zeroed values, for this thread and a process of the test's server.
+        unsafe {
+            let mut cpu = std::mem::zeroed();
+            libc::CPU_SET(libc::sched_getcpu().try_into().unwrap(), &mut cpu);
+            for task in [0, pid] {
+                assert_eq!(libc::sched_setaffinity(task, size_of::<libc::cpu_set_t>(), &cpu), 0);
+            }
+            assert_eq!(libc::sched_setscheduler(pid, libc::SCHED_BATCH, &std::mem::zeroed()), 0);
+        }
+        signal(pid, libc::SIGCONT);
+        signal(pid, libc::SIGSTOP);
+    };
+    std::thread::spawn(both_signals).join().unwrap();
+    block_until("the process has run", || !is_in_state(pid, 'R') && !is_in_state(pid, 'D'));
+}
+
+/// If such a session counted as not signalled, all sessions would stay suspended until the timeout.
+#[tokio::test]
+async fn a_session_that_is_suspended_in_its_sigterm_handler_is_resumed() {
+    let node = Node::primary("a").await;
+    if status(node.pid(), "ShdPnd:").is_none() {
+        return tamada_testing::skip("the kernel does not show pending signals");
+    }
+    // A timer interrupt between the two signals lets a session get past its handler.
+    let sessions = [session(&node).await, session(&node).await, session(&node).await, session(&node).await];
+    let pids = sessions.each_ref().map(|(_, pid)| *pid);
+    let is_signalled = |pid| process_table::has_pending(pid, &[Signal::TERM, Signal::QUIT]);
+    node.signal(libc::SIGSTOP);
+    let busy_host = async {
+        for pid in pids {
+            until_suspended(pid).await;
+            assert_eq!(is_signalled(pid), Some(false));
+        }
+        node.signal(libc::SIGCONT);
+        block_until("all have SIGTERM", || pids.into_iter().all(has_queued_sigterm) && is_in_state(node.pid(), 'S'));
+        pids.into_iter().for_each(suspend_again);
+        assert!(pids.into_iter().any(|pid| !has_queued_sigterm(pid) && is_signalled(pid) == Some(true)));
+    };
+    let stopped = async { tokio::join!(stop_without_checkpoint(&node), busy_host) };
+    tokio::time::timeout(TIMEOUT, stopped).await.expect("the sessions are resumed");
 }
 
 #[tokio::test]
 async fn a_new_agent_resumes_suspended_sessions() {
     let node = Node::primary("a").await;
     let (client, pid) = session(&node).await;
-    signal(pid, libc::SIGSTOP);
-    until_suspended(pid).await;
+    // An agent that cannot read the titles suspends all children.
+    let checkpointer = node.sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'").await;
+    for pid in [pid, checkpointer.unwrap().parse().unwrap()] {
+        signal(pid, libc::SIGSTOP);
+        until_suspended(pid).await;
+    }
     let options = ProbeOptions { leader_timeline: None, timeout: TIMEOUT };
     node.restarted_agent().await.probe(options).await;
-    tokio::time::timeout(TIMEOUT, client.batch_execute("SELECT")).await.expect("the session runs").unwrap();
+    tokio::time::timeout(TIMEOUT, client.batch_execute("CHECKPOINT")).await.expect("both run").unwrap();
 }
 
 #[tokio::test]
