@@ -33,6 +33,7 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 pub use adopt::Takeover;
+pub use application::Application;
 pub use cli::definition;
 pub use error::Error;
 pub use install::newest_bin_dir;

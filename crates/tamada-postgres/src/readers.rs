@@ -13,7 +13,7 @@ pub use crate::pgbackrest::{archive, info, manifest as backup_manifest, tail};
 pub use crate::pgpass::{Server, lines as pgpass_lines};
 pub use crate::process::{pasteable, pid_file, tool_output};
 pub use crate::setup::parse_version;
-pub use crate::slots::slot_files;
+pub use crate::slots::{SlotRecord, slot_files};
 pub use crate::storage::{fstab, ownership};
 pub use crate::upgrade::manifest::format as upgrade_manifest;
 pub use crate::upgrade::marker::Marker as UpgradeMarker;

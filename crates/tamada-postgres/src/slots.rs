@@ -24,11 +24,12 @@ use crate::{PgError, Postgres};
 
 pub(crate) use copied::SlotCopies;
 pub use gaps::{SlotGap, SlotIdentity};
+pub use record::SlotRecord;
 
 /// What the agent knows about logical slots and their consumers.
 #[derive(Default)]
 pub(crate) struct Consumers {
-    record: record::SlotRecord,
+    record: SlotRecord,
     has_read_record: bool,
     pub native: native::NativeSync,
     watch: gaps::Watch,

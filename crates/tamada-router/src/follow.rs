@@ -31,7 +31,7 @@ use tracing::{info, warn};
 
 use self::check::Probe;
 use self::decide::{Decision, decide};
-pub use self::members::{MemberError, Members, try_members};
+pub use self::members::{KnownMembers, MemberError, Members, try_members};
 use self::pace::{MIN_INTERVAL, Pace};
 use self::reason::Reason;
 use self::source::Reading;

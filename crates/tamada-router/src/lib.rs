@@ -11,7 +11,7 @@ mod settings;
 mod status;
 mod wal_history;
 
-pub use follow::{MemberError, try_members};
+pub use follow::{KnownMembers, MemberError, try_members};
 pub use router::Router;
 pub use settings::{ClusterAccess, Policy, Settings};
 pub use status::Monitor;

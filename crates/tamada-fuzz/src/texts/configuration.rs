@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use serde_json::{Value, json};
+use tamada_config::pooler::Pooler;
 use tamada_config::rows::{self, Row};
 use tamada_config::{Environment, Layers, LocalConfig, dynamic, yaml};
 use tamada_dcs_backends::kubernetes::kubeconfig;
@@ -27,6 +28,7 @@ pub(super) const READERS: &[Reader] = &[
     Text(dynamic_configuration, dynamic_configurations),
     Text(dcs_url, || owned(&["etcd3://a:2379,[::1]/service", "kubernetes://kind/pg?labels=a=b&use_endpoints=true"])),
     Text(repository, || owned(&["/mnt/backups", "s3://bucket/main?endpoint=s3.example:9000&uri-style=path"])),
+    Text(pooler, || owned(&["10.0.0.5", "fd00::5", "[::ffff:10.0.0.5]:6432", "App1.example.com:6432"])),
     Text(kubeconfig, || KUBECONFIG_USERS.map(|user| format!("{KUBECONFIG}{user}\n")).into()),
     Text(vip_manager, || owned(VIP_MANAGER)),
 ];
@@ -168,6 +170,7 @@ fn dynamic_configurations() -> Vec<String> {
         "{standby_cluster: {host: 10.1.0.1, port: 5432, create_replica_methods: [copy]}, postgresql: {copy: {a: 1}}}",
         "{backup: {repository: /mnt/b, pgbackrest: {stanza: main}}}",
         "{backup: {schedule: {full: '0 1 * * sun', diff: '*/5 1-3 31 * *'}}}",
+        "{poolers: {app1: '10.0.0.5:6432', app2: app2.example.com, app3: '[fd00::5]:5432', app4: null}}",
         "{ttl: x, last_valid_values: {ttl: 20}, postgresql: {parameters: {Max_Connections: 1, wal_keep_size: 1GB}}}",
     ]);
     examples.push(yaml::dump(&defaults(Row::is_dynamic).into()));
@@ -180,6 +183,10 @@ fn dcs_url(text: &str) -> bool {
 
 fn repository(text: &str) -> bool {
     reads_back(text, |text| text.parse().ok(), RepositoryUrl::to_string)
+}
+
+fn pooler(address: &str) -> bool {
+    reads_back(address, |address| Pooler::new("app1", address).ok(), Pooler::address)
 }
 
 fn kubeconfig(text: &str) -> bool {

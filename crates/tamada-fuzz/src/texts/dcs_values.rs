@@ -23,6 +23,7 @@ use tamada_wire::beside::BesideResponse;
 use tamada_wire::diagnostics::{self, Diagnostics};
 use tamada_wire::events::EventsDocument;
 use tamada_wire::hba::HbaStatus;
+use tamada_wire::vip::ConnectionsReply;
 use tamada_wire::{backups, fixture, json, keys, rest, time};
 
 use super::Reader::{self, Text};
@@ -44,13 +45,14 @@ pub(super) const READERS: &[Reader] = &[
     Text(kubernetes_object, kubernetes_objects),
     Text(catalog, || owned(&[sample!("backups")])),
     Text(why, || owned(&[sample!("why")])),
-    Text(topology, || vec![rest::TopologyDocument::of(&fixture::three_members(), "main").to_json().to_string()]),
+    Text(topology, topologies),
     Text(events, || vec![EVENTS.to_owned()]),
     Text(response::<Diagnostics>, || owned(&[sample!("diagnostics")])),
     Text(response::<diagnostics::Settings>, || owned(&[sample!("settings")])),
     Text(response::<HbaStatus>, || owned(&[HBA_STATUS])),
     Text(response::<BesideResponse>, || owned(&[BESIDE])),
     Text(response::<TrialResponse>, || owned(&[r#"{"result":"passed","marks":[7],"needs_restart":true}"#])),
+    Text(response::<ConnectionsReply>, || owned(&[r#"{"count":2,"connections":[["[fd00::5]:40000",5432]]}"#])),
     Text(citus_event, || owned(&[r#"{"type":"before_demote","group":1,"leader":"a","timeout":30,"cooldown":10}"#])),
     Text(timestamp, || owned(&["2030-01-01 00:00:00.5+01:00", "2030/01/01 00:00 UTC", "Tue, 1 Jan 2030 00:00:00 GMT"])),
 ];
@@ -70,7 +72,8 @@ macro_rules! member {
             r#""role":""#,
             $role,
             r#"","state":"running","version":"4.1.4","xlog_location":67419744,"timeline":5,"#,
-            r#""pitr":true,"upgrade":true,"switchback":true,"fast_failover":true,"failsafe_quorum":true}"#
+            r#""pitr":true,"upgrade":true,"switchback":true,"fast_failover":true,"failsafe_quorum":true,"#,
+            r#""held_slots":true}"#
         )
     };
 }
@@ -159,7 +162,7 @@ fn value_reads_back(key: &str, value: &str) -> bool {
 }
 
 /// These readers give the default for what they do not understand.
-fn not_default<T: Default + PartialEq>(value: T) -> Option<T> {
+pub fn not_default<T: Default + PartialEq>(value: T) -> Option<T> {
     (value != T::default()).then_some(value)
 }
 
@@ -315,6 +318,14 @@ fn topology(text: &str) -> bool {
     let Ok(body) = serde_json::from_str(text) else { return false };
     let document = rest::TopologyDocument::parse(&body).or(rest::TopologyDocument::parse_legacy(&body, &body));
     document.inspect(|document| assert!(rest::TopologyDocument::parse(&document.to_json()).is_some())).is_some()
+}
+
+/// The second has the fields of both responses of a member without the route.
+fn topologies() -> Vec<String> {
+    let cluster = fixture::three_members();
+    let mut legacy = rest::status_document(&fixture::leader(), fixture::now());
+    legacy["members"] = rest::cluster_document(&cluster, "main", rest::ClusterMode::default())["members"].take();
+    vec![rest::TopologyDocument::of(&cluster, "main").to_json().to_string(), legacy.to_string()]
 }
 
 fn events(text: &str) -> bool {

@@ -1,13 +1,17 @@
-//! The manifest of a major upgrade, and the other files that the agent reads in and beside the data directory.
+//! The manifest of a major upgrade, and the other files that Tamada writes for itself, or reads in and beside the data
+//! directory.
 
 use std::io;
 use std::path::Path;
 
+use tamada_init::Application;
 use tamada_postgres::readers::upgrade_manifest::{self as manifest, Entry, RelationFile, Size};
-use tamada_postgres::readers::{UpgradeMarker, fstab, last_good, ownership, pid_file, slot_files};
+use tamada_postgres::readers::{SlotRecord, UpgradeMarker, fstab, last_good, ownership, pid_file, slot_files};
+use tamada_router::KnownMembers;
 use tamada_wire::events::EventsFile;
 
 use super::Reader::{self, Bytes, Text};
+use super::dcs_values::{not_default, response};
 use super::{owned, reads_back};
 use crate::MIB;
 
@@ -36,6 +40,12 @@ pub(super) const READERS: &[Reader] = &[
         |hex| slot_files::bytes(Some(hex)).and_then(|state| slot_files::restart_lsn(&state)).is_some(),
         || vec!["0a".repeat(104)],
     ),
+    Text(
+        |text| reads_back(text, |text| not_default(SlotRecord::parse(text.as_bytes())), SlotRecord::text),
+        || owned(&[r#"{"permanent":["a"],"awaited":{"a":{"fork":"0/5000A28"},"b":{"created":"1/20"}}}"#]),
+    ),
+    Text(response::<KnownMembers>, || owned(&[KNOWN_MEMBERS])),
+    Text(response::<Application>, || owned(&APPLICATIONS)),
 ];
 
 /// An entry, and the contents if it is a file.
@@ -116,6 +126,15 @@ fn events_file(text: &str) -> bool {
     let read = |text: &str| serde_json::to_string(&serde_json::from_str::<EventsFile>(text).ok()?).ok();
     reads_back(text, read, String::clone)
 }
+
+const KNOWN_MEMBERS: &str = r#"{"scope":"main","configured":["https://10.0.0.1:8008"],"members":["https://b:8008"],
+"database_system_identifier":"7277694203142172922","former_members":["https://[fd00::3]:8008"]}"#;
+
+const APPLICATIONS: [&str; 3] = [
+    r#"{"name":"app1","address":"10.0.0.5","pooler":true}"#,
+    r#"{"name":"app2","address":"[fd00::5]"}"#,
+    r#"{"name":"app3","address":"App3.example.com."}"#,
+];
 
 fn mount_table(text: &str) -> bool {
     fstab::missing_mount(Path::new("/var/lib/my data/main"), text, "").is_some()

@@ -14,7 +14,7 @@ use crate::{PgError, Postgres};
 const FILE: &str = "tamada.slots.json";
 
 #[derive(Clone, Default, PartialEq, Debug)]
-pub(crate) struct SlotRecord {
+pub struct SlotRecord {
     /// The failover slots that are, or were until now, permanent slots. Other failover slots are never dropped.
     pub(super) permanent: BTreeSet<String>,
     /// The slots whose consumers have not connected to this primary yet.
@@ -22,7 +22,8 @@ pub(crate) struct SlotRecord {
 }
 
 impl SlotRecord {
-    fn parse(bytes: &[u8]) -> Self {
+    /// What is damaged counts as absent.
+    pub fn parse(bytes: &[u8]) -> Self {
         let stored: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let awaited = stored["awaited"].as_object().into_iter().flatten().filter_map(|(name, start)| {
             let lsn = |key: &str| Lsn::parse(start[key].as_str()?);
@@ -34,7 +35,7 @@ impl SlotRecord {
         }
     }
 
-    fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let start = |start: &Start| match start {
             Start::Fork(lsn) => json!({"fork": lsn.to_string()}),
             Start::Created(lsn) => json!({"created": lsn.to_string()}),

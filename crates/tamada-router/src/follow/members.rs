@@ -21,6 +21,7 @@ use tamada_net::locked;
 use tamada_wire::rest::TopologyDocument;
 
 use self::address_book::AddressBook;
+pub use self::address_book::KnownMembers;
 use super::check::{base_url, is_same_scope};
 use super::source::Reading;
 

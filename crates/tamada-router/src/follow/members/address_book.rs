@@ -18,16 +18,16 @@ const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub struct AddressBook {
-    known: Known,
+    known: KnownMembers,
     /// The address that gave the last current answer.
     preferred: Option<String>,
     /// The file, and the channel to the task that writes it.
-    file: Option<(PathBuf, watch::Sender<Known>)>,
+    file: Option<(PathBuf, watch::Sender<KnownMembers>)>,
 }
 
 /// The content of the file.
-#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
-struct Known {
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct KnownMembers {
     /// The rest was learnt with this `scope` and this `router.members`.
     scope: String,
     configured: Vec<String>,
@@ -41,15 +41,16 @@ impl AddressBook {
     /// Another list may be meant for another cluster, such as a restored copy, so what was learnt is then forgotten.
     pub fn configure(&mut self, scope: &str, configured: Vec<String>, data_dir: Option<&PathBuf>) {
         let path = data_dir.map(|directory| directory.join(FILE));
-        let applies = |known: &Known| known.scope == scope && known.configured == configured;
+        let applies = |known: &KnownMembers| known.scope == scope && known.configured == configured;
         if !applies(&self.known) {
             let stored = path.as_deref().and_then(load).filter(applies);
-            self.known = stored.unwrap_or(Known { scope: scope.to_owned(), configured, ..Known::default() });
+            self.known =
+                stored.unwrap_or(KnownMembers { scope: scope.to_owned(), configured, ..KnownMembers::default() });
             self.preferred = None;
         }
         if self.file.as_ref().map(|(path, _)| path) != path.as_ref() {
             self.file = path.map(|path| {
-                let (sender, contents) = watch::channel(Known::default());
+                let (sender, contents) = watch::channel(KnownMembers::default());
                 tokio::spawn(keep_written(path.clone(), contents));
                 (path, sender)
             });
@@ -58,7 +59,7 @@ impl AddressBook {
 
     /// In the order in which they are asked.
     pub fn urls(&self) -> Vec<String> {
-        let Known { members, configured, former_members, .. } = &self.known;
+        let KnownMembers { members, configured, former_members, .. } = &self.known;
         distinct(self.preferred.iter().chain(members).chain(configured).chain(former_members))
     }
 
@@ -105,7 +106,7 @@ fn distinct<'a>(urls: impl Iterator<Item = &'a String>) -> Vec<String> {
     urls.filter(|url| seen.insert(*url)).cloned().collect()
 }
 
-fn load(path: &Path) -> Option<Known> {
+fn load(path: &Path) -> Option<KnownMembers> {
     match std::fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
         Ok(known) => Some(known),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -117,7 +118,7 @@ fn load(path: &Path) -> Option<Known> {
 }
 
 /// No route waits for the disk.
-async fn keep_written(path: PathBuf, mut contents: watch::Receiver<Known>) {
+async fn keep_written(path: PathBuf, mut contents: watch::Receiver<KnownMembers>) {
     let mut has_failed = false;
     while contents.changed().await.is_ok() {
         let (file, known) = (path.clone(), contents.borrow_and_update().clone());
