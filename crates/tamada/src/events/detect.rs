@@ -82,7 +82,7 @@ pub struct Detector {
     since: BTreeMap<(Kind, Option<String>), Waiting>,
     leaders: leader::Tracker,
     interruptions: interruption::Tracker,
-    /// `/sync` has listed a standby since it was created. Until then the cluster is still being built.
+    /// `/sync` has listed a standby since it was created, as far as this agent has seen.
     had_sync_standby: bool,
 }
 
@@ -111,7 +111,11 @@ impl Detector {
             }
             self.had_sync_standby =
                 cluster.sync.as_ref().is_some_and(|key| self.had_sync_standby || !key.value.standbys.is_empty());
-            of_cluster = conditions::of_cluster(input, cluster, inspected.redundancy.as_ref(), self.had_sync_standby);
+            // A point-in-time recovery deletes `/sync`, and the agent may have started after the standby was lost.
+            let is_built = self.had_sync_standby
+                || cluster.history.as_ref().is_some_and(|history| !history.value.is_empty())
+                || cluster.lost_members().next().is_some();
+            of_cluster = conditions::of_cluster(input, cluster, inspected.redundancy.as_ref(), is_built);
         }
         events.extend(self.interruptions.step(input));
         let own =

@@ -85,7 +85,7 @@ pub(super) fn of_cluster(
     input: &Input<'_>,
     cluster: &Cluster,
     redundancy: Option<&Redundancy>,
-    had_sync_standby: bool,
+    is_built: bool,
 ) -> Vec<Finding> {
     let mut found = Findings(input, Vec::new());
     if cluster.is_bootstrapping() || cluster.initialize.is_none() && input.report.system_id.is_none() {
@@ -114,7 +114,7 @@ pub(super) fn of_cluster(
     // A recovery stops all members on purpose, and has events of its own.
     if cluster.active_pitr().is_none() {
         leadership(&mut found, cluster);
-        commits(&mut found, cluster, had_sync_standby);
+        commits(&mut found, cluster, is_built);
         redundancy.into_iter().for_each(|redundancy| failover(&mut found, cluster, redundancy));
     }
     redundancy.into_iter().for_each(|redundancy| voters(&mut found, cluster, redundancy));
@@ -163,7 +163,7 @@ fn leadership(found: &mut Findings<'_>, cluster: &Cluster) {
 }
 
 /// Only the primary knows whether commits wait. `/sync` is empty in strict mode too, and while a standby is replaced.
-fn commits(found: &mut Findings<'_>, cluster: &Cluster, had_sync_standby: bool) {
+fn commits(found: &mut Findings<'_>, cluster: &Cluster, is_built: bool) {
     let (report, kind) = (found.0.report, Kind::CommittingAlone);
     if !report.is_synchronous_mode || report.is_standby_cluster {
         return found.is_over(kind, None, format_args!("synchronous mode was turned off"));
@@ -173,7 +173,7 @@ fn commits(found: &mut Findings<'_>, cluster: &Cluster, had_sync_standby: bool) 
     }
     let (name, live) = (&report.name, report.postgres.as_ref().and_then(|facts| facts.probe.live()));
     let Some(live) = live.filter(|live| live.is_primary() && cluster.leader_name() == Some(name)) else { return };
-    if !live.synchronous.names.holds_commits() && had_sync_standby {
+    if !live.synchronous.names.holds_commits() && is_built {
         let text = format_args!(
             "{name} commits without a synchronous standby; if it fails now, no member is promoted, and a manual \
              failover loses those commits"

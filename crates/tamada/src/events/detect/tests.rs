@@ -271,6 +271,19 @@ fn committing_alone_is_recorded_at_once_unless_the_cluster_is_being_built() {
 }
 
 #[test]
+fn committing_alone_is_recorded_after_a_recovery_and_by_a_new_agent() {
+    for found in [promoted("a b", "reached consistency"), cluster("b", "b", &[])] {
+        let mut b = Watcher { detector: Detector::new(None), ..Watcher::new() };
+        b.report = Report { name: "b".into(), is_synchronous_mode: true, ..fixture::leader() };
+        let facts = Arc::make_mut(b.report.postgres.as_mut().unwrap());
+        let tamada_model::Probe::Live(live) = &mut facts.probe else { panic!("{facts:?}") };
+        live.synchronous.names = tamada_model::SyncNames::parse("");
+        let kinds = b.sees(1, found);
+        assert!(kinds.contains("committing-alone"), "{kinds}");
+    }
+}
+
+#[test]
 fn an_outage_without_a_failover_is_recorded() {
     let mut b = Watcher { rank: 1, ..Watcher::new() };
     assert_eq!(b.sees(15, cluster("a", "a:stopping b", &[])) + &b.sees(7, cluster("", "b", &[])), "");
