@@ -52,7 +52,9 @@ fn random_faults() {
     failures.extend((run.injector.exits > 0).then(|| format!("{} agents exited by themselves", run.injector.exits)));
     let allowed = if options.is_synchronous() { Loss::Nothing } else { ASYNC_LOSS };
     failures.extend(run.check("commits", "public", &run.commits, allowed).err());
-    failures.extend(run.check_requests().err());
+    if options.is_synchronous() {
+        failures.extend(run.check_requests().err());
+    }
     let overlap = if options.fast_failover { FAST_FAILOVER_OVERLAP } else { Duration::ZERO };
     failures.extend(run.check("local commits", "probes", &run.probes, Loss::Unconfirmed(overlap)).err());
     assert!(failures.is_empty(), "{options}:\n{}", failures.join("\n"));

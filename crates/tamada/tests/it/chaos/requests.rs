@@ -88,6 +88,7 @@ impl Requests {
         let known = locked(&self.known);
         let missing: Vec<_> = known.iter().filter(|(id, _)| !rows.contains(id)).collect();
         match missing.len() {
+            0 if known.is_empty() => Err("no request has succeeded, so nothing was checked".to_owned()),
             0 => Ok(format!(
                 "{} rows were known to exist, and do; reactions: {:?}",
                 known.len(),
@@ -166,6 +167,7 @@ async fn finds(session: &Session, id: u64) -> Result<bool, Error> {
 #[test]
 fn a_known_row_must_exist() {
     let requests = Requests::default();
+    assert!(requests.check("1").unwrap_err().starts_with("no request has succeeded"));
     locked(&requests.known).extend([(1, Evidence::Commit), (2, Evidence::After(Reaction::Read))]);
     assert!(requests.check("2\n3\n1").is_ok());
     assert!(requests.check("1\n3").unwrap_err().ends_with("are missing: [(2, After(Read))]"));
