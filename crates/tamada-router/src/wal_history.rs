@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use serde_json::Value;
 use tamada_model::{Lsn, Mono};
 
 /// A replica is stale when it has lacked WAL, or has reached no member, for this long.
@@ -17,6 +18,16 @@ pub struct ReplicaWal {
     pub replayed: Lsn,
     /// At least `replayed`.
     pub received: Lsn,
+}
+
+impl ReplicaWal {
+    /// From a member's status document. What a primary has written counts as replayed, and a missing number as 0.
+    pub fn of_status(status: &Value) -> Self {
+        let position = |key| status["xlog"][key].as_u64().map(Lsn::new);
+        let replayed = position("location").or(position("replayed_location")).unwrap_or_default();
+        let received = replayed.max(position("received_location").unwrap_or_default());
+        Self { timeline: status["timeline"].as_u64().unwrap_or(0), replayed, received }
+    }
 }
 
 /// When each of the primary's recent positions was first seen.

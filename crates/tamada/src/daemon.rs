@@ -200,6 +200,7 @@ fn start_executor(
         has_addresses: vips.status().has_primary_addresses(),
     });
     let citus = crate::citus::start(configuration, embedded.as_ref(), &postgres, &client, reports.subscribe());
+    let staleness = crate::staleness::start(postgres.clone(), client.clone(), reports.clone());
     Ok(Executor {
         name: checked.me.name.clone(),
         claim: name,
@@ -217,6 +218,7 @@ fn start_executor(
         guard,
         watchdog,
         vips,
+        staleness,
         pgbouncers,
         running: Default::default(),
         replies: Default::default(),
@@ -265,7 +267,7 @@ fn start_services(
     Ok(ChannelHandle {
         dashboard: Dashboard::new(configuration.layers(), latest.clone(), events.list()),
         router_reads: RouterReads::start(Opener::new(&checked.dcs, embedded), configuration.layers(), latest.clone()),
-        staleness: crate::staleness::start(postgres.clone(), client.clone(), executor.reports.clone()),
+        staleness: executor.staleness.clone(),
         beside: crate::beside::Beside::start(postgres.clone()),
         citus: executor.citus.clone(),
         agent_metrics: executor.metrics.clone(),

@@ -164,7 +164,8 @@ impl Driver {
             self.executor.panicked.notify_one();
             return None;
         };
-        self.executor.vips.update(&self.agent);
+        let is_stale = self.executor.staleness.borrow().is_some();
+        self.executor.vips.update(&self.agent, is_stale);
         let mut exit = None;
         for mut effect in effects {
             removal::apply_to(&mut effect, &self.executor.cluster, &self.executor.name);

@@ -54,6 +54,7 @@ pub struct Executor {
     pub pgbouncers: PgBouncers,
     pub citus: Option<tamada_citus::Citus>,
     pub vips: Vips,
+    pub staleness: crate::staleness::Staleness,
     pub running: BTreeMap<JobId, (String, CancelToken)>,
     pub replies: BTreeMap<RequestId, oneshot::Sender<Reply>>,
     /// The cluster at the last successful read of the DCS.

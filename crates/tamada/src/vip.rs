@@ -154,7 +154,7 @@ impl Vips {
     }
 
     /// Follows the core's state. Called after every event.
-    pub fn update(&mut self, agent: &Agent) {
+    pub fn update(&mut self, agent: &Agent, is_stale: bool) {
         let config = self.config.borrow();
         let Some(addresses) = self.addresses.borrow().clone().filter(|_| !config.addresses.is_empty()) else {
             self.primary.forget();
@@ -175,7 +175,7 @@ impl Vips {
             if report.postgres.is_none() {
                 continue;
             }
-            let healthy = !view.is_locked() && tamada_api::server::is_healthy_replica(&view, max_lag);
+            let healthy = !view.is_locked() && tamada_api::server::is_healthy_replica(&view, max_lag, is_stale);
             let candidacy = Candidacy {
                 vip: vip.clone(),
                 healthy,

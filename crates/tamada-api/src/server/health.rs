@@ -34,10 +34,10 @@ pub(super) fn makes_no_progress(view: &StatusView) -> bool {
     view.is_stalled() || view.agent_stall().is_some() && !view.report().pause
 }
 
-/// Whether `GET /replica?lag=MAX_LAG` gets 200, unless the replica is stale.
-pub fn is_healthy_replica(view: &StatusView, max_lag: Option<u64>) -> bool {
+/// Whether `GET /replica?lag=MAX_LAG` gets 200.
+pub fn is_healthy_replica(view: &StatusView, max_lag: Option<u64>, is_stale: bool) -> bool {
     let query = max_lag.map(|bytes| format!("lag={bytes}"));
-    is_healthy("/replica", &Query::parse(query.as_deref()), view, false)
+    is_healthy("/replica", &Query::parse(query.as_deref()), view, is_stale)
 }
 
 /// How old the facts about PostgreSQL may be for a health check. A flood of checks costs about five queries a second.
@@ -465,6 +465,17 @@ mod tests {
         ] {
             assert_eq!(codes(path, &reports, fixture::now()), expected, "{path}");
         }
+    }
+
+    #[test]
+    fn a_stale_replica_fails_any_limit_of_the_lag() {
+        let report = fixture::standby();
+        let passes =
+            |max_lag, is_stale| is_healthy_replica(&StatusView::new(&report, fixture::now()), max_lag, is_stale);
+        assert_eq!(
+            [passes(Some(1 << 40), false), passes(Some(1 << 40), true), passes(None, true)],
+            [true, false, true]
+        );
     }
 
     #[test]

@@ -17,6 +17,7 @@ use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
 use super::topology::{Health, Status};
+use crate::ReplicaWal;
 
 /// How many addresses of a host name are tried.
 const MAX_ADDRESSES: usize = 4;
@@ -133,16 +134,15 @@ pub fn is_same_scope(a: &str, b: &str) -> bool {
 }
 
 fn parse_status(code: u16, body: &Value, leader_position: Lsn) -> Option<Status> {
-    let wal = &body["xlog"];
-    let position = Lsn::new(wal["location"].as_u64().or(wal["replayed_location"].as_u64()).unwrap_or(0));
+    let ReplicaWal { timeline, replayed: position, received } = ReplicaWal::of_status(body);
     let tags = Tags(body["tags"].as_object().cloned().unwrap_or_default());
     Some(Status {
         has_lease: code == 200,
         state: body["state"].as_str()?.to_owned(),
         role: body["role"].as_str().and_then(Role::parse),
-        timeline: body["timeline"].as_u64().unwrap_or(0),
+        timeline,
         position,
-        received: position.max(Lsn::new(wal["received_location"].as_u64().unwrap_or(0))),
+        received,
         lag: leader_position.since(position),
         noloadbalance: tags.noloadbalance(),
         nostream: tags.nostream(),
