@@ -57,7 +57,7 @@ fn is_client(title: &str) -> bool {
     let begins_with =
         |name: &&str| purpose.strip_prefix(*name).is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', ':']));
     // A client's title begins with its role, which may be `logger`. Only clients and walsenders show an address.
-    match purpose.split(' ').any(|word| word == "[local]" || word.ends_with(')')) {
+    match table::shows_address(purpose) {
         true => !begins_with(&"walsender"),
         false => !(AUXILIARY.iter().any(begins_with) || purpose.contains("parallel worker")),
     }
@@ -67,10 +67,12 @@ fn is_client(title: &str) -> bool {
 pub(crate) async fn request_fast_shutdown(postmaster: &Postmaster) -> io::Result<Suspended> {
     let pid = postmaster.pid;
     let found = tokio::time::timeout(TITLES_TIMEOUT, run_on_new_thread(move || of(pid).collect())).await;
-    let mut sessions: Vec<i32> = found.ok().and_then(Result::ok).unwrap_or_else(|| table::children(pid));
+    let found: Option<Vec<i32>> = found.ok().and_then(Result::ok);
+    let has_auxiliary = found.is_none();
+    let mut sessions = found.unwrap_or_else(|| table::children(pid));
     sessions.retain(|session| table::stat(*session).is_some_and(|stat| stat.parent == pid && !stat.stopped));
     signal_all(&sessions, Signal::STOP);
-    let suspended = Suspended { postmaster: pid, sessions };
+    let suspended = Suspended { postmaster: pid, sessions, has_auxiliary };
     postmaster.signal(Signal::INT).map(|()| suspended)
 }
 
@@ -78,6 +80,8 @@ pub(crate) async fn request_fast_shutdown(postmaster: &Postmaster) -> io::Result
 pub(crate) struct Suspended {
     postmaster: i32,
     sessions: Vec<i32>,
+    /// All children count as sessions.
+    has_auxiliary: bool,
 }
 
 impl Suspended {
@@ -85,7 +89,7 @@ impl Suspended {
     pub async fn resume_when_signalled(self) {
         let deadline = Deadline::after(SIGNAL_TIMEOUT);
         let is_spared = |pid: &i32| table::has_pending(*pid, &[Signal::TERM, Signal::QUIT]) == Some(false);
-        while self.sessions.iter().any(is_spared) {
+        while awaits_signal(self.sessions.iter().map(is_spared), self.has_auxiliary) {
             settled(self.postmaster).await;
             if deadline.has_passed() {
                 break;
@@ -97,17 +101,22 @@ impl Suspended {
     }
 }
 
+/// The checkpointer and the walsenders are spared until the sessions have exited. If they are among the suspended, the
+/// wait therefore ends with the postmaster's first signal.
+fn awaits_signal(mut are_spared: impl Iterator<Item = bool>, has_auxiliary: bool) -> bool {
+    if has_auxiliary { are_spared.min() == Some(true) } else { are_spared.any(|is_spared| is_spared) }
+}
+
 impl Drop for Suspended {
     fn drop(&mut self) {
         signal_all(&self.sessions, Signal::CONT);
     }
 }
 
-/// For an adopted server: the previous agent may have been killed while the sessions were suspended. A suspended process
-/// does not wait for a disk, so its title can be read.
+/// For an adopted server: the previous agent may have been killed while the sessions, or all children, were suspended.
 pub(crate) fn resume_all(postmaster: i32) {
     let mut sessions = table::children(postmaster);
-    sessions.retain(|pid| table::stat(*pid).is_some_and(|stat| stat.stopped) && is_client(&table::title(*pid)));
+    sessions.retain(|pid| table::stat(*pid).is_some_and(|stat| stat.stopped));
     signal_all(&sessions, Signal::CONT);
 }
 
@@ -121,6 +130,13 @@ fn signal_all(processes: &[i32], signal: Signal) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_suspended_checkpointer_is_not_waited_for() {
+        let cases = [[true, true], [true, false], [false, false]];
+        assert_eq!(cases.map(|spared| awaits_signal(spared.into_iter(), false)), [true, true, false]);
+        assert_eq!(cases.map(|spared| awaits_signal(spared.into_iter(), true)), [true, false, false]);
+    }
 
     #[test]
     fn auxiliary_processes_are_not_clients() {
