@@ -130,7 +130,30 @@ fn prepared_statements_and_logins_see_no_switchover_restart_or_major_upgrade() {
         load.goes_on(&hosts);
         assert!(hosts.succeeds(APP, &login("app", "postgres", "show server_version")).starts_with("17."));
         assert_eq!(hosts.succeeds(APP, "grep -c 'PAUSE command issued' ../pgbouncer.log"), "3\n");
+        drop(load);
+        an_upgrade_that_outlasts_the_pause_fails_no_lookup(&hosts);
     });
+}
+
+/// PgBouncer is resumed early, so its lookups wait at the router and are the new primary's first clients.
+fn an_upgrade_that_outlasts_the_pause_fails_no_lookup(hosts: &Hosts) {
+    for host in [0, 1] {
+        hosts.succeeds(host, "echo 'pgbouncer: {pause_timeout: 0.5, max_pause: 1}' >> etc/tamada.yml");
+        hosts.reload(host);
+    }
+    hosts.succeeds(0, "tamadactl upgrade --finalize --force");
+    // A leader that created the function only after its start would be late, as it is with many databases.
+    let delay = "create function delay() returns event_trigger language plpgsql as 'begin perform pg_sleep(1.5); end'; \
+        create event trigger delay on ddl_command_start when tag in ('CREATE FUNCTION') execute function delay(); \
+        alter event trigger delay enable always";
+    sql(hosts, "postgres", delay);
+    let version = login("app", "postgres", "show server_version");
+    let _logins = hosts.spawn(APP, &format!("while :; do {version}; sleep 0.05; done"), "logins");
+    let report = hosts.succeeds(0, "tamadactl upgrade --to 18 --no-reserve --without-backup --force 2>&1");
+    assert!(report.contains("pgbouncer.max_pause"), "{report}");
+    assert!(wait("the application logs in", || hosts.run(APP, &version).ok()).starts_with("18."));
+    let log = fs::read_to_string(hosts.cluster.base.join("pgbouncer.log")).unwrap();
+    assert_eq!(log.lines().find(|line| line.contains(FUNCTION)), None);
 }
 
 fn only_ordinary_users_on_this_host_log_in(hosts: &Hosts) {
