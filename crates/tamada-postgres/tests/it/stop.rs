@@ -151,6 +151,7 @@ fn has_queued_sigterm(pid: i32) -> bool {
 }
 
 /// Blocks the runtime, so that the agent does nothing meanwhile.
+#[expect(clippy::disallowed_methods, reason = "polls the state of another process")]
 fn block_until(what: &str, condition: impl Fn() -> bool) {
     let started = Instant::now();
     while !condition() {
