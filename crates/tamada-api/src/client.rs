@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use hyper::body::Bytes;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Method};
 use tamada_model::{BasicAuth, CtlConfig};
-use tamada_net::http::{self, Request};
+use tamada_net::http::{self, Pool, Request};
 use tamada_net::locked;
 use tamada_net::tls::{Reloading, TlsClient};
 
@@ -37,6 +38,8 @@ pub struct Client {
 struct State {
     authentication: Option<BasicAuth>,
     tls: Reloading<TlsClient>,
+    /// The connections of [`Client::poll`], which were made with `tls`.
+    pool: Arc<Pool>,
 }
 
 /// One REST request.
@@ -68,8 +71,8 @@ impl Client {
 
     fn build(config: &CtlConfig, is_agent: bool) -> Self {
         let tls = Reloading::lazy(client_options(config, is_agent));
-        let state = Arc::new(Mutex::new(State { authentication: config.authentication.clone(), tls }));
-        Self { state, is_agent, polls: Arc::default() }
+        let state = State { authentication: config.authentication.clone(), tls, pool: Arc::default() };
+        Self { state: Arc::new(Mutex::new(state)), is_agent, polls: Arc::default() }
     }
 
     /// Replaces the credentials and certificates of this client and all its clones.
@@ -78,7 +81,7 @@ impl Client {
         let mut state = locked(&self.state);
         state.authentication = config.authentication.clone();
         if *state.tls.options() != options {
-            state.tls = Reloading::lazy(options);
+            (state.tls, state.pool) = (Reloading::lazy(options), Arc::default());
         }
     }
 
@@ -86,9 +89,17 @@ impl Client {
         self.send(Call { method: Method::GET, url: url.to_owned(), body: None }, timeout).await
     }
 
+    /// A `GET` that needs no password and is repeated often. It keeps its connection open for the next one.
+    pub async fn poll(&self, url: &str, timeout: Duration) -> Result<Response, CallError> {
+        let State { tls, pool, .. } = locked(&self.state).clone();
+        let request =
+            Request { method: Method::GET, url: url.to_owned(), headers: HeaderMap::new(), body: Bytes::new() };
+        http::poll(request, &tls, &pool, timeout).await
+    }
+
     /// Sends the request and reads the whole response within `timeout`.
     pub async fn send(&self, call: Call, timeout: Duration) -> Result<Response, CallError> {
-        let State { authentication, tls } = locked(&self.state).clone();
+        let State { authentication, tls, .. } = locked(&self.state).clone();
         let mut headers = HeaderMap::new();
         if call.body.is_some() {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));

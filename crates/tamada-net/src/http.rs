@@ -1,23 +1,22 @@
-//! A small HTTP(S) client: one request, one connection, one deadline.
+//! A small HTTP(S) client: one request, one deadline, and unless the caller has a [`Pool`], one connection.
 //!
 //! A request ends with a response of any status, or with an error that says whether the server may have acted on it.
 //!
 //! This uses hyper's connection API and not hyper-util's pooling client. With that client, a timeout drops the request
-//! without showing whether it was sent, and OpenSSL would need a connector that is longer than `connect` here. Requests
-//! are rare, so a pool would only cost memory.
+//! without showing whether it was sent, and OpenSSL would need a connector that is longer than `connect` here.
 
+mod connection;
+mod pool;
 mod url;
 
 use std::borrow::Cow;
-use std::error::Error;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use hyper::{HeaderMap, Method};
-use hyper_util::rt::TokioIo;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
@@ -25,10 +24,9 @@ use crate::clock::Deadline;
 use crate::error_chain::chain;
 use crate::tls::{PeerAlert, Reloading, TlsClient};
 use crate::{Detail, Stream};
+use connection::{Connection, Message};
+pub use pool::Pool;
 use url::Address;
-
-/// Larger responses are refused. A cluster of hundreds of members needs far less.
-const BODY_MAX: usize = 8 * 1024 * 1024;
 
 #[derive(Clone, Debug)]
 pub struct Request {
@@ -104,59 +102,105 @@ pub async fn send_over(
     tls: &Reloading<TlsClient>,
     limit: Duration,
 ) -> Result<Response, RequestError> {
-    let mut is_sent = false;
-    timeout(limit, attempt(family, request, tls, Deadline::after(limit), &mut is_sent)).await.unwrap_or_else(|_| {
-        let reason = format!("timed out after {:.1} seconds", limit.as_secs_f64());
-        Err(if is_sent { RequestError::Unanswered(reason) } else { RequestError::Unreachable(reason.into()) })
-    })
+    Transport { family, tls, pool: None }.send(&request, limit).await
 }
 
-async fn attempt(
-    family: Family,
+/// Like [`send`], on a connection of the pool if it has one. If that fails, the request is sent again on a new one, so
+/// it must be one that changes nothing.
+pub async fn poll(
     request: Request,
     tls: &Reloading<TlsClient>,
-    deadline: Deadline,
-    is_sent: &mut bool,
+    pool: &Pool,
+    limit: Duration,
 ) -> Result<Response, RequestError> {
-    let address = Address::parse(&request.url).map_err(RequestError::Impossible)?;
-    let mut message = hyper::Request::builder()
-        .method(request.method)
-        .uri(address.path_and_query.as_str())
-        .header(HOST, &address.authority)
-        .header(USER_AGENT, concat!("Tamada/", env!("CARGO_PKG_VERSION")))
-        .header(CONNECTION, "close")
-        .body(Full::new(request.body))
-        .map_err(impossible)?;
-    message.headers_mut().extend(request.headers);
-    let stream = connect(family, &address, tls, deadline).await?;
-    *is_sent = true;
-    exchange(stream, message).await.map_err(|error| match PeerAlert::find(&*error) {
-        Some(alert) => RequestError::Unreachable(alert.into()),
-        None => RequestError::Unanswered(chain(&*error)),
-    })
+    Transport { family: Family::Any, tls, pool: Some(pool) }.send(&request, limit).await
 }
 
-/// Connects to the first of the host's addresses that accepts. Each gets a share of the time, so that one that drops
-/// packets leaves some for the others.
-async fn connect(
+struct Transport<'a> {
     family: Family,
-    address: &Address,
-    tls: &Reloading<TlsClient>,
-    deadline: Deadline,
-) -> Result<Box<dyn Stream>, RequestError> {
-    let tls = if address.https { Some(tls.get().await.map_err(impossible)?) } else { None };
-    let resolved = lookup_host((address.host.as_str(), address.port)).await.map_err(not_sent)?;
-    let candidates: Vec<_> = resolved.filter(|candidate| family == Family::Any || candidate.is_ipv4()).collect();
-    let stream = connect_to_any(&candidates, deadline).await.map_err(not_sent)?;
-    stream.set_nodelay(true).map_err(not_sent)?;
-    match tls {
-        Some(tls) => Ok(Box::new(
-            tls.connect(&address.host, stream).await.map_err(|error| RequestError::Unreachable(error.into()))?,
-        )),
-        None => Ok(Box::new(stream)),
+    tls: &'a Reloading<TlsClient>,
+    pool: Option<&'a Pool>,
+}
+
+impl Transport<'_> {
+    async fn send(&self, request: &Request, limit: Duration) -> Result<Response, RequestError> {
+        let mut is_sent = false;
+        timeout(limit, self.attempt(request, Deadline::after(limit), &mut is_sent)).await.unwrap_or_else(|_| {
+            let reason = format!("timed out after {:.1} seconds", limit.as_secs_f64());
+            Err(if is_sent { RequestError::Unanswered(reason) } else { RequestError::Unreachable(reason.into()) })
+        })
+    }
+
+    async fn attempt(
+        &self,
+        request: &Request,
+        deadline: Deadline,
+        is_sent: &mut bool,
+    ) -> Result<Response, RequestError> {
+        let address = Address::parse(&request.url).map_err(RequestError::Impossible)?;
+        let message = self.message(request, &address)?;
+        let tls = if address.https { Some(self.tls.get().await.map_err(impossible)?) } else { None };
+        let resolved = lookup_host((address.host.as_str(), address.port)).await.map_err(not_sent)?;
+        let resolved: Vec<_> = resolved.filter(|candidate| self.family == Family::Any || candidate.is_ipv4()).collect();
+        let keep = |connection: Option<Connection>, expiry| {
+            if let (Some(pool), Some(connection)) = (self.pool, connection) {
+                pool.put(&address, connection, expiry);
+            }
+        };
+        if let Some((connection, expiry)) = self.pool.and_then(|pool| pool.take(&address, &resolved))
+            && let Some(connection) = connection.ready().await
+        {
+            *is_sent = true;
+            if let Ok((response, connection)) = connection.exchange(message.clone()).await {
+                keep(connection, Some(expiry));
+                return Ok(response);
+            }
+        }
+        let connection = connect(&address.host, &resolved, tls, deadline).await?;
+        *is_sent = true;
+        let (response, connection) =
+            connection.exchange(message).await.map_err(|error| match PeerAlert::find(&*error) {
+                Some(alert) => RequestError::Unreachable(alert.into()),
+                None => RequestError::Unanswered(chain(&*error)),
+            })?;
+        keep(connection, None);
+        Ok(response)
+    }
+
+    fn message(&self, request: &Request, address: &Address) -> Result<Message, RequestError> {
+        let mut message = hyper::Request::builder()
+            .method(request.method.clone())
+            .uri(address.path_and_query.as_str())
+            .header(HOST, &address.authority)
+            .header(USER_AGENT, concat!("Tamada/", env!("CARGO_PKG_VERSION")))
+            .header(CONNECTION, if self.pool.is_some() { "keep-alive" } else { "close" })
+            .body(Full::new(request.body.clone()))
+            .map_err(impossible)?;
+        message.headers_mut().extend(request.headers.clone());
+        Ok(message)
     }
 }
 
+async fn connect(
+    host: &str,
+    candidates: &[SocketAddr],
+    tls: Option<TlsClient>,
+    deadline: Deadline,
+) -> Result<Connection, RequestError> {
+    let stream = connect_to_any(candidates, deadline).await.map_err(not_sent)?;
+    stream.set_nodelay(true).map_err(not_sent)?;
+    let peer = stream.peer_addr().map_err(not_sent)?;
+    let stream: Box<dyn Stream> = match tls {
+        Some(tls) => {
+            Box::new(tls.connect(host, stream).await.map_err(|error| RequestError::Unreachable(error.into()))?)
+        }
+        None => Box::new(stream),
+    };
+    Connection::new(stream, peer).await.map_err(not_sent)
+}
+
+/// Connects to the first address that accepts. Each gets a share of the time, so that one that drops packets leaves some
+/// for the others.
 async fn connect_to_any(mut candidates: &[SocketAddr], deadline: Deadline) -> std::io::Result<TcpStream> {
     while let [first, rest @ ..] = candidates
         && !rest.is_empty()
@@ -168,25 +212,6 @@ async fn connect_to_any(mut candidates: &[SocketAddr], deadline: Deadline) -> st
         candidates = rest;
     }
     TcpStream::connect(candidates).await
-}
-
-type AnyError = Box<dyn Error + Send + Sync>;
-
-/// The connection is driven here and closed with this future, so a timeout leaves no task behind.
-async fn exchange(stream: Box<dyn Stream>, message: hyper::Request<Full<Bytes>>) -> Result<Response, AnyError> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let mut response = std::pin::pin!(async move {
-        let (head, body) = sender.send_request(message).await?.into_parts();
-        let body = Limited::new(body, BODY_MAX).collect().await?;
-        Ok::<_, AnyError>(Response { status: head.status.as_u16(), headers: head.headers, body: body.to_bytes() })
-    });
-    tokio::select! {
-        // The request is queued before the connection first runs, so that it receives the connection's error.
-        biased;
-        result = &mut response => result,
-        // Data that arrived before the server closed is still to be read.
-        _ = connection => response.await,
-    }
 }
 
 fn impossible(error: impl ToString) -> RequestError {

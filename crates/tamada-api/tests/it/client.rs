@@ -58,6 +58,52 @@ async fn http_1_0_responses_end_with_the_connection() {
     }
 }
 
+/// Answers each request with the number of its connection. It closes a connection, unannounced, at its third request.
+async fn counting_server(head: &'static str) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let url = format!("http://{}/leader", listener.local_addr().expect("it is bound"));
+    tokio::spawn(async move {
+        for number in 1..=9 {
+            let (mut stream, _) = listener.accept().await.expect("a client");
+            tokio::spawn(async move {
+                for _ in 0..2 {
+                    let mut request = Vec::new();
+                    while !request.ends_with(b"\r\n\r\n") {
+                        stream.read_buf(&mut request).await.ok().filter(|read| *read > 0)?;
+                    }
+                    let response = format!("{head}\r\nContent-Length: 1\r\n\r\n{number}");
+                    stream.write_all(response.as_bytes()).await.ok()?;
+                }
+                stream.read_u8().await.ok()
+            });
+        }
+    });
+    url
+}
+
+#[tokio::test]
+async fn polls_share_a_connection_while_the_server_keeps_it() {
+    for (head, connections) in
+        [("HTTP/1.1 200 OK", "11223"), ("HTTP/1.1 200 OK\r\nConnection: close", "12345"), ("HTTP/1.0 200 OK", "12345")]
+    {
+        let (url, client) = (counting_server(head).await, Client::default());
+        let mut used = String::new();
+        for _ in 0..5 {
+            used += &client.poll(&url, TIMEOUT).await.expect("a response").text();
+        }
+        assert_eq!(used, connections, "{head}");
+    }
+}
+
+#[tokio::test]
+async fn polls_connect_again_after_a_change_of_the_tls_settings_and_other_requests_always() {
+    let (url, client) = (counting_server("HTTP/1.1 200 OK").await, Client::default());
+    assert_eq!(client.poll(&url, TIMEOUT).await.expect("a response").text(), "1");
+    assert_eq!(client.get(&url, TIMEOUT).await.expect("a response").text(), "2");
+    client.configure(&CtlConfig { insecure: true, ..CtlConfig::default() });
+    assert_eq!(client.poll(&url, TIMEOUT).await.expect("a response").text(), "3");
+}
+
 #[tokio::test]
 async fn credentials_are_sent_only_with_writes() {
     let (url, pending) = one_shot_server("HTTP/1.0 200 OK\r\n\r\n").await;

@@ -91,7 +91,7 @@ impl Probe {
         let api_url = self.key.api_url.as_deref();
         let api_url = api_url.ok_or_else(|| RestError::NoResponse("it publishes no api_url".to_owned()))?;
         let url = format!("{}/leader", base_url(api_url));
-        let response = self.client.get(&url, self.timeout).await;
+        let response = self.client.poll(&url, self.timeout).await;
         let response = response.map_err(|error| RestError::NoResponse(error.to_string()))?;
         let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let scope = body["patroni"]["scope"].as_str().unwrap_or(&self.scope);

@@ -124,7 +124,7 @@ async fn ask(client: &Client, scope: &str, url: &str) -> Result<TopologyDocument
 }
 
 async fn get(client: &Client, url: &str) -> Result<(u16, Value), MemberError> {
-    match client.get(url, TIMEOUT).await {
+    match client.poll(url, TIMEOUT).await {
         Ok(response) => Ok((response.status, serde_json::from_slice(&response.body).unwrap_or_default())),
         Err(CallError::Impossible(error)) => Err(MemberError::Mismatch(error)),
         Err(CallError::Unreachable(detail)) if detail.cause.is_some() => Err(MemberError::Mismatch(detail.text)),

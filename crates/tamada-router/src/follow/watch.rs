@@ -43,7 +43,7 @@ impl Watch {
         let pause = now.until(self.not_before);
         async move {
             tokio::time::sleep(pause).await;
-            let Ok(response) = client.get(&url, TIMEOUT).await else { return Answer::Failed };
+            let Ok(response) = client.poll(&url, TIMEOUT).await else { return Answer::Failed };
             let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
             let Some(version) = body["version"].as_str() else { return Answer::Unsupported };
             Answer::Version { version: version.to_owned(), is_stopping: body["stopping"] == true }
