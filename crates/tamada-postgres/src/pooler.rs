@@ -146,21 +146,25 @@ impl PoolerAccess {
             "SELECT prosrc = {body} AND has_function_privilege('{GROUP}', oid, 'EXECUTE') FROM pg_proc \
              WHERE oid = to_regprocedure('{function}')"
         );
+        let mut changes = Vec::new();
         if !client.query_row(&is_current).await?.boolean(0) {
-            let create = format!(
+            changes.push(format!(
                 "CREATE OR REPLACE FUNCTION {function} RETURNS TABLE (usename name, passwd text) LANGUAGE sql STABLE \
                  SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS {body}; \
                  REVOKE ALL ON FUNCTION {function} FROM PUBLIC; GRANT EXECUTE ON FUNCTION {function} TO {GROUP}; \
                  GRANT USAGE ON SCHEMA information_schema TO {GROUP}"
-            );
-            client.query(&create).await?;
+            ));
         }
         if !database.admits_group {
-            client
-                .query(&format!("GRANT CONNECT ON DATABASE {} TO {GROUP}", escape_identifier(&database.name)))
-                .await?;
+            changes.push(format!("GRANT CONNECT ON DATABASE {} TO {GROUP}", escape_identifier(&database.name)));
         }
-        Ok(())
+        if changes.is_empty() {
+            return Ok(());
+        }
+        if self.upgraded.is_some() {
+            suspend_event_triggers(&mut client, &mut changes).await?;
+        }
+        client.query(&changes.join("; ")).await.map(drop)
     }
 
     async fn databases(&mut self) -> Result<Vec<Database>, PgError> {
@@ -214,6 +218,18 @@ struct Database {
     oid: String,
     name: String,
     admits_group: bool,
+}
+
+/// Surrounds a transaction's statements, so that they fire not even the triggers that ignore `session_replication_role`.
+/// During an upgrade, one could write to a table whose file is still the old version's, and which the standbys link.
+async fn suspend_event_triggers(client: &mut Client, statements: &mut Vec<String>) -> Result<(), PgError> {
+    let sql = "SELECT quote_ident(evtname), CASE evtenabled WHEN 'A' THEN 'ALWAYS' ELSE 'REPLICA' END \
+               FROM pg_event_trigger WHERE evtenabled IN ('A', 'R')";
+    for row in client.query(sql).await?.pop().unwrap_or_default() {
+        statements.insert(0, format!("ALTER EVENT TRIGGER {} DISABLE", row.text(0)));
+        statements.push(format!("ALTER EVENT TRIGGER {} ENABLE {}", row.text(0), row.text(1)));
+    }
+    Ok(())
 }
 
 /// The group exists from the registration of the first pooler until the removal of the last.

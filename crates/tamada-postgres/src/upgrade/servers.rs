@@ -40,6 +40,7 @@ impl PrivateServer<'_> {
     /// The install user in `template1`. No login trigger fires, because it could write to a file that standbys link.
     pub fn target(&self) -> Target {
         let ssl = [("channel_binding", "disable"), ("client_encoding", session_settings::CLIENT_ENCODING)];
+        let no_login_triggers = if self.major >= PgMajor::of(17) { " -c event_triggers=off" } else { "" };
         Target {
             host: Host::Socket(self.marker.socket_dir.clone()),
             port: PORT,
@@ -47,7 +48,7 @@ impl PrivateServer<'_> {
             password: None,
             database: "template1".to_owned(),
             application_name: "Patroni upgrade".to_owned(),
-            options: session_settings::options(self.major, 0) + " -c session_replication_role=replica",
+            options: session_settings::options(self.major, 0) + no_login_triggers,
             replication: false,
             timeout: Some(QUERY_TIMEOUT),
             ssl: ssl.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),

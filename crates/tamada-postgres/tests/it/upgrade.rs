@@ -156,11 +156,21 @@ async fn a_leader_and_a_linked_standby_go_from_15_to_18() {
     let mut access = PoolerAccess::new(a.postgres.clone());
     access.converge_roles(&[("app1".to_owned(), Secret::new("secret"))].into()).await.unwrap();
     access.provide_function().await.unwrap();
+    a.sql(AUDIT_FUNCTIONS).await;
     Box::pin(upgrade(&a, plan(15))).await;
     let may_look_up =
         format!("SELECT has_function_privilege('tamada_pooler_app1', '{LOOKUP_FUNCTION}(text)', 'EXECUTE')");
     assert_eq!(a.sql(&may_look_up).await.as_deref(), Some("t"));
+    let elsewhere = "SELECT string_agg(tag, ', ') FROM audit WHERE port <> current_setting('port')";
+    assert_eq!(a.sql(elsewhere).await, None, "the standby lacks a row that the upgrade's own server has written");
+    assert_eq!(a.sql("SELECT evtenabled FROM pg_event_trigger").await.as_deref(), Some("A"));
 }
+
+const AUDIT_FUNCTIONS: &str = "CREATE TABLE audit (tag text, port text); \
+    CREATE FUNCTION audit() RETURNS event_trigger LANGUAGE plpgsql \
+    AS 'BEGIN INSERT INTO public.audit VALUES (tg_tag, current_setting(''port'')); END'; \
+    CREATE EVENT TRIGGER audit ON ddl_command_start WHEN TAG IN ('CREATE FUNCTION', 'GRANT') EXECUTE FUNCTION audit(); \
+    ALTER EVENT TRIGGER audit ENABLE ALWAYS";
 
 #[tokio::test]
 #[ignore = "make test-all"]
