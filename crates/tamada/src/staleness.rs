@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use serde_json::Value;
 use tamada_api::client::Client;
 use tamada_clock::mono;
-use tamada_model::{Lsn, Member, Mono, Report, Role};
+use tamada_model::{Lsn, Member, Mono, Report};
 use tamada_postgres::Postgres;
 use tamada_router::{ReplicaWal, STALE_AFTER, WalHistory};
 use tamada_wire::rest::StatusView;
@@ -25,7 +25,7 @@ use crate::gather;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 const LACKS_WAL: &str = "it has lacked WAL that another member has for some seconds";
-const CUT_OFF: &str = "it reaches neither the leader nor a member that knows one";
+const CUT_OFF: &str = "it reaches no other member";
 
 /// Why this replica is stale.
 pub type Staleness = watch::Receiver<Option<&'static str>>;
@@ -36,28 +36,9 @@ enum Peer {
     Current(u64, Lsn),
     /// Its agent or its PostgreSQL answers.
     Reachable,
-    /// It is no primary and knows no leader, so it may be cut off together with this member. If it streams, its upstream
-    /// may be a former primary.
-    Leaderless,
     /// Its host answers, and runs no PostgreSQL.
     Stopped,
     Silent,
-}
-
-impl Peer {
-    fn of_status(status: &Value) -> Self {
-        let role = status["role"].as_str().and_then(Role::parse);
-        let is_source = role.is_some_and(|role| role.is_primary() || role == Role::StandbyLeader);
-        let knows_leader = status["cluster_unlocked"] != true || status["failsafe_mode_is_active"] == true;
-        let ReplicaWal { timeline, replayed, .. } = ReplicaWal::of_status(status);
-        if !is_source && !knows_leader {
-            Peer::Leaderless
-        } else if (is_source || status["replication_state"] == "streaming") && replayed > Lsn::ZERO {
-            Peer::Current(timeline, replayed)
-        } else {
-            Peer::Reachable
-        }
-    }
 }
 
 pub fn start(postgres: Postgres, client: Client, reports: watch::Sender<Arc<Report>>) -> Staleness {
@@ -118,7 +99,12 @@ async fn ask(client: &Client, member: &Member) -> Peer {
     if let Some(url) = &member.api_url
         && let Ok(response) = client.get(url, INTERVAL).await
     {
-        return Peer::of_status(&serde_json::from_slice(&response.body).unwrap_or_default());
+        let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        let is_fed = status["replication_state"] == "streaming" || status["role"] == "standby_leader";
+        let position = status["xlog"]["location"].as_u64();
+        let position = position.or(status["xlog"]["replayed_location"].as_u64().filter(|_| is_fed));
+        let timeline = status["timeline"].as_u64().unwrap_or(0);
+        return position.map_or(Peer::Reachable, |position| Peer::Current(timeline, Lsn::new(position)));
     }
     let Some(address) = member.address() else { return Peer::Stopped };
     match timeout(INTERVAL, TcpStream::connect(address)).await {
@@ -144,14 +130,14 @@ impl Evidence {
     fn add(&mut self, peers: &[Peer], own: ReplicaWal, now: Mono) -> Option<&'static str> {
         let position = |peer: &Peer| match *peer {
             Peer::Current(timeline, position) => Some((timeline, position)),
-            Peer::Reachable | Peer::Leaderless | Peer::Stopped | Peer::Silent => None,
+            Peer::Reachable | Peer::Stopped | Peer::Silent => None,
         };
         let newest = peers.iter().filter_map(position).max();
         let has_received = self.own.replace(own.received).is_some_and(|earlier| own.received > earlier);
         // Only a silent member can be a primary that takes writes.
         let is_cut_off = !has_received
             && peers.contains(&Peer::Silent)
-            && peers.iter().all(|peer| matches!(peer, Peer::Silent | Peer::Stopped | Peer::Leaderless));
+            && peers.iter().all(|peer| matches!(peer, Peer::Silent | Peer::Stopped));
         self.cut_off_since = is_cut_off.then(|| self.cut_off_since.unwrap_or(now));
         self.is_behind = newest.is_some_and(|(_, position)| position > own.received);
         match newest {
@@ -166,42 +152,18 @@ impl Evidence {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
-    use super::Peer::{Current, Leaderless, Reachable, Silent, Stopped};
+    use super::Peer::{Reachable, Silent, Stopped};
     use super::*;
 
     #[test]
-    fn only_a_primary_or_a_member_that_knows_a_leader_is_evidence() {
-        let peer = |role, state, unlocked, failsafe| {
-            let position = if role == "primary" { "location" } else { "replayed_location" };
-            Peer::of_status(&json!({
-                "role": role, "replication_state": state, "timeline": 2, "xlog": {position: 100},
-                "cluster_unlocked": unlocked, "failsafe_mode_is_active": failsafe,
-            }))
-        };
-        let current = Current(2, Lsn::new(100));
-        assert_eq!(peer("replica", "", true, false), Leaderless, "a demoted primary");
-        assert_eq!(peer("replica", "streaming", true, false), Leaderless, "its replica");
-        assert_eq!(peer("replica", "streaming", true, true), current);
-        assert_eq!(peer("replica", "streaming", false, false), current);
-        assert_eq!(peer("replica", "", false, false), Reachable);
-        assert_eq!(peer("primary", "", true, false), current);
-        assert_eq!(peer("standby_leader", "", true, false), current);
-        assert_eq!(Peer::of_status(&json!({"role": "primary", "cluster_unlocked": true})), Reachable, "it is busy");
-    }
-
-    #[test]
     fn a_replica_is_stale_only_while_another_member_may_be_ahead() {
-        let current = |position| Current(1, Lsn::new(position));
+        let current = |position| Peer::Current(1, Lsn::new(position));
         for (peers, growth, expected) in [
             ([current(100), Silent], 0, None),
             ([current(101), Reachable], 0, Some(LACKS_WAL)),
             ([current(101), Reachable], 1, None),
             ([Silent, Silent], 0, Some(CUT_OFF)),
             ([Silent, Stopped], 0, Some(CUT_OFF)),
-            ([Silent, Leaderless], 0, Some(CUT_OFF)),
-            ([Stopped, Leaderless], 0, None),
             ([Silent, Silent], 1, None),
             ([Silent, Reachable], 0, None),
             ([Stopped, Stopped], 0, None),
