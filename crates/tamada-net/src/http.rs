@@ -28,6 +28,9 @@ use connection::{Connection, Message};
 pub use pool::Pool;
 use url::Address;
 
+/// A kept connection that fails this soon was closed before the request. A later failure is the server's answer to it.
+const REPEAT_WITHIN: Duration = Duration::from_secs(1);
+
 #[derive(Clone, Debug)]
 pub struct Request {
     pub method: Method,
@@ -105,8 +108,8 @@ pub async fn send_over(
     Transport { family, tls, pool: None }.send(&request, limit).await
 }
 
-/// Like [`send`], on a connection of the pool if it has one. If that fails, the request is sent again on a new one, so
-/// it must be one that changes nothing.
+/// Like [`send`], on a connection of the pool if it has one. If that turns out to be closed, the request is sent again
+/// on a new one, so it must be one that changes nothing.
 pub async fn poll(
     request: Request,
     tls: &Reloading<TlsClient>,
@@ -151,9 +154,14 @@ impl Transport<'_> {
             && let Some(connection) = connection.ready().await
         {
             *is_sent = true;
-            if let Ok((response, connection)) = connection.exchange(message.clone()).await {
-                keep(connection, Some(expiry));
-                return Ok(response);
+            let repeat_until = Deadline::after(REPEAT_WITHIN);
+            match connection.exchange(message.clone()).await {
+                Ok((response, connection)) => {
+                    keep(connection, Some(expiry));
+                    return Ok(response);
+                }
+                Err(error) if repeat_until.has_passed() => return Err(RequestError::Unanswered(chain(&*error))),
+                Err(_) => {}
             }
         }
         let connection = connect(&address.host, &resolved, tls, deadline).await?;
