@@ -56,6 +56,11 @@ impl Env {
         self.installed.iter().map(PathBuf::as_path).find(|file| file.try_exists().unwrap_or(true))
     }
 
+    /// On such a host, `tamada init install` puts this marker where a member has its configuration.
+    pub fn is_application_host(&self) -> bool {
+        self.installed.first().is_some_and(|file| file.with_file_name("application.json").exists())
+    }
+
     pub fn temp_dir(&self) -> PathBuf {
         self.get("TMPDIR").map_or_else(|| PathBuf::from("/tmp"), PathBuf::from)
     }

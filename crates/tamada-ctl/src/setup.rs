@@ -18,7 +18,7 @@ use tamada_raft::transport::Security;
 
 use crate::cli::{Args, CONFIG_FILE, DCS_URL, INSECURE};
 use crate::env::Env;
-use crate::failure::Failure;
+use crate::failure::{Failure, OTHER_HOST_HINT};
 
 pub struct Setup {
     local: LocalConfig,
@@ -31,6 +31,7 @@ pub struct Setup {
     /// Whether the DCS could not be used, because of its settings or of an error.
     has_failed: bool,
     lacks_credentials: bool,
+    is_application_host: bool,
 }
 
 impl Setup {
@@ -60,6 +61,7 @@ impl Setup {
             checked: None,
             has_failed: false,
             lacks_credentials: false,
+            is_application_host: env.is_application_host(),
         };
         // The installed file is the last resort, so that it changes nothing for a caller with another source.
         let has_source = named.is_some() || user_file.is_some() || setup.dcs_url.is_some();
@@ -188,7 +190,8 @@ impl Setup {
             return Err(Failure::Command(format!(
                 "Can not find suitable configuration of distributed configuration store\nAvailable implementations: {}",
                 rows::DCS_SECTIONS.join(", ")
-            )));
+            ))
+            .with_hints(self.is_application_host.then(|| format!("this is an application host; {OTHER_HOST_HINT}"))));
         }
         check_for_ctl(&self.local, self.dcs_url.as_deref()).map_err(|errors| invalid_config(&errors))
     }
@@ -286,6 +289,12 @@ mod tests {
 
         std::fs::write(&installed, "scope: [").unwrap();
         assert!(setup(&[]).require_usable().is_err());
+
+        std::fs::remove_file(&installed).unwrap();
+        let has_hint = || format!("{:?}", setup(&[]).dcs_config().err()).contains("Hint: this is an application host");
+        assert!(!has_hint());
+        std::fs::write(base.join("application.json"), "{}").unwrap();
+        assert!(has_hint());
         std::fs::remove_dir_all(&base).unwrap();
     }
 }

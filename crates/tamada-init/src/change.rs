@@ -142,6 +142,7 @@ pub fn client(directory: &Path, clients: &Clients) -> Result<String, Error> {
         others.retain(|other| other.name != application.name);
         selected.push(application);
     }
+    check_successors(&record.cluster()?.hosts, &clients.forgotten, &selected)?;
     let options = recorded_options(&record, &clients.forgotten);
     let cluster = Cluster::with_applications(options, hosts.clone(), [&others[..], &selected].concat())
         .map_err(|error| suggest_forgetting(error, &hosts, &others))?;
@@ -166,6 +167,15 @@ pub fn client(directory: &Path, clients: &Clients) -> Result<String, Error> {
         true => format!("Forgot {} in {}.", clients.forgotten.join(", "), directory.display()),
         false => format!("Wrote {} to {}.\n{}", names.join(", "), directory.display(), steps.trim_end()),
     })
+}
+
+/// `client` forgets a database host or a witness only for an application host that takes its name or address.
+fn check_successors(hosts: &[Host], forgotten: &[String], selected: &[Application]) -> Result<(), ClusterError> {
+    let folded = |name: &str| name.to_lowercase().replace('-', "_");
+    let has_successor =
+        |host: &Host| selected.iter().any(|new| folded(&new.name) == folded(&host.name) || new.address == host.address);
+    let mistaken = hosts.iter().find(|host| forgotten.contains(&host.name) && !has_successor(host));
+    mistaken.map_or(Ok(()), |host| Err(ClusterError::NotApplication(host.name.clone())))
 }
 
 /// A single word stands for the known host with that name or address, if there is one.
@@ -369,5 +379,16 @@ mod tests {
         let command =
             |group| format!("\n  sudo tamadactl edit-config --group {group} -s 'voter_sites={{\"x\":[\"w\"]}}'");
         assert!(placed.unwrap().ends_with(&format!("`doctor`:{}{}", command(0), command(1))));
+    }
+
+    #[test]
+    fn client_forgets_a_database_host_only_for_its_successor() {
+        let hosts = cluster("db1=10.0.0.1 db2=10.0.0.2 db3=10.0.0.3").unwrap().hosts;
+        let check = |name: &str, address: &str| {
+            let new = Application { name: name.to_owned(), address: address.parse().unwrap(), has_pooler: false };
+            check_successors(&hosts, &["db2".to_owned()], &[new])
+        };
+        assert!(check("app1", "10.0.0.2").is_ok() && check("DB2", "10.0.0.5").is_ok());
+        assert!(check("app1", "10.0.0.5").unwrap_err().to_string().contains("tamadactl member remove db2"));
     }
 }

@@ -106,6 +106,11 @@ pub enum ClusterError {
     Recorded { conflict: Box<ClusterError>, name: String },
     #[error("{0} is an application host\nHint: to write its directory again, run `tamada init client`.")]
     IsApplication(String),
+    #[error(
+        "{0} is a database host or a witness, not an application host\nHint: to take it out of the cluster, run \
+         `sudo tamadactl member remove {0}`. Give `--forget {0}` when another host takes its name or address."
+    )]
+    NotApplication(String),
     #[error("an application host needs a database host to contact, and none would remain")]
     NoMember,
     #[error("the host {0} is given twice")]

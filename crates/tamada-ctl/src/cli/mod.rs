@@ -147,6 +147,8 @@ enum Kind {
     Integer,
     Float,
     OneOf(&'static [&'static str]),
+    /// Like `OneOf`, but ignores case. The choices and the value are in lower case.
+    AnyCaseOf(&'static [&'static str]),
 }
 
 /// A value, or the message for an invalid one. The message is reported only after the whole line is parsed: as in
@@ -158,18 +160,21 @@ impl TypedValueParser for Kind {
 
     fn parse_ref(&self, _: &Command, arg: Option<&Arg>, value: &OsStr) -> Result<Checked, clap::Error> {
         let text = value.to_string_lossy();
+        let value = if matches!(self, Kind::AnyCaseOf(_)) { text.to_lowercase() } else { text.to_string() };
         let expected = match self {
             Kind::Integer if text.trim().parse::<i64>().is_err() => "an integer".to_owned(),
             Kind::Float if text.trim().parse::<f64>().is_err() => "a number".to_owned(),
-            Kind::OneOf(choices) if !choices.contains(&&*text) => format!("one of {}", choices.join(", ")),
-            Kind::Text | Kind::Integer | Kind::Float | Kind::OneOf(_) => return Ok(Ok(text.into_owned())),
+            Kind::OneOf(choices) | Kind::AnyCaseOf(choices) if !choices.contains(&value.as_str()) => {
+                format!("one of {}", choices.join(", "))
+            }
+            Kind::Text | Kind::Integer | Kind::Float | Kind::OneOf(_) | Kind::AnyCaseOf(_) => return Ok(Ok(value)),
         };
         let arg = arg.map(Arg::to_string).unwrap_or_default();
         Ok(Err(format!("invalid value '{text}' for '{arg}': expected {expected}")))
     }
 
     fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
-        let Kind::OneOf(choices) = self else { return None };
+        let (Kind::OneOf(choices) | Kind::AnyCaseOf(choices)) = self else { return None };
         Some(Box::new(choices.iter().copied().map(PossibleValue::new)))
     }
 }
@@ -191,6 +196,7 @@ mod tests {
             ("edit-config -s a=1 -p b=2 --set c=3", "edit-config pg=b=2 set=a=1,c=3"),
             ("flush demo restart", "flush CLUSTER_NAME=demo MEMBER_NAMES= TARGET=restart"),
             ("flush demo a --force b restart", "flush CLUSTER_NAME=demo MEMBER_NAMES=a,b TARGET=restart force="),
+            ("connect --driver pgJDBC", "connect driver=pgjdbc"),
             ("member remove a --force", "member remove NAME=a force="),
             ("member remove demo --force a", "member remove CLUSTER_NAME=demo NAME=a force="),
             ("member remove -- demo -a", "member remove CLUSTER_NAME=demo NAME=-a"),

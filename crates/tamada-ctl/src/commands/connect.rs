@@ -6,6 +6,7 @@ mod tls;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use tamada_config::{dynamic, pooler};
 use tamada_diagnose::vip::PrimaryAddresses;
 use tamada_model::{Cluster, Member};
 
@@ -51,7 +52,9 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     };
     let routes = routes(&cluster, &servers, &vips.all());
     let drivers = args.text(DRIVER).map_or_else(|| Driver::ALL.to_vec(), |name| vec![Driver::named(name)]);
-    ctx.console.print(text(&scope, &routes, &drivers));
+    let config = cluster.config.as_ref().map(|config| dynamic::in_force(&config.value)).unwrap_or_default();
+    let has_pooler = !pooler::registered(&config, &mut Vec::new()).is_empty();
+    ctx.console.print(text(&scope, &routes, &drivers, has_pooler));
     Ok(())
 }
 
@@ -74,16 +77,18 @@ fn routes(cluster: &Cluster, servers: &Servers, vips: &BTreeSet<&str>) -> Vec<Ro
     routes
 }
 
-fn text(scope: &str, routes: &[Route], drivers: &[Driver]) -> String {
+fn text(scope: &str, routes: &[Route], drivers: &[Driver], has_pooler: bool) -> String {
     let mut lines =
         vec![format!("Connection settings for the primary of {scope}. Add your user, password and database.")];
     lines.extend(routes.iter().find_map(|route| route.tls.ca()).map(copy_ca));
     for route in routes {
         lines.extend([String::new(), heading(route.kind, scope)]);
         lines.extend(route.tls.warning().map(|warning| format!("  Warning: {warning}")));
+        let is_pooled = has_pooler && route.kind == RouteKind::ApplicationHost;
         for driver in drivers {
             let mut label = driver.name();
-            let note = driver.note(route).map(|note| format!("Note: {note}"));
+            let note = driver.pooler_note().filter(|_| is_pooled).or_else(|| driver.note(route));
+            let note = note.map(|note| format!("Note: {note}"));
             for line in driver.settings(route).into_iter().chain(note) {
                 lines.push(format!("  {:15}{line}", std::mem::take(&mut label)));
             }

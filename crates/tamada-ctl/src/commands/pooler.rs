@@ -16,7 +16,7 @@ use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics, PoolerStatus, Prob
 use tokio::time::sleep;
 
 use super::hba;
-use crate::cli::{Args, NAME, POOLER};
+use crate::cli::{Args, CLUSTER, NAME, POOLER};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::format::{EmptyCells, Format, Sheet};
@@ -35,10 +35,14 @@ pub async fn add(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         return Err(Failure::command("The pooler needs a name and an address").with_hints([hint.to_owned()]));
     };
     let new = Pooler::new(name, address).map_err(|error| Failure::Command(format!("Cannot add it: {error}")))?;
-    let address = new.address();
+    let (address, prog) = (new.address(), ctx.prog.clone());
+    let cluster = args.text(CLUSTER).map(|cluster| format!("{cluster} ")).unwrap_or_default();
     let named = store(ctx, args, name, |poolers| {
         match poolers.iter().find(|other| other.name != name && other.address() == address) {
-            Some(other) => Err(Failure::Command(format!("{address} is already registered as {}", other.name))),
+            Some(Pooler { name: other, .. }) => {
+                let hint = format!("if that name is wrong, first run `{prog} pooler remove {cluster}{other}`");
+                Err(Failure::Command(format!("{address} is already registered as {other}")).with_hints([hint]))
+            }
             None => Ok((!poolers.contains(&new)).then(|| json!(address))),
         }
     })

@@ -26,16 +26,19 @@ const READ_WRITE: &str = "router.read_write";
 const READ_ONLY: &str = "router.read_only";
 const DATA_DIR: &str = "router.data_dir";
 const EXISTS_HINT: &str = "it is not from this directory. Stop the service that uses it, and move it away.";
+const COPY_HINT: &str =
+    "copy this directory to the application host, which is a machine of its own, and install it there.";
+const REMOVE_HINT: &str =
+    "this command is for an application host. To take this host out of its cluster, run `tamadactl member remove`.";
 
 #[derive(Debug, thiserror::Error)]
 pub enum ApplicationError {
     #[error(
         "this is a database host or a witness, because it has {}; nothing was changed\n\
-         Hint: this command is for an application host, which is a machine of its own. To take this host out of its \
-         cluster, run `tamadactl member remove`.",
-        .0.display()
+         Hint: {hint}",
+        path.display()
     )]
-    ClusterHost(PathBuf),
+    ClusterHost { path: PathBuf, hint: &'static str },
     #[error("this is an application host\nHint: to give it another purpose, first run `sudo tamada init uninstall`.")]
     ApplicationHost,
     #[error(
@@ -87,11 +90,14 @@ pub fn found_in(directory: &Path) -> Result<Option<Application>, Error> {
 
 pub fn install(application: &Application, options: &InstallOptions) -> Result<String, Error> {
     let (source, target) = (options.source.as_path(), Path::new(&options.config_dir));
-    check_no_cluster_host(target)?;
+    check_no_cluster_host(target, COPY_HINT)?;
     if options.checks_network {
         network::check_own_host(&application.address.to_string())?;
     }
-    let is_update = is_update(application, target)?;
+    let installed = found_in(target)?;
+    let obstacle =
+        installed.as_ref().map_or(Ok(None), |installed| obstacle_to_update(installed, application, options))?;
+    let is_update = installed.is_some() && obstacle.is_none();
     let user = User::find(options.user.as_deref().unwrap_or(Service::Router.user()))?;
     let pgbouncer = application.has_pooler.then(pooler::Version::installed).transpose()?;
     let (mut batch, mut pooler_settings, mut kept) = (Batch::default(), String::new(), Vec::new());
@@ -116,20 +122,18 @@ pub fn install(application: &Application, options: &InstallOptions) -> Result<St
         batch.directory(path, user.owns(0o700));
     }
     let has_changes = batch.skip_identical()?;
-    // After the first installation, the services themselves may be using the ports.
-    if !is_update {
+    if installed.is_none() {
         batch.check_absent(EXISTS_HINT)?;
-        if options.checks_network {
-            let conflict_in = |file| move |conflict| ApplicationError::Port { conflict, path: source.join(file) };
-            network::check_listeners(router.document(), [READ_WRITE, READ_ONLY]).map_err(conflict_in(ROUTER_FILE))?;
-            if let Some(port) = pooler_port {
-                network::check_listener("*", port, "listen_port").map_err(conflict_in(SETTINGS))?;
-            }
-        }
+    }
+    if options.checks_network && !is_update {
+        let own = if installed.is_some() { installed_ports(target) } else { Vec::new() };
+        check_ports(router.document(), pooler_port, &own, source)?;
     }
     if options.starts {
         services(application).into_iter().try_for_each(Service::check_available)?;
     }
+    // Last, so that the operator does not stop the applications only to meet another refusal.
+    obstacle.map_or(Ok(()), Err)?;
     batch.replace()?;
 
     let (from, to) = (source.display(), target.display());
@@ -158,7 +162,7 @@ pub fn install(application: &Application, options: &InstallOptions) -> Result<St
     if application.has_pooler {
         let Application { name, address, .. } = application;
         lines.push(format!(
-            "Unless that is done, register the pooler on a database host, or it admits no application:\n  \
+            "The pooler admits no application until it is registered. If it is new, run this on a database host:\n  \
              sudo tamadactl pooler add {name}={address}"
         ));
     }
@@ -166,15 +170,43 @@ pub fn install(application: &Application, options: &InstallOptions) -> Result<St
     Ok(lines.join("\n"))
 }
 
-/// A pooler takes the router's port, and its files have its name, so neither changes while the services run.
-fn is_update(application: &Application, target: &Path) -> Result<bool, Error> {
+/// Why the host must be taken out first. A pooler takes the router's port, and its files have its name, so neither
+/// changes while the services run.
+fn obstacle_to_update(
+    installed: &Application,
+    new: &Application,
+    options: &InstallOptions,
+) -> Result<Option<ApplicationError>, Error> {
     let pooler = |host: &Application| host.has_pooler.then(|| host.name.clone());
-    match found_in(target)? {
-        Some(installed) if pooler(&installed) != pooler(application) => {
-            Err(ApplicationError::OtherPooler(installed.name).into())
-        }
-        installed => Ok(installed.is_some()),
+    if pooler(installed) != pooler(new) {
+        return Ok(Some(ApplicationError::OtherPooler(installed.name.clone())));
     }
+    let authority = Path::new(&options.config_dir).join(CA_CERTIFICATE);
+    let is_other = authority.exists() && !read(&authority)?.contains(generated_text(CA_CERTIFICATE, options)?.trim());
+    Ok(is_other.then_some(ApplicationError::OtherCluster(authority)))
+}
+
+/// The ports that the installed services may be using.
+fn installed_ports(target: &Path) -> Vec<u16> {
+    let text = |name| read(&target.join(name)).unwrap_or_default();
+    let router = load(&text(ROUTER_FILE)).ok();
+    let port = |key| Some(address(router.as_ref()?.document(), key)?.1);
+    [port(READ_WRITE), port(READ_ONLY), pooler::port(&text(SETTINGS))].into_iter().flatten().collect()
+}
+
+/// The ports in `own` are left out.
+fn check_ports(
+    router: &Document,
+    pooler_port: Option<u16>,
+    own: &[u16],
+    source: &Path,
+) -> Result<(), ApplicationError> {
+    let conflict_in = |file| move |conflict| ApplicationError::Port { conflict, path: source.join(file) };
+    let is_new = |key: &&str| address(router, key).is_some_and(|(_, port)| !own.contains(&port));
+    let keys = [READ_WRITE, READ_ONLY].into_iter().filter(is_new);
+    network::check_listeners(router, keys).map_err(conflict_in(ROUTER_FILE))?;
+    let Some(port) = pooler_port.filter(|port| !own.contains(port)) else { return Ok(()) };
+    network::check_listener("*", port, "listen_port").map_err(conflict_in(SETTINGS))
 }
 
 fn generated_text(name: &str, options: &InstallOptions) -> Result<String, Error> {
@@ -190,9 +222,7 @@ fn text_to_install(name: &str, options: &InstallOptions, is_update: bool) -> Res
     }
     let old = read(&target)?;
     match name {
-        CA_CERTIFICATE if old.contains(new.trim()) => Ok(old),
-        CA_CERTIFICATE => Err(ApplicationError::OtherCluster(target).into()),
-        SETTINGS | RULES => Ok(old),
+        CA_CERTIFICATE | SETTINGS | RULES => Ok(old),
         ROUTER_FILE => {
             let members = |local: LocalConfig| local.document().get("router")?.get("members").cloned();
             let (installed, generated) = (members(parse(&old, &target)?), members(parse(&new, &source)?));
@@ -232,7 +262,7 @@ fn connection_settings(router: &Document, pooler_port: Option<u16>, authority: &
 /// Stops the services, and removes what [`install`] has created.
 pub fn uninstall(config_dir: &str) -> Result<String, Error> {
     let target = Path::new(config_dir);
-    check_no_cluster_host(target)?;
+    check_no_cluster_host(target, REMOVE_HINT)?;
     let Some(application) = found_in(target)? else {
         return match target.join(ROUTER_FILE) {
             path if path.exists() => Err(ApplicationError::OwnRouter(path).into()),
@@ -284,9 +314,9 @@ pub fn uninstall(config_dir: &str) -> Result<String, Error> {
     ))
 }
 
-fn check_no_cluster_host(config_dir: &Path) -> Result<(), ApplicationError> {
+fn check_no_cluster_host(config_dir: &Path, hint: &'static str) -> Result<(), ApplicationError> {
     let found = [MEMBER_FILE, WITNESS_FILE].map(|name| config_dir.join(name)).into_iter().find(|path| path.exists());
-    found.map_or(Ok(()), |path| Err(ApplicationError::ClusterHost(path)))
+    found.map_or(Ok(()), |path| Err(ApplicationError::ClusterHost { path, hint }))
 }
 
 /// The path need not exist.
@@ -294,5 +324,41 @@ fn remove(path: &Path, removal: fn(&Path) -> io::Result<()>) -> Result<(), Error
     match removal(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("remove", path)(error)),
         Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_operator_is_sent_to_uninstall_only_after_the_other_checks() {
+        let base = std::env::temp_dir().join(format!("tamada-init-obstacle-{}", std::process::id()));
+        let (source, target) = (base.join("app1"), base.join("etc"));
+        let new = Application { name: "app1".to_owned(), address: "127.0.0.1".parse().unwrap(), has_pooler: false };
+        for (directory, host) in [(&source, new.clone()), (&target, Application { has_pooler: true, ..new.clone() })] {
+            fs::create_dir_all(directory).unwrap();
+            fs::write(directory.join(APPLICATION_FILE), serde_json::to_string(&host).unwrap()).unwrap();
+            fs::write(directory.join(CA_CERTIFICATE), "authority").unwrap();
+        }
+        let options = InstallOptions {
+            source: source.clone(),
+            config_dir: target.display().to_string(),
+            user: Some("nobody".to_owned()),
+            bin_dir: None,
+            interface: None,
+            checks_network: false,
+            starts: false,
+        };
+        let refusal = |router: &str| {
+            fs::write(source.join(ROUTER_FILE), router).unwrap();
+            install(&new, &options).unwrap_err().to_string()
+        };
+        let invalid = refusal("router: [");
+        let valid = refusal("{scope: main, router: {members: ['http://127.0.0.1:1'], read_write: 'localhost:5432'}}");
+        assert!(invalid.contains(ROUTER_FILE) && !invalid.contains("uninstall"), "{invalid}");
+        assert!(valid.contains("first run `sudo tamada init uninstall`"), "{valid}");
+        assert!(!target.join(ROUTER_FILE).exists());
+        fs::remove_dir_all(&base).unwrap();
     }
 }

@@ -29,7 +29,11 @@ impl Driver {
 
     /// Takes one of [`crate::cli::DRIVERS`].
     pub fn named(name: &str) -> Self {
-        Self::ALL.into_iter().find(|driver| driver.name() == name).unwrap_or(Self::Libpq)
+        match name {
+            "pgjdbc" => Self::Jdbc,
+            "pg" | "node" => Self::NodePostgres,
+            _ => Self::ALL.into_iter().find(|driver| driver.name() == name).unwrap_or(Self::Libpq),
+        }
     }
 
     pub fn name(self) -> &'static str {
@@ -69,6 +73,17 @@ impl Driver {
             }
             Driver::Asyncpg => Some(url(route, &[writable, tls_parameters(&route.tls)].concat())),
         }
+    }
+
+    /// `None` if the driver prepares no statements by default.
+    pub fn pooler_note(self) -> Option<String> {
+        let cure = match self {
+            Driver::Libpq => "give psycopg 3 prepare_threshold=None",
+            Driver::Jdbc => "add prepareThreshold=0",
+            Driver::NodePostgres => return None,
+            Driver::Asyncpg => "pass statement_cache_size=0",
+        };
+        Some(format!("if the pooler is older than PgBouncer 1.21, {cure}, or prepared statements fail."))
     }
 
     /// What the settings cannot do on this route.
@@ -165,6 +180,22 @@ mod tests {
         assert!(jdbc.starts_with("jdbc:postgresql://[fd00::1]:5432,db2:5433/DATABASE?targetServerType=primary&"));
         assert!(asyncpg.ends_with("&sslmode=verify-full&sslrootcert=/my%20ca%27s%26/ca.crt"), "{asyncpg}");
         assert_eq!(node, "");
+    }
+
+    #[test]
+    fn other_names_lead_to_their_driver() {
+        let names = ["psycopg2", "pgjdbc", "pg", "node"].map(|name| Driver::named(name).name());
+        assert_eq!(names, ["libpq", "jdbc", "node-postgres", "node-postgres"]);
+    }
+
+    #[test]
+    fn only_the_route_through_a_pooler_has_the_note_on_prepared_statements() {
+        let notes = |kind, has_pooler| {
+            let route = Route { kind, addresses: vec![("a".into(), 5432)], tls: Tls::Off { host: "a".into() } };
+            super::super::text("main", &[route], &Driver::ALL, has_pooler).matches("PgBouncer 1.21").count()
+        };
+        assert_eq!(notes(RouteKind::ApplicationHost, true), 3);
+        assert_eq!([notes(RouteKind::ApplicationHost, false), notes(RouteKind::Members, true)], [0, 0]);
     }
 
     #[test]

@@ -280,6 +280,9 @@ fn a_recorded_host_keeps_its_pooler_and_its_edits() {
         let install = || format!("{SYSTEM} {}", hosts.install_command(0, "main/app1"));
         hosts.succeeds(0, &install());
         hosts.succeeds(0, "tamada init client main app1 --pooler");
+        let taken = hosts.cluster.testbed.machine(0).run(|| std::net::TcpListener::bind("127.0.0.1:5000").unwrap());
+        refused(&hosts, &install(), "port 5000 (router.read_write) is in use");
+        drop(taken);
         refused(&hosts, &install(), "first run `sudo tamada init uninstall`");
         hosts.succeeds(0, "tamada init uninstall --config-dir $PWD/etc");
 
