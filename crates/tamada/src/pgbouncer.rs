@@ -106,7 +106,10 @@ fn lookup_remedy(name: &str, error: &ConsoleError) -> String {
              `tamadactl pooler remove {name}`, and add it again"
         )
     } else {
-        format!("the cluster needs a primary; on {name}, see `journalctl -u tamada-pgbouncer -u tamada-router`")
+        format!(
+            "tamada-router.service must run on {name}, and the cluster needs a primary; on {name}, see \
+             `journalctl -u tamada-pgbouncer -u tamada-router`"
+        )
     }
 }
 
