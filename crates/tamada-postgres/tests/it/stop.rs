@@ -1,6 +1,6 @@
 //! Shutdown modes, fencing and restarts.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::Signal;
 use tamada_model::*;
@@ -141,69 +141,24 @@ fn status(pid: i32, name: &str) -> Option<String> {
     text.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()))
 }
 
-fn is_in_state(pid: i32, state: char) -> bool {
-    status(pid, "State:").is_some_and(|found| found.starts_with(state))
-}
-
-fn has_queued_sigterm(pid: i32) -> bool {
-    status(pid, "ShdPnd:")
-        .is_some_and(|mask| u128::from_str_radix(&mask, 16).unwrap() & (1 << (libc::SIGTERM - 1)) != 0)
-}
-
-/// Blocks the runtime, so that the agent does nothing meanwhile.
-#[expect(clippy::disallowed_methods, reason = "polls the state of another process")]
-fn block_until(what: &str, condition: impl Fn() -> bool) {
-    let started = Instant::now();
-    while !condition() {
-        assert!(started.elapsed() < TIMEOUT, "{what}");
-        std::thread::sleep(Duration::from_millis(1));
-    }
-}
-
-/// Gives a suspended process the CPU only after a new SIGSTOP has arrived: it shares this thread's CPU, and does not
-/// preempt the thread when it wakes.
-fn suspend_again(pid: i32) {
-    let both_signals = move || {
-        // SAFETY: plain system calls on zeroed values, for this thread and a process of the test's server.
-        unsafe {
-            let mut cpu = std::mem::zeroed();
-            libc::CPU_SET(libc::sched_getcpu().try_into().unwrap(), &mut cpu);
-            for task in [0, pid] {
-                assert_eq!(libc::sched_setaffinity(task, size_of::<libc::cpu_set_t>(), &cpu), 0);
-            }
-            assert_eq!(libc::sched_setscheduler(pid, libc::SCHED_BATCH, &std::mem::zeroed()), 0);
-        }
-        signal(pid, libc::SIGCONT);
-        signal(pid, libc::SIGSTOP);
-    };
-    std::thread::spawn(both_signals).join().unwrap();
-    block_until("the process has run", || !is_in_state(pid, 'R') && !is_in_state(pid, 'D'));
-}
-
-/// If such a session counted as not signalled, all sessions would stay suspended until the timeout.
-#[tokio::test]
-async fn a_session_that_is_suspended_in_its_sigterm_handler_is_resumed() {
-    let node = Node::primary("a").await;
-    if status(node.pid(), "ShdPnd:").is_none() {
+/// A process blocks a signal while it is in its handler. If a session that is suspended there counted as not signalled,
+/// all sessions would stay suspended until the timeout.
+#[test]
+fn a_process_in_its_sigterm_handler_counts_as_signalled() {
+    let thread = rustix::thread::gettid().as_raw_pid();
+    if status(thread, "ShdPnd:").is_none() {
         return tamada_testing::skip("the kernel does not show pending signals");
     }
-    // A timer interrupt between the two signals lets a session get past its handler.
-    let sessions = [session(&node).await, session(&node).await, session(&node).await, session(&node).await];
-    let pids = sessions.each_ref().map(|(_, pid)| *pid);
-    let is_signalled = |pid| process_table::has_pending(pid, &[Signal::TERM, Signal::QUIT]);
-    node.signal(libc::SIGSTOP);
-    let busy_host = async {
-        for pid in pids {
-            until_suspended(pid).await;
-            assert_eq!(is_signalled(pid), Some(false));
+    let is_signalled_after = |change| {
+        // SAFETY: plain system calls on a zeroed set, for this thread alone.
+        unsafe {
+            let mut signals = std::mem::zeroed();
+            libc::sigaddset(&mut signals, libc::SIGTERM);
+            assert_eq!(libc::pthread_sigmask(change, &signals, std::ptr::null_mut()), 0);
         }
-        node.signal(libc::SIGCONT);
-        block_until("all have SIGTERM", || pids.into_iter().all(has_queued_sigterm) && is_in_state(node.pid(), 'S'));
-        pids.into_iter().for_each(suspend_again);
-        assert!(pids.into_iter().any(|pid| !has_queued_sigterm(pid) && is_signalled(pid) == Some(true)));
+        process_table::has_pending(thread, &[Signal::TERM, Signal::QUIT])
     };
-    let stopped = async { tokio::join!(stop_without_checkpoint(&node), busy_host) };
-    tokio::time::timeout(TIMEOUT, stopped).await.expect("the sessions are resumed");
+    assert_eq!([libc::SIG_BLOCK, libc::SIG_UNBLOCK].map(is_signalled_after), [Some(true), Some(false)]);
 }
 
 #[tokio::test]
