@@ -156,7 +156,7 @@ impl Postgres {
 /// A promotion takes the first ID that has no history file in the archive or in `pg_wal`, and an abandoned timeline's
 /// file may never have been archived. A streaming standby also asks the primary for the file of every ID below the
 /// primary's own, and cannot follow if one is missing.
-fn reserve_timelines(data_dir: &Path, last: Timeline) -> io::Result<()> {
+pub(super) fn reserve_timelines(data_dir: &Path, last: Timeline) -> io::Result<()> {
     for timeline in (2..=last.number()).filter_map(Timeline::new) {
         match fs::File::create_new(data_dir.join("pg_wal").join(history::file_name(timeline))) {
             Ok(mut file) => {
