@@ -8,6 +8,7 @@ use serde_json::json;
 use tamada_model::{Cluster, Wall};
 
 use crate::adapters::{iso, optional_iso, or_absent};
+use crate::stanza::Ownership;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Task {
@@ -63,6 +64,8 @@ pub struct BackupTasks {
     /// No backup expires before this time.
     #[serde(with = "optional_iso")]
     pub keep_until: Option<Wall>,
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_absent")]
+    pub ownership: Option<Ownership>,
     full: TaskState,
     diff: TaskState,
     incr: TaskState,
@@ -205,6 +208,11 @@ impl BackupTasks {
 
     pub fn of(cluster: &Cluster) -> Self {
         cluster.backups.as_ref().map(|key| Self::parse(&key.value)).unwrap_or_default()
+    }
+
+    /// The stanza is or may be another cluster's, so nothing may be written to it.
+    pub fn is_stanza_withheld(&self) -> bool {
+        self.ownership.as_ref().is_some_and(|ownership| ownership.withheld)
     }
 
     /// Counts a write, and returns the value to write.

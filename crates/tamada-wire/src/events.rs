@@ -72,6 +72,9 @@ pub enum Kind {
     BackupWorks,
     VerificationFails,
     VerificationWorks,
+    /// Another running cluster uses the stanza, or has taken it over.
+    StanzaConflict,
+    StanzaSettled,
     CertificateExpiring,
     CertificateRenewed,
     /// The consumer of a logical slot may have missed changes.
@@ -130,6 +133,8 @@ impl Kind {
             BackupFails => (Warning, Some(BackupWorks)),
             VerificationFails => (Critical, Some(VerificationWorks)),
             BackupWorks | VerificationWorks => (Info, None),
+            StanzaConflict => (Critical, Some(StanzaSettled)),
+            StanzaSettled => (Info, None),
             CertificateExpiring => (Warning, Some(CertificateRenewed)),
             SlotGap => (Critical, Some(SlotDropped)),
             SlotDropped => (Info, None),

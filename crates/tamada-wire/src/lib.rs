@@ -16,6 +16,7 @@ pub mod hba;
 pub mod json;
 pub mod keys;
 pub mod rest;
+pub mod stanza;
 pub mod time;
 pub mod url;
 pub mod vip;
