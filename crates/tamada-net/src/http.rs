@@ -5,7 +5,7 @@
 //! This uses hyper's connection API and not hyper-util's pooling client. With that client, a timeout drops the request
 //! without showing whether it was sent, and OpenSSL would need a connector that is longer than `connect` here.
 
-mod connection;
+pub mod connection;
 mod pool;
 mod url;
 
@@ -16,7 +16,7 @@ use std::time::Duration;
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
-use hyper::{HeaderMap, Method};
+use hyper::{HeaderMap, Method, Version};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
@@ -24,7 +24,7 @@ use crate::clock::Deadline;
 use crate::error_chain::chain;
 use crate::tls::{PeerAlert, Reloading, TlsClient};
 use crate::{Detail, Stream};
-use connection::{Connection, Message};
+use connection::{AnyError, Connection, Message};
 pub use pool::Pool;
 use url::Address;
 
@@ -142,37 +142,42 @@ impl Transport<'_> {
     ) -> Result<Response, RequestError> {
         let address = Address::parse(&request.url).map_err(RequestError::Impossible)?;
         let message = self.message(request, &address)?;
-        let tls = if address.https { Some(self.tls.get().await.map_err(impossible)?) } else { None };
         let resolved = lookup_host((address.host.as_str(), address.port)).await.map_err(not_sent)?;
         let resolved: Vec<_> = resolved.filter(|candidate| self.family == Family::Any || candidate.is_ipv4()).collect();
-        let keep = |connection: Option<Connection>, expiry| {
-            if let (Some(pool), Some(connection)) = (self.pool, connection) {
-                pool.put(&address, connection, expiry);
-            }
-        };
-        if let Some((connection, expiry)) = self.pool.and_then(|pool| pool.take(&address, &resolved))
-            && let Some(connection) = connection.ready().await
+        if let Some(mut connection) = self.pool.and_then(|pool| pool.take(&address, &resolved))
+            && connection.ready().await
         {
             *is_sent = true;
             let repeat_until = Deadline::after(REPEAT_WITHIN);
-            match connection.exchange(message.clone()).await {
-                Ok((response, connection)) => {
-                    keep(connection, Some(expiry));
-                    return Ok(response);
-                }
+            match self.exchange(connection, &address, message.clone()).await {
+                Ok(response) => return Ok(response),
                 Err(error) if repeat_until.has_passed() => return Err(RequestError::Unanswered(chain(&*error))),
                 Err(_) => {}
             }
         }
+        let tls = if address.https { Some(self.tls.get().await.map_err(impossible)?) } else { None };
         let connection = connect(&address.host, &resolved, tls, deadline).await?;
         *is_sent = true;
-        let (response, connection) =
-            connection.exchange(message).await.map_err(|error| match PeerAlert::find(&*error) {
-                Some(alert) => RequestError::Unreachable(alert.into()),
-                None => RequestError::Unanswered(chain(&*error)),
-            })?;
-        keep(connection, None);
-        Ok(response)
+        self.exchange(connection, &address, message).await.map_err(|error| match PeerAlert::find(&*error) {
+            Some(alert) => RequestError::Unreachable(alert.into()),
+            None => RequestError::Unanswered(chain(&*error)),
+        })
+    }
+
+    /// Puts the connection into the pool, if the server keeps it open.
+    async fn exchange(
+        &self,
+        mut connection: Connection,
+        address: &Address,
+        message: Message,
+    ) -> Result<Response, AnyError> {
+        let (head, body) = connection.send(message).await?.into_parts();
+        let body = connection.read_all(body).await?;
+        let closes = head.headers.get(CONNECTION).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"close"));
+        if let Some(pool) = self.pool.filter(|_| head.version == Version::HTTP_11 && !closes) {
+            pool.put(address, connection);
+        }
+        Ok(Response { status: head.status.as_u16(), headers: head.headers, body })
     }
 
     fn message(&self, request: &Request, address: &Address) -> Result<Message, RequestError> {

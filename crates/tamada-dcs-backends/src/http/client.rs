@@ -10,13 +10,14 @@ use hyper::body::Incoming;
 use tamada_net::address::host_header;
 use tamada_net::clock::{Deadline, boottime};
 use tamada_net::error_chain::chain;
+use tamada_net::http::connection::Message;
 use tamada_net::resolver::Dial;
 use tamada_net::tls::{ClientOptions, PeerAlert, PemIdentity, Reloading, TlsClient};
 use tamada_net::{Detail, Stream, locked};
 use tokio::sync::watch;
 use tracing::{debug, info};
 
-use crate::http::connection::{self, Connection, Message};
+use crate::http::connection::{self, Connection};
 use crate::http::{Endpoint, Endpoints, Error, Repeat, Request, Response};
 
 pub(super) const TIMED_OUT: &str = "timed out";
@@ -211,7 +212,7 @@ impl Client {
         let endpoint = &route.endpoint;
         let message = message(endpoint, request)?;
         if let Some(connection) = self.take_idle(endpoint, request.repeat).await {
-            route.dial.set_address(connection.peer());
+            route.dial.set_address(Some(connection.peer()));
             match exchange(connection, message.clone(), outstanding).await {
                 // The fault may be the old connection's alone, so the endpoint gets another chance.
                 Err(_) if request.repeat != Repeat::Never => {}
@@ -266,6 +267,7 @@ impl Client {
         };
         let limit = connect_by.min(Deadline::after(CONNECT_TIMEOUT));
         let tcp = dial.connect(limit).await.map_err(|error| failure(endpoint, error))?;
+        let peer = tcp.peer_addr().map_err(|error| failure(endpoint, error))?;
         let socket = connection::prepare(&tcp).map_err(|error| failure(endpoint, error))?;
         let name = self.0.server_name.as_ref().unwrap_or(&endpoint.host);
         let stream: Box<dyn Stream> = match tls {
@@ -274,7 +276,9 @@ impl Client {
             ),
             None => Box::new(tcp),
         };
-        Connection::new(endpoint.clone(), stream, socket, generation).await.map_err(|error| failure(endpoint, error))
+        Connection::new(endpoint.clone(), stream, peer, socket, generation)
+            .await
+            .map_err(|error| failure(endpoint, error))
     }
 }
 

@@ -5,10 +5,10 @@
 
 use bytes::{Bytes, BytesMut};
 use tamada_net::clock::Deadline;
+use tamada_net::http::connection::BODY_MAX;
 use tokio::sync::watch;
 
 use crate::http::client::{AttemptError, Outstanding, Route, Started, TIMED_OUT, failure};
-use crate::http::connection::BODY_MAX;
 use crate::http::{Client, Error, Request, Response, Verdict};
 
 pub enum Opened {

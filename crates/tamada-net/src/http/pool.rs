@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use super::connection::Connection;
 use super::url::Address;
-use crate::clock::Deadline;
 use crate::locked;
 
 /// After this time, renewed certificates apply. The REST API keeps an idle connection for longer.
@@ -25,7 +24,6 @@ struct Idle {
     https: bool,
     authority: String,
     connection: Connection,
-    expiry: Deadline,
 }
 
 impl Idle {
@@ -35,23 +33,20 @@ impl Idle {
 }
 
 impl Pool {
-    /// The most recently used connection, and its expiry. One to an address that the host name has lost is closed.
-    pub(super) fn take(&self, address: &Address, resolved: &[SocketAddr]) -> Option<(Connection, Deadline)> {
+    /// The most recently used connection. One to an address that the host name has lost is closed.
+    pub(super) fn take(&self, address: &Address, resolved: &[SocketAddr]) -> Option<Connection> {
         let mut idle = locked(&self.0);
         idle.retain(|idle| {
-            !idle.expiry.has_passed() && (!idle.serves(address) || resolved.contains(&idle.connection.peer))
+            idle.connection.age() < LIFETIME && (!idle.serves(address) || resolved.contains(&idle.connection.peer))
         });
         let position = idle.iter().rposition(|idle| idle.serves(address))?;
-        let Idle { connection, expiry, .. } = idle.remove(position);
-        Some((connection, expiry))
+        Some(idle.remove(position).connection)
     }
 
-    /// `expiry` is `None` for a connection that has served its first request.
-    pub(super) fn put(&self, address: &Address, connection: Connection, expiry: Option<Deadline>) {
+    pub(super) fn put(&self, address: &Address, connection: Connection) {
         let mut idle = locked(&self.0);
         if idle.iter().filter(|idle| idle.serves(address)).count() < MAX_IDLE_PER_SERVER {
-            let expiry = expiry.unwrap_or_else(|| Deadline::after(LIFETIME));
-            idle.push(Idle { https: address.https, authority: address.authority.clone(), connection, expiry });
+            idle.push(Idle { https: address.https, authority: address.authority.clone(), connection });
         }
     }
 }
