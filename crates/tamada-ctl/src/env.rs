@@ -9,6 +9,8 @@ use tamada_config::Environment;
 /// Where `tamada init install` puts the configuration of a member and of a witness, and where the manual of release
 /// 0.1.0 put it.
 const INSTALLED: [&str; 3] = ["/etc/tamada/tamada.yml", "/etc/tamada/witness.yml", "/etc/tamada.yml"];
+/// `tamada init install` puts this file on an application host, where a member has its configuration.
+pub const APPLICATION_FILE: &str = "application.json";
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Env {
@@ -56,9 +58,8 @@ impl Env {
         self.installed.iter().map(PathBuf::as_path).find(|file| file.try_exists().unwrap_or(true))
     }
 
-    /// On such a host, `tamada init install` puts this marker where a member has its configuration.
     pub fn is_application_host(&self) -> bool {
-        self.installed.first().is_some_and(|file| file.with_file_name("application.json").exists())
+        self.installed.first().is_some_and(|file| file.with_file_name(APPLICATION_FILE).exists())
     }
 
     pub fn temp_dir(&self) -> PathBuf {

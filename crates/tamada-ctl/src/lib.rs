@@ -30,7 +30,7 @@ use std::process::ExitCode;
 pub use cli::definition;
 pub use commands::hba::migrate::{Migration, MigrationRefused};
 pub use console::Console;
-pub use env::Env;
+pub use env::{APPLICATION_FILE, Env};
 pub use password::HiddenInput;
 
 use cli::Invocation;

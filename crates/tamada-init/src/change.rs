@@ -9,7 +9,7 @@ use ipnet::IpNet;
 
 use crate::application::{APPLICATION_FILE, Application, pooler};
 use crate::citus::{Assignment, FormationError};
-use crate::cluster::{self, Cluster, ClusterError, Host, Options, Role, check_equals_signs, default_name};
+use crate::cluster::{self, Cluster, ClusterError, Host, Options, Role, check_equals_signs, default_name, folded};
 use crate::error::Error;
 use crate::files::{Batch, PRIVATE, read};
 use crate::generate::{install_steps, next_steps, write_host};
@@ -171,7 +171,6 @@ pub fn client(directory: &Path, clients: &Clients) -> Result<String, Error> {
 
 /// `client` forgets a database host or a witness only for an application host that takes its name or address.
 fn check_successors(hosts: &[Host], forgotten: &[String], selected: &[Application]) -> Result<(), ClusterError> {
-    let folded = |name: &str| name.to_lowercase().replace('-', "_");
     let has_successor =
         |host: &Host| selected.iter().any(|new| folded(&new.name) == folded(&host.name) || new.address == host.address);
     let mistaken = hosts.iter().find(|host| forgotten.contains(&host.name) && !has_successor(host));

@@ -107,8 +107,9 @@ pub enum ClusterError {
     #[error("{0} is an application host\nHint: to write its directory again, run `tamada init client`.")]
     IsApplication(String),
     #[error(
-        "{0} is a database host or a witness, not an application host\nHint: to take it out of the cluster, run \
-         `sudo tamadactl member remove {0}`. Give `--forget {0}` when another host takes its name or address."
+        "--forget {0} names a database host or a witness, and no application host in this command takes its name or \
+         address\nHint: `sudo tamadactl member remove {0}` takes it out of the cluster. Its name stays in `ca` until \
+         another host needs that name or address."
     )]
     NotApplication(String),
     #[error("an application host needs a database host to contact, and none would remain")]
@@ -221,10 +222,9 @@ impl Cluster {
     }
 
     fn check_hosts(&self) -> Result<(), ClusterError> {
-        let slot = |name: &String| MemberName::new(name.clone()).slot_name();
         let has_network = self.machines().any(|(_, address)| !address.is_loopback());
         for (index, (name, address)) in self.machines().enumerate() {
-            if slot(name) == AUTHORITY_DIR {
+            if folded(name) == AUTHORITY_DIR {
                 return Err(ClusterError::ReservedName);
             }
             if has_network && address.is_loopback() {
@@ -238,7 +238,7 @@ impl Cluster {
                 if first == second {
                     return Err(ClusterError::NameTaken(first));
                 }
-                if slot(earlier) == slot(name) {
+                if folded(earlier) == folded(name) {
                     return Err(ClusterError::SameName(first, second));
                 }
             }
@@ -278,6 +278,11 @@ pub fn check_equals_signs(arguments: &[HostArgument]) -> Result<(), ClusterError
         }
     }
     Ok(())
+}
+
+/// Two hosts whose names fold to the same text would share a replication slot.
+pub fn folded(name: &str) -> String {
+    MemberName::new(name.to_owned()).slot_name()
 }
 
 pub fn default_name(role: Role, number: usize) -> String {
