@@ -3,21 +3,29 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
+use tamada_model::document::scalar_text;
 use tamada_model::{Document, ManagedRepository, PgBackRestConfig, PostgresConfig, RepositoryUrl, Secret};
 
-use crate::path::{at, integer, secret, set, text, text_entries, texts};
+use crate::path::{at, integer, secret, section, section_mut, set, text, text_entries, texts};
 use crate::rows::{key, row};
 
 /// In seconds: how long a commit stays unarchived.
 const ARCHIVE_TIMEOUT: u32 = 60;
 const VERIFICATION: (&str, &str) = ("verify", "0 4 * * sun");
 const SCHEDULE: [(&str, &str); 3] = [("full", "0 1 * * sun"), ("diff", "0 1 * * mon-sat"), VERIFICATION];
+const PARAMETER_SECTIONS: [&str; 4] = [
+    key!("postgresql.parameters"),
+    key!("postgresql.parameters_primary"),
+    key!("postgresql.parameters_replica"),
+    key!("postgresql.parameters_standby_leader"),
+];
 
 pub fn url(dynamic: &Document) -> Option<RepositoryUrl> {
     text(dynamic, key!("backup.repository"))?.parse().ok()
 }
 
-/// The dynamic configuration after a set-up. A stanza, a retention and a schedule that it has already stay.
+/// The dynamic configuration after a set-up. A stanza, a retention and a schedule that it has already stay, and
+/// placeholders for archiving go.
 pub fn set_up(dynamic: &Document, scope: &str, group: Option<i64>, repository: Option<&RepositoryUrl>) -> Document {
     let mut after = dynamic.clone();
     let mut defaults = vec![(key!("backup.schedule"), SCHEDULE.into_iter().collect::<Value>())];
@@ -28,11 +36,30 @@ pub fn set_up(dynamic: &Document, scope: &str, group: Option<i64>, repository: O
         stanza.extend(group.map(|group| format!("-{group}")));
         defaults.push((key!("backup.pgbackrest.stanza"), stanza.into()));
         defaults.push((key!("backup.retention.full"), row!("backup.retention.full").default_value()));
+        for path in PARAMETER_SECTIONS.into_iter().filter(|path| section(dynamic, path).is_some()) {
+            section_mut(&mut after, path).retain(|name, value| !is_placeholder(name, value));
+        }
     }
     for (path, value) in defaults.into_iter().filter(|(path, _)| at(dynamic, path).is_none()) {
         set(&mut after, path, value);
     }
     after
+}
+
+fn is_placeholder(name: &str, value: &Value) -> bool {
+    ManagedRepository::is_placeholder(name, &scalar_text(value))
+}
+
+/// A set-up cannot edit the member's file, so placeholders there yield by themselves. One in the dynamic configuration
+/// stays: that is how an operator discards WAL while the repository is out of order.
+fn drop_local_placeholders(postgres: &mut PostgresConfig, dynamic: &Document) {
+    let is_dynamic = |name: &str| {
+        let mut all = PARAMETER_SECTIONS.into_iter().filter_map(|path| section(dynamic, path)).flatten();
+        all.any(|(own, value)| own.eq_ignore_ascii_case(name) && !value.is_null())
+    };
+    for parameters in postgres.role_parameters.values_mut().chain([&mut postgres.parameters]) {
+        parameters.retain(|name, value| !is_placeholder(name, value) || is_dynamic(name));
+    }
 }
 
 /// Like [`set_up`], for a repository on a host of its own. pgBackRest takes backups only there, but restores anywhere.
@@ -73,12 +100,14 @@ pub(crate) fn apply(postgres: &mut PostgresConfig, dynamic: &Document, effective
         retention_diff: integer(dynamic, key!("backup.retention.diff"), None).and_then(|count| count.try_into().ok()),
         s3_key: secret(effective, key!("backup.s3_key")),
         s3_key_secret: secret(effective, key!("backup.s3_key_secret")),
+        s3_token: secret(effective, key!("backup.s3_token")),
         options: options.into_iter().map(|(name, value)| (name, Secret::new(value))).collect(),
         is_clone_source: texts(effective, key!("postgresql.create_replica_methods")).is_none_or(|all| all.is_empty()),
     };
     repository.archive_command = archive_command(tool, &repository.config_file());
     let command = Value::from(repository.archive_command.as_str());
     (tool.config, tool.managed) = (Some(repository.config_file()), Some(Box::new(repository)));
+    drop_local_placeholders(postgres, dynamic);
     let implied = [
         ("archive_mode", "on".into()),
         ("archive_timeout", ARCHIVE_TIMEOUT.into()),

@@ -94,6 +94,10 @@ pub struct Entry {
     pub verifier: Option<String>,
     /// Earlier values with their generations.
     pub former: BTreeSet<(u64, String)>,
+    /// For temporary S3 keys: the session token. Tamada 0.3.0 drops it from its own copy, but in a merge the entry that
+    /// has it is the greater one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
 }
 
 impl Entry {
@@ -105,6 +109,7 @@ impl Entry {
             user: user.to_owned(),
             verifier: None,
             former: BTreeSet::new(),
+            token: None,
         }
     }
 

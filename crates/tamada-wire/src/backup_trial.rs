@@ -12,6 +12,10 @@ pub struct TrialRequest {
     pub secrets: Option<String>,
     /// The number of the directory that the member leaves in the repository. Without one, it removes them all.
     pub mark: Option<u64>,
+    /// The trials are over, and the repository is stored. The member only removes the placeholders for archiving that
+    /// `ALTER SYSTEM` has set.
+    #[serde(default)]
+    pub is_stored: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

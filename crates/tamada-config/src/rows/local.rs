@@ -213,8 +213,10 @@ pub(super) const BACKUP: &[Row] = table![
     dynamic("backup.retention.diff", Kind::Integer(Range::from(1).to(9_999_999).typed())),
     /// The access key for `backup.repository`, unless `tamadactl backups setup` has stored one.
     local("backup.s3_key", Kind::Secret),
-    /// Its secret.
+    /// Its secret. Without any keys, pgBackRest uses the host's instance role.
     local("backup.s3_key_secret", Kind::Secret),
+    /// Its session token, if the key is a temporary one.
+    local("backup.s3_token", Kind::Secret),
     /// pgBackRest, which runs as the agent's user.
     both("backup.pgbackrest", Kind::Section),
     /// The stanza of this cluster; without one, the section has no effect.

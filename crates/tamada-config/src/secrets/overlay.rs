@@ -16,8 +16,9 @@ pub fn apply(mut checked: CheckedConfig, secrets: &Secrets) -> CheckedConfig {
         role(credentials, secrets);
     }
     let repository = postgres.pgbackrest.as_mut().and_then(|tool| tool.managed.as_mut());
-    if let Some((repository, keys)) = repository.zip(secrets.get(Name::S3)) {
+    if let Some((repository, keys)) = repository.zip(s3_keys(secrets)) {
         (repository.s3_key, repository.s3_key_secret) = (Some(Secret::new(&keys.user)), Some(Secret::new(&keys.value)));
+        repository.s3_token = keys.token.as_ref().map(Secret::new);
     }
     checked.restapi.second_password = rest(&mut checked.restapi.authentication, secrets);
     checked.ctl = secrets.applied_to(checked.ctl);
@@ -50,8 +51,8 @@ pub fn overrides(secrets: &Secrets, effective: &Document, path: &str) -> bool {
     if path == key!("notify.webhook") {
         return webhook(secrets).is_some();
     }
-    if [key!("backup.s3_key"), key!("backup.s3_key_secret")].contains(&path) {
-        return secrets.get(Name::S3).is_some();
+    if [key!("backup.s3_key"), key!("backup.s3_key_secret"), key!("backup.s3_token")].contains(&path) {
+        return s3_keys(secrets).is_some();
     }
     let Some(section) = path.strip_suffix(".password") else { return false };
     let Some(user) = text(effective, &format!("{section}.username")) else { return false };
@@ -63,6 +64,10 @@ pub fn overrides(secrets: &Secrets, effective: &Document, path: &str) -> bool {
 
 pub fn webhook(secrets: &Secrets) -> Option<Secret> {
     Some(Secret::new(&secrets.get(Name::Webhook)?.value)).filter(|url| !url.is_empty())
+}
+
+fn s3_keys(secrets: &Secrets) -> Option<&Entry> {
+    secrets.get(Name::S3).filter(|keys| !keys.value.is_empty())
 }
 
 fn role(credentials: &mut Credentials, secrets: &Secrets) {

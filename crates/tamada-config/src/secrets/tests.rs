@@ -104,3 +104,23 @@ fn the_settings_name_the_origin_and_show_no_secret() {
 fn a_short_key_is_refused() {
     assert_eq!(check(&local("key: short"), None).unwrap_err()[0].path, "secrets.key");
 }
+
+#[test]
+fn a_session_token_survives_a_copy_without_it_and_ends_with_its_key() {
+    let dynamic = crate::backup_repository::set_up(&Document::new(), "main", None, Some(&"/b".parse().unwrap()));
+    let in_force = |entries: &[&Entry]| {
+        let mut sealed = Sealed::default();
+        for entry in entries {
+            sealed.add(Name::S3, entry, &keys(KEY)).unwrap();
+        }
+        let checked = check(&local(KEY).with_secrets(sealed.open(&keys(KEY))), Some(&dynamic)).unwrap();
+        let repository = checked.postgres.pgbackrest.unwrap().managed.unwrap();
+        [repository.s3_key, repository.s3_token].map(|it| it.map(|it| it.expose().to_owned()).unwrap_or_default())
+    };
+    let stripped = Entry::new(Name::S3, 1, "brief", "secret");
+    let temporary = Entry { token: Some("token".to_owned()), ..stripped.clone() };
+    assert_eq!(in_force(&[&temporary, &stripped]), ["brief", "token"]);
+    assert_eq!(in_force(&[&stripped, &temporary]), ["brief", "token"]);
+    assert_eq!(in_force(&[&temporary, &Entry::new(Name::S3, 2, "lasting", "secret")]), ["lasting", ""]);
+    assert_eq!(in_force(&[&temporary, &Entry::new(Name::S3, 2, "", "")]), ["", ""]);
+}

@@ -3,7 +3,7 @@
 use tamada_config::dynamic::{LAST_VALID, in_force, resolve, review_change};
 use tamada_config::rows::{self, Kind};
 
-use crate::fixture::{document, dynamic};
+use crate::fixture::{checked_with, document, dynamic, with_postgresql};
 
 #[test]
 fn no_invalid_value_keeps_a_pause_from_applying() {
@@ -84,4 +84,19 @@ fn a_backup_setup_keeps_the_operators_choices_and_its_removal_is_named() {
     assert_eq!(review_change(&before, &after, "etcd3").warnings, [""; 0]);
     let warnings = review_change(&after, &document("{ttl: 30}"), "etcd3").warnings.concat();
     assert!(warnings.contains("backup.repository is removed") && warnings.contains("--repo '/mnt/b'"), "{warnings}");
+}
+
+#[test]
+fn placeholders_for_archiving_yield_to_a_repository_unless_they_are_stored_after_it() {
+    let parameters = "parameters: {archive_mode: 'off', archive_command: 'cd .', work_mem: 1MB}";
+    let before = document(&format!("{{postgresql: {{{parameters}}}}}"));
+    let after = tamada_config::backup_repository::set_up(&before, "main", None, Some(&"/mnt/b".parse().unwrap()));
+    assert_eq!(after["postgresql"], document("{postgresql: {parameters: {work_mem: 1MB}}}")["postgresql"]);
+
+    let backup = "backup: {repository: /mnt/b, pgbackrest: {stanza: main}}";
+    let of_file = checked_with(&with_postgresql(parameters), Some(backup)).postgres.parameters;
+    assert_eq!(of_file["archive_mode"], "on");
+    assert!(of_file["archive_command"].as_str().unwrap().ends_with("archive-push %p"));
+    let stored = dynamic(&format!("{{{backup}, postgresql: {{{parameters}}}}}")).postgres.parameters;
+    assert_eq!(stored["archive_command"], "cd .");
 }

@@ -143,7 +143,8 @@ async fn try_on_members(
     repository: Option<&RepositoryUrl>,
     keys: Option<&Entry>,
 ) -> Result<Trials, Failure> {
-    let mut request = TrialRequest { repository: repository.map(ToString::to_string), secrets: None, mark: None };
+    let mut request =
+        TrialRequest { repository: repository.map(ToString::to_string), secrets: None, mark: None, is_stored: false };
     if let Some(entry) = keys {
         let mut sealed = Sealed::parse("");
         sealed.add(Name::S3, entry, &Keys::of(ctx.local_config().document())).map_err(|error| {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use crate::Secret;
+use crate::document::boolean;
 
 /// What a member makes of `backup.repository` and the keys that go with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -18,6 +19,8 @@ pub struct ManagedRepository {
     pub retention_diff: Option<u32>,
     pub s3_key: Option<Secret>,
     pub s3_key_secret: Option<Secret>,
+    /// The session token of temporary keys.
+    pub s3_token: Option<Secret>,
     /// `backup.pgbackrest.options`, which may hold a passphrase.
     pub options: BTreeMap<String, Secret>,
     /// Whether the choice of the replica method is left to the agent.
@@ -27,6 +30,29 @@ pub struct ManagedRepository {
 impl ManagedRepository {
     pub fn config_file(&self) -> PathBuf {
         self.directory.join("pgbackrest.conf")
+    }
+
+    /// Whether a PostgreSQL parameter only says that nothing is archived, so that a repository may take its place.
+    pub fn is_placeholder(name: &str, value: &str) -> bool {
+        match name.to_ascii_lowercase().as_str() {
+            "archive_mode" => boolean(&value.into()) == Some(false),
+            "archive_command" => does_nothing(value),
+            _ => false,
+        }
+    }
+}
+
+/// YAML turns a bare `true` into a boolean, whose text is `True`.
+fn does_nothing(command: &str) -> bool {
+    let words: Vec<&str> = command.split_whitespace().take_while(|word| !word.starts_with('#')).collect();
+    match words[..] {
+        _ if command.contains('\n') => false,
+        [] | ["cd", "."] | ["exit"] | ["exit", "0"] => true,
+        [program, ref arguments @ ..] => {
+            let name = program.strip_prefix("/bin/").or(program.strip_prefix("/usr/bin/")).unwrap_or(program);
+            ["true", "True", "false", "False", ":"].contains(&name)
+                && arguments.iter().all(|word| ["%p", "%f"].contains(&word.trim_matches(['"', '\''])))
+        }
     }
 }
 
@@ -144,6 +170,16 @@ fn is_path(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_command_that_archives_nothing_is_a_placeholder() {
+        for command in ["", "True", "/bin/true", "/usr/bin/true %p", " cd . ", ":", "exit 0", "true # until later"] {
+            assert!(ManagedRepository::is_placeholder("archive_command", command), "{command}");
+        }
+        for command in ["cp %p /a", "true && cp %p /a", "cd . ; cp %p /a", "/opt/true %p", "true #\ncp %p /a"] {
+            assert!(!ManagedRepository::is_placeholder("archive_command", command), "{command}");
+        }
+    }
 
     #[test]
     fn only_plain_directories_and_buckets_are_accepted() {
