@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, Job, Mono, SyncState, Takeover, Versioned};
 
+use crate::rules::failsafe::is_unlisted;
 use crate::rules::race::{Candidacy, candidacy};
 use crate::rules::synchronous::{Write, key_after_takeover};
 use crate::types::decision::{Decision, Ineligible, Reason, Step, Verdict};
@@ -68,6 +69,8 @@ fn takes_part(view: &View<'_>, cluster: &Cluster) -> bool {
         && cluster.fast_failover_obstacle().is_none()
         // A failsafe grant shows its holder as the leader even if the lock is free.
         && view.state.failsafe.grant.is_none()
+        // The leader asks only the members in `/failsafe`, so another winner could not refuse to extend its lease.
+        && !is_unlisted(view, cluster, &view.me.name)
 }
 
 /// Between two attempts, a standby that follows the leader or tries to reports the silence instead.
