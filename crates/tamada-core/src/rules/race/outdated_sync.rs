@@ -16,8 +16,11 @@ use super::{Candidacy, Election};
 
 /// `None` if `/sync` can be trusted, or commits are asynchronous.
 pub fn check(view: &View<'_>, cluster: &Cluster) -> Option<Candidacy> {
-    let is_synchronous = || synchronous::is_on(view.settings) || Election::of(view, cluster).is_synchronous();
-    (cluster.is_sync_outdated() && is_synchronous()).then(|| compare_with_all(view, cluster))
+    applies(view, cluster).then(|| compare_with_all(view, cluster))
+}
+
+pub(super) fn applies(view: &View<'_>, cluster: &Cluster) -> bool {
+    cluster.is_sync_outdated() && (synchronous::is_on(view.settings) || Election::of(view, cluster).is_synchronous())
 }
 
 /// Eligible only if every other member has answered as a standby that is not ahead.

@@ -19,7 +19,7 @@ use super::backoff::grace_seconds_left;
 use super::eligibility::{check_timeline_behind, check_timeline_collision, is_excluded_by_fork, is_named};
 use super::timelines::{checks_timeline, reference_history};
 use super::{Candidacy, Election};
-use super::{lost_lock, preference};
+use super::{lost_lock, outdated_sync, preference};
 
 /// The timeout for a member that is probably down.
 pub(super) const BRIEF_QUERY: Duration = Duration::from_millis(100);
@@ -164,8 +164,9 @@ pub fn members_to_ask(view: &View<'_>, cluster: &Cluster, excluded: Option<&Memb
     // here, since it may be from an earlier leader.
     let is_unlisted = failsafe::is_unlisted(view, cluster, &view.me.name);
     // A requested candidate may ignore an unreachable leader, so it asks every member whether that leader is still
-    // active. After a loss of DCS data, the same responses must give the position of every member.
-    let asks_all = is_unlisted && (is_named(view, cluster) || cluster.is_sync_outdated());
+    // active. After a loss of DCS data, any other candidate needs the position of every member. A cycle has one round
+    // of queries, so whichever check comes first asks them all.
+    let asks_all = if is_named(view, cluster) { is_unlisted } else { outdated_sync::applies(view, cluster) };
     members.retain(|name, member| {
         let is_relevant = election.counts(name)
             || is_unlisted && may_be_failsafe_leader(name)
