@@ -101,10 +101,10 @@ async fn ask(client: &Client, member: &Member) -> Peer {
     {
         let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let is_fed = status["replication_state"] == "streaming" || status["role"] == "standby_leader";
-        let position = status["xlog"]["location"].as_u64();
-        let position = position.or(status["xlog"]["replayed_location"].as_u64().filter(|_| is_fed));
-        let timeline = status["timeline"].as_u64().unwrap_or(0);
-        return position.map_or(Peer::Reachable, |position| Peer::Current(timeline, Lsn::new(position)));
+        let is_primary = status["xlog"]["location"].is_u64();
+        let ReplicaWal { timeline, replayed, .. } = ReplicaWal::of_status(&status);
+        let is_current = (is_primary || is_fed) && replayed > Lsn::default();
+        return if is_current { Peer::Current(timeline, replayed) } else { Peer::Reachable };
     }
     let Some(address) = member.address() else { return Peer::Stopped };
     match timeout(INTERVAL, TcpStream::connect(address)).await {
