@@ -2,7 +2,7 @@
 
 use clap::{Arg, ArgAction, ArgGroup, Command};
 
-use super::Kind;
+use super::{Kind, drivers};
 
 // The IDs of arguments and options. An option's ID is also its long name.
 pub const ADDRESS: &str = "ADDRESS";
@@ -151,7 +151,7 @@ fn inspection() -> Vec<Command> {
             ]),
         command("connect", "Print the connection settings for applications", [cluster()]).arg(
             option(DRIVER, "NAME", "Only for this driver; psql, psycopg, SQLAlchemy and Django use libpq")
-                .value_parser(Kind::AnyCaseOf(&DRIVERS)),
+                .value_parser(Kind::AnyCaseOf(&drivers::NAMES)),
         ),
         command("dsn", "Print the host and port of a member, by default the leader", [cluster(), group()])
             .args([role(), member()]),
@@ -171,21 +171,6 @@ fn inspection() -> Vec<Command> {
     ]
 }
 
-/// Those after the first four are other names for them.
-pub const DRIVERS: [&str; 12] = [
-    "libpq",
-    "jdbc",
-    "node-postgres",
-    "asyncpg",
-    "psql",
-    "psycopg",
-    "psycopg2",
-    "sqlalchemy",
-    "django",
-    "pgjdbc",
-    "pg",
-    "node",
-];
 pub const BACKUPS_VERBS: [&str; 2] = ["setup", "verify"];
 
 fn backups_verbs() -> Vec<Command> {

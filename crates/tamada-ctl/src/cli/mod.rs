@@ -1,6 +1,7 @@
 //! Parses the command line with clap. It accepts what patronictl accepts; help and usage errors are worded by clap.
 
 mod commands;
+mod drivers;
 #[cfg(test)]
 mod reference;
 mod suggest;
@@ -14,6 +15,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Command};
 
 pub use commands::*;
+pub use drivers::Driver;
 
 /// A valid command line.
 pub struct Invocation {

@@ -6,13 +6,12 @@ mod tls;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use tamada_config::{dynamic, pooler};
 use tamada_diagnose::vip::PrimaryAddresses;
 use tamada_model::{Cluster, Member};
 
-use self::driver::Driver;
 use self::tls::{Servers, Tls};
-use crate::cli::{Args, CLUSTER, DRIVER};
+use super::pooler::PreparedStatements;
+use crate::cli::{Args, CLUSTER, DRIVER, Driver};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::formation;
@@ -42,19 +41,18 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let cluster = formation::read_for_client(ctx, args, &scope).await?;
     let target = ctx.target(&scope, None)?;
     let ca = target.credentials.and_then(|(_, ctl)| ctl.tls.ca);
-    let (servers, vips) = tokio::join!(
+    let (servers, vips, prepared) = tokio::join!(
         Servers::inspect(cluster.members.values().filter_map(|member| member.address()), ca.as_deref()),
         PrimaryAddresses::request(&target.client, cluster.members.iter().map(|(name, member)| (name, &**member))),
+        PreparedStatements::request(ctx, &cluster),
     );
     let Some(servers) = servers else {
         let message = format!("No member of {scope} has a running PostgreSQL, so its TLS settings cannot be tried");
         return Err(Failure::Command(message).with_hints([format!("`{} why` shows the cause", ctx.prog)]));
     };
     let routes = routes(&cluster, &servers, &vips.all());
-    let drivers = args.text(DRIVER).map_or_else(|| Driver::ALL.to_vec(), |name| vec![Driver::named(name)]);
-    let config = cluster.config.as_ref().map(|config| dynamic::in_force(&config.value)).unwrap_or_default();
-    let has_pooler = !pooler::registered(&config, &mut Vec::new()).is_empty();
-    ctx.console.print(text(&scope, &routes, &drivers, has_pooler));
+    let drivers = args.text(DRIVER).and_then(Driver::named).map_or_else(|| Driver::ALL.to_vec(), |driver| vec![driver]);
+    ctx.console.print(text(&scope, &routes, &drivers, &prepared));
     Ok(())
 }
 
@@ -77,17 +75,17 @@ fn routes(cluster: &Cluster, servers: &Servers, vips: &BTreeSet<&str>) -> Vec<Ro
     routes
 }
 
-fn text(scope: &str, routes: &[Route], drivers: &[Driver], has_pooler: bool) -> String {
+fn text(scope: &str, routes: &[Route], drivers: &[Driver], prepared: &PreparedStatements) -> String {
     let mut lines =
         vec![format!("Connection settings for the primary of {scope}. Add your user, password and database.")];
     lines.extend(routes.iter().find_map(|route| route.tls.ca()).map(copy_ca));
     for route in routes {
         lines.extend([String::new(), heading(route.kind, scope)]);
         lines.extend(route.tls.warning().map(|warning| format!("  Warning: {warning}")));
-        let is_pooled = has_pooler && route.kind == RouteKind::ApplicationHost;
+        let is_pooled = route.kind == RouteKind::ApplicationHost;
         for driver in drivers {
             let mut label = driver.name();
-            let note = driver.pooler_note().filter(|_| is_pooled).or_else(|| driver.note(route));
+            let note = driver.pooler_note(prepared).filter(|_| is_pooled).or_else(|| driver.note(route));
             let note = note.map(|note| format!("Note: {note}"));
             for line in driver.settings(route).into_iter().chain(note) {
                 lines.push(format!("  {:15}{line}", std::mem::take(&mut label)));

@@ -8,9 +8,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hyper::Method;
 use serde_json::{Value, json};
+use tamada_config::dynamic;
 use tamada_config::pooler::{self, POOLERS, Pooler};
 use tamada_diagnose::doctor::Code;
-use tamada_model::{Member, MemberName};
+use tamada_model::{Cluster, Member, MemberName};
 use tamada_net::clock::Deadline;
 use tamada_wire::diagnostics::{DIAGNOSTICS_PATH, Diagnostics, PoolerStatus, Problem};
 use tokio::time::sleep;
@@ -70,7 +71,7 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let before = hba::read(ctx, args).await?;
     // An invalid entry can be removed too, and a role can outlast the entry.
     let is_stored = before.config_in_force().get(POOLERS).is_some_and(|poolers| poolers.get(name).is_some());
-    if !is_stored && Reports::take(ctx, &before).await.of(name).next().is_none() {
+    if !is_stored && Reports::take(ctx, &before.cluster).await.of(name).next().is_none() {
         let hint = format!("`{} pooler list` shows the poolers", ctx.prog);
         return Err(Failure::Command(format!("There is no pooler {name}")).with_hints([hint]));
     }
@@ -93,7 +94,7 @@ pub async fn remove(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 
 pub async fn list(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let named = hba::read(ctx, args).await?;
-    let (poolers, reports) = (registered(&named), Reports::take(ctx, &named).await);
+    let (poolers, reports) = (registered(&named.cluster), Reports::take(ctx, &named.cluster).await);
     let row = |pooler: &Pooler| {
         let version = reports.of(&pooler.name).find_map(|(_, status)| status.version.as_deref());
         let codes: BTreeSet<_> = reports.problems(pooler).map(|(_, problem)| problem.code.as_str()).collect();
@@ -112,8 +113,34 @@ pub async fn list(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     Ok(())
 }
 
-fn registered(named: &NamedCluster) -> Vec<Pooler> {
-    pooler::registered(&named.config_in_force(), &mut Vec::new())
+/// What the members have found out about prepared statements in the registered poolers.
+pub enum PreparedStatements {
+    /// Also if there is no pooler.
+    Work,
+    FailOn(Vec<String>),
+    UnknownOn(Vec<String>),
+}
+
+impl PreparedStatements {
+    pub async fn request(ctx: &Context, cluster: &Cluster) -> Self {
+        let poolers = registered(cluster);
+        if poolers.is_empty() {
+            return Self::Work;
+        }
+        let reports = Reports::take(ctx, cluster).await;
+        let names = |is_meant: &dyn Fn(&Pooler) -> bool| {
+            let names = Vec::from_iter(poolers.iter().filter(|it| is_meant(it)).map(|it| it.name.clone()));
+            (!names.is_empty()).then_some(names)
+        };
+        let failing = names(&|pooler| reports.problems(pooler).any(|(_, problem)| is_advice(problem)));
+        let unknown = names(&|pooler| reports.current(pooler).all(|(_, status)| status.version.is_none()));
+        failing.map(Self::FailOn).or(unknown.map(Self::UnknownOn)).unwrap_or(Self::Work)
+    }
+}
+
+fn registered(cluster: &Cluster) -> Vec<Pooler> {
+    let config = cluster.config.as_ref().map(|config| dynamic::in_force(&config.value)).unwrap_or_default();
+    pooler::registered(&config, &mut Vec::new())
 }
 
 /// `entry` gets the registered poolers, and returns the new value for `name`, or `None` if nothing is to be written.
@@ -125,7 +152,7 @@ async fn store(
 ) -> Result<NamedCluster, Failure> {
     for _ in 0..hba::ATTEMPTS {
         let named = hba::read(ctx, args).await?;
-        let Some(value) = entry(&registered(&named))? else { return Ok(named) };
+        let Some(value) = entry(&registered(&named.cluster))? else { return Ok(named) };
         if hba::write(ctx, &named, &json!({POOLERS: {name: value}})).await? {
             return Ok(named);
         }
@@ -143,7 +170,7 @@ async fn await_reports(
     let deadline = Deadline::after(APPLY_TIMEOUT);
     loop {
         let named = ctx.read_again(named).await?;
-        let reports = Reports::take(ctx, &named).await;
+        let reports = Reports::take(ctx, &named.cluster).await;
         if are_final(&named, &reports) || deadline.has_passed() {
             return Ok((named, reports));
         }
@@ -175,8 +202,8 @@ fn describe<'a>(problems: impl Iterator<Item = (&'a MemberName, &'a Problem)>) -
 struct Reports(Vec<(MemberName, Result<Vec<PoolerStatus>, String>)>);
 
 impl Reports {
-    async fn take(ctx: &Context, named: &NamedCluster) -> Self {
-        let members = &named.cluster.members;
+    async fn take(ctx: &Context, cluster: &Cluster) -> Self {
+        let members = &cluster.members;
         let responses = join_all(members.values().map(|member| Self::request(ctx, member))).await;
         Self(members.keys().cloned().zip(responses).collect())
     }

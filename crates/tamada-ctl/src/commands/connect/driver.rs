@@ -6,6 +6,8 @@ use tamada_net::address::authority;
 
 use super::tls::Tls;
 use super::{Route, RouteKind};
+use crate::cli::Driver;
+use crate::commands::pooler::PreparedStatements;
 
 /// A lost host is left for the next after this time. It is libpq's minimum.
 const CONNECT_SECONDS: u32 = 2;
@@ -13,35 +15,12 @@ const CONNECT_SECONDS: u32 = 2;
 const STATEMENT_SECONDS: u32 = 30;
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
 
-#[derive(Clone, Copy)]
-pub enum Driver {
-    Libpq,
-    Jdbc,
-    NodePostgres,
-    Asyncpg,
-}
-
 /// A connection parameter and its value.
 type Parameter = (&'static str, String);
 
 impl Driver {
-    pub const ALL: [Self; 4] = [Self::Libpq, Self::Jdbc, Self::NodePostgres, Self::Asyncpg];
-
-    /// Takes one of [`crate::cli::DRIVERS`].
-    pub fn named(name: &str) -> Self {
-        match name {
-            "pgjdbc" => Self::Jdbc,
-            "pg" | "node" => Self::NodePostgres,
-            _ => Self::ALL.into_iter().find(|driver| driver.name() == name).unwrap_or(Self::Libpq),
-        }
-    }
-
-    pub fn name(self) -> &'static str {
-        crate::cli::DRIVERS[self as usize]
-    }
-
     /// `None` if the driver cannot take the route.
-    pub fn settings(self, route: &Route) -> Option<String> {
+    pub(super) fn settings(self, route: &Route) -> Option<String> {
         let direct = |parameters: &[(&'static str, u32)]| -> Vec<Parameter> {
             let needed = parameters.iter().filter(|_| route.kind != RouteKind::ApplicationHost);
             needed.map(|(name, value)| (*name, value.to_string())).collect()
@@ -75,19 +54,28 @@ impl Driver {
         }
     }
 
-    /// `None` if the driver prepares no statements by default.
-    pub fn pooler_note(self) -> Option<String> {
+    /// `None` if the poolers support prepared statements, or the driver prepares none by default.
+    pub(super) fn pooler_note(self, prepared: &PreparedStatements) -> Option<String> {
         let cure = match self {
             Driver::Libpq => "give psycopg 3 prepare_threshold=None",
             Driver::Jdbc => "add prepareThreshold=0",
             Driver::NodePostgres => return None,
             Driver::Asyncpg => "pass statement_cache_size=0",
         };
-        Some(format!("if the pooler is older than PgBouncer 1.21, {cure}, or prepared statements fail."))
+        match prepared {
+            PreparedStatements::Work => None,
+            PreparedStatements::FailOn(poolers) => {
+                Some(format!("prepared statements fail in the PgBouncer of {}, so {cure}.", poolers.join(", ")))
+            }
+            PreparedStatements::UnknownOn(poolers) => Some(format!(
+                "no member knows the PgBouncer version of {}. If it is older than 1.21, {cure}.",
+                poolers.join(", ")
+            )),
+        }
     }
 
     /// What the settings cannot do on this route.
-    pub fn note(self, route: &Route) -> Option<String> {
+    pub(super) fn note(self, route: &Route) -> Option<String> {
         let cure = "An application host needs no timeout.";
         let limit = |setting| {
             Some(format!(
@@ -183,19 +171,16 @@ mod tests {
     }
 
     #[test]
-    fn other_names_lead_to_their_driver() {
-        let names = ["psycopg2", "pgjdbc", "pg", "node"].map(|name| Driver::named(name).name());
-        assert_eq!(names, ["libpq", "jdbc", "node-postgres", "node-postgres"]);
-    }
-
-    #[test]
-    fn only_the_route_through_a_pooler_has_the_note_on_prepared_statements() {
-        let notes = |kind, has_pooler| {
+    fn only_the_route_through_a_pooler_in_doubt_has_the_note_on_prepared_statements() {
+        let text = |kind, prepared| {
             let route = Route { kind, addresses: vec![("a".into(), 5432)], tls: Tls::Off { host: "a".into() } };
-            super::super::text("main", &[route], &Driver::ALL, has_pooler).matches("PgBouncer 1.21").count()
+            super::super::text("main", &[route], &Driver::ALL, &prepared)
         };
-        assert_eq!(notes(RouteKind::ApplicationHost, true), 3);
-        assert_eq!([notes(RouteKind::ApplicationHost, false), notes(RouteKind::Members, true)], [0, 0]);
+        let (host, app1) = (RouteKind::ApplicationHost, || vec!["app1".to_owned()]);
+        assert_eq!(text(host, PreparedStatements::FailOn(app1())).matches("fail in the PgBouncer of app1").count(), 3);
+        assert_eq!(text(host, PreparedStatements::UnknownOn(app1())).matches("older than 1.21").count(), 3);
+        assert!(!text(host, PreparedStatements::Work).contains("PgBouncer"));
+        assert!(!text(RouteKind::Members, PreparedStatements::FailOn(app1())).contains("PgBouncer"));
     }
 
     #[test]

@@ -231,6 +231,9 @@ fn a_pooler_gets_only_ordinary_users_and_only_while_it_is_registered() {
         hosts.succeeds(0, cure);
         let added = hosts.succeeds(0, &format!("{ADD} 2>&1"));
         assert_eq!(added.contains("Warning: PgBouncer app1 is too old"), is_old, "{added}");
+        let settings = hosts.succeeds(0, "tamadactl connect --driver jdbc");
+        assert_eq!(settings.contains("fail in the PgBouncer of app1"), is_old, "{settings}");
+        assert!(!settings.contains("no member knows"), "{settings}");
         if is_old {
             wait("doctor warns", || hosts.run(0, "tamadactl doctor | grep pgbouncer-prepared-statements").ok());
         }
