@@ -88,8 +88,9 @@ fn pooler_remedy(pooler: &Pooler, error: &ConsoleError) -> String {
         ),
         ConsoleError::NotAdmin | ConsoleError::SeveralProcesses => remedy(error).to_owned(),
         ConsoleError::Refused(_) | ConsoleError::AlreadyPaused => format!(
-            "{address} must have the files that `tamada init client --pooler` writes for this name and address, with \
-             the present secrets.key"
+            "if {name} is not the name that `tamada init client --pooler` was given for {address}, run `tamadactl \
+             pooler remove {name}`, and add it under that name. Otherwise install that command's files there again; \
+             they must stem from the present secrets.key"
         ),
     }
 }
