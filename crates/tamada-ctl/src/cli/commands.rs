@@ -63,6 +63,7 @@ pub const ROLE: &str = "role";
 pub const ROLLBACK: &str = "rollback";
 pub const ROLLING: &str = "rolling";
 pub const S3_KEY: &str = "s3-key";
+pub const S3_TOKEN: &str = "s3-token";
 pub const SCHEDULED: &str = "scheduled";
 pub const SET: &str = "set";
 pub const SITE: &str = "site";
@@ -182,7 +183,9 @@ fn backups_verbs() -> Vec<Command> {
         )
         .args([
             option(REPO, "REPOSITORY", "A shared directory, or s3://BUCKET/PATH?region=NAME; default: the present one"),
-            option(S3_KEY, "KEY", "Store this S3 access key; its secret is read from standard input"),
+            option(S3_KEY, "KEY", "Store this S3 access key, or none if it is empty; standard input has its secret"),
+            flag(S3_TOKEN, "The key is temporary; standard input has its session token in a second line")
+                .requires(S3_KEY),
         ]),
         command("verify", "Restore the latest backup into a temporary copy, and check it", [cluster(), group()]).args(
             [
