@@ -1,7 +1,9 @@
 //! The contents of a pgBackRest repository, and the targets to which it can be restored.
 
+mod check;
 mod coverage;
 mod for_clone;
+mod histories;
 mod ranges;
 mod repository;
 #[cfg(test)]
@@ -11,8 +13,10 @@ use std::fmt;
 
 use crate::{Lsn, SystemId, Timeline, Wall};
 
+pub use check::{Foreign, Repo, RepositoryCheck};
 pub use coverage::{Coverage, Uncovered};
 pub use for_clone::NotForClone;
+pub use histories::HistoryEnd;
 pub use ranges::{RestorableRange, WalEnd};
 pub use repository::{ManagedRepository, RepositoryUrl, RepositoryUrlError, S3Bucket};
 
@@ -77,6 +81,12 @@ pub struct Catalog {
     pub branches: Vec<Branch>,
     /// In the order of timeline and position.
     pub wal: Vec<WalRun>,
+    /// The cluster's timeline, if it is known. See [`Self::led_by`].
+    pub own: Option<Timeline>,
+    /// The cluster's timelines for whose IDs the archive has another history.
+    pub collisions: Vec<Timeline>,
+    /// With [`CatalogDepth::AllRepositories`]: the number of each further one, and its contents or pgBackRest's error.
+    pub others: Vec<(u32, Result<Catalog, String>)>,
 }
 
 /// How much of a repository to read.
@@ -85,6 +95,8 @@ pub enum CatalogDepth {
     /// Leaves [`Catalog::branches`] and [`Catalog::wal`] empty, which is much faster.
     BackupsOnly,
     WithArchive,
+    /// Also fills [`Catalog::others`].
+    AllRepositories,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -121,6 +133,8 @@ pub struct Backup {
     pub timeline: Timeline,
     /// The size of the restored database, in bytes.
     pub size: u64,
+    /// pgBackRest has found pages with a wrong checksum in the files that it copied.
+    pub is_damaged: bool,
 }
 
 /// A backup of a system ID that a major upgrade or its rollback has replaced.

@@ -66,11 +66,27 @@ pub struct BackupTasks {
     pub keep_until: Option<Wall>,
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_absent")]
     pub ownership: Option<Ownership>,
+    /// `None`: no primary has checked yet, or a writer of release 0.3.0 has dropped the result.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "or_absent")]
+    pub check: Option<Check>,
     full: TaskState,
     diff: TaskState,
     incr: TaskState,
     expire: TaskState,
     verify: TaskState,
+}
+
+/// What the primary last found wrong with the repositories, as sentences for the operator.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Check {
+    /// Why the newest archived commit cannot be restored.
+    pub unrestorable: Option<String>,
+    /// What other clusters have written to the stanza.
+    pub foreign: Option<String>,
+    /// The newest backup has damaged pages.
+    pub damaged: Option<String>,
+    pub short_of_space: Option<String>,
 }
 
 /// When this changes, the earlier backups no longer lead to the cluster's data.
@@ -153,7 +169,7 @@ pub enum Reason {
     First,
     /// A point-in-time recovery, a major upgrade or its rollback.
     NewHistory,
-    /// No backup leads to the primary's present WAL.
+    /// The primary has found that no backup leads to its WAL.
     Gap,
 }
 
@@ -183,7 +199,7 @@ pub struct Outcome {
     /// The repository had this backup before it was requested.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub existed: bool,
-    /// What a verification has checked, for the operator.
+    /// For the operator: what a verification has checked, the damage in a backup, or why the expiry was held.
     pub detail: Option<String>,
     pub error: Option<String>,
 }

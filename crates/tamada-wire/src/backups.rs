@@ -63,8 +63,11 @@ pub fn parse_plan(value: &Value) -> Option<RestorePlan> {
     Some(RestorePlan { target: target.ok()?, backup: text(&value["set"])?, timeline: timeline(&value["timeline"])? })
 }
 
-/// `ranges` is derived from the other fields.
+/// `ranges` and `foreign_timelines` are derived from the other fields.
 pub fn catalog_json(catalog: &Catalog) -> Value {
+    let other_json = |(repo, other): &(u32, Result<Catalog, String>)| {
+        other.as_ref().map_or_else(|error| json!({"repo": repo, "error": error}), catalog_json)
+    };
     json!({
         "stanza": catalog.stanza,
         "repo": catalog.repo,
@@ -75,6 +78,10 @@ pub fn catalog_json(catalog: &Catalog) -> Value {
         "timelines": catalog.branches.iter().map(branch_json).collect::<Value>(),
         "wal": catalog.wal.iter().map(run_json).collect::<Value>(),
         "former_backups": catalog.former_backups.iter().map(former_json).collect::<Value>(),
+        "own_timeline": catalog.own.map(Timeline::number),
+        "foreign_timelines": catalog.foreign_timelines().into_iter().map(Timeline::number).collect::<Value>(),
+        "colliding_timelines": catalog.collisions.iter().copied().map(Timeline::number).collect::<Value>(),
+        "other_repos": catalog.others.iter().map(other_json).collect::<Value>(),
     })
 }
 
@@ -89,7 +96,16 @@ pub fn parse_catalog(value: &Value) -> Option<Catalog> {
         former_backups: list(&value["former_backups"], parse_former).unwrap_or_default(),
         branches: list(&value["timelines"], parse_branch)?,
         wal: list(&value["wal"], parse_run)?,
+        // Release 0.3.0 does not send the rest.
+        own: timeline(&value["own_timeline"]),
+        collisions: list(&value["colliding_timelines"], timeline).unwrap_or_default(),
+        others: list(&value["other_repos"], parse_other).unwrap_or_default(),
     })
+}
+
+fn parse_other(value: &Value) -> Option<(u32, Result<Catalog, String>)> {
+    let contents = parse_catalog(value).map(Ok).or_else(|| text(&value["error"]).map(Err))?;
+    Some((value["repo"].as_u64()?.try_into().ok()?, contents))
 }
 
 fn backup_json(backup: &Backup) -> Value {
@@ -102,6 +118,7 @@ fn backup_json(backup: &Backup) -> Value {
         "stop_lsn": backup.stop_lsn.to_string(),
         "timeline": backup.timeline.number(),
         "size": backup.size,
+        "damaged": backup.is_damaged,
     })
 }
 
@@ -115,6 +132,7 @@ fn parse_backup(value: &Value) -> Option<Backup> {
         stop_lsn: lsn(&value["stop_lsn"])?,
         timeline: timeline(&value["timeline"])?,
         size: value["size"].as_u64()?,
+        is_damaged: value["damaged"] == true,
     })
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::ranges::Stretch;
-use super::{Backup, Catalog, FormerBackup, RecoveryTarget, RestorePlan, RestoreRequest, WalEnd};
+use super::{Backup, Catalog, FormerBackup, HistoryEnd, RecoveryTarget, RestorePlan, RestoreRequest, WalEnd};
 use crate::{Lineage, Lsn, SystemId, Timeline, Wall};
 
 /// How a target is reached.
@@ -34,6 +34,8 @@ pub enum Uncovered {
         timeline: Timeline,
         newest: Timeline,
     },
+    /// They were written at the same time, and nothing says which is the cluster's.
+    SeveralHistories(Vec<HistoryEnd>),
     NoBackupOnTimeline(Timeline),
     UnknownSet(String),
     OtherVersion(FormerBackup),
@@ -98,7 +100,12 @@ impl Catalog {
         };
         let end = &self.end_after(backup, &lineage)?;
         let plan = RestorePlan { target: target.clone(), backup: backup.label.clone(), timeline };
-        let coverage = Coverage { plan, backup: backup.clone(), caveat: caveat(target, backup, end) };
+        let foreign = self.foreign_timelines().contains(&timeline);
+        let foreign = foreign.then(|| format!("Timeline {timeline} was written by another cluster."));
+        let caveats: Vec<String> =
+            [foreign, damage(backup), caveat(target, backup, end)].into_iter().flatten().collect();
+        let caveat = Some(caveats.join(" ")).filter(|text| !text.is_empty());
+        let coverage = Coverage { plan, backup: backup.clone(), caveat };
         match &end.gap {
             _ if may_reach(end, target) => Ok(coverage),
             Some(segment) => {
@@ -107,31 +114,40 @@ impl Catalog {
             None => Err(Uncovered::BeyondArchive {
                 coverage: Box::new(coverage),
                 end: Box::new(end.clone()),
-                is_abandoned: timeline != self.newest_timeline(),
+                is_abandoned: Ok(timeline) != self.default_timeline(),
                 newest_segment: self.segment_size.file_name(end.timeline, Lsn::new(end.lsn.bytes().saturating_sub(1))),
                 missing_segment: lineage.segment_name(self.segment_size, end.lsn),
             }),
         }
     }
 
-    /// The newest backup in the timeline's history, and the end of the archive, if no WAL is missing between them.
+    /// The newest good backup in the timeline's history, and the end of the archive, if no WAL is missing between them.
     pub fn cover_all_wal(&self, timeline: Timeline) -> Result<(Coverage, Lsn), Uncovered> {
         if self.backups.is_empty() {
             return Err(Uncovered::NoBackup { stanza: self.stanza.clone() });
         }
         let lineage = self.lineage(timeline);
         let backup = self.backups.iter().rfind(|backup| backup.is_in(&lineage));
-        let backup = backup.ok_or(Uncovered::NoBackupOnTimeline(timeline))?.clone();
+        let backup = self.good_substitute(backup.ok_or(Uncovered::NoBackupOnTimeline(timeline))?, &lineage).clone();
         let end = self.end_after(&backup, &lineage)?;
         if let Some(segment) = end.gap {
             return Err(Uncovered::GapAfterLastBackup { backup: backup.label, segment });
         }
         let plan = RestorePlan { target: RecoveryTarget::Lsn(end.last_lsn()), backup: backup.label.clone(), timeline };
-        Ok((Coverage { plan, backup, caveat: None }, end.lsn))
+        Ok((Coverage { plan, caveat: damage(&backup), backup }, end.lsn))
+    }
+
+    /// For a damaged backup, the newest good one whose replay passes through it. Otherwise the backup itself.
+    fn good_substitute<'c>(&'c self, backup: &'c Backup, lineage: &Lineage) -> &'c Backup {
+        let stretch = self.stretches(lineage).into_iter().find(|stretch| backup.is_damaged && stretch.includes(backup));
+        let is_good = |other: &Backup| !other.is_damaged && other.stop_lsn <= backup.stop_lsn && other.is_in(lineage);
+        stretch
+            .and_then(|stretch| self.backups.iter().rfind(|it| is_good(it) && stretch.includes(it)))
+            .unwrap_or(backup)
     }
 
     /// Where the replay of the backup runs out of WAL.
-    fn end_after(&self, backup: &Backup, lineage: &Lineage) -> Result<WalEnd, Uncovered> {
+    pub(super) fn end_after(&self, backup: &Backup, lineage: &Lineage) -> Result<WalEnd, Uncovered> {
         let stretch = self.stretches(lineage).into_iter().find(|stretch| stretch.includes(backup));
         stretch.map(|stretch| stretch.end).ok_or_else(|| Uncovered::BackupLacksWal {
             backup: backup.label.clone(),
@@ -164,14 +180,15 @@ impl Catalog {
         }
     }
 
-    /// An LSN or a name can exist on several timelines, and means the newest one. A time is unambiguous.
+    /// An LSN or a name can exist on several timelines, and means the cluster's present one. A time is unambiguous
+    /// within one cluster.
     fn choose_timeline(&self, request: &RestoreRequest) -> Result<Timeline, Uncovered> {
         let newest = self.newest_timeline();
         match (request.timeline, &request.target) {
             (Some(timeline), _) if self.timelines().contains(&timeline) => Ok(timeline),
             (Some(timeline), _) => Err(Uncovered::UnknownTimeline { timeline, newest }),
-            (None, RecoveryTarget::Time(time)) => Ok(self.timeline_at(*time)),
-            (None, RecoveryTarget::Lsn(_) | RecoveryTarget::Name(_)) => Ok(newest),
+            (None, RecoveryTarget::Time(time)) => self.default_timeline().map(|_| self.timeline_at(*time)),
+            (None, RecoveryTarget::Lsn(_) | RecoveryTarget::Name(_)) => self.default_timeline(),
         }
     }
 
@@ -206,7 +223,8 @@ impl Catalog {
         let first = candidates().next().ok_or(Uncovered::NoBackupOnTimeline(timeline))?;
         match target {
             RecoveryTarget::Time(_) | RecoveryTarget::Lsn(_) => {
-                candidates().rfind(|backup| may_precede(backup, target)).ok_or_else(|| Uncovered::BeforeFirstBackup {
+                let newest = candidates().rfind(|backup| may_precede(backup, target));
+                newest.map(|backup| self.good_substitute(backup, lineage)).ok_or_else(|| Uncovered::BeforeFirstBackup {
                     target: target.clone(),
                     backup: Box::new(first.clone()),
                 })
@@ -248,6 +266,10 @@ fn may_reach(end: &WalEnd, target: &RecoveryTarget) -> bool {
     }
 }
 
+fn damage(backup: &Backup) -> Option<String> {
+    backup.is_damaged.then(|| format!("Backup {} has damaged pages, and so may the restored data.", backup.label))
+}
+
 fn caveat(target: &RecoveryTarget, backup: &Backup, end: &WalEnd) -> Option<String> {
     match target {
         RecoveryTarget::Time(_) if end.tail.last_commit.is_none() => Some(format!(
@@ -285,6 +307,12 @@ impl fmt::Display for Uncovered {
             Uncovered::UnknownTimeline { timeline, newest } => {
                 write!(f, "the repository has no timeline {timeline}; its newest is {newest}")
             }
+            Uncovered::SeveralHistories(ends) => write!(
+                f,
+                "the archive has several histories that were written at the same time, and nothing says which is this \
+                 cluster's: {}. Choose one with --target-timeline",
+                ends.iter().map(HistoryEnd::to_string).collect::<Vec<_>>().join("; ")
+            ),
             Uncovered::NoBackupOnTimeline(timeline) => {
                 write!(f, "no backup leads to timeline {timeline}. {SEE_RANGES}")
             }

@@ -23,7 +23,7 @@ impl fmt::Display for NotForClone {
         f.write_str(match self {
             Self::OtherSystem => "the stanza has another system ID than the leader",
             Self::ArchiveBehind => "the archive does not reach the leader's WAL",
-            Self::NoBackup => "no backup in the leader's history is followed by unbroken WAL",
+            Self::NoBackup => "no undamaged backup in the leader's history is followed by unbroken WAL",
             Self::LongReplay => "the WAL since the last backup is larger than the database",
         })
     }
@@ -43,7 +43,8 @@ impl Catalog {
             return Err(NotForClone::ArchiveBehind);
         }
         let mut usable = self.backups.iter().filter(|backup| backup.is_in(leader) && backup.is_in(&archived));
-        let backup = usable.rfind(|backup| stretch.includes(backup)).ok_or(NotForClone::NoBackup)?;
+        let backup =
+            usable.rfind(|backup| stretch.includes(backup) && !backup.is_damaged).ok_or(NotForClone::NoBackup)?;
         if since(backup.start_lsn) > backup.size.max(QUICK_REPLAY) {
             return Err(NotForClone::LongReplay);
         }

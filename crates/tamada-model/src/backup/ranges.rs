@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Backup, Catalog, WalRun, WalTail};
+use super::{Backup, Branch, Catalog, WalRun, WalTail};
 use crate::{Lineage, Lsn, Timeline, WalPoint, Wall};
 
 /// The targets from the end of a backup to the end of the WAL that follows it without a gap.
@@ -35,15 +35,16 @@ impl WalEnd {
 }
 
 impl Backup {
-    /// Whether the backup ended before the lineage left the backup's timeline.
+    /// Whether the backup ended while the lineage was on the backup's timeline.
     pub(super) fn is_in(&self, lineage: &Lineage) -> bool {
         Lineage::up_to(self.timeline, self.stop_lsn).is_within(lineage)
+            && lineage.span(self.timeline).is_some_and(|span| span.start() <= self.stop_lsn)
     }
 }
 
 /// WAL without a gap, possibly of several timelines.
 pub(super) struct Stretch {
-    start: Lsn,
+    pub start: Lsn,
     pub end: WalEnd,
 }
 
@@ -57,7 +58,10 @@ impl Stretch {
 impl Catalog {
     /// The restorable ranges, ordered by timeline and position. There are several after a restore or with a gap.
     pub fn ranges(&self) -> Vec<RestorableRange> {
-        let last_timelines = self.timelines().into_iter().filter(|timeline| self.continuation(*timeline) == *timeline);
+        let (foreign, living) = (self.foreign_timelines(), self.living_timelines());
+        let is_last =
+            |timeline: &Timeline| living.contains(timeline) || self.continuation(*timeline, &foreign) == *timeline;
+        let last_timelines = self.timelines().into_iter().filter(is_last);
         let ranges_of = |timeline| {
             let lineage = self.lineage(timeline);
             self.stretches(&lineage).into_iter().filter_map(move |stretch| {
@@ -68,7 +72,7 @@ impl Catalog {
         last_timelines.flat_map(ranges_of).collect()
     }
 
-    /// The highest timeline in the repository.
+    /// The highest timeline in the repository, which may be another cluster's.
     pub fn newest_timeline(&self) -> Timeline {
         self.timelines().last().copied().unwrap_or(Timeline::FIRST)
     }
@@ -76,28 +80,25 @@ impl Catalog {
     pub(super) fn timelines(&self) -> BTreeSet<Timeline> {
         let of_branches = self.branches.iter().flat_map(|branch| [branch.parent, branch.timeline]);
         let of_backups = self.backups.iter().map(|backup| backup.timeline);
-        of_branches.chain(of_backups).chain(self.wal.iter().map(|run| run.timeline)).collect()
+        of_branches.chain(of_backups).chain(self.wal.iter().map(|run| run.timeline)).chain(self.own).collect()
     }
 
     /// The timeline to replay for the database as it was at `time`, even if a later restore has abandoned that state.
     pub(super) fn timeline_at(&self, time: Wall) -> Timeline {
         let begun = self.branches.iter().filter(|branch| branch.archived_at.is_some_and(|at| at <= time));
         let backed_up = self.backups.iter().filter(|backup| backup.start <= time).map(|backup| backup.timeline);
-        let current = begun.map(|branch| branch.timeline).chain(backed_up).max();
-        self.continuation(current.or(self.timelines().first().copied()).unwrap_or(Timeline::FIRST))
+        let foreign = self.foreign_timelines();
+        let current = begun.map(|branch| branch.timeline).chain(backed_up).filter(|it| !foreign.contains(it)).max();
+        self.continuation(current.or(self.timelines().first().copied()).unwrap_or(Timeline::FIRST), &foreign)
     }
 
-    /// The newest timeline that descends from `timeline` through failovers and switchovers only.
+    /// The newest timeline that descends from `timeline` through one cluster's failovers and switchovers only.
     ///
     /// Recovery needs it even for a target on `timeline` itself, because after a failover the last segment exists only
     /// on the new timeline.
-    fn continuation(&self, timeline: Timeline) -> Timeline {
-        let mut reached = BTreeSet::from([timeline]);
-        for branch in &self.branches {
-            if !branch.is_restore && reached.contains(&branch.parent) {
-                reached.insert(branch.timeline);
-            }
-        }
+    fn continuation(&self, timeline: Timeline, foreign: &BTreeSet<Timeline>) -> Timeline {
+        let is_same_cluster = |branch: &Branch| foreign.contains(&branch.timeline) == foreign.contains(&timeline);
+        let reached = self.reached_from(timeline, |branch| !branch.is_restore && is_same_cluster(branch));
         reached.last().copied().unwrap_or(timeline)
     }
 

@@ -26,6 +26,7 @@ fn backup(label: &str, on: u32, segment: u64) -> Backup {
         stop_lsn: lsn(segment, 0x100),
         timeline: timeline(on),
         size: 1,
+        is_damaged: false,
     }
 }
 
@@ -45,6 +46,9 @@ fn catalog(backups: Vec<Backup>, branches: Vec<Branch>, wal: Vec<WalRun>) -> Cat
         former_backups: vec![],
         branches,
         wal,
+        own: None,
+        collisions: vec![],
+        others: vec![],
     }
 }
 
@@ -274,4 +278,128 @@ fn only_a_gap_after_the_last_backup_cuts_off_the_end_of_the_archive() {
     assert_eq!(cover(vec![run(1, 1, 3), run(1, 5, 9)]), Ok(("B".to_owned(), lsn(10, 0))));
     assert!(matches!(cover(vec![run(1, 1, 6), run(1, 8, 9)]), Err(Uncovered::GapAfterLastBackup { .. })));
     assert!(matches!(cover(vec![run(1, 6, 9)]), Err(Uncovered::BackupLacksWal { .. })));
+}
+
+/// The history that leaves each timeline in the given segment, and is then on `last`.
+fn history(forks: &[(u32, u64)], last: u32) -> crate::Lineage {
+    crate::Lineage::new(forks.iter().map(|(from, at)| (timeline(*from), lsn(*at, 0x500)).into()), timeline(last))
+}
+
+fn foreign(catalog: &Catalog, minute: u64) -> String {
+    let name = |found| match found {
+        Foreign::History(end) => end.timeline.to_string(),
+        Foreign::SameId(timeline) => format!("same {timeline}"),
+    };
+    catalog.foreign_histories(lsn(50, 0), time(minute, 0)).into_iter().map(name).collect::<Vec<_>>().join(", ")
+}
+
+/// A drill leaves timeline 1 in minute 6, and takes backup D. Production goes on until minute 9.
+fn drilled() -> Catalog {
+    let backups = vec![backup("A", 1, 2), backup("B", 1, 5), backup("D", 2, 7)];
+    catalog(backups, vec![branch(2, 1, 6, false, 6)], vec![run(1, 1, 9), run(2, 6, 7)])
+}
+
+#[test]
+fn two_living_histories_need_the_clusters_own_or_a_choice() {
+    let question = "the archive has several…timeline 1 (last archived 1970-01-01 00:09:50+00); timeline 2 (left \
+                    timeline 1 at 0/6000500, last archived 1970-01-01 00:07:50+00)…--target-timeline";
+    check(&drilled(), at(7, 20), question);
+    check(&drilled(), at_name(), question);
+    check(&drilled(), on(1, at(7, 20)), "B on 1.");
+    assert_eq!(ranges(&drilled()), ["1: A to 0/9000900", "2: A to 0/7000900"]);
+
+    let own = drilled().following(&history(&[], 1));
+    check(&own, at(7, 20), "B on 1.");
+    check(&own, at_lsn(7, 0x200), "B on 1.");
+    check(&own, on(2, at(7, 20)), "D on 2, Timeline 2 was written by another cluster.");
+    assert_eq!((ranges(&own), foreign(&own, 10)), (ranges(&drilled()), "2".into()));
+    assert!(own.expiry_hold().unwrap().starts_with("backup D is another cluster's"));
+}
+
+#[test]
+fn a_foreign_history_stays_foreign_after_a_failover_or_a_restore() {
+    for (fork, is_restore) in [(10, false), (8, true), (3, true)] {
+        let mut catalog = drilled();
+        catalog.branches.push(branch(3, 1, fork, is_restore, 10));
+        catalog.wal.push(WalRun { archived_at: time(12, 0), ..run(3, fork, 12) });
+        assert_eq!(catalog.default_timeline(), Ok(timeline(3)));
+        let own = catalog.led_by(&history(&[(1, fork)], 3));
+        assert_eq!(foreign(&own, 13), "2");
+        check(&own, at(7, 20), if is_restore { "B on 1." } else { "B on 3." });
+    }
+}
+
+#[test]
+fn the_clusters_own_abandoned_timelines_are_not_foreign() {
+    let own = restored().led_by(&history(&[(1, 3)], 3));
+    assert_eq!((foreign(&own, 28), own.expiry_hold()), (String::new(), None));
+    assert_eq!(ranges(&own), ranges(&restored()));
+    check(&own, at(8, 0), "B on 2.");
+    // A second restore returns to timeline 2.
+    let mut forth = restored();
+    forth.branches.push(branch(4, 2, 8, true, 30));
+    assert_eq!(forth.default_timeline(), Ok(timeline(4)));
+    assert_eq!(foreign(&forth.led_by(&history(&[(1, 7), (2, 8)], 4)), 31), "");
+}
+
+#[test]
+fn the_leaders_history_replaces_another_with_the_same_id() {
+    let own = drilled().led_by(&history(&[(1, 10)], 2));
+    check(&own, at(8, 0), "B on 2.");
+    assert_eq!((foreign(&own, 11), own.foreign_backups().len()), ("same 2".into(), 1));
+    assert_eq!(own.clone().led_by(&history(&[(1, 10)], 2)), own);
+    let ahead = plain().led_by(&history(&[], 1)).foreign_histories(lsn(8, 5), time(10, 0));
+    assert_eq!(ahead, [Foreign::SameId(timeline(1))]);
+}
+
+#[test]
+fn a_record_is_continued_by_a_failover_and_by_a_takeover() {
+    let failed_over = Catalog { branches: vec![branch(2, 1, 7, false, 7)], wal: vec![run(1, 1, 6)], ..plain() };
+    assert_eq!(failed_over.clone().following(&history(&[], 1)).default_timeline(), Ok(timeline(2)));
+    assert_eq!(failed_over.led_by(&history(&[], 1)).default_timeline(), Ok(timeline(1)));
+    for is_restore in [false, true] {
+        // The original archives for three more minutes.
+        let (branches, wal) = (vec![branch(102, 1, 6, is_restore, 6)], vec![run(1, 1, 9), run(102, 6, 7)]);
+        let mut taken = Catalog { branches, wal, ..plain() };
+        assert!(taken.default_timeline().is_err());
+        taken.backups.push(backup("S", 102, 7));
+        assert_eq!(taken.default_timeline(), Ok(timeline(102)));
+        let own = taken.following(&history(&[], 1));
+        assert_eq!((own.default_timeline(), foreign(&own, 10)), (Ok(timeline(102)), String::new()));
+    }
+}
+
+#[test]
+fn a_timeline_that_the_cluster_has_left_is_foreign_only_while_it_gets_commits() {
+    let with = |run| {
+        let wal = vec![run, self::run(2, 6, 7)];
+        Catalog { wal, ..drilled() }.led_by(&history(&[(1, 6)], 2))
+    };
+    let returned_primary = WalRun { archived_at: time(30, 0), ..run(1, 1, 6) };
+    assert_eq!(foreign(&with(returned_primary), 31), "");
+    assert_eq!([31, 40].map(|minute| foreign(&with(run(1, 1, 30)), minute)), ["1", ""]);
+}
+
+#[test]
+fn a_damaged_backup_is_used_only_if_no_good_one_reaches_the_target() {
+    let mut damaged = plain();
+    damaged.backups[1].is_damaged = true;
+    check(&damaged, at(8, 0), "A on 1.");
+    check(&damaged, from("B", at(8, 0)), "B on 1, Backup B has damaged pages");
+    assert_eq!(damaged.cover_all_wal(timeline(1)).unwrap().0.plan.backup, "A");
+    assert_eq!(damaged.expiry_hold().unwrap(), "backup B has damaged pages, and A is the last good one");
+    check(&Catalog { wal: vec![run(1, 1, 3), run(1, 5, 9)], ..damaged.clone() }, at(8, 0), "B on 1, Backup B has");
+    damaged.backups.push(backup("C", 1, 7));
+    assert_eq!(damaged.expiry_hold(), None);
+}
+
+#[test]
+fn the_archive_must_reach_what_the_primary_has_archived() {
+    let holed = Catalog { wal: vec![run(1, 1, 6), run(1, 8, 9)], ..plain() };
+    assert_eq!([plain().check_reach(lsn(10, 0)), holed.check_reach(lsn(7, 0))], [Ok(()), Ok(())]);
+    for (catalog, end, missing, has_last) in [(plain(), 12, "0A", false), (holed, 10, "07", true)] {
+        let error = catalog.check_reach(lsn(end, 0)).unwrap_err().to_string();
+        assert!(error.contains(&format!("{missing} is missing")), "{error}");
+        assert_eq!(catalog.has_segment_before(lsn(end, 0)), has_last);
+    }
 }

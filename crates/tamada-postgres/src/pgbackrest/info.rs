@@ -74,6 +74,9 @@ fn contents(info: &Value, stanza: &str) -> Option<Stanza> {
         former_backups: info["backup"].as_array()?.iter().filter_map(former).collect(),
         branches: Vec::new(),
         wal: Vec::new(),
+        own: None,
+        collisions: Vec::new(),
+        others: Vec::new(),
     };
     let ids = info["archive"].as_array()?.iter().filter(is_current).filter_map(|archive| archive["id"].as_str());
     let archives: Vec<String> = ids.map(|id| format!("archive/{stanza}/{id}")).collect();
@@ -101,6 +104,7 @@ fn backup(entry: &Value, segment_size: SegmentSize) -> Option<Backup> {
         stop_lsn: lsn(&entry["lsn"]["stop"])?,
         timeline: segment_size.parse_file_name(entry["archive"]["start"].as_str()?)?.0,
         size: entry["info"]["size"].as_u64()?,
+        is_damaged: entry["error"] == true,
     })
 }
 

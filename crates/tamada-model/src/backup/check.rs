@@ -1,0 +1,136 @@
+//! What the primary concludes from a repository: whether its WAL can be restored, who else writes there, and whether old
+//! backups may expire.
+
+use std::fmt;
+
+use super::histories::NOTICE_SECONDS;
+use super::{Backup, Catalog, HistoryEnd, Uncovered, WalRun};
+use crate::{Lineage, Lsn, Timeline, Wall};
+
+/// One of the repositories in pgBackRest's configuration.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Repo {
+    pub number: u32,
+    pub is_only: bool,
+}
+
+impl Repo {
+    /// The text, with the repository's name if there are several.
+    pub fn about(self, text: impl fmt::Display) -> String {
+        if self.is_only { text.to_string() } else { format!("repo{}: {text}", self.number) }
+    }
+}
+
+/// The result of a check of all repositories. Each list has a sentence for each repository with that problem.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RepositoryCheck {
+    /// Why the WAL that PostgreSQL counts as archived cannot be restored.
+    pub unrestorable: Vec<String>,
+    /// A backup would make one of those repositories restorable.
+    pub needs_backup: bool,
+    /// One of them could not be read, so the other lists may be incomplete.
+    pub is_incomplete: bool,
+    pub foreign: Vec<String>,
+    pub damaged: Vec<String>,
+    pub short_of_space: Vec<String>,
+    /// How many segments were listed, which is what a check costs.
+    pub segments: u64,
+}
+
+/// A trace of another cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Foreign {
+    History(HistoryEnd),
+    /// The history file, WAL or backups of one of the cluster's timeline IDs.
+    SameId(Timeline),
+}
+
+impl fmt::Display for Foreign {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Foreign::History(end) => end.fmt(f),
+            Foreign::SameId(timeline) => write!(f, "a second timeline {timeline}"),
+        }
+    }
+}
+
+impl Catalog {
+    fn own_lineage(&self) -> Lineage {
+        self.lineage(self.own.unwrap_or(self.newest_timeline()))
+    }
+
+    /// The newest backup in the cluster's history.
+    pub fn last_own_backup(&self) -> Option<&Backup> {
+        let own = self.own_lineage();
+        self.backups.iter().rfind(|backup| backup.is_in(&own))
+    }
+
+    /// Checks that a backup and unbroken WAL lead to `archived`. A gap after it does not count, because an asynchronous
+    /// `archive-push` stores segments out of order.
+    pub fn check_reach(&self, archived: Lsn) -> Result<(), Uncovered> {
+        let own = self.own_lineage();
+        let backup = self.last_own_backup().ok_or_else(|| match self.backups.is_empty() {
+            true => Uncovered::NoBackup { stanza: self.stanza.clone() },
+            false => Uncovered::NoBackupOnTimeline(own.timeline()),
+        })?;
+        let end = self.end_after(backup, &own)?.lsn;
+        if end < archived {
+            let segment = own.segment_name(self.segment_size, end);
+            return Err(Uncovered::GapAfterLastBackup { backup: backup.label.clone(), segment });
+        }
+        Ok(())
+    }
+
+    /// Whether the cluster's segment that ends at `end` is in the archive.
+    pub fn has_segment_before(&self, end: Lsn) -> bool {
+        self.stretches(&self.own_lineage()).iter().any(|stretch| stretch.start < end && end <= stretch.end.lsn)
+    }
+
+    /// The recent WAL of timelines that the cluster left long before. It is from a former primary that has returned, or
+    /// from an original that still runs. Only the time of its last commit tells which.
+    pub fn late_runs(&self, now: Wall) -> Vec<WalRun> {
+        let is_late = |run: &WalRun| {
+            now.seconds_from(run.archived_at) < NOTICE_SECONDS && self.is_after_leaving(run.timeline, run.archived_at)
+        };
+        self.wal.iter().copied().filter(is_late).collect()
+    }
+
+    fn is_after_leaving(&self, timeline: Timeline, at: Wall) -> bool {
+        let departures = self.own.map(|own| self.departures(own, timeline)).unwrap_or_default();
+        let left = departures.into_iter().filter_map(|own| self.began(own)).max();
+        left.is_some_and(|left| at.seconds_from(left) > NOTICE_SECONDS)
+    }
+
+    /// What other clusters have written while this one lived. `position` is the end of the primary's WAL, read after the
+    /// archive. The [late runs](Self::late_runs) need their tails.
+    pub fn foreign_histories(&self, position: Lsn, now: Wall) -> Vec<Foreign> {
+        let (own, mut timelines) = (self.own_lineage(), self.foreign_timelines());
+        let commits = self.late_runs(now).into_iter().filter_map(|run| Some((run.timeline, run.tail.last_commit?.1)));
+        let last_backup = self.backups.last().map(|backup| (backup.timeline, backup.start));
+        let late = commits.chain(last_backup).filter(|(timeline, at)| self.is_after_leaving(*timeline, *at));
+        timelines.extend(late.map(|(timeline, _)| timeline));
+
+        let is_outside = |run: &&WalRun| {
+            run.timeline == own.timeline() && run.end > position
+                || own.span(run.timeline).is_some_and(|span| run.start < self.segment_size.start_of(span.start()))
+        };
+        let mut same_ids: Vec<_> = self.wal.iter().filter(is_outside).map(|run| run.timeline).collect();
+        same_ids.extend(&self.collisions);
+        same_ids.extend(self.foreign_backups().iter().map(|it| it.timeline).filter(|it| !timelines.contains(it)));
+        same_ids.sort();
+        same_ids.dedup();
+        let histories = timelines.into_iter().map(|timeline| Foreign::History(self.end_of(timeline)));
+        histories.chain(same_ids.into_iter().map(Foreign::SameId)).collect()
+    }
+
+    /// Why no backup may expire. pgBackRest counts every backup for the retention, and is sure to keep only the newest.
+    pub fn expiry_hold(&self) -> Option<String> {
+        if let Some(foreign) = self.foreign_backups().last() {
+            return Some(format!("backup {} is another cluster's, and would count for the retention", foreign.label));
+        }
+        let (own, last) = (self.own_lineage(), self.backups.last()?);
+        let good = self.backups.iter().rfind(|backup| backup.is_in(&own) && !backup.is_damaged)?;
+        let fault = if last.is_damaged { "has damaged pages" } else { "is not in the cluster's history" };
+        (good != last).then(|| format!("backup {} {fault}, and {} is the last good one", last.label, good.label))
+    }
+}
