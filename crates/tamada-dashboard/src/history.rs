@@ -1,8 +1,8 @@
 //! The promotions in the `history` key, each with what it lost.
 
 use serde_json::{Value, json};
-use tamada_diagnose::promotion::is_recovery;
-use tamada_model::{Cluster, HistoryEntry, Loss, Wall};
+use tamada_diagnose::promotion::recovery;
+use tamada_model::{Cluster, HistoryEntry, Loss, Recovered, RecoveryKind, Wall};
 use tamada_wire::events::{Event, Kind};
 use tamada_wire::time;
 
@@ -14,17 +14,21 @@ const MAX_ENTRIES: usize = 50;
 /// The newest comes first. A promotion may skip a timeline ID, so the new timeline is taken from what follows.
 pub fn promotions(keys: &Cluster, events: &[Event], leader_timeline: Option<u64>) -> Value {
     let entries = keys.history.iter().flat_map(|key| key.value.iter().rev()).take(MAX_ENTRIES);
-    let mut next = leader_timeline;
+    let mut next = leader_timeline.or(keys.status.timeline.map(|timeline| timeline.number().into()));
     let promotion = |entry: &HistoryEntry| {
         let from = u64::from(entry.timeline);
         let to = next.replace(from).filter(|to| *to > from).unwrap_or(from + 1);
         let (kind, loss) = match (change_of(entry, events), &entry.loss) {
-            _ if is_recovery(entry) => ("recovery", json!("discarded")),
+            _ if let Some(recovery) = recovery(entry) => match recovery.kind {
+                RecoveryKind::PointInTime => ("recovery", json!("discarded")),
+                RecoveryKind::Bootstrap => ("restore", json!("unrestored")),
+            },
             (Some((event, change)), _) if event.kind == Kind::Switchover => ("switchover", json!(change.loss)),
             (Some((_, change)), _) => ("failover", json!(change.loss)),
             (None, Some(loss)) => ("failover", json!(data_loss(loss))),
             (None, None) => ("promotion", json!("unrecorded")),
         };
+        let (reason, recovered) = Recovered::split(&entry.reason);
         json!({
             "kind": kind,
             "from": from,
@@ -32,7 +36,8 @@ pub fn promotions(keys: &Cluster, events: &[Event], leader_timeline: Option<u64>
             "lsn": entry.lsn.to_string(),
             "at": entry.at.as_deref().and_then(time::instant).map(millis),
             "leader": entry.new_leader.as_ref().map(|name| name.as_str()),
-            "reason": entry.reason,
+            "reason": reason,
+            "last_commit": recovered.and_then(|recovered| recovered.last_commit),
             "loss": loss,
             "loss_detail": entry.loss.as_ref().map(Loss::to_string),
         })
@@ -68,5 +73,16 @@ mod tests {
         assert_eq!(column("loss"), json!(["possible", "lost", "none", "unrecorded"]));
         assert_eq!(column("reason"), json!(["r", "r", "r", "r"]));
         assert_eq!(promotions[0]["loss_detail"], "may have lost what a wrote after 0/B");
+    }
+
+    #[test]
+    fn a_restore_has_its_last_commit_and_may_skip_timelines() {
+        let stored = br#"[[4,1,"r; restored from a backup, last commit 2030-01-01 00:00:00+00"]]"#;
+        let history = Versioned { version: KeyVersion::new("1"), value: parse_history(stored).unwrap() };
+        let mut keys = Cluster { history: Some(history), ..Cluster::default() };
+        keys.status.timeline = tamada_model::Timeline::new(105);
+        let row = &promotions(&keys, &[], None)[0];
+        let fields: Value = ["kind", "to", "loss", "reason", "last_commit"].iter().map(|it| row[*it].clone()).collect();
+        assert_eq!(fields, json!(["restore", 105, "unrestored", "r", "2030-01-01 00:00:00+00"]));
     }
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tamada_diagnose::doctor::elapsed;
-use tamada_diagnose::promotion::is_recovery;
-use tamada_model::{HistoryEntry, Loss, Wall, rough_duration};
+use tamada_diagnose::promotion;
+use tamada_model::{HistoryEntry, Loss, RecoveryKind, Wall, rough_duration};
 use tamada_wire::events::{DataLoss, Event, Kind, LeaderChange};
 use tamada_wire::time;
 
@@ -40,21 +40,24 @@ struct Failover<'a> {
 pub fn recent(overview: &Overview<'_>) -> Option<Incident> {
     let facts = &overview.facts;
     let ago = |at| rough_duration(elapsed(at, facts.at));
-    let recovery =
-        entries(facts).rev().find(|entry| is_recovery(entry)).and_then(|entry| Some((time_of(entry)?, entry)));
+    let recovery = entries(facts).rev().find_map(|entry| Some((entry, promotion::recovery(entry)?)));
+    let recovery = recovery.and_then(|(entry, recovery)| Some((time_of(entry)?, recovery)));
     let is_down_since = |failover: &Failover<'_>| {
         let mut lost = facts.keys.lost_members().filter(|(name, _)| Some(name.as_str()) == failover.from);
         lost.any(|(_, entry)| entry.lost_since.is_some_and(|since| elapsed(failover.at, since) < RECENT))
     };
     let mut failovers = failovers(facts);
     failovers.retain(|failover| elapsed(failover.at, facts.at) < RECENT || is_down_since(failover));
-    failovers.retain(|failover| recovery.is_none_or(|(at, _)| at < failover.at));
+    failovers.retain(|failover| recovery.as_ref().is_none_or(|(at, _)| *at < failover.at));
     let Some(last) = failovers.iter().max_by_key(|failover| failover.at) else {
-        let (at, entry) = recovery.filter(|(at, _)| elapsed(*at, facts.at) < RECENT)?;
+        let (at, recovery) = recovery.filter(|(at, _)| elapsed(*at, facts.at) < RECENT)?;
         return Some(Incident {
-            summary: format!("Point-in-time recovery {} ago, later commits discarded", ago(at)),
+            summary: match recovery.kind {
+                RecoveryKind::PointInTime => format!("Point-in-time recovery {} ago, later commits discarded", ago(at)),
+                RecoveryKind::Bootstrap => format!("Restored from a backup {} ago, without later commits", ago(at)),
+            },
             at: millis(at),
-            detail: format!("replay stopped {}", entry.reason),
+            detail: format!("replay {}", recovery.outcome()),
             may_have_lost_commits: false,
         });
     };
@@ -98,7 +101,8 @@ fn failovers<'a>(facts: &Facts<'a>) -> Vec<Failover<'a>> {
                 detail: last.text.clone(),
             })
         });
-    let uncovered = entries(facts).filter(|entry| !is_recovery(entry) && change_of(entry, facts.events).is_none());
+    let uncovered =
+        entries(facts).filter(|entry| promotion::recovery(entry).is_none() && change_of(entry, facts.events).is_none());
     let of_history = uncovered.filter_map(|entry| {
         let (loss, leader) = (entry.loss.as_ref()?, entry.new_leader.as_ref()?);
         let detail = format!("{leader} was promoted, and the cluster {loss}");

@@ -195,6 +195,7 @@ const LOSSES = {
   possible: ["warning", "possible loss"],
   none: ["ok", "nothing lost"],
   discarded: ["info", "later commits discarded"],
+  unrestored: ["warning", "later commits not restored"],
   unrecorded: ["unknown", "no loss recorded"],
 };
 
@@ -202,6 +203,7 @@ const KINDS = {
   failover: "Failover to",
   switchover: "Switchover to",
   recovery: "Point-in-time recovery of",
+  restore: "Restore from a backup of",
   promotion: "Promotion of",
 };
 
@@ -210,6 +212,7 @@ const USUAL_REASON = "no recovery target specified";
 
 /** @param {Promotion} entry */
 function promotion(entry) {
+  const isRecovery = entry.kind === "recovery" || entry.kind === "restore";
   const who = [`${KINDS[entry.kind]} `, html("bdi", entry.leader ?? "an unknown server")];
   return html(
     "li",
@@ -221,7 +224,8 @@ function promotion(entry) {
       html("code", entry.lsn),
       entry.at !== null && html("span.muted", ` · ${dateAndTime(entry.at)}`),
     ),
-    entry.reason !== USUAL_REASON && labelled(entry.kind === "recovery" ? "Stopped" : "Reason", entry.reason),
+    entry.reason !== USUAL_REASON && labelled(isRecovery ? "Stopped" : "Reason", entry.reason),
+    labelled("Last commit", entry.last_commit),
     entry.loss !== "none" && labelled("Loss", entry.loss_detail),
   );
 }

@@ -55,15 +55,16 @@
 
 /**
  * @typedef {object} Promotion
- * @property {"failover" | "switchover" | "recovery" | "promotion"} kind
+ * @property {"failover" | "switchover" | "recovery" | "restore" | "promotion"} kind
  * @property {number} from The timeline that ended.
  * @property {number} to
  * @property {string} lsn
  * @property {?number} at
  * @property {?string} leader
  * @property {string} reason
- * @property {"lost" | "possible" | "none" | "discarded" | "unrecorded"} loss
+ * @property {"lost" | "possible" | "none" | "discarded" | "unrestored" | "unrecorded"} loss
  * @property {?string} loss_detail
+ * @property {?string} last_commit The time of the last commit that a recovery brought back.
  */
 
 /** @typedef {{check: string, status: string, code: ?string, message: string, hint: ?string}} Finding */

@@ -441,9 +441,13 @@ impl Postgres {
         }
     }
 
-    /// The local history file of `timeline`.
+    /// The local history file of `timeline`, with what the last recovery from the archive brought back.
     pub async fn history_file(&self, timeline: Timeline) -> Option<HistoryFile> {
-        self.files_quick(move |config| Ok(history::read(&config.data_dir, timeline))).await.ok().flatten()
+        let read = self.files_quick(move |config| {
+            let file = history::read(&config.data_dir, timeline);
+            Ok(file.map(|file| crate::recovered::annotate(&config.data_dir, file)))
+        });
+        read.await.ok().flatten()
     }
 
     /// Returns whether `pg_control` shows the current timeline, after running a CHECKPOINT if it does not. Until then

@@ -39,7 +39,7 @@ impl Postgres {
             found = member.last_transaction(self, plan, time, paused_at) => found,
             () = handle.cancel.cancelled() => return Err(PgError::Cancelled),
         };
-        let lsn = found.map_err(|error| {
+        let (lsn, _) = found.map_err(|error| {
             PgError::Misconfigured(format!(
                 "the replay has {damage}, which was not committed at the target, and the transaction before it was not \
                  found: {}; use --target-lsn",

@@ -21,15 +21,15 @@ struct Replayed {
 }
 
 impl Postgres {
-    /// The position of the last commit, abort or `PREPARE TRANSACTION` up to `time`, or else the end of the backup.
-    /// `server` has done the replay: it is this instance, or a restored copy.
+    /// The position of the last commit, abort or `PREPARE TRANSACTION` up to `time`, or else the end of the backup;
+    /// and the time of that transaction. `server` has done the replay: it is this instance, or a restored copy.
     pub(crate) async fn last_transaction(
         &self,
         server: &Postgres,
         plan: &RestorePlan,
         time: Wall,
         end: Lsn,
-    ) -> Result<Lsn, PgError> {
+    ) -> Result<(Lsn, Option<Wall>), PgError> {
         let catalog = self.backup_catalog(CatalogDepth::BackupsOnly).await;
         let catalog = catalog.map_err(|error| PgError::Misconfigured(error.to_string()))?;
         let backup = catalog.backups.iter().find(|backup| backup.label == plan.backup);
@@ -42,12 +42,17 @@ impl Postgres {
         let directory = server.scratch_directory("replayed-wal").await?;
         let found = self.search_backwards(&replayed, time, &directory).await;
         self.files(move |_| fs::remove_dir_all(&directory).map_err(PgError::file("removing", &directory))).await?;
-        Ok(found?.map_or(start, |lsn| lsn.max(start)))
+        Ok(found?.map_or((start, None), |(lsn, at)| (lsn.max(start), Some(at))))
     }
 
     /// Each segment is read together with the next one, in which its last record may end. Both are stored under one
     /// timeline's names, because pg_waldump does not change timelines.
-    async fn search_backwards(&self, wal: &Replayed, time: Wall, directory: &Path) -> Result<Option<Lsn>, PgError> {
+    async fn search_backwards(
+        &self,
+        wal: &Replayed,
+        time: Wall,
+        directory: &Path,
+    ) -> Result<Option<(Lsn, Wall)>, PgError> {
         let length = wal.size.bytes();
         let (first, last) = (wal.size.start_of(wal.start).bytes(), wal.end.bytes().saturating_sub(1));
         for segment in (first / length..=last / length).rev().map(|number| Lsn::new(number * length)) {
@@ -66,9 +71,9 @@ impl Postgres {
                 let (code, detail) = (dump.code.to_string(), one_line(&dump.stderr));
                 return Err(PgError::Exited { tool: "pg_waldump".to_owned(), code, detail });
             }
-            let is_in_time = |(_, text): &(Lsn, &str)| tail::time_of(text).is_some_and(|at| at <= time);
-            if let Some((lsn, _)) = tail::records(&dump.stdout).find(is_in_time) {
-                return Ok(Some(lsn));
+            let in_time = |(lsn, text): (Lsn, &str)| Some((lsn, tail::time_of(text).filter(|at| *at <= time)?));
+            if let Some(found) = tail::records(&dump.stdout).find_map(in_time) {
+                return Ok(Some(found));
             }
             let next = path(segment + WalBytes::new(length));
             self.files(move |_| crate::configure::files::remove(&next)).await?;

@@ -150,6 +150,7 @@ fn two_members_go_back_in_time_and_forward_again() {
     let replica = 1 - primary;
     insert(&cluster, primary, 1);
     let incremental = pgbackrest::backup(&cluster, primary, "incr");
+    let before_last = pgbackrest::now(&cluster, primary);
     insert(&cluster, primary, 2);
     let target = pgbackrest::now(&cluster, primary);
     insert(&cluster, primary, 3);
@@ -187,6 +188,12 @@ fn two_members_go_back_in_time_and_forward_again() {
     insert(&cluster, primary, 5);
     wait_for_rows(&cluster, [primary, replica], "1,2,5");
     assert_eq!(cluster.get(primary, "/config"), config);
+    for (command, before) in [("history", "; recovered, last commit "), ("events", "that came back is from ")] {
+        let output = wait(command, || Some(cluster.ctl(0, &[command]).0).filter(|output| output.contains(before)));
+        let time = output.split(before).nth(1).and_then(|rest| rest.split_once("+00")).expect("a time follows").0;
+        let is_last = format!("select '{time}+00'::timestamptz between '{before_last}' and '{target}'");
+        assert_eq!(cluster.sql(primary, &is_last).as_deref(), Ok("t"), "{output}");
+    }
 
     // The abandoned timeline is still in the archive, and its ID is not used again.
     let name = cluster.members[replica].name.as_str();

@@ -1,13 +1,16 @@
-//! The operator's actions that leave a record in the DCS: a removal, a point-in-time recovery, and a major upgrade.
-//! An event's ID is derived from that record, so it is recorded once.
+//! The operator's actions that leave a record in the DCS: a removal, a point-in-time recovery, a restore from a backup,
+//! and a major upgrade. An event's ID is derived from that record, so it is recorded once.
 
-use tamada_model::{Cluster, PitrPhase, UpgradePhase};
+use tamada_diagnose::promotion;
+use tamada_model::{Cluster, Pitr, PitrPhase, Recovered, RecoveryKind, UpgradePhase, Wall};
 use tamada_wire::events::{Event, Kind};
 
 use super::{Input, id};
 
 /// The record of a removal outlasts its event.
 const RECENT_SECONDS: f64 = 3600.0;
+/// A `post_bootstrap` script may run for hours between the promotion and the first leader.
+const RESTORE_SECONDS: f64 = 24.0 * 3600.0;
 
 pub fn events(input: &Input<'_>, cluster: &Cluster) -> Vec<Event> {
     let removals = cluster.removed_members().filter_map(|name| {
@@ -26,6 +29,7 @@ pub fn events(input: &Input<'_>, cluster: &Cluster) -> Vec<Event> {
     });
     removals
         .chain(recovery(input, cluster))
+        .chain(restore(input, cluster))
         .chain(upgrade(input, cluster))
         .filter(|event| input.list.get(&event.id).is_none())
         .collect()
@@ -46,10 +50,34 @@ fn recovery(input: &Input<'_>, cluster: &Cluster) -> Option<Event> {
     };
     let (member, target) = (pitr.member.as_str(), &pitr.plan.target);
     let error = pitr.error.as_ref().map_or_else(String::new, |error| format!(": {error}"));
-    let text = format!("the point-in-time recovery of {member} to {target} {state}{error}");
+    let recovered = recovered_by(pitr, cluster).filter(|_| pitr.phase == Completed);
+    let commit = recovered.map_or_else(String::new, |recovered| format!("; {}", recovered.describe()));
+    let text = format!("the point-in-time recovery of {member} to {target} {state}{error}{commit}");
     // The count starts again if the DCS loses the key.
     let id = id(kind, pitr.id, &format!("{} {target}", pitr.last_timeline));
     Some(Event { id, ends, ..input.event(kind, Some(member), text) })
+}
+
+/// The `pitr` key lacks the time if the paused server has replayed no commit, and `/history` may be written later.
+fn recovered_by(pitr: &Pitr, cluster: &Cluster) -> Option<Recovered> {
+    let reached = pitr.reached?;
+    let entry = cluster.history.iter().flat_map(|key| key.value.last()).find(|entry| entry.lsn == reached.lsn);
+    let in_key = reached.last_commit.map(Wall::utc);
+    let in_key = in_key.map(|at| Recovered { kind: RecoveryKind::PointInTime, last_commit: Some(at) });
+    in_key.or_else(|| Recovered::split(&entry?.reason).1)
+}
+
+/// The cluster was bootstrapped from a backup. Its entry in `/history` outlasts the event.
+fn restore(input: &Input<'_>, cluster: &Cluster) -> Option<Event> {
+    cluster.history.as_ref()?.value.iter().rev().find_map(|entry| {
+        let recovery = promotion::recovery(entry).filter(|recovery| recovery.kind == RecoveryKind::Bootstrap)?;
+        let (member, at) = (entry.new_leader.as_ref()?.as_str(), tamada_wire::time::instant(entry.at.as_deref()?)?);
+        (input.now.wall.seconds_from(at) < RESTORE_SECONDS).then(|| {
+            let text = format!("the cluster was restored from a backup on {member}; replay {}", recovery.outcome());
+            let event = input.event(Kind::RecoveryCompleted, Some(member), text);
+            Event { id: id(event.kind, entry.lsn.bytes(), &entry.timeline.to_string()), ..event }
+        })
+    })
 }
 
 /// A check is no event, and neither is an upgrade that ends in its check.

@@ -341,6 +341,18 @@ fn a_recovery_is_neither_a_failover_nor_a_lost_leader() {
     }
 }
 
+#[test]
+fn a_restore_from_a_backup_is_recorded_once_with_its_last_commit() {
+    let mut b = Watcher { detector: Detector::new(None), ..Watcher::new() };
+    let reason = "no recovery target specified; restored from a backup, last commit 2029-12-31 23:59:14+00";
+    assert_eq!(b.sees(5, promoted("a b", reason)), "recovery-completed");
+    assert_eq!(
+        b.last_text(),
+        "the cluster was restored from a backup on b; replay stopped at the end of the archive; the last commit that \
+         came back is from 2029-12-31 23:59:14+00"
+    );
+}
+
 fn upgrading(phase: &str, leader: &str, members: &str) -> Cluster {
     let upgrade = json!({
         "id": 1, "from": "15", "to": "18", "phase": phase, "since": "1970-01-01 00:00:00+00:00", "leader": "a",

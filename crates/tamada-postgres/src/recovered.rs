@@ -1,0 +1,86 @@
+//! Records the last commit that a recovery from the archive has brought back, until the leader has written `/history`.
+//!
+//! PostgreSQL forgets that time when it restarts, and a timeline's history file names only the target. The record is a
+//! file in the data directory, so it lasts as long as the data that it describes.
+
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+
+use postgres_protocol::escape::escape_literal;
+use tamada_model::{HistoryFile, Lsn, Recovered, RecoveryKind, Timeline, Wall};
+
+use crate::client::Client;
+use crate::configure::files;
+use crate::inspect::history;
+use crate::inspect::recovery_log::RecoveryLog;
+use crate::{PgError, Postgres, bootstrap_record};
+
+/// The position at which the recovery ended, a space, and the text for `/history`.
+const FILE: &str = "tamada.recovered";
+
+impl Postgres {
+    pub(crate) async fn record_recovery(&self, kind: RecoveryKind, end: Lsn, at: Option<Wall>) -> Result<(), PgError> {
+        let recovered = Recovered { kind, last_commit: at.map(Wall::utc) };
+        tracing::info!("the recovery ends at {end}; {}", recovered.describe());
+        self.files(move |config| {
+            let path = config.data_dir.join(FILE);
+            files::write_durably(&path, &format!("{end} {recovered}\n"))
+        })
+        .await
+    }
+
+    /// For the primary at the end of a custom bootstrap. The time comes from the log of its recovery, because the
+    /// server may have been restarted since. Without that log, the method has not recovered.
+    ///
+    /// A failure is only logged: a failed bootstrap would discard the restored data.
+    pub(crate) async fn record_bootstrap_recovery(&self, client: &mut Client) {
+        if let Err(error) = self.record_from_log(client).await {
+            tracing::warn!("cannot record the last commit that came back: {}", error.with_causes());
+        }
+    }
+
+    async fn record_from_log(&self, client: &mut Client) -> Result<(), PgError> {
+        let log = self.files(|config| Ok(read_log(&bootstrap_record::recovery_log(config)))).await?;
+        let Some(log) = log else { return Ok(()) };
+        let time = log.last_commit.as_deref().map_or("NULL".to_owned(), escape_literal);
+        let query = format!(
+            "SELECT ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int, \
+             (extract(epoch FROM {time}::timestamptz) * 1000000)::bigint"
+        );
+        let row = client.query_row(&query).await?;
+        let timeline = row.timeline(0).unwrap_or(Timeline::FIRST);
+        let unrecorded = self.files(move |config| {
+            let end = history::lineage(&config.data_dir, timeline).and_then(|lineage| lineage.last_fork());
+            // An agent that continues the bootstrap has begun a new log, without the replay.
+            Ok(end.filter(|end| read(&config.data_dir).is_none_or(|(recorded, _)| recorded != *end)))
+        });
+        match unrecorded.await? {
+            Some(end) => self.record_recovery(RecoveryKind::Bootstrap, end, row.timestamp(1)).await,
+            None => Ok(()),
+        }
+    }
+}
+
+fn read(data_dir: &Path) -> Option<(Lsn, Recovered)> {
+    let text = fs::read_to_string(data_dir.join(FILE)).ok()?;
+    let (end, recovered) = text.trim_end().split_once(' ')?;
+    Lsn::parse(end).zip(Recovered::parse(recovered))
+}
+
+fn read_log(path: &Path) -> Option<RecoveryLog> {
+    let mut log = RecoveryLog::default();
+    let lines = BufReader::new(File::open(path).ok()?).split(b'\n').map_while(Result::ok);
+    lines.for_each(|line| log.read_line(&String::from_utf8_lossy(&line)));
+    Some(log)
+}
+
+/// Adds the record to the reason of the promotion that ended the recovery.
+pub(crate) fn annotate(data_dir: &Path, mut file: HistoryFile) -> HistoryFile {
+    if let Some((end, recovered)) = read(data_dir)
+        && let Some((.., reason)) = file.lines.iter_mut().rfind(|(_, lsn, _)| *lsn == end)
+    {
+        *reason = recovered.appended_to(reason.trim_end());
+    }
+    file
+}
