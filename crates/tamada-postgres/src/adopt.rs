@@ -92,6 +92,9 @@ impl Postgres {
         self.load_leader_name().await;
         self.refresh_control(Deadline::after(TIMEOUT)).await;
         self.adopt_addresses().await;
+        if let Ok(Err(error)) = tokio::time::timeout(TIMEOUT, self.load_restored_access()).await {
+            tracing::warn!("cannot check whether the data was restored: {}", error.with_causes());
+        }
         let is_unfinished = self.shared().adopted_unfinished_bootstrap;
         if !is_unfinished && let Err(error) = self.files_quick(bootstrap_record::record_use).await {
             tracing::warn!("cannot record that bootstrap.method must not overwrite this data: {}", error.with_causes());

@@ -59,18 +59,17 @@ impl Postgres {
             },
             local: true,
             database: database.unwrap_or(&config.database).to_owned(),
-            ..target_for(&self.local_credentials(&config.superuser))
+            ..target_for(&config.superuser)
         };
-        self.log_in_locally(target, &config.superuser.former_passwords).await
+        self.log_in(target, &config.superuser.former_passwords).await
     }
 
     /// A replication session on the local server.
     pub(crate) async fn connect_replication_locally(&self) -> Result<Client, PgError> {
         let config = self.config();
         let (host, port) = self.local_address(Protocol::Replication);
-        let credentials = self.local_credentials(&config.replication);
-        let target = Target { host, port, local: true, ..replication_target(&config, &credentials) };
-        self.log_in_locally(target, &credentials.former_passwords).await
+        let target = Target { host, port, local: true, ..replication_target(&config, &config.replication) };
+        self.log_in(target, &config.replication.former_passwords).await
     }
 
     /// Where the local server listens now.
@@ -78,15 +77,6 @@ impl Postgres {
         let addresses = self.shared().addresses.clone();
         let port = self.postmaster().and_then(|postmaster| postmaster.port).unwrap_or(addresses.port);
         (addresses.host(protocol, port), port)
-    }
-
-    /// During a custom bootstrap the agent's own `pg_hba.conf` says `trust`, so there is no SCRAM exchange to bind.
-    pub(crate) fn local_credentials(&self, configured: &Credentials) -> Credentials {
-        let mut credentials = configured.clone();
-        if self.shared().custom_bootstrap.is_some() {
-            credentials.options.insert("channel_binding".to_owned(), "prefer".to_owned());
-        }
-        credentials
     }
 
     /// A session on another server, as the rewind user.

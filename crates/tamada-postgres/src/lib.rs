@@ -11,6 +11,7 @@
 //! | what ends a step that makes no progress | `watch.rs` |
 //! | what is written to `postgresql.conf` | `configure/` |
 //! | how an interrupted clone or rewind is detected | `markers.rs` |
+//! | how the agent logs in to restored data, and sets its roles | `roles/` |
 //! | which files a clone or rewind may remove | `storage/` |
 
 mod address;
@@ -19,6 +20,7 @@ mod bootstrap_record;
 mod callbacks;
 mod citus;
 mod client;
+mod cluster_history;
 mod configure;
 mod connect;
 mod conninfo;
@@ -45,6 +47,8 @@ mod probe;
 mod process;
 mod programs;
 pub mod readers;
+mod recovered;
+mod roles;
 mod running;
 mod session_settings;
 mod setup;
@@ -72,14 +76,16 @@ pub use inspect::control::read_system_id;
 pub use inspect::hba_rules::HbaRule;
 pub use inspect::trials::{ArchiveTrial, PrimarySettings};
 pub use inspect::upkeep::{SlotUsage, Upkeep};
+pub use job::{BackedUpSettings, PlannedRestore, RestorePlanner};
 pub use job::{CancelToken, Cancellation, JobHandle, JobProgress, REWIND_FUNCTIONS};
 pub use passwords::password_verifier;
-pub use pgbackrest::{TrialError, TrialResult};
+pub use pgbackrest::{RecordReader, TrialAction, TrialError, TrialResult, repository_variables};
 pub use probe::ProbeOptions;
 pub use process::file_limit::remember_file_limit;
 pub use process::primary::{RunningPrimary, RunningServer};
 pub use process::shell::{ShellError, run_shell};
 pub use process::table as process_table;
+pub use roles::{ADOPTED_ROLE_COMMENT, ADOPTED_ROLES};
 pub use shell_words::split as split_command;
 pub use slots::{SlotGap, SlotIdentity};
 pub use storage::DiskSpace;

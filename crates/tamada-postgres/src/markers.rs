@@ -41,6 +41,10 @@ pub(crate) enum Marker {
     Preserved,
     /// A point-in-time recovery has overwritten the data, and has not been completed.
     UnfinishedRestore,
+    /// The data has gone back in time, and the agent's roles in it have not been set yet.
+    RestoredRoles,
+    /// The member's `postgresql.base.conf` before the last restore.
+    BaseConf,
     /// The `restore_command` that came with the data. It stays until the data is replaced.
     RestoreCommand,
     /// The tablespace locations that this member uses and has used, as JSON. It is never erased.
@@ -60,6 +64,8 @@ impl Marker {
             Marker::Layout => "copy-layout",
             Marker::Preserved => "preserved-list",
             Marker::UnfinishedRestore => "pitr-underway",
+            Marker::RestoredRoles => "restored-roles",
+            Marker::BaseConf => "base-conf",
             Marker::RestoreCommand => "restore-command",
             Marker::Tablespaces => "tablespaces",
             Marker::Events => "events",
@@ -90,7 +96,8 @@ impl Markers {
     /// A permanent record is a hidden file, so that it is not taken for the remains of a copy.
     fn files(&self, marker: Marker) -> impl Iterator<Item = PathBuf> {
         self.paths(marker.suffix()).map(move |path| {
-            match path.file_name().filter(|_| matches!(marker, Marker::Tablespaces | Marker::Events)) {
+            match path.file_name().filter(|_| matches!(marker, Marker::Tablespaces | Marker::Events | Marker::BaseConf))
+            {
                 Some(name) => path.with_file_name(format!(".{}", name.to_string_lossy())),
                 None => path,
             }

@@ -80,6 +80,11 @@ impl Postgres {
         if needs_post_bootstrap && primary.is_some() {
             self.resume_post_bootstrap();
         }
+        if let (Some(live), DataDir::DataDirInfo(present)) = (answers.live(), &data)
+            && !present.unfinished_restore
+        {
+            self.converge_restored_roles(live, options.leader_timeline);
+        }
         let waits = self.update_watches(&answers);
         let outdated_binary = self.outdated_binary();
         let shared = self.shared();
@@ -102,6 +107,7 @@ impl Postgres {
             copied_slots: shared.slot_copies.proofs.found().cloned(),
             former_name,
             upgrade,
+            stopped_recovery: shared.stopped_recovery.clone(),
         }
     }
 
@@ -173,8 +179,7 @@ impl Postgres {
             unfinished_rewind: contents.unfinished_rewind,
             rewind_shows_no_write: contents.unfinished_rewind && contents.rewind_shows_no_write,
             unfinished_restore: contents.unfinished_restore,
-            bootstrap_method: bootstrap_method
-                .map(|method| BootstrapMethod { stopped_recovery: shared.stopped_recovery.clone(), ..method }),
+            bootstrap_method,
             newest_timeline,
             history: Vec::new(),
             fingerprint: None,

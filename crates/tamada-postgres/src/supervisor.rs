@@ -14,6 +14,7 @@ use tokio::sync::{OwnedMutexGuard, watch};
 
 use crate::address::Addresses;
 use crate::callbacks::{Callback, Callbacks};
+use crate::cluster_history::ClusterHistory;
 use crate::configure::converge::Schedule;
 use crate::configure::last_good::LastGood;
 use crate::configure::parameters::role_class;
@@ -37,7 +38,11 @@ use crate::tools::Tools;
 
 /// The local PostgreSQL instance. Clones are cheap and share all state.
 #[derive(Clone)]
-pub struct Postgres(pub(crate) Arc<Inner>);
+pub struct Postgres(
+    pub(crate) Arc<Inner>,
+    /// The one pgBackRest repository that this clone uses, if it is from [`Self::repositories`].
+    pub(crate) Option<u32>,
+);
 
 pub(crate) struct Inner {
     pub tools: Tools,
@@ -49,6 +54,7 @@ pub(crate) struct Inner {
     pub watches: crate::watch::Watches,
     pub kept_wal: crate::kept_wal::KeptWal,
     pub manifest_source: std::sync::OnceLock<crate::ManifestSource>,
+    pub restore_planner: std::sync::OnceLock<crate::RestorePlanner>,
     /// The running postmaster, if one is known.
     pub postmaster: watch::Sender<Option<Arc<Postmaster>>>,
     pub heartbeat: crate::heartbeat::Heartbeat,
@@ -165,6 +171,8 @@ pub(crate) struct SharedState {
     pub standstill: StandstillWatch,
     /// If stale, a failover waits for the backup repository.
     pub missing_wal: MissingWal,
+    /// From the last HA cycle that has read the DCS. If stale, a restore takes the newest timeline for a foreign one.
+    pub cluster_history: ClusterHistory,
     /// Where the running server listens; set at start and at adoption.
     pub addresses: Addresses,
     /// The parameters last written to `postgresql.conf`.
@@ -207,6 +215,11 @@ pub(crate) struct SharedState {
     pub query_failure_logged: bool,
     /// By user; updated by each local login. A stale value costs one failed login.
     pub former_logins: BTreeMap<String, crate::passwords::FormerLogin>,
+    /// Read from the marker at each start and at adoption; cleared when the roles have been set. A stale value costs
+    /// failed logins.
+    pub restored_access: Option<crate::roles::access::RestoredAccess>,
+    /// Held while the roles of restored data are set, and during the delay after a failure.
+    pub fitting_roles: Arc<tokio::sync::Mutex<()>>,
     /// Whether `pg_rewind --help` succeeds; checked once for each major version.
     pub rewind_works: Option<bool>,
     /// The version that the running server reports.
@@ -286,6 +299,7 @@ impl Postgres {
             replay: ReplayProgress::default(),
             standstill: StandstillWatch::default(),
             missing_wal: MissingWal::default(),
+            cluster_history: ClusterHistory::default(),
             addresses: Addresses::new(&config, sockets(&config)),
             parameters: BTreeMap::new(),
             conf_is_unknown: true,
@@ -305,13 +319,15 @@ impl Postgres {
             query_error: None,
             query_failure_logged: false,
             former_logins: BTreeMap::new(),
+            restored_access: None,
+            fitting_roles: Arc::default(),
             rewind_works: None,
             server_version: None,
             binary: Binary::default(),
             program: None,
             major: None,
         };
-        Self(Arc::new(Inner {
+        let inner = Inner {
             tools: Tools::new(&config).of(major),
             markers: Markers::new(&config.data_dir, &config.pgpass),
             upgrade: Default::default(),
@@ -321,6 +337,7 @@ impl Postgres {
             watches: Default::default(),
             kept_wal: Default::default(),
             manifest_source: Default::default(),
+            restore_planner: Default::default(),
             postmaster: watch::Sender::new(None),
             heartbeat: Default::default(),
             listing_backups: tokio::sync::Mutex::new(()),
@@ -333,7 +350,8 @@ impl Postgres {
             config_lock: Arc::default(),
             sync_names_writers: Arc::default(),
             shared: Mutex::new(shared),
-        }))
+        };
+        Self(Arc::new(inner), None)
     }
 
     pub(crate) fn config(&self) -> Arc<PostgresConfig> {

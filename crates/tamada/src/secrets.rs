@@ -13,7 +13,7 @@ use tamada_clock as clock;
 use tamada_config::Layers;
 use tamada_config::secrets::{Entry, Keys, Name, SealError, Sealed, Secrets, copy};
 use tamada_dcs::{AuxiliaryKey, Dcs, WriteResult};
-use tamada_model::{Cluster, MemberName, Report, Wall};
+use tamada_model::{Cluster, MemberName, Report, UpgradePhase, Wall};
 use tamada_net::clock::Deadline;
 use tamada_postgres::{PgError, Postgres};
 use tamada_wire::diagnostics::SecretsStatus;
@@ -35,6 +35,8 @@ enum Pending {
     Copy(std::io::Error),
     #[error("cannot set the password of the role {0}: {1}")]
     Role(String, PgError),
+    #[error("cannot record that a rollback has to set its roles: {0}")]
+    Reserve(PgError),
     #[error("has not written the new replication password to postgresql.pgpass")]
     PasswordFile,
     #[error("cannot encrypt the secrets: {0}")]
@@ -49,11 +51,14 @@ enum Pending {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Server {
-    /// A primary with the leader lock. After a promotion or a restore, its roles may have older passwords.
+    /// A primary with the leader lock. After a promotion, its roles may have older passwords. After a restore, they
+    /// get the stored verifiers once they have been set.
     Leading {
         started: Wall,
     },
     Standby,
+    /// Stopped for the rollback of an upgrade, so its data misses whatever happens to the roles meanwhile.
+    Reserve,
     Other,
 }
 
@@ -132,11 +137,14 @@ impl SecretsKeeper {
 
     fn view(&mut self) -> Option<View> {
         let (layers, report) = (self.layers.borrow_and_update().clone(), self.reports.borrow_and_update().clone());
+        let upgrade = report.cluster.as_ref().and_then(|cluster| cluster.upgrade.as_ref()).map(|key| &key.value);
+        let reserve = upgrade.filter(|it| it.held_reserve().is_some() || it.phase == UpgradePhase::RollingBack);
         let server = match report.postgres.as_ref().and_then(|facts| facts.probe.live()) {
             Some(live) if !live.is_primary() => Server::Standby,
-            Some(live) if report.is_locked(clock::now().mono) => {
+            Some(live) if report.is_locked(clock::now().mono) && !self.postgres.has_restored_roles() => {
                 Server::Leading { started: live.postmaster_start_time }
             }
+            None if reserve.is_some_and(|it| it.reserve.as_ref() == Some(&report.name)) => Server::Reserve,
             Some(_) | None => Server::Other,
         };
         Some(View { layers, cluster: report.cluster.clone()?, server, failsafe_mode: report.failsafe_mode })
@@ -183,6 +191,7 @@ impl SecretsKeeper {
                 let is_outdated = self.postgres.receiver_has_former_password().await.unwrap_or(true);
                 pending.extend(is_outdated.then_some(Pending::PasswordFile));
             }
+            Server::Reserve => pending.extend(self.postgres.mark_restored_roles().await.err().map(Pending::Reserve)),
             Server::Standby | Server::Other => {}
         }
         pending

@@ -2,6 +2,7 @@
 
 use tamada_model::Document;
 
+use super::member::is_joining;
 use super::required::error_at;
 use crate::error::ValidationError;
 use crate::local::LocalConfig;
@@ -10,7 +11,7 @@ use crate::rows::key;
 
 const LIST: &str = key!("postgresql.pg_hba");
 /// The superuser that `tamada init --adopt` creates.
-pub const ADOPTED_SUPERUSER: &str = "tamada_superuser";
+const ADOPTED_SUPERUSER: &str = "tamada_superuser";
 const MEMBERS: &str = "{members}";
 
 /// Whether the list has one of these words outside its comments. `None` if there is no list.
@@ -25,7 +26,7 @@ fn mentions(document: &Document, words: &[&str]) -> Option<bool> {
 fn has_shared_rules(file: &Document, bootstrap_dcs: &Document) -> bool {
     let superuser = text(file, key!("postgresql.authentication.superuser.username"));
     let is_adopted = superuser.as_deref() == Some(ADOPTED_SUPERUSER) && file.contains_key("secrets");
-    mentions(bootstrap_dcs, &[MEMBERS]).unwrap_or(is_adopted)
+    mentions(bootstrap_dcs, &[MEMBERS]).unwrap_or(is_adopted || is_joining(file))
 }
 
 /// Refuses a list that only adds clients, and would replace the shared rules.

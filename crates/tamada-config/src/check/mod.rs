@@ -53,7 +53,7 @@ pub use citus::citus_group;
 pub use ctl::{CtlSettings, check_for_ctl, ctl as ctl_config};
 pub use dcs::dcs_servers;
 pub use dcs_url::{DcsUrlError, dcs_from_url};
-pub use hba::{ADOPTED_SUPERUSER, lost_member_rule};
+pub use hba::lost_member_rule;
 pub use notify::NotifyConfig;
 pub use pgbouncer::PgBouncerConfig;
 pub use required::RESERVED_NAME;
@@ -125,6 +125,7 @@ fn check_with(
         warnings.extend(keys::in_dynamic(&dynamic_in_force, local.document()));
     }
     let mut effective = effective::effective(local.document(), &dynamic_in_force, &mut warnings);
+    crate::restored::rename_roles(&mut effective, local.secrets());
     warnings.extend(keys::local_overrides(local, &dynamic_in_force));
     errors.extend(required::missing_or_conflicting(local, &effective));
     errors.extend(restapi::problems(local, &effective));
@@ -150,6 +151,7 @@ fn check_with(
     let mut postgres = postgres::postgres(&effective, &settings, local.environment(), &mut warnings);
     warnings.extend(crate::backup_repository::apply(&mut postgres, &dynamic_in_force, &effective));
     citus::imply_parameters(&mut postgres);
+    postgres.is_isolated = crate::restored::is_isolated(&dynamic_in_force);
     warnings.extend(citus::warning(&effective));
     warnings.extend(authentication::warnings(&effective));
     let me = member::local_member(&effective, &restapi, &postgres);

@@ -6,14 +6,12 @@ use std::collections::BTreeMap;
 use postgres_protocol::escape::escape_literal;
 use postgres_protocol::password::scram_sha_256;
 use tamada_model::PostgresConfig;
-use tamada_postgres::REWIND_FUNCTIONS;
+use tamada_postgres::{ADOPTED_ROLE_COMMENT as COMMENT, ADOPTED_ROLES, REWIND_FUNCTIONS};
 
 use super::AdoptError;
 
 /// For `superuser`, `replication` and `rewind` in `postgresql.authentication`.
-pub const ROLES: [&str; 3] = [tamada_config::ADOPTED_SUPERUSER, "tamada_replicator", "tamada_rewinder"];
-/// Marks the roles that a repeated adoption may change.
-const COMMENT: &str = "tamada init --adopt";
+pub const ROLES: [&str; 3] = ADOPTED_ROLES;
 
 pub fn check_free(existing: &BTreeMap<String, Option<String>>) -> Result<(), AdoptError> {
     let is_foreign = |name: &&str| existing.get(*name).is_some_and(|comment| comment.as_deref() != Some(COMMENT));

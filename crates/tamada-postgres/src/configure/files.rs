@@ -44,6 +44,11 @@ pub(crate) fn render(config: &PostgresConfig, parameters: &Parameters, recovery:
     text
 }
 
+/// The file that `postgresql.conf` includes, unless `custom_conf` replaces it.
+pub(crate) fn base_path(config: &PostgresConfig) -> Option<PathBuf> {
+    config.custom_conf.is_none().then(|| config.config_dir.join(base_name(config)))
+}
+
 fn base_name(config: &PostgresConfig) -> String {
     format!("{}.base.conf", config.config_base_name)
 }
@@ -163,9 +168,9 @@ pub(crate) fn write_access(config: &PostgresConfig, texts: &[(AccessFile, String
     texts.iter().try_for_each(|(file, text)| write(config, &file.path(config), text))
 }
 
-/// Writes a `pg_hba.conf` that trusts the agent's users on this host: during a custom bootstrap the restored passwords
-/// are unknown. Recovery parameters stay in `postgresql.auto.conf` only with `keeps_recovery`.
-pub(crate) fn write_trust(config: &PostgresConfig, keeps_recovery: bool) -> Result<(), PgError> {
+/// Writes the `pg_hba.conf` of a custom bootstrap, which keeps all clients out. Only the superuser may log in from this
+/// host, with its password. Recovery parameters stay in `postgresql.auto.conf` only with `keeps_recovery`.
+pub(crate) fn write_bootstrap_rules(config: &PostgresConfig, keeps_recovery: bool) -> Result<(), PgError> {
     if !keeps_recovery {
         clean_auto_conf(config)?;
     }
@@ -177,12 +182,10 @@ pub(crate) fn write_trust(config: &PostgresConfig, keeps_recovery: bool) -> Resu
             IpAddr::V6(ip) => format!("{ip}/128"),
         })
         .collect();
-    let mut lines = Vec::new();
-    for (database, user) in [("all", &config.superuser.username), ("replication", &config.replication.username)] {
-        let user = user.as_ref().map_or("all".to_owned(), |user| format!("\"{user}\""));
-        lines.push(format!("local {database} {user} trust"));
-        lines.extend(from.iter().map(|address| format!("host {database} {user} {address} trust")));
-    }
+    let user = config.superuser.username.as_ref().filter(|_| config.superuser.password.is_some());
+    // `md5` uses SCRAM where the password is stored for it.
+    let rules = |user| from.iter().map(move |address| format!("host all \"{user}\" {address} md5"));
+    let lines: Vec<String> = user.into_iter().flat_map(rules).collect();
     write(config, &config.config_dir.join("pg_hba.conf"), &access_file_text(&lines))
 }
 
@@ -298,6 +301,12 @@ pub(crate) fn restore_backups(config: &PostgresConfig) -> Result<(), PgError> {
     Ok(())
 }
 
+/// A backup of one of Debian's clusters has no configuration, because that lies outside the data directory.
+pub(crate) fn supply_empty_base(config: &PostgresConfig) -> Result<(), PgError> {
+    let missing = base_path(config).filter(|base| !base.exists() && !conf_path(config).exists());
+    missing.map_or(Ok(()), |base| write(config, &base, ""))
+}
+
 /// A hand-written `postgresql.conf` in a separate `config_dir` belongs to this host: it becomes the base file, instead of
 /// the source's. If the base file exists or `custom_conf` replaces it, the file is kept as `postgresql.conf.orig`, with a
 /// number if that name is taken too.
@@ -307,7 +316,7 @@ fn keep_host_conf(config: &PostgresConfig) -> Result<(), PgError> {
     if config.config_dir == config.data_dir || !handwritten {
         return Ok(());
     }
-    let base = config.custom_conf.is_none().then(|| config.config_dir.join(base_name(config)));
+    let base = base_path(config);
     let numbered = (1_u64..).map(|number| path.with_extension(format!("conf.orig.{number}")));
     let mut names = base.into_iter().chain([path.with_extension("conf.orig")]).chain(numbered);
     let kept = names.find(|name| !name.exists()).expect("the numbers do not end");
@@ -347,6 +356,18 @@ pub(crate) fn write_changed(config: &PostgresConfig, path: &Path, text: &str) ->
     }
     write_new(config, &path, text).map_err(PgError::file("writing", &path))?;
     Ok(true)
+}
+
+/// Like [`write`], for a file that no later start would write again. It keeps its permissions, and is not replaced if
+/// they forbid writing.
+pub(crate) fn write_durably(path: &Path, text: &str) -> Result<(), PgError> {
+    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    let mode = match fs::File::options().append(true).open(&path).and_then(|file| file.metadata()) {
+        Ok(metadata) => Ok(metadata.permissions().mode() & 0o777),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(path.parent().map_or(0o600, file_mode)),
+        Err(error) => Err(error),
+    };
+    mode.and_then(|mode| tamada_net::file::replace(&path, text, mode)).map_err(PgError::file("writing", &path))
 }
 
 fn write_new(config: &PostgresConfig, path: &Path, text: &str) -> io::Result<()> {

@@ -104,6 +104,7 @@ impl Postgres {
             }
             if let Ok(Some(text)) = self.files_quick(move |config| Ok(fs::read_to_string(file.path(config)).ok())).await
             {
+                let text = crate::roles::access::text_with(None, file, &text);
                 self.shared().last_good.record.access.entry(file).or_insert(text);
             }
         }

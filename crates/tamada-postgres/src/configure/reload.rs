@@ -198,7 +198,8 @@ impl Postgres {
         if !self.shared().reload.should_write(file.name(), &text) {
             return Ok(());
         }
-        let (written, config_lock) = (text.clone(), ConfigLock::clone(config_lock));
+        let written = crate::roles::access::text_with(self.shared().restored_access.as_ref(), file, &text);
+        let config_lock = ConfigLock::clone(config_lock);
         let changed = self.files_quick(move |config| {
             let _held_until_written = config_lock;
             files::write_changed(config, &file.path(config), &written)

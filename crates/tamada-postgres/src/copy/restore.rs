@@ -16,6 +16,7 @@ use crate::configure::files;
 use crate::connect::StatementTimeout;
 use crate::inspect::history;
 use crate::pgbackrest::{self, Manifest};
+use crate::roles::{self, access::RestoredAccess};
 use crate::{CancelToken, PgError};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
@@ -62,7 +63,19 @@ impl RestoredCopy {
             self.write(self.own.data_dir().join("pg_wal").join(history::file_name(plan.timeline)), text).await?;
         }
         self.write_settings(plan, end).await?;
-        self.start(end, progress).await
+        let filter = self.start(end, progress).await?;
+        self.fit_roles().await?;
+        Ok(filter)
+    }
+
+    /// The backup may lack the superuser that the agent and the printed commands use. The copy's private socket admits
+    /// every role.
+    async fn fit_roles(&self) -> Result<(), PgError> {
+        let access = self.own.files(|config| Ok(RestoredAccess::of(config))).await?;
+        self.own.shared().restored_access = Some(access);
+        let client = self.own.connect_for_roles().await;
+        self.own.shared().restored_access = None;
+        roles::fit(&mut client?, &self.member.config()).await
     }
 
     fn restore_command(&self, plan: &RestorePlan, manifest: &Manifest) -> Result<Command, PgError> {

@@ -11,6 +11,7 @@ pub mod recovery_log;
 pub mod replication_commands;
 pub(crate) mod sender_names;
 pub(crate) mod startup_process;
+pub(crate) mod superusers;
 pub mod timeline_fingerprint;
 pub(crate) mod trials;
 pub(crate) mod upkeep;

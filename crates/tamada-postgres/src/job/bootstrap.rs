@@ -24,7 +24,8 @@ impl Postgres {
         self.shared().bootstrapping = true;
         if self.config().bootstrap.method.is_some() {
             self.shared().copy_layout = None;
-            return self.custom_bootstrap(handle).await;
+            let end = self.custom_bootstrap(handle).await?;
+            return self.check_restored_login(handle).await.map(|()| end);
         }
         let markers = self.0.markers.clone();
         self.files(move |config| match bootstrap_record::unfinished(config) {

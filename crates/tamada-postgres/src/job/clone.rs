@@ -175,6 +175,10 @@ impl Postgres {
         self.enter_state(State::CreatingReplica, handle);
         self.forget_data();
         self.set_role(Role::Uninitialized);
+        if *source == CloneSource::WithoutLeader {
+            // This member may become the leader with the roles of a backup.
+            self.mark_restored_roles().await?;
+        }
         let remaining = match repository {
             UseRepository::Yes => Box::pin(self.clone_from_repository(source, replaces, handle)).await,
             UseRepository::No => Ok(Some(replaces)),
@@ -191,6 +195,9 @@ impl Postgres {
     async fn start_copy(&self, source: &CloneSource, upstream: &Upstream, handle: &JobHandle) -> Outcome {
         self.end_restore().await?;
         self.after_copy().await?;
+        if *source != CloneSource::WithoutLeader {
+            self.unmark_restored_roles().await?;
+        }
         let role = match source {
             CloneSource::Remote(_) => Role::StandbyLeader,
             CloneSource::Member { .. } | CloneSource::WithoutLeader => Role::Replica,

@@ -11,7 +11,7 @@ use tamada_model::{PostgresConfig, State, Wait};
 
 use super::JobHandle;
 use crate::client::Client;
-use crate::{PgError, Postgres, bootstrap_record};
+use crate::{PgError, Postgres, bootstrap_record, roles};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -53,7 +53,7 @@ impl Postgres {
         } else if let Some(script) = &config.bootstrap.post_bootstrap {
             tracing::warn!("post_init script {script} is not run again, because the replication role exists");
         }
-        self.create_other_users(&config, &mut client).await?;
+        roles::create_others(&mut client, &config).await?;
         self.files(bootstrap_record::clear_post_bootstrap).await
     }
 }

@@ -23,6 +23,7 @@ mod post_bootstrap;
 mod promote;
 mod recovery_watch;
 mod remove;
+mod repository_bootstrap;
 mod repository_clone;
 mod restart;
 mod restore;
@@ -39,8 +40,10 @@ mod unreached_timeline;
 use tamada_model::{Job, JobEnd, State};
 
 pub use handle::{CancelToken, Cancellation, JobHandle, JobProgress};
+pub(crate) use pitr::reserve_timeline;
 pub use post_bootstrap::REWIND_FUNCTIONS;
 pub(crate) use post_bootstrap::disable_logging_and_sync_commit;
+pub use repository_bootstrap::{BackedUpSettings, PlannedRestore, RestorePlanner};
 pub(crate) use restore::target_parameter;
 
 use crate::supervisor::InProgress;
@@ -48,7 +51,7 @@ use crate::{PgError, Postgres};
 use start::Started;
 
 /// For a job's statement that writes a little WAL.
-const STATEMENT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+pub(crate) const STATEMENT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// A job's internal result, which [`Postgres::run`] turns into a [`JobEnd`].
 pub(crate) type Outcome = Result<JobEnd, PgError>;

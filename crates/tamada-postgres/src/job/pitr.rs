@@ -56,6 +56,7 @@ impl Postgres {
                 Ok(end)
             }
             PitrJob::Finish => {
+                self.fit_restored_roles().await?;
                 // The replicas are restored through the archive, and need the start of the new timeline.
                 if let JobEnd::Failed(why) = handle.cancel.unless_cancelled(self.archive_current_wal()).await? {
                     tracing::warn!("the new timeline is not archived, so the replicas will use pg_basebackup: {why}");
@@ -119,6 +120,14 @@ impl Postgres {
 
     /// Ends the current segment, and waits until the archiver has archived it.
     pub async fn archive_current_wal(&self) -> Outcome {
+        // A restored cluster begins to archive after a while.
+        let deadline = Deadline::after(ARCHIVE_TIMEOUT);
+        while self.withhold_stanza(None).await? {
+            if deadline.has_passed() {
+                return Ok(JobEnd::Failed("this cluster does not own its stanza; see tamadactl doctor".into()));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
         let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
         client.timeout = Some(super::STATEMENT_TIMEOUT);
         let failures = |row: &Row| row.number::<u64>(1).unwrap_or_default();
@@ -157,15 +166,15 @@ impl Postgres {
 /// file may never have been archived. A streaming standby also asks the primary for the file of every ID below the
 /// primary's own, and cannot follow if one is missing.
 pub(super) fn reserve_timelines(data_dir: &Path, last: Timeline) -> io::Result<()> {
-    for timeline in (2..=last.number()).filter_map(Timeline::new) {
-        match fs::File::create_new(data_dir.join("pg_wal").join(history::file_name(timeline))) {
-            Ok(mut file) => {
-                writeln!(file, "# Timeline {timeline} was abandoned by a point-in-time recovery.")?;
-                file.sync_all()?;
-            }
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(error),
-        }
+    let reserve = |timeline| reserve_timeline(data_dir, timeline, "was abandoned by a point-in-time recovery");
+    Timeline::FIRST.successors(last).try_for_each(reserve)
+}
+
+/// Writes a history file without entries, which no standby follows, unless the timeline has a file.
+pub(crate) fn reserve_timeline(data_dir: &Path, timeline: Timeline, why: &str) -> io::Result<()> {
+    match fs::File::create_new(data_dir.join("pg_wal").join(history::file_name(timeline))) {
+        Ok(mut file) => writeln!(file, "# Timeline {timeline} {why}.").and_then(|()| file.sync_all()),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        Err(error) => Err(error),
     }
-    Ok(())
 }

@@ -1,12 +1,10 @@
 //! Creates the users of a new cluster and runs the `post_bootstrap` script.
-//!
-//! Passwords must not reach the server log, so statement logging is off for the session, and passwords appear only
-//! inside DO blocks.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use postgres_protocol::escape::{escape_identifier, escape_literal};
-use tamada_model::{Credentials, JobEnd, PostgresConfig, Role, State};
+use tamada_model::{JobEnd, PostgresConfig, Role, State};
+use tamada_net::clock::Deadline;
 use tokio::process::Command;
 
 use super::{JobHandle, Outcome};
@@ -18,7 +16,9 @@ use crate::dsn;
 use crate::pgpass;
 use crate::process::child;
 use crate::shell_words;
-use crate::{PgError, Postgres, bootstrap_record};
+use crate::{PgError, Postgres, bootstrap_record, roles};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Postgres {
     pub(super) async fn post_bootstrap(&self, handle: &JobHandle) -> Outcome {
@@ -39,11 +39,20 @@ impl Postgres {
     async fn create_users_and_run_script(&self, handle: &JobHandle) -> Result<(), PgError> {
         let config = self.config();
         let mut client = self.connect_for_roles().await?;
-        if let (Some(name), Some(_)) = (&config.superuser.username, &config.superuser.password) {
-            client.query(&create_or_alter_role(name, &config.superuser, "SUPERUSER")).await?;
+        let is_restored = self.shared().custom_bootstrap.is_some();
+        if is_restored {
+            self.record_bootstrap_recovery(&mut client).await;
         }
+        if is_restored || config.superuser.username.is_some() && config.superuser.password.is_some() {
+            roles::create_superuser(&mut client, &config).await?;
+        }
+        // The script may create the other roles itself.
         self.run_post_bootstrap_script(&config, handle).await?;
-        self.create_other_users(&config, &mut client).await?;
+        if is_restored {
+            roles::fit(&mut client, &config).await?;
+        } else {
+            roles::create_others(&mut client, &config).await?;
+        }
         if config.bootstrap.has_users {
             tracing::error!(
                 "User creation is not be supported starting from v4.0.0. Please use \"bootstrap.post_bootstrap\" script \
@@ -53,31 +62,24 @@ impl Postgres {
         drop(client);
         // The extension may turn TLS on, with files that the replicas get only with their clone. Restored data may
         // need a restart before Citus is loaded, so it is prepared later.
-        if self.shared().custom_bootstrap.is_none() {
+        if !is_restored {
             self.prepare_citus().await?;
         }
         self.files(bootstrap_record::clear_post_bootstrap).await?;
-        if self.shared().custom_bootstrap.is_some() { self.finish_custom_bootstrap(handle).await } else { Ok(()) }
+        if is_restored { self.finish_custom_bootstrap(handle).await } else { Ok(()) }
     }
 
-    pub(super) async fn connect_for_roles(&self) -> Result<Client, PgError> {
-        let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
-        client.timeout = Some(super::STATEMENT_TIMEOUT);
-        disable_logging_and_sync_commit(&mut client).await?;
-        Ok(client)
-    }
-
-    pub(super) async fn create_other_users(&self, config: &PostgresConfig, client: &mut Client) -> Result<(), PgError> {
-        if let Some(name) = &config.replication.username {
-            client.query(&create_or_alter_role(name, &config.replication, "REPLICATION")).await?;
-        }
-        let own = config.rewind.as_ref().filter(|rewind| rewind.username != config.superuser.username);
-        if let Some((rewind, name)) = own.and_then(|rewind| Some((rewind, rewind.username.as_ref()?))) {
-            client.query(&create_or_alter_role(name, rewind, "")).await?;
-            for function in REWIND_FUNCTIONS {
-                client
-                    .query(&format!("GRANT EXECUTE ON FUNCTION pg_catalog.{function} TO {}", escape_identifier(name)))
-                    .await?;
+    /// After a custom bootstrap. The HA cycle would wait for ever for a server that refuses the agent. The data is kept.
+    pub(super) async fn check_restored_login(&self, handle: &JobHandle) -> Result<(), PgError> {
+        let deadline = Deadline::after(super::STATEMENT_TIMEOUT);
+        while !deadline.has_passed() && self.postmaster().is_some() && !handle.cancel.is_cancelled() {
+            match self.connect_locally("heartbeat", StatementTimeout::Short).await {
+                Ok(_) => break,
+                Err(error) if roles::is_login_failure(&error) => {
+                    self.shared().copy_layout = None;
+                    return Err(roles::refused_by_restored_data(&error));
+                }
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
         Ok(())
@@ -96,10 +98,12 @@ impl Postgres {
         };
         let mut command = child::with_args(Command::new(program), args);
         let (host, port) = self.local_address(Protocol::Sql);
-        let host = host.to_string();
-        let mut dsn = dsn::to_server(&host, port, &self.local_credentials(&config.superuser));
+        // The rules of a custom bootstrap admit a superuser without a password only through the socket.
+        let socket = self.restored_socket().await.filter(|_| config.superuser.password.is_none());
+        let host = socket.unwrap_or(host).to_string();
+        let mut dsn = dsn::to_server(&host, port, &config.superuser);
         dsn.set("dbname", &config.database);
-        command.arg(dsn.text(self.major())).env("PGOPTIONS", "-c synchronous_commit=local -c statement_timeout=0");
+        command.arg(dsn.text(self.major())).env("PGOPTIONS", crate::session_settings::script_options(self.major()));
         // A script may ignore its argument and connect to localhost.
         let lines = pgpass::lines(&pgpass::Server { host: &format!("{host},localhost"), port }, &config.superuser);
         let has_password = self.files(move |config| write_passwords(config, &lines)).await?;
@@ -115,7 +119,7 @@ impl Postgres {
         }
     }
 
-    /// Replaces the temporary `trust` rules with the real `pg_hba.conf`, and removes the recovery configuration.
+    /// Replaces the temporary rules with the real `pg_hba.conf`, and removes the recovery configuration.
     async fn finish_custom_bootstrap(&self, handle: &JobHandle) -> Result<(), PgError> {
         let logs_to_file = self.captures_recovery_log();
         self.shared().custom_bootstrap = None;
@@ -133,14 +137,10 @@ impl Postgres {
             files::write_access(config, &access)
         })
         .await?;
-        if own_hba || logs_to_file || !self.shared().pending_restart.is_empty() || self.needs_restart(&parameters).await
-        {
-            self.restart_without_callback(handle).await
-        } else {
-            self.signal_reload().await?;
-            self.close_connections();
-            self.files(bootstrap_record::close).await
-        }
+        let is_pending = own_hba || logs_to_file || !self.shared().pending_restart.is_empty();
+        let restarts = is_pending || self.needs_restart(&parameters).await;
+        self.close_restored_access().await?;
+        if restarts { self.restart_without_callback(handle).await } else { self.files(bootstrap_record::close).await }
     }
 
     async fn restart_without_callback(&self, handle: &JobHandle) -> Result<(), PgError> {
@@ -181,20 +181,6 @@ pub(crate) async fn disable_logging_and_sync_commit(client: &mut Client) -> Resu
         client.query(&format!("SET {setting}")).await?;
     }
     Ok(())
-}
-
-/// The statement that creates the role, or alters it if it exists.
-fn create_or_alter_role(name: &str, credentials: &Credentials, attributes: &str) -> String {
-    let mut options = format!("WITH {attributes} LOGIN");
-    if let Some(password) = credentials.password.as_ref().filter(|password| !password.is_empty()) {
-        options.push_str(&format!(" PASSWORD {}", escape_literal(password.expose())));
-    }
-    let (role, literal) = (escape_identifier(name), escape_literal(name));
-    let body = format!(
-        "BEGIN IF EXISTS (SELECT 1 FROM pg_catalog.pg_roles WHERE rolname = {literal}) \
-         THEN ALTER ROLE {role} {options}; ELSE CREATE ROLE {role} {options}; END IF; END"
-    );
-    format!("DO {}", escape_literal(&body))
 }
 
 fn write_passwords(config: &PostgresConfig, lines: &[String]) -> Result<bool, PgError> {

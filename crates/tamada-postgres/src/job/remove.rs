@@ -16,14 +16,14 @@ impl Postgres {
     pub(super) async fn abandon_bootstrap(&self, handle: &JobHandle) -> Outcome {
         self.stop(&immediately(None), RunCallback::No, handle).await?;
         let (markers, major) = (self.0.markers.clone(), self.tools().major());
-        let wrote_trust = self.shared().custom_bootstrap.is_some();
+        let wrote_rules = self.shared().custom_bootstrap.is_some();
         // Without a layout the data stays: the bootstrap never began to write, has `keep_data`, or can be continued.
         let layout = self.shared().copy_layout.take();
         self.files(move |config| {
             if let Some(layout) = layout.as_ref().filter(|layout| layout.has_other_data()) {
                 return layout.leave_other_data(&markers);
             }
-            let restored = if wrote_trust { files::restore_hba(config) } else { Ok(()) };
+            let restored = if wrote_rules { files::restore_hba(config) } else { Ok(()) };
             let Some(mut layout) = layout else { return restored };
             layout.save(&markers);
             write_marker(&markers);

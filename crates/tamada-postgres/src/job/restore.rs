@@ -15,8 +15,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use tamada_model::{
-    CatalogDepth, JobEnd, PgBackRestConfig, RecoveryPoint, RecoveryTarget, RestorePlan, RestoreRequest, Role, State,
-    Uncovered, Upstream, Wall,
+    CatalogDepth, JobEnd, Lsn, PgBackRestConfig, PostgresConfig, RecoveryKind, RecoveryPoint, RecoveryTarget,
+    RestorePlan, RestoreRequest, Role, State, Uncovered, Upstream, Wall,
 };
 use tamada_net::clock::Deadline;
 use tokio::process::Command;
@@ -34,12 +34,13 @@ use crate::configure::{controlled, files};
 use crate::connect::StatementTimeout;
 use crate::inspect::history;
 use crate::inspect::recovery_log::{self, RecoveryEnd, RecoveryLog};
+use crate::markers::{Marker, Markers};
 use crate::process::child;
 use crate::storage::placement::Placement;
 use crate::storage::staging::Destinations;
 use crate::storage::{leftovers, locations};
 use crate::tools::Tool;
-use crate::{PgError, Postgres, pgbackrest};
+use crate::{PgError, Postgres, pgbackrest, roles};
 
 /// The time for replaying one checkpoint's worth of WAL.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
@@ -66,9 +67,28 @@ impl Postgres {
             }
         }
         let RecoveryPoint { lsn, last_commit } = self.recovery_point().await?;
-        let commit = last_commit.map_or(String::new(), |at| format!("; the last commit is from {}", at.utc()));
-        tracing::info!("recovery is paused at {lsn}, which is the target {}{commit}", plan.target);
+        tracing::info!("recovery is paused at {lsn}, which is the target {}", plan.target);
+        let last_commit = match last_commit {
+            None => self.last_commit_in_archive(plan, lsn, handle).await?,
+            known => known,
+        };
+        self.record_recovery(RecoveryKind::PointInTime, lsn, last_commit).await?;
         Ok(JobEnd::Done)
+    }
+
+    /// The paused server has replayed only from the last restartpoint, which may be later than the last commit.
+    async fn last_commit_in_archive(
+        &self,
+        plan: &RestorePlan,
+        end: Lsn,
+        handle: &JobHandle,
+    ) -> Result<Option<Wall>, PgError> {
+        let found = tokio::select! {
+            found = self.last_transaction(self, plan, Wall::from_micros(i64::MAX), end) => found,
+            () = handle.cancel.cancelled() => return Err(PgError::Cancelled),
+        };
+        let found = found.inspect_err(|error| tracing::warn!("cannot find the last commit: {}", error.with_causes()));
+        Ok(found.ok().and_then(|(_, at)| at))
     }
 
     /// Restores the plan's backup, replays until the upstream's timeline has begun, and streams from there.
@@ -105,6 +125,7 @@ impl Postgres {
     async fn restore_and_pause(&self, plan: &RestorePlan, handle: &JobHandle) -> Result<(), PgError> {
         let tool = self.pgbackrest()?;
         self.restore_and_replay(&tool, plan, self.prepare_restore(plan, Vec::new()).await?, handle).await?;
+        self.mark_restored_roles().await?;
         self.start_paused(&tool, plan, handle).await
     }
 
@@ -115,7 +136,7 @@ impl Postgres {
         let request = RestoreRequest { target, set: Some(backup.to_owned()), timeline: Some(timeline) };
         let catalog = self.backup_catalog(CatalogDepth::WithArchive).await.map_err(|error| error.to_string())?;
         // The current time matters only for a target time.
-        match catalog.cover(&request, None, Wall::default()) {
+        match catalog.led_by(&history).cover(&request, None, Wall::default()) {
             Ok(coverage) => Ok(coverage.plan),
             Err(Uncovered::UnknownTimeline { .. } | Uncovered::BeyondArchive { .. }) => Err(format!(
                 "the first WAL segment of timeline {timeline} is not archived; check archive_command on the primary, \
@@ -207,7 +228,8 @@ impl Postgres {
     ) -> Result<(), PgError> {
         self.enter_state(State::CreatingReplica, handle);
         self.forget_data();
-        self.files(|config| create_directory(&config.data_dir)).await?;
+        let markers = self.0.markers.clone();
+        self.files(move |config| create_directory(&config.data_dir).and(save_base_conf(config, &markers))).await?;
         let command = restore_command(tool, plan, &self.data_dir(), placement);
         let destinations = Destinations { source_tablespaces: placement.tablespaces.clone(), ..Default::default() };
         self.run_replica_method(CopyMethod::Delta, &destinations, |_| command, handle).await?.into_result()?;
@@ -215,6 +237,9 @@ impl Postgres {
         let later = placement.later.clone();
         self.files(move |_| later.iter().try_for_each(|location| create_directory(location))).await?;
         self.after_copy().await?;
+        let markers = self.0.markers.clone();
+        self.files(move |config| supply_base_conf(config, &markers)).await?;
+        self.unmark_restored_roles().await?;
         self.set_role(Role::Replica);
         Ok(())
     }
@@ -261,6 +286,10 @@ impl Postgres {
                     return Err(PgError::Misconfigured(why.to_owned()));
                 }
                 Err(error) if self.postmaster().is_none() => return Err(error),
+                Err(error) if roles::is_login_failure(&error) => {
+                    self.stop(&immediately(Some(self.config().retry_timeout)), RunCallback::Yes, handle).await?;
+                    return Err(roles::refused_by_restored_data(&error));
+                }
                 Ok(Some(false)) | Err(_) => {}
             }
             tokio::select! {
@@ -292,6 +321,22 @@ impl Postgres {
 
 fn create_directory(path: &Path) -> Result<(), PgError> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(PgError::file("creating", path))
+}
+
+/// The restore deletes the base file if the backup lacks it.
+fn save_base_conf(config: &PostgresConfig, markers: &Markers) -> Result<(), PgError> {
+    let Some(text) = files::base_path(config).and_then(|path| fs::read_to_string(path).ok()) else { return Ok(()) };
+    let written = markers.write_text(Marker::BaseConf, &text);
+    written.map_err(PgError::file("writing a marker file next to", &config.data_dir))
+}
+
+/// A backup from before an adoption has the former service's configuration, or none. The data is then configured as
+/// the adoption did it: with this member's base file, and without the old `ALTER SYSTEM` values.
+fn supply_base_conf(config: &PostgresConfig, markers: &Markers) -> Result<(), PgError> {
+    let Some(base) = files::base_path(config).filter(|base| !base.exists()) else { return Ok(()) };
+    let Some(text) = markers.read(Marker::BaseConf) else { return files::supply_empty_base(config) };
+    files::write(config, &config.data_dir.join("postgresql.auto.conf"), "")?;
+    files::write(config, &base, &text)
 }
 
 /// `--type=standby` makes sure that the restored files cannot become a primary by themselves. The replay gets the

@@ -26,7 +26,7 @@ use crate::process::pid_file::{self, PidFile, Status};
 use crate::process::postmaster::Postmaster;
 use crate::process::{orphans, table};
 use crate::tools::Tool;
-use crate::{PgError, Postgres, bootstrap_record};
+use crate::{PgError, Postgres, bootstrap_record, roles};
 
 /// The outcome of a start that did not fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -176,19 +176,26 @@ impl Postgres {
         texts.insert(CONF, files::render(config, &wanted, &recovery));
         if custom.is_some_and(|custom| custom.without_hot_standby) {
             parameters.insert("hot_standby".into(), "off".into());
+            // Only a hot standby needs its source's value, and the workers would start with the promotion.
+            if config.is_isolated {
+                parameters.insert(controlled::WORKERS.into(), "0".into());
+            }
         }
         // Values raised for a standby go to the command line only, so that the file does not differ from what is wanted.
-        let written = wanted.clone();
+        let (written, restored) = (wanted.clone(), self.load_restored_access().await?);
         let loaded = self.files(move |config| {
             files::check_directories(config, &written)?;
             files::write_conf(config, &written, &recovery)?;
             match custom {
-                Some(custom) => files::write_trust(config, custom.keeps_recovery)?,
+                Some(custom) => files::write_bootstrap_rules(config, custom.keeps_recovery)?,
                 None => {
                     bootstrap_record::record_use(config)?;
                     files::clean_auto_conf(config)?;
                     files::write_access(config, &access)?;
                 }
+            }
+            if let Err(error) = roles::access::write(config, &written, restored.as_ref()) {
+                tracing::warn!("cannot update the agent's temporary access to restored data: {}", error.with_causes());
             }
             Ok(converge::fingerprint(&files::loaded_by_server(config)))
         });
@@ -243,6 +250,7 @@ impl Postgres {
         args.push(format!("--config-file={}", self.conf_path().display()));
         args.extend(controlled::command_line(parameters));
         args.extend(self.shared().recovery_options.iter().cloned());
+        args.extend(self.socket_option().await);
         let program = self.tools().file_name(Tool::Postgres).to_owned();
         let stale_pid = self.files(move |config| Ok(pid_file::stale_pid(&config.data_dir, &program))).await?;
         if let Some(pid) = stale_pid {

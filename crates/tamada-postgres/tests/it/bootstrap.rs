@@ -132,7 +132,7 @@ async fn custom_bootstrap_sets_passwords_and_restores_pg_hba() {
             &script,
             format!(
                 "#!/bin/sh\nfor a in \"$@\"; do case $a in --datadir=*) d=${{a#*=}};; esac; done\n\
-            cp -a {from}/. $d/ && rm -f $d/postmaster.* $d/postgresql.conf\necho \"$@\" > {}/args\n",
+            cp -a {from}/. $d/ && rm -f $d/postmaster.* $d/postgresql.conf* $d/postgresql.base.conf*\necho \"$@\" > {}/args\n",
                 dir.display()
             ),
         )
@@ -140,15 +140,18 @@ async fn custom_bootstrap_sets_passwords_and_restores_pg_hba() {
         let section = document(json!({"command": format!("/bin/sh {}", script.display()), "color": "blue"}));
         config.bootstrap.method = Some(("restore".into(), section));
         config.superuser.password = Some(Secret::new("a new one"));
+        config.replication = crate::node::credentials("another replicator");
     })
     .await;
     assert_eq!(node.run(Job::Bootstrap).await, JobEnd::Done);
     let arguments = std::fs::read_to_string(node.dir().join("args")).unwrap();
     assert_eq!(arguments.trim(), format!("--scope=batman --datadir={} --color=blue", node.config.data_dir.display()));
     assert_eq!(node.probe().await.state, State::Running);
-    assert!(trusts(&node));
+    assert!(!trusts(&node) && node.read("pg_hba.conf").contains(" peer map="));
     assert_eq!(node.run(Job::PostBootstrap).await, JobEnd::Done);
-    assert!(!trusts(&node));
+    assert!(!trusts(&node) && !(node.read("pg_hba.conf") + &node.read("pg_ident.conf")).contains("tamada_restored"));
+    let former = "SELECT rolcanlogin OR rolpassword IS NOT NULL FROM pg_authid WHERE rolname = 'replicator'";
+    assert_eq!(crate::restore::as_superuser(&node, former).await.unwrap(), "f");
     let facts = node.probe().await;
     assert!(Node::is_primary(&facts), "the agent logs in with the new password: {facts:#?}");
 }
@@ -181,4 +184,6 @@ async fn a_backup_is_recovered_to_its_target() {
     assert_eq!(node.sql("SHOW hot_standby").await.as_deref(), Some("on"));
     assert_eq!(node.sql("SELECT x FROM t").await.as_deref(), Some("42"));
     assert!(!node.read("postgresql.conf").contains("recovery_target"));
+    let (.., reason) = node.postgres.history_file(timeline).await.unwrap().lines.pop().unwrap();
+    assert_eq!(Recovered::split(&reason).1.map(|recovered| recovered.kind), Some(RecoveryKind::Bootstrap), "{reason}");
 }

@@ -5,10 +5,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use serde_json::json;
 use tamada_model::*;
 use tamada_postgres::{JobHandle, PgError, Postgres};
 
-use crate::node::{Node, TIMEOUT, fast_stop};
+use crate::node::{Node, TIMEOUT, credentials, document, fast_stop};
 
 /// The name of the configuration file needs quoting for the shell and for `restore_command`.
 pub fn use_repository(config: &mut PostgresConfig, dir: &Path, repository: &Path) {
@@ -122,6 +123,132 @@ async fn a_cluster_goes_back_in_time_and_forth_again() {
     assert_eq!(to_second.timeline, Timeline::FIRST, "the first restore has abandoned that time");
     assert_eq!(restore(&b.postgres, &to_second).await.unwrap(), JobEnd::Done);
     assert_eq!(rows(&b).await, "1 2");
+}
+
+/// The first column of the first row, or the server's refusal.
+async fn query_as(node: &Node, login: &Credentials, sql: &str) -> Result<String, String> {
+    let mut config = tokio_postgres::Config::new();
+    config.host("127.0.0.1").port(node.config.port).dbname("postgres").user(login.username.as_ref().unwrap());
+    config.password(login.password.as_ref().unwrap().expose());
+    let (client, connection) = config.connect(tokio_postgres::NoTls).await.map_err(|error| format!("{error:?}"))?;
+    tokio::spawn(connection);
+    let first = client.simple_query(sql).await.unwrap().into_iter().find_map(|message| match message {
+        tokio_postgres::SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
+        _ => None,
+    });
+    Ok(first.unwrap_or_default())
+}
+
+pub async fn as_superuser(node: &Node, sql: &str) -> Result<String, String> {
+    query_as(node, &node.config.superuser, sql).await
+}
+
+#[tokio::test]
+async fn a_recovery_to_data_with_other_roles_sets_the_agents_own() {
+    let mut a = Node::primary_with("a", |config, dir| use_repository(config, dir, &dir.join("repo"))).await;
+    a.sql(
+        "COMMENT ON ROLE postgres IS NULL; REVOKE CONNECT ON DATABASE postgres FROM PUBLIC; \
+         CREATE ROLE tamada_superuser SUPERUSER LOGIN PASSWORD 'secret of tamada_superuser'; \
+         ALTER ROLE replicator NOREPLICATION CONNECTION LIMIT 0 VALID UNTIL '2000-01-01'",
+    )
+    .await;
+    pgbackrest(&a, "stanza-create");
+    // As before an adoption on Debian, the backup has no configuration.
+    for name in ["postgresql.base.conf", "postgresql.base.conf.backup"] {
+        fs::rename(a.config.data_dir.join(name), a.dir().join(name)).unwrap();
+    }
+    pgbackrest(&a, "backup");
+    fs::write(a.config.data_dir.join("postgresql.base.conf"), "work_mem = 5MB\n").unwrap();
+    let before = now(&a).await;
+    a.sql("CREATE TABLE t AS SELECT 1 AS n").await;
+    let after = now(&a).await;
+    // The paused server starts from this checkpoint, and so replays no commit.
+    a.sql("CHECKPOINT").await;
+    a.sql("SELECT pg_create_restore_point('then')").await;
+    pgbackrest(&a, "check");
+    let plan = plan(&a, RecoveryTarget::Name("then".into())).await;
+
+    let rotated_away = a.config.replication.clone();
+    a.config.replication.former_passwords =
+        a.config.replication.password.replace(Secret::new("new")).into_iter().collect();
+    (a.config.superuser, a.config.rewind) = (credentials("agent"), Some(credentials("rewinder")));
+    a.config.pg_hba = Some(vec!["host all,replication all 127.0.0.1/32 scram-sha-256".into()]);
+    let job = |job| Job::Pitr(Box::new(job));
+    let restore = job(PitrJob::Restore { plan, last_timeline: Timeline::new(101).unwrap() });
+    let assert_closed = async |a: &Node| {
+        for login in [&rotated_away, &credentials("tamada_superuser")] {
+            assert!(query_as(a, login, "").await.is_err(), "{:?} is open", login.username);
+        }
+    };
+    // Each step has a new agent.
+    for step in [restore.clone(), restore, Job::Promote { wait: TIMEOUT }, job(PitrJob::Finish)] {
+        a.postgres = a.restarted_agent().await;
+        assert_eq!(a.run(step).await, JobEnd::Done);
+        assert!(a.probe().await.probe.live().is_some());
+        assert_closed(&a).await;
+    }
+
+    assert!(!(a.read("pg_hba.conf") + &a.read("pg_ident.conf")).contains("tamada"));
+    let facts = "SELECT current_setting('is_superuser') || current_setting('work_mem') || n FROM t";
+    assert_eq!(as_superuser(&a, facts).await.unwrap(), "on5MB1");
+    let is_replicator = "SELECT rolreplication FROM pg_roles WHERE rolname = user";
+    assert_eq!(query_as(&a, &a.config.replication, is_replicator).await.unwrap(), "t");
+    query_as(&a, &credentials("rewinder"), "SELECT pg_read_binary_file('PG_VERSION')").await.unwrap();
+    assert_eq!(rows(&a).await, "1", "a superuser that was never an agent's keeps its password");
+    let (.., reason) = a.postgres.history_file(Timeline::new(102).unwrap()).await.unwrap().lines.pop().unwrap();
+    let last_commit = Recovered::split(&reason).1.and_then(|recovered| recovered.last_commit);
+    assert!(last_commit.is_some_and(|at| (before.utc()..after.utc()).contains(&at)), "{reason}");
+}
+
+#[tokio::test]
+async fn a_clone_without_a_leader_gets_the_agents_roles_when_it_is_promoted() {
+    let source = Node::primary("a").await;
+    source.run(Job::Stop(fast_stop())).await;
+    let node = Node::with("b", |config, _| {
+        let command = format!("cp -a {}/. {}", source.config.data_dir.display(), config.data_dir.display());
+        let method = json!({"command": command, "no_params": true, "no_leader": true});
+        config.create_replica_methods = vec!["backup".into()];
+        config.methods.insert("backup".into(), document(method));
+        config.superuser.password = Some(Secret::new("a new one"));
+        config.pg_hba = Some(vec!["host all,replication all 127.0.0.1/32 scram-sha-256".into()]);
+    })
+    .await;
+    assert_eq!(
+        node.run(Job::Reinitialize {
+            source: CloneSource::WithoutLeader,
+            then_follow: Upstream::None,
+            only_basebackup: false
+        })
+        .await,
+        JobEnd::Done
+    );
+    node.until("the agent logs in to the standby", |facts| facts.probe.live().is_some()).await;
+    assert_eq!(node.run(Job::Promote { wait: TIMEOUT }).await, JobEnd::Done);
+    node.postgres.set_role(Role::Primary);
+    node.until("the roles are set", |_| !node.postgres.has_restored_roles()).await;
+    assert_eq!(as_superuser(&node, "SHOW is_superuser").await.unwrap(), "on");
+    assert!(query_as(&node, &source.config.superuser, "").await.is_err());
+    assert!(!node.read("pg_hba.conf").contains("tamada_restored"));
+}
+
+#[tokio::test]
+async fn a_restored_server_that_refuses_the_agent_ends_the_recovery() {
+    let a = Node::primary_with("a", |config, dir| use_repository(config, dir, &dir.join("repo"))).await;
+    pgbackrest(&a, "stanza-create");
+    pgbackrest(&a, "backup");
+    let client = a.connect().await;
+    let to = plan(&a, RecoveryTarget::Name("closed".into())).await;
+    let statements =
+        ["ALTER ROLE postgres NOLOGIN", "SELECT pg_create_restore_point('closed')", "ALTER ROLE postgres LOGIN"];
+    for statement in statements {
+        client.simple_query(statement).await.unwrap();
+    }
+    pgbackrest(&a, "check");
+    let error = restore(&a.postgres, &to).await.unwrap_err().to_string();
+    assert!(
+        error.contains("cannot log in to the restored data") && error.contains("not permitted to log in"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
