@@ -10,11 +10,12 @@
 //! can run initdb: the first dynamic configuration comes from the server's settings at the time of the takeover.
 
 mod changes;
+pub mod debian;
 mod error;
 mod installation;
 mod old_service;
 mod postmaster;
-mod program;
+pub mod program;
 mod report;
 mod roles;
 mod server;
@@ -38,6 +39,7 @@ pub use error::AdoptError;
 pub use installation::{Installation, major};
 use postmaster::Postmaster;
 pub use roles::ROLES;
+pub use server::DYNAMIC_FILE;
 use server::Server;
 pub use takeover::Takeover;
 
@@ -75,6 +77,9 @@ pub fn run(mut options: Options, adopt: &AdoptOptions, output: Option<PathBuf>) 
     let data_dir = crate::cli::absolute_path(&server.postmaster.data_dir.to_string_lossy());
     let data_dir =
         data_dir.map_err(|expected| AdoptError::DataDirName(server.postmaster.data_dir.clone(), expected))?;
+    // It goes into root's files.
+    crate::cli::absolute_path(&server.postmaster.bin_dir.to_string_lossy())
+        .map_err(|expected| AdoptError::BinDirName(server.postmaster.bin_dir.clone(), expected))?;
     options.port = server.postmaster.port;
     options.adopted = Some(Adopted {
         member: first.name,

@@ -33,6 +33,7 @@ pub struct Replacement {
     /// Each name, and its new address.
     pub hosts: Vec<(String, Option<Address>)>,
     pub vips: Vec<IpNet>,
+    pub is_first_start: bool,
     pub forgotten: Vec<String>,
 }
 
@@ -82,6 +83,11 @@ pub fn add(directory: &Path, addition: &Addition) -> Result<String, Error> {
         record.options.citus.check_unmoved(host, &addition.citus_groups).map_err(ClusterError::from)?;
     }
     options.citus.groups.extend_from_slice(&addition.citus_groups);
+    // A new Citus group has no data yet. One whose hosts are all forgotten by this command is not new.
+    let is_new = |group| record.options.citus.groups.iter().all(|assignment| assignment.group != group);
+    for host in hosts.iter_mut().filter(|host| is_selected(host)) {
+        host.may_bootstrap = options.citus.group_of(host).is_some_and(is_new);
+    }
     let (names, steps) = write(&record, options, hosts, &addition.forgotten, directory)?;
     Ok(format!("Added {names} to {}.{note}\n{steps}", directory.display()))
 }
@@ -115,6 +121,10 @@ pub fn replace(directory: &Path, replacement: &Replacement) -> Result<String, Er
             .filter(|host| options.citus.serves_clients(host) && !is_selected(host))
             .try_for_each(select)?;
     }
+    if replacement.is_first_start && options.adopted.is_some() {
+        return Err(ClusterError::AdoptedFirstStart.into());
+    }
+    hosts.iter_mut().filter(|host| is_selected(host)).for_each(|host| host.may_bootstrap = replacement.is_first_start);
     let (names, steps) = write(&record, options, hosts, &replacement.forgotten, directory)?;
     Ok(format!(
         "Wrote {names} to {}.\nA host that is installed already keeps its data and the edits of its file, and its service \
@@ -261,10 +271,26 @@ fn write(
     }
     note += &applications_note(&record.cluster()?, &cluster, directory);
     record.write_change(&cluster, &mut batch)?;
-    let steps = admission_step(record, &cluster)? + next_steps(selected(), directory).trim_end() + &note;
+    let steps = no_data_note(&cluster)
+        + &admission_step(record, &cluster)?
+        + next_steps(selected(), directory).trim_end()
+        + &note;
     batch.skip_identical()?;
     batch.replace()?;
     Ok((names(selected()), steps))
+}
+
+/// A command that names every member of the cluster, or of a Citus group, may be an attempt to rebuild it.
+fn no_data_note(cluster: &Cluster) -> String {
+    let group = |host: &Host| cluster.options.citus.group_of(host);
+    let all_join = |host: &Host| cluster.members().all(|other| group(other) != group(host) || !other.may_bootstrap);
+    if cluster.options.adopted.is_none() && cluster.members().any(all_join) {
+        return "\nThese hosts create no database: they wait for a member that has the data.\n\
+                If all data is lost, run `tamada init --restore` instead. If there never was any, run `tamada init replace` \
+                with --first-start.\n"
+            .to_owned();
+    }
+    String::new()
 }
 
 /// `own` is the file that marks the kind of host that the directory is for.
@@ -366,13 +392,19 @@ mod tests {
     fn an_addition_to_a_formation_moves_no_host_and_has_a_hint_for_each_group() {
         let directory = std::env::temp_dir().join(format!("tamada-init-{}", &random_text().unwrap()[..JOIN_ID_LENGTH]));
         let formation = cluster("a b --witness w --citus-group 0=a --citus-group 1=b").unwrap();
-        crate::generate::create(formation.options, Some(directory.clone())).unwrap();
+        crate::generate::create(formation.options, false, Some(directory.clone())).unwrap();
         let run = |line: &str| {
             let words = ["init", "add", "main"].into_iter().chain(line.split(' '));
             let matches = cli::definition().try_get_matches_from(words).unwrap();
             add(&directory, &cli::addition(matches.subcommand().unwrap().1)).map_err(|error| error.to_string())
         };
         let (moved, placed) = (run("c --citus-group 1=c,w"), run("c --citus-group 1=b,c --citus-group 0=w --site x=w"));
+        let creates = |line: &str, host: &str| {
+            run(line).unwrap();
+            read(&directory.join(host).join(MEMBER_FILE)).unwrap().contains("\nbootstrap:")
+        };
+        assert!(creates("d --citus-group 2=d", "d") && !creates("e --citus-group 2=e", "e"));
+        assert!(!creates("f --citus-group 2=f --forget d --forget e", "f"));
         std::fs::remove_dir_all(&directory).unwrap();
         assert!(moved.unwrap_err().contains("host w from group 0 to 1"));
         let command =

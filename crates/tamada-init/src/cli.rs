@@ -5,12 +5,13 @@ use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
 use ipnet::IpNet;
+use tamada_model::RepositoryUrl;
 use tamada_vip::{AddressError, VirtualIp};
 
 use crate::adopt::AdoptOptions;
-use crate::backups::Backups;
+use crate::backups::{Backups, Credentials, Restore};
 use crate::change::{Addition, Clients, Replacement};
 use crate::citus::{self, Assignment, Formation};
 use crate::cluster::Options;
@@ -46,6 +47,13 @@ const ASYNC: &str = "async";
 const SYNC_STRICT: &str = "sync-strict";
 const BACKUP_REPO: &str = "backup-repo";
 const RESTORE: &str = "restore";
+const RESTORE_FROM: &str = "restore-from";
+/// The group of the two options above.
+const ANY_RESTORE: &str = "any-restore";
+const STANZA: &str = "stanza";
+const TARGET_TIME: &str = "target-time";
+const TARGET_TIMELINE: &str = "target-timeline";
+const FIRST_START: &str = "first-start";
 const FAST_FAILOVER: &str = "fast-failover";
 const ADOPT: &str = "adopt";
 const REPLACE_CERTIFICATE: &str = "replace-certificate";
@@ -82,7 +90,7 @@ pub fn definition() -> Command {
             witness_option(),
             site_option(),
             // A formation needs synchronous commits, and can only be restored as a whole.
-            citus_group_option().conflicts_with_all([ADOPT, ASYNC, RESTORE]),
+            citus_group_option().conflicts_with_all([ADOPT, ASYNC, RESTORE, RESTORE_FROM]),
             option(CITUS_DATABASE, "NAME", "The database with the Citus extension; default: citus")
                 .value_parser(host::name)
                 .requires(CITUS_GROUP),
@@ -108,22 +116,45 @@ pub fn definition() -> Command {
                 .action(ArgAction::SetTrue)
                 .help("Replace a lost primary within a second; a cut-off one can then serve stale reads for a moment"),
             option(BACKUP_REPO, "REPOSITORY", "Back up to this shared directory, or to s3://BUCKET/PATH?region=NAME")
-                .value_parser(|text: &str| {
-                    text.parse::<tamada_model::RepositoryUrl>().map_err(|why| format!("it {why}"))
-                })
+                .value_parser(repository)
                 .conflicts_with(ADOPT),
-            Arg::new(RESTORE)
-                .long(RESTORE)
-                .action(ArgAction::SetTrue)
-                .requires(BACKUP_REPO)
-                .conflicts_with(ADOPT)
-                .help("Replace a lost cluster of this name: begin with the newest data in --backup-repo"),
             output_option("Where to write; default: ./NAME"),
         ])
+        .args(restore_arguments())
+        .group(ArgGroup::new(ANY_RESTORE).args([RESTORE, RESTORE_FROM]).conflicts_with(ADOPT))
         .args(adopt_arguments())
         .subcommands([install(), migrate()])
         .subcommands(changes())
         .subcommands([client(), uninstall()])
+}
+
+fn restore_arguments() -> [Arg; 5] {
+    [
+        Arg::new(RESTORE)
+            .long(RESTORE)
+            .action(ArgAction::SetTrue)
+            .requires(BACKUP_REPO)
+            .help("Replace a lost cluster of this name with its data in --backup-repo; a kept NAME/ca is used again"),
+        option(
+            RESTORE_FROM,
+            "REPOSITORY",
+            "Make an isolated copy, for a drill or for staging; the repository is only read",
+        )
+        .value_parser(repository),
+        option(STANZA, "NAME", "The stanza to restore; default: the cluster's own, or for a copy the only one")
+            .value_parser(stanza)
+            .requires(ANY_RESTORE),
+        option(
+            TARGET_TIME,
+            "TIME",
+            "Restore up to this time, such as '2030-01-31 12:00:00+00'; default: all that is archived",
+        )
+        .value_parser(target_time)
+        .requires(ANY_RESTORE),
+        option(TARGET_TIMELINE, "ID", "The timeline to restore; default: that of the cluster's last leader")
+            .value_parser(value_parser!(u32).range(1..))
+            .requires(ANY_RESTORE),
+    ]
 }
 
 fn client() -> Command {
@@ -169,6 +200,9 @@ fn changes() -> [Command; 3] {
                 .action(ArgAction::Append)
                 .required_unless_present(VIP),
             vip_option("A new virtual IP; give one for each that the cluster has"),
+            Arg::new(FIRST_START).long(FIRST_START).action(ArgAction::SetTrue).help(
+                "The cluster has never run: let these hosts create its database, as their first directories would",
+            ),
             forget_option(),
         ]),
         Command::new(RENEW)
@@ -192,12 +226,12 @@ fn install() -> Command {
         Arg::new(SKIP_CHECKS)
             .long(SKIP_CHECKS)
             .action(ArgAction::SetTrue)
-            .help("Do not check that this host has its address, and that its ports are free"),
+            .help("Do not check this host's address and ports, or that it can read the backups to restore"),
     ])
 }
 
 fn migrate() -> Command {
-    Command::new(MIGRATE).about("Move this host's pg_hba and backup settings into the cluster, as root").args([
+    Command::new(MIGRATE).about("Update this host's settings, and protect its data from apt, as root").args([
         Arg::new(DRY_RUN).long(DRY_RUN).action(ArgAction::SetTrue).help("Make all checks, and only print the changes"),
         option(TARGET, "DIR", "Where the host's file is").value_parser(absolute_path).default_value(CONFIG_DIR),
     ])
@@ -221,11 +255,15 @@ fn adopt_arguments() -> [Arg; 4] {
 
 pub fn adopt_options(matches: &ArgMatches) -> Option<AdoptOptions> {
     matches.get_flag(ADOPT).then(|| AdoptOptions {
-        port: one(matches, PORT).filter(|_| matches.value_source(PORT) == Some(ValueSource::CommandLine)),
+        port: one(matches, PORT).filter(|_| is_port_given(matches)),
         is_dry_run: matches.get_flag(DRY_RUN),
         replaces_certificate: matches.get_flag(REPLACE_CERTIFICATE),
         checks_network: !matches.get_flag(SKIP_CHECKS),
     })
+}
+
+pub fn is_port_given(matches: &ArgMatches) -> bool {
+    matches.value_source(PORT) == Some(ValueSource::CommandLine)
 }
 
 fn option(name: &'static str, value: &'static str, help: &'static str) -> Arg {
@@ -314,6 +352,22 @@ pub fn absolute_path(text: &str) -> Result<String, &'static str> {
     }
 }
 
+fn repository(text: &str) -> Result<RepositoryUrl, String> {
+    text.parse().map_err(|why| format!("it {why}"))
+}
+
+fn stanza(text: &str) -> Result<String, &'static str> {
+    let is_name =
+        text.starts_with(char::is_alphanumeric) && text.chars().all(|c| c.is_alphanumeric() || "-_.".contains(c));
+    is_name.then(|| text.to_owned()).ok_or("expected a name of letters, digits and `-_.`")
+}
+
+/// It needs a zone, because the command may run on a machine in another zone than the hosts.
+fn target_time(text: &str) -> Result<String, &'static str> {
+    let expected = "expected a date and a time with a zone, such as '2030-01-31 12:00:00+00'";
+    tamada_wire::time::instant(text).map(tamada_wire::time::utc_text).ok_or(expected)
+}
+
 fn network(text: &str) -> Result<IpNet, &'static str> {
     let net = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
     net.map(|net| net.trunc()).map_err(|_| "expected an IP address or a network, such as 10.0.1.0/24")
@@ -350,8 +404,23 @@ pub fn options(matches: &ArgMatches) -> Options {
         is_strict: matches.get_flag(SYNC_STRICT),
         has_fast_failover: matches.get_flag(FAST_FAILOVER),
         adopted: None,
-        backups: Backups { repository: one(matches, BACKUP_REPO), s3_keys: None, restores: matches.get_flag(RESTORE) },
+        backups: Backups {
+            repository: one(matches, BACKUP_REPO),
+            credentials: Credentials::default(),
+            restore: restore(matches),
+        },
     }
+}
+
+fn restore(matches: &ArgMatches) -> Option<Restore> {
+    let is_copy = !matches.get_flag(RESTORE);
+    Some(Restore {
+        url: one(matches, if is_copy { RESTORE_FROM } else { BACKUP_REPO })?,
+        is_copy,
+        stanza: one(matches, STANZA),
+        target_time: one(matches, TARGET_TIME),
+        timeline: one(matches, TARGET_TIMELINE),
+    })
 }
 
 /// The arguments that [`options`] turns into these options, except for `--async`, which the record keeps separately.
@@ -369,7 +438,12 @@ pub fn arguments(options: &Options) -> Vec<String> {
     words.extend(options.backups.repository.iter().map(|url| format!("--{BACKUP_REPO}={url}")));
     words.extend(options.is_strict.then(|| format!("--{SYNC_STRICT}")));
     words.extend(options.has_fast_failover.then(|| format!("--{FAST_FAILOVER}")));
-    words.extend(options.backups.restores.then(|| format!("--{RESTORE}")));
+    if let Some(Restore { url, is_copy, stanza, target_time, timeline }) = &options.backups.restore {
+        words.push(if *is_copy { format!("--{RESTORE_FROM}={url}") } else { format!("--{RESTORE}") });
+        words.extend(stanza.iter().map(|name| format!("--{STANZA}={name}")));
+        words.extend(target_time.iter().map(|time| format!("--{TARGET_TIME}={time}")));
+        words.extend(timeline.iter().map(|id| format!("--{TARGET_TIMELINE}={id}")));
+    }
     for (name, value) in [(INTERFACE, &options.interface), (BIN_DIR, &options.bin_dir), (DATA_DIR, &options.data_dir)] {
         words.extend(value.iter().map(|value| format!("--{name}={value}")));
     }
@@ -403,7 +477,12 @@ pub fn addition(matches: &ArgMatches) -> Addition {
 }
 
 pub fn replacement(matches: &ArgMatches) -> Replacement {
-    Replacement { hosts: all(matches, HOSTS), vips: all(matches, VIP), forgotten: all(matches, FORGET) }
+    Replacement {
+        hosts: all(matches, HOSTS),
+        vips: all(matches, VIP),
+        forgotten: all(matches, FORGET),
+        is_first_start: matches.get_flag(FIRST_START),
+    }
 }
 
 pub fn clients(matches: &ArgMatches) -> Clients {

@@ -57,6 +57,8 @@ pub struct Host {
     pub is_added: bool,
     /// Its `raft.join`, while `add` or `replace` writes its directory.
     pub join_id: Option<String>,
+    /// Its file has a `bootstrap` section, with which it creates the database if no member has one.
+    pub may_bootstrap: bool,
 }
 
 pub struct Cluster {
@@ -126,6 +128,10 @@ pub enum ClusterError {
     NoPartner,
     #[error("--vip is given {given} times, but the cluster has {recorded} virtual IPs; `replace` only changes them")]
     VipCount { given: usize, recorded: usize },
+    #[error(
+        "an adopted cluster has no first start to repeat\nHint: run `tamada init --adopt` again, in a new directory."
+    )]
+    AdoptedFirstStart,
     #[error("port {0} is used for Raft or the REST API; choose another for PostgreSQL")]
     Port(u16),
     #[error(
@@ -294,7 +300,14 @@ pub fn default_name(role: Role, number: usize) -> String {
 }
 
 pub fn host(argument: &HostArgument, default: String, role: Role) -> Host {
-    Host { name: argument.name_or(default), address: argument.address.clone(), role, is_added: false, join_id: None }
+    Host {
+        name: argument.name_or(default),
+        address: argument.address.clone(),
+        role,
+        is_added: false,
+        join_id: None,
+        may_bootstrap: true,
+    }
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::adopt::AdoptError;
 use crate::cluster::ClusterError;
-use crate::install::{ApplicationError, HostError, UpdateError};
+use crate::install::{ApplicationError, HostError, RepositoryError, UpdateError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -23,6 +23,8 @@ pub enum Error {
     #[error(transparent)]
     Host(#[from] HostError),
     #[error(transparent)]
+    Repository(#[from] RepositoryError),
+    #[error(transparent)]
     Update(#[from] UpdateError),
     #[error("{} already exists, and is not overwritten; nothing was written\nHint: {hint}", path.display())]
     Exists { path: PathBuf, hint: &'static str },
@@ -36,6 +38,8 @@ pub enum Error {
     Layout { path: PathBuf, key: &'static str },
     #[error("cannot generate a key or a certificate: {0}")]
     Certificate(#[from] rcgen::Error),
+    #[error("cannot act as the user postgres: {0}")]
+    LowerPrivileges(io::Error),
     #[error("the operating system provides no random numbers")]
     Random,
 }
@@ -47,10 +51,17 @@ impl Error {
 
     /// 2 if the command line is wrong.
     pub fn exit_code(&self) -> u8 {
-        if matches!(self, Self::Cluster(_)) { 2 } else { 1 }
+        use crate::backups::BackupsError::{FutureTarget, WritesToSource};
+        if matches!(self, Self::Cluster(_) | Self::Backups(FutureTarget(_) | WritesToSource { .. })) { 2 } else { 1 }
     }
 }
 
 fn permission_hint(error: &io::Error) -> &'static str {
-    if error.kind() == io::ErrorKind::PermissionDenied { "\nHint: run the command with sudo." } else { "" }
+    match error.kind() {
+        io::ErrorKind::PermissionDenied if rustix::process::getuid().is_root() => {
+            "\nHint: in a directory that postgres controls, root has only that user's permissions; check the owners."
+        }
+        io::ErrorKind::PermissionDenied => "\nHint: run the command with sudo.",
+        _ => "",
+    }
 }

@@ -7,6 +7,7 @@ use tamada_config::{Environment, LocalConfig, format_errors};
 
 use crate::adopt::Installation;
 use crate::authority::HOST_YEARS;
+use crate::backups::{Credentials, Restore};
 use crate::cluster::{Cluster, ClusterError, Host, Options, Role, check_equals_signs};
 use crate::error::Error;
 use crate::files::{Batch, PRIVATE, PUBLIC};
@@ -15,10 +16,17 @@ use crate::install::is_own_address;
 use crate::record::{AUTHORITY_DIR, Record};
 use crate::render::{self, CA_CERTIFICATE, CERTIFICATE, KEY, REST_PORT};
 
-pub fn create(mut options: Options, output: Option<PathBuf>) -> Result<String, Error> {
+const EXISTS_HINT: &str = "to add a host, run `tamada init add`; after the loss of all hosts, `tamada init --restore`. For a \
+                           new cluster or a copy, choose another directory with --output.";
+
+pub fn create(mut options: Options, is_port_given: bool, output: Option<PathBuf>) -> Result<String, Error> {
     check_equals_signs(&options.members)?;
-    options.backups.read_keys()?;
+    options.backups.check_restore(&options.name)?;
     let directory = output.unwrap_or_else(|| PathBuf::from(&options.name));
+    if options.backups.restore.as_ref().is_some_and(|restore| !restore.is_copy) && Record::exists(&directory) {
+        return crate::successor::create(options, is_port_given, &directory);
+    }
+    options.backups.read_credentials(|name| std::env::var(name).ok(), &Credentials::default())?;
     let cluster = Cluster::new(options.clone(), &[])?;
     let record = Record::generate(&directory, options)?;
     let mut batch = Batch::default();
@@ -27,8 +35,8 @@ pub fn create(mut options: Options, output: Option<PathBuf>) -> Result<String, E
     for host in &cluster.hosts {
         write_host(&cluster, host, &record, &directory, &mut batch)?;
     }
-    batch.create("to add a host, run `tamada init add`. For a new cluster, choose another directory with --output.")?;
-    let warnings = crate::sites::voters_note(&cluster) + &crate::sites::warnings(&cluster);
+    batch.create(EXISTS_HINT)?;
+    let warnings = notes(&cluster) + &new_authority_note(&cluster, &directory);
     let note = match cluster.hosts.len() {
         1 => "\nA cluster of one host cannot fail over.",
         _ => "\nThe cluster starts when all its voters run.",
@@ -36,13 +44,51 @@ pub fn create(mut options: Options, output: Option<PathBuf>) -> Result<String, E
     Ok(format!(
         "Wrote the cluster {} to {}.\n{warnings}{}{note}\n\n{}\n\n\
          Move {} off the hosts, to a private place: it has the CA's key and all passwords.\n\
-         It is needed only to add or replace a host, or to renew certificates.",
+         It is needed only to add or replace a host, to renew certificates, and when all hosts are lost.",
         cluster.options.name,
         directory.display(),
         next_steps(cluster.hosts.iter(), &directory),
         dashboard_steps(&cluster, &directory),
         directory.join(AUTHORITY_DIR).display(),
     ))
+}
+
+/// Lines for the report of a new cluster.
+pub fn notes(cluster: &Cluster) -> String {
+    let backups = &cluster.options.backups;
+    let restore = backups.restore.iter().map(|Restore { url, is_copy, target_time, .. }| {
+        let until = target_time.as_deref().unwrap_or("the last archived commit");
+        let purpose = match is_copy {
+            true => "It only reads that repository, and runs no subscription or background job.",
+            false => {
+                "It takes the backups over unless the original answers. For a rehearsal, use --restore-from instead."
+            }
+        };
+        format!("It is restored from {url}, up to {until}; `sudo tamadactl why` will show the progress.\n{purpose}\n")
+    });
+    restore
+        .chain([backups.credentials_note(), crate::sites::voters_note(cluster), crate::sites::warnings(cluster)])
+        .collect()
+}
+
+/// What the clients of a lost cluster need if its directory was not kept.
+fn new_authority_note(cluster: &Cluster, directory: &Path) -> String {
+    if cluster.options.backups.restore.as_ref().is_none_or(|restore| restore.is_copy) {
+        return String::new();
+    }
+    let authority = directory.join(AUTHORITY_DIR);
+    let vip = match cluster.options.vips.is_empty() {
+        true => "* There is no virtual IP. If clients use one, repeat this command with --vip.\n",
+        false => "",
+    };
+    format!(
+        "\nThere was no {0} of the lost cluster, so the CA is new:\n\
+         * Clients that verify the server need the new {0}/{CA_CERTIFICATE}.\n{vip}\
+         * An application host needs `sudo tamada init uninstall`, and a new directory from `tamada init client`.\n\
+         If you have kept that directory, remove {1}, put it at {0}, and repeat this command.\n",
+        authority.display(),
+        directory.display(),
+    )
 }
 
 fn dashboard_steps(cluster: &Cluster, directory: &Path) -> String {
@@ -183,12 +229,18 @@ mod tests {
         for line in [
             "db1=10.0.0.1",
             "db1=10.0.0.1 --backup-repo /mnt/backup --restore",
+            "a b --witness w --restore-from s3://b/p?region=r --stanza s --target-timeline 2",
             "db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3 --vip 10.0.0.10/24 --vip fd00::10",
             "a b --witness w --citus-group 0=a --citus-group 1=b,w --citus-database 12 --backup-repo /mnt/backup",
             "on=fd00::1 123=fd00::2 null=fd00::3 --clients fd01::/64 --port 6000",
             "a.example.com b c d e f --vip 10.0.0.10 --interface bond0.12 --bin-dir /opt/pg --data-dir /srv/pg",
         ] {
-            let (cluster, secrets) = (cluster(line).unwrap(), Secrets::generate().unwrap());
+            let (mut cluster, secrets) = (cluster(line).unwrap(), Secrets::generate().unwrap());
+            cluster
+                .options
+                .backups
+                .read_credentials(|name| Some(name.to_lowercase()), &Credentials::default())
+                .unwrap();
             for host in &cluster.hosts {
                 let text = render::configuration(&cluster, host, &secrets);
                 assert_eq!(check(host, &text), Ok(Vec::new()), "{text}");

@@ -6,6 +6,7 @@ mod application;
 mod mounts;
 mod network;
 mod programs;
+mod repository;
 mod service;
 mod update;
 mod user;
@@ -19,14 +20,16 @@ use tamada_net::address::hosts_and_port;
 
 use crate::adopt::Installation;
 use crate::error::Error;
-use crate::files::{Access, Batch, PUBLIC, PUBLIC_DIRECTORY, read};
+use crate::files::{Access, Batch, PUBLIC, PUBLIC_DIRECTORY, check_links, owned_by_postgres, read};
 use crate::generate::load;
 use crate::render::{
-    BOOTSTRAP_ONCE, CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE, SET_BY_INSTALL, WITNESS_FILE, quoted,
+    BOOTSTRAP_ONCE, CA_CERTIFICATE, CERTIFICATE, CONFIG_DIR, KEY, MEMBER_FILE, NEEDS_EMPTY_HOST, SET_BY_INSTALL,
+    WITNESS_FILE, quoted,
 };
 pub use application::{ApplicationError, uninstall};
 pub use network::is_own_address;
 pub use programs::{bin_dirs, newest_bin_dir, with_placeholder};
+pub use repository::RepositoryError;
 use service::{HostKind, Service};
 pub use update::UpdateError;
 use user::User;
@@ -87,6 +90,15 @@ pub enum HostError {
         path.display()
     )]
     ForeignDirectory { path: PathBuf, user: String },
+    #[error(
+        "a data directory is in {0:?}, which a unit file cannot name\nHint: rename it, without control characters."
+    )]
+    UnitPath(PathBuf),
+    #[error(
+        "{0:?} belongs to postgres, and root installs nothing that this user can change\n\
+         Hint: copy the host's directory here again, as another user."
+    )]
+    SourceOfPostgres(PathBuf),
     #[error("--start needs systemd and its unit {0}.service\nHint: install Tamada's package, or leave --start out.")]
     NoUnit(&'static str),
     #[error("the files are installed, but {unit}.service was not started: {reason}\nHint: see `journalctl -u {unit}`.")]
@@ -96,6 +108,9 @@ pub enum HostError {
 pub fn run(options: &InstallOptions) -> Result<String, Error> {
     if options.source.try_exists().is_ok_and(|exists| !exists) {
         return Err(HostError::NoSource(options.source.clone()).into());
+    }
+    if let Some(path) = owned_by_postgres(&options.source) {
+        return Err(HostError::SourceOfPostgres(path).into());
     }
     if let Some(host) = application::found_in(&options.source)? {
         return application::install(&host, options);
@@ -171,7 +186,10 @@ fn install_files(options: &InstallOptions, kind: HostKind, adoption: Option<&Ins
     }
     // The packaged unit reads only the default directory.
     let mounts =
-        if options.config_dir == CONFIG_DIR { plan_drop_ins(document, kind.service(), &mut batch) } else { None };
+        if options.config_dir == CONFIG_DIR { plan_drop_ins(document, kind.service(), &mut batch)? } else { None };
+    if options.config_dir == CONFIG_DIR && bin_dir.is_some() {
+        crate::packages::plan_apt_file(&mut batch);
+    }
     let complete_mounts = || mounts.as_ref().map_or(Ok(()), |file| mounts::complete(file, data_directories(document)));
     // The service may read its configuration, and may not change it.
     batch.file(target.join(file_name), text, Access { uid: None, ..user.owns(0o640) });
@@ -180,9 +198,13 @@ fn install_files(options: &InstallOptions, kind: HostKind, adoption: Option<&Ins
         return Ok(format!("{} is already installed in {}.", options.source.display(), target.display()));
     }
     batch.check_absent(EXISTS_HINT)?;
-    crate::backups::check_host(document)?;
+    let is_new = !target.join(file_name).exists();
+    if is_new && generated.contains(NEEDS_EMPTY_HOST) {
+        repository::check_empty(document)?;
+    }
+    let backups = repository::check(&local, &user, is_new && options.checks_network)?;
     // Where only a drop-in is missing, the service itself may be using the ports.
-    if options.checks_network && !target.join(file_name).exists() {
+    if options.checks_network && is_new {
         network::check_ports(document, adoption.is_some_and(Installation::has_server))?;
     }
     batch.create(EXISTS_HINT)?;
@@ -190,7 +212,7 @@ fn install_files(options: &InstallOptions, kind: HostKind, adoption: Option<&Ins
     let bin_dir = bin_dir.as_deref();
     let programs = bin_dir.map(|directory| format!(", with PostgreSQL in {directory}"));
     Ok(format!(
-        "Installed {}{}.\nThe copy in {} contains passwords and is no longer needed.{}{}",
+        "Installed {}{}.\nThe copy in {} contains passwords and is no longer needed.{}{}{backups}",
         target.join(file_name).display(),
         programs.unwrap_or_default(),
         options.source.display(),
@@ -229,7 +251,7 @@ fn complete(text: &str, options: &InstallOptions) -> Result<String, HostError> {
 }
 
 /// Returns the drop-in for the mounts if it exists already, and so is not in the batch.
-fn plan_drop_ins(document: &Document, service: Service, batch: &mut Batch) -> Option<PathBuf> {
+fn plan_drop_ins(document: &Document, service: Service, batch: &mut Batch) -> Result<Option<PathBuf>, Error> {
     let directory = Path::new(UNIT_DIR).join(format!("{}.service.d", service.unit()));
     let mut add = |name: &str, text: String| {
         batch.directory(&directory, PUBLIC_DIRECTORY);
@@ -239,12 +261,15 @@ fn plan_drop_ins(document: &Document, service: Service, batch: &mut Batch) -> Op
         add("vip.conf", VIP_DROP_IN.to_owned());
     }
     // A container has no systemd, or no root.
-    rustix::fs::access(UNIT_DIR, rustix::fs::Access::WRITE_OK).ok()?;
+    if rustix::fs::access(UNIT_DIR, rustix::fs::Access::WRITE_OK).is_err() {
+        return Ok(None);
+    }
+    let mounts = mounts::drop_in(data_directories(document))?;
     let existing = Some(directory.join(mounts::FILE)).filter(|file| file.exists());
     if existing.is_none() {
-        add(mounts::FILE, mounts::drop_in(data_directories(document)));
+        add(mounts::FILE, mounts);
     }
-    existing
+    Ok(existing)
 }
 
 fn data_directories(document: &Document) -> impl Iterator<Item = &Path> {
@@ -252,14 +277,16 @@ fn data_directories(document: &Document) -> impl Iterator<Item = &Path> {
 }
 
 /// The agent creates its data directories, and files beside them, so it needs their parents.
-fn plan_state_directories(document: &Document, user: &User, batch: &mut Batch) -> Result<(), HostError> {
+fn plan_state_directories(document: &Document, user: &User, batch: &mut Batch) -> Result<(), Error> {
     for key in ["postgresql.data_dir", "postgresql.pgpass", "raft.data_dir"] {
         let Some(path) = setting(document, key).map(Path::new) else { continue };
         let Some(parent) = path.parent() else { continue };
         // A data directory directly in a system directory, such as /srv/pg, is the user's and its parent is not.
         let needed = if user.is_barred_from(parent) && key == "postgresql.data_dir" { path } else { parent };
         if user.is_barred_from(needed) {
-            return Err(HostError::ForeignDirectory { path: needed.to_owned(), user: user.name.clone() });
+            // The hint is to run chown, which would follow the user's link to any directory of root.
+            check_links(needed, user.account().uid)?;
+            return Err(HostError::ForeignDirectory { path: needed.to_owned(), user: user.name.clone() }.into());
         }
         batch.directory(needed, user.owns(0o700));
     }

@@ -21,10 +21,12 @@ mod generate;
 mod host;
 mod install;
 mod migrate;
+mod packages;
 mod record;
 mod render;
 mod secrets_key;
 mod sites;
+mod successor;
 mod system;
 mod yaml_text;
 
@@ -32,7 +34,10 @@ use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
 
+use tamada_model::printable;
+
 pub use adopt::Takeover;
+pub use adopt::debian::debian_clusters;
 pub use application::Application;
 pub use cli::definition;
 pub use error::Error;
@@ -53,16 +58,16 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
         None if let Some(adopt) = cli::adopt_options(&matches) => {
             adopt::run(cli::options(&matches), &adopt, cli::output(&matches))
         }
-        Some(_) | None => generate::create(cli::options(&matches), cli::output(&matches)),
+        Some(_) | None => generate::create(cli::options(&matches), cli::is_port_given(&matches), cli::output(&matches)),
     };
     match outcome {
         Ok(report) => {
             // The files exist even if the reader of the report has gone.
-            let _ = writeln!(std::io::stdout(), "{report}");
+            let _ = writeln!(std::io::stdout(), "{}", printable(&report));
             ExitCode::SUCCESS
         }
         Err(error) => {
-            eprintln!("Error: {error}");
+            eprintln!("Error: {}", printable(&error.to_string()));
             ExitCode::from(error.exit_code())
         }
     }

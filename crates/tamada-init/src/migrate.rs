@@ -1,23 +1,27 @@
 //! `tamada init migrate`: brings a host's file from an earlier `tamada init` up to date, while the cluster serves.
 //!
 //! `/config` is written first, then the file, and then the agent reloads. The rules in force are the same after each step,
-//! so the command can be interrupted and repeated.
+//! so the command can be interrupted and repeated. Before that, it protects any member from Debian's package tools.
 
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use tamada_config::{format_errors, rows, yaml};
 use tamada_ctl::Migration;
 use tamada_model::document::scalar_text;
-use tamada_model::{Document, MemberName};
+use tamada_model::{Document, MemberName, printable};
+use tamada_net::privilege::{act_as, postgres_in_control_of};
 
 use crate::error::Error;
 use crate::files::{Access, Batch, PRIVATE, read};
 use crate::generate::load;
 use crate::install::{HostError, with_placeholder};
-use crate::render::{MEMBER_FILE, WITNESS_FILE, rule_for_source};
-use crate::{secrets_key, yaml_text};
+use crate::render::{CONFIG_DIR, MEMBER_FILE, WITNESS_FILE, rule_for_source};
+use crate::{packages, secrets_key, yaml_text};
+
+const MOVED: &str = "# `tamada init migrate` moved these settings to the dynamic configuration:";
 
 pub struct MigrateOptions {
     pub config_dir: String,
@@ -38,7 +42,28 @@ struct HostFile {
 pub fn run(options: &MigrateOptions) -> Result<String, Error> {
     let [member, witness] = [MEMBER_FILE, WITNESS_FILE].map(|name| Path::new(&options.config_dir).join(name));
     let is_witness = witness.exists() && !member.exists();
-    let mut file = HostFile::open(if is_witness { &witness } else { &member })?;
+    let path = if is_witness { &witness } else { &member };
+    let real = fs::canonicalize(path).unwrap_or_else(|_| path.clone());
+    // Patroni's file is often in a directory of `postgres`, who could replace it with a link meanwhile.
+    let account = postgres_in_control_of(&real.with_file_name("."));
+    let settings = read(path).ok().and_then(|text| yaml::parse(&text).ok()).unwrap_or_default();
+    let is_whole_host = options.config_dir == CONFIG_DIR && !is_witness;
+    let steps = packages::protect(&settings, is_whole_host, options.is_dry_run)?;
+    if !steps.is_empty() {
+        let title = if options.is_dry_run { "These steps would protect" } else { "These steps have protected" };
+        // They are done, whatever becomes of the file.
+        let report = format!("{title} the member from Debian's package tools:\n* {}", steps.join("\n* "));
+        let _ = writeln!(std::io::stdout(), "{}", printable(&report));
+    }
+    let is_foreign = settings.get("secrets").is_none() && settings.pointer("/raft/password").is_none();
+    if is_foreign && (settings.is_object() || !steps.is_empty()) {
+        return Ok(format!("No file from `tamada init` is in {}, so there is none to migrate.", options.config_dir));
+    }
+    act_as(account, || migrate_file(&real, is_witness, options)).map_err(Error::LowerPrivileges)?
+}
+
+fn migrate_file(path: &Path, is_witness: bool, options: &MigrateOptions) -> Result<String, Error> {
+    let mut file = HostFile::open(path)?;
     file.add_secrets(is_witness)?;
     file.add_store_settings()?;
     file.generalize_bin_dir();
@@ -71,12 +96,12 @@ pub fn run(options: &MigrateOptions) -> Result<String, Error> {
 }
 
 impl HostFile {
+    /// `path` has no links.
     fn open(path: &Path) -> Result<Self, Error> {
-        let path = fs::canonicalize(path).map_err(Error::io("read", path))?;
+        let (path, original) = (path.to_owned(), read(path)?);
         let directory = path.parent().unwrap_or(&path);
         rustix::fs::access(directory, rustix::fs::Access::WRITE_OK)
             .map_err(|error| Error::io("write in", directory)(error.into()))?;
-        let original = read(&path)?;
         let settings = yaml::parse(&original);
         let settings =
             settings.map_err(|error| HostError::Invalid { path: path.clone(), errors: error.to_string() })?;
@@ -88,7 +113,7 @@ impl HostFile {
         let path: Vec<_> = key.split('.').collect();
         let edited = match value {
             Some(value) => yaml_text::insert(&self.text, &path, &value),
-            None => yaml_text::comment_out(&self.text, &path),
+            None => yaml_text::comment_out(&self.text, &path, MOVED),
         };
         self.text = edited.ok_or_else(|| Error::Layout { path: self.path.clone(), key })?;
         Ok(())

@@ -101,6 +101,16 @@ impl Record {
         })
     }
 
+    /// Whether the directory has a record, or at least the key of one.
+    pub fn exists(cluster_dir: &Path) -> bool {
+        [KEY, DESCRIPTION].iter().any(|file| cluster_dir.join(AUTHORITY_DIR).join(file).exists())
+    }
+
+    /// The same CA, with new secrets.
+    pub fn for_successor(self, options: Options) -> Result<Self, Error> {
+        Ok(Self { options, secrets: Secrets::generate()?, hosts: None, additions: Vec::new(), ..self })
+    }
+
     pub fn read(cluster_dir: &Path) -> Result<Self, Error> {
         let directory = cluster_dir.join(AUTHORITY_DIR);
         let damaged = |path| Error::Unexpected { path, expected: "as `tamada init` wrote it" };
@@ -151,14 +161,18 @@ impl Record {
     }
 
     pub fn write(&self, batch: &mut Batch) {
-        let mut description = describe(&self.options, &self.secrets);
-        description["shared_hba"] = true.into();
-        if let Some(keys) = &self.options.backups.s3_keys {
-            description["s3_keys"] = json!(keys);
-        }
+        let description = describe(&self.options, &self.secrets);
         batch.private_directory(&self.directory);
         batch.file(self.directory.join(KEY), self.authority.key(), PRIVATE);
         batch.file(self.directory.join(CA_CERTIFICATE), self.authority.certificate.clone(), PUBLIC);
+        batch.file(self.directory.join(DESCRIPTION), format!("{description:#}\n"), PRIVATE);
+    }
+
+    /// Plans a description in place of the former cluster's. It lists the hosts, so the files [`ADDED`] have no effect.
+    pub fn write_successor(&self, cluster: &Cluster, batch: &mut Batch) {
+        let mut description = describe(&self.options, &self.secrets);
+        description[HOSTS] = describe_hosts(cluster);
+        description[APPLICATIONS] = json!(cluster.applications);
         batch.file(self.directory.join(DESCRIPTION), format!("{description:#}\n"), PRIVATE);
     }
 
@@ -167,12 +181,8 @@ impl Record {
         let path = self.directory.join(DESCRIPTION);
         let mut description: Value =
             serde_json::from_str(&read(&path)?).map_err(|error| Error::io("read", &path)(error.into()))?;
-        let describe = |host: &Host| {
-            let role = ROLES.iter().find(|(role, _)| *role == host.role).map(|(_, word)| word);
-            json!({"name": host.name, "address": host.address.to_string(), "role": role, "added": host.is_added})
-        };
         description["arguments"] = cli::arguments(&cluster.options).into();
-        description[HOSTS] = cluster.hosts.iter().map(describe).collect();
+        description[HOSTS] = describe_hosts(cluster);
         if cluster.applications != self.applications {
             description[APPLICATIONS] = json!(cluster.applications);
         }
@@ -188,7 +198,22 @@ impl Record {
 /// `synchronous` is not among the arguments: earlier releases know no `--async`, and their clusters are asynchronous
 /// without it.
 fn describe(options: &Options, secrets: &Secrets) -> Value {
-    json!({"arguments": cli::arguments(options), "synchronous": options.is_synchronous, "adopted": options.adopted, "secrets": secrets.to_json()})
+    let mut description = json!({
+        "arguments": cli::arguments(options), "synchronous": options.is_synchronous, "adopted": options.adopted,
+        "secrets": secrets.to_json(), "shared_hba": true,
+    });
+    for (key, value) in json!(options.backups.credentials).as_object().into_iter().flatten() {
+        description[key] = value.clone();
+    }
+    description
+}
+
+fn describe_hosts(cluster: &Cluster) -> Value {
+    let describe = |host: &Host| {
+        let role = ROLES.iter().find(|(role, _)| *role == host.role).map(|(_, word)| word);
+        json!({"name": host.name, "address": host.address.to_string(), "role": role, "added": host.is_added})
+    };
+    cluster.hosts.iter().map(describe).collect()
 }
 
 fn parse(text: &str) -> Option<(Options, Secrets)> {
@@ -199,7 +224,7 @@ fn parse(text: &str) -> Option<(Options, Secrets)> {
     let is_synchronous = description.get("synchronous").map_or(Some(false), Value::as_bool)?;
     let adopted = serde_json::from_value(description["adopted"].clone()).ok()?;
     let mut options = Options { is_synchronous, adopted, ..cli::options(&matches) };
-    options.backups.s3_keys = serde_json::from_value(description["s3_keys"].clone()).ok()?;
+    options.backups.credentials = serde_json::from_value(description).ok()?;
     Some((options, secrets))
 }
 
@@ -214,6 +239,7 @@ fn parse_hosts(text: &str) -> Option<Option<Vec<Host>>> {
             role: ROLES.iter().find(|(_, word)| entry["role"] == *word)?.0,
             is_added: entry["added"].as_bool()?,
             join_id: None,
+            may_bootstrap: true,
         })
     };
     hosts.as_array()?.iter().map(parse).collect::<Option<_>>().map(Some)
@@ -235,8 +261,12 @@ mod tests {
         let line = "a=fd00::1 b --witness w=10.0.0.3 --vip 10.0.0.9 --clients 10.1.0.0/16 --port 6000 --interface e \
                     --bin-dir /b --data-dir /d";
         let formation = format!("{line} --citus-group 0=a --citus-group 1=b --citus-database shop");
-        for line in [line.to_owned(), format!("{line} --async"), format!("{line} --sync-strict"), formation] {
-            let (options, secrets) = (cluster(&line).unwrap().options, Secrets::generate().unwrap());
+        let copy = "a --restore-from s3://b?region=r --stanza s --target-time 2020-01-31T12:00+01 --target-timeline 2";
+        let restores = [copy, "a --backup-repo /b --restore"].map(str::to_owned);
+        let lines = [line.to_owned(), format!("{line} --async"), format!("{line} --sync-strict"), formation];
+        for line in lines.into_iter().chain(restores) {
+            let (mut options, secrets) = (cluster(&line).unwrap().options, Secrets::generate().unwrap());
+            options.backups.read_credentials(|name| Some(name.to_lowercase()), &Default::default()).unwrap();
             assert_eq!(parse(&describe(&options, &secrets).to_string()), Some((options, secrets)));
         }
     }

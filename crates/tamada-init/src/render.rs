@@ -32,6 +32,9 @@ pub const SET_BY_INSTALL: &str = "# set by `tamada init install`";
 pub const BOOTSTRAP_ONCE: &str = "  # bootstrap: false  # enabled by `tamada init install`";
 const NO_BOOTSTRAP: &str =
     "# The cluster has an adopted server's data. Without a `bootstrap` section, no member runs initdb.\n";
+const JOINS: &str = "# This host joins a cluster that exists. Without a `bootstrap` section, it never runs initdb.\n";
+/// `install` takes a file with this line only if the host has no data or store of an earlier cluster.
+pub const NEEDS_EMPTY_HOST: &str = "# The cluster begins with a restore, on hosts without data.\n";
 pub const DEFAULT_INTERFACE: &str = "eth0";
 
 pub const CLUSTER_USERS: &str = "postgres,replicator,rewinder";
@@ -49,9 +52,10 @@ pub fn configuration(cluster: &Cluster, host: &Host, secrets: &Secrets) -> Strin
     let (scope, name) = (&cluster.options.name, &host.name);
     let site = sites::of(cluster, host).map(|site| format!("site: '{site}'\n")).unwrap_or_default();
     let (citus, group) = (cluster.options.citus.section(host), cluster.options.citus.group_of(host));
+    let restores = if host.may_bootstrap && cluster.options.backups.restore.is_some() { NEEDS_EMPTY_HOST } else { "" };
     let head = format!(
         "# Host {name} of the cluster {scope}, written by `tamada init`. This file contains passwords.\n\
-         scope: '{scope}'\nname: '{name}'\n{site}{citus}"
+         {restores}scope: '{scope}'\nname: '{name}'\n{site}{citus}"
     );
     match host.role {
         Role::Witness => [
@@ -62,7 +66,6 @@ pub fn configuration(cluster: &Cluster, host: &Host, secrets: &Secrets) -> Strin
         ]
         .join("\n"),
         Role::VotingMember | Role::Member => {
-            let restore = backups::restore_lines(&cluster.options, name, &state_dir(cluster, host));
             let mut sections = vec![
                 head,
                 raft(cluster, host, secrets),
@@ -70,12 +73,14 @@ pub fn configuration(cluster: &Cluster, host: &Host, secrets: &Secrets) -> Strin
                 secrets_key::member_section(&secrets.restapi_key, &secrets.key),
                 if cluster.options.adopted.is_some() {
                     NO_BOOTSTRAP.to_owned()
+                } else if host.may_bootstrap {
+                    bootstrap(cluster, group) + &backups::restore_lines(&cluster.options)
                 } else {
-                    bootstrap(cluster, group) + &restore
+                    JOINS.to_owned()
                 },
                 postgresql(cluster, host, secrets),
             ];
-            sections.extend(cluster.options.backups.keys_section());
+            sections.extend(cluster.options.backups.credentials_section());
             sections.extend(vip(cluster).filter(|_| cluster.options.citus.serves_clients(host)));
             sections.join("\n")
         }

@@ -8,17 +8,15 @@ use tamada_config::yaml;
 
 use crate::render::quoted;
 
-const NOTE: &str = "# `tamada init migrate` moved these settings to the dynamic configuration:";
-
-/// Turns the key at `path` and its value into a comment.
-pub fn comment_out(text: &str, path: &[&str]) -> Option<String> {
+/// Turns the key at `path` and its value into a comment, below the comment `note`.
+pub fn comment_out(text: &str, path: &[&str], note: &str) -> Option<String> {
     let (mut lines, (key, parent)) = (lines(text), path.split_last()?);
     let block = block(&lines, path)?;
     let margin = " ".repeat(indent(&lines[block.start]));
     for line in &mut lines[block.clone()] {
         *line = format!("{margin}# {}", line.strip_prefix(&margin).unwrap_or(line));
     }
-    lines.insert(block.start, margin + NOTE);
+    lines.insert(block.start, margin + note);
     verified(text, &lines, parent, |section| drop(section.shift_remove(*key)))
 }
 
@@ -103,10 +101,10 @@ mod tests {
     #[test]
     fn comments_stay_and_a_layout_that_is_not_understood_is_refused() {
         let text = "a:\n  b:\n  - 1 # one\n# two\n  - 2\n  # of c\n  c: {d: 3, e: 4}\nb: 5";
-        let edited = insert(&comment_out(text, &["a", "b"]).unwrap(), &["a", "f"], &json!(6)).unwrap();
+        let edited = insert(&comment_out(text, &["a", "b"], "# why").unwrap(), &["a", "f"], &json!(6)).unwrap();
         let rest = "  # b:\n  # - 1 # one\n  # # two\n  # - 2\n  # of c\n  c: {d: 3, e: 4}\n  f: 6\nb: 5\n";
-        assert_eq!(edited, format!("a:\n  {NOTE}\n{rest}"));
-        assert_eq!(comment_out(text, &["a", "c", "d"]), None);
-        assert_eq!(comment_out("a: &x 1\nb: *x\n", &["a"]), None);
+        assert_eq!(edited, format!("a:\n  # why\n{rest}"));
+        assert_eq!(comment_out(text, &["a", "c", "d"], ""), None);
+        assert_eq!(comment_out("a: &x 1\nb: *x\n", &["a"], ""), None);
     }
 }

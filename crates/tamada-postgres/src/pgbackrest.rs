@@ -4,10 +4,13 @@
 
 pub mod archive;
 mod backup;
+mod check;
 mod config_file;
 pub mod info;
 mod last_transaction;
 pub mod manifest;
+mod records;
+pub(crate) mod s3_error;
 pub mod tail;
 mod trial;
 
@@ -15,15 +18,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
-use tamada_model::{Catalog, CatalogDepth, CatalogError, PgBackRestConfig, RestorePlan, SegmentSize};
+use tamada_model::{Catalog, CatalogDepth, CatalogError, PgBackRestConfig, PgMajor, RestorePlan, SegmentSize};
 use tamada_net::clock::Deadline;
 
 use crate::process::{child, pasteable};
-use crate::{PgError, Postgres};
+use crate::{PgError, Postgres, session_settings};
 pub(crate) use archive::ArchivedHistory;
 pub(crate) use config_file::managed;
+pub use config_file::repository_variables;
 pub(crate) use manifest::Manifest;
-pub use trial::{TrialError, TrialResult};
+pub use records::RecordReader;
+pub use trial::{TrialAction, TrialError, TrialResult};
 
 /// An object store may need this long to list a large archive.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,23 +36,35 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 impl Postgres {
     /// Reads the repository. Calls take turns, so that many requests cannot start many processes.
     pub async fn backup_catalog(&self, depth: CatalogDepth) -> Result<Catalog, CatalogError> {
-        let config = self.config().pgbackrest.clone().ok_or(CatalogError::NotConfigured)?;
-        let deadline = Deadline::after(TIMEOUT);
+        let repository = self.repository().map_err(|_| CatalogError::NotConfigured)?;
         let lock = match depth {
             CatalogDepth::BackupsOnly => &self.0.listing_backups,
-            CatalogDepth::WithArchive => &self.0.reading_archive,
+            CatalogDepth::WithArchive | CatalogDepth::AllRepositories => &self.0.reading_archive,
         };
         let read = async {
             let _turn = tokio::time::timeout(TIMEOUT, lock.lock()).await;
             self.write_pgbackrest_config().await?;
-            self.read_catalog(Repository { config, deadline }, depth).await
-        };
-        read.await.map_err(|error| match error {
-            PgError::TimedOut(_) => {
-                CatalogError::Unreadable(format!("pgBackRest did not finish within {} s", TIMEOUT.as_secs()))
+            match depth {
+                CatalogDepth::BackupsOnly | CatalogDepth::WithArchive => self.read_catalog(repository, depth).await,
+                CatalogDepth::AllRepositories => self.read_all_catalogs(repository).await,
             }
-            error => CatalogError::Unreadable(error.with_causes()),
+        };
+        read.await.map_err(|error| CatalogError::Unreadable(why_unreadable(&error)))
+    }
+
+    /// A clone for each repository in pgBackRest's configuration, beginning with the one that restores use.
+    pub async fn repositories(&self) -> Result<Vec<Self>, PgError> {
+        self.write_pgbackrest_config().await?;
+        let numbers = self.repository()?.numbers().await.map_err(backup::explain)?;
+        Ok(match numbers.len() {
+            0 | 1 => vec![self.clone()],
+            _ => numbers.into_iter().map(|number| Self(self.0.clone(), Some(number))).collect(),
         })
+    }
+
+    /// The text, with the name of this clone's repository if that is one of several.
+    pub fn about_repository(&self, text: impl std::fmt::Display) -> String {
+        self.1.map_or_else(|| text.to_string(), |number| format!("repo{number}: {text}"))
     }
 
     /// The backups and the archived segments. Unlike the search for the last commit, this needs no data directory.
@@ -55,7 +72,7 @@ impl Postgres {
         self.write_pgbackrest_config().await?;
         let mut repository = self.repository()?;
         let stanza = self.read_stanza(&mut repository).await?;
-        archive::read(&repository, stanza).await
+        Ok(self.with_own_history(archive::read(&repository, stanza).await?))
     }
 
     /// The manifest of the plan's backup, and what the archive has of its timeline's history.
@@ -69,16 +86,18 @@ impl Postgres {
         let manifest = manifest.ok_or_else(|| {
             PgError::Misconfigured(format!("{path} in the repository is damaged: choose another backup with --set"))
         })?;
-        Ok((manifest, archive::history(&repository, &archives, plan.timeline).await?))
+        let own = self.own_history(catalog.system_id);
+        Ok((manifest, archive::history(&repository, &archives, plan.timeline, own).await?))
     }
 
     pub(crate) fn pgbackrest(&self) -> Result<PgBackRestConfig, PgError> {
         let configured = self.config().pgbackrest.clone();
+        let configured = configured.map(|config| PgBackRestConfig { repo: self.1.or(config.repo), ..config });
         configured.ok_or_else(|| PgError::Misconfigured(CatalogError::NotConfigured.to_string()))
     }
 
     fn repository(&self) -> Result<Repository, PgError> {
-        Ok(Repository { config: self.pgbackrest()?, deadline: Deadline::after(TIMEOUT) })
+        Ok(Repository { config: self.pgbackrest()?, deadline: Deadline::after(TIMEOUT), major: self.major() })
     }
 
     /// The later commands use the repository that was read.
@@ -93,14 +112,43 @@ impl Postgres {
         Ok(stanza)
     }
 
+    /// A repository that cannot be read does not hide the others.
+    async fn read_all_catalogs(&self, repository: Repository) -> Result<Catalog, PgError> {
+        let first = self.read_catalog(repository.clone(), CatalogDepth::WithArchive).await;
+        let numbers = repository.clone().numbers().await.unwrap_or_default();
+        let Some((number, further)) = numbers.split_first() else { return first };
+        let mut others = Vec::new();
+        for number in further {
+            let mut repository = repository.clone();
+            repository.config.repo = Some(*number);
+            let catalog = self.read_catalog(repository, CatalogDepth::WithArchive).await;
+            others.push((*number, catalog.map_err(|error| why_unreadable(&error))));
+        }
+        let error = match first {
+            Ok(catalog) => return Ok(Catalog { others, ..catalog }),
+            Err(error) => error,
+        };
+        let Some(readable) = others.iter().find_map(|(_, catalog)| catalog.clone().ok()) else { return Err(error) };
+        others.retain(|(number, _)| *number != readable.repo);
+        others.insert(0, (*number, Err(why_unreadable(&error))));
+        Ok(Catalog { others, ..readable })
+    }
+
     async fn read_catalog(&self, mut repository: Repository, depth: CatalogDepth) -> Result<Catalog, PgError> {
         let stanza = self.read_stanza(&mut repository).await?;
         if depth == CatalogDepth::BackupsOnly {
-            return Ok(stanza.catalog);
+            return Ok(self.with_own_history(stanza.catalog));
         }
-        let mut catalog = archive::read(&repository, stanza).await?;
+        let mut catalog = self.with_own_history(archive::read(&repository, stanza).await?);
         self.read_tails(&repository, &mut catalog).await;
         Ok(catalog)
+    }
+}
+
+fn why_unreadable(error: &PgError) -> String {
+    match error {
+        PgError::TimedOut(_) => format!("pgBackRest did not finish within {} s", TIMEOUT.as_secs()),
+        error => error.with_causes(),
     }
 }
 
@@ -136,9 +184,12 @@ pub(crate) fn restore_command(config: &PgBackRestConfig, data_dir: &Path) -> Str
 }
 
 /// Runs the commands of one reading, which share a deadline.
+#[derive(Clone)]
 struct Repository {
     config: PgBackRestConfig,
     deadline: Deadline,
+    /// Of the server that a command may log in to.
+    major: PgMajor,
 }
 
 impl Repository {
@@ -149,18 +200,29 @@ impl Repository {
         }
         let verb = arguments.first().copied().unwrap_or_default();
         let mut command = command(&self.config, verb);
+        command.env("PGOPTIONS", session_settings::options(self.major, 0));
         // The operator's configuration may send log lines to stdout, where they would mix with the output.
         command.args(["--log-level-console=off", "--log-level-stderr=error"]);
         command.args(arguments.iter().skip(1));
         let output = child::output(command, self.deadline.left()).await?;
         if output.ok() {
-            return Ok(output.stdout);
+            return Ok(without_early_warnings(&output.stdout).to_owned());
         }
         Err(PgError::Exited {
             tool: format!("pgbackrest {verb}"),
             code: output.code.to_string(),
             detail: one_line(if output.stderr.is_empty() { &output.stdout } else { &output.stderr }),
         })
+    }
+
+    /// The numbers of all repositories, this one's first. Only pgBackRest knows all the places where one can be configured.
+    async fn numbers(mut self) -> Result<Vec<u32>, PgError> {
+        let own = self.config.repo.take();
+        let info = self.json(&["info"]).await?;
+        let keys = info[0]["repo"].as_array().into_iter().flatten().filter_map(|repo| repo["key"].as_u64());
+        let mut numbers: Vec<u32> = keys.filter_map(|key| key.try_into().ok()).collect();
+        numbers.sort_by_key(|number| Some(*number) != own);
+        Ok(numbers)
     }
 
     async fn json(&self, arguments: &[&str]) -> Result<Value, PgError> {
@@ -171,7 +233,17 @@ impl Repository {
     }
 }
 
+/// Newer versions warn of an unknown option in a file or a variable before they apply the log levels, and on stdout.
+fn without_early_warnings(mut output: &str) -> &str {
+    while let Some((_, rest)) = output.split_once('\n').filter(|(line, _)| line.starts_with("P00   WARN: ")) {
+        output = rest;
+    }
+    output
+}
+
 /// A message of pgBackRest on one line, with secrets masked.
 pub(crate) fn one_line(text: &str) -> String {
+    let summary = s3_error::summary(text);
+    let text = summary.as_deref().unwrap_or(text);
     pasteable::mask(&text.split_whitespace().collect::<Vec<_>>().join(" "))
 }

@@ -20,13 +20,18 @@ pub fn local_member(effective: &Document, restapi: &RestApiConfig, postgres: &Po
         conn_url: conn_url(host, *port),
         api_url: api_url(restapi),
         proxy_url: proxy.map(|(host, port)| conn_url(&host, port)),
-        may_bootstrap: effective.contains_key("bootstrap") || postgres.citus.is_some(),
+        may_bootstrap: effective.contains_key("bootstrap") || (postgres.citus.is_some() && !is_joining(effective)),
         has_leaderless_method: postgres
             .create_replica_methods
             .iter()
             .any(|method| postgres.works_without_leader(method)),
         has_backups: postgres.pgbackrest.is_some(),
     }
+}
+
+/// Whether `tamada init add` or `replace` wrote the file for a cluster that exists.
+pub(super) fn is_joining(file: &Document) -> bool {
+    !file.contains_key("bootstrap") && file.contains_key("secrets") && text(file, key!("raft.join")).is_some()
 }
 
 pub(super) fn api_url(restapi: &RestApiConfig) -> String {

@@ -35,7 +35,9 @@ pub fn postgres(
             data_dir.display()
         ));
     }
-    if at(effective, key!("backup.pgbackrest")).is_some() && pgbackrest(effective).is_none() {
+    // `options` may hold the passphrase for a restore, or for a stanza that the cluster has yet to name.
+    let tool = at(effective, key!("backup.pgbackrest")).and_then(|section| section.as_object());
+    if tool.is_some_and(|section| section.keys().any(|name| name != "options")) && pgbackrest(effective).is_none() {
         warnings.push("backup.pgbackrest has no effect until backup.pgbackrest.stanza is set".to_owned());
     }
     // In a standby cluster, `standby_cluster.create_replica_methods` applies to every member.
@@ -77,6 +79,7 @@ pub fn postgres(
         role_pg_ident: by_role(|role| file_lines(effective, &format!("postgresql.pg_ident_{role}"))),
         recovery_conf: section(effective, key!("postgresql.recovery_conf")).cloned().unwrap_or_default(),
         is_standby_cluster: settings.standby_cluster.is_some(),
+        is_isolated: false,
         source_archive: source_archive(settings),
         source_delay: settings.standby_cluster.as_ref().and_then(|source| source.recovery_min_apply_delay.clone()),
         methods: methods(effective, &create_replica_methods),
@@ -165,7 +168,7 @@ fn source_archive(settings: &Settings) -> BTreeMap<String, String> {
 fn bootstrap(effective: &Document) -> BootstrapConfig {
     let method = text(effective, key!("bootstrap.method")).filter(|method| method != "initdb").and_then(|method| {
         let settings = section(effective, &format!("bootstrap.{method}"))?;
-        text(settings, "command").is_some().then(|| (method, settings.clone()))
+        text(settings, "command").or(text(settings, "url")).is_some().then(|| (method, settings.clone()))
     });
     BootstrapConfig {
         method,

@@ -13,6 +13,8 @@ use crate::yaml_text::{self, indent};
 
 const OWN_ADDRESSES: [&str; 3] = ["restapi.connect_address", "raft.self_addr", "postgresql.connect_address"];
 const COPIED: [&str; 3] = ["raft.bootstrap", "raft.join", "raft.partner_addrs"];
+const NO_BOOTSTRAP: &str =
+    "# Turned off by `tamada init install`, so that a replaced host never creates an empty database:";
 
 pub fn own_host(document: &Document) -> Option<String> {
     OWN_ADDRESSES.into_iter().find_map(|path| Some(address(document, path)?.0))
@@ -33,6 +35,12 @@ pub fn with_addresses(text: &str, old: &Document, new: &Document) -> Result<Stri
     if let Some(name) = new.get("name").filter(|_| !old.contains_key("name")) {
         text = yaml_text::set(&text, &["name"], name).ok_or(UpdateError::Layout("name"))?;
     }
+    let with_bootstrap = match (old.get("bootstrap"), new.get("bootstrap")) {
+        (Some(_), None) => yaml_text::comment_out(&text, &["bootstrap"], NO_BOOTSTRAP),
+        (None, Some(section)) => yaml_text::insert(&text, &["bootstrap"], section),
+        (Some(_), Some(_)) | (None, None) => Some(text),
+    };
+    let text = with_bootstrap.ok_or(UpdateError::Layout("bootstrap"))?;
     let edited = load(&text).map_err(|_| UpdateError::Layout("raft"))?;
     let is_left = |path: &&str| from != to && address(edited.document(), path).is_some_and(|(host, _)| host == from);
     match OWN_ADDRESSES.into_iter().find(is_left) {

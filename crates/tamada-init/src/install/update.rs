@@ -5,6 +5,7 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use tamada_model::Document;
 use tamada_net::tls::Certificate;
 
 use super::addresses::{self, own_host};
@@ -15,6 +16,7 @@ use crate::error::Error;
 use crate::files::{Batch, PRIVATE, PUBLIC, read};
 use crate::generate::load;
 use crate::render::{CA_CERTIFICATE, CERTIFICATE, KEY};
+use crate::secrets_key::derived_restapi_key;
 
 /// Exists from before a change of the configuration until `--start` has restarted the service.
 const RESTART_PENDING: &str = "restart-pending";
@@ -64,6 +66,11 @@ pub fn run(options: &InstallOptions) -> Result<Option<String>, Error> {
     let (mut batch, mut notes) = (Batch::default(), String::new());
     if let Some((new, _)) = &generated {
         let (old, new) = (installed.document(), new.document());
+        if is_of_successor(old, new) {
+            let cause = "is for the successor of the cluster that is installed here: its passwords differ".to_owned();
+            let (path, config_dir) = (source.join(file), options.config_dir.clone());
+            return Err(UpdateError::OtherHost { path, cause, config_dir }.into());
+        }
         if options.checks_network {
             network::check_address(new)?;
         }
@@ -97,6 +104,17 @@ pub fn run(options: &InstallOptions) -> Result<Option<String>, Error> {
     };
     batch.replace()?;
     Ok(Some(format!("{report}{notes}\n{}", apply(options, service)?)))
+}
+
+/// `init --restore` keeps the CA, and replaces both the store's password and the keys. Either alone may have been changed
+/// by hand, and keys that are derived from the passwords change with those.
+fn is_of_successor(old: &Document, new: &Document) -> bool {
+    const PASSWORD: &str = "raft.password";
+    const KEY: &str = "secrets.restapi_key";
+    let rest = ["restapi", "ctl"].iter().find_map(|section| new.get(*section)?["authentication"]["password"].as_str());
+    let derived = derived_restapi_key(setting(new, PASSWORD).unwrap_or_default(), rest.unwrap_or_default());
+    let has_random_key = setting(new, KEY).is_some_and(|key| key != derived);
+    has_random_key && [PASSWORD, KEY].iter().all(|path| setting(old, path) != setting(new, path))
 }
 
 /// PostgreSQL needs a reload for a new certificate, and the store's node a restart for a new address.

@@ -1,9 +1,15 @@
 //! The operating system user of the service.
 
 use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
+use std::process::Command;
+
+use rustix::process::{Gid, Uid, geteuid, setsid};
+use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 use super::HostError;
+use crate::adopt::{AdoptError, program};
 use crate::files::Access;
 use crate::system::Account;
 
@@ -27,6 +33,25 @@ impl User {
 
     pub fn owns(&self, mode: u32) -> Access {
         Access { mode, uid: Some(self.uid), gid: Some(self.gid) }
+    }
+
+    /// Makes root's command run as the service will: with the user's further groups, which may open a shared directory,
+    /// and without root's terminal.
+    pub fn run<'c>(&self, command: &'c mut Command) -> Result<&'c mut Command, AdoptError> {
+        if !geteuid().is_root() {
+            return Ok(command);
+        }
+        let listed = program::output(Command::new("id").args(["-G", "--", &self.name]), "")?;
+        let groups: Vec<_> = listed.split_whitespace().filter_map(|id| id.parse().ok()).map(Gid::from_raw).collect();
+        let (uid, gid) = (Uid::from_raw(self.uid), Gid::from_raw(self.gid));
+        let lower = move || -> std::io::Result<()> {
+            setsid()?;
+            set_thread_groups(&groups)?;
+            set_thread_res_gid(gid, gid, gid)?;
+            Ok(set_thread_res_uid(uid, uid, uid)?)
+        };
+        // SAFETY: between fork and exec, this makes only system calls, in the child's only thread.
+        Ok(unsafe { command.pre_exec(lower) })
     }
 
     /// Whether the directory exists and belongs to another user.

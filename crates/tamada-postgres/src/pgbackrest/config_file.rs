@@ -46,6 +46,7 @@ impl Postgres {
             let Some((tool, repository)) = config.pgbackrest.as_ref().zip(managed(&config)) else { return Ok(()) };
             let (host, port) = postgres.local_address(Protocol::Sql);
             let text = section("global", &global_options(repository))?
+                + &section("global:archive-get", &archive_get_options(repository))?
                 + &section(&tool.stanza, &stanza_options(&config, port))?;
             let service = section(SERVICE, &login(&config, &host.to_string(), port))?;
             create_private(&repository.directory).map_err(PgError::file("creating", &repository.directory))?;
@@ -57,7 +58,7 @@ impl Postgres {
 }
 
 /// The parent may be `/tmp`, where another user could have prepared the directory.
-fn create_private(directory: &Path) -> io::Result<()> {
+pub(super) fn create_private(directory: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     let found = fs::symlink_metadata(directory)?;
     match found.is_dir() && found.uid() == rustix::process::geteuid().as_raw() && found.mode() & 0o002 == 0 {
@@ -110,8 +111,7 @@ fn global_options(repository: &ManagedRepository) -> Options {
         set("repo1-s3-region", &bucket.region);
         set("repo1-s3-uri-style", &bucket.uri_style);
         bucket.ca_file.iter().for_each(|file| set("repo1-storage-ca-file", file));
-        repository.s3_key.iter().for_each(|key| set("repo1-s3-key", key.expose()));
-        repository.s3_key_secret.iter().for_each(|key| set("repo1-s3-key-secret", key.expose()));
+        s3_login(repository).into_iter().for_each(|(name, value)| set(name, value));
     }
     for (name, value) in &repository.options {
         // YAML turns `yes` into a boolean.
@@ -123,6 +123,56 @@ fn global_options(repository: &ManagedRepository) -> Options {
         set(name, value);
     }
     options
+}
+
+/// A withheld stanza has a stop file in the usual lock directory. For pgBackRest 2.45 that stops `archive-get` too.
+fn archive_get_options(repository: &ManagedRepository) -> Options {
+    [("lock-path".to_owned(), repository.directory.join("archive-get").display().to_string())].into()
+}
+
+/// The keys, or else the instance role. The operator may have chosen a type, or have keys in an option or a variable.
+fn s3_login(repository: &ManagedRepository) -> Vec<(&'static str, &str)> {
+    let own = |name: &str| {
+        std::env::var(variable(name)).ok().or_else(|| Some(repository.options.get(name)?.expose().to_owned()))
+    };
+    let keys = [
+        ("repo1-s3-key", &repository.s3_key),
+        ("repo1-s3-key-secret", &repository.s3_key_secret),
+        ("repo1-s3-token", &repository.s3_token),
+    ];
+    match own("repo1-s3-key-type").as_deref() {
+        None if keys.iter().all(|(name, value)| value.is_none() && own(name).is_none()) => {
+            vec![("repo1-s3-key-type", "auto")]
+        }
+        None | Some("shared") => {
+            keys.iter().filter_map(|(name, value)| Some((*name, value.as_ref()?.expose()))).collect()
+        }
+        Some(_) => Vec::new(),
+    }
+}
+
+/// The variable that pgBackRest prefers to this option in a file.
+fn variable(option: &str) -> String {
+    format!("PGBACKREST_{}", option.to_uppercase().replace('-', "_"))
+}
+
+/// The environment with which pgBackRest reaches the repository without the agent's file.
+pub fn repository_variables(repository: &ManagedRepository) -> impl Iterator<Item = (String, String)> + use<> {
+    let options = global_options(repository).into_iter().filter(|(name, _)| name.starts_with("repo1-"));
+    options.map(|(name, value)| (variable(&name), value))
+}
+
+/// A variable of the agent, and so of `archive_command`, that leads pgBackRest to another repository or server than the
+/// file does, or to other keys.
+pub(super) fn overriding_variable(config: &PostgresConfig) -> Option<String> {
+    let mut options = global_options(managed(config)?);
+    options.entry("repo1-type".to_owned()).or_insert_with(|| "posix".to_owned());
+    options.retain(|name, _| name == "repo1-path" || name == "repo1-type" || name.starts_with("repo1-s3-"));
+    options.insert("pg1-path".to_owned(), config.data_dir.display().to_string());
+    let differs = |(name, value): &(String, String)| {
+        std::env::var(name).is_ok_and(|set| set.trim_end_matches('/') != value.trim_end_matches('/'))
+    };
+    options.into_iter().map(|(name, value)| (variable(&name), value)).find(differs).map(|(name, _)| name)
 }
 
 fn stanza_options(config: &PostgresConfig, port: u16) -> Options {
@@ -141,4 +191,38 @@ fn login(config: &PostgresConfig, host: &str, port: u16) -> Options {
     let password = config.superuser.password.as_ref().map(|password| ("password", password.expose()));
     let pairs = login.iter().filter(|pair| !dsn::DEFAULTS.contains(pair)).chain(password);
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tamada_model::Secret;
+
+    use super::*;
+
+    fn login(keys: &[&str], options: &[(&str, &str)]) -> String {
+        let key = |index: usize| keys.get(index).map(|text| Secret::new(*text));
+        let repository = ManagedRepository {
+            url: "s3://bucket?region=r".parse().unwrap(),
+            directory: PathBuf::new(),
+            archive_command: String::new(),
+            retention_full: 2,
+            retention_diff: None,
+            s3_key: key(0),
+            s3_key_secret: key(1),
+            s3_token: key(2),
+            options: options.iter().map(|(name, value)| ((*name).to_owned(), Secret::new(*value))).collect(),
+            is_clone_source: true,
+        };
+        let text = section("global", &global_options(&repository)).unwrap();
+        let lines = text.lines().filter_map(|line| line.strip_prefix("repo1-s3-"));
+        lines.filter(|line| line.starts_with("key") || line.starts_with("token")).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn the_instance_role_is_used_only_without_any_keys() {
+        assert_eq!(login(&[], &[]), "key-type=auto");
+        assert_eq!(login(&["k", "s", "t"], &[]), "key=k key-secret=s token=t");
+        assert_eq!(login(&[], &[("repo1-s3-key", "k")]), "key=k");
+        assert_eq!(login(&["k", "s"], &[("repo1-s3-key-type", "web-id")]), "key-type=web-id");
+    }
 }

@@ -13,11 +13,15 @@ mod connect;
 mod fast_failover;
 mod hba;
 pub mod hosts;
+mod mixed_repository;
 mod pooler;
+mod restore;
+mod restored_roles;
 mod sites;
 mod standby_slots;
 mod store;
 mod subscription;
+mod successor;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -103,6 +107,7 @@ fn nothing_is_overwritten_or_left_half_written() {
             0,
             "cp -r main/db3 old && tamada init replace main db3 && cmp old/host.key main/db3/host.key.old.1",
         );
+        hosts.succeeds(0, "! grep '^bootstrap:' main/db3/tamada.yml && tamada init replace main db3 --first-start");
         hosts.succeeds(0, "grep -v '^  join: ' main/db3/tamada.yml | cmp - old/tamada.yml");
         hosts.succeeds(0, r#"sed -i 's|"arguments": \[|& "--vip=10.0.0.11/24",|' main/ca/cluster.json"#);
         hosts.succeeds(0, "tamada init renew main");

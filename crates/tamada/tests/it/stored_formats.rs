@@ -270,7 +270,8 @@ fn extend_and_install_init(format: &str) {
         };
         assert_eq!(secrets("old-db3").lines().count(), 5);
         assert_eq!([secrets("main/db3"), secrets("main/db4")], [secrets("old-db3"), secrets("old-db3")]);
-        hosts.succeeds(0, "grep 10.0.0.10/24 main/db4/tamada.yml && grep 10.1.0.0/16 main/db4/tamada.yml");
+        hosts.succeeds(0, "grep 10.0.0.10/24 main/db4/tamada.yml && ! grep ^bootstrap: main/db4/tamada.yml");
+        hosts.succeeds(0, "tamada init replace main db4 --first-start && grep 10.1.0.0/16 main/db4/tamada.yml");
         hosts.succeeds(0, "grep -F {members} main/db4/tamada.yml");
         hosts.succeeds(0, "tamada init client main app1=10.1.0.5 && cmp main/app1/ca.crt main/db1/ca.crt");
         hosts.succeeds(0, "grep '10.0.0.1:8008.*10.0.0.4:8008.*10.0.0.5:8008' main/app1/router.yml");

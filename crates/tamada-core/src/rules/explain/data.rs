@@ -110,7 +110,7 @@ fn waiting(missing: &Missing, view: &View<'_>) -> Text {
         Missing::Cluster { obstacle } => {
             why(format!("the cluster does not exist yet, and this member cannot bootstrap it: {obstacle}")).hint(format!(
                 "start a member that may bootstrap. If the cluster should exist, compare scope ({}), namespace and the \
-                 DCS addresses with its members'",
+                 DCS addresses with its members'. If all its data is lost, use `tamada init --restore`",
                 view.me.scope
             ))
         }

@@ -116,7 +116,11 @@ fn an_update_changes_only_addresses_and_certificates() {
         hosts.cluster.testbed.machine(0).ip("address add 10.9.0.1/24 dev net");
         assert!(hosts.succeeds(0, &install("main/db1")).contains("To restart"));
         assert!(hosts.succeeds(0, &install("main/db1")).contains("already installed"));
-        hosts.succeeds(0, "sed -e s/10.9.0/10.0.0/ -e '/^  join: /d' etc/tamada.yml | cmp - etc0/tamada.yml");
+        let back = "-e s/10.9.0/10.0.0/ -e '/^  join: /d' -e '/^# Turned off/d' -e '/^# bootstrap:/,/^$/s/^# //'";
+        hosts.succeeds(
+            0,
+            &format!("! grep ^bootstrap: etc/tamada.yml && sed {back} etc/tamada.yml | cmp - etc0/tamada.yml"),
+        );
         hosts.succeeds(0, "! grep 10.0.0.1 etc/tamada.yml && cmp etc/tamada.yml.old.1 etc0/tamada.yml");
         hosts.succeeds(0, &format!("{} && cmp etc/host.key main-renewed/db1/host.key", install("main-renewed/db1")));
         for (file, expected) in
