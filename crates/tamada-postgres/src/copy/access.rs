@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use super::RestoredCopy;
-use crate::PgError;
 use crate::connect::os_user_name;
 use crate::process::pasteable::quote;
+use crate::{PgError, session_settings};
 
 const SERVICE_FILE: &str = "pg_service.conf";
 
@@ -20,12 +20,13 @@ impl RestoredCopy {
         let (sudo, options, file) = (sudo(), self.quoted_options(), quoted(&self.directory.join(SERVICE_FILE)));
         let [dump, restore] = ["pg_dump", "pg_restore"].map(|name| self.program(name));
         format!(
-            "{sudo} {dump} {options} -Fc -Z0 -d DATABASE -t TABLE | {sudo} env PGSERVICEFILE={file} PGSERVICE=primary \
-             {restore} --single-transaction -d DATABASE"
+            "{sudo} env PGSERVICEFILE={file} PGSERVICE=copy {dump} {options} -Fc -Z0 -d DATABASE -t TABLE | \
+             {sudo} env PGSERVICEFILE={file} PGSERVICE=primary {restore} --single-transaction -d DATABASE"
         )
     }
 
-    /// Lets libpq find the primary among `members`, with the superuser's password and certificate.
+    /// Lets libpq find the primary among `members`, with the superuser's password and certificate. The copy has the
+    /// defaults of the roles and databases too, so both services override them.
     pub async fn write_service_file(&self, members: Vec<(String, u16)>) -> Result<(), PgError> {
         let (hosts, ports): (Vec<_>, Vec<_>) = members.into_iter().map(|(host, port)| (host, port.to_string())).unzip();
         let superuser = self.member.config().superuser.clone();
@@ -36,7 +37,11 @@ impl RestoredCopy {
         // The format has neither quoting nor nested services.
         options.retain(|key, value| key != "service" && !value.contains('\n'));
         let lines: String = options.iter().map(|(key, value)| format!("{key}={value}\n")).collect();
-        let text = format!("[primary]\ntarget_session_attrs=read-write\nconnect_timeout=5\n{lines}");
+        let [of_copy, of_primary] = [&self.own, &self.member].map(|it| session_settings::dump_options(it.major()));
+        let text = format!(
+            "[copy]\noptions={of_copy}\n\
+             [primary]\noptions={of_primary}\ntarget_session_attrs=read-write\nconnect_timeout=5\n{lines}"
+        );
         self.write(self.directory.join(SERVICE_FILE), text).await
     }
 

@@ -47,6 +47,7 @@ impl Postgres {
         };
         let command = |targets: &Targets| {
             let mut command = child::command(&self.tools().path(Tool::PgBasebackup));
+            command.env("PGOPTIONS", crate::session_settings::replication_options(self.tools().major()));
             command.arg(format!("--pgdata={}", targets.data_dir.display())).args(["-X", "stream"]);
             // The first mapping and the last `waldir` win, so these two replace the configured ones.
             command.args(targets.mapping.iter().map(|(from, to)| tablespace_mapping_option(from, to)));

@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 
 use super::group::ProcessGroup;
-use super::{file_limit, secrets, table};
+use super::{file_limit, foreign_variables, secrets, table};
 use crate::PgError;
 use crate::job::CancelToken;
 
@@ -42,9 +42,12 @@ pub(crate) fn code(status: ExitStatus) -> i32 {
     status.code().unwrap_or_else(|| -status.signal().unwrap_or_default())
 }
 
-/// A command with the C locale and no standard input.
+/// A command with the C locale, no standard input, and no variable that is meant for others. Root gets here with `--validate-config`.
 pub(crate) fn command(program: &Path) -> Command {
-    let mut command = Command::new(program);
+    let mut command = Command::from(tamada_net::privilege::command(program));
+    for name in foreign_variables::inherited() {
+        command.env_remove(name);
+    }
     command.env("LANG", "C").env("LC_ALL", "C").stdin(Stdio::null()).kill_on_drop(true);
     command
 }

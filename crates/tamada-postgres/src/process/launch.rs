@@ -51,11 +51,13 @@ pub(crate) fn launch(launch: &Launch) -> io::Result<i32> {
     read_pid(reader)
 }
 
-/// Removes the agent's own variables, and passes `PG_MALLOC_ARENA_MAX` on as `MALLOC_ARENA_MAX`.
+/// Removes the agent's own variables and those that would redirect the WAL receiver, and passes `PG_MALLOC_ARENA_MAX`
+/// on as `MALLOC_ARENA_MAX`.
 pub(crate) fn environment(command: &mut Command, ignore_pid: Option<i32>) {
     for (name, value) in std::env::vars_os() {
         let Some(text) = name.to_str() else { continue };
-        if text.starts_with("PATRONI_") || text.starts_with("KUBERNETES_") || text == "NOTIFY_SOCKET" {
+        let is_agents = text.starts_with("PATRONI_") || text.starts_with("KUBERNETES_") || text == "NOTIFY_SOCKET";
+        if is_agents || super::foreign_variables::REDIRECTING.contains(&text) {
             command.env_remove(&name);
         }
         if text == "PG_MALLOC_ARENA_MAX" {

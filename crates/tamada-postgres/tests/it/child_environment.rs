@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tamada_model::*;
-use tamada_postgres::Callback;
+use tamada_postgres::{Callback, CancelToken};
 
 use crate::node::{Node, TIMEOUT, document, fast_stop};
+use crate::restore::use_repository;
 
 const VARIABLES: [(&str, &str); 8] = [
     ("PATRONI_SUPERUSER_PASSWORD", "hidden"),
@@ -23,17 +24,19 @@ const VARIABLES: [(&str, &str); 8] = [
 
 const DUMP: &str = "(env; echo open files: $(ulimit -Sn))";
 
+/// A process with threads cannot safely change its environment, so the test runs again in a new one.
+fn run_again(test: &str, variables: &[(&str, &str)]) {
+    let mut again = std::process::Command::new("/proc/self/exe");
+    again.arg(format!("child_environment::{test}")).arg("--exact").envs(variables.iter().copied());
+    let output = again.output().unwrap();
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(report.contains("1 passed"), "{report}");
+}
+
 #[tokio::test]
 async fn scripts_and_postgres_inherit_no_secret_and_no_raised_limit() {
     if std::env::var("BACKUP_PASSWORD").as_deref() != Ok("visible") {
-        // A process with threads cannot safely change its environment, so the test runs again in a new one.
-        let output = std::process::Command::new("/proc/self/exe")
-            .args(["child_environment::scripts_and_postgres_inherit_no_secret_and_no_raised_limit", "--exact"])
-            .envs(VARIABLES)
-            .output()
-            .unwrap();
-        let report = String::from_utf8_lossy(&output.stdout);
-        return assert!(report.contains("1 passed"), "{report}");
+        return run_again("scripts_and_postgres_inherit_no_secret_and_no_raised_limit", &VARIABLES);
     }
     let limit_files = |soft| setrlimit(Resource::Nofile, Rlimit { current: Some(soft), ..getrlimit(Resource::Nofile) });
     limit_files(500).unwrap();
@@ -72,4 +75,34 @@ async fn scripts_and_postgres_inherit_no_secret_and_no_raised_limit() {
             assert_eq!(environment.contains(&format!("{name}=")), expected, "{name} in {program}");
         }
     }
+}
+
+#[tokio::test]
+async fn settings_and_variables_for_applications_stop_neither_a_clone_nor_a_backup() {
+    let variables = [
+        ("PGTARGETSESSIONATTRS", "standby"),
+        ("PGBACKREST_SET", "20200101-000000F"),
+        ("PGBACKREST_DRY_RUN", "y"),
+        ("PGBACKREST_SERVICE_PORT", "1"),
+    ];
+    if std::env::var_os("PGBACKREST_SERVICE_PORT").is_none() {
+        return run_again("settings_and_variables_for_applications_stop_neither_a_clone_nor_a_backup", &variables);
+    }
+    let a = Node::primary_with("a", |config, dir| use_repository(config, dir, &dir.join("repo"))).await;
+    let _b = Node::standby_of(&a, "b").await;
+    let defaults = "CREATE ROLE app; \
+        ALTER ROLE postgres SET role = app; \
+        ALTER ROLE postgres SET statement_timeout = 1; \
+        ALTER DATABASE postgres SET default_transaction_read_only = on; \
+        DO $$ DECLARE timeout text; BEGIN \
+            FOR timeout IN SELECT name FROM pg_settings WHERE name ~ '^(idle_.*|transaction|lock)_timeout$' LOOP \
+                EXECUTE format('ALTER DATABASE postgres SET %s = 1', timeout); \
+            END LOOP; \
+        END $$";
+    a.connect().await.batch_execute(defaults).await.unwrap();
+
+    let cancel = CancelToken::default();
+    a.postgres.prepare_stanza(None, &[], true, &cancel).await.unwrap();
+    a.postgres.take_backup("full", &cancel, &Default::default()).await.unwrap();
+    assert_eq!(a.postgres.backup_catalog(CatalogDepth::BackupsOnly).await.unwrap().backups.len(), 1);
 }
