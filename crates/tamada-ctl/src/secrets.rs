@@ -56,14 +56,19 @@ pub async fn change(
     user: &str,
     value: &str,
 ) -> Result<(), Failure> {
+    let verifier = name.is_role().then(|| tamada_postgres::password_verifier(value));
+    change_to(ctx, named, name, Entry { verifier, ..Entry::new(name, 0, user, value) }).await
+}
+
+/// The entry gets the next generation.
+pub async fn change_to(ctx: &mut Context, named: &NamedCluster, name: Name, entry: Entry) -> Result<(), Failure> {
     let keys = Keys::of(ctx.local_config().document());
     if keys.id(name).is_none() {
         let is_witness = keys.id(Name::RestApi).is_some();
         let hint = if is_witness { "run this on a database host" } else { KEY_HINT };
         return Err(Failure::command("This host's configuration has no secrets.key").with_hints([hint.to_owned()]));
     }
-    let verifier = name.is_role().then(|| tamada_postgres::password_verifier(value));
-    let stored = store(ctx, named, name, Entry { verifier, ..Entry::new(name, 0, user, value) }, &keys).await?;
+    let stored = store(ctx, named, name, entry, &keys).await?;
     let goes_on = "The change is stored, and the agents finish it by themselves";
     ctx.if_interrupted = Some(Failure::command(format!("Interrupted. {goes_on}")));
     let revision = Entry { stage: Stage::Complete, ..stored }.revision();

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 pub const BACKUP_TRIAL_PATH: &str = "/tamada/backups/trial";
 
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct TrialRequest {
     /// The proposed `backup.repository`. Without one, the member reads the repository that it has.
     pub repository: Option<String>,
@@ -12,10 +12,21 @@ pub struct TrialRequest {
     pub secrets: Option<String>,
     /// The number of the directory that the member leaves in the repository. Without one, it removes them all.
     pub mark: Option<u64>,
-    /// The trials are over, and the repository is stored. The member only removes the placeholders for archiving that
-    /// `ALTER SYSTEM` has set.
+    /// Tamada 0.3.0 ignores this, and responds with `Passed`.
     #[serde(default)]
-    pub is_stored: bool,
+    pub step: TrialStep,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TrialStep {
+    #[default]
+    Try,
+    /// Only reads the repository, and needs no running PostgreSQL.
+    ListStanzas,
+    /// The repository is stored. The member removes the placeholders for archiving that `ALTER SYSTEM` has set, and fails
+    /// until PostgreSQL has the repository's `archive_command`.
+    Apply,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -30,6 +41,12 @@ pub enum TrialResponse {
         needs_restart: bool,
         /// pgBackRest's `repo-host`. Backups can be taken only there.
         repository_host: Option<String>,
+    },
+    Stanzas {
+        names: Vec<String>,
+    },
+    Applied {
+        needs_restart: bool,
     },
     Failed {
         reason: String,

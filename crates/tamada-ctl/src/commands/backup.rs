@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tamada_dcs::{AuxiliaryKey, WriteResult};
+use tamada_diagnose::backups::Problem;
 use tamada_diagnose::{NamedCluster, backups as text};
 use tamada_model::{Cluster, MemberName};
 use tamada_net::clock::Deadline;
@@ -54,9 +55,7 @@ pub(super) async fn request(
     task: Task,
     member: Option<&str>,
 ) -> Result<Outcome, Failure> {
-    if let Some(obstacle) = obstacle(named, task, member) {
-        return Err(Failure::Command(format!("No {} was requested, because {obstacle}", task.noun())));
-    }
+    check_obstacles(named, task, member)?;
     let own = Request { member: member.map(str::to_owned), ..Request::new(Reason::Operator, clock::now()) };
     let last = BackupTasks::of(&named.cluster)[task].last.take();
     let requested = change(ctx, named, |tasks| {
@@ -71,6 +70,28 @@ pub(super) async fn request(
     });
     requested.await?;
     follow(ctx, named, task, last).await
+}
+
+/// Like [`request`] for a full backup, but one that the repository has will do if its WAL reaches the present.
+pub(super) async fn request_first(ctx: &mut Context, named: &NamedCluster) -> Result<Outcome, Failure> {
+    // An old backup does not show that a failure is over.
+    if BackupTasks::of(&named.cluster)[Task::Full].failure().is_some() {
+        return request(ctx, named, Task::Full, None).await;
+    }
+    check_obstacles(named, Task::Full, None)?;
+    let own = Request::new(Reason::First, clock::now());
+    let requested = change(ctx, named, |tasks| {
+        // The same backup may be found again, and that outcome must be noticed.
+        tasks[Task::Full].last = None;
+        tasks[Task::Full].request.get_or_insert(own.clone()).renew();
+    });
+    requested.await?;
+    follow(ctx, named, Task::Full, None).await
+}
+
+fn check_obstacles(named: &NamedCluster, task: Task, member: Option<&str>) -> Result<(), Failure> {
+    let refusal = |obstacle| Failure::Command(format!("No {} was requested, because {obstacle}", task.noun()));
+    obstacle(named, task, member).map(refusal).map_or(Ok(()), Err)
 }
 
 fn obstacle(named: &NamedCluster, task: Task, member: Option<&str>) -> Option<String> {
@@ -96,7 +117,7 @@ fn obstacle(named: &NamedCluster, task: Task, member: Option<&str>) -> Option<St
 }
 
 /// Returns the key as it was before.
-async fn change(
+pub(super) async fn change(
     ctx: &mut Context,
     named: &NamedCluster,
     edit: impl Fn(&mut BackupTasks),
@@ -141,7 +162,7 @@ async fn follow(
         let is_expiring = task.is_backup() && is_running(&named.cluster, &tasks, Task::Expire);
         match (tasks[task].last.as_ref().filter(|it| Some(*it) != last.as_ref()), text::failure(&tasks, task)) {
             (Some(_), Some(failure)) => break Err(Failure::Command(sentence(&failure))),
-            (Some(outcome), None) if !is_expiring => break Ok((outcome.clone(), text::failure(&tasks, Task::Expire))),
+            (Some(outcome), None) if !is_expiring => break Ok((outcome.clone(), tasks)),
             (None, _) if !tasks[task].is_requested() => {
                 break Err(Failure::Command(format!("The {noun} was cancelled")));
             }
@@ -167,7 +188,7 @@ async fn follow(
     };
     ctx.if_interrupted = None;
     ctx.console.show_progress("");
-    let (outcome, failed_expiry) = result?;
+    let (outcome, tasks) = result?;
     let (label, member, time) =
         (outcome.backup.as_deref().unwrap_or(task.name()), &outcome.member, text::duration(&outcome));
     let verb = if task == Task::Verify { "restored and checked" } else { "taken" };
@@ -176,7 +197,8 @@ async fn follow(
         true => format!("The repository already has the backup {label}"),
         false => format!("The backup {label} was {verb} on {member}, in {time}"),
     });
-    failed_expiry.into_iter().for_each(|failure| ctx.console.warn(failure));
+    let problems = Problem::ALL.into_iter().filter_map(|problem| problem.text(&tasks));
+    problems.chain(text::failure(&tasks, Task::Expire)).for_each(|warning| ctx.console.warn(warning));
     Ok(outcome)
 }
 
@@ -187,6 +209,9 @@ fn is_running(cluster: &Cluster, tasks: &BackupTasks, task: Task) -> bool {
 
 fn delay(named: &NamedCluster, task: Task) -> Option<String> {
     obstacle(named, task, None).or_else(|| match named.cluster.leader_member()? {
+        _ if BackupTasks::of(&named.cluster).is_stanza_withheld() => {
+            Some(format!("the stanza may be another cluster's; see tamadactl doctor {}", named.scope))
+        }
         leader if !leader.is_running() => Some("PostgreSQL does not run on the leader".to_owned()),
         leader => (leader.pending_restart_reason.contains_key("archive_mode"))
             .then(|| format!("archive_mode needs a restart: tamadactl restart {} --rolling", named.scope)),
@@ -216,7 +241,8 @@ async fn cancel(ctx: &mut Context, named: &NamedCluster, task: Task) -> Result<(
 
 /// The lines below the tables of `backups`.
 pub(super) fn summary(tasks: &BackupTasks) -> Vec<String> {
-    let mut lines = Vec::from_iter(text::last_restored(tasks));
+    let problems = Problem::ALL.into_iter().filter_map(|problem| problem.text(tasks));
+    let mut lines: Vec<String> = problems.chain(text::last_restored(tasks)).collect();
     for task in Task::ALL {
         let (state, noun) = (&tasks[task], task.noun());
         let retry = state.request.as_ref().and_then(|request| request.retry_at);

@@ -9,13 +9,13 @@ use hyper::Method;
 use serde_json::{Value, json};
 use tamada_config::backup_repository::{set_up, set_up_verification, url};
 use tamada_config::secrets::{Entry, Keys, Name, Sealed};
-use tamada_model::{CatalogDepth, Document, Member, MemberName, RepositoryUrl};
+use tamada_model::{Document, Member, MemberName, RepositoryUrl, shell_word};
 use tamada_net::clock::Deadline;
-use tamada_wire::backup_tasks::{BackupTasks, Reason, Task};
-use tamada_wire::backup_trial::{BACKUP_TRIAL_PATH, TrialRequest, TrialResponse};
+use tamada_wire::backup_tasks::{BackupTasks, Task};
+use tamada_wire::backup_trial::{BACKUP_TRIAL_PATH, TrialRequest, TrialResponse, TrialStep};
 
-use super::{backups, hba, reload, restart};
-use crate::cli::{Args, CLUSTER, FORCE, REPO, ROLLING, S3_KEY};
+use super::{backup, hba, reload, restart};
+use crate::cli::{Args, CLUSTER, FORCE, REPO, ROLLING, S3_KEY, S3_TOKEN};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::members::NamedCluster;
@@ -27,6 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the write is repeated after another edit of `/config` came first.
 const ATTEMPTS: usize = 10;
 const REPEAT: &str = "run the command again; it continues where it stopped";
+const OLDER: &str = "it runs Patroni or an older Tamada\nHint: upgrade it first";
 
 struct Passed {
     marks: Vec<u64>,
@@ -43,13 +44,21 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let scope =
         if args.flag(S3_KEY) { secrets::scope(ctx, args.text(CLUSTER))? } else { ctx.scope(args.text(CLUSTER))? };
     let named = ctx.read(&scope, ctx.group_or_own(args)).await?;
+    if given.is_none() && args.flag(S3_KEY) && has_only_keys_to_change(&named) {
+        return renew_keys(ctx, args, &named).await;
+    }
+    let named = settled(ctx, named).await?;
     let before = url(&named.config_in_force());
     let repository = given.or(before.clone());
     let is_new = repository != before;
     check_cluster(&named, is_new)?;
     let keys = s3_keys(ctx, args, repository.as_ref()).await?;
-    let trials = try_on_members(ctx, &named, repository.as_ref(), keys.as_ref()).await?;
+    let trials = try_on_members(ctx, &members(&named), repository.as_ref(), keys.as_ref()).await?;
     let needs_restart = trials.values().any(|trial| trial.needs_restart);
+    if needs_restart && named.cluster.failover.is_some() {
+        return Err(refusal("archiving needs a restart, and a switchover is scheduled")
+            .with_hints([format!("wait for it, or run: {} flush {scope} switchover", ctx.prog)]));
+    }
     if let Some(before) = before.filter(|_| is_new) {
         let question = format!("The backups in {before} stay there, but will no longer be used. Continue?");
         selection::confirm(ctx, args, &question, "Aborted; nothing was changed").await?;
@@ -59,10 +68,10 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         selection::confirm(ctx, args, question, "Aborted; nothing was changed").await?;
     }
     if let Some(keys) = keys {
-        secrets::change(ctx, &named, Name::S3, &keys.user, &keys.value).await?;
+        secrets::change_to(ctx, &named, Name::S3, keys).await?;
     }
     ctx.if_interrupted = Some(Failure::command("Interrupted").with_hints([REPEAT.to_owned()]));
-    let earlier = BackupTasks::of(&ctx.read_again(&named).await?.cluster)[Task::Full].last_success.take();
+    let mut earlier = BackupTasks::of(&ctx.read_again(&named).await?.cluster)[Task::Full].last_success.take();
     if let Some(host) = trials.values().find_map(|trial| trial.repository_host.as_deref()) {
         store(ctx, &named, set_up_verification).await?;
         ctx.console.print(format_args!(
@@ -74,29 +83,98 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
         return Ok(());
     }
     store(ctx, &named, |before| set_up(before, &named.scope, named.group, repository.as_ref())).await?;
-    if needs_restart {
-        await_pending_restarts(ctx, &named, &trials).await?;
+    if await_settings(ctx, &named, repository.as_ref(), &trials).await? {
         restart::run(ctx, &args.clone().with_group(named.group).with_flag(ROLLING).with_flag(FORCE)).await?;
     }
-    let named = ctx.read_again(&named).await?;
-    // Old backups count only after the leader has checked that their WAL reaches the present.
-    let full = &BackupTasks::of(&named.cluster)[Task::Full];
-    let is_pending = full.request.as_ref().is_some_and(|request| request.reason == Reason::First);
-    if is_pending || is_new && full.last_success == earlier || !has_backup(ctx, &named).await {
-        super::backup::request(ctx, &named, Task::Full, None).await?;
+    // The leader may have taken the first backup meanwhile. One that began earlier may be in the former repository, and
+    // the leader then asks for another.
+    for _ in 0..2 {
+        let named = ctx.read_again(&named).await?;
+        let full = &BackupTasks::of(&named.cluster)[Task::Full];
+        if full.is_requested() || full.last_success == earlier {
+            backup::request_first(ctx, &named).await?;
+            earlier = None;
+        }
     }
     ctx.console.print(format_args!("Backups are set up. To try a restore: {} backups verify {scope}", ctx.prog));
-    for (name, file) in trials.iter().filter_map(|(name, trial)| Some((name, trial.config_file.as_ref()?))) {
+    for (name, file) in trials.iter().filter_map(|(name, trial)| Some((name, shell_word(trial.config_file.as_ref()?))))
+    {
         ctx.console.print(format_args!("By hand on {name}: sudo -u postgres pgbackrest --config={file} info"));
     }
     Ok(())
 }
 
-fn refusal(cause: impl std::fmt::Display) -> Failure {
+pub(super) fn refusal(cause: impl std::fmt::Display) -> Failure {
     Failure::Command(format!("Nothing was changed, because {cause}"))
 }
 
-fn check_cluster(named: &NamedCluster, is_new_repository: bool) -> Result<(), Failure> {
+/// The names of the stanzas in the cluster's repository. The error is a message that does not name the member.
+pub(super) async fn stanzas(ctx: &Context, member: &Member) -> Result<Vec<String>, String> {
+    match call(ctx, member, &TrialRequest { step: TrialStep::ListStanzas, ..TrialRequest::default() }).await? {
+        TrialResponse::Stanzas { names } => Ok(names),
+        TrialResponse::Passed { .. } | TrialResponse::Applied { .. } | TrialResponse::Failed { .. } => {
+            Err(OLDER.into())
+        }
+    }
+}
+
+fn members(named: &NamedCluster) -> Vec<(&MemberName, &Member)> {
+    named.cluster.members.iter().map(|(name, member)| (name, &**member)).collect()
+}
+
+fn has_only_keys_to_change(named: &NamedCluster) -> bool {
+    let has_backup = BackupTasks::of(&named.cluster)[Task::Full].last_success.is_some();
+    url(&named.config_in_force()).is_some() && (has_backup || check_cluster(named, false).is_err())
+}
+
+/// Temporary keys expire also during a recovery, or while a replica is stopped. So every member only reads with the new
+/// keys, and a running primary writes too.
+async fn renew_keys(ctx: &mut Context, args: &Args, named: &NamedCluster) -> Result<(), Failure> {
+    let repository = url(&named.config_in_force());
+    let Some(keys) = s3_keys(ctx, args, repository.as_ref()).await? else { return Ok(()) };
+    let request =
+        TrialRequest { step: TrialStep::ListStanzas, ..trial_request(ctx, repository.as_ref(), Some(&keys))? };
+    for (name, member) in members(named) {
+        call(ctx, member, &request).await.map_err(|reason| refusal(format!("the trial failed on {name}: {reason}")))?;
+    }
+    if check_cluster(named, false).is_ok() {
+        let mut primary = members(named);
+        primary.retain(|(name, member)| Some(*name) == named.cluster.leader_name() && member.is_running());
+        try_on_members(ctx, &primary, repository.as_ref(), Some(&keys)).await?;
+    }
+    secrets::change_to(ctx, named, Name::S3, keys).await?;
+    ctx.console.print("The S3 keys are changed");
+    Ok(())
+}
+
+/// Waits for a cluster that is starting, failing over or restarting. If that does not end, the later steps say why.
+async fn settled(ctx: &mut Context, mut named: NamedCluster) -> Result<NamedCluster, Failure> {
+    let (deadline, mut shown) = (Deadline::after(reload::ttl(&named) + Duration::from_secs(30)), None);
+    while let Some(cause) = transition(&named).filter(|_| check_mode(&named).is_ok() && !deadline.has_passed()) {
+        if shown.as_ref() != Some(&cause) {
+            ctx.console.print(format_args!("Waiting, because {cause}"));
+            ctx.console.flush();
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        (named, shown) = (ctx.read_again(&named).await?, Some(cause));
+    }
+    Ok(named)
+}
+
+fn transition(named: &NamedCluster) -> Option<String> {
+    let cluster = &named.cluster;
+    if cluster.leader_member().is_none() || cluster.config.is_none() {
+        return Some("the cluster has no leader".to_owned());
+    }
+    if cluster.failover.as_ref().is_some_and(|key| key.value.scheduled_at.is_none()) {
+        return Some("a switchover is in progress".to_owned());
+    }
+    let stopped = cluster.members.iter().find(|(_, member)| !member.is_running());
+    stopped.map(|(name, _)| format!("PostgreSQL does not run on {name}"))
+}
+
+/// The states that do not end by themselves within seconds.
+fn check_mode(named: &NamedCluster) -> Result<(), Failure> {
     if named.mode().standby_cluster {
         return Err(refusal("a standby cluster cannot take backups; set them up on its source"));
     }
@@ -113,38 +191,48 @@ fn check_cluster(named: &NamedCluster, is_new_repository: bool) -> Result<(), Fa
         return Err(refusal(format!("the upgrade's reserve {name} is stopped, and cannot try the repository"))
             .with_hints([format!("first run: tamadactl upgrade {} --finalize", named.scope)]));
     }
+    Ok(())
+}
+
+fn check_cluster(named: &NamedCluster, is_new_repository: bool) -> Result<(), Failure> {
+    check_mode(named)?;
     if named.cluster.leader_member().is_none() {
         return Err(refusal("the cluster has no leader"));
     }
     match named.cluster.lost_members().next().filter(|_| is_new_repository) {
         Some((name, _)) => Err(refusal(format!("{name} is down, and cannot try the repository"))
-            .with_hints([format!("start it, or run: tamadactl member remove {name}")])),
+            .with_hints([format!("start it, or run: tamadactl member remove {}", shell_word(name.as_str()))])),
         None => Ok(()),
     }
 }
 
-/// The entry is newer than any stored one, so that the trial uses it.
+/// The entry is newer than any stored one, so that the trial uses it. An empty one stands for no stored keys.
 async fn s3_keys(ctx: &mut Context, args: &Args, repository: Option<&RepositoryUrl>) -> Result<Option<Entry>, Failure> {
     let Some(key) = args.text(S3_KEY) else { return Ok(None) };
     if repository.is_none_or(|url| url.s3.is_none()) {
         return Err(Failure::command("--s3-key needs a repository in S3"));
     }
-    let secret = ctx.console.prompt_password("Secret of the S3 key").await?;
-    match [key, secret.trim()].iter().any(|text| text.is_empty() || text.contains(char::is_control)) {
-        true => Err(Failure::command("The S3 key and its secret must each be one line that is not empty")),
-        false => Ok(Some(Entry::new(Name::S3, u64::MAX, key, secret.trim()))),
+    if key.is_empty() {
+        return Ok(Some(Entry::new(Name::S3, u64::MAX, "", "")));
     }
+    let secret = ctx.console.prompt_password("Secret of the S3 key").await?.trim().to_owned();
+    let token = match args.flag(S3_TOKEN) {
+        true => Some(ctx.console.prompt_password("Session token").await?.trim().to_owned()),
+        false => None,
+    };
+    let is_invalid = |text: &str| text.is_empty() || text.contains(char::is_control);
+    if is_invalid(key) || is_invalid(&secret) || token.as_deref().is_some_and(is_invalid) {
+        return Err(Failure::command("The S3 key, its secret and its token must each be one line that is not empty"));
+    }
+    Ok(Some(Entry { token, ..Entry::new(Name::S3, u64::MAX, key, &secret) }))
 }
 
-/// The members take turns, and each must find the mark of the first.
-async fn try_on_members(
-    ctx: &mut Context,
-    named: &NamedCluster,
+fn trial_request(
+    ctx: &Context,
     repository: Option<&RepositoryUrl>,
     keys: Option<&Entry>,
-) -> Result<Trials, Failure> {
-    let mut request =
-        TrialRequest { repository: repository.map(ToString::to_string), secrets: None, mark: None, is_stored: false };
+) -> Result<TrialRequest, Failure> {
+    let mut request = TrialRequest { repository: repository.map(ToString::to_string), ..TrialRequest::default() };
     if let Some(entry) = keys {
         let mut sealed = Sealed::parse("");
         sealed.add(Name::S3, entry, &Keys::of(ctx.local_config().document())).map_err(|error| {
@@ -152,9 +240,20 @@ async fn try_on_members(
         })?;
         request.secrets = Some(sealed.text());
     }
+    Ok(request)
+}
+
+/// The members take turns, and each must find the mark of the first.
+async fn try_on_members(
+    ctx: &mut Context,
+    members: &[(&MemberName, &Member)],
+    repository: Option<&RepositoryUrl>,
+    keys: Option<&Entry>,
+) -> Result<Trials, Failure> {
+    let request = trial_request(ctx, repository, keys)?;
     let first_mark = tamada_clock::now().wall.micros().unsigned_abs();
     let (mut trials, mut failure) = (Trials::new(), None);
-    for (mark, (name, member)) in (first_mark..).zip(&named.cluster.members) {
+    for (mark, &(name, member)) in (first_mark..).zip(members) {
         ctx.console.print(format_args!("Trying the repository on {name}"));
         ctx.console.flush();
         match ask(ctx, member, &TrialRequest { mark: Some(mark), ..request.clone() }).await {
@@ -166,7 +265,7 @@ async fn try_on_members(
         }
     }
     let Some(repository) = repository else { return failure.map_or(Ok(trials), Err) };
-    for (name, member) in named.cluster.members.iter().filter(|(name, _)| trials.contains_key(*name)) {
+    for (name, member) in members.iter().filter(|(name, _)| trials.contains_key(*name)) {
         if let Err(reason) = ask(ctx, member, &request).await {
             ctx.console.print_error(&format!("Warning: {name} cannot remove the files of the trial: {reason}"));
         }
@@ -179,20 +278,27 @@ async fn try_on_members(
     failure.or(not_shared).map_or(Ok(trials), Err)
 }
 
-/// The error is a message that does not name the member.
 async fn ask(ctx: &Context, member: &Member, request: &TrialRequest) -> Result<Passed, String> {
+    match call(ctx, member, request).await? {
+        TrialResponse::Passed { marks, config_file, needs_restart, repository_host } => {
+            Ok(Passed { marks, config_file, needs_restart, repository_host })
+        }
+        TrialResponse::Stanzas { .. } | TrialResponse::Applied { .. } | TrialResponse::Failed { .. } => {
+            Err("it responded to another request".to_owned())
+        }
+    }
+}
+
+/// A failed trial is an error too. The error is a message that does not name the member.
+async fn call(ctx: &Context, member: &Member, request: &TrialRequest) -> Result<TrialResponse, String> {
     let body = json!(request);
     let request =
         Request { method: Method::POST, path: BACKUP_TRIAL_PATH, body: Some(&body), timeout: REQUEST_TIMEOUT };
     let response = ctx.call(member, request).await.map_err(|error| format!("it does not respond: {error}"))?;
     match serde_json::from_slice(&response.body) {
-        Ok(TrialResponse::Passed { marks, config_file, needs_restart, repository_host }) => {
-            Ok(Passed { marks, config_file, needs_restart, repository_host })
-        }
         Ok(TrialResponse::Failed { reason }) => Err(reason),
-        Err(_) if response.status == 501 => {
-            Err("it runs Patroni or an older Tamada\nHint: upgrade it first".to_owned())
-        }
+        Ok(response) => Ok(response),
+        Err(_) if response.status == 501 => Err(OLDER.to_owned()),
         Err(_) => Err(format!("it responded with status {}: {}", response.status, response.text())),
     }
 }
@@ -203,7 +309,7 @@ async fn store(ctx: &mut Context, named: &NamedCluster, edit: impl Fn(&Document)
         let before = named.config_in_force();
         let after = edit(&before);
         let section: Value = json!({"backup": after.get("backup")});
-        if after == before || hba::write(ctx, &named, &section).await? {
+        if after == before || hba::write(ctx, &named, &difference(&before, &after)).await? {
             ctx.console
                 .print(format_args!("The settings, with times in UTC; `{} edit-config` changes them:", ctx.prog));
             ctx.console.print(tamada_config::yaml::dump(&section).trim_end());
@@ -213,27 +319,61 @@ async fn store(ctx: &mut Context, named: &NamedCluster, edit: impl Fn(&Document)
     Err(Failure::command("The configuration keeps being edited").with_hints([REPEAT.to_owned()]))
 }
 
-/// The rolling restart leaves out a member that has not noticed the change yet.
-async fn await_pending_restarts(ctx: &mut Context, named: &NamedCluster, trials: &Trials) -> Result<(), Failure> {
-    ctx.console.flush();
-    let deadline = Deadline::after(Duration::from_secs(3 * reload::loop_wait(named) + 30));
-    loop {
-        let cluster = ctx.read_again(named).await?.cluster;
-        let is_pending = |name| cluster.member(name).is_some_and(|member| member.pending_restart);
-        match trials.iter().find(|(name, trial)| trial.needs_restart && !is_pending(*name)) {
-            None => return Ok(()),
-            Some((name, _)) if deadline.has_passed() => {
-                return Err(Failure::Command(format!(
-                    "The settings are stored, but {name} reports no pending restart"
-                ))
-                .with_hints([format!("{} why", ctx.prog), REPEAT.to_owned()]));
-            }
-            Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
-        }
-    }
+/// The patch that turns `before` into `after`.
+pub(super) fn difference(before: &Document, after: &Document) -> Value {
+    let removed = before.keys().filter(|key| !after.contains_key(*key)).map(|key| (key.clone(), Value::Null));
+    let changed = after.iter().filter(|(key, value)| before.get(*key) != Some(value));
+    let changed = changed.map(|(key, value)| match (before.get(key), value) {
+        (Some(Value::Object(old)), Value::Object(new)) => (key.clone(), difference(old, new)),
+        _ => (key.clone(), value.clone()),
+    });
+    Value::Object(removed.chain(changed).collect())
 }
 
-async fn has_backup(ctx: &Context, named: &NamedCluster) -> bool {
-    let Some(leader) = named.cluster.leader_member() else { return false };
-    backups::fetch(ctx, leader, CatalogDepth::BackupsOnly).await.is_ok_and(|catalog| !catalog.backups.is_empty())
+/// Waits until the members use the stored settings, and their keys show that. Returns whether a restart is needed.
+async fn await_settings(
+    ctx: &mut Context,
+    named: &NamedCluster,
+    repository: Option<&RepositoryUrl>,
+    trials: &Trials,
+) -> Result<bool, Failure> {
+    ctx.console.flush();
+    let request = TrialRequest { step: TrialStep::Apply, ..trial_request(ctx, repository, None)? };
+    let (deadline, mut needs_restart) =
+        (Deadline::after(Duration::from_secs(3 * reload::loop_wait(named) + 30)), false);
+    for (name, trial) in trials {
+        needs_restart |= loop {
+            let cluster = ctx.read_again(named).await?.cluster;
+            let applied = match cluster.member(name) {
+                Some(member) => has_applied(ctx, member, &request, trial).await,
+                None => Err("it is down".to_owned()),
+            };
+            match applied {
+                Ok(needs_restart) => break needs_restart,
+                Err(reason) if deadline.has_passed() => {
+                    let message = format!("The settings are stored, but {name} does not use them: {reason}");
+                    return Err(Failure::Command(message).with_hints([format!("{} why", ctx.prog), REPEAT.to_owned()]));
+                }
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        };
+    }
+    Ok(needs_restart)
+}
+
+/// Returns whether the member needs a restart. The rolling restart would leave out one that does not report that yet.
+async fn has_applied(ctx: &Context, member: &Member, request: &TrialRequest, trial: &Passed) -> Result<bool, String> {
+    if !member.supports_pitr {
+        return Err("it has not read the new configuration".to_owned());
+    }
+    let needs_restart = match call(ctx, member, request).await? {
+        TrialResponse::Applied { needs_restart } => needs_restart,
+        TrialResponse::Passed { .. } | TrialResponse::Stanzas { .. } | TrialResponse::Failed { .. } => {
+            trial.needs_restart
+        }
+    };
+    match (needs_restart, member.pending_restart_reason.contains_key("archive_mode")) {
+        (true, false) => Err("it reports no pending restart".to_owned()),
+        _ => Ok(needs_restart),
+    }
 }

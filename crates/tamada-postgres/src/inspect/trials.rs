@@ -99,7 +99,7 @@ impl Postgres {
             FILE_MISSING if error.is_empty() => ArchiveTrial::Unsupported("archive_command turns off pgBackRest's log"),
             0 => ArchiveTrial::Unsupported("pgBackRest skipped the file, as it does beyond archive-push-queue-max"),
             code => {
-                let quote = pgbackrest::one_line(&error.lines().take(2).collect::<Vec<_>>().join(" "));
+                let quote = first_lines(error, 2);
                 ArchiveTrial::Failed(format!("archive_command exited with code {code}: {quote}"))
             }
         })
@@ -121,7 +121,7 @@ impl Postgres {
         if let Some(line) = object_store_line(push, log, &format!("tamada-doctor-{name}")) {
             let output = child::output(child::shell_in(&self.data_dir(), &line), timeout).await?;
             if !output.ok() {
-                let quote = pgbackrest::one_line(output.stderr.lines().next().unwrap_or_default());
+                let quote = first_lines(&output.stderr, 1);
                 return Ok(ArchiveTrial::Failed(format!("the repository is not writable: {quote}")));
             }
         }
@@ -140,6 +140,12 @@ impl Postgres {
         }
         Ok(ArchiveTrial::Unsupported("only a plain pgbackrest archive-push can be tried without archiving a file"))
     }
+}
+
+/// The beginning of pgBackRest's error, unless the cause is in a response of S3 at its end.
+fn first_lines(error: &str, count: usize) -> String {
+    let beginning = || error.lines().take(count).collect::<Vec<_>>().join(" ");
+    pasteable::mask(&pgbackrest::s3_error::summary(error).unwrap_or_else(|| pgbackrest::one_line(&beginning())))
 }
 
 struct LoggedRepository<'a> {

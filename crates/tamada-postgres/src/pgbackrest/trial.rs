@@ -7,12 +7,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use tamada_model::document::{boolean, scalar_text};
-use tamada_model::{CatalogDepth, CatalogError, ManagedRepository, PostgresConfig, Role, SystemId};
+use tamada_model::document::scalar_text;
+use tamada_model::{CatalogDepth, CatalogError, ManagedRepository, PostgresConfig, RepositoryUrl, Role, SystemId};
 use tamada_net::clock::Deadline;
 use tokio::sync::Mutex;
 
-use super::{Repository, info};
+use super::{Repository, config_file, info};
+use crate::client::Client;
 use crate::connect::{StatementTimeout, os_user_name};
 use crate::process::{child, pasteable};
 use crate::{PgError, Postgres};
@@ -20,10 +21,15 @@ use crate::{PgError, Postgres};
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// pgBackRest retries a connection for this many seconds before it says why that fails.
 const IO_TIMEOUT: &str = "--io-timeout=5";
+/// How long a trial waits for a server that is starting or restarting.
+const START_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// While `archive_mode` is off, only `reset_val` shows the command.
 const ARCHIVING: &str = "SELECT name, reset_val, sourcefile FROM pg_catalog.pg_settings \
     WHERE name IN ('archive_mode', 'archive_command', 'archive_library')";
+const ALTERED: &str = "SELECT lower(name), setting FROM pg_catalog.pg_file_settings \
+    WHERE sourcefile LIKE '%/postgresql.auto.conf' AND lower(name) IN ('archive_mode', 'archive_command')";
 
 #[derive(Debug, thiserror::Error)]
 pub enum TrialError {
@@ -40,8 +46,11 @@ pub enum TrialError {
     NotRunning(PgError),
     #[error("{0} is inside the data directory")]
     InDataDir(String),
-    #[error("it has no S3 keys\nHint: give --s3-key, or set backup.s3_key and backup.s3_key_secret in its file")]
-    NoKeys,
+    #[error(
+        "pgBackRest prefers the agent's variable {0} to the agent's file\nHint: remove the variable, and restart the \
+         agent and PostgreSQL"
+    )]
+    Overridden(String),
     #[error(
         "its backup.pgbackrest.config names a file of your own\nHint: remove that key, or leave --repo out to add only \
          the schedule"
@@ -52,6 +61,10 @@ pub enum TrialError {
          own and add only the schedule, leave --repo out"
     )]
     ForeignArchiving { name: String, value: String, place: String },
+    #[error("it has not read the new configuration")]
+    NotRead,
+    #[error("its archive_command is still '{0}'")]
+    NotReloaded(String),
     #[error("archive_mode is off\nHint: turn archiving on for your pgbackrest.conf, or give --repo")]
     NotArchiving,
     #[error(
@@ -78,9 +91,17 @@ impl From<PgError> for TrialError {
     }
 }
 
+#[derive(Clone, Copy)]
+pub enum TrialAction {
+    LeaveMark(u64),
+    RemoveMarks,
+    ListStanzas,
+}
+
 #[derive(Default)]
 pub struct TrialResult {
     pub marks: Vec<u64>,
+    pub stanzas: Vec<String>,
     pub needs_restart: bool,
     pub repository_host: Option<String>,
 }
@@ -88,6 +109,7 @@ pub struct TrialResult {
 impl Postgres {
     /// Checks the operator's own configuration.
     pub async fn try_own_repository(&self) -> Result<TrialResult, TrialError> {
+        drop(self.connect_once_started().await?);
         let catalog = self.backup_catalog(CatalogDepth::BackupsOnly).await?;
         self.require_own_stanza(catalog.stanza, catalog.system_id)?;
         if !self.primary_settings().await?.archives {
@@ -102,11 +124,11 @@ impl Postgres {
         Ok(TrialResult { repository_host: repository_host(&help), ..TrialResult::default() })
     }
 
-    /// Leaves a mark in the repository of `proposed`. Without `mark`, it removes all marks.
+    /// Works on the repository of `proposed`, with files of its own.
     pub async fn try_repository(
         &self,
         mut proposed: PostgresConfig,
-        mark: Option<u64>,
+        action: TrialAction,
     ) -> Result<TrialResult, TrialError> {
         static TURN: Mutex<()> = Mutex::const_new(());
         let deadline = Deadline::after(TIMEOUT);
@@ -116,14 +138,23 @@ impl Postgres {
         managed.directory.as_mut_os_string().push(".trial");
         let managed = (**managed).clone();
         (tool.config, tool.repo) = (Some(managed.config_file()), None);
-        let repository = Repository { config: tool.clone(), deadline };
+        let repository = Repository { config: tool.clone(), deadline, major: self.major() };
         let marks = format!("tamada-setup-{}", tool.stanza);
         let trial = async {
             self.write_pgbackrest_files(Some(proposed.clone())).await?;
-            let Some(mark) = mark else {
-                repository.run(&["repo-rm", IO_TIMEOUT, "--recurse", &marks]).await?;
-                return Ok(TrialResult::default());
+            let mark = match action {
+                TrialAction::LeaveMark(mark) => mark,
+                TrialAction::RemoveMarks => {
+                    repository.run(&["repo-rm", IO_TIMEOUT, "--recurse", &marks]).await?;
+                    return Ok(TrialResult::default());
+                }
+                TrialAction::ListStanzas => {
+                    return Ok(TrialResult { stanzas: list(&repository, "archive").await?, ..TrialResult::default() });
+                }
             };
+            if let Some(variable) = config_file::overriding_variable(&proposed) {
+                return Err(TrialError::Overridden(variable));
+            }
             let needs_restart = self.check_archiving(&proposed, &managed.archive_command).await?;
             check_place(&managed, &proposed.data_dir, deadline).await?;
             let (listing, stanza) = (repository.json(&["info", IO_TIMEOUT]).await?, &repository.config.stanza);
@@ -133,9 +164,8 @@ impl Postgres {
             let path = format!("--repo1-path={}/{marks}/{mark}", managed.url.path.trim_end_matches('/'));
             let online = if self.role() == Role::Primary { "--online" } else { "--no-online" };
             repository.run(&["stanza-create", IO_TIMEOUT, online, &path]).await?;
-            let found = repository.json(&["repo-ls", IO_TIMEOUT, &marks]).await?;
-            let marks = found.as_object().into_iter().flatten().filter_map(|(name, _)| name.parse().ok()).collect();
-            Ok(TrialResult { marks, needs_restart, repository_host: None })
+            let marks = list(&repository, &marks).await?.iter().filter_map(|name| name.parse().ok()).collect();
+            Ok(TrialResult { marks, needs_restart, ..TrialResult::default() })
         };
         let result: Result<TrialResult, TrialError> = trial.await;
         // The next trial overwrites files that stay.
@@ -144,20 +174,60 @@ impl Postgres {
         result
     }
 
+    /// The names of the stanzas in the repository that is in force.
+    pub async fn stanzas(&self) -> Result<Vec<String>, PgError> {
+        self.write_pgbackrest_config().await?;
+        list(&self.repository()?, "archive").await
+    }
+
+    /// Removes the placeholders that `ALTER SYSTEM` has set, which would override the implied settings. Fails until the
+    /// server has the command that archives to `url`, and then returns whether `archive_mode` is off.
+    pub async fn apply_repository(&self, url: &RepositoryUrl) -> Result<bool, TrialError> {
+        let config = self.config();
+        let managed = super::managed(&config).filter(|managed| managed.url == *url).ok_or(TrialError::NotRead)?;
+        self.write_pgbackrest_config().await?;
+        let mut client = self.connect_once_started().await?;
+        for row in client.query(ALTERED).await?.iter().flatten() {
+            let (name, value) = (row.text(0), row.text(1));
+            if ManagedRepository::is_placeholder(&name, &value) {
+                tracing::info!("removing {name} = '{value}' from postgresql.auto.conf, for backup.repository");
+                client.query(&format!("ALTER SYSTEM RESET {name}")).await?;
+                client.query("SELECT pg_catalog.pg_reload_conf()").await?;
+            }
+        }
+        let rows = client.query(ARCHIVING).await?.concat();
+        let setting = |name: &str| rows.iter().find(|row| row.text(0) == name).map(|row| row.text(1));
+        match setting("archive_command").unwrap_or_default() {
+            command if command == managed.archive_command => Ok(setting("archive_mode").as_deref() == Some("off")),
+            command => Err(TrialError::NotReloaded(pasteable::mask(&command))),
+        }
+    }
+
+    async fn connect_once_started(&self) -> Result<Client, PgError> {
+        let deadline = Deadline::after(START_TIMEOUT);
+        loop {
+            match self.connect_locally("diagnostics", StatementTimeout::Short).await {
+                Err(PgError::Unreachable { .. } | PgError::Rejecting { .. }) if !deadline.has_passed() => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
     fn require_own_stanza(&self, stanza: String, theirs: SystemId) -> Result<(), TrialError> {
         let is_foreign = self.shared().system_id.is_some_and(|ours| ours != theirs);
         if is_foreign { Err(TrialError::OtherCluster { stanza, theirs }) } else { Ok(()) }
     }
 
-    /// Fails if a setting would override the implied ones, or if they would end another archiving. Returns whether
+    /// Fails if another archiving would override the implied settings, or be ended by them. Returns whether
     /// `archive_mode` is off.
     async fn check_archiving(&self, proposed: &PostgresConfig, command: &str) -> Result<bool, TrialError> {
         let refusal = |name: &str, value: &str, place: &str| {
             Err(TrialError::ForeignArchiving { name: name.into(), value: pasteable::mask(value), place: place.into() })
         };
         let is_conflict = |name: &str, value: &str| match name.to_ascii_lowercase().as_str() {
-            "archive_mode" => boolean(&value.into()) == Some(false),
-            "archive_command" => value != command,
+            "archive_command" => value != command && !ManagedRepository::is_placeholder(name, value),
             "archive_library" => !value.is_empty(),
             _ => false,
         };
@@ -166,19 +236,24 @@ impl Postgres {
                 return refusal(name, &scalar_text(value), "postgresql.parameters");
             }
         }
-        let rows = self.connect_locally("diagnostics", StatementTimeout::Short).await?.query(ARCHIVING).await?;
+        let rows = self.connect_once_started().await?.query(ARCHIVING).await?;
         let mut is_off = false;
         for row in rows.iter().flatten() {
             let (name, value, file) = (row.text(0), row.text(1), row.text(2));
             is_off |= name == "archive_mode" && value == "off";
             // The agent's own file is about to follow the parameters above.
-            let is_in_use = name != "archive_mode" && !value.is_empty() && Path::new(&file) != self.conf_path();
-            if is_conflict(&name, &value) && (is_in_use || file.ends_with("postgresql.auto.conf")) {
+            if is_conflict(&name, &value) && Path::new(&file) != self.conf_path() {
                 return refusal(&name, &value, &file);
             }
         }
         Ok(is_off)
     }
+}
+
+/// The names in a directory of the repository; none if it does not exist.
+async fn list(repository: &Repository, directory: &str) -> Result<Vec<String>, PgError> {
+    let found = repository.json(&["repo-ls", IO_TIMEOUT, directory]).await?;
+    Ok(found.as_object().into_iter().flatten().map(|(name, _)| name.clone()).filter(|name| name != ".").collect())
 }
 
 /// Newer versions show `<multi>` if the repositories differ, and one of them may then be local.
@@ -190,8 +265,7 @@ fn repository_host(help: &str) -> Option<String> {
 async fn check_place(managed: &ManagedRepository, data_dir: &Path, deadline: Deadline) -> Result<(), TrialError> {
     let path = &managed.url.path;
     if managed.url.s3.is_some() {
-        let has_keys = managed.s3_key.is_some() || managed.options.keys().any(|name| name.starts_with("repo1-s3-key"));
-        return if has_keys { Ok(()) } else { Err(TrialError::NoKeys) };
+        return Ok(());
     }
     if Path::new(path).starts_with(data_dir) {
         return Err(TrialError::InDataDir(path.clone()));

@@ -51,7 +51,8 @@ impl ToolExit {
         let is_error =
             |line: &&String| ["ERROR: ", "error: ", "FATAL: ", "ASSERT: "].iter().any(|level| line.contains(level));
         let quoted = self.last_lines.iter().find(is_error).or(self.last_lines.last());
-        let detail = quoted.cloned().unwrap_or_else(|| "it printed nothing".to_owned());
+        let detail = crate::pgbackrest::s3_error::summary(&self.last_lines.join("\n")).or_else(|| quoted.cloned());
+        let detail = detail.unwrap_or_else(|| "it printed nothing".to_owned());
         Err(PgError::Exited { tool: self.program, code: self.code.to_string(), detail })
     }
 }

@@ -3,8 +3,8 @@
 use tamada_config::secrets::{Name, Sealed};
 use tamada_config::{Layers, backup_repository, check_running, format_errors};
 use tamada_model::RepositoryUrlError;
-use tamada_postgres::{TrialError, TrialResult};
-use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
+use tamada_postgres::{TrialAction, TrialError, TrialResult};
+use tamada_wire::backup_trial::{TrialRequest, TrialResponse, TrialStep};
 
 use super::Collector;
 
@@ -29,6 +29,9 @@ impl Collector {
     async fn run_trial(&self, layers: &Layers, request: TrialRequest) -> Result<TrialResponse, Refusal> {
         let Layers { local, dynamic, checked } = layers;
         let url = request.repository.as_deref().map(str::parse).transpose()?;
+        if let (TrialStep::Apply, Some(url)) = (request.step, &url) {
+            return Ok(TrialResponse::Applied { needs_restart: Box::pin(self.postgres.apply_repository(url)).await? });
+        }
         let secrets = Sealed::parse(request.secrets.as_deref().unwrap_or_default()).open(&checked.secrets_keys);
         if request.secrets.is_some() && secrets.get(Name::S3).is_none() {
             return Err(Refusal::OtherKey);
@@ -39,8 +42,13 @@ impl Collector {
         let proposed = proposed.map_err(|errors| Refusal::Invalid(format_errors(&errors)))?.postgres;
         let config_file =
             proposed.pgbackrest.as_ref().and_then(|tool| Some(tool.config.as_ref()?.display().to_string()));
-        let TrialResult { marks, needs_restart, repository_host } = match url {
-            Some(_) => Box::pin(self.postgres.try_repository(proposed, request.mark)).await?,
+        if request.step == TrialStep::ListStanzas {
+            let listed = Box::pin(self.postgres.try_repository(proposed, TrialAction::ListStanzas)).await?;
+            return Ok(TrialResponse::Stanzas { names: listed.stanzas });
+        }
+        let action = request.mark.map_or(TrialAction::RemoveMarks, TrialAction::LeaveMark);
+        let TrialResult { marks, needs_restart, repository_host, .. } = match url {
+            Some(_) => Box::pin(self.postgres.try_repository(proposed, action)).await?,
             None => Box::pin(self.postgres.try_own_repository()).await?,
         };
         Ok(TrialResponse::Passed { marks, config_file, needs_restart, repository_host })

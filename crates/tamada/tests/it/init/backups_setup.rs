@@ -1,11 +1,17 @@
 //! `tamadactl backups setup`, `tamada init --backup-repo`, and cloning from the repository.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
 use std::path::Path;
+use std::sync::{Arc, OnceLock};
+
+use serde_json::json;
 
 use super::hosts::Hosts;
 use super::{on_hosts, refused};
 use crate::cluster::wait;
+use crate::testbed::machine::Machine;
 
 const FROM_BACKUP: &str = "replica has been created using backup ";
 const FROM_PRIMARY: &str = "replica has been created using basebackup";
@@ -52,8 +58,12 @@ fn one_command_sets_up_backups_and_an_added_host_is_cloned_from_them() {
         assert!(!hosts.succeeds(0, "tamadactl show-config").contains("backup"));
         assert_eq!(fs::read_dir(&private).unwrap().count(), 0);
 
+        // Placeholders give way, and a restart that is pending already does not stand in for the set-up's own.
+        hosts.succeeds(0, "tamadactl edit-config --force -p 'archive_command=cd .' -p max_files_per_process=900");
+        sql(&hosts, 1, "alter system set archive_command = '/bin/true'");
         let setup = format!("tamadactl backups setup --repo {shared}");
         eprintln!("{}", hosts.succeeds(2, &format!("{setup} --force")));
+        (0..2).for_each(|host| assert!(sql(&hosts, host, "show archive_command").contains("archive-push")));
         let again = hosts.succeeds(0, &setup);
         let by_hand = again.lines().find_map(|line| line.strip_prefix("By hand on db1: sudo -u postgres ")).unwrap();
         assert_eq!(hosts.succeeds(0, by_hand).matches("full backup:").count(), 1);
@@ -79,7 +89,7 @@ fn a_killed_setup_is_repeated_and_a_clone_survives_a_bad_repository() {
         let (first, shared) = (directory(&hosts, "first"), directory(&hosts, "shared"));
         let setup = format!("tamadactl backups setup --force --repo {first}");
         for (change, place) in
-            [("set archive_command = 'true'", "postgresql.auto.conf"), ("reset archive_command", "Aborted")]
+            [("set archive_command = 'cp %p /absent'", "postgresql.auto.conf"), ("reset archive_command", "Aborted")]
         {
             sql(&hosts, 1, &format!("alter system {change}"));
             sql(&hosts, 1, "select pg_reload_conf()");
@@ -87,11 +97,11 @@ fn a_killed_setup_is_repeated_and_a_clone_survives_a_bad_repository() {
         }
         // The agent's runs need no rule for the socket, and follow a new password.
         hosts.succeeds(0, "tamadactl hba remove 'local all all peer'");
-        hosts.succeeds(
-            0,
-            &format!("{setup} >out & until grep -q 'Step 1' out; do kill -0 $! || exit; sleep 0.05; done; kill -9 $!"),
-        );
-        wait("the repeated command succeeds", || hosts.run(0, &setup).inspect_err(|text| eprintln!("{text}")).ok());
+        for line in ["Trying the repository on db2", "The settings", "Step 1", "Step . of .: [Ss]witch"] {
+            let wait = format!("until grep -q '{line}' out; do kill -0 $! || {{ cat out; exit 1; }}; sleep 0.05; done");
+            hosts.succeeds(0, &format!(": >out; {setup} >out 2>&1 & {wait}; kill -9 $!"));
+        }
+        hosts.succeeds(0, &setup);
         hosts.succeeds(0, "tamadactl password rotate superuser");
         hosts.succeeds(0, &format!("tamadactl backups setup --force --repo {shared}"));
         hosts.succeeds(0, "tamadactl hba add 'local all all peer'");
@@ -221,15 +231,49 @@ fn an_operators_own_configuration_gets_the_schedule_and_stays_as_it_is() {
 }
 
 /// Installs a cluster of this one host, and returns when it accepts writes.
-fn start_alone(hosts: &mut Hosts, host: usize, environment: &str, options: &str) {
+pub(super) fn start_alone(hosts: &mut Hosts, host: usize, environment: &str, options: &str) {
     hosts.succeeds(host, &format!("{environment} tamada init --name main db1=10.0.0.{} {options}", host + 1));
     hosts.succeeds(host, &hosts.install_command(host, "main/db1"));
     hosts.start(host);
     hosts.wait_for_replicas(host, 0);
 }
 
-fn wait_for_backup(hosts: &Hosts, host: usize) {
+pub(super) fn wait_for_backup(hosts: &Hosts, host: usize) {
     wait("a backup", || hosts.run(host, "tamadactl backups -f tsv").ok().filter(|table| table.contains("\tfull\t")));
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn the_first_try_succeeds_whatever_came_before() {
+    on_hosts(1, |mut hosts| {
+        let (first, second) = (directory(&hosts, "first"), directory(&hosts, "second"));
+        hosts.succeeds(0, "tamada init --name main db1=10.0.0.1");
+        hosts.set_up(0, "db1");
+        wait("the DCS responds", || hosts.run(0, "tamadactl list").ok());
+        let set_up = |repository: &str, backups: usize| {
+            eprintln!("{}", hosts.succeeds(0, &format!("tamadactl backups setup --force --repo {repository}")));
+            let found = hosts.succeeds(0, &format!("ls {repository}/backup/main"));
+            assert_eq!(found.lines().filter(|name| name.ends_with('F')).count(), backups, "{found}");
+        };
+        set_up(&first, 1);
+        let started = sql(&hosts, 0, "select pg_postmaster_start_time()");
+        set_up(&second, 1);
+        hosts.succeeds(0, &format!("rm -r {second}/*"));
+        (0..3).for_each(|_| set_up(&second, 1));
+
+        hosts.succeeds(0, "tamadactl edit-config --force -p archive_command=true");
+        wait("the placeholder", || (sql(&hosts, 0, "show archive_command").len() == 4).then_some(()));
+        sql(&hosts, 0, "create table unarchived ()");
+        archive_wal(&hosts, 0);
+        set_up(&second, 2);
+
+        hosts.succeeds(0, "tamadactl edit-config --force -s backup=null -p archive_mode=on");
+        wait("no command", || sql(&hosts, 0, "show archive_command").is_empty().then_some(()));
+        sql(&hosts, 0, "alter system set archive_command = 'cd .'");
+        sql(&hosts, 0, "select pg_reload_conf()");
+        set_up(&first, 2);
+        assert_eq!(sql(&hosts, 0, "select pg_postmaster_start_time()"), started);
+    });
 }
 
 #[test]
@@ -273,32 +317,37 @@ fn a_lost_cluster_is_restored_and_a_new_one_leaves_its_backups_alone() {
     });
 }
 
+pub(super) const SECRET: &str = "not/to+be-shown";
+
+/// Starts MinIO with one bucket, and returns the quoted URL of a path in that.
+pub(super) fn start_s3(hosts: &mut Hosts, host: usize, programs: &str) -> impl Fn(&str) -> String + use<> {
+    let (home, address) = (hosts.home(host).display().to_string(), format!("10.0.0.{}", host + 1));
+    // The S3 server borrows the certificate of a cluster that never runs.
+    hosts.succeeds(host, &format!("tamada init --name s3 s3={address} && mkdir -p certs data/bucket"));
+    hosts.succeeds(host, "cp s3/s3/host.crt certs/public.crt && cp s3/s3/host.key certs/private.key");
+    let server = format!(
+        "cd {home}; HOME=$PWD MINIO_UPDATE=off MINIO_BROWSER=off MINIO_ROOT_USER=tester MINIO_ROOT_PASSWORD={SECRET} \
+         exec {programs}/minio server --address {address}:9000 --certs-dir certs data"
+    );
+    hosts.cluster.start_program(host, Path::new("/bin/sh"), &["-c".as_ref(), server.as_ref()]);
+    wait("the S3 server", || hosts.cluster.log(host).contains("API:").then_some(()));
+    move |path: &str| format!("'s3://bucket/{path}?endpoint={address}:9000&ca-file={home}/s3/ca/ca.crt'")
+}
+
 #[test]
 #[ignore = "make test-all"]
 fn backups_go_to_s3_and_the_keys_stay_secret() {
-    const SECRET: &str = "not/to+be-shown";
     let Ok(programs) = std::env::var("TAMADA_TEST_S3_BIN") else {
         return tamada_testing::skip("TAMADA_TEST_S3_BIN is not set");
     };
     on_hosts(5, |mut hosts| {
         hosts.succeeds(0, "tamada init --name main db1=10.0.0.1 db2=10.0.0.2 --witness 10.0.0.3");
-        // The S3 server borrows the certificate of a cluster that never runs.
-        hosts.succeeds(3, "tamada init --name s3 s3=10.0.0.4 && mkdir -p certs data/bucket");
-        hosts.succeeds(3, "cp s3/s3/host.crt certs/public.crt && cp s3/s3/host.key certs/private.key");
-        let home = hosts.home(3).display().to_string();
-        let server = format!(
-            "cd {home}; HOME=$PWD MINIO_UPDATE=off MINIO_BROWSER=off MINIO_ROOT_USER=tester MINIO_ROOT_PASSWORD={SECRET} \
-             exec {programs}/minio server --address 10.0.0.4:9000 --certs-dir certs data"
-        );
-        hosts.cluster.start_program(3, Path::new("/bin/sh"), &["-c".as_ref(), server.as_ref()]);
+        let url = start_s3(&mut hosts, 3, &programs);
         for (host, name) in ["db1", "db2", "witness"].into_iter().enumerate() {
             hosts.set_up(host, name);
         }
         leader(&hosts);
-        wait("the S3 server", || hosts.cluster.log(3).contains("API:").then_some(()));
-        let url = |path| format!("'s3://bucket/{path}?endpoint=10.0.0.4:9000&ca-file={home}/s3/ca/ca.crt'");
         let setup = format!("tamadactl backups setup --force --repo {}", url("one"));
-        refused(&hosts, &setup, "has no S3 keys");
         refused(&hosts, &format!("echo wrong | {setup} --s3-key tester"), "403");
         hosts.succeeds(0, &format!("echo {SECRET} | {setup} --s3-key tester"));
         assert!(reinit(&hosts, 1 - leader(&hosts)).contains(FROM_BACKUP));
@@ -318,5 +367,92 @@ fn backups_go_to_s3_and_the_keys_stay_secret() {
         let keys = format!("AWS_ACCESS_KEY_ID=tester AWS_SECRET_ACCESS_KEY={SECRET}");
         start_alone(&mut hosts, 4, &keys, &format!("--backup-repo {}", url("two")));
         wait_for_backup(&hosts, 4);
+    });
+}
+
+/// A key, its secret and its session token from the STS of MinIO on the second host.
+pub(super) fn temporary_keys(hosts: &Hosts) -> [String; 3] {
+    let request = format!(
+        "curl -sS --noproxy '*' --cacert s3/ca/ca.crt --aws-sigv4 aws:amz:us-east-1:sts -u tester:{SECRET} \
+         -d 'Action=AssumeRole&Version=2011-06-15' https://10.0.0.2:9000/"
+    );
+    let response = hosts.succeeds(1, &request);
+    ["AccessKeyId", "SecretAccessKey", "SessionToken"].map(|name| {
+        let (_, rest) = response.split_once(&format!("<{name}>")).unwrap_or_else(|| panic!("{response}"));
+        rest.split_once('<').unwrap().0.to_owned()
+    })
+}
+
+/// Stands in for EC2's metadata service, on the loopback device of the host's own network namespace. The host has a
+/// role once the returned cell has its keys.
+pub(super) fn serve_instance_metadata(machine: &Machine) -> Arc<OnceLock<[String; 3]>> {
+    machine.ip("address add 169.254.169.254/32 dev lo");
+    let listener = machine.run(|| TcpListener::bind("169.254.169.254:80").unwrap());
+    let role = Arc::new(OnceLock::<[String; 3]>::new());
+    let keys = role.clone();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let head: Vec<_> =
+                BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+            let (status, body) = match (head.first().and_then(|line| line.split(' ').nth(1)), keys.get()) {
+                (Some("/latest/api/token"), _) => (200, "session".to_owned()),
+                (Some("/latest/meta-data/iam/security-credentials"), Some(_)) => (200, "backups".to_owned()),
+                (Some("/latest/meta-data/iam/security-credentials/backups"), Some([key, secret, token])) => {
+                    let keys = json!({
+                        "Code": "Success", "AccessKeyId": key, "SecretAccessKey": secret, "Token": token,
+                        "Expiration": "2100-01-01T00:00:00Z",
+                    });
+                    (200, keys.to_string())
+                }
+                _ => (404, String::new()),
+            };
+            let response =
+                format!("HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+            let _ = stream.write_all(response.as_bytes());
+        }
+    });
+    role
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn s3_works_with_temporary_keys_and_with_an_instance_role() {
+    let Ok(programs) = std::env::var("TAMADA_TEST_S3_BIN") else {
+        return tamada_testing::skip("TAMADA_TEST_S3_BIN is not set");
+    };
+    on_hosts(2, |mut hosts| {
+        let role = serve_instance_metadata(hosts.cluster.testbed.machine(0));
+        let url = start_s3(&mut hosts, 1, &programs);
+        start_alone(&mut hosts, 0, "", "");
+        let setup = format!("tamadactl backups setup --force --repo {}", url("one"));
+        let with = |[key, secret, token]: &[String; 3]| {
+            format!("printf '%s\\n' '{secret}' '{token}' | tamadactl backups setup --s3-key {key} --s3-token")
+        };
+        let set_up_with = |keys: &[String; 3]| format!("{} --force --repo {}", with(keys), url("one"));
+        let file = || hosts.succeeds(0, "cat postgresql/main/pgbackrest-main-db1/pgbackrest.conf");
+        let [first, second, third] = [(); 3].map(|()| temporary_keys(&hosts));
+        refused(&hosts, &setup, "has no S3 keys, and gets none from an instance role");
+        refused(&hosts, &format!("echo '{}' | {setup} --s3-key {}", first[1], first[0]), "has no session token");
+        let mixed = [first[0].clone(), first[1].clone(), second[2].clone()];
+        refused(&hosts, &set_up_with(&mixed), "expired or are wrong");
+        hosts.succeeds(0, &set_up_with(&first));
+        refused(&hosts, &with(&mixed), "expired or are wrong");
+        let started = sql(&hosts, 0, "select pg_postmaster_start_time()");
+
+        hosts.succeeds(0, &with(&second));
+        wait("the renewed token", || file().contains(&second[2]).then_some(()));
+        hosts.succeeds(0, &format!("tamadactl pause --wait && {} && tamadactl resume --wait", with(&third)));
+        wait("the token from the pause", || file().contains(&third[2]).then_some(()));
+        sql(&hosts, 0, "create table t ()");
+        archive_wal(&hosts, 0);
+        assert_eq!(hosts.succeeds(0, "tamadactl backups -f tsv").matches("\tfull\t").count(), 1);
+
+        role.set(temporary_keys(&hosts)).unwrap();
+        hosts.succeeds(0, "tamadactl backups setup --s3-key ''");
+        wait("the role", || file().contains("key-type=auto").then_some(()));
+        hosts.succeeds(0, "tamadactl backup && tamadactl backups verify");
+        assert_eq!(sql(&hosts, 0, "select pg_postmaster_start_time()"), started);
+        let shown = hosts.succeeds(0, "tamadactl show-config --effective") + &hosts.cluster.log(0);
+        assert!([first, second, third].iter().flat_map(|keys| &keys[1..]).all(|secret| !shown.contains(secret)));
     });
 }
