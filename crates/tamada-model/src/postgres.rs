@@ -43,6 +43,8 @@ pub struct PostgresFacts {
     pub former_name: Option<MemberName>,
     /// What a major upgrade has left on this host.
     pub upgrade: Option<crate::LocalUpgrade>,
+    /// `Some` while the bootstrap waits for the operator.
+    pub stopped_recovery: Option<StoppedRecovery>,
 }
 
 /// The potential data loss of a failover: whatever the former leader wrote after `from`.
@@ -196,11 +198,9 @@ pub struct DataDirInfo {
 pub struct BootstrapMethod {
     pub name: String,
     pub status: MethodStatus,
-    /// `Some` while the bootstrap waits for the operator.
-    pub stopped_recovery: Option<StoppedRecovery>,
 }
 
-/// Why the recovery of restored data has stopped without a promotion, and what the operator can do.
+/// Why a restore has not begun, or its recovery has stopped without a promotion, and what the operator can do.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoppedRecovery {
     pub cause: String,

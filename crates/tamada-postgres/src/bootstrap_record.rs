@@ -34,6 +34,11 @@ pub(crate) fn promote_file(config: &PostgresConfig) -> PathBuf {
     config.data_dir.join("tamada.promote")
 }
 
+/// The former cluster's settings, as the restored backup had them.
+pub(crate) fn backed_up_settings(config: &PostgresConfig) -> PathBuf {
+    config.data_dir.join("tamada.restored.json")
+}
+
 pub(crate) fn keeps_data(section: &Document) -> bool {
     section.get("keep_data").is_some_and(truthy)
 }
@@ -60,7 +65,7 @@ pub(crate) fn unfinished(config: &PostgresConfig) -> Option<String> {
 pub(crate) fn method(config: &PostgresConfig) -> Option<BootstrapMethod> {
     let Some((name, section)) = &config.bootstrap.method else {
         let status = unfinished(config).map(|_| MethodStatus::Unfinished)?;
-        return Some(BootstrapMethod { name: String::new(), status, stopped_recovery: None });
+        return Some(BootstrapMethod { name: String::new(), status });
     };
     let status = match read(config) {
         Some((stage, _)) if stage == UNFINISHED => MethodStatus::Unfinished,
@@ -69,7 +74,7 @@ pub(crate) fn method(config: &PostgresConfig) -> Option<BootstrapMethod> {
         Some(_) | None if keeps_data(section) => MethodStatus::Due,
         Some(_) | None => MethodStatus::NeedsEmptyDirectory,
     };
-    Some(BootstrapMethod { name: name.clone(), status, stopped_recovery: None })
+    Some(BootstrapMethod { name: name.clone(), status })
 }
 
 /// Records that the method's command has succeeded.
@@ -84,6 +89,7 @@ pub(crate) fn close(config: &PostgresConfig) -> Result<(), PgError> {
     files::restore_hba(config)?;
     files::remove(&promote_file(config))?;
     files::remove(&recovery_log(config))?;
+    files::remove(&backed_up_settings(config))?;
     write(config, DONE, &digest)
 }
 

@@ -82,6 +82,7 @@ fn facts(live: Live, role: Role) -> PostgresFacts {
         copied_slots: None,
         former_name: None,
         upgrade: None,
+        stopped_recovery: None,
     }
 }
 

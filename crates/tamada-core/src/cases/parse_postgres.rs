@@ -368,6 +368,9 @@ impl LocalPostgres {
             copied_slots: self.copied_slots.clone(),
             former_name: self.former_name.clone(),
             upgrade: None,
+            stopped_recovery: self
+                .recovery_stopped
+                .then(|| StoppedRecovery { cause: "the target was reached".into(), hint: "promote it".into() }),
             data: self.data(),
         }
     }
@@ -443,13 +446,7 @@ impl LocalPostgres {
             unfinished_rewind: self.unfinished_rewind,
             rewind_shows_no_write: self.rewind_shows_no_write,
             unfinished_restore: self.unfinished_restore,
-            bootstrap_method: self.bootstrap_method.map(|status| BootstrapMethod {
-                name: "restore".into(),
-                status,
-                stopped_recovery: self
-                    .recovery_stopped
-                    .then(|| StoppedRecovery { cause: "the target was reached".into(), hint: "promote it".into() }),
-            }),
+            bootstrap_method: self.bootstrap_method.map(|status| BootstrapMethod { name: "restore".into(), status }),
             newest_timeline,
             fingerprint: self.origin,
             received_fingerprint: self.received_origin,

@@ -79,6 +79,7 @@ impl PgModel {
             role: supervisor.role,
             former_name: None,
             upgrade: None,
+            stopped_recovery: None,
             pending_restart: PendingRestart::new(),
             pending_configuration: Default::default(),
             waits: waits(node, self.now),

@@ -200,7 +200,7 @@ fn in_standby_cluster(reason: &InStandbyCluster) -> Code {
 fn running_job(view: &View<'_>) -> Option<Code> {
     let JobView::Running { job, .. } = &view.observed.job else { return None };
     Some(match job {
-        Job::Bootstrap if super::postgres::stopped_recovery(view).is_some() => Code::RecoveryStopped,
+        Job::Bootstrap if view.postgres().stopped_recovery.is_some() => Code::RecoveryStopped,
         Job::Bootstrap | Job::PostBootstrap | Job::Clone { source: CloneSource::Remote(_), .. } => Code::Bootstrapping,
         Job::Clone { source: CloneSource::WithoutLeader, .. } => Code::Restoring,
         Job::Detach => Code::ChangingUpstream,

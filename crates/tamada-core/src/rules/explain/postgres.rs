@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tamada_model::{Code, ControlState, DataDir, Job, StoppedRecovery};
+use tamada_model::{Code, ControlState, Job};
 
 use crate::types::decision::Reason;
 use crate::types::state::JobFailure;
@@ -29,7 +29,7 @@ pub(super) fn explain(reason: &Reason, view: &View<'_>) -> Option<Text> {
         Reason::ActionInProgress { .. } | Reason::LockRenewedDuring { .. } => match &view.observed.job {
             JobView::Running { job: Job::CrashRecovery, .. } => why(crashed_primary(view)),
             JobView::Running { job: Job::Bootstrap, .. } => {
-                let stopped = stopped_recovery(view)?;
+                let stopped = view.postgres().stopped_recovery.as_ref()?;
                 why(&stopped.cause).hint(&stopped.hint)
             }
             JobView::Running { .. } | JobView::Idle => return None,
@@ -120,9 +120,4 @@ pub(super) fn consistency_point(view: &View<'_>) -> String {
     let control = view.present().and_then(|present| present.control.as_ref());
     let point = control.map(|control| control.min_recovery_end).filter(|lsn| !lsn.is_zero());
     point.map(|lsn| format!("; it accepts connections when it has replayed the WAL up to {lsn}")).unwrap_or_default()
-}
-
-pub(super) fn stopped_recovery<'v>(view: &'v View<'_>) -> Option<&'v StoppedRecovery> {
-    let DataDir::DataDirInfo(present) = &view.postgres().data else { return None };
-    present.bootstrap_method.as_ref()?.stopped_recovery.as_ref()
 }
