@@ -207,6 +207,18 @@ tests:
         exp_samples:
           - {labels: '{alertname="TamadaBackupTaskFails"}', value: 1}
 
+  - name: The newest backup is damaged, and holds the expiry
+    interval: 1m
+    input_series:
+      - {series: 'tamada_backup_problem{scope="main",name="a",problem="backup-damaged"}', values: 1x10}
+      - {series: 'tamada_backup_problem{scope="main",name="a",problem="expiry-held"}', values: 1x10}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="TamadaBackupProblem"}', value: 1}
+
   - name: No backup was ever taken
     interval: 1m
     input_series:

@@ -150,6 +150,14 @@ groups:
           summary: "The backup task {{ $labels.task }} of cluster {{ $labels.scope }} has failed"
           description: "Run: tamadactl doctor {{ $labels.scope }}"
 
+      - alert: TamadaBackupProblem
+        expr: max by (scope, problem) (tamada_backup_problem{problem!="expiry-held"}) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The backups of cluster {{ $labels.scope }} have the problem {{ $labels.problem }}"
+          description: "A restore may fail or lose commits. Run: tamadactl doctor {{ $labels.scope }}"
+
       - alert: TamadaNoBackup
         expr: max by (scope) (tamada_backup_last_timestamp_seconds) == 0
         for: 1h

@@ -4,11 +4,77 @@ use std::time::Duration;
 
 use tamada_model::{Wall, rough_duration};
 use tamada_wire::backup_tasks::{BackupTasks, Outcome, Task};
-use tamada_wire::events::one_line;
+use tamada_wire::events::{Kind, one_line};
 use tamada_wire::time::ZonedTime;
 
 pub const EXPIRY_WAITS: &str =
     "no backup expires until a verification succeeds, or `backups verify --cancel` dismisses the failure";
+
+/// What can be wrong with the repositories although every task succeeds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Problem {
+    NotRestorable,
+    Damaged,
+    Filling,
+    ExpiryHeld,
+}
+
+impl Problem {
+    pub const ALL: [Self; 4] = [Self::NotRestorable, Self::Damaged, Self::Filling, Self::ExpiryHeld];
+
+    /// The name of the finding and of the event.
+    pub fn name(self) -> &'static str {
+        ["not-restorable", "backup-damaged", "repository-filling", "expiry-held"][self as usize]
+    }
+
+    /// The event, and the text of the one that ends it.
+    pub fn event(self) -> (Kind, &'static str) {
+        match self {
+            Self::NotRestorable => (Kind::NotRestorable, "the newest archived commit can be restored again"),
+            Self::Damaged => (Kind::BackupDamaged, "the newest backup has no damaged pages"),
+            Self::Filling => (Kind::RepositoryFilling, "the repository has room again, or old backups expire"),
+            Self::ExpiryHeld => (Kind::ExpiryHeld, "old backups may expire again"),
+        }
+    }
+
+    /// `None` unless the primary has found this problem.
+    pub fn text(self, tasks: &BackupTasks) -> Option<String> {
+        let (check, expiry) = (tasks.check.as_ref()?, &tasks[Task::Expire]);
+        let is_waiting = expiry.is_requested() && expiry.running.is_none();
+        let text = match self {
+            Self::NotRestorable => format!("the newest commit cannot be restored: {}", check.unrestorable.as_ref()?),
+            Self::Damaged => format!("pgBackRest has found wrong checksums: {}", check.damaged.as_ref()?),
+            Self::Filling if is_waiting || expiry.failure().is_some() || check.expiry_held.is_some() => {
+                format!("the repository is filling up, and no backup expires: {}", check.short_of_space.as_ref()?)
+            }
+            Self::Filling => return None,
+            Self::ExpiryHeld => {
+                let unverified = tasks[Task::Verify].failure().filter(|_| is_waiting);
+                let why = check.expiry_held.as_deref().or(unverified.map(|_| "the last verification has failed"))?;
+                format!("the agents expire no backup, so the repository grows: {why}")
+            }
+        };
+        Some(one_line(&text))
+    }
+
+    pub fn remedy(self, tasks: &BackupTasks, scope: &str) -> String {
+        match self {
+            Self::NotRestorable if Task::ALL.into_iter().any(|task| task.is_backup() && tasks[task].is_requested()) => {
+                format!("a backup is requested; follow it with: tamadactl backups {scope}")
+            }
+            Self::NotRestorable => format!(
+                "check that the repository is mounted, and that archive_command stores every segment there; then: \
+                 tamadactl backup {scope}"
+            ),
+            Self::Damaged => format!(
+                "check the primary's disk; switch over to a replica, or rebuild those relations; then: tamadactl backup \
+                 {scope}"
+            ),
+            Self::Filling => format!("add space, or end what holds the expiry; see tamadactl backups {scope}"),
+            Self::ExpiryHeld => "fix that cause; old backups then expire after the next backup".to_owned(),
+        }
+    }
+}
 
 pub fn minute(at: Wall) -> String {
     format!("{} UTC", ZonedTime::utc(at).format("%Y-%m-%d %H:%M"))
@@ -27,6 +93,17 @@ pub fn last_restored(tasks: &BackupTasks) -> Option<String> {
 pub fn failure(tasks: &BackupTasks, task: Task) -> Option<String> {
     let (last, error) = tasks[task].failure()?;
     Some(one_line(&format!("the {} on {} failed at {}: {error}", task.noun(), last.member, minute(last.ended_at))))
+}
+
+/// What other clusters have written to the stanza, and the way out. A conflict about the stanza has its own remedies.
+pub fn foreign_history(tasks: &BackupTasks, scope: &str) -> Option<(String, String)> {
+    let has_rival = tasks.ownership.as_ref().is_some_and(|own| own.rival.is_some());
+    let found = tasks.check.as_ref()?.foreign.as_ref().filter(|_| !has_rival)?;
+    let remedy = format!(
+        "stop that cluster's archiving, and move this one to a stanza of its own: tamadactl backups stanza {scope} --new \
+         NAME; see docs/operate/backups.md#another-clusters-history"
+    );
+    Some((one_line(found), remedy))
 }
 
 pub fn running(tasks: &BackupTasks, task: Task) -> Option<String> {

@@ -13,10 +13,10 @@ use std::fmt;
 
 use crate::{Lsn, SystemId, Timeline, Wall};
 
-pub use check::{Foreign, Repo, RepositoryCheck};
+pub use check::{Cure, Foreign, RepositoryCheck};
 pub use coverage::{Coverage, Uncovered};
 pub use for_clone::NotForClone;
-pub use histories::HistoryEnd;
+pub use histories::{HistoryEnd, TAKEOVER_SKIP};
 pub use ranges::{RestorableRange, WalEnd};
 pub use repository::{ManagedRepository, RepositoryUrl, RepositoryUrlError, S3Bucket};
 

@@ -84,8 +84,14 @@ pub struct Check {
     pub unrestorable: Option<String>,
     /// What other clusters have written to the stanza.
     pub foreign: Option<String>,
+    /// The IDs of their timelines. No standby follows one, and no promotion takes one.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub foreign_timelines: Vec<u32>,
     /// The newest backup has damaged pages.
     pub damaged: Option<String>,
+    /// Why an expiry could remove the cluster's last good backup.
+    pub expiry_held: Option<String>,
+    /// A directory has no room for two more full backups.
     pub short_of_space: Option<String>,
 }
 
@@ -199,7 +205,7 @@ pub struct Outcome {
     /// The repository had this backup before it was requested.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub existed: bool,
-    /// For the operator: what a verification has checked, the damage in a backup, or why the expiry was held.
+    /// For the operator: what a verification has checked, or the backup in each of several repositories.
     pub detail: Option<String>,
     pub error: Option<String>,
 }

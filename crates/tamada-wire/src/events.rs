@@ -72,9 +72,22 @@ pub enum Kind {
     BackupWorks,
     VerificationFails,
     VerificationWorks,
+    /// No backup and unbroken WAL lead to the newest archived commit.
+    NotRestorable,
+    Restorable,
+    BackupDamaged,
+    BackupIntact,
+    ExpiryHeld,
+    ExpiryResumed,
+    /// The expiry is held, and the repository is short of space.
+    RepositoryFilling,
+    RepositoryRelieved,
     /// Another running cluster uses the stanza, or has taken it over.
     StanzaConflict,
     StanzaSettled,
+    /// The archive has timelines or backups of another cluster.
+    ForeignHistory,
+    ForeignHistoryGone,
     CertificateExpiring,
     CertificateRenewed,
     /// The consumer of a logical slot may have missed changes.
@@ -133,8 +146,15 @@ impl Kind {
             BackupFails => (Warning, Some(BackupWorks)),
             VerificationFails => (Critical, Some(VerificationWorks)),
             BackupWorks | VerificationWorks => (Info, None),
+            NotRestorable => (Critical, Some(Restorable)),
+            BackupDamaged => (Critical, Some(BackupIntact)),
+            ExpiryHeld => (Warning, Some(ExpiryResumed)),
+            RepositoryFilling => (Critical, Some(RepositoryRelieved)),
+            Restorable | BackupIntact | ExpiryResumed | RepositoryRelieved => (Info, None),
             StanzaConflict => (Critical, Some(StanzaSettled)),
             StanzaSettled => (Info, None),
+            ForeignHistory => (Critical, Some(ForeignHistoryGone)),
+            ForeignHistoryGone => (Info, None),
             CertificateExpiring => (Warning, Some(CertificateRenewed)),
             SlotGap => (Critical, Some(SlotDropped)),
             SlotDropped => (Info, None),

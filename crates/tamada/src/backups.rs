@@ -4,7 +4,7 @@
 //! agent's claim for it, so a write with an unknown result needs no handling of its own.
 
 mod attempt;
-mod gap;
+mod check;
 mod rules;
 
 use std::collections::BTreeMap;
@@ -15,15 +15,17 @@ use tamada_api::client::Client;
 use tamada_clock as clock;
 use tamada_config::Layers;
 use tamada_dcs::{AuxiliaryKey, Dcs, WriteResult};
-use tamada_model::{AgentId, Cluster, KeyVersion, Mono, Report, Role, State, Versioned};
+use tamada_model::{AgentId, Cluster, KeyVersion, Mono, Report, Role, State, Versioned, WalPoint, Wall};
 use tamada_postgres::Postgres;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::execute::Executor;
 use attempt::Attempt;
-use gap::{Cause, GapSearch};
+use check::Checker;
+pub(crate) use rules::begin_history;
 
 /// How often a running task is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -35,6 +37,7 @@ const WRITE_RETRY: Duration = Duration::from_secs(1);
 struct Inputs {
     postgres: Postgres,
     client: Client,
+    checker: Arc<Checker>,
     layers: watch::Receiver<Arc<Layers>>,
     reports: watch::Receiver<Arc<Report>>,
     shutdown: watch::Receiver<bool>,
@@ -53,14 +56,15 @@ struct Runner {
     is_lost: bool,
     has_warned: bool,
     attempts: BTreeMap<Task, Attempt>,
-    gap_search: Option<GapSearch>,
+    /// The periodic check of the repositories, and the end of the last failed verification.
+    checks: Option<(JoinSet<()>, Option<Wall>)>,
 }
 
 pub fn start(executor: &Executor, layers: watch::Receiver<Arc<Layers>>) {
     let (postgres, client) = (executor.postgres.clone(), executor.client.clone());
     let (reports, shutdown) = (executor.reports.subscribe(), executor.shutdown.subscribe());
     let runner = Runner {
-        inputs: Inputs { postgres, client, layers, reports, shutdown },
+        inputs: Inputs { checker: Checker::new(postgres.clone()), postgres, client, layers, reports, shutdown },
         dcs: executor.dcs.clone(),
         agent: executor.claim.agent(),
         stored: None,
@@ -69,7 +73,7 @@ pub fn start(executor: &Executor, layers: watch::Receiver<Arc<Layers>>) {
         is_lost: false,
         has_warned: false,
         attempts: BTreeMap::new(),
-        gap_search: None,
+        checks: None,
     };
     tokio::spawn(runner.run());
 }
@@ -79,15 +83,24 @@ fn is_primary(report: &Report) -> bool {
     report.is_locked(clock::now().mono) && report.state == State::Running && report.role == Role::Primary
 }
 
+/// The last checkpoint, if PostgreSQL has written it with `wal_level=minimal`.
+fn minimal_wal(report: &Report) -> Option<WalPoint> {
+    let control = report.postgres.as_ref()?.data.present()?.control.as_ref()?;
+    let is_minimal = control.lines.iter().any(|(name, value)| name == "wal_level setting" && value == "minimal");
+    is_minimal.then_some(WalPoint { timeline: control.checkpoint_timeline?, lsn: control.checkpoint })
+}
+
 impl Runner {
     async fn run(mut self) {
         loop {
             let report = self.inputs.reports.borrow_and_update().clone();
+            minimal_wal(&report).into_iter().for_each(|point| self.inputs.checker.note_minimal_wal(point));
             if let Some(cluster) = report.cluster.as_ref().filter(|_| report.is_fresh(clock::now().mono)) {
                 self.round(&report, cluster).await;
             }
             tokio::select! {
                 changed = self.inputs.reports.changed() => if changed.is_err() { return },
+                () = self.inputs.checker.has_news.notified() => {}
                 () = sleep(POLL_INTERVAL), if !self.attempts.is_empty() => {}
             }
         }
@@ -101,6 +114,7 @@ impl Runner {
                 self.known = read;
             }
         }
+        self.start_or_stop_checks(report, cluster);
         let has_backups = self.known.history.is_some() || cluster.members.values().any(|member| member.supports_pitr);
         if !has_backups && self.attempts.is_empty() {
             return;
@@ -118,23 +132,19 @@ impl Runner {
             (self.known, self.is_lost) = (wanted, false);
         }
         self.follow_claims(cluster);
-        self.search_for_gap(report, cluster);
     }
 
-    /// Only where the agents take the backups.
-    fn search_for_gap(&mut self, report: &Report, cluster: &Cluster) {
-        if self.known.repository.is_none() || !rules::may_run(Task::Incr, cluster, is_primary(report)) {
-            self.gap_search = None;
+    fn start_or_stop_checks(&mut self, report: &Report, cluster: &Cluster) {
+        let has_stanza = self.inputs.layers.borrow().checked.postgres.pgbackrest.is_some();
+        if !has_stanza || self.known.is_stanza_withheld() || !rules::may_run(Task::Incr, cluster, is_primary(report)) {
+            self.checks = None;
             return;
         }
-        if let Some(search) = self.gap_search.as_mut().filter(|_| self.known[Task::Incr].is_requested()) {
-            search.on_backup_requested();
-        }
-        let Some(timeline) = cluster.member(&report.name).and_then(|own| own.timeline) else { return };
-        let verification_failed_at = self.known[Task::Verify].failure().map(|(last, _)| last.ended_at);
-        let cause = Cause { timeline, verification_failed_at };
-        if self.gap_search.as_ref().is_none_or(|search| search.cause != cause) {
-            self.gap_search = Some(GapSearch::start(self.inputs.postgres.clone(), cause));
+        let (checker, failed_at) =
+            (&self.inputs.checker, self.known[Task::Verify].failure().map(|(it, _)| it.ended_at));
+        let (_, seen) = self.checks.get_or_insert_with(|| (checker.start(), failed_at));
+        if std::mem::replace(seen, failed_at) != failed_at {
+            checker.check_soon();
         }
     }
 
@@ -156,6 +166,7 @@ impl Runner {
             Some(managed) => Some(format!("{} {}", config.stanza, managed.url)),
             None => schedule.keys().any(|name| *name != Task::Verify.name()).then(|| config.stanza.clone()),
         });
+        let needs_backup = self.checks.is_some() && self.inputs.checker.publish(tasks, cluster.system_id());
         let facts = rules::Facts {
             cluster,
             name: &report.name,
@@ -164,7 +175,7 @@ impl Runner {
             awaits_restart: report.postgres.as_ref().is_some_and(|it| it.pending_restart.contains_key("archive_mode")),
             schedule,
             repository,
-            has_gap: self.gap_search.as_ref().is_some_and(GapSearch::needs_backup),
+            has_gap: needs_backup,
             now: now.wall,
         };
         rules::advance(tasks, &facts);
@@ -192,7 +203,7 @@ impl Runner {
         let (tasks, mut is_cancelling) = (&self.known, false);
         self.attempts.retain(|task, attempt| {
             let is_claimed = tasks[*task].running.as_ref().is_some_and(|claim| attempt.serves(claim));
-            if !is_claimed || rules::claimed_request(tasks, *task).is_none() {
+            if !is_claimed || rules::claimed_request(tasks, *task).is_none() || tasks.is_stanza_withheld() {
                 attempt.cancel();
             }
             let is_ending = !is_claimed && attempt.end().is_none();

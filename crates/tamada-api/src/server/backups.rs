@@ -24,9 +24,10 @@ impl<D: AgentHandle> Server<D> {
     pub(super) async fn backups(&self, peer: access::Peer, query: Query, headers: &HeaderMap) -> ApiResponse {
         let depth = match query.get("archive") {
             Some("false") => CatalogDepth::BackupsOnly,
+            Some(_) | None if query.get("repos") == Some("all") => CatalogDepth::AllRepositories,
             Some(_) | None => CatalogDepth::WithArchive,
         };
-        if depth == CatalogDepth::WithArchive {
+        if depth != CatalogDepth::BackupsOnly {
             let policy = self.policy();
             if let Err(refusal) = access::check_costly_read(&policy, &self.agent, peer, headers).await {
                 return refusal;

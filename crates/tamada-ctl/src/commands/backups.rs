@@ -6,13 +6,13 @@ use hyper::Method;
 use serde_json::Value;
 use tamada_config::yaml;
 use tamada_model::{
-    Backup, Catalog, CatalogDepth, Cluster, FormerBackup, Member, MemberName, RestorableRange, Uncovered,
+    Backup, Catalog, CatalogDepth, Cluster, FormerBackup, Member, MemberName, RestorableRange, Timeline, Uncovered,
 };
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::backups::{catalog_json, parse_catalog};
 use tamada_wire::json;
 
-use crate::cli::{Args, CANCEL, CLUSTER, FORCE, MEMBER, REPO, S3_KEY};
+use crate::cli::{Args, CANCEL, CLUSTER, COPY, FORCE, MEMBER, NEW, REPO, S3_KEY, TAKE_OVER};
 use crate::context::{Context, Request};
 use crate::failure::Failure;
 use crate::format::{EmptyCells, Format, Sheet};
@@ -20,6 +20,7 @@ use crate::selection;
 
 /// A member gives pgBackRest a minute.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(70);
+const FOREIGN: &str = "another cluster's";
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     let scope = ctx.scope(args.text(CLUSTER))?;
@@ -28,7 +29,7 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
 
 /// In release 0.2.0 the word after `backups` was always a cluster's name, and it still is if that cluster exists.
 pub async fn verb_is_cluster(ctx: &mut Context, args: &Args, verb: &str) -> bool {
-    ![CLUSTER, REPO, S3_KEY, FORCE, CANCEL].iter().any(|id| args.flag(id))
+    ![CLUSTER, REPO, S3_KEY, FORCE, CANCEL, TAKE_OVER, COPY, NEW].iter().any(|id| args.flag(id))
         && ctx.has_cluster(verb, ctx.group_or_own(args)).await
 }
 
@@ -37,6 +38,7 @@ pub async fn list(ctx: &mut Context, args: &Args, scope: &str) -> Result<(), Fai
     let (catalog, tasks) = (fetch_from_any(ctx, &cluster, args.text(MEMBER)).await?, BackupTasks::of(&cluster));
     let mut document = catalog_json(&catalog);
     document["tasks"] = Task::ALL.into_iter().map(|task| (task.name(), serde_json::json!(tasks[task]))).collect();
+    document["check"] = serde_json::json!(tasks.check);
     if let Err(error) = catalog.check_system(cluster.system_id()) {
         ctx.console.warn(error);
     }
@@ -44,12 +46,18 @@ pub async fn list(ctx: &mut Context, args: &Args, scope: &str) -> Result<(), Fai
         Format::Json => ctx.console.print(json::spaced(&document)),
         Format::Yaml => ctx.console.print(yaml::dump(&document)),
         Format::Tsv => backups(&catalog, Format::Tsv).print(&mut ctx.console, Format::Tsv),
-        Format::Pretty | Format::Topology if catalog.backups.is_empty() => {
-            ctx.console.print(Uncovered::NoBackup { stanza: catalog.stanza });
-        }
         format @ (Format::Pretty | Format::Topology) => {
-            backups(&catalog, format).print(&mut ctx.console, format);
-            ranges(&catalog).print(&mut ctx.console, format);
+            let others = catalog.others.iter().filter_map(|(_, other)| other.as_ref().ok());
+            for one in [&catalog].into_iter().chain(others) {
+                let none = Uncovered::NoBackup { stanza: one.stanza.clone() };
+                match one.backups.is_empty() {
+                    true if catalog.others.is_empty() => ctx.console.print(none),
+                    true => ctx.console.print(format_args!("repo{}: {none}", one.repo)),
+                    false => [backups(one, format), ranges(one)]
+                        .into_iter()
+                        .for_each(|it| it.print(&mut ctx.console, format)),
+                }
+            }
         }
     }
     if matches!(Format::from_args(args), Format::Pretty | Format::Topology) {
@@ -62,7 +70,11 @@ pub async fn list(ctx: &mut Context, args: &Args, scope: &str) -> Result<(), Fai
         }
         super::backup::summary(&tasks).into_iter().for_each(|line| ctx.console.print(line));
     }
-    Ok(())
+    let unreadable = |(repo, other): &(u32, Result<Catalog, String>)| {
+        Some(format!("Cannot read repo{repo}: {}", other.as_ref().err()?))
+    };
+    let errors: Vec<String> = catalog.others.iter().filter_map(unreadable).collect();
+    if errors.is_empty() { Ok(()) } else { Err(Failure::Command(errors.join("\n"))) }
 }
 
 /// Asks the named member, or else the leader and then the others. The failure has each distinct reason once.
@@ -77,7 +89,7 @@ async fn fetch_from_any(ctx: &Context, cluster: &Cluster, named: Option<&str>) -
     members.sort_by_key(|(name, _)| cluster.leader_name() != Some(name));
     let mut failures: Vec<(Vec<MemberName>, String)> = Vec::new();
     for (name, member) in members {
-        match fetch(ctx, member, CatalogDepth::WithArchive).await {
+        match fetch(ctx, member, CatalogDepth::AllRepositories).await {
             Ok(catalog) => return Ok(catalog),
             Err(reason) => match failures.iter_mut().find(|(_, known)| *known == reason) {
                 Some((names, _)) => names.push(name.clone()),
@@ -97,6 +109,7 @@ pub(super) async fn fetch(ctx: &Context, member: &Member, depth: CatalogDepth) -
     let path = match depth {
         CatalogDepth::BackupsOnly => "/tamada/backups?archive=false",
         CatalogDepth::WithArchive => "/tamada/backups",
+        CatalogDepth::AllRepositories => "/tamada/backups?repos=all",
     };
     let request = Request { method: Method::GET, path, body: None, timeout: REQUEST_TIMEOUT };
     let response = ctx.call(member, request).await.map_err(|error| error.to_string())?;
@@ -113,21 +126,45 @@ pub(super) async fn fetch(ctx: &Context, member: &Member, depth: CatalogDepth) -
 }
 
 fn backups(catalog: &Catalog, format: Format) -> Sheet {
+    let foreign = catalog.foreign_backups();
+    let note = |backup: &Backup| {
+        let notes = [foreign.contains(&backup).then_some(FOREIGN), backup.is_damaged.then_some("damaged pages")];
+        notes.into_iter().flatten().collect::<Vec<_>>().join("\n")
+    };
+    // Programs read the columns of `tsv` by their position.
+    let has_notes = format != Format::Tsv && catalog.backups.iter().any(|backup| !note(backup).is_empty());
     let row = |backup: &Backup| {
-        vec![
+        let mut cells = vec![
             backup.label.as_str().into(),
             backup.kind.as_str().into(),
             backup.stop.utc().into(),
             backup.timeline.number().into(),
             backup.stop_lsn.to_string().into(),
             crate::store::size(backup.size, format),
-        ]
+        ];
+        cells.extend(has_notes.then(|| note(backup).into()));
+        cells
     };
     Sheet {
         title: Some(format!(" Backups: stanza {}, repo{} ", catalog.stanza, catalog.repo)),
-        columns: vec!["Backup", "Type", "Finished", "TL", "LSN", "Size"],
+        columns: ["Backup", "Type", "Finished", "TL", "LSN", "Size"]
+            .into_iter()
+            .chain(has_notes.then_some("Note"))
+            .collect(),
         rows: catalog.backups.iter().map(row).collect(),
         empty: EmptyCells::Kept,
+    }
+}
+
+/// Why a restore does not follow this timeline unless it is told to.
+fn history_note(catalog: &Catalog, timeline: Timeline) -> Option<&'static str> {
+    match catalog.default_timeline() {
+        Ok(own) if own == timeline => None,
+        Err(Uncovered::SeveralHistories(ends)) if ends.iter().any(|end| end.timeline == timeline) => {
+            Some("one of several histories")
+        }
+        _ if catalog.foreign_timelines().contains(&timeline) => Some(FOREIGN),
+        _ => Some("abandoned by a restore"),
     }
 }
 
@@ -137,7 +174,7 @@ fn ranges(catalog: &Catalog) -> Sheet {
         let gap = end.gap.as_ref().map(|segment| format!("{segment} is missing"));
         let notes = [
             gap,
-            (timeline != catalog.newest_timeline()).then(|| "abandoned by a restore".to_owned()),
+            history_note(catalog, timeline).map(str::to_owned),
             last_commit.is_none().then(|| "last commit unknown".to_owned()),
             last_commit.is_some_and(|at| at <= from).then(|| "no commit since the backup is archived".to_owned()),
         ];

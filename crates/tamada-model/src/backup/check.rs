@@ -7,34 +7,28 @@ use super::histories::NOTICE_SECONDS;
 use super::{Backup, Catalog, HistoryEnd, Uncovered, WalRun};
 use crate::{Lineage, Lsn, Timeline, Wall};
 
-/// One of the repositories in pgBackRest's configuration.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Repo {
-    pub number: u32,
-    pub is_only: bool,
-}
-
-impl Repo {
-    /// The text, with the repository's name if there are several.
-    pub fn about(self, text: impl fmt::Display) -> String {
-        if self.is_only { text.to_string() } else { format!("repo{}: {text}", self.number) }
-    }
-}
-
-/// The result of a check of all repositories. Each list has a sentence for each repository with that problem.
+/// What is wrong with one repository, as sentences for the operator.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RepositoryCheck {
     /// Why the WAL that PostgreSQL counts as archived cannot be restored.
-    pub unrestorable: Vec<String>,
-    /// A backup would make one of those repositories restorable.
-    pub needs_backup: bool,
-    /// One of them could not be read, so the other lists may be incomplete.
+    pub unrestorable: Option<String>,
+    pub cure: Option<Cure>,
+    /// The repository could not be read, so the rest is unknown.
     pub is_incomplete: bool,
-    pub foreign: Vec<String>,
-    pub damaged: Vec<String>,
-    pub short_of_space: Vec<String>,
-    /// How many segments were listed, which is what a check costs.
-    pub segments: u64,
+    pub foreign: Option<String>,
+    /// The [`Catalog::foreign_timelines`].
+    pub foreign_timelines: Vec<Timeline>,
+    pub damaged: Option<String>,
+    pub expiry_held: Option<String>,
+    pub short_of_space: Option<String>,
+}
+
+/// What would make a repository restorable again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Cure {
+    Backup,
+    /// The newest segment is missing, so only the next one can show whether WAL still arrives.
+    BackupIfWalArrives,
 }
 
 /// A trace of another cluster.

@@ -86,7 +86,8 @@ impl RestoredCopy {
         }
         let catalog = self.member.backup_catalog(CatalogDepth::WithArchive).await.map_err(failure)?;
         catalog.check_system(cluster).map_err(failure)?;
-        let (Coverage { plan, backup, .. }, end) = catalog.cover_all_wal(catalog.newest_timeline()).map_err(failure)?;
+        let covered = catalog.default_timeline().and_then(|timeline| catalog.cover_all_wal(timeline));
+        let (Coverage { plan, backup, .. }, end) = covered.map_err(failure)?;
         self.check_space(backup.size).await?;
         let filter = self.restore_and_promote(&plan, ReplayEnd::Archive(end, catalog.segment_size), progress).await?;
         // PostgreSQL takes damaged WAL for the end of the archive, and promotes without an error.
@@ -100,6 +101,13 @@ impl RestoredCopy {
         }
         progress.send_replace(CopyProgress::Checking);
         let databases = if has_amcheck { self.check_databases().await? } else { 0 };
+        // pg_amcheck reads only tables and B-tree indexes.
+        if backup.is_damaged {
+            return Err(failure(format!(
+                "backup {} has damaged pages, and no good one leads to the present",
+                plan.backup
+            )));
+        }
         Ok(Verified { backup: plan.backup, replayed_to: lsn, last_commit, databases })
     }
 

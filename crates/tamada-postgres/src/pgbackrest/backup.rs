@@ -1,15 +1,18 @@
 //! The commands that change the repository: they prepare the stanza, take a backup, and expire old ones.
 
-use tamada_model::{Backup, JobEnd, SystemId, Timeline, Uncovered, Wait};
+use tamada_model::{Backup, CatalogDepth, SystemId, Wait};
 use tokio::sync::watch;
 
 use super::{TIMEOUT, command, info};
 use crate::process::tool_run::run_in_background;
-use crate::{CancelToken, PgError, Postgres};
+use crate::{CancelToken, PgError, Postgres, session_settings};
+
+/// pgBackRest's exit code for a command that must run on another host.
+const WRONG_HOST: &str = "72";
 
 impl Postgres {
-    /// Makes the stanza accept the running primary, and returns its backups. It is upgraded only if it has one of the
-    /// cluster's `former` system IDs, because an upgrade of another cluster's stanza would stop that one's archiving.
+    /// Makes the stanza accept the running primary, and returns the cluster's backups. It is upgraded only if it has one
+    /// of the cluster's `former` system IDs, because an upgrade of another cluster's stanza would stop that one's archiving.
     pub async fn prepare_stanza(
         &self,
         system_id: Option<SystemId>,
@@ -19,13 +22,6 @@ impl Postgres {
     ) -> Result<Vec<Backup>, PgError> {
         self.write_pgbackrest_config().await?;
         let repository = self.repository()?;
-        let explain = |error| match error {
-            PgError::TimedOut(_) => {
-                PgError::Stalled(format!("the repository did not respond within {} s", TIMEOUT.as_secs()))
-            }
-            PgError::Misconfigured(why) => PgError::Misconfigured(format!("cannot use the repository: {why}")),
-            other => other,
-        };
         // The later steps are not cancelled: pgBackRest refuses a stanza that is half created.
         let info = cancel.unless_cancelled(repository.json(&["info"])).await.map_err(explain)?;
         let verb = if may_create && info::lacks_stanza(&info) {
@@ -36,23 +32,13 @@ impl Postgres {
             match catalog.check_system(system_id) {
                 // An upgrade that was interrupted may have changed only some of the files or repositories.
                 Ok(()) if !has_backup_since_upgrade && !former.is_empty() => "stanza-upgrade",
-                Ok(()) => return Ok(catalog.backups),
+                Ok(()) => return Ok(self.with_own_history(catalog).own_backups().cloned().collect()),
                 Err(_) if former.contains(&catalog.system_id) => "stanza-upgrade",
                 Err(foreign) => return Err(PgError::Misconfigured(foreign.to_string())),
             }
         };
         tracing::info!("running pgbackrest {verb} for the stanza {}", repository.config.stanza);
         repository.run(&[verb]).await.map(|_| Vec::new()).map_err(explain)
-    }
-
-    /// Why no backup leads to the running primary, if none does. The timeline is by default the repository's newest.
-    pub async fn find_gap(&self, timeline: Option<Timeline>) -> Result<Option<Uncovered>, PgError> {
-        // A gap shows only once later WAL is archived.
-        if let JobEnd::Failed(why) = self.archive_current_wal().await? {
-            return Err(PgError::Misconfigured(why));
-        }
-        let catalog = self.catalog_without_tails().await?;
-        Ok(catalog.cover_all_wal(timeline.unwrap_or(catalog.newest_timeline())).err())
     }
 
     /// Expires nothing. The checkpoint is a fast one, because the wait for a spread one looks like a hung repository.
@@ -64,9 +50,22 @@ impl Postgres {
     ) -> Result<(), PgError> {
         // pgBackRest refuses a primary whose pg_control still has the timeline from before the promotion.
         cancel.unless_cancelled(self.checkpoint_after_promote()).await?;
+        let kind = cancel.unless_cancelled(self.kind_with_own_base(kind)).await?;
         let mut backup = command(&self.pgbackrest()?, "backup");
+        backup.env("PGOPTIONS", session_settings::options(self.major(), 0));
         backup.arg(format!("--type={kind}")).args(["--no-expire-auto", "--start-fast", "--log-level-console=detail"]);
         run_in_background("taking a backup", backup, &cancel.watched_by(self, Wait::Backup), percent).await
+    }
+
+    /// `full` if a backup of this kind would depend on one that is not in the cluster's history.
+    async fn kind_with_own_base<'k>(&self, kind: &'k str) -> Result<&'k str, PgError> {
+        if kind == "full" {
+            return Ok(kind);
+        }
+        let catalog = self.read_catalog(self.repository()?, CatalogDepth::BackupsOnly).await.map_err(explain)?;
+        let Some(base) = catalog.unfit_base(kind) else { return Ok(kind) };
+        tracing::info!("taking a full backup instead, because {} is not in the cluster's history", base.label);
+        Ok("full")
     }
 
     /// `false` if the operator has set `expire-auto=n`. Only pgBackRest knows all the places where that can be.
@@ -80,5 +79,20 @@ impl Postgres {
         let mut expire = command(&self.pgbackrest()?, "expire");
         expire.arg("--log-level-console=detail");
         run_in_background("expiring backups", expire, &cancel.watched_by(self, Wait::Backup), &Default::default()).await
+    }
+
+    /// Whether pgBackRest has left a backup or an expiry to the host of this clone's repository, which is one of several.
+    pub fn is_left_to_repository_host(&self, error: &PgError) -> bool {
+        self.1.is_some() && matches!(error, PgError::Exited { code, .. } if code == WRONG_HOST)
+    }
+}
+
+pub(super) fn explain(error: PgError) -> PgError {
+    match error {
+        PgError::TimedOut(_) => {
+            PgError::Stalled(format!("the repository did not respond within {} s", TIMEOUT.as_secs()))
+        }
+        PgError::Misconfigured(why) => PgError::Misconfigured(format!("cannot use the repository: {why}")),
+        other => other,
     }
 }

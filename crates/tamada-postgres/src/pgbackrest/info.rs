@@ -1,5 +1,7 @@
 //! Parses the output of `pgbackrest info --output=json`.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 use tamada_model::{Backup, Catalog, FormerBackup, Lsn, SegmentSize, SystemId, Wall};
 
@@ -23,6 +25,10 @@ pub struct Stanza {
     /// The paths in the repository.
     pub archives: Vec<String>,
     pub has_backup_since_upgrade: bool,
+    /// By label: the earlier backups whose files a backup uses.
+    pub references: BTreeMap<String, Vec<String>>,
+    /// The space that the last full backup takes in the repository.
+    pub full_backup_bytes: Option<u64>,
 }
 
 pub fn parse(info: &Value, stanza: &str) -> Result<Stanza, PgError> {
@@ -81,7 +87,26 @@ fn contents(info: &Value, stanza: &str) -> Option<Stanza> {
     let ids = info["archive"].as_array()?.iter().filter(is_current).filter_map(|archive| archive["id"].as_str());
     let archives: Vec<String> = ids.map(|id| format!("archive/{stanza}/{id}")).collect();
     let has_backup_since_upgrade = entries.iter().any(|entry| database_of(entry) == Some(database));
-    (!archives.is_empty()).then_some(Stanza { catalog, archives, has_backup_since_upgrade })
+    let labels = catalog.backups.iter().map(|backup| backup.label.clone());
+    let references = labels.zip(entries.iter().map(|entry| texts(&entry["reference"]))).collect();
+    let last_full = entries.iter().rfind(|entry| entry["type"] == "full");
+    let full_backup_bytes = last_full.and_then(|entry| entry["info"]["repository"]["delta"].as_u64());
+    (!archives.is_empty()).then_some(Stanza {
+        catalog,
+        archives,
+        has_backup_since_upgrade,
+        references,
+        full_backup_bytes,
+    })
+}
+
+/// The files with damaged pages, from the output of `info --set`.
+pub(super) fn damaged_files(info: &Value) -> Vec<String> {
+    info[0]["backup"].as_array().into_iter().flatten().flat_map(|entry| texts(&entry["error-list"])).collect()
+}
+
+fn texts(list: &Value) -> Vec<String> {
+    list.as_array().into_iter().flatten().filter_map(|text| Some(text.as_str()?.to_owned())).collect()
 }
 
 /// pgBackRest does not report the size. It follows from the position and the segment at which each backup starts.
@@ -168,7 +193,7 @@ mod tests {
             "repo": [{"key": 1, "status": {"code": 0}}],
             "db": databases.map(database), "archive": databases.map(archive), "backup": backups,
         }]);
-        let Stanza { catalog, archives, has_backup_since_upgrade } = parse(&info, "main").unwrap();
+        let Stanza { catalog, archives, has_backup_since_upgrade, .. } = parse(&info, "main").unwrap();
         assert_eq!(archives, ["archive/main/15-1", "archive/main/15-3"]);
         let ([backup], [former]) = (&catalog.backups[..], &catalog.former_backups[..]) else { panic!("{catalog:?}") };
         assert_eq!([&backup.label, &former.label, &former.version], ["old", "new", "18"]);

@@ -7,21 +7,34 @@ use std::fs;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use tamada_model::{Catalog, Lsn, SegmentSize, WalRun, WalTail, Wall};
+use tamada_model::{Catalog, Lsn, SegmentSize, Timeline, WalRun, WalTail, Wall};
 
 use super::Repository;
 use crate::process::child;
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
 
-/// Only the newest ranges are read.
+/// Only the newest ranges are read, and the cluster's own first.
 const MAX_RANGES: usize = 4;
 /// The search for a commit ends after this many segments without one.
 const MAX_SEGMENTS: usize = 8;
 
 impl Postgres {
     pub(super) async fn read_tails(&self, repository: &Repository, catalog: &mut Catalog) {
-        if let Err(error) = self.try_read_tails(repository, catalog).await {
+        let (mut ranges, foreign) = (catalog.ranges(), catalog.foreign_timelines());
+        ranges.sort_by_key(|range| !foreign.contains(&range.timeline));
+        let ends = ranges.into_iter().map(|range| (range.end.timeline, range.end.lsn)).collect();
+        self.read_tails_at(repository, catalog, ends).await;
+    }
+
+    /// Reads the runs with these ends.
+    pub(super) async fn read_tails_at(
+        &self,
+        repository: &Repository,
+        catalog: &mut Catalog,
+        ends: Vec<(Timeline, Lsn)>,
+    ) {
+        if let Err(error) = self.try_read_tails(repository, catalog, ends).await {
             tracing::warn!("could not find the last commit in the WAL archive: {}", error.with_causes());
         }
     }
@@ -47,11 +60,16 @@ impl Postgres {
         repository.run(&["archive-get", "--no-archive-async", &data_dir, name, &to.to_string_lossy()]).await.map(drop)
     }
 
-    async fn try_read_tails(&self, repository: &Repository, catalog: &mut Catalog) -> Result<(), PgError> {
+    async fn try_read_tails(
+        &self,
+        repository: &Repository,
+        catalog: &mut Catalog,
+        ends: Vec<(Timeline, Lsn)>,
+    ) -> Result<(), PgError> {
         let directory = self.scratch_directory("archived-wal").await?;
         let read = async {
-            for range in catalog.ranges().iter().rev().take(MAX_RANGES) {
-                let is_last = |run: &&mut WalRun| (run.timeline, run.end) == (range.end.timeline, range.end.lsn);
+            for end in ends.into_iter().rev().take(MAX_RANGES) {
+                let is_last = |run: &&mut WalRun| (run.timeline, run.end) == end;
                 if let Some(run) = catalog.wal.iter_mut().find(is_last) {
                     run.tail = self.read_tail(repository, run, catalog.segment_size, &directory).await?;
                 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tamada_clock as clock;
 use tamada_model::document::boolean;
-use tamada_model::{Backup, CatalogDepth, Cluster, Mono, SystemId};
-use tamada_postgres::{CancelToken, CopyProgress, PgError};
+use tamada_model::{Backup, CatalogDepth, Cluster, JobEnd, Mono, SystemId};
+use tamada_postgres::{CancelToken, CopyProgress, PgError, Postgres};
 use tamada_wire::backup_tasks::{BackupTasks, Claim, Outcome, Reason, Request, Task};
 use tamada_wire::beside::CopyState;
 use tamada_wire::events::one_line;
@@ -108,13 +108,12 @@ impl Work {
     async fn run(&self) -> End {
         let (Some(request), noun) = (&self.request, self.task.noun()) else { return End::Interrupted };
         let noun = if request.stanza_only { "preparation of the stanza" } else { noun };
+        // pgBackRest's stop file is there before the key says so, and a moment longer.
+        if self.inputs.postgres.withhold_stanza(None).await.unwrap_or(false) {
+            return End::Postponed { seconds: 1 };
+        }
         tracing::info!("starting the {noun}");
-        let result = match self.task {
-            Task::Full | Task::Diff | Task::Incr => self.back_up(request).await,
-            Task::Expire => self.expire().await,
-            Task::Verify => self.verify().await,
-        };
-        let end = result.unwrap_or_else(|error| End::Finished(self.outcome(Some(error))));
+        let end = self.in_all_repositories(request).await.unwrap_or_else(|error| self.failure(error));
         let (End::Finished(outcome) | End::NoStanza(outcome)) = &end else { return end };
         match &outcome.error {
             None => tracing::info!("finished the {noun} in {} s", outcome.seconds),
@@ -127,14 +126,58 @@ impl Work {
         end
     }
 
+    /// A failure in one repository does not keep the task from the others.
+    async fn in_all_repositories(&self, request: &Request) -> Result<End, PgError> {
+        if self.task == Task::Expire && self.is_restoring_a_copy().await {
+            tracing::info!("the expiry waits for the restore of a copy");
+            return Ok(End::Postponed { seconds: 60 });
+        }
+        let repositories = match self.cancel.unless_cancelled(self.inputs.postgres.repositories()).await {
+            Err(error) if self.task.is_backup() => return Ok(End::NoStanza(self.outcome(Some(error)))),
+            repositories => repositories?,
+        };
+        let (mut ends, mut refusal) = (Vec::new(), None);
+        for repository in &repositories {
+            let result = match self.task {
+                Task::Full | Task::Diff | Task::Incr => self.back_up(repository, request).await,
+                Task::Expire => self.expire(repository).await,
+                Task::Verify => self.verify(repository).await,
+            };
+            let mut end = match result {
+                Err(error) if repository.is_left_to_repository_host(&error) => {
+                    refusal = Some(error);
+                    continue;
+                }
+                Ok(end @ (End::Postponed { .. } | End::Interrupted)) => return Ok(end),
+                result => result.unwrap_or_else(|error| self.failure(error)),
+            };
+            if let End::Finished(outcome) | End::NoStanza(outcome) = &mut end {
+                let label = outcome.backup.clone().filter(|_| repositories.len() > 1);
+                outcome.detail = outcome.detail.take().or(label).map(|text| repository.about_repository(text));
+                outcome.error = outcome.error.take().map(|text| repository.about_repository(text));
+            }
+            ends.push(end);
+        }
+        let end = ends.into_iter().reduce(End::and).ok_or(refusal.unwrap_or(PgError::Cancelled))?;
+        // What the check finds is then stored together with the outcome.
+        if self.task.is_backup() && matches!(&end, End::Finished(outcome) if outcome.backup.is_some()) {
+            let _ = self.cancel.unless_cancelled(async { Ok(self.inputs.checker.check_all().await) }).await;
+        }
+        Ok(end)
+    }
+
+    fn failure(&self, error: PgError) -> End {
+        End::Finished(self.outcome(Some(error)))
+    }
+
     fn outcome(&self, error: Option<PgError>) -> Outcome {
         let (now, member) = (clock::now(), self.claim.member.clone());
         let (seconds, error) = (now.mono.since(self.started).as_secs(), error.map(|it| one_line(&it.with_causes())));
         Outcome { member, ended_at: now.wall, seconds, error, ..Outcome::default() }
     }
 
-    async fn back_up(&self, request: &Request) -> Result<End, PgError> {
-        let (postgres, former) = (&self.inputs.postgres, self.former_system_ids());
+    async fn back_up(&self, postgres: &Postgres, request: &Request) -> Result<End, PgError> {
+        let former = self.former_system_ids();
         // A stanza that has vanished is more likely on a volume that is not mounted.
         let may_create = matches!(request.reason, Reason::First | Reason::Operator);
         let backups = match postgres.prepare_stanza(self.cluster.system_id(), &former, may_create, &self.cancel).await {
@@ -152,8 +195,7 @@ impl Work {
         }
         // A repository that was out of use for a while has backups, but not the WAL of that time.
         if let Some(found) = backups.iter().rfind(|backup| self.is_satisfied_by(backup, request))
-            && (request.reason != Reason::First
-                || self.cancel.unless_cancelled(postgres.find_gap(None)).await?.is_none())
+            && (request.reason != Reason::First || self.cancel.unless_cancelled(self.is_restorable(postgres)).await?)
         {
             tracing::info!("the repository already has the backup {}", found.label);
             let (backup, seconds) = (Some(found.label.clone()), found.stop.seconds_from(found.start) as u64);
@@ -165,6 +207,14 @@ impl Work {
         let catalog = self.cancel.unless_cancelled(list).await.ok().flatten();
         let backup = catalog.and_then(|mut catalog| catalog.backups.pop()).map(|backup| backup.label);
         Ok(End::Finished(Outcome { backup, ..self.outcome(None) }))
+    }
+
+    /// Whether the repository can restore a commit of this moment.
+    async fn is_restorable(&self, repository: &Postgres) -> Result<bool, PgError> {
+        if let JobEnd::Failed(why) = repository.archive_current_wal().await? {
+            return Err(PgError::Misconfigured(why));
+        }
+        Ok(self.inputs.checker.check(repository).await?.unrestorable.is_none())
     }
 
     fn former_system_ids(&self) -> Vec<SystemId> {
@@ -186,13 +236,17 @@ impl Work {
             && matches!(timeout(QUERY_TIMEOUT, self.inputs.postgres.upkeep()).await, Ok(Ok(server)) if !server.archives)
     }
 
-    async fn expire(&self) -> Result<End, PgError> {
-        if self.is_restoring_a_copy().await {
-            tracing::info!("the expiry waits for the restore of a copy");
-            return Ok(End::Postponed { seconds: 60 });
-        }
+    /// The repository is checked now, because a backup of the operator's or of another cluster may have come since.
+    async fn expire(&self, repository: &Postgres) -> Result<End, PgError> {
         if self.cancel.unless_cancelled(self.inputs.postgres.expires_automatically()).await? {
-            self.inputs.postgres.expire_backups(&self.cancel).await?;
+            let check = self.cancel.unless_cancelled(self.inputs.checker.check(repository)).await?;
+            match check.expiry_held {
+                Some(why) => tracing::warn!("no backup expires, because {}", repository.about_repository(why)),
+                None if check.is_incomplete => {
+                    return Err(PgError::Misconfigured(check.unrestorable.unwrap_or_default()));
+                }
+                None => repository.expire_backups(&self.cancel).await?,
+            }
         }
         Ok(End::Finished(self.outcome(None)))
     }
@@ -206,9 +260,9 @@ impl Work {
         join_all(requests).await.into_iter().flatten().any(|copy| matches!(copy.state, CopyState::Working { .. }))
     }
 
-    async fn verify(&self) -> Result<End, PgError> {
+    async fn verify(&self, repository: &Postgres) -> Result<End, PgError> {
         let system_id = self.cluster.system_id();
-        let verified = self.inputs.postgres.verify_backup(system_id, &self.cancel, &self.verification).await?;
+        let verified = repository.verify_backup(system_id, &self.cancel, &self.verification).await?;
         let detail = Some(one_line(&verified.to_string()));
         Ok(End::Finished(Outcome { backup: Some(verified.backup), detail, ..self.outcome(None) }))
     }

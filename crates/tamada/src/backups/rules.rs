@@ -9,6 +9,7 @@ mod tests;
 use tamada_config::schedule::BackupSchedule;
 use tamada_model::{AgentId, Cluster, Member, MemberName, State, Wall};
 use tamada_wire::backup_tasks::{BackupTasks, Claim, History, Outcome, Reason, Request, Scheduled, Task};
+use tamada_wire::events::one_line;
 
 const HOUR: i64 = 3600;
 /// The seconds before each further attempt.
@@ -52,6 +53,24 @@ pub enum End {
     },
 }
 
+impl End {
+    /// The end of an attempt in one more repository. The task has failed if it has in any.
+    pub fn and(self, next: Self) -> Self {
+        let lacks_stanza = [&self, &next].iter().any(|end| matches!(end, End::NoStanza(_)));
+        let (first, next) = match (self, next) {
+            (End::Finished(first) | End::NoStanza(first), End::Finished(next) | End::NoStanza(next)) => (first, next),
+            (End::StanzaReady, end) | (end, _) => return end,
+        };
+        let join = |a: Option<String>, b| a.into_iter().chain(b).reduce(|a, b| one_line(&format!("{a}; {b}")));
+        let is_next_named = next.backup.is_some() && (first.backup.is_none() || first.existed && !next.existed);
+        let (backup, existed) = if is_next_named { (next.backup, next.existed) } else { (first.backup, first.existed) };
+        let (ended_at, seconds) = (first.ended_at.max(next.ended_at), first.seconds.max(next.seconds));
+        let (detail, error) = (join(first.detail, next.detail), join(first.error, next.error));
+        let outcome = Outcome { member: first.member, ended_at, seconds, backup, existed, detail, error };
+        if lacks_stanza { End::NoStanza(outcome) } else { End::Finished(outcome) }
+    }
+}
+
 /// Whether this member may start or continue the task.
 pub fn may_run(task: Task, cluster: &Cluster, is_primary: bool) -> bool {
     let is_upgrading = cluster.upgrade.as_ref().is_some_and(|key| key.value.phase.interrupts_writes());
@@ -85,6 +104,10 @@ pub fn advance(tasks: &mut BackupTasks, facts: &Facts<'_>) {
             finish(tasks, task, &End::Interrupted, facts.now);
         }
     }
+    // Requests wait, and a verification would miss the WAL that this cluster keeps back.
+    if tasks.is_stanza_withheld() {
+        return;
+    }
     if tasks.history.is_some() && may_run(Task::Full, cluster, facts.is_primary) {
         request_for_history(tasks, facts);
         // Any type closes a gap, and a full backup would push an older one out of the retention.
@@ -109,6 +132,14 @@ fn history(cluster: &Cluster) -> Option<History> {
     Some(History { system_id: system_id.to_string(), restored_timeline })
 }
 
+/// Requests the first backup of a new history, and keeps those of the former one for a while.
+pub(crate) fn begin_history(tasks: &mut BackupTasks, now: Wall) {
+    tasks.keep_until = Some(after(now, KEEP_ABANDONED));
+    let replaced = tasks[Task::Full].request.replace(Request::new(Reason::NewHistory, now));
+    // The stanza may not exist yet, so the request that may create it must come again.
+    tasks.repository.take_if(|_| replaced.is_some_and(|request| request.reason == Reason::First));
+}
+
 /// A history or a repository that may have no backup yet gets a full one.
 fn request_for_history(tasks: &mut BackupTasks, facts: &Facts<'_>) {
     let (Some(known), Some(present)) = (&tasks.history, history(facts.cluster)) else { return };
@@ -119,10 +150,7 @@ fn request_for_history(tasks: &mut BackupTasks, facts: &Facts<'_>) {
             tasks[Task::Verify].last_success = None;
         }
         tasks.history = Some(present);
-        tasks.keep_until = Some(after(facts.now, KEEP_ABANDONED));
-        let replaced = tasks[Task::Full].request.replace(Request::new(Reason::NewHistory, facts.now));
-        // The stanza may not exist yet, so the request that may create it must come again.
-        tasks.repository.take_if(|_| replaced.is_some_and(|request| request.reason == Reason::First));
+        begin_history(tasks, facts.now);
     }
     if tasks.keep_until > Some(after(facts.now, KEEP_ABANDONED + MAX_SKEW)) {
         tasks.keep_until = Some(after(facts.now, KEEP_ABANDONED));
@@ -199,6 +227,9 @@ pub fn finish(tasks: &mut BackupTasks, task: Task, end: &End, now: Wall) {
     let again = |attempts, seconds| Request { attempts, retry_at: Some(after(now, seconds)), ..request.clone() };
     let (failure, next) = match end {
         End::Finished(outcome) if outcome.error.is_none() => return succeed(tasks, task, &request, outcome, now),
+        End::Interrupted | End::Finished(_) | End::NoStanza(_) if tasks.is_stanza_withheld() => {
+            (None, Some(request.clone()))
+        }
         End::StanzaReady => {
             tasks[task].last.take_if(|last| last.error.is_some());
             (None, (!request.stanza_only).then(|| request.clone()))
@@ -219,6 +250,10 @@ pub fn finish(tasks: &mut BackupTasks, task: Task, end: &End, now: Wall) {
             (Some(Outcome { member: claim.member, ended_at: now, error, ..Outcome::default() }), None)
         }
     };
+    // One repository that fails must not fill the others.
+    if task.is_backup() && failure.as_ref().is_some_and(|outcome| outcome.backup.is_some() && !outcome.existed) {
+        tasks[Task::Expire].request.get_or_insert(Request::new(Reason::Schedule, now));
+    }
     let state = &mut tasks[task];
     (state.last, state.request) = (failure.or(state.last.take()), next);
 }

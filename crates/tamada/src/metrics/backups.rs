@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tamada_api::metrics::{Kind, Page};
 use tamada_clock as clock;
+use tamada_diagnose::backups::Problem;
 use tamada_model::{Catalog, CatalogDepth, CatalogError, Mono, Report, Wall};
 use tamada_postgres::Postgres;
 use tamada_wire::backup_tasks::{BackupTasks, Task, TaskState};
@@ -26,7 +27,7 @@ enum Repository {
 impl Repository {
     fn of(listing: &Result<Catalog, CatalogError>) -> Self {
         match listing {
-            Ok(catalog) => Self::Read { last_backup: catalog.backups.last().map(|backup| backup.stop) },
+            Ok(catalog) => Self::Read { last_backup: catalog.own_backups().next_back().map(|backup| backup.stop) },
             Err(CatalogError::NotConfigured) => Self::NotConfigured,
             Err(CatalogError::Unreadable(_)) => Self::Unreadable,
         }
@@ -42,7 +43,10 @@ impl Backups {
 
     /// Takes a listing that was made for another purpose.
     pub fn record(&self, listing: &Result<Catalog, CatalogError>) {
-        self.0.set(Repository::of(listing));
+        // Another repository may stand in for one that cannot be read.
+        if !listing.iter().flat_map(|catalog| &catalog.others).any(|(_, other)| other.is_err()) {
+            self.0.set(Repository::of(listing));
+        }
     }
 
     pub fn write(&self, page: &mut Page, now: Mono) {
@@ -65,6 +69,14 @@ impl Backups {
 pub fn write_tasks(page: &mut Page, report: &Report) {
     let Some(key) = report.cluster.as_ref().and_then(|cluster| cluster.backups.as_ref()) else { return };
     let tasks = BackupTasks::parse(&key.value);
+    if let Some(check) = &tasks.check {
+        let mut family =
+            page.family("tamada_backup_problem", Kind::Gauge, "Whether the primary has found the problem.");
+        family.sample(&[("problem", "foreign-history")], u8::from(check.foreign.is_some()));
+        for problem in Problem::ALL {
+            family.sample(&[("problem", problem.name())], u8::from(problem.text(&tasks).is_some()));
+        }
+    }
     let mut write = |name: &str, help: &str, value: fn(&TaskState) -> u64| {
         let mut family = page.family(name, Kind::Gauge, help);
         Task::ALL.into_iter().for_each(|task| family.sample(&[("task", task.name())], value(&tasks[task])));

@@ -21,6 +21,7 @@ macro_rules! over_each_store {
 }
 
 mod backends;
+mod backup_checks;
 mod backups;
 mod chaos;
 mod citus;
@@ -41,6 +42,7 @@ mod everyday;
 mod failsafe;
 mod fast_failover;
 mod faults;
+mod foreign_history;
 mod guard;
 mod guard_identity;
 mod helm_chart;

@@ -4,7 +4,7 @@ use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::beside::CopyState;
 
 use super::{Input, data};
-use crate::backups::{EXPIRY_WAITS, command, failure, last_restored, minute, running};
+use crate::backups::{EXPIRY_WAITS, Problem, command, failure, last_restored, minute, running};
 use crate::doctor::finding::{Code, Findings, Status};
 
 /// A task may wait for others that take hours.
@@ -13,13 +13,26 @@ const OVERDUE_SECONDS: f64 = 24.0 * 3600.0;
 pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
     let tasks = BackupTasks::of(&input.cluster.keys);
     let running = Task::ALL.into_iter().filter(|task| task.is_backup()).find_map(|task| running(&tasks, task));
+    super::stanza::ownership(input, findings);
+    super::stanza::foreign_history(input, &tasks, findings);
     let age = data::backups(input, running, findings);
+    for problem in Problem::ALL {
+        let Some(message) = problem.text(&tasks) else { continue };
+        let (status, code) = match problem {
+            Problem::NotRestorable => (Status::Critical, Code::NotRestorable),
+            Problem::Damaged => (Status::Critical, Code::BackupDamaged),
+            Problem::Filling => (Status::Critical, Code::RepositoryFilling),
+            Problem::ExpiryHeld => (Status::Warning, Code::ExpiryHeld),
+        };
+        findings.add(status, code, message).hint(problem.remedy(&tasks, input.scope));
+    }
     let now = tamada_clock::now().wall;
     for task in Task::ALL {
         let (state, command) = (&tasks[task], command(task, input.scope));
         let due = state.request.as_ref().map(|request| request.at).or(state.schedule.as_ref().map(|it| it.next));
         let due = due.map(|due| due.max(tasks.keep_until.filter(|_| task == Task::Expire).unwrap_or(due)));
-        let is_waiting = state.running.is_none() && input.cluster.settings.standby_cluster.is_none();
+        let may_run = input.cluster.settings.standby_cluster.is_none() && !tasks.is_stanza_withheld();
+        let is_waiting = state.running.is_none() && may_run;
         if let Some(message) = failure(&tasks, task) {
             let (status, code, remedy) = match task == Task::Verify {
                 true => (Status::Critical, Code::VerificationFails, "fix the cause, or take a new full backup"),
@@ -39,6 +52,7 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
     let passed = [age].into_iter().chain(last_restored(&tasks)).collect::<Vec<_>>().join("; ");
     findings.pass_if_empty(passed.clone());
     copies(input, findings);
+    super::stanza::isolation(input, findings);
     passed
 }
 

@@ -288,3 +288,30 @@ fn the_stanza_is_upgraded_although_the_backup_was_cancelled() {
         assert_eq!((it.at(now).as_str(), it.tasks[Full].failure()), (next, None));
     }
 }
+
+#[test]
+fn nothing_runs_or_fails_while_the_stanza_is_withheld_and_a_takeover_begins_a_history() {
+    let mut it = Fixture::new(&[(Verify, "0 1 * * *")]);
+    it.repository = Some("main".into());
+    assert_eq!(it.at(1), "full a");
+    let withheld = json!({"id": "x", "repository": "main", "term": 0, "withheld": true, "take_over": false});
+    it.tasks.ownership = Some(serde_json::from_value(withheld).unwrap());
+    it.end(Full, End::Finished, Some("stop file exists"));
+    it.has_gap = true;
+    assert_eq!((it.at(HOUR).as_str(), it.tasks[Full].failure(), it.tasks[Incr].is_requested()), ("", None, false));
+    (it.tasks.ownership, it.has_gap) = (None, false);
+    begin_history(&mut it.tasks, it.now);
+    assert_eq!(it.at(HOUR + 1), "full a");
+    assert_eq!(claimed_request(&it.tasks, Full).unwrap().reason, Reason::NewHistory);
+    assert_eq!(it.tasks.keep_until, Some(after(it.now, 3 * DAY - 1)));
+}
+
+#[test]
+fn a_backup_that_fails_in_one_repository_lets_the_others_expire() {
+    let mut it = Fixture::new(&[(Full, "0 1 * * *")]);
+    it.at(HOUR);
+    let taken =
+        |failed| End::Finished(Outcome { backup: Some("F".into()), ..Outcome::default() }).and(End::Finished(failed));
+    it.end(Full, taken, Some("repo2: no space"));
+    assert_eq!((it.at(HOUR + 1).as_str(), it.tasks[Full].failure().unwrap().1), ("expire a", "repo2: no space"));
+}

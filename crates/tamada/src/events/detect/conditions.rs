@@ -3,7 +3,7 @@
 use std::fmt::Arguments;
 use std::time::Duration;
 
-use tamada_diagnose::backups::failure;
+use tamada_diagnose::backups::{Problem, failure};
 use tamada_diagnose::doctor::Redundancy;
 use tamada_diagnose::upgrade::interrupting;
 use tamada_model::{Cluster, Member, State};
@@ -125,6 +125,31 @@ pub(super) fn of_cluster(
 fn backups(found: &mut Findings<'_>, cluster: &Cluster) {
     let Some(key) = &cluster.backups else { return };
     let tasks = BackupTasks::parse(&key.value);
+    let own = tasks.ownership.as_ref().filter(|_| cluster.members.values().any(|member| member.supports_pitr));
+    match own.and_then(|own| Some((own.conflict()?, own.remedy(&found.0.report.scope)))) {
+        Some((what, remedy)) => {
+            found.holds(Kind::StanzaConflict, None, Duration::ZERO, format_args!("{what}; {remedy}"))
+        }
+        None => found.is_over(Kind::StanzaConflict, None, format_args!("no other cluster uses this one's stanza now")),
+    }
+    match tamada_diagnose::backups::foreign_history(&tasks, &found.0.report.scope) {
+        Some((what, remedy)) => {
+            found.holds(Kind::ForeignHistory, None, Duration::ZERO, format_args!("{what}; {remedy}"))
+        }
+        None if tasks.check.as_ref().is_some_and(|check| check.foreign.is_none()) => {
+            found.is_over(Kind::ForeignHistory, None, format_args!("the stanza has only this cluster's history now"));
+        }
+        None => {}
+    }
+    for problem in Problem::ALL {
+        let (kind, over) = problem.event();
+        match problem.text(&tasks) {
+            Some(text) => found.holds(kind, None, Duration::ZERO, format_args!("{text}")),
+            None if tasks.check.is_some() => found.is_over(kind, None, format_args!("{over}")),
+            None if tasks.history.is_none() => found.is_over(kind, None, format_args!("backups were turned off")),
+            None => {}
+        }
+    }
     for task in Task::ALL {
         let kind = if task == Task::Verify { Kind::VerificationFails } else { Kind::BackupFails };
         let (state, noun) = (&tasks[task], task.noun());

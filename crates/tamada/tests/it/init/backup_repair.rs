@@ -64,3 +64,36 @@ fn a_cancelled_first_backup_still_creates_the_stanza_and_a_joined_one_is_new() {
         refused(&hosts, "tamadactl edit-config --force -s 'backup.schedule.full=0 25 * * *'", "hour `25`");
     });
 }
+
+#[test]
+#[ignore = "make test-all"]
+fn a_repository_that_fills_up_or_is_emptied_is_reported() {
+    on_hosts(1, |mut hosts| {
+        let shared = directory(&hosts, "shared");
+        hosts.cluster.testbed.machine(0).mount(shared.as_ref(), 64 << 20);
+        hosts.succeeds(0, &format!("tamada init --name main db1=10.0.0.1 --backup-repo {shared}"));
+        hosts.succeeds(0, &hosts.install_command(0, "main/db1"));
+        hosts.start(0);
+        wait_for_log(&hosts, 0, "finished the expiry", 1);
+        let doctor = || hosts.run(0, "tamadactl doctor").unwrap_or_else(|output| output);
+
+        sql(&hosts, 0, "create table t as select generate_series(1, 5000)");
+        sql(&hosts, 0, "checkpoint");
+        let file = sql(&hosts, 0, "select current_setting('data_directory') || '/' || pg_relation_filepath('t')");
+        hosts.succeeds(0, &format!("printf damaged | dd of={} bs=1 seek=12000 conv=notrunc", file.trim()));
+        hosts.succeeds(
+            0,
+            &format!("fallocate -l $(($(df --output=avail {shared} | tail -1) - 4096))K {shared}/ballast"),
+        );
+        hosts.succeeds(0, "tamadactl backup --type incr");
+        let findings = doctor();
+        assert!(findings.contains("repository-filling") && findings.contains(&format!("{shared} has ")), "{findings}");
+
+        sql(&hosts, 0, "drop table t");
+        hosts.succeeds(0, &format!("rm -r {shared}/*"));
+        wait("the loss is a finding", || doctor().find("not-restorable"));
+        hosts.succeeds(0, "tamadactl backup");
+        let findings = doctor();
+        assert!(!["not-restorable", "backup-damaged", "filling"].iter().any(|it| findings.contains(it)), "{findings}");
+    });
+}

@@ -1,0 +1,176 @@
+//! Compares a repository with the running primary: whether all WAL that PostgreSQL counts as archived can be restored, and
+//! whether the backups are intact and this cluster's.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tamada_model::{
+    Backup, Catalog, Cure, Lineage, Lsn, RepositoryCheck, SegmentSize, SystemId, WalBytes, WalPoint, Wall,
+};
+use tamada_net::clock::Deadline;
+
+use super::{Repository, TIMEOUT, archive, info, why_unreadable};
+use crate::connect::StatementTimeout;
+use crate::inspect::history;
+use crate::{PgError, Postgres, storage, wal};
+
+/// No client waits for this listing, and a large archive must not count as an unreadable one.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(600);
+const DISK_TIMEOUT: Duration = Duration::from_secs(5);
+const MAX_NAMED_FILES: usize = 10;
+
+/// PostgreSQL creates a segment's `.ready` file before the flush position passes the segment's end.
+const PRIMARY: &str = "SELECT pg_current_wal_flush_lsn(), pg_walfile_name(pg_current_wal_flush_lsn()), \
+    current_setting('archive_mode') <> 'off', last_failed_time > coalesce(last_archived_time, '-infinity') \
+    FROM pg_catalog.pg_stat_archiver";
+
+struct Primary {
+    position: Lsn,
+    history: Lineage,
+    archives: bool,
+    /// The files that wait for the archiver.
+    waiting: Vec<String>,
+    is_archiver_failing: bool,
+}
+
+impl Primary {
+    /// The end of the WAL that PostgreSQL will not offer again. `pg_stat_archiver` forgets it in a crash or a promotion.
+    fn archived(&self, size: SegmentSize) -> Lsn {
+        let waiting = self.waiting.iter().filter_map(|name| Some(size.parse_file_name(name)?.1));
+        waiting.fold(size.start_of(self.position), Lsn::min)
+    }
+}
+
+impl Postgres {
+    /// `minimal_wal` is a position that was written with `wal_level=minimal`. No replay gets past it.
+    ///
+    /// # Errors
+    /// The server is not a running primary. A repository that cannot be read is a result.
+    pub async fn check_repository(
+        &self,
+        system: Option<SystemId>,
+        minimal_wal: Option<WalPoint>,
+        now: Wall,
+    ) -> Result<RepositoryCheck, PgError> {
+        let primary = self.primary().await?;
+        let (catalog, mut check) = match self.inspect_repository(&primary, system, now).await {
+            Ok(inspected) => inspected,
+            Err(error) => {
+                let why = format!("cannot read the pgBackRest repository: {}", why_unreadable(&error));
+                return Ok(RepositoryCheck { unrestorable: Some(why), is_incomplete: true, ..Default::default() });
+            }
+        };
+        let foreign = catalog.foreign_histories(self.primary().await?.position, now);
+        let foreign: Vec<String> = foreign.iter().map(ToString::to_string).collect();
+        check.foreign =
+            (!foreign.is_empty()).then(|| format!("another cluster has written to the stanza: {}", foreign.join("; ")));
+        check.foreign_timelines = catalog.foreign_timelines().into_iter().collect();
+        check.expiry_held = catalog.expiry_hold();
+
+        let archived = primary.archived(catalog.segment_size);
+        let minimal_wal = minimal_wal.filter(|point| primary.history.passes_through(*point));
+        let unlogged = minimal_wal.zip(catalog.last_own_backup()).filter(|(point, it)| it.start_lsn <= point.lsn);
+        let unlogged =
+            unlogged.map(|(_, it)| format!("PostgreSQL has run with wal_level=minimal since backup {}", it.label));
+        let gap = || catalog.check_reach(archived).err().map(|why| why.to_string());
+        if !primary.archives {
+            check.unrestorable = Some("archive_mode is off on the primary".to_owned());
+        } else if let Some(why) = check.unrestorable.take().or(unlogged).or_else(gap) {
+            let cure = if catalog.has_segment_before(archived) { Cure::Backup } else { Cure::BackupIfWalArrives };
+            let advice = match cure == Cure::Backup || catalog.backups.is_empty() {
+                true => "",
+                false => ". The last segment that the primary counts as archived is not in the repository",
+            };
+            check.unrestorable = Some(format!("{why}{advice}"));
+            // A backup ends only when its WAL is archived.
+            check.cure = Some(cure).filter(|_| !primary.is_archiver_failing);
+        }
+        Ok(check)
+    }
+
+    async fn primary(&self) -> Result<Primary, PgError> {
+        let mut client = self.connect_locally("diagnostics", StatementTimeout::Short).await?;
+        let row = client.query_row(PRIMARY).await?;
+        let timeline = row.get(1).and_then(|name| SegmentSize::DEFAULT.parse_file_name(&format!("{name:0<24.8}")));
+        let (position, (timeline, _)) = row.lsn(0).zip(timeline).ok_or(PgError::Cancelled)?;
+        let read = move |data_dir: &Path| Ok((history::lineage(data_dir, timeline), wal::unarchived(data_dir)?));
+        let (history, waiting) = self.files(move |config| read(&config.data_dir)).await?;
+        let history = history.unwrap_or_else(|| Lineage::new([], timeline));
+        let is_archiver_failing = row.boolean(3) && !waiting.is_empty();
+        Ok(Primary { position, history, archives: row.boolean(2), waiting, is_archiver_failing })
+    }
+
+    /// Returns the catalog, and what only the repository's files show.
+    async fn inspect_repository(
+        &self,
+        primary: &Primary,
+        system: Option<SystemId>,
+        now: Wall,
+    ) -> Result<(Catalog, RepositoryCheck), PgError> {
+        self.write_pgbackrest_config().await?;
+        let mut repository = self.repository()?;
+        let mut stanza = self.read_stanza(&mut repository).await?;
+        stanza.catalog.check_system(system).map_err(|why| PgError::Misconfigured(why.to_string()))?;
+        let (references, full_backup_bytes) = (std::mem::take(&mut stanza.references), stanza.full_backup_bytes);
+        repository.deadline = Deadline::after(ARCHIVE_TIMEOUT);
+        let mut catalog = archive::read(&repository, stanza).await?.led_by(&primary.history);
+
+        repository.deadline = Deadline::after(TIMEOUT);
+        let mut check = RepositoryCheck::default();
+        if let Some(last) = catalog.last_own_backup() {
+            let references = references.get(&last.label).map_or(&[][..], Vec::as_slice);
+            check.unrestorable = removed_backup(&repository, last, references).await?;
+            if last.is_damaged && check.unrestorable.is_none() {
+                check.damaged = Some(damage(&repository, last).await);
+            }
+            check.short_of_space = lack_of_space(&repository, last, full_backup_bytes).await;
+        }
+        let late: Vec<_> = catalog.late_runs(now).iter().map(|run| (run.timeline, run.end)).collect();
+        if !late.is_empty()
+            && let Some(_turn) = repository.deadline.limit(self.0.reading_archive.lock()).await
+        {
+            self.read_tails_at(&repository, &mut catalog, late).await;
+        }
+        Ok((catalog, check))
+    }
+}
+
+/// `pgbackrest info` lists a backup also when its files have been deleted.
+async fn removed_backup(
+    repository: &Repository,
+    backup: &Backup,
+    references: &[String],
+) -> Result<Option<String>, PgError> {
+    let (directory, label) = (format!("backup/{}", repository.config.stanza), &backup.label);
+    if repository.json(&["repo-ls", &format!("{directory}/{label}/backup.manifest")]).await?["."]["type"] != "file" {
+        return Ok(Some(format!("the files of backup {label} are missing")));
+    }
+    if references.is_empty() {
+        return Ok(None);
+    }
+    let listing = repository.json(&["repo-ls", &directory]).await?;
+    let removed = references.iter().find(|reference| listing[reference.as_str()].is_null());
+    Ok(removed.map(|removed| format!("the files of backup {removed}, which {label} needs, are missing")))
+}
+
+async fn damage(repository: &Repository, backup: &Backup) -> String {
+    let listed = repository.json(&["info", &format!("--set={}", backup.label)]).await;
+    let mut files = listed.map(|listed| info::damaged_files(&listed)).unwrap_or_default();
+    let further = files.len().saturating_sub(MAX_NAMED_FILES);
+    files.truncate(MAX_NAMED_FILES);
+    files.extend((further > 0).then(|| format!("and {further} more files")));
+    let files = if files.is_empty() { "files that the agent's log names".to_owned() } else { files.join(", ") };
+    format!("backup {} has damaged pages in {files}", backup.label)
+}
+
+/// Only a directory that this host has mounted shows its free space.
+async fn lack_of_space(repository: &Repository, backup: &Backup, full_backup_bytes: Option<u64>) -> Option<String> {
+    // `help` shows only the first repository's path in older versions. This refusal names the right one in all.
+    let refusal = repository.run(&["repo-ls", "/outside-of-the-repository"]).await.err()?.to_string();
+    let path = refusal.split_once("is not in base path '")?.1.rsplit_once('\'')?.0;
+    let directory = Path::new(path).join("backup").join(&repository.config.stanza).join(&backup.label);
+    let measure = tokio::task::spawn_blocking(move || storage::free_bytes(&directory));
+    let (free, needed) = (tokio::time::timeout(DISK_TIMEOUT, measure).await.ok()?.ok()??, full_backup_bytes?);
+    let [free_text, needed_text] = [free, needed].map(|bytes| WalBytes::new(bytes).pretty());
+    (free / 2 < needed).then(|| format!("{path} has {free_text} free, and a full backup takes {needed_text}"))
+}

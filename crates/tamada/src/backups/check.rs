@@ -1,0 +1,282 @@
+//! The primary checks again and again whether each repository can restore its newest archived commit, whatever may have
+//! happened to it, and asks for a backup if that is the cure.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tamada_clock as clock;
+use tamada_model::{Cure, JobEnd, Mono, RepositoryCheck, SystemId, WalPoint};
+use tamada_postgres::{PgError, Postgres};
+use tamada_wire::backup_tasks::{BackupTasks, Check, Task};
+use tamada_wire::events::one_line;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+/// A new primary's first moments belong to its clients.
+const FIRST_DELAY: Duration = Duration::from_secs(5);
+/// A loss counts when it has lasted this long. A former primary that is alive archives its last WAL meanwhile.
+const CONFIRMATION: Duration = Duration::from_secs(10);
+const INTERVAL: Duration = Duration::from_secs(30);
+/// A large archive is listed less often: the pause is this many times as long as the check.
+const PAUSE_FACTOR: u32 = 20;
+const LONGEST_INTERVAL: Duration = Duration::from_secs(3600);
+/// The wait after a backup that was cancelled, has failed or has not helped. It doubles with each further one.
+const CURE_DELAY: Duration = Duration::from_secs(300);
+const MAX_DOUBLINGS: u32 = 6;
+
+pub struct Checker {
+    postgres: Postgres,
+    state: Mutex<State>,
+    /// Held during a check, so that an older result cannot replace a newer one.
+    turn: tokio::sync::Mutex<()>,
+    due: Notify,
+    pub has_news: Notify,
+    minimal_wal: Mutex<Option<WalPoint>>,
+}
+
+/// What this member has found since it became the primary.
+#[derive(Default)]
+struct State {
+    system: Option<SystemId>,
+    /// Of each repository.
+    found: Option<Vec<RepositoryCheck>>,
+    unrestorable_since: Option<Mono>,
+    is_confirmed: bool,
+    /// The agents take this cluster's backups.
+    takes_backups: bool,
+    is_backup_requested: bool,
+    needs_backup: bool,
+    vain_backups: u32,
+    no_cure_before: Mono,
+}
+
+impl Checker {
+    pub fn new(postgres: Postgres) -> Arc<Self> {
+        let (state, turn, due, has_news, minimal_wal) = Default::default();
+        Arc::new(Self { postgres, state, turn, due, has_news, minimal_wal })
+    }
+
+    /// The checks end when the result is dropped.
+    pub fn start(self: &Arc<Self>) -> JoinSet<()> {
+        *self.state() = State::default();
+        JoinSet::from_iter([self.clone().run()])
+    }
+
+    pub fn check_soon(&self) {
+        self.due.notify_one();
+    }
+
+    /// Only a server that was started by hand writes such WAL, and it leaves no gap in the archive.
+    pub fn note_minimal_wal(&self, point: WalPoint) {
+        *self.minimal_wal.lock().unwrap_or_else(PoisonError::into_inner) = Some(point);
+    }
+
+    /// Writes the findings into `tasks`, and returns whether a backup is needed.
+    pub fn publish(&self, tasks: &mut BackupTasks, system: Option<SystemId>) -> bool {
+        let mut state = self.state();
+        state.system = system;
+        state.publish(tasks, clock::now().mono)
+    }
+
+    /// Checks all repositories. Returns what would cure those that cannot be restored.
+    pub async fn check_all(&self) -> Vec<Cure> {
+        let _turn = self.turn.lock().await;
+        let found = self.read_all().await;
+        let found =
+            found.inspect_err(|error| tracing::debug!("cannot check the backups: {}", error.with_causes())).ok();
+        let cures = found.iter().flatten().filter_map(|check| check.cure).collect();
+        self.state().record(found, clock::now().mono);
+        self.has_news.notify_one();
+        cures
+    }
+
+    pub async fn check(&self, repository: &Postgres) -> Result<RepositoryCheck, PgError> {
+        let (system, minimal_wal) =
+            (self.state().system, *self.minimal_wal.lock().unwrap_or_else(PoisonError::into_inner));
+        repository.check_repository(system, minimal_wal, clock::now().wall).await
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn read_all(&self) -> Result<Vec<RepositoryCheck>, PgError> {
+        let repositories = match self.postgres.repositories().await {
+            Ok(repositories) => repositories,
+            Err(error) => {
+                let unrestorable = Some(error.with_causes());
+                return Ok(vec![RepositoryCheck { unrestorable, is_incomplete: true, ..RepositoryCheck::default() }]);
+            }
+        };
+        let mut found = Vec::new();
+        for repository in &repositories {
+            let mut check = self.check(repository).await?;
+            let RepositoryCheck { unrestorable, foreign, damaged, expiry_held, short_of_space, .. } = &mut check;
+            for text in [unrestorable, foreign, damaged, expiry_held, short_of_space].into_iter().flatten() {
+                *text = repository.about_repository(&text);
+            }
+            found.push(check);
+        }
+        Ok(found)
+    }
+
+    async fn run(self: Arc<Self>) {
+        let mut delay = FIRST_DELAY;
+        loop {
+            let _ = timeout(delay, self.due.notified()).await;
+            let started = clock::now().mono;
+            let is_curable = !self.check_all().await.is_empty();
+            let cost = clock::now().mono.since(started);
+            // One more segment shows whether WAL arrives, without which a backup would fail.
+            if is_curable
+                && self.may_cure()
+                && matches!(self.postgres.archive_current_wal().await, Ok(JobEnd::Done))
+                && self.check_all().await.contains(&Cure::Backup)
+                && self.may_cure()
+            {
+                tracing::warn!("requesting a backup, because the newest commit cannot be restored");
+                self.state().needs_backup = true;
+                self.has_news.notify_one();
+            }
+            delay = self.state().pause(cost);
+        }
+    }
+
+    fn may_cure(&self) -> bool {
+        self.state().may_cure(clock::now().mono)
+    }
+}
+
+impl State {
+    fn record(&mut self, found: Option<Vec<RepositoryCheck>>, now: Mono) {
+        self.found = found;
+        if self.is_restorable() {
+            (self.unrestorable_since, self.is_confirmed, self.needs_backup) = (None, false, false);
+            (self.vain_backups, self.no_cure_before) = (0, Mono::default());
+        } else if self.found.is_some() {
+            self.is_confirmed = now.since(*self.unrestorable_since.get_or_insert(now)) >= CONFIRMATION;
+        }
+    }
+
+    fn is_restorable(&self) -> bool {
+        self.found.as_ref().is_some_and(|found| found.iter().all(|check| check.unrestorable.is_none()))
+    }
+
+    fn is_complete(&self) -> bool {
+        self.found.as_ref().is_some_and(|found| found.iter().all(|check| !check.is_incomplete))
+    }
+
+    fn may_cure(&self, now: Mono) -> bool {
+        self.is_confirmed && self.takes_backups && !self.is_backup_requested && now >= self.no_cure_before
+    }
+
+    fn pause(&self, cost: Duration) -> Duration {
+        match self.is_restorable() || self.is_confirmed {
+            true if self.is_complete() => (cost * PAUSE_FACTOR).clamp(INTERVAL, LONGEST_INTERVAL),
+            true => INTERVAL,
+            false => CONFIRMATION,
+        }
+    }
+
+    fn publish(&mut self, tasks: &mut BackupTasks, now: Mono) -> bool {
+        let is_requested = Task::ALL.into_iter().any(|task| task.is_backup() && tasks[task].is_requested());
+        if self.is_backup_requested && !is_requested && !self.is_restorable() {
+            self.no_cure_before = now + CURE_DELAY * (1 << self.vain_backups.min(MAX_DOUBLINGS));
+            self.vain_backups += 1;
+        }
+        (self.is_backup_requested, self.takes_backups) = (is_requested, tasks.repository.is_some());
+        self.needs_backup &= !is_requested;
+        if let Some(found) = &self.found {
+            let full = &tasks[Task::Full];
+            let awaits_first = full.request.as_ref().is_some_and(|it| it.needs_stanza() && !it.stanza_only);
+            let is_certain = self.is_restorable() || self.is_confirmed && (!awaits_first || full.failure().is_some());
+            let (before, is_complete) = (tasks.check.take().unwrap_or_default(), self.is_complete());
+            let join = |text: fn(&RepositoryCheck) -> Option<&str>, before: Option<String>| {
+                let texts: Vec<&str> = found.iter().filter_map(text).collect();
+                (!texts.is_empty()).then(|| one_line(&texts.join("; "))).or(before.filter(|_| !is_complete))
+            };
+            let timelines = found.iter().flat_map(|it| &it.foreign_timelines).map(|timeline| timeline.number());
+            let timelines = timelines.chain(before.foreign_timelines.into_iter().filter(|_| !is_complete));
+            tasks.check = Some(Check {
+                foreign_timelines: timelines.collect::<BTreeSet<_>>().into_iter().collect(),
+                unrestorable: if is_certain {
+                    join(|it| it.unrestorable.as_deref(), None)
+                } else {
+                    before.unrestorable
+                },
+                foreign: join(|it| it.foreign.as_deref(), before.foreign),
+                damaged: join(|it| it.damaged.as_deref(), before.damaged),
+                expiry_held: join(|it| it.expiry_held.as_deref(), before.expiry_held),
+                short_of_space: join(|it| it.short_of_space.as_deref(), before.short_of_space),
+            });
+        }
+        self.needs_backup
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tamada_model::Wall;
+    use tamada_wire::backup_tasks::{Reason, Request};
+
+    use super::*;
+
+    fn at(seconds: u64) -> Mono {
+        Mono::default() + Duration::from_secs(seconds)
+    }
+
+    fn gap() -> RepositoryCheck {
+        RepositoryCheck { unrestorable: Some("gap".into()), ..RepositoryCheck::default() }
+    }
+
+    fn round(state: &mut State, tasks: &mut BackupTasks, found: RepositoryCheck, seconds: u64) -> Check {
+        state.record(Some(vec![RepositoryCheck::default(), found]), at(seconds));
+        state.publish(tasks, at(seconds));
+        tasks.check.clone().unwrap()
+    }
+
+    #[test]
+    fn a_loss_is_reported_when_it_lasts_but_not_during_the_first_backup() {
+        let (mut state, mut tasks) = (State::default(), BackupTasks::default());
+        for (found, seconds, is_reported) in
+            [(gap(), 0, false), (RepositoryCheck::default(), 10, false), (gap(), 40, false), (gap(), 50, true)]
+        {
+            assert_eq!(round(&mut state, &mut tasks, found, seconds).unrestorable.is_some(), is_reported);
+        }
+        assert!(round(&mut State::default(), &mut tasks, gap(), 60).unrestorable.is_some(), "a new primary keeps it");
+        tasks = BackupTasks::default();
+        tasks[Task::Full].request = Some(Request::new(Reason::First, Wall::default()));
+        assert_eq!(round(&mut state, &mut tasks, gap(), 70).unrestorable, None);
+    }
+
+    #[test]
+    fn an_unreadable_repository_ends_no_finding() {
+        let (mut state, mut tasks) = (State::default(), BackupTasks::default());
+        round(&mut state, &mut tasks, RepositoryCheck { damaged: Some("page".into()), ..Default::default() }, 0);
+        assert!(round(&mut state, &mut tasks, RepositoryCheck { is_incomplete: true, ..gap() }, 1).damaged.is_some());
+        assert_eq!(round(&mut state, &mut tasks, gap(), 2).damaged, None);
+    }
+
+    #[test]
+    fn backups_that_do_not_help_become_rarer() {
+        let (mut state, mut tasks, mut now) = (State::default(), BackupTasks::default(), 10);
+        round(&mut state, &mut tasks, gap(), 0);
+        round(&mut state, &mut tasks, gap(), now);
+        assert!(!state.may_cure(at(now)), "the operator takes the backups");
+        tasks.repository = Some("main".into());
+        for delay in [300, 600, 1200] {
+            for request in [Some(Request::new(Reason::Gap, Wall::default())), None] {
+                tasks[Task::Incr].request = request;
+                round(&mut state, &mut tasks, gap(), now);
+            }
+            now += delay;
+            assert_eq!([state.may_cure(at(now - 1)), state.may_cure(at(now))], [false, true]);
+        }
+        for (found, seconds) in [(RepositoryCheck::default(), 20), (gap(), 30), (gap(), 40)] {
+            round(&mut state, &mut tasks, found, seconds);
+        }
+        assert!(state.may_cure(at(40)));
+    }
+}

@@ -1,0 +1,150 @@
+//! What the primary finds wrong in real pgBackRest repositories, and what it does about it.
+
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+
+use serde_json::{Value, json};
+
+use crate::cluster::{TestCluster, server_program, wait};
+use crate::dcs::DcsKind;
+use crate::testbed::pgbackrest;
+
+/// One member, whose configuration has a second, encrypted repository. Each keeps one full backup.
+fn with_two_repositories() -> TestCluster {
+    let mut cluster = TestCluster::new(DcsKind::Etcd, 1);
+    pgbackrest::configure(&mut cluster);
+    let options = format!(
+        "repo1-retention-full=1\nrepo2-path={}/offsite\nrepo2-retention-full=1\nrepo2-bundle=y\n\
+         repo2-cipher-type=aes-256-cbc\nrepo2-cipher-pass=example",
+        cluster.base.display()
+    );
+    let file = pgbackrest::config(&cluster, 0);
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace("repo1-retention-full=99", &options)).unwrap();
+    cluster.start(0);
+    cluster.wait_for_cluster(0);
+    pgbackrest::create_stanza(&cluster, 0);
+    cluster
+}
+
+#[track_caller]
+fn ctl(cluster: &TestCluster, arguments: &[&str], code: i32, expected: &[&str]) -> String {
+    let (output, exit) = cluster.ctl(0, arguments);
+    println!("{output}");
+    assert!(exit == Some(code) && expected.iter().all(|text| output.contains(text)), "{exit:?}: {output}");
+    output
+}
+
+/// For each repository: whether each of its backups is damaged.
+fn damage(cluster: &TestCluster) -> [Vec<bool>; 2] {
+    let listed: Value = serde_json::from_str(&cluster.ctl(0, &["backups", "-f", "json"]).0).unwrap();
+    [&listed, &listed["other_repos"][0]]
+        .map(|repository| repository["backups"].as_array().unwrap().iter().map(|it| it["damaged"] == true).collect())
+}
+
+/// Returns the texts, the oldest first.
+fn wait_for_events(cluster: &TestCluster, kind: &str, count: usize) -> Vec<String> {
+    wait(&format!("{count} events {kind}"), || {
+        let list: Value = serde_json::from_str(&cluster.get(0, "/tamada/events")?.1).ok()?;
+        let events = list["events"].as_array()?.iter().filter(|event| event["kind"] == kind);
+        Some(events.map(|event| event["text"].to_string()).collect::<Vec<_>>()).filter(|texts| texts.len() == count)
+    })
+}
+
+#[test]
+fn each_repository_gets_backups_and_a_damaged_one_expires_nothing() {
+    let cluster = with_two_repositories();
+    cluster.sql(0, "create table t as select generate_series(1, 5000)").unwrap();
+    let file = cluster.sql(0, "select pg_relation_filepath('t')").unwrap();
+    assert!(!ctl(&cluster, &["backup"], 0, &["Repo1: 20", "repo2: 20"]).contains("WARNING"));
+
+    fs::File::options()
+        .write(true)
+        .open(cluster.data_dir(0).join(&file))
+        .unwrap()
+        .write_all_at(&[255; 64], 12_000)
+        .unwrap();
+    let files = format!("has damaged pages in {file}");
+    ctl(&cluster, &["backup"], 0, &[&files, "expire no backup"]);
+    assert_eq!(damage(&cluster), [[false, true]; 2]);
+    ctl(&cluster, &["backups"], 0, &["stanza test, repo1", "stanza test, repo2", "| damaged pages |", &files]);
+    ctl(&cluster, &["doctor"], 2, &["backup-damaged", "expiry-held", &files]);
+    assert!(wait_for_events(&cluster, "backup-damaged", 1)[0].contains(&files));
+    wait_for_events(&cluster, "expiry-held", 1);
+    let metrics = cluster.get(0, "/metrics").unwrap().1;
+    assert!(metrics.contains("problem=\"backup-damaged\"} 1") && metrics.contains("problem=\"not-restorable\"} 0"));
+
+    cluster.sql(0, "drop table t").unwrap();
+    assert!(!ctl(&cluster, &["backup"], 0, &[]).contains("WARNING"));
+    assert_eq!(damage(&cluster), [[false]; 2]);
+    wait_for_events(&cluster, "expiry-resumed", 1);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn each_repository_is_verified_and_listed_without_the_other() {
+    let cluster = with_two_repositories();
+    ctl(&cluster, &["backup"], 0, &[]);
+    ctl(&cluster, &["backups", "verify"], 0, &["Repo1: restored backup", "repo2: restored backup"]);
+    let bundle = cluster.base.join("offsite/backup/test/latest/bundle/1");
+    fs::File::options().write(true).open(bundle).unwrap().set_len(9).unwrap();
+    assert!(!ctl(&cluster, &["backups", "verify"], 1, &[": repo2: "]).contains("repo1: "));
+    fs::rename(pgbackrest::repository(&cluster), cluster.base.join("unmounted")).unwrap();
+    ctl(&cluster, &["backups"], 1, &["stanza test, repo2", "Cannot read repo1: it has no stanza"]);
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn whatever_keeps_the_newest_commit_from_being_restored_is_reported_and_cured() {
+    let mut cluster = with_two_repositories();
+    cluster.configure(0, &json!({"backup": {"schedule": {"full": "0 0 29 2 *"}}}));
+    wait("the first backup", || cluster.log(0).contains("finished the expiry").then_some(()));
+    let mut losses = 0;
+    let mut expect = |cluster: &TestCluster, why: &str, repair: &dyn Fn()| {
+        losses += 1;
+        let text = wait_for_events(cluster, "not-restorable", losses).pop().unwrap();
+        assert!(text.contains(why), "{text}");
+        repair();
+        wait_for_events(cluster, "restorable", losses);
+    };
+    let backups = |cluster: &TestCluster| cluster.log(0).matches("starting the incremental backup").count();
+
+    // No later segment shows this gap.
+    let last = pgbackrest::archive_wal(&cluster, 0);
+    fs::remove_file(pgbackrest::archived_segment(&cluster, &last).unwrap()).unwrap();
+    expect(&cluster, &format!("repo1: WAL segment {last} is missing"), &|| ());
+    assert_eq!(backups(&cluster), 1);
+
+    // pgBackRest drops the WAL, and reports success.
+    let (file, offsite) = (pgbackrest::config(&cluster, 0), cluster.base.join("offsite"));
+    let config = fs::read_to_string(&file).unwrap();
+    fs::write(&file, config.replace("[global]", "[global]\narchive-push-queue-max=1B")).unwrap();
+    cluster.sql(0, "select txid_current(), pg_switch_wal()").unwrap();
+    expect(&cluster, "counts as archived is not in the repository", &|| {
+        ctl(&cluster, &["doctor"], 2, &["not-restorable"]);
+        assert_eq!(backups(&cluster), 1, "a backup cannot succeed yet");
+        fs::write(&file, &config).unwrap();
+    });
+
+    for entry in fs::read_dir(offsite.join("backup/test")).unwrap().flatten() {
+        if entry.file_name().to_string_lossy().ends_with('F') {
+            fs::remove_dir_all(entry.path()).unwrap();
+        }
+    }
+    expect(&cluster, "repo2: the files of backup", &|| ());
+
+    let away = cluster.base.join("unmounted");
+    fs::rename(&offsite, &away).unwrap();
+    expect(&cluster, "repo2: cannot read the pgBackRest repository", &|| fs::rename(&away, &offsite).unwrap());
+    assert_eq!(backups(&cluster), 3);
+
+    // A load by hand leaves no gap in the archive.
+    cluster.stop(0);
+    let mut single = cluster.command(&server_program("postgres"));
+    single.args(["--single", "--wal_level=minimal", "--archive_mode=off", "--max_wal_senders=0", "-D"]);
+    assert!(
+        single.arg(cluster.data_dir(0)).arg("postgres").stdin(std::process::Stdio::null()).status().unwrap().success()
+    );
+    cluster.start(0);
+    expect(&cluster, "wal_level=minimal", &|| ());
+    ctl(&cluster, &["backups", "verify"], 0, &[]);
+}
