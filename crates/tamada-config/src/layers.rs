@@ -98,6 +98,7 @@ impl Layers {
         warnings.extend(stored.map(|stored| dynamic::resolve(stored, &self.dynamic).warnings).unwrap_or_default());
         warnings.extend(keys::in_dynamic(&self.dynamic, self.local.document()));
         let mut merged = effective::effective(self.local.document(), &self.dynamic, &mut warnings);
+        crate::restored::rename_roles(&mut merged, self.local.secrets());
         self.checked.start_values.restore(&mut merged, &mut warnings);
         warnings
     }

@@ -27,6 +27,7 @@ mod python;
 mod redact;
 mod reference;
 mod restart_only;
+pub mod restored;
 pub mod rows;
 mod sample;
 pub mod schedule;
@@ -38,11 +39,11 @@ pub mod yaml;
 use tamada_model::controlled;
 use tamada_net::address;
 
-pub use check::{ADOPTED_SUPERUSER, RouterConfig, RouterSettings, check_for_router, citus_group};
 pub use check::{
     CheckedConfig, CtlSettings, DcsUrlError, NotifyConfig, PgBouncerConfig, VipAddress, VipConfig, VipRole,
     VoterSettings, check, check_for_ctl, check_for_voter, check_running, dcs_from_url, dcs_servers, listen_warning,
 };
+pub use check::{RouterConfig, RouterSettings, check_for_router, citus_group};
 pub use environment::Environment;
 pub use error::{LoadError, Location, ValidationError, format_errors};
 pub use generate::{Generated, RunningServer, generate};

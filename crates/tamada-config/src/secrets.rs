@@ -27,11 +27,14 @@ pub enum Name {
     Webhook,
     /// The access key of the backup repository as the user, and its secret as the value.
     S3,
+    /// No secret: the names of the agents' roles in a restored cluster. Like a password, they override the files, and an
+    /// agent needs them before it has read the DCS.
+    Roles,
 }
 
 impl Name {
-    pub const ALL: [Name; 6] =
-        [Name::Replication, Name::Rewind, Name::Superuser, Name::RestApi, Name::Webhook, Name::S3];
+    pub const ALL: [Name; 7] =
+        [Name::Replication, Name::Rewind, Name::Superuser, Name::RestApi, Name::Webhook, Name::S3, Name::Roles];
 
     pub fn text(self) -> &'static str {
         match self {
@@ -41,6 +44,7 @@ impl Name {
             Name::RestApi => "restapi",
             Name::Webhook => "webhook",
             Name::S3 => "s3",
+            Name::Roles => "roles",
         }
     }
 
@@ -63,7 +67,7 @@ impl Name {
         match self {
             Name::Replication | Name::Rewind | Name::Superuser => 32,
             Name::RestApi => 1,
-            Name::Webhook | Name::S3 => 0,
+            Name::Webhook | Name::S3 | Name::Roles => 0,
         }
     }
 }

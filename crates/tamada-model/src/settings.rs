@@ -221,6 +221,8 @@ pub struct PostgresConfig {
     pub role_pg_ident: BTreeMap<String, Vec<String>>,
     pub recovery_conf: Document,
     pub is_standby_cluster: bool,
+    /// The cluster is a copy in which no background worker may start.
+    pub is_isolated: bool,
     /// A standby cluster's `restore_command` and `archive_cleanup_command`, for members that follow another member.
     pub source_archive: BTreeMap<String, String>,
     /// A standby cluster's `recovery_min_apply_delay`, for a member that currently has no upstream.

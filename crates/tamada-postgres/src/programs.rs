@@ -58,7 +58,7 @@ impl Postgres {
         self.require_programs(major, "the source runs PostgreSQL").await.map(|()| Some(major))
     }
 
-    async fn require_programs(&self, major: PgMajor, reason: &'static str) -> Result<(), PgError> {
+    pub(crate) async fn require_programs(&self, major: PgMajor, reason: &'static str) -> Result<(), PgError> {
         let tools = self.tools().of(major);
         let missing = move |error| PgError::Misconfigured(format!("{reason} {major}, but {error}"));
         self.files(move |_| setup::check_programs(&tools).map_err(missing)).await

@@ -40,6 +40,7 @@ pub(crate) fn config() -> PostgresConfig {
         source_archive: Default::default(),
         source_delay: None,
         is_standby_cluster: false,
+        is_isolated: false,
         create_replica_methods: vec!["basebackup".into()],
         methods: Default::default(),
         basebackup: Value::Null,

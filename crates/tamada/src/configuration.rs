@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tamada_config::dynamic::{Resolved, resolve};
+use tamada_config::restored::{self, Restored};
 use tamada_config::secrets::{self, Keys, Sealed};
 use tamada_config::{CheckedConfig, Environment, Layers, LoadError, LocalConfig, StartValues, ValidationError};
 use tamada_core::Setup;
@@ -156,13 +157,26 @@ impl Configuration {
         self.to_store.as_ref()
     }
 
+    /// The configuration with which this member bootstraps a cluster from a repository.
+    pub fn adopt_restored(&mut self, Restored { configuration, roles }: Restored) -> Change {
+        let generation = tamada_clock::now().wall.micros().unsigned_abs();
+        let secrets = roles.map(|names| restored::role_secrets(&names, generation)).unwrap_or_default();
+        let Resolved { in_force, warnings, .. } = resolve(&configuration, &self.layers.dynamic);
+        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        self.adopt_with(self.layers.local.with_secrets(secrets), in_force)
+    }
+
     pub fn adopt(&mut self, dynamic: Document) -> Change {
-        match tamada_config::check_running(&self.layers.local, &dynamic, &self.layers.checked.start_values) {
+        self.adopt_with(self.layers.local.clone(), dynamic)
+    }
+
+    fn adopt_with(&mut self, local: LocalConfig, dynamic: Document) -> Change {
+        match tamada_config::check_running(&local, &dynamic, &self.layers.checked.start_values) {
             Ok(checked) => {
                 let logged: HashSet<_> = self.layers.checked.warnings.iter().collect();
                 let new = checked.warnings.iter().filter(|warning| !logged.contains(warning));
                 new.for_each(|warning| tracing::warn!("{warning}"));
-                self.replace(Layers { local: self.layers.local.clone(), dynamic, checked });
+                self.replace(Layers { local, dynamic, checked });
                 Change::Changed
             }
             Err(errors) => {
@@ -292,7 +306,9 @@ fn check_components(checked: &CheckedConfig, running: Option<&CheckedConfig>) ->
 
 /// The dynamic configuration as the last agent cached it in the data directory.
 pub fn read_cache(data_dir: &Path) -> Option<Document> {
-    let text = std::fs::read_to_string(data_dir.join(CACHE_FILE)).ok()?;
+    let file = data_dir.join(CACHE_FILE);
+    tamada_net::privilege::note_settings_from(&file);
+    let text = std::fs::read_to_string(file).ok()?;
     serde_json::from_str(&text).ok().filter(|document: &Document| !document.is_empty())
 }
 

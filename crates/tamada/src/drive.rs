@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, watch};
 use crate::agent_handle::PendingRequest;
 use crate::configuration::{Change, Configuration};
 use crate::execute::Executor;
+use crate::restore::Handover;
 use crate::roster::removal;
 use crate::signals::{Signal, Signals};
 use crate::timer::BootTimer;
@@ -25,6 +26,7 @@ pub struct Driver {
     pub executor: Executor,
     pub events: mpsc::Receiver<Event>,
     pub requests: mpsc::Receiver<PendingRequest>,
+    pub restores: mpsc::Receiver<Handover>,
     pub configuration: Configuration,
     pub restapi: watch::Sender<Arc<RestApiConfig>>,
     /// For the task that keeps the roster.
@@ -38,6 +40,7 @@ enum Wakeup {
     Event(Event),
     Request(PendingRequest),
     Signal(Signal),
+    Restored(Handover),
     /// The core or one of the executor's tasks panicked.
     Panicked,
 }
@@ -60,6 +63,7 @@ impl Driver {
                 Some(event) = self.events.recv() => Wakeup::Event(event),
                 signal = signals.next() => Wakeup::Signal(signal),
                 Some(request) = self.requests.recv() => Wakeup::Request(request),
+                Some(handover) = self.restores.recv() => Wakeup::Restored(handover),
                 Ok(()) = dcs_changed.changed() => Wakeup::Event(Event::Wake),
                 expired = timer.sleep_until(wake) => expired.map(|()| Wakeup::Event(Event::Tick))?,
             };
@@ -70,6 +74,12 @@ impl Driver {
                 Wakeup::Request(request) => {
                     next_request += 1;
                     self.handle_request(request, next_request)
+                }
+                Wakeup::Restored((restored, answer)) => {
+                    let is_valid = self.configuration.adopt_restored(restored) == Change::Changed;
+                    let exit = self.apply(Force::No);
+                    let _ = answer.send(is_valid);
+                    exit
                 }
                 Wakeup::Panicked => return Err(self.abort_after_panic()),
             };

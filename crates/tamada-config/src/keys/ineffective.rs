@@ -100,7 +100,8 @@ fn shared_parameters(local: &Document) -> impl Iterator<Item = Finding> {
 fn bootstrap_method(local: &Document) -> Option<Finding> {
     let method = text(local, key!("bootstrap.method")).filter(|method| method != "initdb")?;
     let problem = format!("is ignored because bootstrap.{}.command is not set; initdb is used", redact::key(&method));
-    text(local, &format!("bootstrap.{method}.command")).is_none().then(|| finding("bootstrap.method", problem))
+    let lacks = |key| text(local, &format!("bootstrap.{method}.{key}")).is_none();
+    (lacks("command") && lacks("url")).then(|| finding("bootstrap.method", problem))
 }
 
 fn unused_dcs_sections(local: &Document) -> impl Iterator<Item = Finding> {

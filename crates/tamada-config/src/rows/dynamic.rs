@@ -85,6 +85,8 @@ pub(super) const ROWS: &[Row] = table![
     dynamic("failsafe_mode", Kind::FailsafeMode).default("false"),
     /// Maintenance mode: no automatic failover. Set by `tamadactl pause`.
     dynamic("pause", Kind::Truthy).default("false"),
+    /// The cluster is a [copy](../operate/drills.md) without background workers. A change needs a restart of PostgreSQL.
+    dynamic("isolated", Kind::Bool).default("false"),
     /// The [PgBouncers of application hosts](../operate/pgbouncer.md), as `name: host:port`. Set by `tamadactl pooler`.
     dynamic("poolers", Kind::Map).default("{}"),
     /// Time for which a member's replication slot is kept after its member key has expired.

@@ -179,6 +179,9 @@ pub(super) const BOOTSTRAP: &[Row] = table![
     local("bootstrap.<method>.keep_existing_recovery_conf", Kind::Truthy).bootstrap().default("false"),
     /// Recovery settings for the first start.
     local("bootstrap.<method>.recovery_conf", Kind::Map).bootstrap(),
+    /// Instead of `command`: restore the data and the settings from this [repository](../operate/disaster-recovery.md).
+    /// The other keys are then `stanza`, `target_time`, `timeline`, and `copy` for a [drill](../operate/drills.md).
+    local("bootstrap.<method>.url", Kind::Scalar).bootstrap(),
 ];
 
 pub(super) const CITUS: &[Row] = table![

@@ -37,6 +37,7 @@ impl Secrets {
 pub fn login(local: &LocalConfig, name: Name) -> (Option<String>, Option<Secret>) {
     let mut document = local.document().clone();
     legacy::rewrite(&mut document);
+    crate::restored::rename_roles(&mut document, local.secrets());
     if !name.is_role() {
         let authentication = local.secrets().applied_to(ctl_config(&document)).authentication;
         return authentication.map(|auth| (auth.username, auth.password)).unzip();

@@ -69,7 +69,7 @@ fn user(ctx: &Context, name: Name) -> Result<String, Failure> {
         let hint = match name {
             _ if !ctx.local_config().document().contains_key("postgresql") => "run this on a database host",
             Name::Rewind => "without it, pg_rewind logs in with the superuser's password",
-            Name::Replication | Name::Superuser | Name::RestApi | Name::Webhook | Name::S3 => {
+            Name::Replication | Name::Superuser | Name::RestApi | Name::Webhook | Name::S3 | Name::Roles => {
                 "set it on all members, and reload"
             }
         };

@@ -12,6 +12,7 @@ use super::parameters::Parameters;
 /// Removed in PostgreSQL 13; its value is converted to `wal_keep_size`.
 const WAL_KEEP_SEGMENTS: &str = "wal_keep_segments";
 const WAL_KEEP_SIZE: &str = "wal_keep_size";
+pub(crate) const WORKERS: &str = "max_worker_processes";
 
 pub(crate) fn is_controlled(name: &str) -> bool {
     controlled::find(name).is_some()
@@ -42,6 +43,8 @@ fn value(row: &Controlled, config: &PostgresConfig, warnings: &mut Vec<String>) 
         "listen_addresses" => config.listen_addresses.clone(),
         "port" => config.port.to_string(),
         "cluster_name" => config.scope.clone(),
+        // Subscriptions and the schedulers of extensions all need a background worker.
+        WORKERS if config.is_isolated => "0".to_owned(),
         // `archive` and `hot_standby` are old names of `replica`.
         "wal_level" => if validated().eq_ignore_ascii_case("logical") { "logical" } else { "replica" }.to_owned(),
         // Every accepted value means `on`; the check only adds the warning.

@@ -12,6 +12,7 @@ use super::bootstrap_recovery::Recovered;
 use super::fill::CopyMethod;
 use super::method_command::MethodCommand;
 use super::remove::immediately;
+use super::repository_bootstrap::{RepositoryBootstrap, is_built_in, set_settings_aside};
 use super::start::Start;
 use super::stop::RunCallback;
 use super::{JobHandle, Outcome};
@@ -32,28 +33,51 @@ impl Postgres {
                 return Err(PgError::Misconfigured("bootstrap.method was removed during the bootstrap".to_owned()));
             };
             self.enter_state(State::CustomBootstrap, handle);
-            let restored = self.restore_once(&name, &section, handle).await;
+            let mut planned = None;
+            if is_built_in(&section) {
+                planned = self.plan_bootstrap(handle).await?;
+                if planned.is_none() {
+                    continue;
+                }
+            }
+            let steps = planned.as_ref().map_or(&section, |planned| &planned.steps).clone();
+            let restored = self.restore_once(&name, &section, &steps, handle).await;
             restored.inspect_err(|_| self.enter_state(State::CustomBootstrapFailed, handle))?;
             self.end_restore().await?;
             self.reread_version().await?;
+            let source = planned.as_ref().map(RepositoryBootstrap::source);
+            if let Some(planned) = planned {
+                self.prepare_restored_cluster(planned).await?;
+            }
             let recovers = self.files(|config| Ok(data_dir::recovery_configured(&config.data_dir))).await?;
-            let parameters = recovery_conf(&self.config(), &section, self.major()).map(|conf| conf.parameters);
+            let parameters = recovery_conf(&self.config(), &steps, self.major()).map(|conf| conf.parameters);
             self.shared().recovery = parameters.unwrap_or_default();
-            self.shared().custom_bootstrap = Some(start_options(&section, recovers));
+            self.shared().custom_bootstrap = Some(start_options(&steps, recovers));
             if !recovers {
                 let (callback, state) = (Some(Callback::OnStart), State::BootstrapStarting);
                 let start = Start { role: Role::Primary, timeout: None, callback, state };
                 return self.start(start, handle).await.map(Into::into);
             }
             match self.recover_restored_data(&name, &section, handle).await? {
-                Recovered::Promoted => return Ok(JobEnd::Done),
+                Recovered::Promoted => {
+                    if let Some(source) = source {
+                        self.remove_source_config(&source).await;
+                    }
+                    return Ok(JobEnd::Done);
+                }
                 Recovered::MethodChanged => tracing::info!("bootstrap.{name} has changed, so it is run again"),
             }
         }
     }
 
-    /// Runs the command, unless the data directory holds its result.
-    async fn restore_once(&self, name: &str, section: &Document, handle: &JobHandle) -> Result<(), PgError> {
+    /// Runs the command, unless the data directory holds its result. `steps` is `section`, except for the built-in method.
+    async fn restore_once(
+        &self,
+        name: &str,
+        section: &Document,
+        steps: &Document,
+        handle: &JobHandle,
+    ) -> Result<(), PgError> {
         let markers = self.0.markers.clone();
         let found = self.files(move |config| {
             let is_present = matches!(data_dir::scan(&config.data_dir, &markers), Files::Present(_));
@@ -79,25 +103,30 @@ impl Postgres {
                 replaces = Replaces::Nothing;
             }
         }
-        self.run_bootstrap_command(name, section, replaces, handle).await
+        self.run_bootstrap_command(name, section, steps, replaces, handle).await
     }
 
     async fn run_bootstrap_command(
         &self,
         name: &str,
         section: &Document,
+        steps: &Document,
         replaces: Replaces,
         handle: &JobHandle,
     ) -> Result<(), PgError> {
         let config = self.config();
         let standard = vec![("scope", config.scope.clone()), ("datadir", config.data_dir.display().to_string())];
-        let method = MethodCommand::for_bootstrap(name, section, standard)?;
+        let method = MethodCommand::for_bootstrap(name, steps, standard)?;
         let keeps_data = bootstrap_record::keeps_data(section);
         let filler = if keeps_data { CopyMethod::ScriptKeepingData } else { CopyMethod::Script };
-        let (name, section, major) = (name.to_owned(), section.clone(), self.tools().major());
+        let (name, section, steps, major) = (name.to_owned(), section.clone(), steps.clone(), self.tools().major());
         let command = |_: &Targets| method.command();
         let finish = move |config: &PostgresConfig| {
-            prepare_recovery(config, &name, &section, data_dir::major(&config.data_dir).unwrap_or(major))
+            if is_built_in(&section) {
+                set_settings_aside(config)?;
+            }
+            prepare_recovery(config, &name, &steps, data_dir::major(&config.data_dir).unwrap_or(major))?;
+            bootstrap_record::begin(config, &section)
         };
         let label = "Running custom bootstrap script";
         self.forget_data();
@@ -133,6 +162,7 @@ impl Postgres {
 /// Everything that is done once after the command, and must not be repeated when the job continues after a restart.
 fn prepare_recovery(config: &PostgresConfig, name: &str, section: &Document, major: PgMajor) -> Result<(), PgError> {
     files::restore_backups(config)?;
+    files::supply_empty_base(config)?;
     files::remove_trigger(config)?;
     match recovery_conf(config, section, major) {
         Some(conf) => files::write_recovery(config, &conf)?,
@@ -147,8 +177,7 @@ fn prepare_recovery(config: &PostgresConfig, name: &str, section: &Document, maj
             files::remove_recovery(config)?;
         }
     }
-    files::prepare_first_start(config)?;
-    bootstrap_record::begin(config, section)
+    files::prepare_first_start(config)
 }
 
 fn recovery_conf(config: &PostgresConfig, section: &Document, major: PgMajor) -> Option<Recovery> {
@@ -174,7 +203,7 @@ fn start_options(section: &Document, recovers: bool) -> CustomBootstrap {
 fn fixed_target(section: &Document) -> Option<String> {
     let conf = section.get("recovery_conf").and_then(Value::as_object);
     let in_conf = recovery::TARGETS.iter().find_map(|name| conf?.get(*name).filter(|value| truthy(value)));
-    in_conf.or(section.get("target")).map(scalar_text).or_else(|| {
+    in_conf.or(section.get("target")).or(section.get("target_time")).map(scalar_text).or_else(|| {
         let words = shell_words::split(&scalar_text(section.get("command")?))?;
         let joined = words.iter().find_map(|word| word.strip_prefix("--target=")).map(str::to_owned);
         joined.or_else(|| words.into_iter().skip_while(|word| word != "--target").nth(1))

@@ -1,0 +1,271 @@
+//! A cluster that begins with a repository's data: its bootstrap method, and its first dynamic configuration.
+
+use serde_json::Value;
+use tamada_model::{Document, RepositoryUrl, Timeline};
+
+use crate::backup_repository::{set_up, url};
+use crate::path::{at, file_lines, flag, integer, remove, section, section_mut, set, text};
+use crate::rows::key;
+use crate::secrets::{Entry, Name, Secrets};
+
+const RULES: &str = key!("postgresql.pg_hba");
+const PARAMETERS: [&str; 3] =
+    ["postgresql.parameters", "postgresql.parameters_primary", "postgresql.parameters_replica"];
+const PURPOSES: [&str; 3] = ["superuser", "replication", "rewind"];
+
+/// The section of a bootstrap method that has `url` instead of `command`.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Source {
+    pub url: RepositoryUrl,
+    pub stanza: Option<String>,
+    pub target_time: Option<String>,
+    pub timeline: Option<Timeline>,
+    /// The new cluster is a drill or a staging cluster, and not the successor of the former one.
+    pub is_copy: bool,
+}
+
+impl Source {
+    /// A misspelt key is an error, because a restore without its target or without `copy` would do harm.
+    pub fn parse(section: &Document) -> Result<Self, String> {
+        const KEYS: [&str; 5] = ["url", "stanza", "target_time", "timeline", "copy"];
+        if let Some(unknown) = section.keys().find(|key| !KEYS.contains(&key.as_str())) {
+            return Err(format!("has the unknown key {unknown}; its keys are {}", KEYS.join(", ")));
+        }
+        let timeline = integer(section, "timeline", None).and_then(|id| Timeline::new(id.try_into().ok()?));
+        if timeline.is_none() && at(section, "timeline").is_some() {
+            return Err("has a timeline that is not a positive number".to_owned());
+        }
+        Ok(Self {
+            url: text(section, "url").unwrap_or_default().parse().map_err(|error| format!("has a url that {error}"))?,
+            stanza: text(section, "stanza"),
+            target_time: text(section, "target_time"),
+            timeline,
+            is_copy: flag(section, "copy"),
+        })
+    }
+}
+
+/// The superuser, the replication user and the rewind user.
+pub type RoleNames = [String; 3];
+
+/// What is known of the cluster that wrote the backups.
+#[derive(Default)]
+pub struct Former {
+    pub configuration: Option<Document>,
+    /// The rules in the backup's file, for a cluster that had none in its dynamic configuration.
+    pub pg_hba: Vec<String>,
+    pub roles: [Option<String>; 3],
+}
+
+pub struct Restored {
+    pub configuration: Document,
+    /// `None` if they are those of the hosts' files.
+    pub roles: Option<RoleNames>,
+}
+
+/// `file` is this member's configuration, and `initial` its `bootstrap.dcs`.
+pub fn restore(file: &Document, initial: &Document, source: &Source, stanza: &str, former: Former) -> Restored {
+    let of_file = PURPOSES
+        .map(|purpose| text(file, &format!("postgresql.authentication.{purpose}.username")).unwrap_or_default());
+    let old = former.configuration.as_ref().unwrap_or(initial);
+    let old_rules = former.configuration.as_ref().and_then(|old| file_lines(old, RULES)).unwrap_or(former.pg_hba);
+    let recorded = if former.roles[0].is_some() { former.roles } else { roles_in(&old_rules) };
+    let roles: RoleNames = std::array::from_fn(|at| recorded[at].clone().unwrap_or_else(|| of_file[at].clone()));
+    let new_rules = file_lines(initial, RULES).unwrap_or_default();
+    let new_rules = new_rules.iter().map(|rule| rule.replace(&user_list(&of_file), &user_list(&roles)));
+    let mut configuration = match source.is_copy {
+        true => with_parameters_of(old, initial),
+        false => successor(old, initial, stanza),
+    };
+    let rules: Vec<String> = match source.is_copy || old_rules.is_empty() {
+        true => new_rules.collect(),
+        false => {
+            let is_missing = |rule: &String| rule.contains("clientcert=") && !old_rules.contains(rule);
+            new_rules.filter(is_missing).chain(old_rules.iter().cloned()).collect()
+        }
+    };
+    if !rules.is_empty() {
+        set(&mut configuration, RULES, rules.into());
+    }
+    // These name programs and files of the former hosts.
+    remove_parameters(&mut configuration, &["archive_command", "archive_library", "hba_file", "ident_file"]);
+    Restored { configuration, roles: Some(roles).filter(|roles| *roles != of_file) }
+}
+
+/// The former configuration, except for what was about the former hosts or a passing state.
+fn successor(old: &Document, initial: &Document, stanza: &str) -> Document {
+    let mut new = match url(old) {
+        Some(_) => old.clone(),
+        None => set_up(old, stanza, None, url(initial).as_ref()),
+    };
+    let gone = [key!("pause"), key!("standby_cluster"), key!("backup.pgbackrest.repo")];
+    for path in gone.into_iter().chain(["postgresql.recovery_conf.restore_command"]) {
+        remove(&mut new, path);
+    }
+    for path in [key!("backup.repository"), key!("voter_sites")] {
+        if let Some(value) = at(initial, path) {
+            set(&mut new, path, value.clone());
+        }
+    }
+    set(&mut new, key!("backup.pgbackrest.stanza"), stanza.into());
+    new
+}
+
+/// A copy gets only the parameters. Other settings may name production's poolers, scripts, consumers and repository.
+fn with_parameters_of(old: &Document, initial: &Document) -> Document {
+    let mut new = initial.clone();
+    for path in PARAMETERS {
+        for (name, value) in section(old, path).into_iter().flatten() {
+            section_mut(&mut new, path).entry(name).or_insert_with(|| value.clone());
+        }
+    }
+    remove_parameters(&mut new, &["archive_mode", "synchronous_standby_names", "synchronized_standby_slots"]);
+    if url(initial).is_none() {
+        turn_archiving_off(&mut new);
+    }
+    set(&mut new, key!("isolated"), true.into());
+    new
+}
+
+/// The configuration with which a running cluster gives up its stanza and becomes a copy.
+pub fn as_copy(configuration: &Document) -> Document {
+    let mut new = configuration.clone();
+    for path in [key!("backup"), key!("poolers"), key!("slots"), key!("postgresql.callbacks")] {
+        remove(&mut new, path);
+    }
+    remove_parameters(&mut new, &["archive_mode", "archive_command", "archive_library"]);
+    turn_archiving_off(&mut new);
+    set(&mut new, key!("isolated"), true.into());
+    new
+}
+
+pub fn is_isolated(configuration: &Document) -> bool {
+    flag(configuration, key!("isolated"))
+}
+
+/// The restored `postgresql.base.conf` may have production's `archive_command`.
+fn turn_archiving_off(configuration: &mut Document) {
+    set(configuration, "postgresql.parameters.archive_mode", "off".into());
+}
+
+fn remove_parameters(configuration: &mut Document, names: &[&str]) {
+    for path in PARAMETERS {
+        if section(configuration, path).is_some() {
+            section_mut(configuration, path).retain(|name, _| !names.contains(&name.to_ascii_lowercase().as_str()));
+        }
+    }
+}
+
+/// A repository of release 0.3.0 has no record, but `tamada init` names the three roles in the rule for the members.
+fn roles_in(rules: &[String]) -> [Option<String>; 3] {
+    let names = rules.iter().find_map(|rule| match rule.split_whitespace().collect::<Vec<_>>()[..] {
+        ["hostssl", "all,replication", users, _, _, "clientcert=verify-ca"] => {
+            <[&str; 3]>::try_from(users.split(',').collect::<Vec<_>>()).ok()
+        }
+        _ => None,
+    });
+    names.map(|names| names.map(|name| Some(name.to_owned()))).unwrap_or_default()
+}
+
+fn user_list(roles: &RoleNames) -> String {
+    let quoted = |name: &String| match name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+        true => name.clone(),
+        false => format!("\"{}\"", name.replace('"', "\"\"")),
+    };
+    roles.each_ref().map(quoted).join(",")
+}
+
+/// The cluster's secrets that make every member use these names.
+pub fn role_secrets(names: &RoleNames, generation: u64) -> Secrets {
+    let mut secrets = Secrets::default();
+    secrets.add(Name::Roles, Entry::new(Name::Roles, generation, "", &Value::from(names.to_vec()).to_string()));
+    secrets
+}
+
+/// Gives the agents' roles the names that the cluster has restored.
+pub(crate) fn rename_roles(document: &mut Document, secrets: &Secrets) {
+    let Some(entry) = secrets.get(Name::Roles) else { return };
+    let names: Vec<Value> = serde_json::from_str(&entry.value).unwrap_or_default();
+    for (purpose, name) in PURPOSES.iter().zip(names) {
+        let path = format!("postgresql.authentication.{purpose}");
+        if section(document, &path).is_some() {
+            set(document, &format!("{path}.username"), name);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const MEMBERS: &str = "hostssl all,replication postgres,replicator,rewinder {members} md5 clientcert=verify-ca";
+    const ADOPTED: &str = "hostssl all,replication t_super,t_repl,t_rewind {members} md5 clientcert=verify-ca";
+
+    fn document(value: Value) -> Document {
+        value.as_object().cloned().unwrap()
+    }
+
+    fn restored(is_copy: bool, old: &Value, roles: [Option<&str>; 3]) -> (Value, Option<RoleNames>) {
+        let users = json!({
+            "superuser": {"username": "postgres"}, "replication": {"username": "replicator"},
+            "rewind": {"username": "rewinder"},
+        });
+        let file = document(json!({"postgresql": {"authentication": users}}));
+        let mut initial = document(json!({"ttl": 3, "postgresql": {"pg_hba": [MEMBERS, "host all all samenet md5"]}}));
+        initial.extend((!is_copy).then(|| ("backup".to_owned(), json!({"repository": "/new"}))));
+        let source = Source::parse(&document(json!({"url": "/new", "copy": is_copy}))).unwrap();
+        let (configuration, roles) = (old.as_object().cloned(), roles.map(|name| name.map(str::to_owned)));
+        let former = Former { configuration, pg_hba: vec!["host app app all md5".to_owned()], roles };
+        let Restored { configuration, roles } = restore(&file, &initial, &source, "old", former);
+        (configuration.into(), roles)
+    }
+
+    fn adopted() -> Value {
+        json!({
+            "ttl": 9, "slots": {"cdc": {"type": "physical"}}, "poolers": {"app": "h:1"},
+            "backup": {"repository": "/new", "pgbackrest": {"stanza": "old"}, "retention": {"full": 7}},
+            "postgresql": {
+                "pg_hba": [ADOPTED, "host app app 10.1.0.0/16 md5"], "parameters": {"max_connections": 200},
+                "callbacks": {"on_start": "move-dns"},
+            },
+        })
+    }
+
+    #[test]
+    fn a_successor_has_the_former_configuration_and_role_names() {
+        let mut paused = adopted();
+        paused["pause"] = true.into();
+        paused["postgresql"]["parameters"]["Archive_Command"] = "cp %p /old".into();
+        let names = ["t_super", "t_repl", "t_rewind"];
+        for recorded in [names.map(Some), [None; 3]] {
+            assert_eq!(restored(false, &paused, recorded), (adopted(), Some(names.map(str::to_owned))));
+        }
+    }
+
+    #[test]
+    fn a_copy_has_only_the_parameters() {
+        let rules = [ADOPTED, "host all all samenet md5"];
+        let postgresql = json!({"pg_hba": rules, "parameters": {"max_connections": 200, "archive_mode": "off"}});
+        assert_eq!(
+            restored(true, &adopted(), [None; 3]).0,
+            json!({"ttl": 3, "isolated": true, "postgresql": postgresql})
+        );
+    }
+
+    #[test]
+    fn rules_from_a_file_stay_and_admit_the_new_members() {
+        let (new, roles) = restored(false, &json!({"ttl": 30}), [Some("postgres"), Some("stand by"), None]);
+        let members = MEMBERS.replace("replicator", "\"stand by\"");
+        assert_eq!(new["postgresql"]["pg_hba"], json!([members, "host app app all md5"]));
+        assert_eq!(roles.unwrap(), ["postgres", "stand by", "rewinder"]);
+        assert!(new["backup"]["schedule"]["full"].is_string() && new["backup"]["repository"] == "/new", "{new}");
+    }
+
+    #[test]
+    fn a_misspelt_key_of_the_source_is_an_error() {
+        let error = Source::parse(&document(json!({"url": "/r", "target-time": "noon"}))).unwrap_err();
+        assert!(error.contains("unknown key target-time"), "{error}");
+    }
+}

@@ -1,0 +1,194 @@
+//! The built-in bootstrap method, which restores from a pgBackRest repository. It is a custom bootstrap whose command
+//! and recovery settings follow from a plan, and it puts the former cluster's settings in force before the first start.
+
+use std::fs;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use serde_json::{Value, json};
+use tamada_model::{CatalogDepth, Document, PostgresConfig, RestorePlan, StoppedRecovery, TAKEOVER_SKIP, Timeline};
+
+use super::pitr::reserve_timelines;
+use super::{JobHandle, target_parameter};
+use crate::configure::files;
+use crate::inspect::history;
+use crate::process::pasteable;
+use crate::{PgError, Postgres, bootstrap_record, pgbackrest};
+
+const RETRY: Duration = Duration::from_secs(5);
+
+/// Plans the restore that the method's section asks for, or says what the operator has to do first.
+pub type RestorePlanner = Box<dyn Fn() -> BoxFuture<'static, Result<PlannedRestore, StoppedRecovery>> + Send + Sync>;
+/// Returns when the cluster's first configuration is in force in this agent.
+pub type Configure = Box<dyn FnOnce(BackedUpSettings) -> BoxFuture<'static, Result<(), String>> + Send>;
+
+pub struct PlannedRestore {
+    /// From [`Postgres::repository_reader`].
+    pub source: Postgres,
+    pub plan: RestorePlan,
+    /// Without it, all archived WAL of the plan's timeline is replayed.
+    pub has_target: bool,
+    /// The highest timeline that the source's archive or any cluster in its stanza has.
+    pub highest_timeline: Timeline,
+    pub configure: Configure,
+}
+
+/// The settings that were in the data directory when the backup was taken.
+#[derive(Default)]
+pub struct BackedUpSettings {
+    pub configuration: Option<Document>,
+    pub pg_hba: Vec<String>,
+}
+
+pub(super) struct RepositoryBootstrap {
+    planned: PlannedRestore,
+    /// The history file of the plan's timeline, if the archive lacks it.
+    missing_history: Option<String>,
+    /// The section of a custom method that carries the plan out.
+    pub steps: Document,
+}
+
+pub(super) fn is_built_in(section: &Document) -> bool {
+    section.get("command").is_none_or(Value::is_null)
+}
+
+impl Postgres {
+    /// Only the first call has an effect.
+    pub fn set_restore_planner(&self, planner: RestorePlanner) {
+        self.0.restore_planner.get_or_init(|| planner);
+    }
+
+    /// A handle that only reads the repository of `config`, through a pgBackRest configuration of its own.
+    pub fn repository_reader(&self, mut config: PostgresConfig) -> Postgres {
+        if let Some(tool) = &mut config.pgbackrest
+            && let Some(managed) = &mut tool.managed
+        {
+            managed.directory.as_mut_os_string().push(".source");
+            tool.config = Some(managed.config_file());
+        }
+        Postgres::new(config, self.tools().major())
+    }
+
+    /// `None` after a pause in which `why` has shown the obstacle. To fail instead would end the agent, and the
+    /// explanation with it.
+    pub(super) async fn plan_bootstrap(&self, handle: &JobHandle) -> Result<Option<RepositoryBootstrap>, PgError> {
+        let planned = handle.cancel.unless_cancelled(async { Ok(Box::pin(self.try_plan()).await) }).await;
+        let obstacle = planned.as_ref().ok().and_then(|planned| planned.as_ref().err()).cloned();
+        let before = std::mem::replace(&mut self.shared().stopped_recovery, obstacle.clone());
+        let Some(obstacle) = obstacle else { return planned.map(Result::ok) };
+        if before.as_ref() != Some(&obstacle) {
+            tracing::error!("{}", obstacle.cause);
+            tracing::info!("Hint: {}", obstacle.hint);
+        }
+        if tokio::time::timeout(RETRY, handle.cancel.cancelled()).await.is_ok() {
+            self.shared().stopped_recovery = None;
+            return Err(PgError::Cancelled);
+        }
+        Ok(None)
+    }
+
+    async fn try_plan(&self) -> Result<RepositoryBootstrap, StoppedRecovery> {
+        let stopped = |hint: &'static str| {
+            move |error: PgError| StoppedRecovery {
+                cause: format!("the restore has not begun: {}", error.with_causes()),
+                hint: format!("{hint}; the agent keeps trying"),
+            }
+        };
+        let planner = self.0.restore_planner.get().ok_or(PgError::Cancelled).map_err(stopped("wait"))?;
+        let planned = planner().await?;
+        let (tool, plan, data_dir) = (planned.source.pgbackrest(), &planned.plan, self.data_dir());
+        let tool = tool.map_err(stopped("correct the configuration"))?;
+        let (manifest, archived) = planned.source.read_backup(plan).await.map_err(stopped("check the repository"))?;
+        if let Some(major) = manifest.major {
+            let checked = self.require_programs(major, "the backup is of PostgreSQL").await;
+            checked.map_err(stopped("install that version on every database host"))?;
+            self.use_programs(Some(major));
+        }
+        let mut words = vec![tool.program.display().to_string()];
+        words.extend(pgbackrest::options(&tool));
+        // The recovery gets its timeline from the agent, as in a point-in-time recovery.
+        words.extend([format!("--set={}", plan.backup), "--target-timeline=current".to_owned()]);
+        words.extend(["--type=standby", "restore"].map(str::to_owned));
+        let words: Vec<String> = words.iter().map(|word| pasteable::quote(word).to_string()).collect();
+        let mut recovery = json!({
+            "restore_command": pgbackrest::restore_command(&tool, &data_dir),
+            "recovery_target_timeline": plan.timeline.to_string(),
+            "recovery_target_action": "promote",
+        });
+        if planned.has_target {
+            let (name, value) = target_parameter(&plan.target);
+            recovery[name] = value.into();
+        }
+        let steps = [("command", words.join(" ").into()), ("no_params", true.into()), ("recovery_conf", recovery)];
+        let steps = steps.into_iter().map(|(key, value): (&str, Value)| (key.to_owned(), value)).collect();
+        Ok(RepositoryBootstrap { missing_history: archived.substitute(plan.timeline), planned, steps })
+    }
+
+    /// Everything between the restore of the files and the first start. It can be repeated.
+    pub(super) async fn prepare_restored_cluster(&self, bootstrap: RepositoryBootstrap) -> Result<(), PgError> {
+        let RepositoryBootstrap { planned, missing_history, .. } = bootstrap;
+        let PlannedRestore { source, plan, highest_timeline, configure, .. } = planned;
+        configure(self.files(|config| Ok(backed_up_settings(config))).await?).await.map_err(PgError::Misconfigured)?;
+        let place = |postgres: &Postgres| {
+            let tool = postgres.pgbackrest().ok()?;
+            Some((tool.stanza, tool.managed?.url))
+        };
+        let mut last = highest_timeline.number().saturating_add(TAKEOVER_SKIP - 1);
+        let mut is_in_use = place(self) == place(&source);
+        // A copy's own stanza may exist too: an earlier copy has left it, or still uses it.
+        if !is_in_use && self.backup_catalog(CatalogDepth::BackupsOnly).await.is_ok() {
+            let ends = self.archive_ends().await?;
+            (is_in_use, last) = (true, ends.iter().map(|(timeline, _)| timeline.number()).fold(last, u32::max));
+        }
+        self.withhold_stanza(Some(is_in_use)).await?;
+        self.files(move |config| {
+            if let Some(text) = missing_history {
+                files::write(config, &config.data_dir.join("pg_wal").join(history::file_name(plan.timeline)), &text)?;
+            }
+            reserve_timelines(&config.data_dir, Timeline::new(last).unwrap_or(highest_timeline))
+                .map_err(PgError::file("writing a history file in", &config.data_dir))
+        })
+        .await
+    }
+
+    /// The source's configuration may hold keys that this cluster has no further use for.
+    pub(super) async fn remove_source_config(&self, source: &Postgres) {
+        let Some(directory) = pgbackrest::managed(&source.config()).map(|it| it.directory.clone()) else { return };
+        let _ = self.files(move |_| Ok(fs::remove_dir_all(directory))).await;
+    }
+}
+
+impl RepositoryBootstrap {
+    pub fn source(&self) -> Postgres {
+        self.planned.source.clone()
+    }
+}
+
+/// Runs once, on the restored files. The former cluster's settings are moved out of the way: an agent that restarted
+/// would take the cached ones for its own, and `ALTER SYSTEM` would override where the WAL is archived.
+pub(super) fn set_settings_aside(config: &PostgresConfig) -> Result<(), PgError> {
+    let read = |name: &str| fs::read_to_string(config.data_dir.join(name)).unwrap_or_default();
+    let cached: Option<Document> = serde_json::from_str(&read(CACHE_FILE)).ok();
+    let settings = json!({"configuration": cached, "pg_hba": read("pg_hba.conf")});
+    files::write(config, &bootstrap_record::backed_up_settings(config), &settings.to_string())?;
+    files::remove(&config.data_dir.join(CACHE_FILE))?;
+    let is_kept = |line: &&str| {
+        let name = line.split('=').next().unwrap_or_default().trim().to_ascii_lowercase();
+        !["archive_mode", "archive_command", "archive_library"].contains(&name.as_str())
+    };
+    let kept: String = read(AUTO_CONF).lines().filter(is_kept).flat_map(|line| [line, "\n"]).collect();
+    files::write(config, &config.data_dir.join(AUTO_CONF), &kept)
+}
+
+const CACHE_FILE: &str = "patroni.dynamic.json";
+const AUTO_CONF: &str = "postgresql.auto.conf";
+
+fn backed_up_settings(config: &PostgresConfig) -> BackedUpSettings {
+    let text = fs::read_to_string(bootstrap_record::backed_up_settings(config)).unwrap_or_default();
+    let settings: Value = serde_json::from_str(&text).unwrap_or_default();
+    let lines = settings["pg_hba"].as_str().unwrap_or_default().lines().map(str::trim);
+    BackedUpSettings {
+        configuration: settings["configuration"].as_object().filter(|it| !it.is_empty()).cloned(),
+        pg_hba: lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(str::to_owned).collect(),
+    }
+}

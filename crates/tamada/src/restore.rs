@@ -1,0 +1,228 @@
+//! Plans the bootstrap from a backup repository: which stanza, which history and which backup, and with which
+//! settings. See `docs/operate/disaster-recovery.md`.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use serde_json::json;
+use tamada_clock as clock;
+use tamada_config::restored::{self, Former, Restored, Source};
+use tamada_config::{Layers, backup_repository, format_errors};
+use tamada_model::{
+    Catalog, CatalogDepth, Lsn, RecoveryTarget, RestorePlan, RestoreRequest, StoppedRecovery, Uncovered,
+};
+use tamada_postgres::{BackedUpSettings, PgError, PlannedRestore, Postgres, RecordReader};
+use tamada_wire::events::one_line;
+use tamada_wire::stanza::ClusterRecord;
+use tokio::net::TcpStream;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::timeout;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The first configuration, for the agent's main loop, which answers whether that is in force.
+pub type Handover = (Restored, oneshot::Sender<bool>);
+
+struct Planner {
+    postgres: Postgres,
+    layers: watch::Receiver<Arc<Layers>>,
+    handovers: mpsc::Sender<Handover>,
+    /// A virtual IP on which a server has answered. It is not tried again: the silence during that cluster's next
+    /// failover would let this one take the address.
+    taken_address: OnceLock<SocketAddr>,
+}
+
+/// One attempt at a plan.
+struct Attempt<'a> {
+    postgres: &'a Postgres,
+    layers: Arc<Layers>,
+    /// The name of the method's section.
+    method: String,
+    source: Source,
+}
+
+pub fn start(postgres: &Postgres, layers: watch::Receiver<Arc<Layers>>) -> mpsc::Receiver<Handover> {
+    let (handovers, inbox) = mpsc::channel(1);
+    let planner = Arc::new(Planner { postgres: postgres.clone(), layers, handovers, taken_address: OnceLock::new() });
+    postgres.set_restore_planner(Box::new(move || {
+        let planner = planner.clone();
+        async move { planner.plan().await }.boxed()
+    }));
+    inbox
+}
+
+fn stopped(cause: impl std::fmt::Display, hint: impl Into<String>) -> StoppedRecovery {
+    StoppedRecovery { cause: one_line(&format!("the restore has not begun: {cause}")), hint: hint.into() }
+}
+
+/// The hint for a change of the method's section.
+fn edit(method: &str, what: &str) -> String {
+    format!("{what} under bootstrap.{method} in this host's tamada.yml, and run: systemctl reload tamada")
+}
+
+impl Planner {
+    async fn plan(&self) -> Result<PlannedRestore, StoppedRecovery> {
+        let layers = self.layers.borrow().clone();
+        let (method, section) = layers.checked.postgres.bootstrap.method.clone().unwrap_or_default();
+        let source = Source::parse(&section)
+            .map_err(|error| stopped(format!("bootstrap.{method} {error}"), edit(&method, "correct that")))?;
+        self.check_addresses(&layers).await?;
+        let attempt = Attempt { postgres: &self.postgres, layers, method, source };
+        let stanza = attempt.choose_stanza().await?;
+        let reader = attempt.reader(&stanza)?;
+        let catalog = reader.backup_catalog(CatalogDepth::WithArchive).await.map_err(|why| attempt.unreadable(why))?;
+        let records = records(&reader).await.map_err(|error| attempt.unreadable(error.with_causes()))?;
+        let owner = ClusterRecord::owner(&records).cloned();
+        let of_records = records.iter().filter_map(|record| Some(record.lineage()?.timeline()));
+        let highest_timeline = of_records.fold(catalog.newest_timeline(), Ord::max);
+        let catalog = match owner.as_ref().and_then(ClusterRecord::lineage) {
+            Some(history) if attempt.source.timeline.is_none() => catalog.following(&history),
+            Some(_) | None => catalog,
+        };
+        let plan = attempt.choose_backup(&catalog)?;
+        let (Attempt { layers, source, .. }, handovers) = (attempt, self.handovers.clone());
+        let has_target = source.target_time.is_some();
+        let until = if has_target { plan.target.to_string() } else { "the end of the archive".to_owned() };
+        tracing::info!(
+            "restoring backup {} of the stanza {stanza} in {}, and timeline {} up to {until}",
+            plan.backup,
+            source.url,
+            plan.timeline
+        );
+        let configure = move |backed_up: BackedUpSettings| {
+            let (recorded, roles) = owner.map(|owner| (owner.configuration, owner.roles)).unzip();
+            let configuration = recorded.or(backed_up.configuration);
+            let former = Former { configuration, pg_hba: backed_up.pg_hba, roles: roles.unwrap_or_default() };
+            let restored =
+                restored::restore(layers.local.document(), &layers.checked.bootstrap_dcs, &source, &stanza, former);
+            async move {
+                let (answer, is_in_force) = oneshot::channel();
+                let _ = handovers.send((restored, answer)).await;
+                match is_in_force.await {
+                    Ok(true) => Ok(()),
+                    Ok(false) | Err(_) => Err("the former cluster's configuration cannot be used".to_owned()),
+                }
+            }
+            .boxed()
+        };
+        Ok(PlannedRestore { source: reader, plan, has_target, highest_timeline, configure: Box::new(configure) })
+    }
+
+    /// This cluster has no leader yet, so a server on its virtual IP is another cluster's.
+    async fn check_addresses(&self, layers: &Layers) -> Result<(), StoppedRecovery> {
+        for address in layers.checked.vip.addresses.iter().filter(|_| self.taken_address.get().is_none()) {
+            let address = SocketAddr::new(address.vip.ip(), layers.checked.postgres.port);
+            if let Ok(Ok(_)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+                self.taken_address.get_or_init(|| address);
+            }
+        }
+        self.taken_address.get().map_or(Ok(()), |address| {
+            Err(stopped(
+                format!("a server answers on the virtual IP {address}, and this cluster would take its clients"),
+                "for a drill, use tamada init --restore-from, without that address. To replace that cluster, stop it, \
+                 and then run here: systemctl restart tamada",
+            ))
+        })
+    }
+}
+
+async fn records(reader: &Postgres) -> Result<Vec<ClusterRecord>, PgError> {
+    let texts = reader.read_records(&mut RecordReader::default(), None).await?;
+    Ok(texts.iter().filter_map(|text| serde_json::from_str(text).ok()).collect())
+}
+
+impl Attempt<'_> {
+    fn unreadable(&self, why: impl std::fmt::Display) -> StoppedRecovery {
+        let hint =
+            format!("check that postgres can read {}, with the right keys; the agent keeps trying", self.source.url);
+        stopped(why, hint)
+    }
+
+    fn reader(&self, stanza: &str) -> Result<Postgres, StoppedRecovery> {
+        let section = json!({"repository": self.source.url.to_string(), "pgbackrest": {"stanza": stanza}});
+        let dynamic = [("backup".to_owned(), section)].into_iter().collect();
+        let checked = tamada_config::check_running(&self.layers.local, &dynamic, &self.layers.checked.start_values);
+        let checked = checked.map_err(|errors| stopped(format_errors(&errors), edit(&self.method, "correct that")))?;
+        Ok(self.postgres.repository_reader(checked.postgres))
+    }
+
+    /// A successor continues the stanza of its name, or the one to which a cluster of its name has moved. A copy takes
+    /// the only one.
+    async fn choose_stanza(&self) -> Result<String, StoppedRecovery> {
+        let (Source { url, is_copy, .. }, initial) = (&self.source, &self.layers.checked.bootstrap_dcs);
+        let own = initial.get("backup").and_then(|backup| backup["pgbackrest"]["stanza"].as_str());
+        let own = own.filter(|_| backup_repository::url(initial).as_ref() == Some(url));
+        let listed = self.reader(own.unwrap_or("any"))?.stanzas().await;
+        let all = listed.map_err(|error| self.unreadable(error.with_causes()))?;
+        let mut found: Vec<(&String, Option<ClusterRecord>)> = Vec::new();
+        for stanza in all.iter().filter(|stanza| self.source.stanza.as_ref().is_none_or(|named| named == *stanza)) {
+            if self.source.stanza.is_some() {
+                return Ok(stanza.clone());
+            }
+            // Another cluster's stanza may have another passphrase.
+            let records = records(&self.reader(stanza)?).await.unwrap_or_default();
+            let (owner, is_own) = (ClusterRecord::owner(&records), own == Some(stanza.as_str()));
+            let is_namesake = owner.is_some_and(|owner| {
+                owner.cluster == self.layers.checked.postgres.scope && !restored::is_isolated(&owner.configuration)
+            });
+            let is_candidate = if *is_copy { !is_own } else { is_own || is_namesake };
+            if is_candidate {
+                found.push((stanza, owner.cloned()));
+            }
+        }
+        let has_moved = |old: &ClusterRecord| {
+            let mut owners = found.iter().filter_map(|(_, owner)| owner.as_ref());
+            owners.any(|new| new.id == old.id && new.written_at > old.written_at)
+        };
+        let current: Vec<_> = found.iter().filter(|(_, owner)| !owner.as_ref().is_some_and(has_moved)).collect();
+        let choose = edit(&self.method, "set stanza: NAME");
+        match current[..] {
+            [(stanza, _)] => Ok((*stanza).clone()),
+            [] if all.is_empty() => Err(self.unreadable(format!("{url} has no backups"))),
+            [] => {
+                let wanted = self.source.stanza.as_deref().or(own).unwrap_or_default();
+                Err(stopped(format!("{url} has no stanza {wanted} to restore; it has {}", all.join(", ")), choose))
+            }
+            _ => {
+                let describe = |(stanza, owner): &&(&String, Option<ClusterRecord>)| match owner {
+                    Some(it) => {
+                        format!("{stanza} (cluster {}, led by {} at {})", it.cluster, it.leader, it.written_at.utc())
+                    }
+                    None => (*stanza).clone(),
+                };
+                let list = current.iter().map(describe).collect::<Vec<_>>().join("; ");
+                Err(stopped(format!("{url} has several stanzas that could be meant: {list}"), choose))
+            }
+        }
+    }
+
+    fn choose_backup(&self, catalog: &Catalog) -> Result<RestorePlan, StoppedRecovery> {
+        let (timeline, now) = (self.source.timeline, clock::now().wall);
+        let uncovered = |why: Uncovered| stopped(why, edit(&self.method, "change target_time, timeline or stanza"));
+        let default = || catalog.default_timeline().map_err(|why| stopped(why, edit(&self.method, "set timeline: ID")));
+        let newest = timeline.map_or_else(default, Ok)?;
+        if let Some(text) = &self.source.target_time {
+            let time = tamada_wire::time::instant(text).ok_or_else(|| {
+                stopped(
+                    format!("the target {text} is not a time with a zone"),
+                    edit(&self.method, "correct target_time"),
+                )
+            })?;
+            let request = RestoreRequest { target: RecoveryTarget::Time(time), set: None, timeline };
+            return catalog.cover(&request, None, now).map(|coverage| coverage.plan).map_err(uncovered);
+        }
+        let why = match catalog.cover_all_wal(newest) {
+            Ok((coverage, _)) => return Ok(coverage.plan),
+            Err(why) => why,
+        };
+        // A recovery cannot wait for WAL that is gone.
+        let range = catalog.ranges().into_iter().rfind(|range| range.timeline == newest);
+        let Some(end) = range.map(|range| range.end) else { return Err(uncovered(why)) };
+        tracing::warn!("{why}; the restore ends with the WAL that was archived at {}", end.archived_at.utc());
+        let target = RecoveryTarget::Lsn(Lsn::new(end.lsn.bytes().saturating_sub(1)));
+        let request = RestoreRequest { target, set: None, timeline: Some(newest) };
+        catalog.cover(&request, None, now).map(|coverage| coverage.plan).map_err(uncovered)
+    }
+}
