@@ -2,12 +2,15 @@
 //!
 //! Prompts look like patronictl's: `text [default]: ` and `text [y/N]: `. Input is read on a separate thread, so that
 //! Ctrl-C is handled during a prompt. Tests replace the terminal with buffers.
+//!
+//! Much of the text comes from the DCS and the members, so its control characters are escaped here.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 
 use tamada_model::citus::with_group_option;
+use tamada_model::printable;
 
 use crate::failure::Failure;
 use crate::password::HiddenInput;
@@ -76,13 +79,15 @@ impl Console {
     }
 
     pub fn print(&mut self, line: impl Display) {
-        self.write(&with_group_option(&format!("{line}\n"), self.group.filter(|_| !self.prints_data)));
+        let line = format!("{line}\n");
+        let line = with_group_option(&line, self.group.filter(|_| !self.prints_data));
+        if self.prints_data && !self.terminal { self.write(&line) } else { self.write(&printable(&line)) }
     }
 
     pub fn print_error(&mut self, line: &str) {
         self.flush();
         // If standard error is closed, there is nowhere to report that.
-        let _ = writeln!(self.err, "{}", with_group_option(line, self.group));
+        let _ = writeln!(self.err, "{}", printable(&with_group_option(line, self.group)));
     }
 
     /// A log line: `2026-11-23 09:00:00,123 - WARNING - message`.
@@ -100,7 +105,7 @@ impl Console {
     /// row is replaced.
     pub fn show_progress(&mut self, text: &str) {
         if self.terminal {
-            self.write(&format!("\r\x1b[K\x1b[?7l{text}\x1b[?7h"));
+            self.write(&format!("\r\x1b[K\x1b[?7l{}\x1b[?7h", printable(text)));
             self.flush();
         }
     }
@@ -133,7 +138,7 @@ impl Console {
             hidden.transpose().map_err(|error| Failure::Command(format!("Cannot hide the input: {error}")))?;
         self.flush();
         // The password can be read without the prompt.
-        let _ = write!(self.err, "{prompt}: ");
+        let _ = write!(self.err, "{}: ", printable(prompt));
         let password = self.input.next().await;
         self.print_error("");
         password.ok_or(Failure::Aborted)
@@ -169,7 +174,7 @@ impl Console {
     }
 
     async fn read_after(&mut self, prompt: &str) -> Result<String, Failure> {
-        self.write(prompt);
+        self.write(&printable(prompt));
         self.flush();
         self.input.next().await.ok_or(Failure::Aborted)
     }
@@ -200,4 +205,23 @@ impl Input {
 
 async fn blocking<T: Send + 'static>(read: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_characters_stay_only_in_redirected_data() {
+        let (reader, writer) = io::pipe().unwrap();
+        let mut console = Console::scripted(Box::new(writer.try_clone().unwrap()), Box::new(writer), &[]);
+        console.print("a\x07");
+        console.prints_data = true;
+        console.print_error("b\x07");
+        console.print("c\x07");
+        console.terminal = true;
+        console.print("d\x07");
+        drop(console);
+        assert_eq!(io::read_to_string(reader).unwrap(), "a\\u0007\nb\\u0007\nc\x07\nd\\u0007\n");
+    }
 }

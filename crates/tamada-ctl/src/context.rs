@@ -15,7 +15,7 @@ use tamada_dcs::{Dcs, DcsError, WriteResult};
 use tamada_dcs_backends::kubernetes::await_logins;
 use tamada_diagnose::Target;
 use tamada_diagnose::store::NodeStatuses;
-use tamada_model::{Cluster, DcsConfig, KubernetesConfig, Member, MemberName, RaftConfig};
+use tamada_model::{Cluster, DcsConfig, KubernetesConfig, Member, MemberName, RaftConfig, shell_word};
 use tamada_net::clock::Deadline;
 use tamada_raft::transport::Security;
 use tokio::io::AsyncWriteExt;
@@ -341,7 +341,8 @@ impl Context {
         if let Some(result) = Deadline::after(SLOW_RESPONSE).limit(&mut response).await {
             return result;
         }
-        self.console.print_error(&format!("Still waiting for {name}; see: {} why {scope} {name}", self.prog));
+        let why = format!("{} why {scope} {}", self.prog, shell_word(name.as_str()));
+        self.console.print_error(&format!("Still waiting for {name}; see: {why}"));
         response.await
     }
 

@@ -57,7 +57,7 @@ impl Subscriber for Log {
             Level::WARN => "WARNING",
             other => other.as_str(),
         };
-        eprintln!("{} - {level} - {}", clock::log_timestamp(), message.0);
+        eprintln!("{} - {level} - {}", clock::log_timestamp(), tamada_model::printable(&message.0));
     }
 
     fn enter(&self, _span: &Id) {}

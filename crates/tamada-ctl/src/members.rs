@@ -4,8 +4,8 @@
 
 use serde_json::{Map, Value};
 use tamada_config::yaml;
-use tamada_model::Initialize;
 use tamada_model::document::scalar_text;
+use tamada_model::{Initialize, shell_word};
 use tamada_wire::rest::cluster_document;
 
 use crate::cli::Args;
@@ -282,7 +282,7 @@ fn footer(document: &Value) -> Vec<String> {
         let problems = [("stalled", "is stalled"), ("stuck", "cannot catch up")];
         if let Some((key, problem)) = problems.into_iter().find(|(key, _)| !member.text(key).is_empty()) {
             lines.push(format!(" {name} {problem}: {}", member.text(key)));
-            lines.push(format!("   What to do: tamadactl why {scope} {name}"));
+            lines.push(format!("   What to do: tamadactl why {scope} {}", shell_word(&name)));
         }
     }
     lines

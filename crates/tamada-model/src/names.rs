@@ -1,8 +1,12 @@
 //! Newtypes for member names, system identifiers and secrets.
 
+mod printing;
+
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
+
+pub use printing::{printable, shell_word};
 
 /// A member's name: unique in its cluster, also the `application_name` of its replication connections.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use tamada_config::{Environment, RunningServer};
 use tamada_ctl::HiddenInput;
-use tamada_model::PgMajor;
+use tamada_model::{PgMajor, printable};
 use tamada_postgres::{ConnInfo, ConnInfoError, PgError, Session};
 
 const OLDEST_SUPPORTED: PgMajor = PgMajor::of(13);
@@ -47,7 +47,7 @@ pub fn run(dsn: Option<&str>, file: Option<&Path>) -> Result<(), GenerateError> 
                 .map_err(|source| GenerateError::Write { path: "standard output".into(), source })?;
         }
     }
-    generated.notes.iter().for_each(|note| eprintln!("NOTE: {note}"));
+    generated.notes.iter().for_each(|note| eprintln!("NOTE: {}", printable(note)));
     Ok(())
 }
 

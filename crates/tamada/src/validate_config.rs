@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use tamada_api::server::Listener;
 use tamada_config::{CheckedConfig, Environment, ListenPorts, Problem};
 use tamada_log as log;
-use tamada_model::DcsConfig;
+use tamada_model::{DcsConfig, printable};
 use tamada_postgres::Postgres;
 
 use crate::configuration::Configuration;
@@ -38,9 +38,9 @@ pub fn run(path: Option<&Path>, ports: ListenPorts, print: bool) -> ExitCode {
             Vec::new()
         }
     };
-    errors.iter().for_each(|error| eprintln!("{error}"));
-    warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
-    notes.iter().for_each(|Problem { line, .. }| eprintln!("NOTE: {line}"));
+    errors.iter().for_each(|error| eprintln!("{}", printable(error)));
+    warnings.iter().for_each(|warning| eprintln!("WARNING: {}", printable(warning)));
+    notes.iter().for_each(|Problem { line, .. }| eprintln!("NOTE: {}", printable(line)));
     if !errors.is_empty() {
         return ExitCode::FAILURE;
     }

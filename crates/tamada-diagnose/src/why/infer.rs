@@ -1,7 +1,7 @@
 //! Diagnoses what no agent reports: members that run Patroni, do not respond or are absent, and the cluster as a whole.
 
 use serde_json::Value;
-use tamada_model::{Cluster, Code, Diagnosis, Duplicate, Lsn, Member, MemberName, Severity};
+use tamada_model::{Cluster, Code, Diagnosis, Duplicate, Lsn, Member, MemberName, Severity, shell_word};
 use tamada_net::Detail;
 use tamada_wire::rest::MemberWhy;
 
@@ -273,7 +273,8 @@ fn absent_member(name: &str, survey: &Survey) -> MemberWhy {
         cause: Some(format!("this member is down or unreachable: its member key has expired{retained}")),
         hint: Some(format!(
             "start the agent on {name}; if it runs, its log says why it cannot reach the DCS. If it is gone for \
-             good, run: tamadactl member remove {name}"
+             good, run: tamadactl member remove {}",
+            shell_word(&name.to_string())
         )),
         ..diagnosis(name, Code::MemberAbsent)
     }

@@ -20,7 +20,7 @@ pub fn coloured(before: &str, after: &str) -> String {
         Some('@') => format!("\x1b[36m{line}\x1b[0m\n"),
         Some(_) | None => format!("{line}\n"),
     };
-    unified(before, after).lines().map(paint).collect()
+    tamada_model::printable(&unified(before, after)).lines().map(paint).collect()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tamada_config::is_misplaced_setting;
 use tamada_model::document::scalar_text;
-use tamada_model::{PeerResponse, PgMajor, PgVersion, Unverified};
+use tamada_model::{PeerResponse, PgMajor, PgVersion, Unverified, shell_word};
 
 use super::{Input, facts, restricted};
 use crate::doctor::finding::{Code, Findings, Status};
@@ -68,8 +68,11 @@ pub fn settings(input: &Input<'_>, findings: &mut Findings) -> String {
         if let Some(error) = facts.restricted.as_ref().and_then(|restricted| restricted.rejected_reload.as_ref()) {
             let error = error.lines().collect::<Vec<_>>().join("; ");
             let message = format!("{name} rejected its last reload, and runs with the previous configuration: {error}");
-            let hint =
-                format!("correct the file before the agent restarts, then: tamadactl reload {} {name}", input.scope);
+            let hint = format!(
+                "correct the file before the agent restarts, then: tamadactl reload {} {}",
+                input.scope,
+                shell_word(name)
+            );
             findings.add(Status::Warning, Code::ReloadRejected, message).on(name).hint(hint);
         }
         for text in facts.restricted.iter().flat_map(|restricted| &restricted.ignored_settings) {

@@ -94,7 +94,9 @@ fn redundancy(dcs: &DcsNodes, has_failsafe_mode: bool, findings: &mut Findings) 
 fn redundancy_hint(dcs: &DcsNodes) -> String {
     let missing = 3 - dcs.nodes.len();
     let learners = dcs.learners.iter().filter(|learner| learner.problem.is_none()).take(missing);
-    let commands: Vec<_> = learners.map(|learner| format!("tamadactl store promote {}", learner.address)).collect();
+    let commands: Vec<_> = learners
+        .map(|learner| format!("tamadactl store promote {}", tamada_model::shell_word(&learner.address)))
+        .collect();
     if commands.len() < missing {
         let how = match dcs.kind == DcsKind::Embedded {
             true => "; `tamada init add` writes the files for another host or a witness",

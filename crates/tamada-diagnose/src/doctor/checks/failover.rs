@@ -101,12 +101,10 @@ pub fn winners<'a>(
     let mut others = cluster.members.iter().filter(|member| member.name != leader.name);
     if let Some(primary) = others.find(|member| answer(member).is_some_and(|peer| !peer.in_recovery)) {
         let reason = format!("{} already runs as a primary", primary.name);
-        return Err(Impossible { reason, hint: format!("tamadactl why {scope} {}", primary.name) });
+        return Err(Impossible { reason, hint: input.why(primary.name.as_str()) });
     }
-    let sync = sync_state(input).map_err(|outdated| Impossible {
-        reason: outdated.to_string(),
-        hint: format!("tamadactl why {scope} {}", leader.name),
-    })?;
+    let sync = sync_state(input)
+        .map_err(|outdated| Impossible { reason: outdated.to_string(), hint: input.why(leader.name.as_str()) })?;
     let rule = CandidateRule::for_race(&cluster.keys, &cluster.settings, sync);
     let (mut candidates, mut reasons) = (Vec::new(), Vec::new());
     let is_lost = |member: &MemberFacts| {

@@ -1,6 +1,6 @@
 //! The checks of the members' states and of the network between them.
 
-use tamada_model::{Code as WhyCode, Duplicate, PeerResponse, PeerStatus, Severity, SynchronousMode};
+use tamada_model::{Code as WhyCode, Duplicate, PeerResponse, PeerStatus, Severity, SynchronousMode, shell_word};
 use tamada_wire::rest::MemberWhy;
 use tamada_wire::time::ZonedTime;
 
@@ -31,7 +31,10 @@ pub fn states(input: &Input<'_>, findings: &mut Findings) -> String {
         findings
             .add(Status::Warning, Code::MemberAbsent, format!("{name} is absent{}", since.unwrap_or_default()))
             .on(name.as_str())
-            .hint(format!("start its agent, or if it is gone for good: tamadactl member remove {name}"));
+            .hint(format!(
+                "start its agent, or if it is gone for good: tamadactl member remove {}",
+                shell_word(name.as_str())
+            ));
     }
     // A member that the roster lacks is known by its slot, which the leader keeps for `member_slots_ttl`.
     let listed: Vec<_> = keys.lost_members().map(|(name, _)| name).chain(keys.removed_members()).collect();
@@ -72,14 +75,14 @@ fn own_warning(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings)
     findings
         .add(Status::Warning, Code::NeedsAttention, format!("{name} reports {}{cause}", why.code))
         .on(name)
-        .hint(format!("tamadactl why {} {name}", input.scope));
+        .hint(input.why(name));
 }
 
 fn state(input: &Input<'_>, member: &MemberFacts, findings: &mut Findings) {
     let name = member.name.as_str();
     let is_leader = input.cluster.keys.leader_name() == Some(&member.name);
     let status = if is_leader { Status::Critical } else { Status::Warning };
-    let why = format!("tamadactl why {} {name}", input.scope);
+    let why = input.why(name);
     if let Some(step) = member.diagnostics.as_ref().ok().and_then(|diagnosed| diagnosed.facts.stalled_step.as_ref()) {
         findings.add(Status::Warning, Code::StepStalled, format!("on {name}, {step}")).on(name).hint(why.clone());
     }
@@ -162,7 +165,7 @@ fn lacks_wal(input: &Input<'_>, application_name: &str) -> bool {
 
 fn standby(input: &Input<'_>, member: &MemberFacts, peer: &PeerStatus, findings: &mut Findings) {
     let name = member.name.as_str();
-    let why = format!("tamadactl why {} {name}", input.scope);
+    let why = input.why(name);
     let should_stream = match (input.cluster.keys.leader_name(), &input.cluster.settings.standby_cluster) {
         (Some(leader), None) if *leader == member.name => {
             let message = format!("the leader {name} is in recovery, so the cluster accepts no writes");
@@ -216,7 +219,7 @@ pub fn network(input: &Input<'_>, findings: &mut Findings) -> String {
     for (name, facts) in input.each(findings, facts) {
         if !facts.reads_dcs {
             let message = format!("{name} has not been able to read the DCS for longer than ttl");
-            let hint = format!("tamadactl why {} {name}", input.scope);
+            let hint = input.why(name);
             findings.add(Status::Warning, Code::DcsUnreachableFromMember, message).on(name).hint(hint);
         }
         let members = input.cluster.members.iter().map(|member| member.name.as_str());

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tamada_model::{CrossSite, MemberName, PeerResponse, Site, SynchronousMode};
+use tamada_model::{CrossSite, MemberName, PeerResponse, Site, SynchronousMode, shell_word};
 
 use super::Input;
 use super::failover::{Race, host_of, shares_host, winners};
@@ -121,7 +121,11 @@ fn dcs_majority(input: &Input<'_>, sites: &BTreeSet<&Site>, findings: &mut Findi
         let name = voter_name(voter);
         findings
             .add(Status::Note, Code::SiteMissing, format!("the DCS voter {name} is assumed to have a site of its own"))
-            .hint(format!("tamadactl edit-config {} -s 'voter_sites.SITE=[{name}]'", input.scope));
+            .hint(format!(
+                "tamadactl edit-config {} -s {}",
+                input.scope,
+                shell_word(&format!("voter_sites.SITE=[{name}]"))
+            ));
     }
     for &site in sites {
         let left = voters.iter().filter(|voter| voter.problem.is_none() && site_of(input, voter) != Some(site)).count();
@@ -150,12 +154,16 @@ fn majority_hint(input: &Input<'_>, site: &Site) -> String {
     let mut hint = format!(
         "{} is in another site, but has no vote: tamadactl store promote {}",
         voter_name(learner),
-        learner.address
+        shell_word(&learner.address)
     );
     let is_leaders = |voter: &DcsNode| input.leader().is_some_and(|leader| shares_host(voter, leader));
     let spare = inside.into_iter().min_by_key(|voter| (voter.problem.is_none(), is_leaders(voter)));
     if let Some(spare) = spare.filter(|_| !voters.len().is_multiple_of(2)) {
-        hint += &format!("; then take the vote of {}: tamadactl store remove {}", voter_name(spare), spare.address);
+        hint += &format!(
+            "; then take the vote of {}: tamadactl store remove {}",
+            voter_name(spare),
+            shell_word(&spare.address)
+        );
     }
     hint
 }
