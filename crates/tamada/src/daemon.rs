@@ -67,7 +67,10 @@ pub fn run(path: Option<PathBuf>, name: &str) -> ExitCode {
     if !configuration.checked().vip.addresses.is_empty() {
         vip::withhold_capabilities();
     }
-    match log::install(&configuration.checked().log) {
+    let mut log = configuration.checked().log.clone();
+    // Root is refused later. Until then it opens no log file, because `postgres` may have put a link there.
+    log.dir.take_if(|_| rustix::process::geteuid().is_root());
+    match log::install(&log) {
         Ok(log) => runtime::run(&log, start(configuration, log.clone())),
         Err(error) => fail(error, vec![configuration.checked().postgres.data_dir.clone()]),
     }
@@ -164,9 +167,11 @@ fn assemble(
     serve_rest(listener, restapi_config, handle)?;
     process::notify_ready();
     crate::backups::start(&executor, configuration.layers());
+    crate::stanza::start(&executor, configuration.layers());
+    let restores = crate::restore::start(&executor.postgres, configuration.layers());
     let roster = crate::roster::maintain(executor.dcs.clone(), configuration.layers());
     let (events, requests, joined_at) = (event_inbox, request_inbox, Default::default());
-    let driver = Driver { agent, executor, events, requests, configuration, restapi, roster, joined_at, log };
+    let driver = Driver { agent, executor, events, requests, restores, configuration, restapi, roster, joined_at, log };
     Ok((driver, dcs.embedded))
 }
 

@@ -26,6 +26,7 @@ mod orphaned_primary;
 mod pgbouncer;
 mod planned_stop;
 mod process;
+mod restore;
 mod roster;
 mod router;
 mod router_reads;
@@ -35,6 +36,7 @@ mod signals;
 mod silence;
 mod slow_comparison;
 mod staleness;
+mod stanza;
 mod timer;
 mod tls_files;
 mod unsupervised;
@@ -116,7 +118,7 @@ fn print_version(name: &str) -> ExitCode {
 fn exit_code(outcome: Result<(), GenerateError>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => runtime::fail(error),
+        Err(error) => runtime::fail(tamada_model::printable(&error.to_string())),
     }
 }
 

@@ -23,6 +23,7 @@ pub const CANDIDATE: &str = "candidate";
 pub const CHECK: &str = "check";
 pub const COMMAND: &str = "command";
 pub const CONFIG_FILE: &str = "config-file";
+pub const COPY: &str = "copy";
 pub const DBNAME: &str = "dbname";
 pub const DCS_URL: &str = "dcs-url";
 pub const DELIMITER: &str = "delimiter";
@@ -47,6 +48,7 @@ pub const MAX_BACKUP_AGE: &str = "max-backup-age";
 pub const MEMBER: &str = "member";
 pub const NO_RESERVE: &str = "no-reserve";
 pub const PASSWORD: &str = "password";
+pub const NEW: &str = "new";
 pub const PENDING: &str = "pending";
 pub const PG: &str = "pg";
 pub const PG_VERSION: &str = "pg-version";
@@ -69,6 +71,7 @@ pub const SET: &str = "set";
 pub const SITE: &str = "site";
 pub const SKIP_ARCHIVING: &str = "skip-archiving";
 pub const STDIN: &str = "stdin";
+pub const TAKE_OVER: &str = "take-over";
 pub const TARGET_LSN: &str = "target-lsn";
 pub const TARGET_NAME: &str = "target-name";
 pub const TARGET_TIME: &str = "target-time";
@@ -172,7 +175,7 @@ fn inspection() -> Vec<Command> {
     ]
 }
 
-pub const BACKUPS_VERBS: [&str; 2] = ["setup", "verify"];
+pub const BACKUPS_VERBS: [&str; 3] = ["setup", "stanza", "verify"];
 
 fn backups_verbs() -> Vec<Command> {
     vec![
@@ -187,6 +190,13 @@ fn backups_verbs() -> Vec<Command> {
             flag(S3_TOKEN, "The key is temporary; standard input has its session token in a second line")
                 .requires(S3_KEY),
         ]),
+        command("stanza", "Settle which of two clusters uses the stanza", [cluster(), group(), force()])
+            .args([
+                flag(TAKE_OVER, "Declare the original cluster dead, and use its stanza"),
+                flag(COPY, "Make this cluster an isolated copy, without backups"),
+                option(NEW, "NAME", "Move to a new stanza in the same repository, and take a backup"),
+            ])
+            .group(ArgGroup::new("action").args([TAKE_OVER, COPY, NEW])),
         command("verify", "Restore the latest backup into a temporary copy, and check it", [cluster(), group()]).args(
             [
                 option(MEMBER, "NAME", "Use this member's host; default: a replica's").short('m'),

@@ -3,6 +3,7 @@
 mod backup;
 mod backups;
 mod backups_setup;
+mod backups_stanza;
 mod cluster_role;
 mod connect;
 pub mod doctor;
@@ -37,9 +38,10 @@ use crate::context::Context;
 use crate::failure::Failure;
 
 /// The commands that act on one Citus group, by default the configured one.
-const FOR_ONE_GROUP: [&str; 12] = [
+const FOR_ONE_GROUP: [&str; 13] = [
     "backup",
     "backups setup",
+    "backups stanza",
     "backups verify",
     "edit-config",
     "hba add",
@@ -67,6 +69,7 @@ pub async fn run(ctx: &mut Context, command: &str, args: &Args) -> Result<(), Fa
         "backup" => backup::run(ctx, args).await,
         "backups" => backups::run(ctx, args).await,
         "backups setup" => backups_setup::run(ctx, args).await,
+        "backups stanza" => backups_stanza::run(ctx, args).await,
         "backups verify" => backup::verify(ctx, args).await,
         "connect" => connect::run(ctx, args).await,
         "demote-cluster" => cluster_role::demote(ctx, args).await,

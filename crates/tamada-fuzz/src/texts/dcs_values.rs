@@ -23,6 +23,7 @@ use tamada_wire::beside::BesideResponse;
 use tamada_wire::diagnostics::{self, Diagnostics};
 use tamada_wire::events::EventsDocument;
 use tamada_wire::hba::HbaStatus;
+use tamada_wire::stanza::ClusterRecord;
 use tamada_wire::vip::ConnectionsReply;
 use tamada_wire::{backups, fixture, json, keys, rest, time};
 
@@ -53,6 +54,7 @@ pub(super) const READERS: &[Reader] = &[
     Text(response::<BesideResponse>, || owned(&[BESIDE])),
     Text(response::<TrialResponse>, || owned(&[r#"{"result":"passed","marks":[7],"needs_restart":true}"#])),
     Text(response::<ConnectionsReply>, || owned(&[r#"{"count":2,"connections":[["[fd00::5]:40000",5432]]}"#])),
+    Text(cluster_record, || owned(&[CLUSTER_RECORD])),
     Text(citus_event, || owned(&[r#"{"type":"before_demote","group":1,"leader":"a","timeout":30,"cooldown":10}"#])),
     Text(timestamp, || owned(&["2030-01-01 00:00:00.5+01:00", "2030/01/01 00:00 UTC", "Tue, 1 Jan 2030 00:00:00 GMT"])),
 ];
@@ -306,6 +308,15 @@ pub fn use_catalog(catalog: &Catalog) {
 
 pub fn response<T: Serialize + DeserializeOwned + PartialEq + Debug>(text: &str) -> bool {
     reads_back(text, |text| serde_json::from_str::<T>(text).ok(), |value| json::spaced(&json!(value)))
+}
+
+const CLUSTER_RECORD: &str = r#"{"id":"ab","term":2,"seen":["cd"],"cluster":"main","leader":"db1 at 10.0.0.1",
+"history":{"timeline":22,"ancestors":[[1,"0/3000060"]]},"roles":["postgres","replicator",null],
+"configuration":{"ttl":3},"written_at":"2030-01-01T02:00:00+00:00"}"#;
+
+fn cluster_record(text: &str) -> bool {
+    drop(serde_json::from_str::<ClusterRecord>(text).map(|record| record.lineage()));
+    response::<ClusterRecord>(text)
 }
 
 /// Compares the JSON, because times are written in whole seconds.

@@ -1,0 +1,41 @@
+//! The findings about which cluster owns the stanza, and about an isolated copy.
+
+use tamada_wire::backup_tasks::BackupTasks;
+
+use super::Input;
+use crate::doctor::finding::{Code, Findings, Status};
+
+pub fn ownership(input: &Input<'_>, findings: &mut Findings) {
+    let has_stanza = input.cluster.keys.members.values().any(|member| member.supports_pitr);
+    let Some(own) = BackupTasks::of(&input.cluster.keys).ownership.filter(|_| has_stanza) else { return };
+    if let Some(conflict) = own.conflict() {
+        findings.add(Status::Critical, Code::StanzaConflict, conflict).hint(own.remedy(input.scope));
+    } else if own.withheld {
+        let message = "archiving waits to see whether another cluster still uses the stanza";
+        let hint = "this takes about 90 s, and needs a repository that this cluster can write to";
+        findings.add(Status::Warning, Code::StanzaPending, message).hint(hint);
+    }
+    if let Some(error) = &own.record_error {
+        let message = format!("the leader cannot store the cluster's settings in the backup repository: {error}");
+        let hint =
+            "fix the cause; until then a restore brings back older settings, and cannot see that this cluster runs";
+        findings.add(Status::Warning, Code::SettingsNotSaved, message).hint(hint);
+    }
+}
+
+pub fn foreign_history(input: &Input<'_>, tasks: &BackupTasks, findings: &mut Findings) {
+    if let Some((found, remedy)) = crate::backups::foreign_history(tasks, input.scope) {
+        findings.add(Status::Critical, Code::ForeignHistory, found).hint(remedy);
+    }
+}
+
+pub fn isolation(input: &Input<'_>, findings: &mut Findings) {
+    if input.cluster.keys.config.as_ref().is_some_and(|config| tamada_config::restored::is_isolated(&config.value)) {
+        let message = "this cluster is an isolated copy: it runs no subscription, job or parallel query";
+        let hint = format!(
+            "once those cannot reach production: tamadactl edit-config {0} -s isolated=null; tamadactl restart {0} --rolling",
+            input.scope
+        );
+        findings.add(Status::Note, Code::Isolated, message).hint(hint);
+    }
+}

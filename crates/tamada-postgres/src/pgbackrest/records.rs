@@ -1,0 +1,136 @@
+//! Reads and writes the clusters' records in a stanza, and keeps this member from writing anything else to it.
+//!
+//! A record is archived like a timeline history file. pgBackRest therefore encrypts it, writes it to every repository,
+//! and removes it with the stanza.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+use std::{fs, io};
+
+use serde_json::Value;
+use tamada_model::{Lsn, PgBackRestConfig, SystemId, Timeline};
+
+use super::managed;
+use crate::{PgError, Postgres};
+
+const PREFIX: &str = "tamada-";
+const SUFFIX: &str = ".json";
+const DISK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Tells the agent's stop file from the empty one of `pgbackrest stop`.
+const STOP_TEXT: &str = "Written by Tamada, because another cluster may own this stanza in";
+
+/// What has been read of one stanza, so that a check without news is a single listing.
+#[derive(Default)]
+pub struct RecordReader {
+    /// The number of the repository, and the archive's directory in it.
+    place: Option<(u32, String)>,
+    files: BTreeMap<String, RecordFile>,
+}
+
+struct RecordFile {
+    /// Its size and its time, in whole seconds.
+    entry: Value,
+    /// It was read again after a listing with the same entry, so no write within that second was missed.
+    is_settled: bool,
+    text: String,
+}
+
+impl Postgres {
+    /// The text of every record. Fails if the stanza has another system ID than `system`.
+    pub async fn read_records(
+        &self,
+        reader: &mut RecordReader,
+        system: Option<SystemId>,
+    ) -> Result<Vec<String>, PgError> {
+        self.write_pgbackrest_config().await?;
+        let mut repository = self.repository()?;
+        // After an error the stanza is looked up again.
+        let (repo, directory) = match reader.place.take() {
+            Some(place) => place,
+            None => {
+                let mut stanza = self.read_stanza(&mut repository).await?;
+                stanza.catalog.check_system(system).map_err(|why| PgError::Misconfigured(why.to_string()))?;
+                (stanza.catalog.repo, stanza.archives.pop().unwrap_or_default())
+            }
+        };
+        repository.config.repo = Some(repo);
+        let (listing, mut files) = (repository.json(&["repo-ls", &directory]).await?, BTreeMap::new());
+        let entries = listing.as_object().into_iter().flatten();
+        for (name, entry) in entries.filter(|(name, _)| name.starts_with(PREFIX) && name.ends_with(SUFFIX)) {
+            let file = match reader.files.remove(name).filter(|known| known.entry == *entry) {
+                Some(known) if known.is_settled => known,
+                known => {
+                    let text = repository.run(&["repo-get", &format!("{directory}/{name}")]).await?;
+                    RecordFile { entry: entry.clone(), is_settled: known.is_some(), text }
+                }
+            };
+            files.insert(name.clone(), file);
+        }
+        // A stanza that was deleted and created again may have another directory.
+        *reader = RecordReader { place: (!files.is_empty()).then_some((repo, directory)), files };
+        Ok(reader.files.values().map(|file| file.text.clone()).collect())
+    }
+
+    /// Works also while the stanza is withheld, and without a data directory.
+    pub async fn write_record(&self, id: &str, text: String) -> Result<(), PgError> {
+        let (config, id) = (self.config(), id.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
+        let parent = managed(&config).map_or_else(std::env::temp_dir, |managed| managed.directory.clone());
+        let directory = parent.join(format!("tamada-record-{id}-{}", std::process::id()));
+        let file = directory.join(format!("{PREFIX}{id}{SUFFIX}"));
+        let (own, path) = (directory.clone(), file.clone());
+        let write = move || {
+            super::config_file::create_private(&own)
+                .and_then(|()| fs::write(&path, text))
+                .map_err(PgError::file("writing", &path))
+        };
+        self.0.disk.records.run(DISK_TIMEOUT, write).await??;
+        let mut repository = self.repository()?;
+        repository.config.repo = None;
+        // The stop file is in the usual lock directory.
+        let (locks, file) = (format!("--lock-path={}", directory.display()), file.display().to_string());
+        let options = ["--no-archive-async", "--reset-archive-push-queue-max", "--reset-pg1-path", &locks, &file];
+        let pushed = repository.run(&[&["archive-push"], &options[..]].concat()).await;
+        let _ = self.0.disk.records.run(DISK_TIMEOUT, move || fs::remove_dir_all(directory)).await;
+        pushed.map(drop)
+    }
+
+    /// Where each run of archived segments ends. A new end shows that some cluster is archiving.
+    pub async fn archive_ends(&self) -> Result<BTreeSet<(Timeline, Lsn)>, PgError> {
+        Ok(self.catalog_without_tails().await?.wal.iter().map(|run| (run.timeline, run.end)).collect())
+    }
+
+    /// Makes pgBackRest refuse `archive-push`, `backup` and `expire` on this host, or allows them again; `None` leaves
+    /// that as it is for the present repository. Returns whether they are refused.
+    ///
+    /// An operator's own configuration is left alone: its lock directory is shared with jobs that the agent does not know.
+    pub async fn withhold_stanza(&self, wanted: Option<bool>) -> Result<bool, PgError> {
+        let Some((path, text)) = self.config().pgbackrest.as_ref().and_then(stop_file) else { return Ok(false) };
+        if wanted == Some(true) {
+            self.write_pgbackrest_config().await?;
+        }
+        let converge = move || {
+            let found = match fs::read_to_string(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+                read => read.map_err(PgError::file("reading", &path))?,
+            };
+            let is_withheld = wanted.unwrap_or(found == text);
+            if is_withheld && found != text {
+                let directory = path.parent().map_or(Ok(()), fs::create_dir_all);
+                let written = directory.and_then(|()| tamada_net::file::replace(&path, text.as_bytes(), 0o600));
+                written.map_err(PgError::file("writing", &path))?;
+            } else if !is_withheld && found.starts_with(STOP_TEXT) {
+                fs::remove_file(&path).map_err(PgError::file("removing", &path))?;
+            }
+            Ok(is_withheld)
+        };
+        self.0.disk.records.run(DISK_TIMEOUT, converge).await?
+    }
+}
+
+/// The path of pgBackRest's stop file, and the agent's text for it.
+fn stop_file(tool: &PgBackRestConfig) -> Option<(PathBuf, String)> {
+    let managed = tool.managed.as_ref()?;
+    let locks = managed.options.get("lock-path").map_or_else(|| managed.directory.clone(), |path| path.expose().into());
+    Some((locks.join(format!("{}.stop", tool.stanza)), format!("{STOP_TEXT} {}\n", managed.url)))
+}

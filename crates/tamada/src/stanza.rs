@@ -1,0 +1,308 @@
+//! Keeps the cluster's record in its stanza up to date, and finds out whether the stanza is this cluster's. See
+//! `docs/design/stanza-ownership.md`.
+//!
+//! One member reads and writes the repository. Every member makes pgBackRest obey the result in the `backups` key.
+
+mod rules;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::json;
+use tamada_clock as clock;
+use tamada_config::Layers;
+use tamada_dcs::{AuxiliaryKey, Dcs, WriteResult};
+use tamada_model::{Cluster, Lineage, Lsn, Mono, PgBackRestConfig, Report, SystemId, Timeline, Versioned};
+use tamada_net::clock::Deadline;
+use tamada_postgres::{PgError, Postgres, RecordReader};
+use tamada_wire::backup_tasks::BackupTasks;
+use tamada_wire::events::one_line;
+use tamada_wire::stanza::{ClusterRecord, History, Ownership};
+use tokio::sync::watch;
+
+use crate::execute::Executor;
+use rules::Wait;
+
+const POLL: Duration = Duration::from_secs(20);
+/// While the cluster asks for the stanza, or something has failed for the first time.
+const FAST_POLL: Duration = Duration::from_secs(3);
+/// An owner has several polls to answer, and one of an older release has `archive_timeout` to archive a segment.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(90);
+/// A new leader's first moments belong to its clients.
+const FIRST_DELAY: Duration = Duration::from_secs(1);
+
+struct Keeper {
+    postgres: Postgres,
+    dcs: Arc<dyn Dcs>,
+    layers: watch::Receiver<Arc<Layers>>,
+    reports: watch::Receiver<Arc<Report>>,
+    /// The `backups` key as last read or written.
+    stored: Option<Versioned<String>>,
+    written_at: Mono,
+    /// It outlasts a key that was lost, or rewritten by an older agent.
+    known: Option<Ownership>,
+    /// What was last asked of pgBackRest for which repository, and when that is to be checked again.
+    applied: Option<(String, Option<bool>, Deadline)>,
+    duty: Option<Duty>,
+}
+
+/// The state of the member that reads and writes the repository.
+struct Duty {
+    subject: (String, SystemId),
+    reader: RecordReader,
+    due: Deadline,
+    /// The inputs of the last check. A change of one makes the next due.
+    inputs: Option<(Arc<Layers>, Option<History>, Option<Ownership>)>,
+    /// The end of the wait for the owner, and the archive at its beginning.
+    waiting: Option<(Deadline, BTreeSet<(Timeline, Lsn)>)>,
+    failures: u32,
+}
+
+pub fn start(executor: &Executor, layers: watch::Receiver<Arc<Layers>>) {
+    let (postgres, dcs, reports) = (executor.postgres.clone(), executor.dcs.clone(), executor.reports.subscribe());
+    let written_at = Mono::default();
+    let keeper =
+        Keeper { postgres, dcs, layers, reports, stored: None, written_at, known: None, applied: None, duty: None };
+    tokio::spawn(keeper.run());
+}
+
+fn repository_name(tool: &PgBackRestConfig) -> String {
+    tool.managed.as_ref().map_or_else(|| tool.stanza.clone(), |managed| format!("{} {}", tool.stanza, managed.url))
+}
+
+/// The leader. Without one, as during a point-in-time recovery, the first member shows that the cluster is alive.
+fn is_on_duty(report: &Report, cluster: &Cluster) -> bool {
+    let first = cluster.members.iter().find(|(_, member)| member.supports_pitr).map(|(name, _)| name);
+    let now = clock::now().mono;
+    let stands_in = cluster.leader_name().is_none() && first == Some(&report.name) && report.is_fresh(now);
+    !report.is_standby_cluster && (report.is_locked(now) || stands_in)
+}
+
+fn history(report: &Report, cluster: &Cluster) -> Option<History> {
+    let facts = report.postgres.as_ref().filter(|facts| facts.probe.live().is_some_and(|live| live.is_primary()))?;
+    let (timeline, ancestors) = (cluster.member(&report.name)?.timeline?, &facts.data.present()?.history);
+    // The member key follows a promotion a moment later than the probe.
+    let fits = ancestors.last().map_or(timeline == Timeline::FIRST, |parent| parent.timeline < timeline);
+    fits.then(|| History::from(&Lineage::new(ancestors.iter().copied(), timeline)))
+}
+
+impl Keeper {
+    async fn run(mut self) {
+        while self.reports.changed().await.is_ok() {
+            let (report, layers) = (self.reports.borrow_and_update().clone(), self.layers.borrow().clone());
+            match (&report.cluster, &layers.checked.postgres.pgbackrest) {
+                (Some(cluster), Some(tool)) => self.round(&report, cluster, &layers, repository_name(tool)).await,
+                _ => self.duty = None,
+            }
+        }
+    }
+
+    async fn round(&mut self, report: &Report, cluster: &Cluster, layers: &Arc<Layers>, repository: String) {
+        if report.cluster_seen_at > Some(self.written_at) && cluster.backups != self.stored {
+            self.stored.clone_from(&cluster.backups);
+            self.known = BackupTasks::of(cluster).ownership.or(self.known.take());
+        }
+        // Until the cluster exists, its bootstrap decides.
+        let Some(system) = cluster.system_id() else { return };
+        self.apply(&repository).await;
+        let subject = (repository, system);
+        let Some(mut duty) = is_on_duty(report, cluster).then(|| Duty::resume(self.duty.take(), subject)) else {
+            self.duty = None;
+            return;
+        };
+        let history = history(report, cluster);
+        let has_changed = duty.inputs.as_ref().is_some_and(|(old_layers, old_history, old_known)| {
+            !Arc::ptr_eq(old_layers, layers) || history.is_some() && *old_history != history || *old_known != self.known
+        });
+        if has_changed || duty.due.has_passed() {
+            let checked = self.check(&mut duty, report, layers, history.clone()).await;
+            duty.failures = if checked.is_ok() { 0 } else { duty.failures.saturating_add(1) };
+            if let Err(error) = checked {
+                // The backup tasks and `doctor` report a repository that cannot be used.
+                tracing::debug!("cannot check who owns the stanza: {}", error.with_causes());
+            }
+            let is_asking = self.known.as_ref().is_none_or(|own| own.term == 0 && own.rival.is_none());
+            let is_urgent = is_asking && duty.failures < 20 || duty.failures == 1;
+            duty.due = Deadline::after(if is_urgent { FAST_POLL } else { POLL });
+            duty.inputs = Some((layers.clone(), history, self.known.clone()));
+        }
+        self.duty = Some(duty);
+    }
+
+    fn own(&self, repository: &str) -> Option<&Ownership> {
+        self.known.as_ref().filter(|known| known.repository == repository)
+    }
+
+    /// Makes pgBackRest on this host refuse to write while the stanza is withheld.
+    async fn apply(&mut self, repository: &str) {
+        let wanted = self.own(repository).map(|own| own.withheld);
+        let is_same = |(name, applied, _): &(String, Option<bool>, Deadline)| name == repository && *applied == wanted;
+        let last = self.applied.as_ref().filter(|last| is_same(last));
+        if last.is_some_and(|(.., due)| !due.has_passed()) {
+            return;
+        }
+        let result = self.postgres.withhold_stanza(wanted).await;
+        if let Err(error) = &result
+            && last.is_none()
+        {
+            tracing::warn!("cannot set whether pgBackRest may write to the stanza: {}", error.with_causes());
+        }
+        let due = Deadline::after(if result.is_ok() { POLL } else { FAST_POLL });
+        self.applied = Some((repository.to_owned(), wanted, due));
+    }
+
+    async fn check(
+        &mut self,
+        duty: &mut Duty,
+        report: &Report,
+        layers: &Layers,
+        history: Option<History>,
+    ) -> Result<(), PgError> {
+        let (repository, system) = duty.subject.clone();
+        let own = match self.own(&repository) {
+            Some(own) => own.clone(),
+            None => self.newcomer(&repository).await?,
+        };
+        // Stored before the repository is read, so that no other member archives meanwhile.
+        self.store(own.clone(), layers).await?;
+        let texts = self.postgres.read_records(&mut duty.reader, Some(system)).await?;
+        let records = texts.iter().filter_map(|text| serde_json::from_str::<ClusterRecord>(text).ok());
+        let (mut published, others): (Vec<_>, Vec<_>) = records.partition(|record| record.id == own.id);
+        let published = published.pop();
+        let is_asking = published.is_some() && own.term == 0 && own.rival.is_none();
+        let wait = if is_asking { duty.wait(&self.postgres, own.withheld).await? } else { Wait::Running };
+        let mut next = rules::next(&own, &others, wait);
+        if next.withheld {
+            // Also if the DCS cannot be written.
+            self.postgres.withhold_stanza(Some(true)).await?;
+        }
+        self.store(next.clone(), layers).await?;
+        log_change(&own, &next, &report.scope, duty.inputs.is_none());
+        let record = record(&next, &others, layers, history.or_else(|| published.as_ref()?.history.clone()), report);
+        let is_current = published.is_some_and(|old| ClusterRecord { written_at: record.written_at, ..old } == record);
+        let mut written = Ok(());
+        if !is_current {
+            written = self.postgres.write_record(&record.id, json!(record).to_string()).await;
+        }
+        let lasting = written.as_ref().err().filter(|_| duty.failures > 0);
+        next.record_error = lasting.map(|error| next.record_error.take().unwrap_or(one_line(&error.with_causes())));
+        self.store(next.clone(), layers).await?;
+        self.apply(&repository).await;
+        if own.withheld && !next.withheld {
+            // After failures the archiver rests for a minute, unless a segment is completed.
+            let postgres = self.postgres.clone();
+            tokio::spawn(async move { postgres.archive_current_wal().await.map(drop) });
+        }
+        written
+    }
+
+    /// A cluster keeps its ID when it moves to another stanza. The bootstrap of a restored one has withheld the stanza.
+    async fn newcomer(&self, repository: &str) -> Result<Ownership, PgError> {
+        let id = match &self.known {
+            Some(former) => former.id.clone(),
+            None => tamada_config::secrets::random_password()
+                .map(|text| text[..16].to_owned())
+                .map_err(|error| PgError::Misconfigured(error.to_string()))?,
+        };
+        let (repository, withheld) = (repository.to_owned(), self.postgres.withhold_stanza(None).await?);
+        Ok(Ownership { id, repository, term: 0, withheld, rival: None, take_over: false, record_error: None })
+    }
+
+    /// Does nothing if the key has this value already.
+    async fn store(&mut self, ownership: Ownership, layers: &Layers) -> Result<(), PgError> {
+        let read = |key: &Option<Versioned<String>>| key.as_ref().map(|key| BackupTasks::parse(&key.value));
+        let before = read(&self.stored).unwrap_or_default().ownership;
+        if before.as_ref() == Some(&ownership) {
+            return Ok(());
+        }
+        // Reading the repository takes time, in which a backup task may have changed the rest of the key.
+        let report = self.reports.borrow().clone();
+        if let Some(cluster) = report.cluster.as_ref().filter(|_| report.cluster_seen_at > Some(self.written_at))
+            && read(&cluster.backups).unwrap_or_default().ownership == before
+        {
+            self.stored.clone_from(&cluster.backups);
+        }
+        let mut tasks = read(&self.stored).unwrap_or_default();
+        if ownership.term > 0 && self.own(&ownership.repository).is_some_and(|own| own.withheld) {
+            crate::backups::begin_history(&mut tasks, clock::now().wall);
+        }
+        tasks.ownership = Some(ownership.clone());
+        let (value, version) = (tasks.next_value(), self.stored.as_ref().map(|key| &key.version));
+        let timeout = layers.checked.settings.retry_timeout;
+        match self.dcs.set_auxiliary(AuxiliaryKey::Backups, value.clone(), version, timeout).await {
+            WriteResult::Done(version) => {
+                (self.stored, self.known) = (Some(Versioned { version, value }), Some(ownership));
+                self.written_at = clock::now().mono;
+                Ok(())
+            }
+            WriteResult::Conflict | WriteResult::Failed(_) | WriteResult::Indeterminate(_) => {
+                Err(PgError::Misconfigured("the backups key was not written".to_owned()))
+            }
+        }
+    }
+}
+
+impl Duty {
+    fn resume(former: Option<Self>, subject: (String, SystemId)) -> Self {
+        former.filter(|duty| duty.subject == subject).unwrap_or_else(|| {
+            let (reader, due) = (RecordReader::default(), Deadline::after(FIRST_DELAY));
+            Self { subject, reader, due, inputs: None, waiting: None, failures: 0 }
+        })
+    }
+
+    /// The wait begins when the cluster's record is in the repository. Only a cluster that does not archive can learn
+    /// from the archive.
+    async fn wait(&mut self, postgres: &Postgres, is_withheld: bool) -> Result<Wait, PgError> {
+        let ends = async || if is_withheld { postgres.archive_ends().await } else { Ok(BTreeSet::new()) };
+        Ok(match &self.waiting {
+            None => {
+                let before = ends().await?;
+                self.waiting = Some((Deadline::after(OWNER_TIMEOUT), before));
+                Wait::Running
+            }
+            Some((deadline, _)) if !deadline.has_passed() => Wait::Running,
+            Some((_, before)) if ends().await?.is_subset(before) => Wait::Over,
+            Some(_) => Wait::ArchiveGrew,
+        })
+    }
+}
+
+fn record(
+    own: &Ownership,
+    others: &[ClusterRecord],
+    layers: &Layers,
+    history: Option<History>,
+    report: &Report,
+) -> ClusterRecord {
+    let postgres = &layers.checked.postgres;
+    let logins = [Some(&postgres.superuser), Some(&postgres.replication), postgres.rewind.as_ref()];
+    ClusterRecord {
+        id: own.id.clone(),
+        term: own.term,
+        seen: others.iter().filter(|_| own.term > 0).map(|other| other.id.clone()).collect(),
+        cluster: report.scope.clone(),
+        leader: format!("{} at {}", report.name, postgres.connect_address.0),
+        history,
+        roles: logins.map(|login| login?.username.clone()),
+        configuration: layers.dynamic.clone(),
+        written_at: clock::now().wall,
+    }
+}
+
+fn log_change(before: &Ownership, after: &Ownership, scope: &str, is_first_check: bool) {
+    match after.conflict() {
+        Some(conflict) if before.rival.is_none() || is_first_check => {
+            tracing::error!("{conflict}");
+            tracing::info!("Hint: {}", after.remedy(scope));
+        }
+        None if before.withheld && !after.withheld => {
+            tracing::info!("this cluster owns the stanza now; archiving begins")
+        }
+        None if after.withheld && is_first_check => tracing::info!(
+            "archiving waits for about {} s, to see whether another cluster still uses the stanza",
+            OWNER_TIMEOUT.as_secs()
+        ),
+        Some(_) | None => {}
+    }
+}
