@@ -30,9 +30,11 @@ for scenario in day_two adopt_a_server application_host; do
 done
 
 if conda_program >/dev/null; then
-  as_root env PATH="$PATH" SCENARIOS=backups_and_a_major_upgrade scripts/package-test/containers.sh "$dist"
+  for scenario in backups_and_a_major_upgrade drills_and_disasters; do
+    as_root env PATH="$PATH" SCENARIOS=$scenario scripts/package-test/containers.sh "$dist"
+  done
   conda_install docker-compose-5 docker-compose=5
   as_root scripts/package-test/compose.sh "$dist" "$cache/docker-compose-5/bin/docker-compose"
 else
-  not_tested "micromamba is not installed" "backups, a major upgrade, the container image and the Compose example"
+  not_tested "micromamba is not installed" "backups, restores, a major upgrade, the container image and the Compose example"
 fi

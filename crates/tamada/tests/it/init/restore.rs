@@ -1,0 +1,157 @@
+//! Drills with `tamada init --restore-from`, and the recovery of a lost cluster with `--restore`.
+
+use std::time::Duration;
+
+use super::backups_setup::{archive_wal, directory, leader, sql};
+use super::hosts::Hosts;
+use super::on_hosts;
+use crate::cluster::{poll_for, wait};
+
+/// Installs and starts the directory that `init` has written on this host.
+pub(super) fn install(hosts: &mut Hosts, host: usize, directory: &str) {
+    hosts.succeeds(host, &hosts.install_command(host, directory));
+    hosts.start(host);
+}
+
+pub(super) fn destroy(hosts: &mut Hosts, host: usize) {
+    hosts.cluster.kill_host(host);
+    hosts.succeeds(host, &format!("rm -rf etc postgresql main /var/run/postgresql/.s* {}*", data(hosts, host)));
+}
+
+fn data(hosts: &Hosts, host: usize) -> String {
+    hosts.cluster.data_dir(host).display().to_string()
+}
+
+/// Waits for output that has `text`, whatever the exit code is.
+pub(super) fn shows(hosts: &Hosts, host: usize, command: &str, text: &str) -> String {
+    let mut last = String::new();
+    let found = poll_for(Duration::from_secs(180), || {
+        last = hosts.run(host, command).unwrap_or_else(|output| output);
+        last.contains(text).then_some(())
+    });
+    assert!(found.is_some(), "{command} did not print {text:?}, but: {last}");
+    last
+}
+
+/// Whether the agents' superuser gets in with this password, from a member's address and with its certificate.
+fn logs_in(hosts: &Hosts, host: usize, password: &str) -> bool {
+    let login = "host=localhost user=postgres sslcert=/etc/tamada/host.crt sslkey=/etc/tamada/host.key";
+    hosts.run(host, &format!("PGPASSWORD={} psql -Xwc '' \"{login}\"", password.trim())).is_ok()
+}
+
+fn password(hosts: &Hosts, host: usize) -> String {
+    hosts.succeeds(host, "tamadactl password show superuser")
+}
+
+#[test]
+fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
+    on_hosts(2, |mut hosts| {
+        let repo = directory(&hosts, "repo");
+        hosts.succeeds(0, &format!("tamada init --name main db1=10.0.0.1 --backup-repo {repo}"));
+        install(&mut hosts, 0, "main/db1");
+        wait("the first backup", || hosts.cluster.log(0).contains("finished the full backup").then_some(()));
+        hosts.succeeds(0, "tamadactl edit-config --force -p work_mem=7MB -s slots.consumer.type=physical");
+        sql(&hosts, 0, "create table t as select 1 as n");
+        sql(&hosts, 0, "create subscription s connection 'host=10.0.0.1' publication p with (connect = false)");
+        sql(&hosts, 0, "alter subscription s enable");
+        let target = sql(&hosts, 0, "select now()");
+        sql(&hosts, 0, "insert into t values (2)");
+        archive_wal(&hosts, 0);
+        shows(&hosts, 0, &format!("cat {repo}/archive/main/*/tamada-*.json"), "7MB");
+        let files = format!("cd {repo}; find . -name '*.history' -o -name 'tamada-*' -o -name backup.manifest | sort");
+        let before = hosts.succeeds(0, &files);
+
+        // The repository is not mounted at first.
+        let init = format!("tamada init --name staging stg=10.0.0.2 --restore-from {repo}-ro --target-time '{target}'");
+        hosts.succeeds(1, &format!("mkdir {repo}-ro; {init}"));
+        hosts.succeeds(
+            1,
+            &format!("sed -i 's|/var/lib/postgresql/staging/data|{}|' staging/stg/*.yml", data(&hosts, 1)),
+        );
+        hosts.succeeds(1, &format!("cp -rs {repo}/. {repo}-ro"));
+        let command = hosts.install_command(1, "staging/stg");
+        hosts.succeeds(1, &format!("{command} && rm -r {repo}-ro/* "));
+        hosts.start(1);
+        shows(&hosts, 1, "tamadactl why", "has no backups");
+        hosts.succeeds(1, &format!("rmdir {repo}-ro && ln -s {repo} {repo}-ro"));
+        hosts.wait_for_replicas(1, 0);
+        let state = "select (select array_agg(n) from t), current_setting('work_mem'), current_setting('archive_mode'), \
+                     (select count(*) from pg_replication_slots)";
+        assert_eq!(sql(&hosts, 1, state), "{1}|7MB|off|0");
+        assert!(logs_in(&hosts, 1, &password(&hosts, 1)) && !logs_in(&hosts, 1, &password(&hosts, 0)));
+        let doctor = shows(&hosts, 1, "tamadactl doctor", "isolated");
+        assert!(!doctor.contains("CRITICAL"), "{doctor}");
+        assert!(hosts.cluster.log(0).contains("logical replication apply worker"));
+        assert!(!hosts.cluster.log(1).contains("logical replication apply worker"));
+        destroy(&mut hosts, 1);
+        assert_eq!(hosts.succeeds(0, &files), before);
+
+        // The command for a real recovery, while production runs and writes nothing.
+        hosts.succeeds(1, &format!("tamada init --name main stg=10.0.0.2 --backup-repo {repo} --restore"));
+        install(&mut hosts, 1, "main/stg");
+        hosts.wait_for_replicas(1, 0);
+        sql(&hosts, 1, "delete from t; select pg_switch_wal()");
+        let doctor = shows(&hosts, 1, "tamadactl doctor", "stanza-conflict");
+        assert!(["db1 at 10.0.0.1", "--copy", "--take-over"].iter().all(|text| doctor.contains(text)), "{doctor}");
+        shows(&hosts, 1, "tamadactl events", "stanza-conflict");
+        assert!(hosts.run(0, "tamadactl backups stanza --copy --force").unwrap_err().contains("may be production"));
+        hosts.succeeds(1, "tamadactl backups stanza --copy --force");
+        let state = "select current_setting('archive_mode'), current_setting('max_worker_processes')";
+        assert_eq!(sql(&hosts, 1, state), "off|0");
+        let without_records = |list: &str| list.lines().filter(|it| !it.contains("tamada-")).collect::<String>();
+        assert_eq!(without_records(&hosts.succeeds(0, &files)), without_records(&before));
+        hosts.wait_until_healthy(0);
+    });
+}
+
+#[test]
+fn a_lost_cluster_comes_back_whole_and_its_original_gives_way() {
+    Hosts::with_a_past(|mut hosts| {
+        let repo = directory(&hosts, "repo");
+        hosts.succeeds(0, &format!("tamadactl backups setup --force --repo {repo}"));
+        let (primary, first_password) = (leader(&hosts), password(&hosts, 0));
+        // All of this is newer than the backup.
+        hosts.succeeds(0, "tamadactl password rotate superuser");
+        hosts.succeeds(0, "tamadactl hba add 'hostssl app app 10.7.0.0/16 scram-sha-256'");
+        let settings = "-p max_connections=120 -s slots.consumer.type=physical -s 'backup.schedule.full=0 3 * * sat'";
+        hosts.succeeds(0, &format!("tamadactl edit-config --force {settings}"));
+        sql(&hosts, primary, "create role app login; create table t as select generate_series(1, 1000) n");
+        let dump = "pg_dumpall --no-role-passwords | grep -v '^.\\(un\\)\\?restrict'";
+        let (dumped, configuration) = (hosts.succeeds(primary, dump), hosts.succeeds(0, "tamadactl show-config"));
+        let rotated = password(&hosts, 0);
+        archive_wal(&hosts, primary);
+        let record = shows(&hosts, 0, &format!("cat {repo}/archive/main/*/tamada-*.json"), "0 3 * * sat");
+        assert!(!record.contains(rotated.trim()) && !record.contains(first_password.trim()));
+        (0..3).for_each(|host| hosts.cluster.kill_host(host));
+
+        hosts.succeeds(3, &format!("mkdir main; cp -r {}/main/ca main", hosts.home(0).display()));
+        hosts.succeeds(3, &format!("tamada init --name main db9=10.0.0.4 --backup-repo {repo} --restore"));
+        install(&mut hosts, 3, "main/db9");
+        hosts.wait_for_replicas(3, 0);
+        assert_eq!(hosts.succeeds(3, dump), dumped);
+        assert_eq!(hosts.succeeds(3, "tamadactl show-config"), configuration);
+        assert_eq!(sql(&hosts, 3, "select current_setting('max_connections'), current_setting('work_mem')"), "120|7MB");
+        hosts.succeeds(3, &format!("cmp /etc/tamada/ca.crt {}/etc/ca.crt", hosts.home(0).display()));
+        assert_eq!(
+            [&first_password, &rotated, &password(&hosts, 3)].map(|it| logs_in(&hosts, 3, it)),
+            [false, false, true]
+        );
+        shows(&hosts, 3, "tamadactl doctor", "stanza-pending");
+        shows(&hosts, 3, "tamadactl events", "last commit");
+        sql(&hosts, 3, "insert into t values (0)");
+        let has_backup = || hosts.cluster.log(3).contains("finished the full backup").then_some(());
+        poll_for(Duration::from_secs(240), has_backup).expect("the cluster takes the stanza over");
+        hosts.wait_until_healthy(3);
+
+        (0..3).for_each(|host| hosts.start(host));
+        let primary = leader(&hosts);
+        shows(&hosts, primary, "tamadactl doctor", "has taken the stanza main over");
+        sql(&hosts, primary, "create table only_in_the_original()");
+        let segment = sql(&hosts, primary, "select pg_walfile_name(pg_switch_wal())");
+        assert!(hosts.run(0, "tamadactl backups stanza --take-over --force").unwrap_err().contains("--new NAME"));
+        hosts.succeeds(0, "tamadactl backups stanza --new main-2 --force");
+        let stanzas = hosts.succeeds(0, &format!("cd {repo}/archive; ls */*/*/{segment}-* | cut -d/ -f1"));
+        assert_eq!(stanzas, "main-2\n");
+        assert!(!hosts.run(0, "tamadactl doctor").unwrap_or_else(|findings| findings).contains("stanza-conflict"));
+    });
+}

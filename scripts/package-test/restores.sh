@@ -1,0 +1,79 @@
+# shellcheck shell=bash disable=SC2016,SC2154
+# Runs the manual's pages "Drills and staging" and "Disaster recovery" as printed. scenarios.sh sources this after
+# day-two.sh and backups.sh.
+
+drills_page=docs/operate/drills.md
+recovery_page=docs/operate/disaster-recovery.md
+
+provide_repository() { # HOST [MOUNT OPTION]
+  local root=$work/$1/root
+  find_new_pgbackrest
+  power_off "$1"
+  install -d -m 1777 "$work/backup"
+  mount --bind --mkdir "${@:2}" "$work/backup" "$root/mnt/backup"
+  mount --bind --mkdir --read-only "$cache/pgbackrest-new" "$root$cache/pgbackrest-new"
+  ln -s "$TAMADA_TEST_NEW_PGBACKREST_BIN/pgbackrest" "$root/usr/bin"
+  boot "$1"
+}
+
+on_the_spare_host() { quietly db4 "$(commands_under "$1" $drills_page)"; }
+has_the_orders() { [ "$(sql "$1" 'select count(*) from orders')" = 1000 ] || fail "$1 lacks the table's rows."; }
+
+a_drill() {
+  on_the_spare_host 'Make a copy'
+  settle db4 0
+  on_the_spare_host 'Check it'
+  has_the_orders db4
+  [ "$(sql db4 'show max_worker_processes')" = 0 ] || fail "The copy is not isolated."
+  on_the_spare_host 'Let its jobs run'
+  [ "$(sql db4 'show max_worker_processes')" != 0 ] || fail "The copy is still isolated."
+  on_the_spare_host 'Remove or refresh it'
+}
+
+# The former hosts keep their files under other names, so that they can return.
+a_disaster() {
+  local host configuration
+  configuration=$(on db1 'tamadactl show-config')
+  for host in db1 db2 db3; do
+    quietly "$host" "systemctl stop 'tamada*'; systemctl disable tamada tamada-witness; rm -rf db? witness main/db? main/witness
+      for place in /etc/tamada /var/lib/{postgresql,tamada}/main; do [ ! -e \$place ] || mv \$place \$place.lost; done"
+  done
+  run_as_printed 'Rebuild the cluster' $recovery_page
+  settle db1 1
+  has_the_orders "$leader"
+  [ "$(on db1 'tamadactl show-config')" = "$configuration" ] || fail "The configuration has not come back."
+  await "the leader has the virtual IP" has_vip "$leader"
+  quietly db1 'cmp /etc/tamada{,.lost}/ca.crt'
+  await "the cluster owns the stanza" on "$leader" 'journalctl -u tamada | grep "owns the stanza"'
+  run_as_printed 'Check the result' $recovery_page
+}
+
+the_original_returns() {
+  local host
+  for host in db1 db2 db3; do quietly "$host" "systemctl stop 'tamada*'"; done
+  for host in db1 db2 db3; do
+    quietly "$host" "for place in /etc/tamada /var/lib/{postgresql,tamada}/main; do
+      [ ! -e \$place.lost ] || { rm -r \$place; mv \$place.lost \$place; }; done"
+  done
+  quietly db3 'systemctl start tamada-witness'
+  for host in db1 db2; do quietly "$host" 'systemctl start tamada'; done
+  settle db1 1
+  await "the original reports the conflict" on db1 '(tamadactl doctor || true) | grep stanza-conflict'
+  run_as_printed 'If the original returns later' $recovery_page
+  healthy db1
+}
+
+drills_and_disasters() {
+  local host
+  for host in db1 db2; do provide_repository "$host"; done
+  make_a_cluster_with_a_past
+  provide_repository db4 --read-only
+  quietly db1 "$(manual backups 'setup --repo /') --force"
+  settle db1 1
+  sql "$leader" 'create table orders as select generate_series(1, 1000)' >/dev/null
+  quietly db1 'tamadactl backup --type incr; tamadactl edit-config --force -p temp_buffers=9MB'
+  a_drill
+  healthy db1
+  a_disaster
+  the_original_returns
+}
