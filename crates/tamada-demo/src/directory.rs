@@ -57,7 +57,6 @@ impl Directory {
     }
 
     pub fn fill(&self, settings: &Settings, owner: Option<Account>) -> io::Result<()> {
-        let give_away = |path: &Path| chown(path, owner.map(|owner| owner.uid), owner.map(|owner| owner.gid));
         // It is copied, because `postgres` may have no access to the original, and a rebuild must not disturb the demo.
         fs::copy("/proc/self/exe", self.program())?;
         fs::set_permissions(self.program(), Permissions::from_mode(0o755))?;
@@ -69,12 +68,16 @@ impl Directory {
 
         for name in MEMBERS.into_iter().chain([ROUTER, ETCD]) {
             DirBuilder::new().mode(0o700).create(self.home(name))?;
-            give_away(&self.home(name))?;
+            chown(self.home(name), owner.map(|owner| owner.uid), owner.map(|owner| owner.gid))?;
         }
         let members = MEMBERS.into_iter().enumerate().map(|(index, name)| (name, settings.member(self, index)));
         for (name, text) in members.chain([(ROUTER, settings.router())]) {
             write(&self.config(name), &text, 0o600)?;
-            give_away(&self.config(name))?;
+            // Root's `tamadactl` reads it too, so `postgres` must not be able to change it.
+            if let Some(owner) = owner {
+                chown(self.config(name), None, Some(owner.gid))?;
+                fs::set_permissions(self.config(name), Permissions::from_mode(0o640))?;
+            }
         }
         Ok(())
     }
@@ -118,7 +121,7 @@ impl Directory {
 
     pub fn end_of_log(&self, name: &str) -> String {
         let log = fs::read(self.log(name)).unwrap_or_default();
-        let log = String::from_utf8_lossy(&log);
+        let log = tamada_model::printable(&String::from_utf8_lossy(&log)).into_owned();
         let lines: Vec<_> = log.lines().collect();
         lines[lines.len().saturating_sub(15)..].join("\n")
     }

@@ -2,7 +2,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, Permissions};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, fchmod, fstat, mkdirat, open, openat, readlinkat, unlinkat};
 use tamada_net::file::{Replacement, Staged};
+use tamada_net::privilege;
 
 use crate::error::Error;
 
@@ -37,8 +38,51 @@ pub const PUBLIC: Access = Access { mode: 0o644, ..PRIVATE };
 const PRIVATE_DIRECTORY: Access = Access { mode: 0o700, ..PRIVATE };
 pub const PUBLIC_DIRECTORY: Access = Access { mode: 0o755, ..PRIVATE };
 
+/// Larger than any configuration file.
+const MAX_BYTES: u64 = 64 << 20;
+
+/// For content that is copied or shown. Root follows a link of `postgres` only to a file of that user.
 pub fn read(path: &Path) -> Result<String, Error> {
-    fs::read_to_string(path).map_err(Error::io("read", path))
+    let read = || {
+        let file = open_regular(path)?;
+        if let Some(postgres) = privilege::postgres() {
+            let (checked, opened) = (fstat(open_path(CWD, path, Some(postgres.uid), &mut 0)?)?, fstat(&file)?);
+            if (checked.st_dev, checked.st_ino) != (opened.st_dev, opened.st_ino) {
+                return Err(io::Error::other("it was replaced just now; repeat the command"));
+            }
+        }
+        io::read_to_string(file)
+    };
+    read().map_err(Error::io("read", path))
+}
+
+/// For a file of another user whose content is only examined. Invalid UTF-8 is replaced.
+pub fn read_regular(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    open_regular(path)?.take(MAX_BYTES).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// A pipe or a device could keep the reader forever.
+fn open_regular(path: &Path) -> io::Result<fs::File> {
+    if !path.metadata()?.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    Ok(open(path, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())?.into())
+}
+
+/// Fails if a link of the user leads to something that is not that user's.
+pub fn check_links(path: &Path, uid: u32) -> Result<(), Error> {
+    open_path(CWD, path, Some(uid), &mut 0).map(drop).map_err(Error::io("use", path))
+}
+
+/// The directory or one of its files, if the caller is root and `postgres` owns it.
+pub fn owned_by_postgres(directory: &Path) -> Option<PathBuf> {
+    let uid = privilege::postgres()?.uid;
+    let files = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    let is_owned =
+        |path: &PathBuf| [path.symlink_metadata(), path.metadata()].iter().flatten().any(|it| it.uid() == uid);
+    std::iter::once(directory.to_owned()).chain(files).find(is_owned)
 }
 
 #[derive(Default)]
@@ -71,8 +115,8 @@ impl Batch {
     /// Leaves out the files that exist with the planned content. Returns whether any file remains.
     pub fn skip_identical(&mut self) -> Result<bool, Error> {
         for (path, text, access) in std::mem::take(&mut self.files) {
-            match fs::read(&path) {
-                Ok(found) if found == text.as_bytes() => {}
+            match read_regular(&path) {
+                Ok(found) if found == text => {}
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                     return Err(Error::io("read", &path)(error));
                 }
@@ -123,6 +167,7 @@ impl Batch {
     fn create_each(&self, created: &mut Created) -> Result<(), Error> {
         for (path, access) in self.directories.iter().filter(|(path, _)| !path.is_dir()) {
             let user = access.uid.filter(|uid| *uid != rustix::process::geteuid().as_raw());
+            let user = user.or_else(|| privilege::postgres().map(|postgres| postgres.uid));
             create_directory(path, *access, user, created).map_err(Error::io("create the directory", path))?;
         }
         for (path, text, access) in &self.files {
@@ -157,7 +202,7 @@ impl Created {
 /// So a new directory is used only through its descriptor. `user` is the one for whom it is created.
 fn create_directory(path: &Path, access: Access, user: Option<u32>, created: &mut Created) -> io::Result<OwnedFd> {
     let (Some(parent), Some(name), false) = (path.parent(), path.file_name(), path.is_dir()) else {
-        return open_directory(CWD, path, user, &mut 0);
+        return open_path(CWD, path, user, &mut 0);
     };
     let parent = create_directory(parent, PUBLIC_DIRECTORY, user, created)?;
     mkdirat(&parent, name, Mode::RWXU)?;
@@ -166,8 +211,8 @@ fn create_directory(path: &Path, access: Access, user: Option<u32>, created: &mu
     directory
 }
 
-/// Follows a link of `user` only to a directory of that user, who could otherwise obtain a directory anywhere.
-fn open_directory(from: BorrowedFd<'_>, path: &Path, user: Option<u32>, links: &mut u32) -> io::Result<OwnedFd> {
+/// Follows a link of `user` only to what that user owns, who could otherwise obtain any file, or a directory anywhere.
+fn open_path(from: BorrowedFd<'_>, path: &Path, user: Option<u32>, links: &mut u32) -> io::Result<OwnedFd> {
     const MAX_LINKS: u32 = 40;
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let start = openat(from, if path.is_absolute() { "/" } else { "." }, flags, Mode::empty())?;
@@ -182,11 +227,11 @@ fn open_directory(from: BorrowedFd<'_>, path: &Path, user: Option<u32>, links: &
             return Err(rustix::io::Errno::LOOP.into());
         }
         let target = readlinkat(&entry, "", Vec::new())?;
-        let target = open_directory(parent.as_fd(), Path::new(OsStr::from_bytes(target.as_bytes())), user, links)?;
+        let target = open_path(parent.as_fd(), Path::new(OsStr::from_bytes(target.as_bytes())), user, links)?;
         if Some(status.st_uid) == user && fstat(&target)?.st_uid != status.st_uid {
             return Err(io::Error::other(format!(
-                "the link {name:?} belongs to the service's user, and its target does not; if that is intended, create \
-                 the directory for that user"
+                "the link {name:?} belongs to the service's user, and its target does not; if that is intended, make \
+                 root the link's owner"
             )));
         }
         Ok(target)
@@ -265,6 +310,22 @@ mod tests {
             assert!(error.to_string().contains("the link \"foreign\""), "{error}");
         }
         assert!(base.join("disk/a/b").is_dir() && !base.join("new").exists());
+        fs::remove_dir_all(&base).unwrap();
+    }
+
+    #[test]
+    fn root_reads_no_device_and_nothing_of_its_own_for_postgres() {
+        use std::os::unix::fs::{lchown, symlink};
+        assert!(read_regular(Path::new("/dev/zero")).is_err() && read(Path::new("/dev/zero")).is_err());
+        let Some(postgres) = privilege::postgres() else { return };
+        let base = std::env::temp_dir().join(format!("tamada-read-{}", std::process::id()));
+        fs::create_dir(&base).unwrap();
+        fs::write(base.join("file"), "text").unwrap();
+        symlink("file", base.join("link")).unwrap();
+        assert_eq!((read(&base.join("link")).unwrap().as_str(), owned_by_postgres(&base)), ("text", None));
+        lchown(base.join("link"), Some(postgres.uid), None).unwrap();
+        assert!(read(&base.join("link")).is_err() && check_links(&base.join("link"), postgres.uid).is_err());
+        assert_eq!(owned_by_postgres(&base), Some(base.join("link")));
         fs::remove_dir_all(&base).unwrap();
     }
 

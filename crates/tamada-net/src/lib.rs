@@ -8,6 +8,7 @@ pub mod dns;
 pub mod error_chain;
 pub mod file;
 pub mod http;
+pub mod privilege;
 pub mod resolver;
 pub mod silence;
 pub mod tls;

@@ -129,8 +129,13 @@ fn load(directory: &Path) -> Vec<String> {
 }
 
 /// Only the directory's owner writes: `sudo tamadactl` must leave nothing there that the service cannot replace.
+/// The addresses come from the network, so nothing else gets into the file.
 fn save(directory: &Path, nodes: &[String]) -> io::Result<()> {
     let user = rustix::process::geteuid();
+    let is_address = |node: &String| node.chars().all(|c| c.is_alphanumeric() || ".:-_[]%".contains(c));
+    if !nodes.iter().all(is_address) || tamada_net::privilege::postgres_in_control_of(directory).is_some() {
+        return Ok(());
+    }
     if !user.is_root() && !directory.exists() {
         DirBuilder::new().mode(0o700).create(directory)?;
     }
@@ -139,4 +144,25 @@ fn save(directory: &Path, nodes: &[String]) -> io::Result<()> {
     }
     let replacement = tamada_net::file::Replacement { has_concurrent_writers: true, ..Default::default() };
     replacement.write(&directory.join(FILE), nodes.join("\n") + "\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_addresses_are_saved_and_root_follows_no_link_of_postgres() {
+        let base = std::env::temp_dir().join(format!("tamada-addresses-{}", std::process::id()));
+        DirBuilder::new().mode(0o755).create(&base).unwrap();
+        save(&base, &["a:1\nsecond line".to_owned()]).unwrap();
+        if let Some(postgres) = tamada_net::privilege::postgres() {
+            std::os::unix::fs::symlink(".", base.join("link")).unwrap();
+            std::os::unix::fs::lchown(base.join("link"), Some(postgres.uid), None).unwrap();
+            save(&base.join("link"), &["a:1".to_owned()]).unwrap();
+        }
+        assert!(!base.join(FILE).exists());
+        save(&base, &["[::1]:1".to_owned()]).unwrap();
+        assert_eq!(load(&base), ["[::1]:1"]);
+        fs::remove_dir_all(&base).unwrap();
+    }
 }

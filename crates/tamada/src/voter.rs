@@ -25,6 +25,10 @@ struct VoterConfig {
 
 pub fn run(path: Option<PathBuf>) -> ExitCode {
     match VoterConfig::load(path.as_deref()) {
+        Ok(config_files) if let Some(directory) = config_files.directory_of_postgres() => runtime::fail(format!(
+            "the voter must not run as root in {}, which the user postgres controls\nHint: run it with sudo -u postgres.",
+            directory.display()
+        )),
         Ok(config_files) => {
             let config = config_files.checked.log.clone();
             runtime::run_with_log(&config, |log| async { vote(config_files, log).await.map_err(fatal) })
@@ -68,6 +72,12 @@ async fn vote(mut config_files: VoterConfig, log: log::Handle) -> Result<Exit, V
 }
 
 impl VoterConfig {
+    /// Root would follow that user's links, and leave files that the agent cannot open.
+    fn directory_of_postgres(&self) -> Option<PathBuf> {
+        let mut directories = self.checked.log.dir.iter().chain([&self.checked.voter.data_dir]);
+        directories.find(|directory| tamada_net::privilege::postgres_in_control_of(directory).is_some()).cloned()
+    }
+
     fn load(path: Option<&Path>) -> Result<Self, String> {
         let (environment, _) = Environment::take_from_process();
         Self::of(tamada_config::load(path, environment).map_err(|failure| failure.to_string())?)

@@ -45,6 +45,8 @@ pub enum AdoptError {
     TooOld { found: u32, oldest: u32 },
     #[error("cannot use the data directory {}: {}", .0.display(), .1)]
     DataDirName(PathBuf, &'static str),
+    #[error("cannot use the server's programs in {:?}: {}", .0, .1)]
+    BinDirName(PathBuf, &'static str),
     #[error(
         "cannot query the server: {0}\n\
          Hint: `sudo -u postgres psql -w` must log in as a superuser, by a peer rule or with ~postgres/.pgpass."

@@ -5,12 +5,14 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::{AdoptError, program};
+use crate::files::read_regular;
 use crate::system::Account;
 
 /// The session must work whatever the server's defaults are, and must keep the password hashes out of the log.
 const SESSION: &str = "-c statement_timeout=60s -c search_path=pg_catalog -c synchronous_commit=local \
     -c default_transaction_read_only=off -c log_statement=none -c log_min_duration_statement=-1 \
-    -c log_min_error_statement=panic -c pg_stat_statements.track_utility=off -c pgaudit.log=none";
+    -c log_min_error_statement=panic -c pg_stat_statements.track_utility=off -c pgaudit.log=none \
+    -c role=none -c lock_timeout=0 -c standard_conforming_strings=on -c default_transaction_isolation=read\\ committed";
 
 pub struct Postmaster {
     pub pid: u32,
@@ -39,7 +41,7 @@ impl Postmaster {
     }
 
     pub fn in_directory(data_dir: &Path) -> Result<Self, AdoptError> {
-        let text = fs::read_to_string(data_dir.join("postmaster.pid")).unwrap_or_default();
+        let text = read_regular(&data_dir.join("postmaster.pid")).unwrap_or_default();
         let found = text.lines().next().and_then(|pid| Self::with_pid(pid.parse().ok()?));
         let found = found.filter(|server| server.data_dir.canonicalize().ok() == data_dir.canonicalize().ok());
         found.ok_or_else(|| AdoptError::NotRunning(data_dir.to_owned()))
@@ -51,9 +53,14 @@ impl Postmaster {
         // After an upgrade of the package, the name ends with " (deleted)".
         let program = fs::read_link(process.join("exe")).ok()?;
         program.file_name()?.to_str().filter(|name| name.starts_with("postgres"))?;
-        let text = fs::read_to_string(process.join("cwd/postmaster.pid")).ok()?;
+        let text = read_regular(&process.join("cwd/postmaster.pid")).ok()?;
         let [its_pid, data_dir, _, port, sockets, ..] = text.lines().collect::<Vec<_>>()[..] else { return None };
-        let owner = process.metadata().ok().filter(|_| its_pid == pid.to_string())?;
+        // Programs from beside the process's own run as its owner, and no postmaster runs as root.
+        let owner = process.metadata().ok().filter(|owner| its_pid == pid.to_string() && owner.uid() != 0)?;
+        // Root creates this path's parent for the server's user, who must therefore not be free to choose it.
+        let identity = |path: &Path| path.metadata().map(|found| (found.dev(), found.ino())).ok();
+        let is_direct = data_dir.split('/').all(|name| name != "..");
+        (is_direct && identity(data_dir.as_ref())? == identity(&process.join("cwd"))?).then_some(())?;
         Some(Self {
             pid,
             data_dir: data_dir.into(),

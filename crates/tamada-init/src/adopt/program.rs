@@ -1,7 +1,6 @@
 //! Runs psql, pg_ctl and systemctl with a deadline.
 
 use std::io::Write as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
@@ -21,7 +20,7 @@ pub fn as_user(program: &Path, user: Account) -> Command {
     let mut command = Command::new(program);
     command.env_clear().current_dir("/");
     if geteuid().is_root() {
-        command.uid(user.uid).gid(user.gid);
+        tamada_net::privilege::run_as(&mut command, user);
     }
     command
 }

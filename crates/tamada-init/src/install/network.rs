@@ -81,7 +81,7 @@ impl DebianCluster {
         format!(
             "it belongs to the distribution's PostgreSQL cluster {version}/{name}{state}.\n\
              If that has no data you need, delete it:  sudo pg_dropcluster --stop {version} {name}\n\
-             To keep it, turn it off:  {stop}echo manual | sudo tee {}",
+             To keep it, turn it off:  {stop}echo manual | sudo -u postgres tee {}",
             self.start_file()
         )
     }
@@ -89,14 +89,23 @@ impl DebianCluster {
 
 /// Debian and Ubuntu create and start a cluster when PostgreSQL is installed.
 fn debian_cluster(port: u16) -> Option<DebianCluster> {
-    let listing = Command::new("pg_lsclusters").arg("--no-header").output().ok()?.stdout;
+    let mut list = Command::new("pg_lsclusters");
+    // It reads the files of `postgres`, and whatever those include.
+    if let Some(postgres) = tamada_net::privilege::postgres() {
+        tamada_net::privilege::run_as(list.env_clear().envs(std::env::var_os("PATH").map(|it| ("PATH", it))), postgres);
+    }
+    let listing = list.arg("--no-header").output().ok()?.stdout;
     String::from_utf8_lossy(&listing).lines().find_map(|line| {
         let [version, name, its_port, status, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
             return None;
         };
+        // `postgres` chooses the name, and the hint puts it into commands for root.
+        if [version, name].iter().any(|word| tamada_model::shell_word(word) != *word) {
+            return None;
+        }
         let cluster =
             DebianCluster { version: version.into(), name: name.into(), is_online: status.starts_with("online") };
-        let mode = std::fs::read_to_string(cluster.start_file()).unwrap_or_default();
+        let mode = crate::files::read_regular(cluster.start_file().as_ref()).unwrap_or_default();
         let starts_at_boot = mode.lines().any(|line| line.starts_with("auto"));
         (its_port == port.to_string() && (cluster.is_online || starts_at_boot)).then_some(cluster)
     })

@@ -10,6 +10,7 @@ use tamada_config::yaml;
 use tamada_model::{PgMajor, bin_dir};
 
 use super::HostError;
+use crate::files::read_regular;
 use crate::system::Account;
 use crate::{adopt, yaml_text};
 
@@ -34,7 +35,7 @@ pub fn with_placeholder(file: &str, keeps_version: bool) -> Option<String> {
     let settings = yaml::parse(file).ok()?;
     let (general, major) = bin_dir::generalize(settings["postgresql"]["bin_dir"].as_str()?)?;
     // The number in the directory's name may be no version, and then the programs of the data would not be found.
-    let of_data = fs::read_to_string(Path::new(settings["postgresql"]["data_dir"].as_str()?).join("PG_VERSION"));
+    let of_data = read_regular(&Path::new(settings["postgresql"]["data_dir"].as_str()?).join("PG_VERSION"));
     let of_data = of_data.ok().as_deref().and_then(PgMajor::parse);
     if of_data.is_some_and(|major| !has_server(&bin_dir::fill(general.as_ref(), major))) {
         return None;

@@ -6,6 +6,7 @@
 
 use tamada_diagnose::store::NodeStatuses;
 use tamada_model::{RaftConfig, RaftVoter};
+use tamada_net::privilege::{act_as, postgres_in_control_of};
 use tamada_raft::StoreStatus;
 
 use crate::cli::Args;
@@ -27,7 +28,8 @@ pub async fn recover(ctx: &mut Context, _: &Args) -> Result<(), Failure> {
     confirm(ctx, &voter).await?;
     let RaftVoter { data_dir, self_addr, .. } = voter;
     let recovered = tokio::task::spawn_blocking(move || {
-        tamada_raft::recover(&data_dir, &self_addr).map_err(|error| error.to_string())
+        let recover = || tamada_raft::recover(&data_dir, &self_addr).map_err(|error| error.to_string());
+        act_as(postgres_in_control_of(&data_dir), recover).map_err(|error| error.to_string())?
     })
     .await;
     let result = recovered.map_err(|error| Failure::Command(error.to_string()))?;
