@@ -102,6 +102,10 @@ build_debs() {
   install -m 644 packaging/deb/createcluster.conf "$root/usr/share/tamada"
   install -d "$root/etc/postgresql-common/createcluster.d"
   ln -s /usr/share/tamada/createcluster.conf "$root/etc/postgresql-common/createcluster.d/tamada.conf"
+  # This is a link too, so that it goes when the package is removed.
+  install -m 644 packaging/deb/apt.conf "$root/usr/share/tamada"
+  install -d "$root/etc/apt/apt.conf.d"
+  ln -s /usr/share/tamada/apt.conf "$root/etc/apt/apt.conf.d/02autoremove-tamada"
   install -D -m 644 packaging/deb/tamada/lintian-overrides "$root/usr/share/lintian/overrides/tamada"
   pack_deb tamada
 

@@ -64,6 +64,9 @@ adopt_a_debian_server() {
   started=$(server_start_time)
   quietly db1 'apt install --reinstall postgresql-15; systemctl restart postgresql'
   [ "$(server_start_time)" = "$started" ] || fail "Reinstalling the package restarted the adopted server."
+  [ -z "$(on db1 'pg_lsclusters --no-header')" ] || fail "Debian still lists the adopted server."
+  quietly db1 'pg_dropcluster --stop 15 main'
+  [ "$(server_start_time)" = "$started" ] || fail "pg_dropcluster has reached the adopted server."
 
   power_off db1
   await "a client reaches the new primary" insert_through_vip

@@ -100,6 +100,17 @@ check_installed_files() {
     sudo -u postgres tamada --validate-config -i /tmp/sample.yml'
 }
 
+# The packages came in as dependencies, and nothing depends on them any more. The control shows that apt would take them.
+survive_autoremove() {
+  local plan='apt-get --simulate -o APT::AutoRemove::SuggestsImportant=false autoremove'
+  local file=/etc/apt/apt.conf.d/02autoremove-tamada
+  quietly db1 'apt-mark auto postgresql-15'
+  quietly db1 "$plan >plan; ! grep '^Remv postgresql' plan"
+  expect db1 "mv $file .; $plan; mv ${file##*/} $file" 'Remv postgresql-15'
+  expect db1 'apt-get --simulate purge postgresql-15' 'Purg postgresql-15'
+  quietly db1 'apt-mark manual postgresql-15'
+}
+
 # Outside a checkout, and beside a running cluster.
 run_the_demo() {
   quietly db2 'cd /tmp; sudo -u nobody env HOME=/tmp tamada demo >demo.log 2>&1 & echo $! >demo.pid'
@@ -297,11 +308,13 @@ replace_vip_manager() {
 . scripts/package-test/adopt.sh
 . scripts/package-test/day-two.sh
 . scripts/package-test/backups.sh
+. scripts/package-test/restores.sh
 . scripts/package-test/application-host.sh
 
-scenarios=(follow_the_readme check_installed_files run_the_demo survive_a_power_failure restart_all_hosts
-  shut_down_a_host replace_a_host reload upgrade_under_the_primary kill_the_agent remove_and_purge replace_patroni
-  witness_vip_and_router witness_from_the_rpm kill_everything terminate_everything replace_vip_manager)
+scenarios=(follow_the_readme check_installed_files survive_autoremove run_the_demo survive_a_power_failure
+  restart_all_hosts shut_down_a_host replace_a_host reload upgrade_under_the_primary kill_the_agent remove_and_purge
+  replace_patroni witness_vip_and_router witness_from_the_rpm kill_everything terminate_everything
+  replace_vip_manager)
 for scenario in ${SCENARIOS:-${scenarios[*]}}; do
   say "[$SECONDS s] ${scenario//_/ }"
   "$scenario"

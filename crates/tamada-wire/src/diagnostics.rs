@@ -115,6 +115,9 @@ pub struct Host {
     pub methods_without_program: Vec<String>,
     /// `None` from a version that does not check it.
     pub has_waldump: Option<bool>,
+    /// Debian's clusters, such as `15/main`, whose removal would delete this member's data or configuration.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub debian_clusters: Vec<String>,
     #[serde(with = "or_error")]
     pub archive_backlog: Result<ArchiveBacklog, String>,
 }

@@ -11,7 +11,7 @@ use tamada_diagnose::upgrade::{headline, unfinished};
 use tamada_model::{MemberName, Upgrade, UpgradePhase, UpgradePlan};
 use tamada_wire::keys::parse_upgrade;
 
-use super::operation::{Endpoint, until_members_run};
+use super::operation::{Endpoint, get, until_members_run};
 use crate::cli::{
     ABORT, Args, CHECK, CLUSTER, DROP_LOGICAL_SLOTS, FINALIZE, FORCE, NO_RESERVE, RESERVE, ROLLBACK, TO,
     UPDATE_EXTENSIONS, WITHOUT_BACKUP,
@@ -33,7 +33,13 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
     }
     let action = [ABORT, ROLLBACK, FINALIZE].into_iter().find(|action| args.flag(action));
     match (named.cluster.upgrade.as_ref().map(|key| &key.value), action) {
-        (Some(upgrade), Some(action)) => change(ctx, args, &named, upgrade, action).await,
+        (Some(upgrade), Some(action)) => {
+            change(ctx, args, &named, upgrade, action).await?;
+            if action == FINALIZE {
+                warn_of_debian_clusters(ctx, &named).await;
+            }
+            Ok(())
+        }
         (Some(upgrade), None) => show(ctx, &named, upgrade).await,
         (None, Some(_)) => Err(Failure::command("No upgrade has been requested")),
         (None, None) => {
@@ -41,6 +47,24 @@ pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
             ctx.console
                 .print(format_args!("No upgrade has been requested; begin with: {command} --to VERSION --check"));
             Ok(())
+        }
+    }
+}
+
+/// The operator's next step is to purge the old version, under whose name Debian may still list the live data.
+async fn warn_of_debian_clusters(ctx: &mut Context, named: &NamedCluster) {
+    for (name, member) in &named.cluster.members {
+        let facts = get(ctx, member, "/tamada/diagnostics").await.unwrap_or_default();
+        match facts["host"]["debian_clusters"][0].as_str() {
+            Some(cluster) => ctx.console.print(format_args!(
+                "Warning: Debian's cluster {cluster} on {name} is the live database, and pg_dropcluster or a purge of \
+                 the old version would delete it\nHint: first run `sudo tamada init migrate` on that host"
+            )),
+            None if facts["host"]["volumes"].is_null() => ctx.console.print(format_args!(
+                "Warning: {name} was not checked; run `{} doctor` before you remove the old version there",
+                ctx.prog
+            )),
+            None => {}
         }
     }
 }

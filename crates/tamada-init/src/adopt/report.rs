@@ -1,6 +1,7 @@
 //! Lists each change of an adoption for the operator.
 
 use super::changes::{Changes, Plan};
+use super::debian::{ASIDE, Debian};
 use super::server::Server;
 use super::takeover::ORIGINALS;
 use super::{ROLES, old_service};
@@ -45,6 +46,13 @@ fn steps(server: &Server, plan: &Plan) -> Vec<String> {
     let mut steps = Vec::from(ROLES.map(role));
     steps.extend(old_service::unit(server).map(|unit| format!("disable {unit}")));
     steps.extend(old_service::start_conf(server).map(|file| format!("write `disabled` to {}", file.display())));
+    let directory = server.facts.config_file.with_file_name("");
+    if directory.starts_with(Debian::of_this_host().root) {
+        steps.push(format!(
+            "move Debian's files into {}, so that its tools forget the data",
+            directory.join(ASIDE).display()
+        ));
+    }
     let (file, listen) =
         (server.facts.config_file.display(), server.setting("listen_addresses").unwrap_or("localhost"));
     steps.extend([

@@ -21,6 +21,7 @@ use tamada_net::file;
 use tamada_postgres::RunningServer;
 
 use super::changes::{Changes, Plan};
+use super::debian::{self, Debian, Member};
 use super::postmaster::Postmaster;
 use super::server::{DYNAMIC_FILE, Server};
 use super::{old_service, program, roles};
@@ -50,6 +51,8 @@ struct Underway {
     base_conf: String,
     /// Debian's file, with its old text.
     start_conf: Option<(PathBuf, String)>,
+    #[serde(default)]
+    debian_clusters: Vec<debian::Cluster>,
 }
 
 #[derive(Clone)]
@@ -103,7 +106,9 @@ impl Takeover {
         // An interrupted `switch` may have replaced it.
         let start_conf = earlier.and_then(|earlier| earlier.start_conf).or(start_conf.transpose()?);
         let (dynamic, base_conf) = (changes.dynamic(&plan), changes.base_conf());
-        let underway = Underway { plan, dynamic, base_conf, start_conf };
+        let member = Member { data_dir: self.0.data_dir.clone(), config_dir: self.0.config_dir.clone() };
+        let debian_clusters = Debian::of_this_host().endangering(&member);
+        let underway = Underway { plan, dynamic, base_conf, start_conf, debian_clusters };
         replace(&self.path(UNDERWAY), json!(underway).to_string())
     }
 
@@ -115,6 +120,8 @@ impl Takeover {
             replace(file, "# Tamada runs this cluster, and does not read the files in this directory.\ndisabled\n")?;
         }
         remove(&self.path(PENDING))?;
+        // This precedes the stop, so that a failure costs no downtime.
+        underway.debian_clusters.iter().filter(|it| !it.is(data_dir)).try_for_each(debian::Cluster::set_aside)?;
         if !RunningServer::find(data_dir).is_some_and(|server| server.was_started_by_an_agent) {
             if let Ok(postmaster) = Postmaster::in_directory(data_dir) {
                 postmaster.stop()?;
@@ -140,6 +147,7 @@ impl Takeover {
     pub fn undo(&self) -> Result<(), Error> {
         let (underway, data_dir) = (self.underway()?, &self.0.data_dir);
         copy_replaced(&self.path(ORIGINALS), data_dir)?;
+        underway.debian_clusters.iter().try_for_each(debian::Cluster::put_back)?;
         if let Some((file, text)) = &underway.start_conf {
             replace(file, text)?;
         }

@@ -36,6 +36,7 @@ impl Inspector {
                     watchdog: watchdog(&config.watchdog),
                     methods_without_program: methods_without_program(&config.postgres),
                     has_waldump: Some(tamada_postgres::has_waldump(&config.postgres)),
+                    debian_clusters: tamada_init::debian_clusters(&config.postgres),
                     archive_backlog: archive_backlog(&config.postgres.data_dir).map_err(|error| error.to_string()),
                 }
             });

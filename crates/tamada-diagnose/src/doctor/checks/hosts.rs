@@ -77,6 +77,14 @@ fn percent_used(space: &Space) -> u64 {
 pub fn disks(input: &Input<'_>, findings: &mut Findings) -> String {
     let mut fullest = 0;
     for (name, host) in input.each(findings, host) {
+        for cluster in &host.debian_clusters {
+            let message = format!(
+                "Debian lists the database of {name} as its cluster {cluster}: pg_dropcluster, or a purge of that \
+                 version's package, would delete its data or configuration"
+            );
+            let hint = format!("on the host of {name}, run sudo tamada init migrate; PostgreSQL keeps running");
+            findings.add(Status::Critical, Code::DebianCluster, message).on(name).hint(hint);
+        }
         for volume in &host.volumes {
             let space = match &volume.space {
                 Ok(space) => space,

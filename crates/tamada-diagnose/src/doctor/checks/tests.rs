@@ -61,6 +61,7 @@ fn member(name: &str) -> MemberFacts {
             watchdog: None,
             methods_without_program: Vec::new(),
             has_waldump: Some(true),
+            debian_clusters: Vec::new(),
             archive_backlog: Ok(ArchiveBacklog { files: 0, oldest_at: None }),
         }),
         routing: None,
@@ -444,6 +445,22 @@ fn delay_is_not_taken_for_clock_skew() {
     let late = case.diagnosed(2);
     (late.facts.received_at, late.facts.sent_at) = (at(-4), at(-4));
     assert!(case.message("clocks").ends_with("is at least 4.0 s ahead of that of c"));
+}
+
+#[test]
+fn data_that_debian_would_delete_is_critical() {
+    let mut case = Case::healthy();
+    case.host(1).debian_clusters.push("15/main".to_owned());
+    assert_eq!(case.findings(), ["critical debian-cluster"]);
+    assert!(case.hint(Code::DebianCluster).contains("sudo tamada init migrate"));
+}
+
+#[test]
+fn a_name_from_the_dcs_is_one_word_of_a_hint() {
+    let mut case = Case::healthy();
+    case.cluster().members[1].name = "b; c".into();
+    case.diagnosed(1).facts.reads_dcs = false;
+    assert_eq!(case.hint(Code::DcsUnreachableFromMember), "tamadactl why main 'b; c'");
 }
 
 #[test]

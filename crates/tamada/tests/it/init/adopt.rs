@@ -1,6 +1,8 @@
 //! `tamada init --adopt` on servers that are laid out as Debian's and RHEL's. `scripts/package-test/adopt.sh` has the
 //! part of systemd, and the virtual IP.
 
+use std::path::Path;
+
 use rustix::process::Signal;
 
 use super::hosts::Hosts;
@@ -44,7 +46,7 @@ printf 'staff %s %s\n' $(id -un) $(id -un) $(id -un) replicator >data/pg_ident.c
 pg_ctl start -D $DATA -l old.log -o '-p 5433'
 "#;
 
-fn start_old_server(hosts: &Hosts, layout: &str) {
+pub(super) fn start_old_server(hosts: &Hosts, layout: &str) {
     let data = hosts.cluster.data_dir(0).display().to_string();
     hosts.succeeds(0, &format!("set -e; DATA={data}; initdb -N $DATA; ln -s $DATA data; {layout}"));
     sql(hosts, 0, "create table t as select 1 as n; create unlogged table u as select 1 as n");
@@ -64,7 +66,7 @@ fn process(hosts: &Hosts, kind: &str) -> String {
 }
 
 /// `Hosts::set_up` expects a free port.
-fn set_up_first(hosts: &mut Hosts) {
+pub(super) fn set_up_first(hosts: &mut Hosts) {
     hosts.succeeds(0, &hosts.install_command(0, "main/db1"));
     hosts.start(0);
 }
@@ -77,6 +79,11 @@ fn wait_for_log(hosts: &Hosts, text: &str) {
 fn a_debian_server_waits_for_the_voters_restarts_once_and_can_be_rewound() {
     on_hosts(3, |mut hosts| {
         start_old_server(&hosts, DEBIAN);
+        // Each host has an empty one of its own.
+        let is_debian = ["/etc/postgresql", "/usr/bin/pg_lsclusters"].iter().all(|path| Path::new(path).exists());
+        if is_debian {
+            hosts.succeeds(0, "mkdir /etc/postgresql/15 && ln -s $PWD/conf /etc/postgresql/15/main");
+        }
         sql(&hosts, 0, "create user app password 'app'; select pg_create_physical_replication_slot('barman')");
         let old = hosts.cluster.postmaster(0);
         let plan = hosts.succeeds(0, &format!("{ADOPT} --dry-run && test ! -e main"));
@@ -108,6 +115,15 @@ fn a_debian_server_waits_for_the_voters_restarts_once_and_can_be_rewound() {
         refused(&hosts, ADOPT, "already managed");
         hosts.succeeds(0, &hosts.install_command(0, "main/db1"));
         hosts.succeeds(0, &format!("grep -x disabled conf/start.conf && test ! -e {STATE}/adoption.pending"));
+        if is_debian {
+            assert_eq!(hosts.succeeds(0, "pg_lsclusters --no-header"), "");
+            // This is how release 0.3.0 left the files.
+            hosts.succeeds(0, "mv conf/before-tamada/* conf && pg_lsclusters | grep '^15 *main'");
+            let report = || hosts.run(0, "tamadactl doctor").err();
+            wait("doctor finds Debian's cluster", || report().filter(|report| report.contains("debian-cluster")));
+            hosts.succeeds(0, "tamada init migrate --config-dir $PWD/etc");
+            assert_eq!(hosts.succeeds(0, "pg_lsclusters --no-header"), "");
+        }
         let client =
             "psql -w -c '' 'postgres://app:app@10.0.0.1:5433/postgres?sslmode=verify-full&sslrootcert=etc/ca.crt'";
         hosts.succeeds(2, client);
