@@ -14,23 +14,25 @@ pub const EXPIRY_WAITS: &str =
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Problem {
     NotRestorable,
+    Foreign,
     Damaged,
     Filling,
     ExpiryHeld,
 }
 
 impl Problem {
-    pub const ALL: [Self; 4] = [Self::NotRestorable, Self::Damaged, Self::Filling, Self::ExpiryHeld];
+    pub const ALL: [Self; 5] = [Self::NotRestorable, Self::Foreign, Self::Damaged, Self::Filling, Self::ExpiryHeld];
 
     /// The name of the finding and of the event.
     pub fn name(self) -> &'static str {
-        ["not-restorable", "backup-damaged", "repository-filling", "expiry-held"][self as usize]
+        ["not-restorable", "foreign-history", "backup-damaged", "repository-filling", "expiry-held"][self as usize]
     }
 
     /// The event, and the text of the one that ends it.
     pub fn event(self) -> (Kind, &'static str) {
         match self {
             Self::NotRestorable => (Kind::NotRestorable, "the newest archived commit can be restored again"),
+            Self::Foreign => (Kind::ForeignHistory, "the stanza has only this cluster's history now"),
             Self::Damaged => (Kind::BackupDamaged, "the newest backup has no damaged pages"),
             Self::Filling => (Kind::RepositoryFilling, "the repository has room again, or old backups expire"),
             Self::ExpiryHeld => (Kind::ExpiryHeld, "old backups may expire again"),
@@ -43,6 +45,7 @@ impl Problem {
         let is_waiting = expiry.is_requested() && expiry.running.is_none();
         let text = match self {
             Self::NotRestorable => format!("the newest commit cannot be restored: {}", check.unrestorable.as_ref()?),
+            Self::Foreign => check.foreign.clone()?,
             Self::Damaged => format!("pgBackRest has found wrong checksums: {}", check.damaged.as_ref()?),
             Self::Filling if is_waiting || expiry.failure().is_some() || check.expiry_held.is_some() => {
                 format!("the repository is filling up, and no backup expires: {}", check.short_of_space.as_ref()?)
@@ -65,6 +68,10 @@ impl Problem {
             Self::NotRestorable => format!(
                 "check that the repository is mounted, and that archive_command stores every segment there; then: \
                  tamadactl backup {scope}"
+            ),
+            Self::Foreign => format!(
+                "a restore by hand could bring back that cluster's data; move this one to a stanza of its own: tamadactl \
+                 backups stanza {scope} --new NAME"
             ),
             Self::Damaged => format!(
                 "check the primary's disk; switch over to a replica, or rebuild those relations; then: tamadactl backup \
@@ -93,17 +100,6 @@ pub fn last_restored(tasks: &BackupTasks) -> Option<String> {
 pub fn failure(tasks: &BackupTasks, task: Task) -> Option<String> {
     let (last, error) = tasks[task].failure()?;
     Some(one_line(&format!("the {} on {} failed at {}: {error}", task.noun(), last.member, minute(last.ended_at))))
-}
-
-/// What other clusters have written to the stanza, and the way out. A conflict about the stanza has its own remedies.
-pub fn foreign_history(tasks: &BackupTasks, scope: &str) -> Option<(String, String)> {
-    let has_rival = tasks.ownership.as_ref().is_some_and(|own| own.rival.is_some());
-    let found = tasks.check.as_ref()?.foreign.as_ref().filter(|_| !has_rival)?;
-    let remedy = format!(
-        "stop that cluster's archiving, and move this one to a stanza of its own: tamadactl backups stanza {scope} --new \
-         NAME; see docs/operate/backups.md#another-clusters-history"
-    );
-    Some((one_line(found), remedy))
 }
 
 pub fn running(tasks: &BackupTasks, task: Task) -> Option<String> {

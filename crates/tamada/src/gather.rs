@@ -15,6 +15,7 @@ use tamada_model::{
 };
 use tamada_net::clock::Deadline;
 use tamada_postgres::{Postgres, ProbeOptions};
+use tamada_wire::backup_tasks::BackupTasks;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::detach::await_or_detach;
@@ -87,6 +88,10 @@ pub async fn observe(
         facts
     };
     let (cluster, facts) = tokio::join!(read, probe);
+    if let Ok(cluster) = &cluster {
+        let check = BackupTasks::of(cluster).check.unwrap_or_default();
+        postgres.set_cluster_history(cluster, &facts, &check.foreign_timelines);
+    }
     Event::Observed { asked_at, cluster: cluster.map(Arc::new), postgres: facts }
 }
 

@@ -296,11 +296,10 @@ async fn repository(client: &Client, key: &Member, now: Wall) -> Result<Reposito
     let response = send(client, key, Method::GET, "/tamada/backups?archive=false", BACKUPS_TIMEOUT).await?;
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     match (response.status, parse_catalog(&body), body["error"].as_str()) {
-        (200, Some(catalog), _) => Ok(Repository::Read {
-            last_backup_age: catalog.backups.last().map(|backup| elapsed(backup.stop, now)),
-            system_id: catalog.system_id,
-            stanza: catalog.stanza,
-        }),
+        (200, Some(catalog), _) => {
+            let last_backup_age = catalog.own_backups().next_back().map(|backup| elapsed(backup.stop, now));
+            Ok(Repository::Read { last_backup_age, system_id: catalog.system_id, stanza: catalog.stanza })
+        }
         (409, _, _) => Ok(Repository::NotConfigured),
         (502, _, Some(error)) => Ok(Repository::Unreadable(error.to_owned())),
         (status, _, _) => Err(format!("its response (status {status}) holds no list of backups")),

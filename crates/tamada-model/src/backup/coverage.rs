@@ -37,6 +37,8 @@ pub enum Uncovered {
     /// They were written at the same time, and nothing says which is the cluster's.
     SeveralHistories(Vec<HistoryEnd>),
     NoBackupOnTimeline(Timeline),
+    /// Another cluster has used this timeline's ID, and its history file is the one in the archive.
+    HistoryReplaced(Timeline),
     UnknownSet(String),
     OtherVersion(FormerBackup),
     SetOnOtherBranch {
@@ -148,6 +150,9 @@ impl Catalog {
 
     /// Where the replay of the backup runs out of WAL.
     pub(super) fn end_after(&self, backup: &Backup, lineage: &Lineage) -> Result<WalEnd, Uncovered> {
+        if self.would_be_misled(backup, lineage.timeline()) {
+            return Err(Uncovered::HistoryReplaced(lineage.timeline()));
+        }
         let stretch = self.stretches(lineage).into_iter().find(|stretch| stretch.includes(backup));
         stretch.map(|stretch| stretch.end).ok_or_else(|| Uncovered::BackupLacksWal {
             backup: backup.label.clone(),
@@ -316,6 +321,11 @@ impl fmt::Display for Uncovered {
             Uncovered::NoBackupOnTimeline(timeline) => {
                 write!(f, "no backup leads to timeline {timeline}. {SEE_RANGES}")
             }
+            Uncovered::HistoryReplaced(timeline) => write!(
+                f,
+                "the archive's history file of timeline {timeline} is another cluster's, so only a backup that was \
+                 taken on that timeline leads to it. For an earlier state, name its timeline with --target-timeline"
+            ),
             Uncovered::UnknownSet(label) => {
                 write!(f, "the repository has no backup \"{label}\". `tamadactl backups` lists the backups")
             }

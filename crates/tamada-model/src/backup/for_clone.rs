@@ -42,7 +42,8 @@ impl Catalog {
         if !is_leaders || end > position || since(end) > MAX_UNARCHIVED * segment {
             return Err(NotForClone::ArchiveBehind);
         }
-        let mut usable = self.backups.iter().filter(|backup| backup.is_in(leader) && backup.is_in(&archived));
+        let usable = self.backups.iter().filter(|backup| backup.is_in(leader) && backup.is_in(&archived));
+        let mut usable = usable.filter(|backup| !self.would_be_misled(backup, timeline));
         let backup =
             usable.rfind(|backup| stretch.includes(backup) && !backup.is_damaged).ok_or(NotForClone::NoBackup)?;
         if since(backup.start_lsn) > backup.size.max(QUICK_REPLAY) {

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::{Backup, Branch, Catalog, Uncovered};
-use crate::{Cluster, Lineage, Lsn, Timeline, TimelineSpan, WalPoint, Wall};
+use crate::{Cluster, Lineage, Lsn, Role, Timeline, TimelineSpan, WalPoint, Wall};
 
 /// A cluster that takes a stanza over after a total loss skips at least this many timeline IDs.
-const TAKEOVER_SKIP: u32 = 100;
+pub const TAKEOVER_SKIP: u32 = 20;
 /// The time in which an original notices that its stanza was taken over.
 pub(super) const NOTICE_SECONDS: f64 = 300.0;
 
@@ -36,8 +36,9 @@ impl Cluster {
     pub fn own_history(&self) -> Option<Lineage> {
         let completed = self.pitr.as_ref().and_then(|key| key.value.completed.as_ref());
         let restored = completed.filter(|pitr| Some(pitr.system_id) == self.system_id()).map(|pitr| pitr.timeline);
-        let of_leader = self.leader_member().filter(|leader| leader.is_running()).and_then(|leader| leader.timeline);
-        let timeline = of_leader.or(self.latest_timeline().max(restored))?;
+        // A leader that is paused at a recovery target has not abandoned the later timelines yet.
+        let primary = self.leader_member().filter(|leader| leader.is_running() && leader.role == Some(Role::Primary));
+        let timeline = primary.and_then(|primary| primary.timeline).or(self.latest_timeline().max(restored))?;
         // `/history` may lag, and does not say to which timeline its last entry leads. That is certain only for the next ID.
         let entries = self.history.iter().flat_map(|key| &key.value).filter(|_| self.timeline() == Some(timeline));
         let points = entries.filter_map(|entry| Some(WalPoint::from((Timeline::new(entry.timeline)?, entry.lsn))));
@@ -181,6 +182,26 @@ impl Catalog {
                 || own.span(backup.timeline).is_some_and(|span| backup.stop_lsn < span.start())
         };
         self.backups.iter().filter(is_foreign).collect()
+    }
+
+    /// The backups that are not known to be another cluster's, the oldest first.
+    pub fn own_backups(&self) -> impl DoubleEndedIterator<Item = &Backup> {
+        let foreign = self.foreign_backups();
+        self.backups.iter().filter(move |backup| !foreign.contains(backup))
+    }
+
+    /// A backup outside the cluster's history that a new one of this kind would depend on. pgBackRest bases a `diff` on
+    /// the last full backup and an `incr` on the last of any kind, whichever cluster took it.
+    pub fn unfit_base(&self, kind: &str) -> Option<&Backup> {
+        let own = self.lineage(self.own.filter(|_| kind != "full")?);
+        let since_full = &self.backups[self.backups.iter().rposition(|backup| backup.kind == "full")?..];
+        let bases = if kind == "diff" { &since_full[..1] } else { since_full };
+        bases.iter().find(|backup| !backup.is_in(&own))
+    }
+
+    /// Whether the replay of this backup would read another cluster's history file, and so follow that one's fork.
+    pub(super) fn would_be_misled(&self, backup: &Backup, target: Timeline) -> bool {
+        backup.timeline != target && self.collisions.contains(&target)
     }
 
     pub(super) fn end_of(&self, timeline: Timeline) -> HistoryEnd {

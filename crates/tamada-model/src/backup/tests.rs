@@ -317,6 +317,19 @@ fn two_living_histories_need_the_clusters_own_or_a_choice() {
 }
 
 #[test]
+fn no_backup_is_based_on_one_outside_the_clusters_history() {
+    let unfit = |kinds: [&str; 3]| {
+        let mut catalog = drilled().led_by(&history(&[], 1));
+        catalog.backups.iter_mut().zip(kinds).for_each(|(backup, kind)| backup.kind = kind.to_owned());
+        assert_eq!(catalog.own_backups().next_back().unwrap().label, "B");
+        ["full", "diff", "incr"].map(|kind| catalog.unfit_base(kind).is_some())
+    };
+    assert_eq!(unfit(["full", "incr", "full"]), [false, true, true]);
+    assert_eq!(unfit(["full", "incr", "incr"]), [false, false, true]);
+    assert_eq!(plain().led_by(&history(&[(1, 8)], 2)).unfit_base("incr"), None);
+}
+
+#[test]
 fn a_foreign_history_stays_foreign_after_a_failover_or_a_restore() {
     for (fork, is_restore) in [(10, false), (8, true), (3, true)] {
         let mut catalog = drilled();
@@ -345,7 +358,13 @@ fn the_clusters_own_abandoned_timelines_are_not_foreign() {
 #[test]
 fn the_leaders_history_replaces_another_with_the_same_id() {
     let own = drilled().led_by(&history(&[(1, 10)], 2));
-    check(&own, at(8, 0), "B on 2.");
+    check(&own, at(8, 0), "the archive's history file of timeline 2 is another cluster's…--target-timeline");
+    check(&own, on(1, at(8, 0)), "B on 1.");
+    let mut cured = own.clone();
+    cured.backups.push(backup("C", 2, 11));
+    cured.wal.push(run(2, 10, 12));
+    check(&cured, at(12, 0), "C on 2.");
+    assert_eq!(ranges(&cured), ["2: C to 0/C000900"]);
     assert_eq!((foreign(&own, 11), own.foreign_backups().len()), ("same 2".into(), 1));
     assert_eq!(own.clone().led_by(&history(&[(1, 10)], 2)), own);
     let ahead = plain().led_by(&history(&[], 1)).foreign_histories(lsn(8, 5), time(10, 0));
@@ -359,13 +378,13 @@ fn a_record_is_continued_by_a_failover_and_by_a_takeover() {
     assert_eq!(failed_over.led_by(&history(&[], 1)).default_timeline(), Ok(timeline(1)));
     for is_restore in [false, true] {
         // The original archives for three more minutes.
-        let (branches, wal) = (vec![branch(102, 1, 6, is_restore, 6)], vec![run(1, 1, 9), run(102, 6, 7)]);
+        let (branches, wal) = (vec![branch(21, 1, 6, is_restore, 6)], vec![run(1, 1, 9), run(21, 6, 7)]);
         let mut taken = Catalog { branches, wal, ..plain() };
         assert!(taken.default_timeline().is_err());
-        taken.backups.push(backup("S", 102, 7));
-        assert_eq!(taken.default_timeline(), Ok(timeline(102)));
+        taken.backups.push(backup("S", 21, 7));
+        assert_eq!(taken.default_timeline(), Ok(timeline(21)));
         let own = taken.following(&history(&[], 1));
-        assert_eq!((own.default_timeline(), foreign(&own, 10)), (Ok(timeline(102)), String::new()));
+        assert_eq!((own.default_timeline(), foreign(&own, 10)), (Ok(timeline(21)), String::new()));
     }
 }
 

@@ -79,10 +79,13 @@ impl Postgres {
             DELAY => units::integer(value, Some("ms")).is_some_and(|ms| (0..=i64::from(i32::MAX)).contains(&ms)),
             _ => !value.contains('\0'),
         };
-        let mut shared = self.shared();
-        if let Some(command) = shared.kept_restore_command.clone() {
+        if let Some(command) = self.shared().kept_restore_command.clone() {
             wanted.parameters.entry("restore_command".into()).or_insert(command);
         }
+        if let Some(command) = wanted.parameters.get_mut("restore_command") {
+            *command = self.without_foreign_histories(command);
+        }
+        let mut shared = self.shared();
         // The command does nothing without an upstream, but PostgreSQL 13 would need a restart to remove it.
         let is_needed = matches!(upstream, Upstream::Member(_)) || major < PgMajor::of(14);
         if let Some(command) = missing_wal::implied_restore_command(&config).filter(|_| is_needed) {

@@ -39,6 +39,9 @@ impl Postgres {
         if let Err(error) = self.restore_histories().await {
             tracing::warn!("{}", error.with_causes());
         }
+        if let Err(error) = self.skip_foreign_timelines().await {
+            tracing::warn!("{}", error.with_causes());
+        }
         self.pg_ctl_promote().await?;
         self.set_role(Role::Promoted);
         self.fire(Callback::OnRoleChange, Role::Promoted);

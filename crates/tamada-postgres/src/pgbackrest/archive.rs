@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use tamada_model::{Branch, Catalog, Lsn, SegmentSize, Timeline, WalBytes, WalRun, WalTail, Wall};
+use tamada_model::{Branch, Catalog, Lineage, Lsn, SegmentSize, Timeline, WalBytes, WalRun, WalTail, Wall};
 
 use super::{Repository, info};
 use crate::PgError;
@@ -41,7 +41,7 @@ pub fn parse_listing(archive: &str, entries: &serde_json::Value) -> Listing {
 pub(crate) enum ArchivedHistory {
     /// The file itself. Timeline 1 needs none.
     Complete,
-    /// Its entries, which the file of a later timeline repeats.
+    /// Its entries, which the file of a later timeline or the cluster's history repeats.
     FromDescendant(String),
     Missing,
 }
@@ -62,11 +62,17 @@ pub(super) async fn history(
     repository: &Repository,
     archives: &[String],
     timeline: Timeline,
+    own: Option<Lineage>,
 ) -> Result<ArchivedHistory, PgError> {
     if timeline == Timeline::FIRST {
         return Ok(ArchivedHistory::Complete);
     }
-    let known = read_branches(repository, &list(repository, archives, &[]).await?).await?;
+    let mut known = read_branches(repository, &list(repository, archives, &[]).await?).await?;
+    // The cluster's timeline is planned with even before its file is archived.
+    for (timeline, fork) in own.iter().flat_map(Lineage::spans).filter_map(|span| Some((span.timeline, span.fork?))) {
+        let branch = Branch { timeline, parent: fork.timeline, at: fork.lsn, is_restore: false, archived_at: None };
+        known.entry(timeline).or_insert(branch);
+    }
     Ok(match known.get(&timeline) {
         None => ArchivedHistory::Missing,
         Some(branch) if branch.archived_at.is_some() => ArchivedHistory::Complete,

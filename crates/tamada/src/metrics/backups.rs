@@ -69,10 +69,9 @@ impl Backups {
 pub fn write_tasks(page: &mut Page, report: &Report) {
     let Some(key) = report.cluster.as_ref().and_then(|cluster| cluster.backups.as_ref()) else { return };
     let tasks = BackupTasks::parse(&key.value);
-    if let Some(check) = &tasks.check {
+    if tasks.check.is_some() {
         let mut family =
             page.family("tamada_backup_problem", Kind::Gauge, "Whether the primary has found the problem.");
-        family.sample(&[("problem", "foreign-history")], u8::from(check.foreign.is_some()));
         for problem in Problem::ALL {
             family.sample(&[("problem", problem.name())], u8::from(problem.text(&tasks).is_some()));
         }

@@ -14,12 +14,12 @@ pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
     let tasks = BackupTasks::of(&input.cluster.keys);
     let running = Task::ALL.into_iter().filter(|task| task.is_backup()).find_map(|task| running(&tasks, task));
     super::stanza::ownership(input, findings);
-    super::stanza::foreign_history(input, &tasks, findings);
     let age = data::backups(input, running, findings);
     for problem in Problem::ALL {
         let Some(message) = problem.text(&tasks) else { continue };
         let (status, code) = match problem {
             Problem::NotRestorable => (Status::Critical, Code::NotRestorable),
+            Problem::Foreign => (Status::Critical, Code::ForeignHistory),
             Problem::Damaged => (Status::Critical, Code::BackupDamaged),
             Problem::Filling => (Status::Critical, Code::RepositoryFilling),
             Problem::ExpiryHeld => (Status::Warning, Code::ExpiryHeld),

@@ -23,12 +23,6 @@ pub fn ownership(input: &Input<'_>, findings: &mut Findings) {
     }
 }
 
-pub fn foreign_history(input: &Input<'_>, tasks: &BackupTasks, findings: &mut Findings) {
-    if let Some((found, remedy)) = crate::backups::foreign_history(tasks, input.scope) {
-        findings.add(Status::Critical, Code::ForeignHistory, found).hint(remedy);
-    }
-}
-
 pub fn isolation(input: &Input<'_>, findings: &mut Findings) {
     if input.cluster.keys.config.as_ref().is_some_and(|config| tamada_config::restored::is_isolated(&config.value)) {
         let message = "this cluster is an isolated copy: it runs no subscription, job or parallel query";

@@ -132,15 +132,6 @@ fn backups(found: &mut Findings<'_>, cluster: &Cluster) {
         }
         None => found.is_over(Kind::StanzaConflict, None, format_args!("no other cluster uses this one's stanza now")),
     }
-    match tamada_diagnose::backups::foreign_history(&tasks, &found.0.report.scope) {
-        Some((what, remedy)) => {
-            found.holds(Kind::ForeignHistory, None, Duration::ZERO, format_args!("{what}; {remedy}"))
-        }
-        None if tasks.check.as_ref().is_some_and(|check| check.foreign.is_none()) => {
-            found.is_over(Kind::ForeignHistory, None, format_args!("the stanza has only this cluster's history now"));
-        }
-        None => {}
-    }
     for problem in Problem::ALL {
         let (kind, over) = problem.event();
         match problem.text(&tasks) {

@@ -1,0 +1,95 @@
+//! Keeps this member to the cluster's history, when the archive also has another cluster's. See
+//! `docs/design/timelines.md`.
+
+use std::collections::BTreeSet;
+
+use tamada_model::{Catalog, Cluster, Lineage, PostgresFacts, RecoveryStatus, SystemId, Timeline};
+
+use crate::inspect::history;
+use crate::job::reserve_timeline;
+use crate::{PgError, Postgres};
+
+#[derive(Default)]
+pub(crate) struct ClusterHistory {
+    system_id: Option<SystemId>,
+    own: Option<Lineage>,
+    foreign: BTreeSet<Timeline>,
+}
+
+/// The history of the running server.
+fn local_history(facts: &PostgresFacts) -> Option<Lineage> {
+    let timeline = match &facts.probe.live()?.recovery {
+        RecoveryStatus::Primary { timeline, .. } => *timeline,
+        RecoveryStatus::Standby(standby) => standby.timeline?,
+    };
+    let ancestors = &facts.data.present()?.history;
+    let fits = ancestors.last().map_or(timeline == Timeline::FIRST, |parent| parent.timeline < timeline);
+    fits.then(|| Lineage::new(ancestors.iter().copied(), timeline))
+}
+
+impl Postgres {
+    /// Called in each HA cycle. Every later reading of the repository is [led by](Catalog::led_by) this history.
+    /// `foreign` is what the primary has last found there.
+    pub fn set_cluster_history(&self, cluster: &Cluster, facts: &PostgresFacts, foreign: &[u32]) {
+        let config = self.config();
+        // Its history is its source's, which may be just what an earlier primary here has found foreign.
+        if config.is_standby_cluster {
+            self.shared().cluster_history = ClusterHistory::default();
+            return;
+        }
+        let is_primary = facts.probe.live().is_some_and(|live| live.is_primary());
+        let (leads, recorded) = (is_primary && cluster.leader_name() == Some(&config.name), cluster.own_history());
+        // The DCS follows a promotion a moment later, and may lack the ancestors.
+        let lacks_ancestors = |timeline| recorded == Some(Lineage::new([], timeline));
+        let own = local_history(facts).filter(|local| leads || lacks_ancestors(local.timeline())).or(recorded);
+        let is_foreign = |timeline: &Timeline| own.as_ref().is_none_or(|own| own.span(*timeline).is_none());
+        let foreign = foreign.iter().copied().filter_map(Timeline::new).filter(is_foreign).collect();
+        self.shared().cluster_history = ClusterHistory { system_id: cluster.system_id(), own, foreign };
+    }
+
+    /// `None` if it is unknown, or the cluster has another system ID.
+    pub(crate) fn own_history(&self, system_id: SystemId) -> Option<Lineage> {
+        let known = &self.shared().cluster_history;
+        known.own.clone().filter(|_| known.system_id == Some(system_id))
+    }
+
+    /// Every catalog passes through this, after the archive is listed and before anything is chosen from it.
+    pub(crate) fn with_own_history(&self, catalog: Catalog) -> Catalog {
+        match self.own_history(catalog.system_id) {
+            Some(own) => catalog.led_by(&own),
+            None => catalog,
+        }
+    }
+
+    /// Hides the foreign history files from an operator's `restore_command`. With one of them, a standby that is behind
+    /// the fork follows the other cluster, and any other does not start.
+    pub(crate) fn without_foreign_histories(&self, command: &str) -> String {
+        let files: Vec<String> =
+            self.shared().cluster_history.foreign.iter().copied().map(history::file_name).collect();
+        match files.is_empty() || command.is_empty() {
+            true => command.to_owned(),
+            false => format!("case %f in {}) exit 1;; esac; {command}", files.join("|")),
+        }
+    }
+
+    /// Makes the promotion skip the foreign IDs, so that the archive never has two timelines with one ID.
+    ///
+    /// Only the IDs that it would take are reserved. A file after a gap would later be a standby's newest.
+    pub(crate) async fn skip_foreign_timelines(&self) -> Result<(), PgError> {
+        let foreign = self.shared().cluster_history.foreign.clone();
+        let recorded = self.shared().control.as_ref().and_then(|control| control.timeline());
+        let Some(mut last) = recorded.filter(|_| !foreign.is_empty()) else { return Ok(()) };
+        self.files_quick(move |config| {
+            loop {
+                last = history::newest(&config.data_dir, last);
+                let next = last.successors(Timeline::LAST).next().filter(|next| foreign.contains(next));
+                let Some(next) = next else { return Ok(()) };
+                tracing::info!("the promotion skips timeline {next}, which another cluster has written to the archive");
+                reserve_timeline(&config.data_dir, next, "belongs to another cluster")
+                    .map_err(PgError::file("writing a history file in", &config.data_dir))?;
+                last = next;
+            }
+        })
+        .await
+    }
+}
