@@ -133,7 +133,8 @@ fn replication_target(config: &PostgresConfig, credentials: &Credentials) -> Tar
 }
 
 pub(crate) async fn connect(target: &Target) -> Result<Client, PgError> {
-    match tokio::time::timeout(CONNECT_TIMEOUT, Client::connect(target)).await {
+    // The future holds a TLS handshake, and would make that of every caller large.
+    match tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(Client::connect(target))).await {
         Ok(connected) => connected,
         Err(_) => Err(PgError::TimedOut(CONNECT_TIMEOUT)),
     }

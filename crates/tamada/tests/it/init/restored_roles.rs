@@ -106,6 +106,11 @@ fn an_adopted_cluster_goes_back_to_before_its_adoption() {
         hosts.set_up(1, "db2");
         set_up_first(&mut hosts);
         hosts.wait_for_replicas(0, 1);
+        for host in 0..2 {
+            let base = hosts.cluster.data_dir(host).join("postgresql.base.conf");
+            hosts.succeeds(host, &format!("sed -i /^archive_command/d {}", base.display()));
+            sql(&hosts, host, "select pg_reload_conf()");
+        }
         hosts.succeeds(0, &format!("tamadactl backups setup --force --repo {repo}"));
         sql(&hosts, leader(&hosts), "drop table t");
 
