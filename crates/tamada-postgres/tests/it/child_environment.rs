@@ -95,7 +95,7 @@ async fn settings_and_variables_for_applications_stop_neither_a_clone_nor_a_back
         ALTER ROLE postgres SET statement_timeout = 1; \
         ALTER DATABASE postgres SET default_transaction_read_only = on; \
         DO $$ DECLARE timeout text; BEGIN \
-            FOR timeout IN SELECT name FROM pg_settings WHERE name ~ '^(idle_.*|transaction|lock)_timeout$' LOOP \
+            FOR timeout IN SELECT name FROM pg_settings WHERE name ~ '^(.*session|transaction|lock)_timeout$' LOOP \
                 EXECUTE format('ALTER DATABASE postgres SET %s = 1', timeout); \
             END LOOP; \
         END $$";

@@ -436,7 +436,7 @@ fn s3_works_with_temporary_keys_and_with_an_instance_role() {
         let mixed = [first[0].clone(), first[1].clone(), second[2].clone()];
         refused(&hosts, &set_up_with(&mixed), "expired or are wrong");
         hosts.succeeds(0, &set_up_with(&first));
-        refused(&hosts, &with(&mixed), "expired or are wrong");
+        refused(&hosts, &with(&mixed), "S3 refuses the temporary keys");
         let started = sql(&hosts, 0, "select pg_postmaster_start_time()");
 
         hosts.succeeds(0, &with(&second));
