@@ -46,7 +46,7 @@ impl Problem {
         let text = match self {
             Self::NotRestorable => format!("the newest commit cannot be restored: {}", check.unrestorable.as_ref()?),
             Self::Foreign => check.foreign.clone()?,
-            Self::Damaged => format!("pgBackRest has found wrong checksums: {}", check.damaged.as_ref()?),
+            Self::Damaged => check.damaged.clone()?,
             Self::Filling if is_waiting || expiry.failure().is_some() || check.expiry_held.is_some() => {
                 format!("the repository is filling up, and no backup expires: {}", check.short_of_space.as_ref()?)
             }

@@ -46,7 +46,7 @@ impl Postgres {
             self.write_pgbackrest_config().await?;
             match depth {
                 CatalogDepth::BackupsOnly | CatalogDepth::WithArchive => self.read_catalog(repository, depth).await,
-                CatalogDepth::AllRepositories => self.read_all_catalogs(repository).await,
+                CatalogDepth::AllRepositories => Box::pin(self.read_all_catalogs(repository)).await,
             }
         };
         read.await.map_err(|error| CatalogError::Unreadable(why_unreadable(&error)))

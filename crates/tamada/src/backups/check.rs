@@ -20,7 +20,7 @@ const FIRST_DELAY: Duration = Duration::from_secs(5);
 const CONFIRMATION: Duration = Duration::from_secs(10);
 const INTERVAL: Duration = Duration::from_secs(30);
 /// A large archive is listed less often: the pause is this many times as long as the check.
-const PAUSE_FACTOR: u32 = 20;
+const PAUSE_FACTOR: u32 = 5;
 const LONGEST_INTERVAL: Duration = Duration::from_secs(3600);
 /// The wait after a backup that was cancelled, has failed or has not helped. It doubles with each further one.
 const CURE_DELAY: Duration = Duration::from_secs(300);

@@ -50,12 +50,11 @@ fn wait_for_events(cluster: &TestCluster, kind: &str, count: usize) -> Vec<Strin
     })
 }
 
-#[test]
-fn each_repository_gets_backups_and_a_damaged_one_expires_nothing() {
-    let cluster = with_two_repositories();
+/// Takes a good backup, and then a damaged one. Returns the words that name its file.
+fn back_up_a_damaged_page(cluster: &TestCluster) -> String {
     cluster.sql(0, "create table t as select generate_series(1, 5000)").unwrap();
     let file = cluster.sql(0, "select pg_relation_filepath('t')").unwrap();
-    assert!(!ctl(&cluster, &["backup"], 0, &["Repo1: 20", "repo2: 20"]).contains("WARNING"));
+    assert!(!ctl(cluster, &["backup"], 0, &["Repo1: 20", "repo2: 20"]).contains("WARNING"));
 
     fs::File::options()
         .write(true)
@@ -64,7 +63,14 @@ fn each_repository_gets_backups_and_a_damaged_one_expires_nothing() {
         .write_all_at(&[255; 64], 12_000)
         .unwrap();
     let files = format!("has damaged pages in {file}");
-    ctl(&cluster, &["backup"], 0, &[&files, "expire no backup"]);
+    ctl(cluster, &["backup"], 0, &[&files, "expire no backup"]);
+    files
+}
+
+#[test]
+fn each_repository_gets_backups_and_a_damaged_one_expires_nothing() {
+    let cluster = with_two_repositories();
+    let files = back_up_a_damaged_page(&cluster);
     assert_eq!(damage(&cluster), [[false, true]; 2]);
     ctl(&cluster, &["backups"], 0, &["stanza test, repo1", "stanza test, repo2", "| damaged pages |", &files]);
     ctl(&cluster, &["doctor"], 2, &["backup-damaged", "expiry-held", &files]);
@@ -72,19 +78,20 @@ fn each_repository_gets_backups_and_a_damaged_one_expires_nothing() {
     wait_for_events(&cluster, "expiry-held", 1);
     let metrics = cluster.get(0, "/metrics").unwrap().1;
     assert!(metrics.contains("problem=\"backup-damaged\"} 1") && metrics.contains("problem=\"not-restorable\"} 0"));
-
-    cluster.sql(0, "drop table t").unwrap();
-    assert!(!ctl(&cluster, &["backup"], 0, &[]).contains("WARNING"));
-    assert_eq!(damage(&cluster), [[false]; 2]);
-    wait_for_events(&cluster, "expiry-resumed", 1);
 }
 
 #[test]
 #[ignore = "make test-all"]
-fn each_repository_is_verified_and_listed_without_the_other() {
+fn each_repository_is_verified_expired_and_listed_without_the_other() {
     let cluster = with_two_repositories();
-    ctl(&cluster, &["backup"], 0, &[]);
-    ctl(&cluster, &["backups", "verify"], 0, &["Repo1: restored backup", "repo2: restored backup"]);
+    let files = back_up_a_damaged_page(&cluster);
+    // The good backups are restored.
+    ctl(&cluster, &["backups", "verify"], 0, &["Repo1: restored backup", "repo2: restored backup", &files]);
+    cluster.sql(0, "drop table t").unwrap();
+    assert!(!ctl(&cluster, &["backup"], 0, &[]).contains("WARNING"));
+    assert_eq!(damage(&cluster), [[false]; 2]);
+    wait_for_events(&cluster, "expiry-resumed", 1);
+
     let bundle = cluster.base.join("offsite/backup/test/latest/bundle/1");
     fs::File::options().write(true).open(bundle).unwrap().set_len(9).unwrap();
     assert!(!ctl(&cluster, &["backups", "verify"], 1, &[": repo2: "]).contains("repo1: "));
@@ -118,7 +125,7 @@ fn whatever_keeps_the_newest_commit_from_being_restored_is_reported_and_cured() 
     let (file, offsite) = (pgbackrest::config(&cluster, 0), cluster.base.join("offsite"));
     let config = fs::read_to_string(&file).unwrap();
     fs::write(&file, config.replace("[global]", "[global]\narchive-push-queue-max=1B")).unwrap();
-    cluster.sql(0, "select txid_current(), pg_switch_wal()").unwrap();
+    cluster.sql(0, "select pg_switch_wal() from pg_logical_emit_message(false, 'test', '')").unwrap();
     expect(&cluster, "counts as archived is not in the repository", &|| {
         ctl(&cluster, &["doctor"], 2, &["not-restorable"]);
         assert_eq!(backups(&cluster), 1, "a backup cannot succeed yet");
