@@ -10,9 +10,9 @@ use crate::cluster::wait;
 fn drill(hosts: &Hosts, repo: &str) {
     let data = hosts.cluster.data_dir(1).display().to_string();
     let script = format!(
-        "set -e; export PGHOST=$PWD PGUSER=postgres
-         printf '[global]\\nrepo1-path={repo}\\nlog-level-file=off\\nlock-path=%s\\nspool-path=%s\\nstart-fast=y\\n\\
-[main]\\npg1-path={data}\\npg1-socket-path=%s\\n' $PWD $PWD $PWD > drill.conf
+        "set -ef; export PGHOST=$PWD PGUSER=postgres
+         printf '%s\\n' [global] repo1-path={repo} log-level-file=off lock-path=$PWD spool-path=$PWD start-fast=y \
+             [main] pg1-path={data} pg1-socket-path=$PWD > drill.conf
          tool=\"pgbackrest --config=$PWD/drill.conf --stanza=main\"
          $tool restore
          echo 'local all all trust' > hba.conf
@@ -64,7 +64,7 @@ fn a_mixed_repository_restores_production_and_is_left_with_one_command() {
         let doctor = shows(&hosts, 0, "tamadactl doctor", "foreign-history");
         assert!(doctor.contains("tamadactl backups stanza main --new NAME"), "{doctor}");
         hosts.succeeds(0, "tamadactl backups stanza main --new main-2 --force");
-        hosts.wait_until_healthy(0);
+        shows(&hosts, 0, "tamadactl doctor", "ok        backups:");
         shows(&hosts, 0, "tamadactl events", "foreign-history-gone");
         sql(&hosts, 0, "insert into t values (3)");
         archive_wal(&hosts, 0);
