@@ -307,7 +307,8 @@ fn serve_rest(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(FatalError::new)?;
     std::thread::Builder::new()
         .name("rest".into())
-        .stack_size(512 * 1024)
+        // In an unoptimized build, the trial logins of `doctor` need more than 512 kB. Unused pages cost no memory.
+        .stack_size(2 * 1024 * 1024)
         .spawn(move || runtime.block_on(server::serve_on(listener, config, handle)))
         .map_err(FatalError::new)?;
     Ok(())
