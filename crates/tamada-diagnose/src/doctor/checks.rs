@@ -13,13 +13,14 @@ mod members;
 mod routing;
 mod secrets;
 mod sites;
+mod stanza;
 #[cfg(test)]
 mod tests;
 mod upgrade;
 
 use std::time::Duration;
 
-use tamada_model::PeerResponse;
+use tamada_model::{PeerResponse, shell_word};
 use tamada_wire::diagnostics::{Diagnostics, HbaSource, Host, Restricted, Server, Trials};
 
 use super::finding::{Findings, Outcome};
@@ -131,6 +132,11 @@ impl<'a> Input<'a> {
         self.is_leader(name) || members.any(|member| member.name.as_str() == name && !member.key.tags.nofailover())
     }
 
+    /// The command that explains a member's state.
+    fn why(&self, name: &str) -> String {
+        format!("tamadactl why {} {}", self.scope, shell_word(name))
+    }
+
     /// The next step in a pause. A resume demotes a primary without the lock, such as a leader that was just renamed.
     fn pause_hint(&self) -> String {
         let keys = &self.cluster.keys;
@@ -140,8 +146,8 @@ impl<'a> Input<'a> {
         {
             Some(MemberFacts { name, .. }) => {
                 format!(
-                    "a resume would demote {name}, which lacks the leader lock; first see tamadactl why {} {name}",
-                    self.scope
+                    "a resume would demote {name}, which lacks the leader lock; first see {}",
+                    self.why(name.as_str())
                 )
             }
             None => match Unfenced::in_pause(keys).filter(|_| self.cluster.settings.standby_cluster.is_none()) {
