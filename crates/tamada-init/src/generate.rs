@@ -85,7 +85,7 @@ fn new_authority_note(cluster: &Cluster, directory: &Path) -> String {
         "\nThere was no {0} of the lost cluster, so the CA is new:\n\
          * Clients that verify the server need the new {0}/{CA_CERTIFICATE}.\n{vip}\
          * An application host needs `sudo tamada init uninstall`, and a new directory from `tamada init client`.\n\
-         If you have kept that directory, remove {1}, put it at {0}, and repeat this command.\n",
+         If you have kept that directory, move {1} away, put the kept one at {0}, and repeat this command.\n",
         authority.display(),
         directory.display(),
     )

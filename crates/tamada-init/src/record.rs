@@ -18,7 +18,7 @@ use crate::system::random_text;
 
 pub const AUTHORITY_DIR: &str = "ca";
 const KEY: &str = "ca.key";
-const DESCRIPTION: &str = "cluster.json";
+pub const DESCRIPTION: &str = "cluster.json";
 /// The key of [`DESCRIPTION`] with the present hosts, once `add` or `replace` has run.
 const HOSTS: &str = "hosts";
 /// The key of [`DESCRIPTION`] with the application hosts, once `client` has run.

@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::files::Batch;
 use crate::generate::{install_steps, next_steps, notes, write_host};
 use crate::host::Address;
-use crate::record::{AUTHORITY_DIR, Record};
+use crate::record::{AUTHORITY_DIR, DESCRIPTION, Record};
 use crate::render::{CA_CERTIFICATE, MEMBER_FILE, WITNESS_FILE};
 
 /// `is_port_given` is false if the options have only the default.
@@ -49,21 +49,21 @@ pub fn create(mut options: Options, is_port_given: bool, directory: &Path) -> Re
         steps += &install_steps(&application.name, &application.address, directory);
     }
     record.write_successor(&cluster, &mut batch);
-    let mut moved = Vec::new();
+    let authority = directory.join(AUTHORITY_DIR);
+    let (former_description, mut moved) = (old_name(&authority.join(DESCRIPTION)), Vec::new());
     set_hosts_aside(directory, &mut moved).and_then(|()| batch.replace()).inspect_err(|_| {
         // The first error is the one to report.
         moved.iter().for_each(|(from, to)| drop(fs::rename(to, from)));
     })?;
-    let authority = directory.join(AUTHORITY_DIR);
     Ok(format!(
-        "Wrote the successor of the cluster {} to {}. Clients keep their {CA_CERTIFICATE}.\n{kept}{}\
+        "Wrote the successor of the cluster {} to {}. The CA stays, so clients that have its {CA_CERTIFICATE} keep it.\n{kept}{}\
          All passwords and keys are new, so install only the directories from this command, on every host.\n\
-         The former ones end in .old.N. So does the former {}, which that cluster needs if it still runs.\n\
+         The former ones end in .old.N. If the former cluster runs on after all, it needs {} back.\n\
          {steps}\nKeep {} in a private place again, instead of any earlier copy: it has the new passwords.",
         cluster.options.name,
         directory.display(),
         notes(&cluster),
-        authority.join("cluster.json").display(),
+        former_description.display(),
         authority.display(),
     ))
 }
@@ -115,12 +115,17 @@ fn set_hosts_aside(directory: &Path, moved: &mut Vec<(PathBuf, PathBuf)>) -> Res
             && [MEMBER_FILE, WITNESS_FILE, APPLICATION_FILE].iter().any(|file| path.join(file).exists())
     };
     for path in entries.flatten().map(|entry| entry.path()).filter(is_of_host).collect::<Vec<_>>() {
-        let mut names = (1..u32::MAX).map(|number| path.with_added_extension(format!("old.{number}")));
-        let old = names.find(|name| name.symlink_metadata().is_err()).unwrap_or_default();
+        let old = old_name(&path);
         fs::rename(&path, &old).map_err(Error::io("rename", &path))?;
         moved.push((path, old));
     }
     Ok(())
+}
+
+/// The first free `NAME.old.N`, which [`Batch::replace`] also takes for a file.
+fn old_name(path: &Path) -> PathBuf {
+    let mut names = (1..u32::MAX).map(|number| path.with_added_extension(format!("old.{number}")));
+    names.find(|name| name.symlink_metadata().is_err()).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -148,7 +148,8 @@ fn list(
     command.envs(tamada_postgres::repository_variables(repository)).current_dir("/");
     command.args(["--no-config", "--io-timeout=10", "--output=json", "info"]);
     let output = user.run(&mut command).and_then(|command| program::output(command, ""));
-    let output = output.map_err(|error| unreadable(error.to_string()))?;
+    // An error quotes the bytes of a file that pgBackRest cannot decrypt, and does not escape them.
+    let output = output.map_err(|error| unreadable(error.to_string()))?.replace(char::is_control, " ");
     let stanzas: Vec<Value> = serde_json::from_str(&output).map_err(|error| unreadable(error.to_string()))?;
     let with_backups = stanzas.iter().filter(|stanza| stanza["backup"][0].is_object());
     let found: Vec<String> = with_backups.filter_map(|stanza| Some(stanza["name"].as_str()?.to_owned())).collect();
@@ -159,6 +160,12 @@ fn list(
     let meant = stanzas.iter().filter(|stanza| found.is_empty() || stanza["name"].as_str() == wanted);
     let failure = meant.map(|stanza| &stanza["repo"][0]["status"]).find(|status| status["code"] == 99);
     Err(match (failure.and_then(|status| status["message"].as_str()), wanted) {
+        (Some(message), _) if message.contains("Salted__") => {
+            unreadable(format!("they are encrypted, and `tamada init` had no {PASSPHRASE}"))
+        }
+        (Some(message), _) if ["[CryptoError]", "[FormatError]"].iter().any(|kind| message.starts_with(kind)) => {
+            unreadable(format!("{PASSPHRASE} does not fit them, or their file backup.info is damaged"))
+        }
         (Some(message), _) => {
             let lines = message.lines().take(2).take_while(|line| !line.starts_with("***"));
             unreadable(lines.collect::<Vec<_>>().join(" ").trim_end_matches(':').to_owned())

@@ -41,14 +41,15 @@ fn a_successor_keeps_the_ca_and_the_virtual_ip_and_no_secret() {
         hosts.succeeds(0, "diff -r before main");
 
         let report = hosts.succeeds(0, &format!("{restore} witness=10.0.0.6 db3=10.0.0.7"));
-        for text in ["--port=6000 --vip=10.0.0.10/24", "app2 is no longer", "scp -r main/app1"] {
+        for text in ["--port=6000 --vip=10.0.0.10/24", "app2 is no longer", "scp -r main/app1", "cluster.json.old.2"] {
             assert!(report.contains(text), "{report}");
         }
-        for name in ["db1", "db2", "witness", "app1", "app2", "ca/cluster.json"] {
+        for name in ["db1", "db2", "witness", "app1", "app2"] {
             hosts.succeeds(0, &format!("diff -r before/{name} main/{name}.old.1"));
         }
         hosts
             .succeeds(0, "tamada init add main db4=10.0.0.8 && tamada init replace main db1 && tamada init renew main");
+        hosts.succeeds(0, "cmp before/ca/cluster.json main/ca/cluster.json.old.2");
         hosts.succeeds(0, "cmp before/ca/ca.key main/ca/ca.key && ! ls main/db2 && ! ls main/witness/witness.yml");
         for host in ["main/witness", "main/db4", "main-renewed/db3"] {
             hosts.succeeds(0, &format!("openssl verify -CAfile before/ca/ca.crt -verify_ip 10.0.0.10 {host}/host.crt"));
@@ -77,7 +78,7 @@ fn install_tries_what_a_restore_needs() {
         for (environment, options, expected) in [
             ("", "--name staging --restore-from $PWD/empty", "empty has no backups"),
             ("", &format!("{copy} --stanza other"), "no backups in the stanza other, only in: main"),
-            ("PGBACKREST_REPO1_CIPHER_PASS=x", copy, "cipher header invalid"),
+            ("PGBACKREST_REPO1_CIPHER_PASS=x", copy, "does not fit them"),
             ("", "--name main --restore-from $PWD/repository --backup-repo $PWD/alias", "are the same directory"),
         ] {
             refused(&hosts, &install(environment, options), expected);
@@ -186,16 +187,16 @@ fn an_encrypted_repository_in_s3_is_restored_with_temporary_keys_or_an_instance_
 
         let no_keys = "AWS_ACCESS_KEY_ID= AWS_SECRET_ACCESS_KEY= AWS_SESSION_TOKEN=";
         let copy = format!("--restore-from {url}");
-        let refusal = |environment: &str| {
+        let refusal = |environment: &str, expected: &str| {
             hosts.succeeds(2, &format!("{environment} tamada init --name main db1=10.0.0.3 {copy}"));
             let refusal = hosts.run(2, &hosts.install_command(2, "main/db1")).unwrap_err();
             hosts.succeeds(2, "rm -r main");
-            eprintln!("{refusal}");
-            assert!(refusal.contains("cannot read the backups") && !refusal.contains(&secret), "{refusal}");
+            assert!(refusal.contains(expected) && !refusal.contains(&secret), "{refusal}");
         };
-        refusal(&format!("{no_keys} {passphrase}"));
-        refusal(&keys);
-        refusal(&format!("{keys} AWS_SECRET_ACCESS_KEY=wrong {passphrase}"));
+        refusal(&format!("{no_keys} {passphrase}"), "IAM role");
+        refusal(&keys, "they are encrypted");
+        refusal(&format!("{keys} PGBACKREST_REPO1_CIPHER_PASS=wrong"), "does not fit them");
+        refusal(&format!("{keys} AWS_SECRET_ACCESS_KEY=wrong {passphrase}"), "403");
         role.set(temporary_keys(&hosts)).unwrap();
         start_alone(&mut hosts, 2, &format!("{no_keys} {passphrase}"), &copy);
         assert_eq!(sql(&hosts, 2, "table t"), "1");
