@@ -105,7 +105,8 @@ impl Client {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
         // The password is sent only where it is needed: to writes, and to the listing of the WAL archive.
-        let needs_password = call.method != Method::GET || call.url.ends_with("/tamada/backups");
+        let lists_archive = ["/tamada/backups", "/tamada/backups?repos=all"].iter().any(|it| call.url.ends_with(it));
+        let needs_password = call.method != Method::GET || lists_archive;
         if let Some(value) = authentication.filter(|_| needs_password).and_then(|auth| basic(&auth)) {
             headers.insert(AUTHORIZATION, value);
         }
