@@ -102,7 +102,7 @@ fn each_repository_is_verified_expired_and_listed_without_the_other() {
 #[test]
 #[ignore = "make test-all"]
 fn whatever_keeps_the_newest_commit_from_being_restored_is_reported_and_cured() {
-    let mut cluster = with_two_repositories();
+    let cluster = with_two_repositories();
     cluster.configure(0, &json!({"backup": {"schedule": {"full": "0 0 29 2 *"}}}));
     wait("the first backup", || cluster.log(0).contains("finished the expiry").then_some(()));
     let mut losses = 0;
@@ -145,13 +145,20 @@ fn whatever_keeps_the_newest_commit_from_being_restored_is_reported_and_cured() 
     assert_eq!(backups(&cluster), 3);
 
     // A load by hand leaves no gap in the archive.
-    cluster.stop(0);
-    let mut single = cluster.command(&server_program("postgres"));
-    single.args(["--single", "--wal_level=minimal", "--archive_mode=off", "--max_wal_senders=0", "-D"]);
-    assert!(
-        single.arg(cluster.data_dir(0)).arg("postgres").stdin(std::process::Stdio::null()).status().unwrap().success()
-    );
-    cluster.start(0);
+    ctl(&cluster, &["pause", "--wait"], 0, &[]);
+    let by_hand = |program: &str, arguments: &[&str]| {
+        let mut command = cluster.command(&server_program(program));
+        command.args(arguments).env("PGDATA", cluster.data_dir(0)).stdin(std::process::Stdio::null());
+        assert!(command.status().unwrap().success());
+        let cycles = || cluster.log(0).matches("PAUSE: ").count();
+        let before = cycles();
+        wait("the agent has read pg_control", || (cycles() > before + 2).then_some(()));
+    };
+    by_hand("pg_ctl", &["stop"]);
+    by_hand("postgres", &["--single", "--wal_level=minimal", "--archive_mode=off", "--max_wal_senders=0", "postgres"]);
+    // Until then it would not start as a standby, which is how the agent starts it.
+    by_hand("postgres", &["--single", "postgres"]);
+    ctl(&cluster, &["resume"], 0, &[]);
     expect(&cluster, "wal_level=minimal", &|| ());
     ctl(&cluster, &["backups", "verify"], 0, &[]);
 }

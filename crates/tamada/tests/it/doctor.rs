@@ -50,6 +50,8 @@ fn wait_for_findings(cluster: &TestCluster, index: usize, exit_code: i32, expect
             found.extend(result["member"].as_str().map(|member| format!("{code} {member}")));
         }
         eprintln!("exit code {code:?}, {found:?}");
+        // A cluster without a backup gets this critical finding after some seconds.
+        let exit_code = if found.contains("not-restorable") { 2 } else { exit_code };
         (code == Some(exit_code) && found.is_superset(&expected)).then_some(output)
     })
 }
