@@ -3,10 +3,9 @@
 //! They are pasted into a shell, and names come from the DCS. So every name is quoted, and none can pass for an option.
 //! No command has `--force`: `tamadactl` checks the cluster again and asks.
 
-use std::borrow::Cow;
-
 use serde_json::{Value, json};
 use tamada_diagnose::upgrade;
+use tamada_model::shell_word;
 
 use crate::member::MemberView;
 use crate::overview::Overview;
@@ -28,11 +27,11 @@ impl Commands<'_> {
     pub fn line(&self, verb: &str, arguments: &[&str]) -> String {
         let words = [&[self.scope], arguments].concat();
         let separator = if words.iter().any(|word| word.starts_with('-')) { " --" } else { "" };
-        format!("sudo tamadactl {verb}{separator} {}", words.into_iter().map(quoted).collect::<Vec<_>>().join(" "))
+        format!("sudo tamadactl {verb}{separator} {}", words.into_iter().map(shell_word).collect::<Vec<_>>().join(" "))
     }
 
     fn with_candidate(&self, verb: &str, name: &str) -> String {
-        self.line(&format!("{verb} --candidate={}", quoted(name)), &[])
+        self.line(&format!("{verb} --candidate={}", shell_word(name)), &[])
     }
 
     pub fn for_cluster(&self, overview: &Overview<'_>, has_scheduled_switchover: bool) -> Value {
@@ -124,22 +123,6 @@ fn action(label: &str, command: String) -> Value {
     json!({"label": label, "command": command})
 }
 
-/// One word for a POSIX shell. A terminal acts on control characters even between quotes, so they are escaped.
-fn quoted(word: &str) -> Cow<'_, str> {
-    if !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "_-./:".contains(c)) {
-        return word.into();
-    }
-    let mut text = String::from("'");
-    for c in word.chars() {
-        match c {
-            '\'' => text.push_str(r"'\''"),
-            c if c.is_control() => text.extend(c.to_string().bytes().map(|byte| format!(r"'$'\x{byte:02x}''"))),
-            c => text.push(c),
-        }
-    }
-    (text + "'").into()
-}
-
 #[cfg(test)]
 mod tests {
     use std::process::Command;
@@ -149,7 +132,7 @@ mod tests {
     #[test]
     fn a_shell_reads_any_name_as_one_word() {
         for name in ["db-1.example", "", "a b", "it's", "$(echo x)`echo y`;*", "\"\\", "a\nb\x03\u{85}", "бд"] {
-            let word = quoted(name);
+            let word = shell_word(name);
             assert!(!word.contains(char::is_control), "{word}");
             let output = Command::new("bash").args(["-c", &format!("printf '[%s]' {word}")]).output().unwrap();
             assert_eq!(String::from_utf8_lossy(&output.stdout), format!("[{name}]"));
