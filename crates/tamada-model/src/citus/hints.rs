@@ -6,9 +6,10 @@ use std::borrow::Cow;
 const PROGRAMS: [&str; 2] = ["tamadactl ", "patronictl "];
 
 /// The commands that would fail, or act on other groups, without the option. A subcommand precedes its parent.
-const COMMANDS: [&str; 31] = [
+const COMMANDS: [&str; 32] = [
     "backup",
     "backups setup",
+    "backups stanza",
     "backups verify",
     "backups",
     "demote-cluster",
