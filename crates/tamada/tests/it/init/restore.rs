@@ -25,12 +25,17 @@ fn data(hosts: &Hosts, host: usize) -> String {
 /// Waits for output that has `text`, whatever the exit code is.
 pub(super) fn shows(hosts: &Hosts, host: usize, command: &str, text: &str) -> String {
     let mut last = String::new();
-    let found = poll_for(Duration::from_secs(180), || {
+    let found = poll_for(Duration::from_secs(60), || {
         last = hosts.run(host, command).unwrap_or_else(|output| output);
         last.contains(text).then_some(())
     });
     assert!(found.is_some(), "{command} did not print {text:?}, but: {last}");
     last
+}
+
+fn wait_until_healthy_alone(hosts: &Hosts, host: usize) {
+    let ignored = "--ignore disk-space-low --ignore failover-impossible --ignore dcs-not-redundant";
+    shows(hosts, host, &format!("tamadactl doctor {ignored}"), "no problem found");
 }
 
 /// Whether the agents' superuser gets in with this password, from a member's address and with its certificate.
@@ -100,7 +105,7 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
         assert_eq!(sql(&hosts, 1, state), "off|0");
         let without_records = |list: &str| list.lines().filter(|it| !it.contains("tamada-")).collect::<String>();
         assert_eq!(without_records(&hosts.succeeds(0, &files)), without_records(&before));
-        hosts.wait_until_healthy(0);
+        wait_until_healthy_alone(&hosts, 0);
     });
 }
 
@@ -141,7 +146,7 @@ fn a_lost_cluster_comes_back_whole_and_its_original_gives_way() {
         sql(&hosts, 3, "insert into t values (0)");
         let has_backup = || hosts.cluster.log(3).contains("finished the full backup").then_some(());
         poll_for(Duration::from_secs(240), has_backup).expect("the cluster takes the stanza over");
-        hosts.wait_until_healthy(3);
+        wait_until_healthy_alone(&hosts, 3);
 
         (0..3).for_each(|host| hosts.start(host));
         let primary = leader(&hosts);
