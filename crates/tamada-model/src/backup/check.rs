@@ -21,6 +21,8 @@ pub struct RepositoryCheck {
     pub damaged: Option<String>,
     pub expiry_held: Option<String>,
     pub short_of_space: Option<String>,
+    /// How many segments the check has listed.
+    pub segments: u32,
 }
 
 /// What would make a repository restorable again.
@@ -51,6 +53,12 @@ impl fmt::Display for Foreign {
 impl Catalog {
     fn own_lineage(&self) -> Lineage {
         self.lineage(self.own.unwrap_or(self.newest_timeline()))
+    }
+
+    /// The number of archived segments on all timelines.
+    pub fn segment_count(&self) -> u32 {
+        let bytes: u64 = self.wal.iter().map(|run| run.end.bytes().saturating_sub(run.start.bytes())).sum();
+        (bytes / self.segment_size.bytes()).try_into().unwrap_or(u32::MAX)
     }
 
     /// The newest backup in the cluster's history.

@@ -116,7 +116,7 @@ impl Postgres {
         let mut catalog = archive::read(&repository, stanza).await?.led_by(&primary.history);
 
         repository.deadline = Deadline::after(TIMEOUT);
-        let mut check = RepositoryCheck::default();
+        let mut check = RepositoryCheck { segments: catalog.segment_count(), ..RepositoryCheck::default() };
         if let Some(last) = catalog.last_own_backup() {
             let references = references.get(&last.label).map_or(&[][..], Vec::as_slice);
             check.unrestorable = removed_backup(&repository, last, references).await?;

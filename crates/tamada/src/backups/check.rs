@@ -19,8 +19,10 @@ const FIRST_DELAY: Duration = Duration::from_secs(5);
 /// A loss counts when it has lasted this long. A former primary that is alive archives its last WAL meanwhile.
 const CONFIRMATION: Duration = Duration::from_secs(10);
 const INTERVAL: Duration = Duration::from_secs(30);
-/// A large archive is listed less often: the pause is this many times as long as the check.
+/// A slow repository is listed less often: the pause is this many times as long as the check.
 const PAUSE_FACTOR: u32 = 5;
+/// So is a large archive. S3 charges a request for each directory of 256 segments, which makes one in 5 s.
+const PAUSE_PER_SEGMENT: Duration = Duration::from_millis(20);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(3600);
 /// The wait after a backup that was cancelled, has failed or has not helped. It doubles with each further one.
 const CURE_DELAY: Duration = Duration::from_secs(300);
@@ -173,9 +175,11 @@ impl State {
     }
 
     fn pause(&self, cost: Duration) -> Duration {
+        let by_size = self.found.iter().flatten().map(|check| PAUSE_PER_SEGMENT * check.segments).sum::<Duration>();
+        // A wait for a repository that does not respond is no cost.
+        let by_time = if self.is_complete() { cost * PAUSE_FACTOR } else { Duration::ZERO };
         match self.is_restorable() || self.is_confirmed {
-            true if self.is_complete() => (cost * PAUSE_FACTOR).clamp(INTERVAL, LONGEST_INTERVAL),
-            true => INTERVAL,
+            true => by_size.max(by_time).clamp(INTERVAL, LONGEST_INTERVAL),
             false => CONFIRMATION,
         }
     }
@@ -191,7 +195,8 @@ impl State {
         if let Some(found) = &self.found {
             let full = &tasks[Task::Full];
             let awaits_first = full.request.as_ref().is_some_and(|it| it.needs_stanza() && !it.stanza_only);
-            let is_certain = self.is_restorable() || self.is_confirmed && (!awaits_first || full.failure().is_some());
+            let awaits_first = awaits_first && full.failure().is_none();
+            let is_certain = self.is_restorable() || self.is_confirmed && !awaits_first;
             let (before, is_complete) = (tasks.check.take().unwrap_or_default(), self.is_complete());
             let join = |text: fn(&RepositoryCheck) -> Option<&str>, before: Option<String>| {
                 let texts: Vec<&str> = found.iter().filter_map(text).collect();
@@ -208,7 +213,12 @@ impl State {
                 },
                 foreign: join(|it| it.foreign.as_deref(), before.foreign),
                 damaged: join(|it| it.damaged.as_deref(), before.damaged),
-                expiry_held: join(|it| it.expiry_held.as_deref(), before.expiry_held),
+                // After a recovery, the newest backup is an abandoned one until the first of the new history is done.
+                expiry_held: if awaits_first {
+                    before.expiry_held
+                } else {
+                    join(|it| it.expiry_held.as_deref(), before.expiry_held)
+                },
                 short_of_space: join(|it| it.short_of_space.as_deref(), before.short_of_space),
             });
         }
@@ -249,6 +259,25 @@ mod tests {
         tasks = BackupTasks::default();
         tasks[Task::Full].request = Some(Request::new(Reason::First, Wall::default()));
         assert_eq!(round(&mut state, &mut tasks, gap(), 70).unrestorable, None);
+    }
+
+    #[test]
+    fn a_held_expiry_is_not_reported_during_the_backup_after_a_recovery() {
+        let (mut state, mut tasks) = (State::default(), BackupTasks::default());
+        let held = RepositoryCheck { expiry_held: Some("abandoned".into()), ..RepositoryCheck::default() };
+        for (request, is_reported) in [(Some(Request::new(Reason::NewHistory, Wall::default())), false), (None, true)] {
+            tasks[Task::Full].request = request;
+            assert_eq!(round(&mut state, &mut tasks, held.clone(), 0).expiry_held.is_some(), is_reported);
+        }
+    }
+
+    #[test]
+    fn a_large_or_slow_archive_is_listed_less_often() {
+        for (segments, cost, pause) in [(100, 1, 30), (100, 20, 100), (10_000, 2, 200), (u32::MAX, 2, 3600)] {
+            let mut state = State::default();
+            state.record(Some(vec![RepositoryCheck { segments, ..RepositoryCheck::default() }]), at(0));
+            assert_eq!(state.pause(Duration::from_secs(cost)).as_secs(), pause);
+        }
     }
 
     #[test]
