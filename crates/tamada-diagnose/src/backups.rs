@@ -43,11 +43,12 @@ impl Problem {
     pub fn text(self, tasks: &BackupTasks) -> Option<String> {
         let (check, expiry) = (tasks.check.as_ref()?, &tasks[Task::Expire]);
         let is_waiting = expiry.is_requested() && expiry.running.is_none();
+        let is_held = check.expiry_held.is_some() || check.unrestorable.is_some();
         let text = match self {
             Self::NotRestorable => format!("the newest commit cannot be restored: {}", check.unrestorable.as_ref()?),
             Self::Foreign => check.foreign.clone()?,
             Self::Damaged => check.damaged.clone()?,
-            Self::Filling if is_waiting || expiry.failure().is_some() || check.expiry_held.is_some() => {
+            Self::Filling if is_waiting || expiry.failure().is_some() || is_held => {
                 format!("the repository is filling up, and no backup expires: {}", check.short_of_space.as_ref()?)
             }
             Self::Filling => return None,

@@ -240,11 +240,10 @@ impl Work {
     async fn expire(&self, repository: &Postgres) -> Result<End, PgError> {
         if self.cancel.unless_cancelled(self.inputs.postgres.expires_automatically()).await? {
             let check = self.cancel.unless_cancelled(self.inputs.checker.check(repository)).await?;
-            match check.expiry_held {
+            // A newest backup that lacks its WAL still counts for the retention, and would push out one that has it.
+            match check.expiry_held.or(check.unrestorable) {
+                Some(why) if check.is_incomplete => return Err(PgError::Misconfigured(why)),
                 Some(why) => tracing::warn!("no backup expires, because {}", repository.about_repository(why)),
-                None if check.is_incomplete => {
-                    return Err(PgError::Misconfigured(check.unrestorable.unwrap_or_default()));
-                }
                 None => repository.expire_backups(&self.cancel).await?,
             }
         }
