@@ -46,7 +46,8 @@ pub fn run(options: &MigrateOptions) -> Result<String, Error> {
     let real = fs::canonicalize(path).unwrap_or_else(|_| path.clone());
     // Patroni's file is often in a directory of `postgres`, who could replace it with a link meanwhile.
     let account = postgres_in_control_of(&real.with_file_name("."));
-    let settings = read(path).ok().and_then(|text| yaml::parse(&text).ok()).unwrap_or_default();
+    let text = read(path).ok();
+    let settings = text.as_ref().and_then(|text| yaml::parse(text).ok()).unwrap_or_default();
     let is_whole_host = options.config_dir == CONFIG_DIR && !is_witness;
     let steps = packages::protect(&settings, is_whole_host, options.is_dry_run)?;
     if !steps.is_empty() {
@@ -55,11 +56,17 @@ pub fn run(options: &MigrateOptions) -> Result<String, Error> {
         let report = format!("{title} the member from Debian's package tools:\n* {}", steps.join("\n* "));
         let _ = writeln!(std::io::stdout(), "{}", printable(&report));
     }
-    let is_foreign = settings.get("secrets").is_none() && settings.pointer("/raft/password").is_none();
+    let lacks_keys = settings.get("secrets").is_none() && settings.pointer("/raft/password").is_none();
+    let is_foreign = lacks_keys && text.as_deref().and_then(host_in_header).is_none();
     if is_foreign && (settings.is_object() || !steps.is_empty()) {
         return Ok(format!("No file from `tamada init` is in {}, so there is none to migrate.", options.config_dir));
     }
     act_as(account, || migrate_file(&real, is_witness, options)).map_err(Error::LowerPrivileges)?
+}
+
+/// The name in the first comment of a file from `tamada init`.
+fn host_in_header(text: &str) -> Option<&str> {
+    text.lines().find_map(|line| Some(line.strip_prefix("# Host ")?.split_once(" of the cluster ")?.0))
 }
 
 fn migrate_file(path: &Path, is_witness: bool, options: &MigrateOptions) -> Result<String, Error> {
@@ -147,8 +154,9 @@ impl HostFile {
 
     /// A witness had its name only in the first comment, and a member without a vote had no directory for the store.
     fn add_store_settings(&mut self) -> Result<(), Error> {
-        let name = self.original.lines().find_map(|line| line.strip_prefix("# Host ")?.split_once(" of the cluster "));
-        if let Some(name) = name.map(|(name, _)| name.to_owned()).filter(|_| self.settings.get("name").is_none()) {
+        if let Some(name) =
+            host_in_header(&self.original).map(str::to_owned).filter(|_| self.settings.get("name").is_none())
+        {
             self.edit("name", Some(json!(name)))?;
             self.changes
                 .push(format!("Add the name {name}. It applies after `sudo systemctl restart tamada-witness`."));
