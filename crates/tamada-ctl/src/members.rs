@@ -282,7 +282,7 @@ fn footer(document: &Value) -> Vec<String> {
         let problems = [("stalled", "is stalled"), ("stuck", "cannot catch up")];
         if let Some((key, problem)) = problems.into_iter().find(|(key, _)| !member.text(key).is_empty()) {
             lines.push(format!(" {name} {problem}: {}", member.text(key)));
-            lines.push(format!("   What to do: tamadactl why {scope} {}", shell_word(&name)));
+            lines.push(format!("   What to do: tamadactl why {scope} {}", shell_word(name)));
         }
     }
     lines

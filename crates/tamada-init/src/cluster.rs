@@ -288,7 +288,7 @@ pub fn check_equals_signs(arguments: &[HostArgument]) -> Result<(), ClusterError
 
 /// Two hosts whose names fold to the same text would share a replication slot.
 pub fn folded(name: &str) -> String {
-    MemberName::new(name.to_owned()).slot_name()
+    MemberName::new(name).slot_name()
 }
 
 pub fn default_name(role: Role, number: usize) -> String {

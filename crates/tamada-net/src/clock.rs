@@ -31,6 +31,20 @@ impl Deadline {
     }
 }
 
+/// Measures the time since something began, on the clock of a [`Deadline`].
+#[derive(Clone, Copy, Debug)]
+pub struct Stopwatch(Instant);
+
+impl Stopwatch {
+    pub fn start() -> Self {
+        Self(Instant::now())
+    }
+
+    pub fn time(self) -> Duration {
+        self.0.elapsed()
+    }
+}
+
 /// Wall-clock seconds since 1970, for expiry times that other hosts check.
 pub fn unix_seconds() -> u64 {
     u64::try_from(tamada_clock::now().wall.micros() / 1_000_000).unwrap_or(0)

@@ -274,7 +274,7 @@ fn absent_member(name: &str, survey: &Survey) -> MemberWhy {
         hint: Some(format!(
             "start the agent on {name}; if it runs, its log says why it cannot reach the DCS. If it is gone for \
              good, run: tamadactl member remove {}",
-            shell_word(&name.to_string())
+            shell_word(name)
         )),
         ..diagnosis(name, Code::MemberAbsent)
     }

@@ -9,9 +9,9 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use tokio::time::Instant;
 
 use crate::Stream;
+use crate::clock::Stopwatch;
 
 /// Larger bodies are refused. A cluster of hundreds of members needs far less.
 pub const BODY_MAX: usize = 8 * 1024 * 1024;
@@ -22,7 +22,7 @@ type Driver = http1::Connection<TokioIo<Box<dyn Stream>>, Full<Bytes>>;
 
 pub struct Connection {
     pub peer: SocketAddr,
-    opened_at: Instant,
+    age: Stopwatch,
     sender: http1::SendRequest<Full<Bytes>>,
     /// `None` once the connection has ended.
     driver: Option<Pin<Box<Driver>>>,
@@ -31,11 +31,11 @@ pub struct Connection {
 impl Connection {
     pub async fn new(stream: Box<dyn Stream>, peer: SocketAddr) -> hyper::Result<Self> {
         let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
-        Ok(Self { peer, opened_at: Instant::now(), sender, driver: Some(Box::pin(driver)) })
+        Ok(Self { peer, age: Stopwatch::start(), sender, driver: Some(Box::pin(driver)) })
     }
 
     pub fn age(&self) -> Duration {
-        self.opened_at.elapsed()
+        self.age.time()
     }
 
     /// Waits until a used connection can take another request. `false` if it has ended.
