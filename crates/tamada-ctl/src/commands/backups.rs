@@ -70,11 +70,18 @@ pub async fn list(ctx: &mut Context, args: &Args, scope: &str) -> Result<(), Fai
         }
         super::backup::summary(&tasks).into_iter().for_each(|line| ctx.console.print(line));
     }
-    let unreadable = |(repo, other): &(u32, Result<Catalog, String>)| {
-        Some(format!("Cannot read repo{repo}: {}", other.as_ref().err()?))
-    };
-    let errors: Vec<String> = catalog.others.iter().filter_map(unreadable).collect();
-    if errors.is_empty() { Ok(()) } else { Err(Failure::Command(errors.join("\n"))) }
+    let mut result = Ok(());
+    for (repo, other) in &catalog.others {
+        let Err(why) = other else { continue };
+        let message = format!("Cannot read repo{repo}: {why}");
+        // Scripts written for 0.3.0 get the exit code of the first repository.
+        if *repo == 1 {
+            result = Err(Failure::Command(message));
+        } else {
+            ctx.console.warn(message);
+        }
+    }
+    result
 }
 
 /// Asks the named member, or else the leader and then the others. The failure has each distinct reason once.
