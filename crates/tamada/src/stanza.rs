@@ -72,10 +72,11 @@ fn repository_name(tool: &PgBackRestConfig) -> String {
 }
 
 /// The leader. Without one, as during a point-in-time recovery, the first member shows that the cluster is alive.
-fn is_on_duty(report: &Report, cluster: &Cluster) -> bool {
+/// It never makes the first claim, because only the member that has restored the data knows of the restore.
+fn is_on_duty(report: &Report, cluster: &Cluster, has_claim: bool) -> bool {
     let first = cluster.members.iter().find(|(_, member)| member.supports_pitr).map(|(name, _)| name);
     let now = clock::now().mono;
-    let stands_in = cluster.leader_name().is_none() && first == Some(&report.name) && report.is_fresh(now);
+    let stands_in = has_claim && cluster.leader_name().is_none() && first == Some(&report.name) && report.is_fresh(now);
     !report.is_standby_cluster && (report.is_locked(now) || stands_in)
 }
 
@@ -106,8 +107,15 @@ impl Keeper {
         // Until the cluster exists, its bootstrap decides.
         let Some(system) = cluster.system_id() else { return };
         self.apply(&repository).await;
-        let subject = (repository, system);
-        let Some(mut duty) = is_on_duty(report, cluster).then(|| Duty::resume(self.duty.take(), subject)) else {
+        if report.is_standby_cluster
+            && report.is_locked(clock::now().mono)
+            && let Err(error) = self.give_up_claim(layers).await
+        {
+            tracing::debug!("cannot give up the claim on the stanza: {}", error.with_causes());
+        }
+        let (has_claim, subject) = (self.own(&repository).is_some(), (repository, system));
+        let Some(mut duty) = is_on_duty(report, cluster, has_claim).then(|| Duty::resume(self.duty.take(), subject))
+        else {
             self.duty = None;
             return;
         };
@@ -199,14 +207,19 @@ impl Keeper {
 
     /// A cluster keeps its ID when it moves to another stanza. The bootstrap of a restored one has withheld the stanza.
     async fn newcomer(&self, repository: &str) -> Result<Ownership, PgError> {
-        let id = match &self.known {
-            Some(former) => former.id.clone(),
-            None => tamada_config::secrets::random_password()
-                .map(|text| text[..16].to_owned())
-                .map_err(|error| PgError::Misconfigured(error.to_string()))?,
-        };
+        let fresh = no_claim()?;
+        let id = self.known.as_ref().map_or(fresh.id.clone(), |former| former.id.clone());
         let (repository, withheld) = (repository.to_owned(), self.postgres.withhold_stanza(None).await?);
-        Ok(Ownership { id, repository, term: 0, withheld, rival: None, take_over: false, record_error: None })
+        Ok(Ownership { id, repository, withheld, ..fresh })
+    }
+
+    /// A standby cluster leaves the stanza to its source. With its former term it would count as replaced after its next
+    /// promotion, and with its former ID as answered.
+    async fn give_up_claim(&mut self, layers: &Layers) -> Result<(), PgError> {
+        match self.known.as_ref().is_some_and(|known| !known.repository.is_empty()) {
+            true => self.store(no_claim()?, layers).await,
+            false => Ok(()),
+        }
     }
 
     /// Does nothing if the key has this value already.
@@ -266,6 +279,14 @@ impl Duty {
             Some(_) => Wait::ArchiveGrew,
         })
     }
+}
+
+/// A new ID, for no repository yet.
+fn no_claim() -> Result<Ownership, PgError> {
+    let random =
+        tamada_config::secrets::random_password().map_err(|error| PgError::Misconfigured(error.to_string()))?;
+    let (id, repository) = (random[..16].to_owned(), String::new());
+    Ok(Ownership { id, repository, term: 0, withheld: false, rival: None, take_over: false, record_error: None })
 }
 
 fn record(

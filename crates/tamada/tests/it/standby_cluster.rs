@@ -1,12 +1,13 @@
 //! Standby clusters: bootstrap from the source, switchover, failover, promotion and demotion.
 
+use std::fs;
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::cluster::{SHORT_TTL, TestCluster, clock, pg_bin, wait};
 use crate::dcs::DcsKind;
-use crate::testbed::Testbed;
+use crate::testbed::{Testbed, pgbackrest};
 
 fn standby_leader(cluster: &TestCluster) -> Option<usize> {
     cluster.listed("/standby_leader").next()
@@ -118,6 +119,44 @@ fn two_clusters_change_places_and_nothing_is_lost() {
     south.sql(0, "insert into t values (3)").expect("the new primary is writable");
     wait_for_rows(&north, 0, "1 2 3");
     assert!(!north.log(0).contains("pg_rewind from"), "no rewind was needed");
+}
+
+#[test]
+#[ignore = "make test-all"]
+fn a_site_that_is_promoted_again_asks_for_the_stanza_that_the_other_has_used() {
+    let mut north = TestCluster::new(DcsKind::Etcd, 1);
+    pgbackrest::configure(&mut north);
+    let north = with_a_row(north);
+    pgbackrest::create_stanza(&north, 0);
+    let archive = pgbackrest::repository(&north).join("archive").join(pgbackrest::STANZA);
+    let record_with_term = |term: u64| {
+        let files = fs::read_dir(&archive).ok()?.flatten().filter_map(|it| fs::read_dir(it.path()).ok());
+        files.flatten().flatten().find_map(|file| {
+            let record: Value = serde_json::from_slice(&fs::read(file.path()).ok()?).ok()?;
+            (record["term"] == term).then(|| (file.path(), record))
+        })
+    };
+    let (file, first) = wait("north owns the stanza", || record_with_term(1));
+    let mut south = TestCluster::new(DcsKind::Etcd, 1).following(north.members[0].postgres);
+    south.start_all();
+    wait_for_standby_cluster(&south, 0);
+    let swap = |from: &TestCluster, to: &TestCluster| {
+        let port = to.members[0].postgres.to_string();
+        ctl(from, &["demote-cluster", "--host", "127.0.0.1", "--port", &port, "--force"]);
+        ctl(to, &["promote-cluster", "--force"]);
+        wait_for_standby_cluster(from, 0);
+    };
+
+    swap(&north, &south);
+    // What a promoted site with this repository writes after its wait.
+    let mut second = first.clone();
+    (second["id"], second["term"], second["seen"]) = (json!("south"), json!(2), json!([first["id"]]));
+    fs::write(file.with_file_name("tamada-south.json"), second.to_string()).unwrap();
+    swap(&south, &north);
+    let (_, third) = wait("north has read that record", || record_with_term(0));
+    assert_ne!(third["id"], first["id"]);
+    let (findings, _) = north.ctl(0, &["doctor"]);
+    assert!(!findings.contains("stanza-"), "{findings}");
 }
 
 #[test]
