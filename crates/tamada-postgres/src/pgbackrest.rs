@@ -18,10 +18,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::Value;
-use tamada_model::{Catalog, CatalogDepth, CatalogError, PgBackRestConfig, PgMajor, RestorePlan, SegmentSize};
+use tamada_model::{
+    Catalog, CatalogDepth, CatalogError, PgBackRestConfig, PgMajor, PostgresConfig, RepositoryUrl, RestorePlan,
+    SegmentSize,
+};
 use tamada_net::clock::Deadline;
 
-use crate::process::{child, pasteable};
+use crate::process::{child, foreign_variables, pasteable};
 use crate::{PgError, Postgres, session_settings};
 pub(crate) use archive::ArchivedHistory;
 pub(crate) use config_file::managed;
@@ -152,6 +155,11 @@ fn why_unreadable(error: &PgError) -> String {
     }
 }
 
+/// The stanza and its `backup.repository`.
+pub(crate) fn place(config: &PostgresConfig) -> Option<(&str, &RepositoryUrl)> {
+    Some((&config.pgbackrest.as_ref()?.stanza, &managed(config)?.url))
+}
+
 /// The options that every pgBackRest command gets.
 pub(crate) fn options(config: &PgBackRestConfig) -> Vec<String> {
     let file = config.config.iter().map(|path| format!("--config={}", path.display()));
@@ -162,6 +170,9 @@ pub(crate) fn options(config: &PgBackRestConfig) -> Vec<String> {
 /// The command line of the pgBackRest command `verb`, to which more options may be added.
 pub(crate) fn command(config: &PgBackRestConfig, verb: &str) -> tokio::process::Command {
     let mut command = child::command(&config.program);
+    if config.managed.is_some() {
+        command.env_remove(foreign_variables::LOCK_PATH);
+    }
     let uses_all_repositories = ["stanza-create", "stanza-upgrade", "check"].contains(&verb);
     command.args(options(&PgBackRestConfig { repo: config.repo.filter(|_| !uses_all_repositories), ..config.clone() }));
     if let Some(managed) = config.managed.as_ref().filter(|_| uses_all_repositories || verb == "backup") {

@@ -129,12 +129,8 @@ impl Postgres {
         let RepositoryBootstrap { planned, missing_history, .. } = bootstrap;
         let PlannedRestore { source, plan, highest_timeline, configure, .. } = planned;
         configure(self.files(|config| Ok(backed_up_settings(config))).await?).await.map_err(PgError::Misconfigured)?;
-        let place = |postgres: &Postgres| {
-            let tool = postgres.pgbackrest().ok()?;
-            Some((tool.stanza, tool.managed?.url))
-        };
         let mut last = highest_timeline.number().saturating_add(TAKEOVER_SKIP - 1);
-        let mut is_in_use = place(self) == place(&source);
+        let mut is_in_use = pgbackrest::place(&self.config()) == pgbackrest::place(&source.config());
         // A copy's own stanza may exist too: an earlier copy has left it, or still uses it.
         if !is_in_use && self.backup_catalog(CatalogDepth::BackupsOnly).await.is_ok() {
             let ends = self.archive_ends().await?;

@@ -263,7 +263,14 @@ impl Postgres {
                 |config: &PostgresConfig| recovery_watch::open_for_server(&bootstrap_record::recovery_log(config));
             stderr = Some(self.files(open).await?);
         }
-        Ok(Launch { program: self.tools().path(Tool::Postgres), args, ignore_pid: stale_pid, stderr })
+        let manages_repository = crate::pgbackrest::managed(&self.config()).is_some();
+        Ok(Launch {
+            program: self.tools().path(Tool::Postgres),
+            args,
+            ignore_pid: stale_pid,
+            stderr,
+            manages_repository,
+        })
     }
 
     pub(super) fn captures_recovery_log(&self) -> bool {

@@ -72,6 +72,11 @@ pub enum TrialError {
          repository, or set another backup.pgbackrest.stanza"
     )]
     OtherCluster { stanza: String, theirs: SystemId },
+    #[error(
+        "this cluster is a copy, and the stanza {0} exists, so it may be production's\nHint: choose another repository, or \
+         set another backup.pgbackrest.stanza"
+    )]
+    MayBeOriginals(String),
     #[error("the trial did not finish within {} s; the repository may hang", TIMEOUT.as_secs())]
     TimedOut,
     #[error(transparent)]
@@ -160,6 +165,10 @@ impl Postgres {
             let (listing, stanza) = (repository.json(&["info", IO_TIMEOUT]).await?, &repository.config.stanza);
             if !info::lacks_stanza(&listing) {
                 self.require_own_stanza(stanza.clone(), info::parse(&listing, stanza)?.catalog.system_id)?;
+                // A copy has its original's system ID.
+                if proposed.is_isolated && super::place(&proposed) != super::place(&self.config()) {
+                    return Err(TrialError::MayBeOriginals(stanza.clone()));
+                }
             }
             let path = format!("--repo1-path={}/{marks}/{mark}", managed.url.path.trim_end_matches('/'));
             let online = if self.role() == Role::Primary { "--online" } else { "--no-online" };

@@ -6,6 +6,9 @@
 /// libpq applies these even to a connection string that names its server.
 pub(super) const REDIRECTING: [&str; 2] = ["PGHOSTADDR", "PGTARGETSESSIONATTRS"];
 
+/// Would move the locks of `backup.repository` away from the stop file that withholds its stanza.
+pub(crate) const LOCK_PATH: &str = "PGBACKREST_LOCK_PATH";
+
 /// libpq sends these as the session's settings, and the server refuses a session with an invalid one.
 const SESSION: [&str; 5] = ["PGOPTIONS", "PGCLIENTENCODING", "PGDATESTYLE", "PGTZ", "PGGEQO"];
 

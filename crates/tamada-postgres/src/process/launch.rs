@@ -30,6 +30,8 @@ pub(crate) struct Launch {
     pub ignore_pid: Option<i32>,
     /// `None`: the agent's standard error.
     pub stderr: Option<File>,
+    /// The agent writes pgBackRest's configuration.
+    pub manages_repository: bool,
 }
 
 /// Starts the postmaster and returns its pid. Fails if the program cannot be executed.
@@ -41,6 +43,9 @@ pub(crate) fn launch(launch: &Launch) -> io::Result<i32> {
         command.stderr(file.try_clone()?);
     }
     environment(&mut command, launch.ignore_pid);
+    if launch.manages_repository {
+        command.env_remove(super::foreign_variables::LOCK_PATH);
+    }
     file_limit::restore_in(&mut command);
     let fd = writer.as_raw_fd();
     // SAFETY: the closure runs between fork and exec and makes only async-signal-safe system calls on its own stack.

@@ -4,7 +4,7 @@ pub(crate) mod activity;
 pub(crate) mod binary;
 pub(crate) mod child;
 pub(crate) mod file_limit;
-mod foreign_variables;
+pub(crate) mod foreign_variables;
 pub(crate) mod group;
 pub(crate) mod launch;
 pub(crate) mod orphans;

@@ -106,3 +106,42 @@ async fn settings_and_variables_for_applications_stop_neither_a_clone_nor_a_back
     a.postgres.take_backup("full", &cancel, &Default::default()).await.unwrap();
     assert_eq!(a.postgres.backup_catalog(CatalogDepth::BackupsOnly).await.unwrap().backups.len(), 1);
 }
+
+#[tokio::test]
+async fn a_lock_path_in_the_environment_does_not_open_a_withheld_stanza() {
+    if std::env::var_os("PGBACKREST_LOCK_PATH").is_none() {
+        let test = "a_lock_path_in_the_environment_does_not_open_a_withheld_stanza";
+        return run_again(test, &[("PGBACKREST_LOCK_PATH", "/proc/self/cwd/other-locks")]);
+    }
+    let a = Node::primary_with("a", |config, dir| {
+        use_repository(config, dir, &dir.join("repo"));
+        let managed = ManagedRepository {
+            url: dir.join("repo").display().to_string().parse().unwrap(),
+            directory: dir.join("managed"),
+            archive_command: String::new(),
+            retention_full: 2,
+            retention_diff: None,
+            s3_key: None,
+            s3_key_secret: None,
+            s3_token: None,
+            options: Default::default(),
+            is_clone_source: false,
+        };
+        let command = format!("pgbackrest --config={} --stanza=test archive-push %p", managed.config_file().display());
+        config.parameters.insert("archive_command".into(), command.into());
+        let tool = config.pgbackrest.as_mut().unwrap();
+        (tool.config, tool.managed) = (Some(managed.config_file()), Some(Box::new(managed)));
+    })
+    .await;
+    a.postgres.prepare_stanza(None, &[], true, &CancelToken::default()).await.unwrap();
+    a.postgres.withhold_stanza(Some(true)).await.unwrap();
+    a.sql("CREATE TABLE t (); SELECT pg_switch_wal()").await;
+    let archived = "SELECT archived_count FROM pg_stat_archiver WHERE archived_count + failed_count > 0";
+    let started = Instant::now();
+    while a.sql(archived).await.is_none() && started.elapsed() < TIMEOUT {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(a.sql(archived).await.as_deref(), Some("0"));
+    a.postgres.withhold_stanza(Some(false)).await.unwrap();
+    assert_eq!(a.postgres.archive_current_wal().await.unwrap(), JobEnd::Done);
+}

@@ -103,6 +103,8 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
         hosts.succeeds(1, "tamadactl backups stanza --copy --force");
         let state = "select current_setting('archive_mode'), current_setting('max_worker_processes')";
         assert_eq!(sql(&hosts, 1, state), "off|0");
+        let refusal = hosts.run(1, &format!("tamadactl backups setup --force --repo {repo}")).unwrap_err();
+        assert!(refusal.contains("may be production's"), "{refusal}");
         let without_records = |list: &str| list.lines().filter(|it| !it.contains("tamada-")).collect::<String>();
         assert_eq!(without_records(&hosts.succeeds(0, &files)), without_records(&before));
         wait_until_healthy_alone(&hosts, 0);
