@@ -238,6 +238,15 @@ pub(crate) async fn has_group(client: &mut Client) -> Result<bool, PgError> {
     Ok(client.query_row(&sql).await?.boolean(0))
 }
 
+/// The statements that close the poolers' roles in restored data, whose passwords may stem from another `secrets.key`.
+/// The leader then gives the registered ones their present passwords.
+pub(crate) fn close_restored_roles() -> String {
+    format!(
+        "SELECT format('ALTER ROLE %I NOLOGIN PASSWORD NULL', rolname) FROM pg_authid \
+         WHERE rolcanlogin AND shobj_description(oid, 'pg_authid') = '{COMMENT}'"
+    )
+}
+
 fn create_role(name: &str, options: &str) -> String {
     format!("CREATE ROLE {name} {options}; COMMENT ON ROLE {name} IS '{COMMENT}'")
 }

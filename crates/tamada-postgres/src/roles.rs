@@ -12,7 +12,7 @@ use tamada_model::{Credentials, PostgresConfig};
 use crate::client::Client;
 use crate::connect::{StatementTimeout, os_user_name};
 use crate::job::{REWIND_FUNCTIONS, STATEMENT_TIMEOUT, disable_logging_and_sync_commit};
-use crate::{PgError, Postgres};
+use crate::{PgError, Postgres, pooler};
 pub(crate) use restored::{is_login_failure, refused_by_restored_data};
 
 /// The roles that `tamada init --adopt` creates, and the comment by which a repeated adoption knows them.
@@ -70,7 +70,8 @@ pub(crate) async fn fit(client: &mut Client, config: &PostgresConfig) -> Result<
     create_superuser(client, config).await?;
     create_others(client, config).await?;
     let own = literals(&own_names(config));
-    for statement in client.query(&lift_limits(&own)).await?.concat() {
+    for statement in client.query(&format!("{}; {}", lift_limits(&own), pooler::close_restored_roles())).await?.concat()
+    {
         client.query(&statement.text(0)).await?;
     }
     let former = client.query(&close_former_roles(&own)).await?.concat();

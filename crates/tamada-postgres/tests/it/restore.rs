@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use tamada_model::*;
+use tamada_postgres::pooler::PoolerAccess;
 use tamada_postgres::{JobHandle, PgError, Postgres};
 
 use crate::node::{Node, TIMEOUT, credentials, document, fast_stop};
@@ -152,6 +153,14 @@ async fn a_recovery_to_data_with_other_roles_sets_the_agents_own() {
          ALTER ROLE replicator NOREPLICATION CONNECTION LIMIT 0 VALID UNTIL '2000-01-01'",
     )
     .await;
+    let give_pooler = async |a: &Node, password: &str| {
+        let passwords = [("app1".to_owned(), Secret::new(password))].into();
+        let mut access = PoolerAccess::new(a.postgres.clone());
+        access.converge_roles(&passwords).await.unwrap();
+        access.provide_function().await.unwrap();
+        Credentials { password: Some(Secret::new(password)), ..credentials("tamada_pooler_app1") }
+    };
+    let former_pooler = give_pooler(&a, "from the former key").await;
     pgbackrest(&a, "stanza-create");
     // As before an adoption on Debian, the backup has no configuration.
     for name in ["postgresql.base.conf", "postgresql.base.conf.backup"] {
@@ -189,6 +198,8 @@ async fn a_recovery_to_data_with_other_roles_sets_the_agents_own() {
     }
 
     assert!(!(a.read("pg_hba.conf") + &a.read("pg_ident.conf")).contains("tamada"));
+    assert!(query_as(&a, &former_pooler, "").await.is_err());
+    query_as(&a, &give_pooler(&a, "from the present key").await, "").await.unwrap();
     let facts = "SELECT current_setting('is_superuser') || current_setting('work_mem') || n FROM t";
     assert_eq!(as_superuser(&a, facts).await.unwrap(), "on5MB1");
     let is_replicator = "SELECT rolreplication FROM pg_roles WHERE rolname = user";
