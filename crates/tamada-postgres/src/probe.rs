@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tamada_model::{
-    BootstrapMethod, DataDir, DataDirInfo, Lineage, Live, PendingNames, PgMajor, PostgresFacts, Probe, Process,
-    RecoveryStatus, State, Timeline, TimelineFingerprint, UpgradeStage,
+    BootstrapMethod, DataDir, DataDirInfo, Lineage, Live, MethodStatus, PendingNames, PgMajor, PostgresFacts, Probe,
+    Process, RecoveryStatus, State, Timeline, TimelineFingerprint, UpgradeStage,
 };
 use tamada_net::clock::{Deadline, mono};
 
@@ -169,7 +169,12 @@ impl Postgres {
         let pid_file = contents.pid_file.as_ref().filter(|file| postmaster.is_some_and(|known| known.pid == file.pid));
         let status = pid_file.map_or(Status::Unknown, |file| file.status);
         let newest_timeline = self.newest_in_files(deadline).await;
+        let restores = self.config().bootstrap.method.as_ref().is_some_and(|(_, it)| crate::job::is_built_in(it));
         let shared = self.shared();
+        // If another member has restored the cluster meanwhile, this data is replaced: the repository has all of it.
+        let was_interrupted = restores
+            && shared.adopted_unfinished_bootstrap
+            && bootstrap_method.as_ref().is_some_and(|method| method.status == MethodStatus::Unfinished);
         let present = DataDirInfo {
             major: contents.major,
             system_id: shared.system_id,
@@ -178,7 +183,7 @@ impl Postgres {
             recovery_configured: contents.recovery_configured,
             unfinished_rewind: contents.unfinished_rewind,
             rewind_shows_no_write: contents.unfinished_rewind && contents.rewind_shows_no_write,
-            unfinished_restore: contents.unfinished_restore,
+            unfinished_restore: contents.unfinished_restore || was_interrupted,
             bootstrap_method,
             newest_timeline,
             history: Vec::new(),

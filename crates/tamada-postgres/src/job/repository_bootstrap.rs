@@ -48,7 +48,7 @@ pub(super) struct RepositoryBootstrap {
     pub steps: Document,
 }
 
-pub(super) fn is_built_in(section: &Document) -> bool {
+pub(crate) fn is_built_in(section: &Document) -> bool {
     section.get("command").is_none_or(Value::is_null)
 }
 
