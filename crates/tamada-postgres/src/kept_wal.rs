@@ -208,6 +208,8 @@ impl Postgres {
             let command = if is_ours { self.archive_command().await } else { None };
             let archived = match command {
                 Some(command) => self.archive(&command, &path, &cancel).await,
+                // A rehearsal that became a copy has no archive, and its WAL must not reach production's.
+                None if is_ours && self.config().is_isolated => Ok(()),
                 None => Err(PgError::Misconfigured(format!(
                     "there is no such command; copy the files to the archive, and remove {}",
                     place.display()
