@@ -174,7 +174,9 @@ impl Keeper {
         };
         // Stored before the repository is read, so that no other member archives meanwhile.
         self.store(own.clone(), layers).await?;
-        let texts = self.postgres.read_records(&mut duty.reader, Some(system)).await?;
+        let texts = self.postgres.read_records(&mut duty.reader, Some(system)).await;
+        // The owner may have been unable to answer too, so its time begins again.
+        let texts = texts.inspect_err(|_| duty.waiting = None)?;
         let records = texts.iter().filter_map(|text| serde_json::from_str::<ClusterRecord>(text).ok());
         let (mut published, others): (Vec<_>, Vec<_>) = records.partition(|record| record.id == own.id);
         let published = published.pop();
