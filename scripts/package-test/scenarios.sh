@@ -95,7 +95,9 @@ check_installed_files() {
   expect db1 'sudo -u nobody tamadactl list' 'run this with sudo'
   expect db1 'sudo -u nobody tamadactl version' 'tamadactl version'
   quietly db1 'sudo -u postgres tamadactl list'
-  quietly db1 'systemd-analyze verify --man=no --recursive-errors=no /lib/systemd/system/tamada*'
+  # One unit names PgBouncer, which only an application host installs.
+  quietly db1 'ln -s /bin/true /usr/local/bin/pgbouncer
+    systemd-analyze verify --man=no --recursive-errors=no /lib/systemd/system/tamada*; rm /usr/local/bin/pgbouncer'
   quietly db1 'sed s,/main/,/sample/, /usr/share/doc/tamada/examples/tamada.sample.yml >/tmp/sample.yml
     sudo -u postgres tamada --validate-config -i /tmp/sample.yml'
 }
