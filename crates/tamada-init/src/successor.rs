@@ -58,7 +58,7 @@ pub fn create(mut options: Options, is_port_given: bool, directory: &Path) -> Re
     Ok(format!(
         "Wrote the successor of the cluster {} to {}. The CA stays, so clients that have its {CA_CERTIFICATE} keep it.\n{kept}{}\
          All passwords and keys are new, so install only the directories from this command, on every host.\n\
-         The former ones end in .old.N. If the former cluster runs on after all, it needs {} back.\n\
+         The former ones end in .old.N. If the former cluster runs on after all, it needs its record back; the last is {}.\n\
          {steps}\nKeep {} in a private place again, instead of any earlier copy: it has the new passwords.",
         cluster.options.name,
         directory.display(),
