@@ -1,6 +1,6 @@
 //! A cluster that begins with a repository's data: its bootstrap method, and its first dynamic configuration.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tamada_model::{Document, RepositoryUrl, Timeline};
 
 use crate::backup_repository::{set_up, url};
@@ -42,6 +42,12 @@ impl Source {
             timeline,
             is_copy: flag(section, "copy"),
         })
+    }
+
+    /// The dynamic configuration with which a member reads this stanza of the source.
+    pub fn reading(&self, stanza: &str) -> Document {
+        let section = json!({"repository": self.url.to_string(), "pgbackrest": {"stanza": stanza}});
+        [("backup".to_owned(), section)].into_iter().collect()
     }
 }
 
@@ -196,8 +202,6 @@ pub(crate) fn rename_roles(document: &mut Document, secrets: &Secrets) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     const MEMBERS: &str = "hostssl all,replication postgres,replicator,rewinder {members} md5 clientcert=verify-ca";

@@ -89,8 +89,8 @@ fn inherit(cluster: &mut Cluster, former: &Cluster, is_port_given: bool) -> Stri
     if options.sites.is_empty() {
         // A host at another address may well be in another site.
         let has_stayed = |name: &String| {
-            let mut namesakes = former.hosts.iter().chain(&cluster.hosts).filter(|host| host.name == *name);
-            namesakes.next().zip(namesakes.next()).is_some_and(|(old, new)| old.address == new.address)
+            let mut named = former.hosts.iter().chain(&cluster.hosts).filter(|host| host.name == *name);
+            named.next().zip(named.next()).is_some_and(|(old, new)| old.address == new.address)
         };
         options.sites = old.sites.iter().filter(|placement| has_stayed(&placement.host)).cloned().collect();
     }

@@ -193,6 +193,14 @@ pub struct DataDirInfo {
     pub received_fingerprint: Option<TimelineFingerprint>,
 }
 
+impl DataDirInfo {
+    /// `None` if `history` does not lead to this timeline: it is unknown, or a promotion lies between the two readings.
+    pub fn lineage(&self, timeline: Timeline) -> Option<Lineage> {
+        let fits = self.history.last().map_or(timeline == Timeline::FIRST, |parent| parent.timeline < timeline);
+        fits.then(|| Lineage::new(self.history.iter().copied(), timeline))
+    }
+}
+
 /// The configured `bootstrap.method`, and what it has to do with the existing data.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BootstrapMethod {

@@ -260,6 +260,13 @@ pub struct PgBackRestConfig {
     pub managed: Option<Box<crate::ManagedRepository>>,
 }
 
+impl PgBackRestConfig {
+    /// The stanza, with `backup.repository` if there is one. The `backups` key stores this text.
+    pub fn repository_name(&self) -> String {
+        self.managed.as_ref().map_or_else(|| self.stanza.clone(), |managed| format!("{} {}", self.stanza, managed.url))
+    }
+}
+
 impl PostgresConfig {
     /// Whether a replica method needs no running member. `no_master` is the name of `no_leader` before Patroni 4.
     pub fn works_without_leader(&self, method: &str) -> bool {

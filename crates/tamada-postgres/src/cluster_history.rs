@@ -22,9 +22,7 @@ fn local_history(facts: &PostgresFacts) -> Option<Lineage> {
         RecoveryStatus::Primary { timeline, .. } => *timeline,
         RecoveryStatus::Standby(standby) => standby.timeline?,
     };
-    let ancestors = &facts.data.present()?.history;
-    let fits = ancestors.last().map_or(timeline == Timeline::FIRST, |parent| parent.timeline < timeline);
-    fits.then(|| Lineage::new(ancestors.iter().copied(), timeline))
+    facts.data.present()?.lineage(timeline)
 }
 
 impl Postgres {

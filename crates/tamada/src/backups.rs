@@ -162,9 +162,9 @@ impl Runner {
             return;
         }
         let schedule = &layers.checked.backup_schedule;
-        let repository = layers.checked.postgres.pgbackrest.as_ref().and_then(|config| match &config.managed {
-            Some(managed) => Some(format!("{} {}", config.stanza, managed.url)),
-            None => schedule.keys().any(|name| *name != Task::Verify.name()).then(|| config.stanza.clone()),
+        let repository = layers.checked.postgres.pgbackrest.as_ref().and_then(|config| {
+            let takes_backups = config.managed.is_some() || schedule.keys().any(|name| *name != Task::Verify.name());
+            takes_backups.then(|| config.repository_name())
         });
         let needs_backup = self.checks.is_some() && self.inputs.checker.publish(tasks, cluster.system_id());
         let facts = rules::Facts {

@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use serde_json::json;
 use tamada_clock as clock;
 use tamada_config::restored::{self, Former, Restored, Source};
 use tamada_config::{Layers, backup_repository, format_errors};
@@ -141,8 +140,7 @@ impl Attempt<'_> {
     }
 
     fn reader(&self, stanza: &str) -> Result<Postgres, StoppedRecovery> {
-        let section = json!({"repository": self.source.url.to_string(), "pgbackrest": {"stanza": stanza}});
-        let dynamic = [("backup".to_owned(), section)].into_iter().collect();
+        let dynamic = self.source.reading(stanza);
         let checked = tamada_config::check_running(&self.layers.local, &dynamic, &self.layers.checked.start_values);
         let checked = checked.map_err(|errors| stopped(format_errors(&errors), edit(&self.method, "correct that")))?;
         Ok(self.postgres.repository_reader(checked.postgres))
@@ -156,18 +154,18 @@ impl Attempt<'_> {
         let own = own.filter(|_| backup_repository::url(initial).as_ref() == Some(url));
         let listed = self.reader(own.unwrap_or("any"))?.stanzas().await;
         let all = listed.map_err(|error| self.unreadable(error.with_causes()))?;
+        if let Some(named) = self.source.stanza.as_ref().filter(|named| all.contains(named)) {
+            return Ok(named.clone());
+        }
         let mut found: Vec<(&String, Option<ClusterRecord>)> = Vec::new();
-        for stanza in all.iter().filter(|stanza| self.source.stanza.as_ref().is_none_or(|named| named == *stanza)) {
-            if self.source.stanza.is_some() {
-                return Ok(stanza.clone());
-            }
+        for stanza in all.iter().filter(|_| self.source.stanza.is_none()) {
             // Another cluster's stanza may have another passphrase.
             let records = records(&self.reader(stanza)?).await.unwrap_or_default();
             let (owner, is_own) = (ClusterRecord::owner(&records), own == Some(stanza.as_str()));
-            let is_namesake = owner.is_some_and(|owner| {
+            let has_same_name = owner.is_some_and(|owner| {
                 owner.cluster == self.layers.checked.postgres.scope && !restored::is_isolated(&owner.configuration)
             });
-            let is_candidate = if *is_copy { !is_own } else { is_own || is_namesake };
+            let is_candidate = if *is_copy { !is_own } else { is_own || has_same_name };
             if is_candidate {
                 found.push((stanza, owner.cloned()));
             }

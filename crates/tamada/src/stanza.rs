@@ -13,7 +13,7 @@ use serde_json::json;
 use tamada_clock as clock;
 use tamada_config::Layers;
 use tamada_dcs::{AuxiliaryKey, Dcs, WriteResult};
-use tamada_model::{Cluster, Lineage, Lsn, Mono, PgBackRestConfig, Report, SystemId, Timeline, Versioned};
+use tamada_model::{Cluster, Lsn, Mono, Report, SystemId, Timeline, Versioned};
 use tamada_net::clock::Deadline;
 use tamada_postgres::{PgError, Postgres, RecordReader};
 use tamada_wire::backup_tasks::BackupTasks;
@@ -67,10 +67,6 @@ pub fn start(executor: &Executor, layers: watch::Receiver<Arc<Layers>>) {
     tokio::spawn(keeper.run());
 }
 
-fn repository_name(tool: &PgBackRestConfig) -> String {
-    tool.managed.as_ref().map_or_else(|| tool.stanza.clone(), |managed| format!("{} {}", tool.stanza, managed.url))
-}
-
 /// The leader. Without one, as during a point-in-time recovery, the first member shows that the cluster is alive.
 /// It never makes the first claim, because only the member that has restored the data knows of the restore.
 fn is_on_duty(report: &Report, cluster: &Cluster, has_claim: bool) -> bool {
@@ -82,10 +78,8 @@ fn is_on_duty(report: &Report, cluster: &Cluster, has_claim: bool) -> bool {
 
 fn history(report: &Report, cluster: &Cluster) -> Option<History> {
     let facts = report.postgres.as_ref().filter(|facts| facts.probe.live().is_some_and(|live| live.is_primary()))?;
-    let (timeline, ancestors) = (cluster.member(&report.name)?.timeline?, &facts.data.present()?.history);
     // The member key follows a promotion a moment later than the probe.
-    let fits = ancestors.last().map_or(timeline == Timeline::FIRST, |parent| parent.timeline < timeline);
-    fits.then(|| History::from(&Lineage::new(ancestors.iter().copied(), timeline)))
+    facts.data.present()?.lineage(cluster.member(&report.name)?.timeline?).as_ref().map(History::from)
 }
 
 impl Keeper {
@@ -93,7 +87,7 @@ impl Keeper {
         while self.reports.changed().await.is_ok() {
             let (report, layers) = (self.reports.borrow_and_update().clone(), self.layers.borrow().clone());
             match (&report.cluster, &layers.checked.postgres.pgbackrest) {
-                (Some(cluster), Some(tool)) => self.round(&report, cluster, &layers, repository_name(tool)).await,
+                (Some(cluster), Some(tool)) => self.round(&report, cluster, &layers, tool.repository_name()).await,
                 _ => self.duty = None,
             }
         }

@@ -5,9 +5,7 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::Value;
 use tamada_config::yaml;
-use tamada_model::{
-    Backup, Catalog, CatalogDepth, Cluster, FormerBackup, Member, MemberName, RestorableRange, Timeline, Uncovered,
-};
+use tamada_model::{Backup, Catalog, Cluster, FormerBackup, Member, MemberName, RestorableRange, Timeline, Uncovered};
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tamada_wire::backups::{catalog_json, parse_catalog};
 use tamada_wire::json;
@@ -96,7 +94,7 @@ async fn fetch_from_any(ctx: &Context, cluster: &Cluster, named: Option<&str>) -
     members.sort_by_key(|(name, _)| cluster.leader_name() != Some(name));
     let mut failures: Vec<(Vec<MemberName>, String)> = Vec::new();
     for (name, member) in members {
-        match fetch(ctx, member, CatalogDepth::AllRepositories).await {
+        match fetch(ctx, member).await {
             Ok(catalog) => return Ok(catalog),
             Err(reason) => match failures.iter_mut().find(|(_, known)| *known == reason) {
                 Some((names, _)) => names.push(name.clone()),
@@ -112,12 +110,8 @@ async fn fetch_from_any(ctx: &Context, cluster: &Cluster, named: Option<&str>) -
 }
 
 /// Reads the repository through a member. The error is a message that does not name the member.
-pub(super) async fn fetch(ctx: &Context, member: &Member, depth: CatalogDepth) -> Result<Catalog, String> {
-    let path = match depth {
-        CatalogDepth::BackupsOnly => "/tamada/backups?archive=false",
-        CatalogDepth::WithArchive => "/tamada/backups",
-        CatalogDepth::AllRepositories => "/tamada/backups?repos=all",
-    };
+async fn fetch(ctx: &Context, member: &Member) -> Result<Catalog, String> {
+    let path = "/tamada/backups?repos=all";
     let request = Request { method: Method::GET, path, body: None, timeout: REQUEST_TIMEOUT };
     let response = ctx.call(member, request).await.map_err(|error| error.to_string())?;
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();

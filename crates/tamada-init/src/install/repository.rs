@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use tamada_config::restored::Source;
 use tamada_config::{LocalConfig, backup_repository, format_errors};
 use tamada_model::{Document, ManagedRepository, RepositoryUrl};
@@ -99,7 +99,7 @@ pub fn check(local: &LocalConfig, user: &User, tries_source: bool) -> Result<Str
     {
         return Err(RepositoryError::WritesToSource(own.to_string(), source.url.to_string()));
     }
-    let Some(repository) = reader(local, &source.url)?.filter(|_| tries_source) else { return Ok(String::new()) };
+    let Some(repository) = reader(local, &source)?.filter(|_| tries_source) else { return Ok(String::new()) };
     let found = list(&program, &repository, user, source.stanza.as_deref())?;
     Ok(match source.is_copy || source.stanza.is_some() || found.iter().any(|name| name == stanza) {
         true => String::new(),
@@ -126,9 +126,8 @@ fn identity(url: &RepositoryUrl, stanza: &str) -> Option<(u64, u64)> {
 }
 
 /// The settings with which the agent will read the source. `None` if the operator has a pgBackRest configuration.
-fn reader(local: &LocalConfig, url: &RepositoryUrl) -> Result<Option<Box<ManagedRepository>>, RepositoryError> {
-    let section = json!({"repository": url.to_string(), "pgbackrest": {"stanza": "any"}});
-    let checked = tamada_config::check(local, Some(&[("backup".to_owned(), section)].into_iter().collect()));
+fn reader(local: &LocalConfig, source: &Source) -> Result<Option<Box<ManagedRepository>>, RepositoryError> {
+    let checked = tamada_config::check(local, Some(&source.reading("any")));
     let checked =
         checked.map_err(|errors| RepositoryError::Section(format!("cannot be used: {}", format_errors(&errors))))?;
     Ok(checked.postgres.pgbackrest.and_then(|tool| tool.managed))

@@ -13,7 +13,7 @@ const OVERDUE_SECONDS: f64 = 24.0 * 3600.0;
 pub fn backups(input: &Input<'_>, findings: &mut Findings) -> String {
     let tasks = BackupTasks::of(&input.cluster.keys);
     let running = Task::ALL.into_iter().filter(|task| task.is_backup()).find_map(|task| running(&tasks, task));
-    super::stanza::ownership(input, findings);
+    super::stanza::ownership(input, &tasks, findings);
     let age = data::backups(input, running, findings);
     for problem in Problem::ALL {
         let Some(message) = problem.text(&tasks) else { continue };

@@ -5,9 +5,9 @@ use tamada_wire::backup_tasks::BackupTasks;
 use super::Input;
 use crate::doctor::finding::{Code, Findings, Status};
 
-pub fn ownership(input: &Input<'_>, findings: &mut Findings) {
+pub fn ownership(input: &Input<'_>, tasks: &BackupTasks, findings: &mut Findings) {
     let has_stanza = input.cluster.keys.members.values().any(|member| member.supports_pitr);
-    let Some(own) = BackupTasks::of(&input.cluster.keys).ownership.filter(|_| has_stanza) else { return };
+    let Some(own) = tasks.ownership.as_ref().filter(|_| has_stanza) else { return };
     if let Some(conflict) = own.conflict() {
         findings.add(Status::Critical, Code::StanzaConflict, conflict).hint(own.remedy(input.scope));
     } else if own.withheld {
