@@ -75,17 +75,11 @@ fn a_failover_is_sent_and_the_events_outlive_the_leader_and_the_dcs() {
         let tested = hosts.succeeds(0, "tamadactl notify test");
         assert_eq!(tested, "db1: webhook sent\ndb1: command sent\ndb2: webhook sent\ndb2: command sent\n");
 
-        // An event that is still open is not recorded again.
-        wait("the earlier committing-alone has ended", || {
-            let mut listed = events(&hosts, new);
-            listed.retain(|event| event["kind"] == "committing-alone" || event["kind"] == "sync-standby-back");
-            let last = listed.iter().max_by_key(|event| event["at"].to_string());
-            last.is_none_or(|event| event["kind"] == "sync-standby-back").then_some(())
-        });
         hosts.cluster.kill_host(old);
         let failover = sent(&hosts, new, "failover", 2);
         assert_eq!(failover["change"]["loss"], "none", "{failover}");
-        sent(&hosts, new, "committing-alone", 2);
+        let alone = sent(&hosts, new, "committing-alone", 2);
+        assert_eq!(alone["recorded_by"], format!("db{}", new + 1), "{alone}");
         assert!(mail(&hosts).contains("failover lock-expired Cluster main, "), "{}", mail(&hosts));
         let count = |event: &Value| posted.lock().unwrap().iter().filter(|posted| posted["id"] == event["id"]).count();
         assert_eq!([count(&switchover), count(&failover)], [0, 1]);

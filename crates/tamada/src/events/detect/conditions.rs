@@ -8,7 +8,7 @@ use tamada_diagnose::doctor::Redundancy;
 use tamada_diagnose::upgrade::interrupting;
 use tamada_model::{Cluster, Member, State};
 use tamada_wire::backup_tasks::{BackupTasks, Task};
-use tamada_wire::events::Kind;
+use tamada_wire::events::{Event, Kind};
 
 use super::{Check, Finding, Input, Inspected};
 
@@ -34,7 +34,19 @@ impl Findings<'_> {
     }
 
     fn holds(&mut self, kind: Kind, subject: Option<&str>, delay: Duration, text: Arguments<'_>) {
-        if self.open(kind, subject).is_empty() {
+        self.holds_unless(kind, subject, delay, text, |_| true);
+    }
+
+    /// `covers` says whether an open event of this kind and subject is about the same state.
+    fn holds_unless(
+        &mut self,
+        kind: Kind,
+        subject: Option<&str>,
+        delay: Duration,
+        text: Arguments<'_>,
+        covers: impl Fn(&Event) -> bool,
+    ) {
+        if !self.0.list.open().any(|open| open.kind == kind && open.subject.as_deref() == subject && covers(open)) {
             let subject = subject.map(str::to_owned);
             self.1.push(Finding { kind, subject, text: text.to_string(), ends: Vec::new(), delay });
         }
@@ -194,7 +206,8 @@ fn commits(found: &mut Findings<'_>, cluster: &Cluster, is_built: bool) {
             "{name} commits without a synchronous standby; if it fails now, no member is promoted, and a manual \
              failover loses those commits"
         );
-        found.holds(kind, None, Duration::ZERO, text);
+        // The former leader's event says nothing of this one, and its end may have been lost with its host.
+        found.holds_unless(kind, None, Duration::ZERO, text, |open| open.recorded_by == name.as_str());
     } else if live.synchronous.names.holds_commits() && cluster.sync.iter().any(|key| !key.value.standbys.is_empty()) {
         found.is_over(kind, None, format_args!("the commits of {name} wait for a synchronous standby again"));
     }

@@ -284,6 +284,19 @@ fn committing_alone_is_recorded_after_a_recovery_and_by_a_new_agent() {
 }
 
 #[test]
+fn committing_alone_is_recorded_although_the_former_leaders_event_is_open() {
+    let mut b = Watcher { detector: Detector::new(None), ..Watcher::new() };
+    let mut leads_alone = |name: &str| {
+        b.report = Report { name: name.into(), is_synchronous_mode: true, ..fixture::leader() };
+        let facts = Arc::make_mut(b.report.postgres.as_mut().unwrap());
+        let tamada_model::Probe::Live(live) = &mut facts.probe else { panic!("{facts:?}") };
+        live.synchronous.names = tamada_model::SyncNames::parse("");
+        b.sees(100, cluster(name, name, &[])).matches("committing-alone").count()
+    };
+    assert_eq!(["a", "b", "b"].map(&mut leads_alone), [1, 1, 0]);
+}
+
+#[test]
 fn an_outage_without_a_failover_is_recorded() {
     let mut b = Watcher { rank: 1, ..Watcher::new() };
     assert_eq!(b.sees(15, cluster("a", "a:stopping b", &[])) + &b.sees(7, cluster("", "b", &[])), "");
