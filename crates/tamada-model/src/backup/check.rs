@@ -131,8 +131,10 @@ impl Catalog {
             return Some(format!("backup {} is another cluster's, and would count for the retention", foreign.label));
         }
         let (own, last) = (self.own_lineage(), self.backups.last()?);
-        let good = self.backups.iter().rfind(|backup| backup.is_in(&own) && !backup.is_damaged)?;
+        let good = self.backups.iter().rfind(|backup| backup.is_in(&own) && !backup.is_damaged).map(|it| &it.label);
+        // After an upgrade, the last good one may be of the former major version.
+        let good = good.or(self.former_backups.last().map(|former| &former.label))?;
         let fault = if last.is_damaged { "has damaged pages" } else { "is not in the cluster's history" };
-        (good != last).then(|| format!("backup {} {fault}, and {} is the last good one", last.label, good.label))
+        (*good != last.label).then(|| format!("backup {} {fault}, and {good} is the last good one", last.label))
     }
 }

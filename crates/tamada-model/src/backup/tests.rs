@@ -410,6 +410,10 @@ fn a_damaged_backup_is_used_only_if_no_good_one_reaches_the_target() {
     check(&Catalog { wal: vec![run(1, 1, 3), run(1, 5, 9)], ..damaged.clone() }, at(8, 0), "B on 1, Backup B has");
     damaged.backups.push(backup("C", 1, 7));
     assert_eq!(damaged.expiry_hold(), None);
+    damaged.former_backups = vec![FormerBackup { label: "N".into(), stop: time(1, 0), version: "15".into() }];
+    assert_eq!(damaged.expiry_hold(), None);
+    damaged.backups.iter_mut().for_each(|backup| backup.is_damaged = true);
+    assert_eq!(damaged.expiry_hold().unwrap(), "backup C has damaged pages, and N is the last good one");
 }
 
 #[test]
