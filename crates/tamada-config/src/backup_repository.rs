@@ -13,7 +13,7 @@ use crate::rows::{key, row};
 const ARCHIVE_TIMEOUT: u32 = 60;
 const VERIFICATION: (&str, &str) = ("verify", "0 4 * * sun");
 const SCHEDULE: [(&str, &str); 3] = [("full", "0 1 * * sun"), ("diff", "0 1 * * mon-sat"), VERIFICATION];
-const PARAMETER_SECTIONS: [&str; 4] = [
+pub(crate) const PARAMETER_SECTIONS: [&str; 4] = [
     key!("postgresql.parameters"),
     key!("postgresql.parameters_primary"),
     key!("postgresql.parameters_replica"),

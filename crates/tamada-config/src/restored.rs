@@ -3,14 +3,12 @@
 use serde_json::{Value, json};
 use tamada_model::{Document, RepositoryUrl, Timeline};
 
-use crate::backup_repository::{set_up, url};
+use crate::backup_repository::{PARAMETER_SECTIONS, set_up, url};
 use crate::path::{at, file_lines, flag, integer, remove, section, section_mut, set, text};
 use crate::rows::key;
 use crate::secrets::{Entry, Name, Secrets};
 
 const RULES: &str = key!("postgresql.pg_hba");
-const PARAMETERS: [&str; 3] =
-    ["postgresql.parameters", "postgresql.parameters_primary", "postgresql.parameters_replica"];
 const PURPOSES: [&str; 3] = ["superuser", "replication", "rewind"];
 
 /// The section of a bootstrap method that has `url` instead of `command`.
@@ -120,7 +118,7 @@ fn successor(old: &Document, initial: &Document, stanza: &str) -> Document {
 /// A copy gets only the parameters. Other settings may name production's poolers, scripts, consumers and repository.
 fn with_parameters_of(old: &Document, initial: &Document) -> Document {
     let mut new = initial.clone();
-    for path in PARAMETERS {
+    for path in PARAMETER_SECTIONS {
         for (name, value) in section(old, path).into_iter().flatten() {
             section_mut(&mut new, path).entry(name).or_insert_with(|| value.clone());
         }
@@ -155,7 +153,7 @@ fn turn_archiving_off(configuration: &mut Document) {
 }
 
 fn remove_parameters(configuration: &mut Document, names: &[&str]) {
-    for path in PARAMETERS {
+    for path in PARAMETER_SECTIONS {
         if section(configuration, path).is_some() {
             section_mut(configuration, path).retain(|name, _| !names.contains(&name.to_ascii_lowercase().as_str()));
         }
