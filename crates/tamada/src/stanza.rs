@@ -13,7 +13,7 @@ use serde_json::json;
 use tamada_clock as clock;
 use tamada_config::Layers;
 use tamada_dcs::{AuxiliaryKey, Dcs, WriteResult};
-use tamada_model::{Cluster, Lsn, Mono, Report, SystemId, Timeline, Versioned};
+use tamada_model::{Cluster, Lsn, MemberName, Mono, Report, SystemId, Timeline, Versioned};
 use tamada_net::clock::Deadline;
 use tamada_postgres::{PgError, Postgres, RecordReader};
 use tamada_wire::backup_tasks::BackupTasks;
@@ -98,6 +98,13 @@ impl Keeper {
             self.stored.clone_from(&cluster.backups);
             self.known = BackupTasks::of(cluster).ownership.or(self.known.take());
         }
+        if self.known.is_none()
+            && !report.is_standby_cluster
+            && (cluster.is_bootstrapping() || report.is_locked(clock::now().mono))
+            && let Err(error) = self.claim_if_restored(&repository, layers).await
+        {
+            tracing::debug!("cannot store the claim on the stanza: {}", error.with_causes());
+        }
         // Until the cluster exists, its bootstrap decides.
         let Some(system) = cluster.system_id() else { return };
         self.apply(&repository).await;
@@ -118,7 +125,7 @@ impl Keeper {
             !Arc::ptr_eq(old_layers, layers) || history.is_some() && *old_history != history || *old_known != self.known
         });
         if has_changed || duty.due.has_passed() {
-            let checked = self.check(&mut duty, report, layers, history.clone()).await;
+            let checked = self.check(&mut duty, report, cluster, layers, history.clone()).await;
             duty.failures = if checked.is_ok() { 0 } else { duty.failures.saturating_add(1) };
             if let Err(error) = checked {
                 // The backup tasks and `doctor` report a repository that cannot be used.
@@ -158,6 +165,7 @@ impl Keeper {
         &mut self,
         duty: &mut Duty,
         report: &Report,
+        cluster: &Cluster,
         layers: &Layers,
         history: Option<History>,
     ) -> Result<(), PgError> {
@@ -171,8 +179,10 @@ impl Keeper {
         let texts = self.postgres.read_records(&mut duty.reader, Some(system)).await;
         // The owner may have been unable to answer too, so its time begins again.
         let texts = texts.inspect_err(|_| duty.waiting = None)?;
-        let records = texts.iter().filter_map(|text| serde_json::from_str::<ClusterRecord>(text).ok());
-        let (mut published, others): (Vec<_>, Vec<_>) = records.partition(|record| record.id == own.id);
+        let records: Vec<ClusterRecord> = texts.iter().filter_map(|text| serde_json::from_str(text).ok()).collect();
+        let members = cluster.hosts_by_member().iter().map(|(name, host)| writer(name, host)).collect();
+        let Some(own) = rules::recognize(own, &records, &members, history.as_ref()) else { return Ok(()) };
+        let (mut published, others): (Vec<_>, Vec<_>) = records.into_iter().partition(|record| record.id == own.id);
         let published = published.pop();
         let is_asking = published.is_some() && own.term == 0 && own.rival.is_none();
         let wait = if is_asking { duty.wait(&self.postgres, own.withheld).await? } else { Wait::Running };
@@ -199,6 +209,13 @@ impl Keeper {
             tokio::spawn(async move { postgres.archive_current_wal().await.map(drop) });
         }
         written
+    }
+
+    /// Only the host that has restored the data knows of the restore. It tells the others before they can have a copy,
+    /// so that none archives if it is promoted.
+    async fn claim_if_restored(&mut self, repository: &str, layers: &Layers) -> Result<(), PgError> {
+        let claim = self.newcomer(repository).await?;
+        if claim.withheld { self.store(claim, layers).await } else { Ok(()) }
     }
 
     /// A cluster keeps its ID when it moves to another stanza. The bootstrap of a restored one has withheld the stanza.
@@ -285,6 +302,10 @@ fn no_claim() -> Result<Ownership, PgError> {
     Ok(Ownership { id, repository, term: 0, withheld: false, rival: None, take_over: false, record_error: None })
 }
 
+fn writer(name: &MemberName, host: &str) -> String {
+    format!("{name} at {host}")
+}
+
 fn record(
     own: &Ownership,
     others: &[ClusterRecord],
@@ -299,7 +320,7 @@ fn record(
         term: own.term,
         seen: others.iter().filter(|_| own.term > 0).map(|other| other.id.clone()).collect(),
         cluster: report.scope.clone(),
-        leader: format!("{} at {}", report.name, postgres.connect_address.0),
+        leader: writer(&report.name, &postgres.connect_address.0),
         history,
         roles: logins.map(|login| login?.username.clone()),
         configuration: layers.dynamic.clone(),

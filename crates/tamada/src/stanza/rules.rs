@@ -1,6 +1,8 @@
 //! Whether this cluster owns its stanza, given the other clusters' records. No I/O and no clock.
 
-use tamada_wire::stanza::{ClusterRecord, Ownership, Rival};
+use std::collections::BTreeSet;
+
+use tamada_wire::stanza::{ClusterRecord, History, Ownership, Rival};
 
 /// What a cluster that has asked for the stanza has observed since.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -13,6 +15,30 @@ pub enum Wait {
 
 /// The first owner of a stanza. Two clusters can both begin with it, so it displaces no other.
 const FIRST_TERM: u64 = 1;
+
+/// The claim with the owner's ID and term, if that record is this cluster's own from before the DCS was lost or restored:
+/// one of its `members` wrote it, on its present `history`. A successor on the same addresses has another history, and
+/// the original of a restored cluster an earlier one. `None` until the history is known.
+pub fn recognize(
+    own: Ownership,
+    records: &[ClusterRecord],
+    members: &BTreeSet<String>,
+    history: Option<&History>,
+) -> Option<Ownership> {
+    let is_undecided = !own.withheld && own.rival.is_none();
+    let owner = ClusterRecord::owner(records).filter(|it| is_undecided && it.term > own.term);
+    let Some((owner, theirs)) = owner.and_then(|it| Some((it, it.history.as_ref()?))) else { return Some(own) };
+    let earlier = records.iter().find(|record| record.id == own.id).and_then(|record| record.history.as_ref());
+    let is_own = members.contains(&owner.leader)
+        && earlier.is_none_or(|earlier| continues(theirs, earlier))
+        && continues(history?, theirs);
+    Some(if is_own { Ownership { id: owner.id.clone(), term: owner.term, take_over: false, ..own } } else { own })
+}
+
+fn continues(later: &History, earlier: &History) -> bool {
+    let rest = later.ancestors.strip_prefix(&earlier.ancestors[..]);
+    rest.is_some_and(|rest| rest.first().map_or(later.timeline, |(timeline, _)| *timeline) == earlier.timeline)
+}
 
 pub fn next(own: &Ownership, others: &[ClusterRecord], wait: Wait) -> Ownership {
     let (owner, own) = (ClusterRecord::owner(others), own.clone());
@@ -97,6 +123,28 @@ mod tests {
         assert_eq!(after(&own(0, false), &[record("a", 1, &["m"])], Wait::Running), (0, false, Some(false)));
         assert_eq!(after(&own(1, false), &[record("z", 1, &[]), record("y", 0, &[])], Wait::Over), (1, false, None));
         assert_eq!(after(&own(1, false), &[record("a", 2, &[])], Wait::Running), (0, true, Some(true)));
+    }
+
+    #[test]
+    fn a_cluster_knows_its_own_record_when_the_dcs_has_forgotten_it() {
+        let history = |ids: &[u32]| {
+            let (timeline, ancestors) = ids.split_last().unwrap();
+            History { timeline: *timeline, ancestors: ancestors.iter().map(|id| (*id, format!("0/{id}"))).collect() }
+        };
+        let on = |id, term, ids: &[u32]| ClusterRecord { history: Some(history(ids)), ..record(id, term, &[]) };
+        let (members, ours) = (BTreeSet::from(["db1".to_owned()]), history(&[1, 2, 3]));
+        let id = |own, records: &[ClusterRecord]| recognize(own, records, &members, Some(&ours)).unwrap().id;
+
+        let records = [on("m", 1, &[1]), on("later", 2, &[1, 2])];
+        let resumed = Ownership { id: "later".to_owned(), ..own(2, false) };
+        assert_eq!(recognize(own(1, false), &records, &members, Some(&ours)), Some(resumed), "a restored DCS");
+        assert_eq!(id(own(0, false), &records[1..]), "later", "a lost DCS");
+        assert_eq!(recognize(own(1, false), &records, &members, None), None);
+
+        assert_eq!(id(own(0, true), &records[1..]), "m", "a drill on the same addresses");
+        assert_eq!(id(own(1, false), &[on("successor", 2, &[1, 2, 23])]), "m");
+        assert_eq!(id(own(2, false), &[on("m", 2, &[1, 2, 3]), on("original", 3, &[1, 2])]), "m");
+        assert_eq!(id(own(0, false), &[ClusterRecord { leader: "other site".to_owned(), ..on("a", 1, &[1]) }]), "m");
     }
 
     #[test]

@@ -151,6 +151,7 @@ fn a_site_that_is_promoted_again_asks_for_the_stanza_that_the_other_has_used() {
     // What a promoted site with this repository writes after its wait.
     let mut second = first.clone();
     (second["id"], second["term"], second["seen"]) = (json!("south"), json!(2), json!([first["id"]]));
+    second["leader"] = json!("a at south");
     fs::write(file.with_file_name("tamada-south.json"), second.to_string()).unwrap();
     swap(&south, &north);
     let (_, third) = wait("north has read that record", || record_with_term(0));
