@@ -146,6 +146,20 @@ impl Attempt<'_> {
         Ok(self.postgres.repository_reader(checked.postgres))
     }
 
+    /// The cluster may have moved to a stanza that cannot be read just now, so the restore does not go on without it.
+    async fn records_of(&self, stanza: &str) -> Result<Vec<ClusterRecord>, StoppedRecovery> {
+        let reader = self.reader(stanza)?;
+        match records(&reader).await {
+            Ok(records) => Ok(records),
+            Err(_) if reader.has_nothing_to_restore().await => Ok(Vec::new()),
+            Err(error) => {
+                let otherwise = edit(&self.method, "set stanza: NAME");
+                let hint = format!("the agent keeps trying. If that stanza is not the one to restore, {otherwise}");
+                Err(stopped(format!("cannot read the stanza {stanza}: {}", error.with_causes()), hint))
+            }
+        }
+    }
+
     /// A successor continues the stanza of its name, or the one to which a cluster of its name has moved. A copy takes
     /// the only one.
     async fn choose_stanza(&self) -> Result<String, StoppedRecovery> {
@@ -159,8 +173,7 @@ impl Attempt<'_> {
         }
         let mut found: Vec<(&String, Option<ClusterRecord>)> = Vec::new();
         for stanza in all.iter().filter(|_| self.source.stanza.is_none()) {
-            // Another cluster's stanza may have another passphrase.
-            let records = records(&self.reader(stanza)?).await.unwrap_or_default();
+            let records = self.records_of(stanza).await?;
             let (owner, is_own) = (ClusterRecord::owner(&records), own == Some(stanza.as_str()));
             let has_same_name = owner.is_some_and(|owner| {
                 owner.cluster == self.layers.checked.postgres.scope && !restored::is_isolated(&owner.configuration)

@@ -72,6 +72,16 @@ impl Postgres {
         Ok(reader.files.values().map(|file| file.text.clone()).collect())
     }
 
+    /// Whether the stanza is empty or has another passphrase. No later attempt could read it, unlike after other errors.
+    pub async fn has_nothing_to_restore(&self) -> bool {
+        let info = async { self.repository()?.run(&["info", "--output=json"]).await };
+        // The message quotes the bytes that were read, so the output need not be valid JSON.
+        info.await.is_ok_and(|text| {
+            ["[CryptoError] ", "[FormatError] "].iter().any(|error| text.contains(error))
+                || serde_json::from_str(&text).is_ok_and(|info| super::info::lacks_stanza(&info))
+        })
+    }
+
     /// Works also while the stanza is withheld, and without a data directory.
     pub async fn write_record(&self, id: &str, text: String) -> Result<(), PgError> {
         let (config, id) = (self.config(), id.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));

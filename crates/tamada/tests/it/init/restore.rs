@@ -93,7 +93,21 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
 
         // The command for a real recovery, while production runs and writes nothing.
         hosts.succeeds(1, &format!("tamada init --name main stg=10.0.0.2 --backup-repo {repo} --restore"));
-        install(&mut hosts, 1, "main/stg");
+        let gate = hosts.home(1).join("gate").display().to_string();
+        let script = format!("#!/bin/sh\nuntil [ -e {gate}.open ]; do sleep 0.2; done");
+        hosts.succeeds(1, &format!("echo '{script}' >{gate}; chmod +x {gate}"));
+        hosts.succeeds(1, &format!("sed -i 's|^  method: repository|&\\n  post_bootstrap: {gate}|' main/stg/*.yml"));
+        hosts.succeeds(1, &hosts.install_command(1, "main/stg"));
+        // The cluster may have moved to a stanza that cannot be read, but not to an empty or an encrypted one.
+        let others = "for name in empty sealed denied; do mkdir archive/$name backup/$name; done; \
+                      echo Salted__ | tee backup/sealed/backup.info backup/denied/backup.info; chmod 0 backup/denied";
+        hosts.succeeds(1, &format!("cd {repo}; {others}"));
+        hosts.start(1);
+        shows(&hosts, 1, "tamadactl why", "cannot read the stanza denied");
+        hosts.succeeds(1, &format!("chmod 700 {repo}/backup/denied"));
+        // The claim is in the DCS before the bootstrap ends, and so before any replica could be promoted.
+        shows(&hosts, 1, "tamadactl doctor", "stanza-pending");
+        hosts.succeeds(1, &format!("touch {gate}.open; cd {repo}; rm -r */empty */sealed */denied"));
         hosts.wait_for_replicas(1, 0);
         sql(&hosts, 1, "delete from t; select pg_switch_wal()");
         let doctor = shows(&hosts, 1, "tamadactl doctor", "stanza-conflict");
@@ -103,6 +117,17 @@ fn a_drill_leaves_the_backups_alone_even_with_the_wrong_command() {
         hosts.succeeds(1, "tamadactl backups stanza --copy --force");
         let state = "select current_setting('archive_mode'), current_setting('max_worker_processes')";
         assert_eq!(sql(&hosts, 1, state), "off|0");
+        // WAL that this member has kept for the archive as a former primary is dropped.
+        let system = sql(&hosts, 1, "select system_identifier from pg_control_system()");
+        let (kept, file) = (format!("{}.unarchived/{system}/pg_wal", data(&hosts, 1)), "00000063.history");
+        hosts.cluster.kill_agent(1);
+        hosts.succeeds(
+            1,
+            &format!("mkdir -p {kept}/archive_status; cd {kept}; touch {file} archive_status/{file}.ready"),
+        );
+        hosts.start(1);
+        wait("the kept WAL is gone", || (!std::path::Path::new(&kept).exists()).then_some(()));
+        hosts.wait_for_replicas(1, 0);
         let refusal = hosts.run(1, &format!("tamadactl backups setup --force --repo {repo}")).unwrap_err();
         assert!(refusal.contains("may be production's"), "{refusal}");
         let without_records = |list: &str| list.lines().filter(|it| !it.contains("tamada-")).collect::<String>();
