@@ -5,6 +5,7 @@ use super::tree::Tree;
 use super::{ARCHITECTURE, Violation};
 
 const SUMMARY: &str = "docs/SUMMARY.md";
+const BOOK: &str = "book.toml";
 const MIN_HEADER_WORDS: usize = 5;
 
 pub fn check(tree: &Tree) -> Vec<Violation> {
@@ -81,11 +82,17 @@ fn resolve(from: &str, target: &str) -> String {
     parts.join("/")
 }
 
+/// Whether the book redirects the page's address. Its file then only points to the page that it has become part of.
+fn has_moved(tree: &Tree, path: &str) -> bool {
+    let address = path.strip_prefix("docs").and_then(|page| page.strip_suffix(".md"));
+    address.zip(tree.text(BOOK)).is_some_and(|(address, book)| book.contains(&format!("\n\"{address}.html\" = ")))
+}
+
 /// mdBook leaves out a page that the summary does not list.
 fn unlisted_pages(tree: &Tree) -> Vec<Violation> {
     let listed: Vec<_> = links(tree.text(SUMMARY).unwrap_or_default()).map(|(_, to)| resolve(SUMMARY, to)).collect();
     tree.files("docs/", ".md")
-        .filter(|(path, _)| *path != SUMMARY && !listed.iter().any(|page| page == path))
+        .filter(|(path, _)| *path != SUMMARY && !has_moved(tree, path) && !listed.iter().any(|page| page == path))
         .map(|(path, _)| Violation::about(path, format!("is not listed in {SUMMARY}")))
         .collect()
 }
@@ -131,6 +138,13 @@ mod tests {
     #[test]
     fn every_page_is_in_the_summary() {
         let files = [(SUMMARY, "- [A](./start/a.md)"), ("docs/start/a.md", ""), ("docs/b.md", ""), ("README.md", "")];
+        assert_eq!(violations(unlisted_pages, &files), ["docs/b.md: is not listed in docs/SUMMARY.md"]);
+    }
+
+    #[test]
+    fn a_page_that_has_moved_needs_a_redirect() {
+        let book = (BOOK, "[output.html.redirect]\n\"/a.html\" = \"c.html\"\n\"/b.html#x\" = \"c.html\"\n");
+        let files = [book, ("docs/a.md", ""), ("docs/b.md", "")];
         assert_eq!(violations(unlisted_pages, &files), ["docs/b.md: is not listed in docs/SUMMARY.md"]);
     }
 
