@@ -1,15 +1,16 @@
-//! Checks the documentation: crate headers, links and their anchors, the book's table of contents, and the source paths
-//! in the architecture page.
+//! Checks the documentation: crate headers, links and their anchors, the book's table of contents, the form of
+//! warnings, and the source paths in the architecture page.
 
 use super::tree::Tree;
 use super::{ARCHITECTURE, Violation};
 
 const SUMMARY: &str = "docs/SUMMARY.md";
 const BOOK: &str = "book.toml";
+const WARNING: &str = "> [!CAUTION]";
 const MIN_HEADER_WORDS: usize = 5;
 
 pub fn check(tree: &Tree) -> Vec<Violation> {
-    [crate_headers(tree), broken_links(tree), unlisted_pages(tree), source_paths(tree)].concat()
+    [crate_headers(tree), broken_links(tree), unlisted_pages(tree), warnings(tree), source_paths(tree)].concat()
 }
 
 fn crate_headers(tree: &Tree) -> Vec<Violation> {
@@ -97,6 +98,16 @@ fn unlisted_pages(tree: &Tree) -> Vec<Violation> {
         .collect()
 }
 
+/// Only lost data and two primaries get a box, so that it stands out. GitHub shows none that is indented or has a title.
+fn warnings(tree: &Tree) -> Vec<Violation> {
+    let message = format!("the only box is `{WARNING}`, on a line of its own and not indented");
+    tree.files("", ".md")
+        .flat_map(|(path, text)| prose(text).map(move |(number, line)| (path, number, line)))
+        .filter(|(_, _, line)| line.trim_start().starts_with("> [!") && *line != WARNING)
+        .map(|(path, number, _)| Violation::at(path, number, &message))
+        .collect()
+}
+
 /// Paths in backticks must exist. A path with `*`, `…` or a space is a pattern and is not checked.
 fn source_paths(tree: &Tree) -> Vec<Violation> {
     let is_path = |text: &&str| {
@@ -146,6 +157,15 @@ mod tests {
         let book = (BOOK, "[output.html.redirect]\n\"/a.html\" = \"c.html\"\n\"/b.html#x\" = \"c.html\"\n");
         let files = [book, ("docs/a.md", ""), ("docs/b.md", "")];
         assert_eq!(violations(unlisted_pages, &files), ["docs/b.md: is not listed in docs/SUMMARY.md"]);
+    }
+
+    #[test]
+    fn warnings_have_one_form() {
+        let count = |page: &str| violations(warnings, &[("docs/x.md", page)]).len();
+        assert_eq!(count("> [!CAUTION]\n> Commits are lost.\n"), 0);
+        assert_eq!(count("> [!NOTE]\n> It restarts.\n"), 1);
+        assert_eq!(count("1. A step\n\n   > [!CAUTION]\n   > Commits are lost.\n"), 1);
+        assert_eq!(count("> [!CAUTION] Commits are lost.\n"), 1);
     }
 
     #[test]
