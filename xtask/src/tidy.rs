@@ -6,6 +6,7 @@
 mod cases;
 mod dependencies;
 mod docs;
+mod figures;
 mod lines;
 mod lints;
 mod tree;
@@ -66,6 +67,7 @@ pub fn run(root: &Path) -> ExitCode {
 
 fn check_all(root: &Path) -> io::Result<Vec<Violation>> {
     let tree = Tree::read(root)?;
+    println!("{}", figures::table(&tree));
     let mut violations = dependencies::check(&tree, &dependencies::metadata(root)?);
     violations.extend(CHECKS.iter().flat_map(|check| check(&tree)));
     violations.sort();
