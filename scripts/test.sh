@@ -21,6 +21,12 @@ if [ -z "${TMPDIR:-}" ] && [ -w /dev/shm ] && ! findmnt --mountpoint /dev/shm --
 fi
 tests_environment
 
+marks=$(mktemp)
+junit=target/nextest/default/junit.xml
+rm -f "$junit"
+phase_ends() { printf '%s\t%s\t%s\n' "$SECONDS" "$(head -n 1 /proc/stat)" "$1" >>"$marks"; }
+phase_ends "the start"
+
 run_tests() {
   if cargo nextest --version >/dev/null 2>&1; then
     # Whole clusters mostly wait; who computes takes two places (.config/nextest.toml).
@@ -80,10 +86,11 @@ if [ "${1:-}" = --all ]; then
 fi
 wait "$build"
 wait "$dcs_installation" || fail "The DCS servers for the tests could not be installed; see above."
+phase_ends "the build, and downloads beside it"
 
 # The tests leave processor time unused, so the linters run beside them at idle priority.
 lints_log=$(mktemp)
-trap 'rm -f "$lints_log"' EXIT
+trap 'rm -f "$lints_log" "$marks"' EXIT
 (
   chrt --idle --pid 0 "$BASHPID"
   scripts/lint.sh
@@ -93,10 +100,14 @@ lints=$!
 
 result=0
 run_tests || result=$?
+phase_ends "the tests, and linters beside them"
 if ! wait "$lints"; then
   cat "$lints_log"
   fail "The linters failed; their output is above."
 fi
+phase_ends "the rest of the linters"
 # After the others, because it keeps both cores busy, and allows no stray error.
 step scripts/test-drivers.sh || result=$?
+phase_ends "applications on real drivers"
+step scripts/test-report.py "$marks" "$junit"
 exit "$result"

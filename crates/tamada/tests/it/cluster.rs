@@ -12,7 +12,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::mpsc;
+use std::sync::{Once, mpsc};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -40,6 +40,8 @@ pub struct TestCluster {
     source: Option<String>,
     timing: Timing,
     user: User,
+    created_at: Instant,
+    was_up: Once,
 }
 
 /// In seconds.
@@ -152,6 +154,7 @@ impl TestCluster {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let base = std::env::temp_dir().join(format!("tamada-cluster-{process}-{number}"));
+        let created_at = clock();
         let _ = fs::remove_dir_all(&base);
         fs::create_dir_all(&base).expect("a temporary directory");
         // Copied by `cp`: a child forked by another test could inherit a descriptor open for writing, and exec would
@@ -173,7 +176,8 @@ impl TestCluster {
             })
             .collect();
         let dcs = TestDcs::new(kind, &testbed, count);
-        let mut cluster = Self { base, dcs, members, testbed, source: None, timing, user };
+        let mut cluster =
+            Self { base, dcs, members, testbed, source: None, timing, user, created_at, was_up: Once::new() };
         cluster.write_configurations("");
         cluster.start_dcs();
         cluster
@@ -509,7 +513,7 @@ impl TestCluster {
 
     /// Waits for a primary and `others` streaming replicas, and returns the primary.
     pub fn wait_for_cluster(&self, others: usize) -> usize {
-        wait("one primary and its replicas", || {
+        let leader = wait("one primary and its replicas", || {
             let leader = self.leader()?;
             let primary = self.status(leader)?["role"] == "primary";
             let streaming = (0..self.members.len())
@@ -517,7 +521,19 @@ impl TestCluster {
                 .filter(|index| self.status(*index).is_some_and(|status| status["replication_state"] == "streaming"))
                 .count();
             (primary && streaming >= others).then_some(leader)
-        })
+        });
+        self.note_first_start();
+        leader
+    }
+
+    /// The setup ends when the cluster is up for the first time, unless a later [`Self::note_setup`] says otherwise.
+    pub fn note_first_start(&self) {
+        self.was_up.call_once(|| self.note_setup());
+    }
+
+    /// For the report of `make test`.
+    pub fn note_setup(&self) {
+        eprintln!("the setup took {:.1} s", self.created_at.elapsed().as_secs_f64());
     }
 
     /// Waits until every member has read the failsafe topology.

@@ -59,6 +59,7 @@ impl Hosts {
             hosts.succeeds(2, "tamadactl edit-config --force -p work_mem=7MB");
             hosts.start(first_leader);
             hosts.wait_for_replicas(0, 1);
+            hosts.cluster.note_setup();
             test(hosts);
         });
     }
@@ -151,12 +152,14 @@ impl Hosts {
 
     /// Waits until `host` sees a leader and this many streaming quorum standbys, and returns the leader's name.
     pub fn wait_for_replicas(&self, host: usize, count: usize) -> String {
-        wait(&format!("a leader and {count} streaming quorum standbys"), || {
+        let leader = wait(&format!("a leader and {count} streaming quorum standbys"), || {
             let table = self.run(host, "tamadactl list").ok()?;
             let leader = table.lines().find(|line| line.contains("Leader") && line.contains("running"))?;
             let standbys = table.lines().filter(|line| line.contains("Quorum Standby") && line.contains("streaming"));
             (standbys.count() == count).then(|| leader.split('|').nth(1).unwrap().trim().to_owned())
-        })
+        });
+        self.cluster.note_first_start();
+        leader
     }
 
     /// The disk of the machine that runs the tests is not the cluster's fault.
