@@ -100,7 +100,6 @@ fn each_repository_is_verified_expired_and_listed_without_the_other() {
 }
 
 #[test]
-#[ignore = "make test-all"]
 fn whatever_keeps_the_newest_commit_from_being_restored_is_reported_and_cured() {
     let cluster = with_two_repositories();
     cluster.configure(0, &json!({"backup": {"schedule": {"full": "0 0 29 2 *"}}}));
