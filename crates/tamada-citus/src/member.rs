@@ -106,7 +106,7 @@ pub fn scope_of(group: Group, own: &DcsScope) -> DcsScope {
 }
 
 fn is_running_leader(report: &Report) -> bool {
-    report.is_locked(tamada_clock::mono()) && report.role == Role::Primary && report.state == State::Running
+    report.is_locked(tamada_net::clock::mono()) && report.role == Role::Primary && report.state == State::Running
 }
 
 pub fn accepts_writes(report: &Report) -> bool {

@@ -37,7 +37,7 @@ pub struct Pause(Arc<Shared>);
 
 impl Drop for Pause {
     fn drop(&mut self) {
-        self.0.stop_ended.send_replace(Some(tamada_clock::mono()));
+        self.0.stop_ended.send_replace(Some(tamada_net::clock::mono()));
     }
 }
 

@@ -11,10 +11,10 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tamada_api::client::Client;
 use tamada_api::client::member::endpoint;
-use tamada_clock as clock;
 use tamada_config::Layers;
 use tamada_diagnose::{DcsNodeHealth, Explanation, Inspector};
 use tamada_model::{Cluster, MemberName};
+use tamada_net::clock;
 use tokio::time::{sleep, timeout};
 
 use crate::overview::{self, Checkup, Facts};

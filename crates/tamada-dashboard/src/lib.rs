@@ -20,10 +20,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tamada_api::server::DashboardReply;
-use tamada_clock as clock;
 use tamada_config::Layers;
 use tamada_model::citus::with_group_option;
 use tamada_model::{Mono, Report};
+use tamada_net::clock;
 use tamada_wire::events::EventList;
 use tokio::sync::watch;
 use tracing::subscriber::NoSubscriber;

@@ -192,7 +192,7 @@ impl SharedLock {
     }
 
     fn next_record(&self, ttl: Option<Duration>) -> String {
-        self.known().next_record(ttl, tamada_clock::now().wall.micros().try_into().unwrap_or(0))
+        self.known().next_record(ttl, tamada_net::clock::now().wall.micros().try_into().unwrap_or(0))
     }
 }
 

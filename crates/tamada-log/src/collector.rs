@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-use tamada_clock as clock;
 use tamada_model::LogConfig;
+use tamada_net::clock;
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record as SpanValues};
 use tracing::subscriber::Interest;

@@ -1,8 +1,8 @@
 //! Formats a record as a plain, a JSON or a console line.
 
 use jiff::tz::TimeZone;
-use tamada_clock as clock;
 use tamada_model::{LogConfig, Wall};
+use tamada_net::clock;
 
 use super::console::Console;
 use super::json::Fields;

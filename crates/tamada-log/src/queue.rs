@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tamada_clock as clock;
 use tamada_model::LogLevel;
+use tamada_net::clock;
 
 use super::record::Record;
 use super::writer::Setup;

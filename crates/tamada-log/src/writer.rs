@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use tamada_clock as clock;
 use tamada_model::citus::with_group_option;
 use tamada_model::{LogConfig, LogLevel};
+use tamada_net::clock;
 
 use super::LogError;
 use super::destination::{Destination, Target};

@@ -1,9 +1,33 @@
-//! Clocks and deadlines.
+//! The system's clocks, and deadlines.
 
 use std::time::Duration;
 
-pub use tamada_clock::{boottime, mono};
+use rustix::time::{ClockId, clock_gettime};
+use tamada_model::{Mono, Now, Wall};
 use tokio::time::Instant;
+
+/// The time since boot on `CLOCK_BOOTTIME`, which never steps and keeps running while the host is suspended.
+pub fn boottime() -> Duration {
+    let time = clock_gettime(ClockId::Boottime);
+    Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
+}
+
+/// [`boottime`] as the type that leases are counted in.
+pub fn mono() -> Mono {
+    Mono::new(boottime())
+}
+
+/// Both clocks, read one after the other.
+pub fn now() -> Now {
+    let (mono, wall) = (mono(), clock_gettime(ClockId::Realtime));
+    Now { mono, wall: Wall::from_micros(wall.tv_sec * 1_000_000 + wall.tv_nsec / 1000) }
+}
+
+/// `CLOCK_MONOTONIC` in microseconds, which systemd compares with its own reading. Nothing else uses this clock.
+pub fn monotonic_micros() -> i64 {
+    let now = clock_gettime(ClockId::Monotonic);
+    now.tv_sec * 1_000_000 + now.tv_nsec / 1000
+}
 
 /// The instant by which an operation must finish.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -47,7 +71,7 @@ impl Stopwatch {
 
 /// Wall-clock seconds since 1970, for expiry times that other hosts check.
 pub fn unix_seconds() -> u64 {
-    u64::try_from(tamada_clock::now().wall.micros() / 1_000_000).unwrap_or(0)
+    u64::try_from(now().wall.micros() / 1_000_000).unwrap_or(0)
 }
 
 #[cfg(test)]

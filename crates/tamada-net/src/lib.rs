@@ -1,4 +1,5 @@
-//! I/O that several crates share: TLS, certificate reload, addresses, DNS, the HTTP(S) client, and replacing a file.
+//! I/O that several crates share: the clocks, TLS, certificate reload, addresses, DNS, the HTTP(S) client, and
+//! replacing a file.
 
 pub mod address;
 pub mod clock;

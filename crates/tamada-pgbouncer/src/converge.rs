@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use tamada_clock as clock;
 use tamada_config::Layers;
 use tamada_dcs::DcsError;
 use tamada_model::{MemberName, Mono, Report, Role};
+use tamada_net::clock;
 use tamada_net::clock::Deadline;
 use tokio::time::sleep;
 

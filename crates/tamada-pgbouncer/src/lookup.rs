@@ -6,9 +6,9 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_clock as clock;
 use tamada_config::Layers;
 use tamada_model::{Report, Secret, Wall};
+use tamada_net::clock;
 use tamada_postgres::pooler::{AccessError, LOOKUP_FUNCTION, PoolerAccess};
 use tamada_postgres::{ConnInfo, Session};
 use tokio::time::sleep;

@@ -7,9 +7,9 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_clock as clock;
 use tamada_config::PgBouncerConfig;
 use tamada_dcs::DcsError;
+use tamada_net::clock;
 use tamada_net::clock::Deadline;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{ChildStdin, ChildStdout, Command};

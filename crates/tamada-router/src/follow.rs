@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::client::Client;
-use tamada_clock::mono;
 use tamada_model::{Member, MemberName, Mono, WatchedHost};
+use tamada_net::clock::mono;
 use tamada_net::silence::{Host, HostWatch, Liveness};
 use tamada_wire::rest::TopologyDocument;
 use tokio::sync::mpsc;

@@ -1,6 +1,7 @@
 //! Test helpers that several crates share: certificates, race-free ports and scripts, a name with several addresses,
 //! member names, skipping, and real DCS servers.
 
+mod clock;
 mod names;
 mod pki;
 mod pool;

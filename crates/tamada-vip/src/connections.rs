@@ -14,7 +14,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use tamada_clock as clock;
+use tamada_net::clock;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 

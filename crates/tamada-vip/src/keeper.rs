@@ -7,8 +7,8 @@ use std::io;
 use std::time::Duration;
 
 use futures_util::{FutureExt, Stream, StreamExt};
-use tamada_clock as clock;
 use tamada_model::Mono;
+use tamada_net::clock;
 use tokio::sync::watch;
 
 use crate::address::VirtualIp;

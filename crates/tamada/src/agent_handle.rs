@@ -8,9 +8,9 @@ use tamada_api::metrics::{self, Page};
 use tamada_api::server::{
     AgentHandle, CatalogFuture, CheckFuture, CitusView, DashboardReply, EventsRequest, Inquiry, ReplyFuture,
 };
-use tamada_clock as clock;
 use tamada_dashboard::Dashboard;
 use tamada_model::{CatalogDepth, Cluster, Document, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
+use tamada_net::clock;
 use tamada_postgres::Postgres;
 use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
 use tamada_wire::hba::HbaStatus;

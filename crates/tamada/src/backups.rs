@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::client::Client;
-use tamada_clock as clock;
 use tamada_config::Layers;
 use tamada_dcs::{AuxiliaryKey, Dcs, WriteResult};
 use tamada_model::{AgentId, Cluster, KeyVersion, Mono, Report, Role, State, Versioned, WalPoint, Wall};
+use tamada_net::clock;
 use tamada_postgres::Postgres;
 use tamada_wire::backup_tasks::{BackupTasks, Task};
 use tokio::sync::watch;

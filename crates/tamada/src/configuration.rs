@@ -159,7 +159,7 @@ impl Configuration {
 
     /// The configuration with which this member bootstraps a cluster from a repository.
     pub fn adopt_restored(&mut self, Restored { configuration, roles }: Restored) -> Change {
-        let generation = tamada_clock::now().wall.micros().unsigned_abs();
+        let generation = tamada_net::clock::now().wall.micros().unsigned_abs();
         let secrets = roles.map(|names| restored::role_secrets(&names, generation)).unwrap_or_default();
         let Resolved { in_force, warnings, .. } = resolve(&configuration, &self.layers.dynamic);
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));

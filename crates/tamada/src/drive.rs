@@ -6,10 +6,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_clock as clock;
 use tamada_core::{Agent, Event, Exit, RequestId};
 use tamada_log as log;
 use tamada_model::{Cluster, Code, Duplicate, LogConfig, Request, RestApiConfig};
+use tamada_net::clock;
 use tokio::sync::{mpsc, watch};
 
 use crate::agent_handle::PendingRequest;

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use tamada_api::client::Client;
-use tamada_clock as clock;
 use tamada_core::types::status_message::NO_ACTION;
 use tamada_core::{Command, DcsWrite, Effect, Event, Exit, JobId, Note, NoteLevel, RequestId, WriteOutcome};
 use tamada_dcs::{Dcs, Grant, Renewal, WriteResult};
@@ -17,6 +16,7 @@ use tamada_model::{
     Cluster, FailoverRequest, Job, JobEnd, MemberName, Mono, Reply, Report, Role, Severity, SlotPlan, State,
     UpgradeTask, Upstream,
 };
+use tamada_net::clock;
 use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, PgError, Postgres};
 use tamada_wire::keys::failsafe_document;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::client::Client;
-use tamada_clock as clock;
 use tamada_core::{CompareWith, Event, Fact, FailsafeAcks, Gathered, PeerQuery};
 use tamada_dcs::Dcs;
 use tamada_model::{
     Cluster, Divergence, Live, MemberName, PeerResponse, PostgresFacts, ReadError, RecoveryMatch, Report, Role,
     Timeline, Upstream,
 };
+use tamada_net::clock;
 use tamada_net::clock::Deadline;
 use tamada_postgres::{Postgres, ProbeOptions};
 use tamada_wire::backup_tasks::BackupTasks;

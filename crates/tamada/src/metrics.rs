@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_api::metrics::{Histogram, Kind, Page};
-use tamada_clock as clock;
 use tamada_core::DcsWrite;
 use tamada_dcs::WriteResult;
 use tamada_model::{Cluster, GuardStatus, MemberName, Mono, Now, PotentialLoss, Report};
+use tamada_net::clock;
 use tokio::sync::watch;
 
 use archive::Archive;

@@ -12,11 +12,10 @@ mod rules;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tamada_clock as clock;
 use tamada_dcs::{Dcs, LockResult, WriteResult};
 use tamada_model::{AgentId, Cluster, Member, MemberName, Report};
 use tamada_net::clock::Deadline;
-use tamada_net::locked;
+use tamada_net::{clock, locked};
 
 pub use claimant::{Attempt, Claimant, inspect};
 pub use duplicates::DuplicateLog;

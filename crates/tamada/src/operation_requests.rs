@@ -29,7 +29,7 @@ pub async fn upgrade(store: &dyn Dcs, dcs: &DcsConfig, request: &UpgradeRequest,
     }
     let dry_run = matches!(request, UpgradeRequest::Start(start) if start.dry_run);
     write(store, dry_run, settings.retry_timeout, |cluster| {
-        let next = tamada_core::next_upgrade(request, cluster, settings, tamada_clock::now().wall);
+        let next = tamada_core::next_upgrade(request, cluster, settings, tamada_net::clock::now().wall);
         next.map(|upgrade| Operation::Upgrade(Box::new(upgrade)))
     })
     .await

@@ -6,12 +6,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use tamada_clock as clock;
 use tamada_config::restored::{self, Former, Restored, Source};
 use tamada_config::{Layers, backup_repository, format_errors};
 use tamada_model::{
     Catalog, CatalogDepth, Lsn, RecoveryTarget, RestorePlan, RestoreRequest, StoppedRecovery, Uncovered,
 };
+use tamada_net::clock;
 use tamada_postgres::{BackedUpSettings, PgError, PlannedRestore, Postgres, RecordReader};
 use tamada_wire::events::one_line;
 use tamada_wire::stanza::ClusterRecord;

@@ -7,10 +7,10 @@ pub mod witness;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_clock as clock;
 use tamada_config::Layers;
 use tamada_dcs::{AuxiliaryKey, Dcs, WriteResult};
 use tamada_model::{Cluster, DcsConfig, Roster};
+use tamada_net::clock;
 use tamada_wire::keys::roster_json;
 use tokio::sync::watch;
 

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
-use tamada_clock as clock;
 use tamada_config::Layers;
 use tamada_dcs::{AuxiliaryKey, Dcs, WriteResult};
 use tamada_model::{Cluster, Lsn, MemberName, Mono, Report, SystemId, Timeline, Versioned};
+use tamada_net::clock;
 use tamada_net::clock::Deadline;
 use tamada_postgres::{PgError, Postgres, RecordReader};
 use tamada_wire::backup_tasks::BackupTasks;

@@ -44,8 +44,9 @@ impl BootTimer {
 
 #[cfg(test)]
 mod tests {
+    use tamada_net::clock;
+
     use super::*;
-    use tamada_clock as clock;
 
     #[tokio::test]
     async fn expires_at_its_deadline_and_ignores_an_abandoned_one() {

@@ -251,7 +251,7 @@ async fn try_on_members(
     keys: Option<&Entry>,
 ) -> Result<Trials, Failure> {
     let request = trial_request(ctx, repository, keys)?;
-    let first_mark = tamada_clock::now().wall.micros().unsigned_abs();
+    let first_mark = tamada_net::clock::now().wall.micros().unsigned_abs();
     let (mut trials, mut failure) = (Trials::new(), None);
     for (mark, &(name, member)) in (first_mark..).zip(members) {
         ctx.console.print(format_args!("Trying the repository on {name}"));

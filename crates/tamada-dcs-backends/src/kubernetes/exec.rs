@@ -144,7 +144,7 @@ impl Plugin {
     }
 
     fn record(&self, result: Result<Issued, ExecError>) {
-        let now = tamada_clock::now();
+        let now = tamada_net::clock::now();
         self.state.send_modify(|state| {
             (state.is_running, state.is_awaited, state.last_run_ended) = (false, false, Some(now.mono));
             state.consecutive_failures = if result.is_ok() { 0 } else { state.consecutive_failures.saturating_add(1) };

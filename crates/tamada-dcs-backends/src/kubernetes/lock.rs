@@ -98,7 +98,7 @@ impl Kubernetes {
                 return Plan::Conflict;
             }
             let stored = state.lock.stored();
-            let mut record = next_record(stored, own, &self.me, seconds, tamada_clock::now().wall);
+            let mut record = next_record(stored, own, &self.me, seconds, tamada_net::clock::now().wall);
             if let Some(tenure) = tenure.filter(|tenure| tenure.replaces == *stored) {
                 record.acquire_time.clone_from(&tenure.acquire_time);
             }

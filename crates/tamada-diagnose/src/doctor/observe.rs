@@ -144,7 +144,7 @@ pub async fn observe(target: &Target, age: TrialAge) -> Observed {
 
 /// A chain needs all of its certificates. A CA file may keep expired roots beside their successors.
 async fn expired_certificate(config: &DcsConfig) -> Option<(PathBuf, Wall)> {
-    let (files, now) = (config.tls_files(), tamada_clock::now().wall);
+    let (files, now) = (config.tls_files(), tamada_net::clock::now().wall);
     let expired = move |file: Option<PathBuf>, deciding: fn(Wall, Wall) -> Wall| {
         let at = expiry_times(file.as_ref()?).ok()?.into_iter().reduce(deciding)?;
         (at < now).then_some((file?, at))
@@ -314,13 +314,13 @@ pub fn elapsed(earlier: Wall, later: Wall) -> Duration {
 /// `POST` also returns the restricted facts. A caller that may not write gets the rest with `GET`.
 async fn diagnose(client: &Client, name: &MemberName, key: &Member, age: TrialAge) -> Result<Diagnosed, String> {
     let path = format!("{DIAGNOSTICS_PATH}?fresh={}", age == TrialAge::Fresh);
-    let mut requested_at = tamada_clock::now().wall;
+    let mut requested_at = tamada_net::clock::now().wall;
     let mut response = send(client, key, Method::POST, &path, DIAGNOSTICS_TIMEOUT).await?;
     if matches!(response.status, 401 | 403) {
-        requested_at = tamada_clock::now().wall;
+        requested_at = tamada_net::clock::now().wall;
         response = send(client, key, Method::GET, DIAGNOSTICS_PATH, DIAGNOSTICS_TIMEOUT).await?;
     }
-    let answered_at = tamada_clock::now().wall;
+    let answered_at = tamada_net::clock::now().wall;
     let facts = serde_json::from_slice(&response.body).and_then(serde_json::from_value::<Diagnostics>).ok();
     match facts {
         Some(facts) if facts.member == name.as_str() => Ok(Diagnosed { facts, requested_at, answered_at }),

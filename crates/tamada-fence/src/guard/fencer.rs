@@ -23,8 +23,8 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
 use rustix::time::{Itimerspec, TimerfdTimerFlags, timerfd_settime};
-use tamada_clock as clock;
 use tamada_model::Mono;
+use tamada_net::clock;
 
 use super::postgres_processes::{PostgresProcesses, Remaining, Targets};
 use super::process::Process;

@@ -18,9 +18,9 @@ use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-use tamada_clock as clock;
 use tamada_core::{Arm, Event, HeldLease, WatchdogState};
 use tamada_model::{Mono, Settings, WatchdogConfig, WatchdogMode};
+use tamada_net::clock;
 use tokio::sync::mpsc;
 
 use device::{Device, Disarm};

@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tamada_clock::mono;
 use tamada_dcs::Dcs;
 use tamada_model::{Cluster, Mono};
+use tamada_net::clock::mono;
 use tamada_net::locked;
 use tamada_wire::rest::TopologyDocument;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tamada_clock::mono;
 use tamada_model::Mono;
+use tamada_net::clock::mono;
 use tokio::net::TcpStream;
 
 use super::handshake::{self, Failure, Outcome, Timeouts};

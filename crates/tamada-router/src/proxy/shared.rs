@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use tamada_clock::mono;
 use tamada_model::Mono;
+use tamada_net::clock::mono;
 use tamada_net::locked;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};

@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tamada_clock::mono;
 use tamada_model::Mono;
+use tamada_net::clock::mono;
 use tamada_net::locked;
 use tokio::sync::{SetOnce, watch};
 

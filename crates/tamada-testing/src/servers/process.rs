@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
-use tamada_clock::mono;
+
+use crate::clock;
 
 /// The timeout of every wait. It is generous, so that a busy machine does not fail a test.
 const LIMIT: Duration = Duration::from_secs(180);
@@ -22,13 +23,13 @@ pub fn program(variable: &str, name: &str) -> PathBuf {
 /// Polls until `check` returns a value, and panics after three minutes.
 #[expect(clippy::disallowed_methods, reason = "polls the state of another process")]
 pub fn wait_until<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    let start = mono();
+    let start = clock::now();
     loop {
         if let Some(found) = check() {
             return found;
         }
-        assert!(mono().since(start) < LIMIT, "timed out after {LIMIT:?} waiting until: {what}");
-        std::thread::sleep((mono().since(start) / 8).clamp(Duration::from_millis(20), Duration::from_millis(500)));
+        assert!(start.elapsed() < LIMIT, "timed out after {LIMIT:?} waiting until: {what}");
+        std::thread::sleep((start.elapsed() / 8).clamp(Duration::from_millis(20), Duration::from_millis(500)));
     }
 }
 

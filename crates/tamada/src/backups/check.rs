@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tamada_clock as clock;
 use tamada_model::{Cure, JobEnd, Mono, RepositoryCheck, SystemId, WalPoint};
+use tamada_net::clock;
 use tamada_postgres::{PgError, Postgres};
 use tamada_wire::backup_tasks::{BackupTasks, Check, Task};
 use tamada_wire::events::one_line;

@@ -4,9 +4,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tamada_clock as clock;
 use tamada_config::Layers;
 use tamada_model::{Mono, Report};
+use tamada_net::clock;
 use tamada_postgres::{ArchiveTrial, PgError, Postgres};
 use tamada_wire::diagnostics::{Login, Trial, Trials, Verdict};
 use tokio::sync::Mutex;

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_clock as clock;
 use tamada_model::Mono;
+use tamada_net::clock;
 use tamada_wire::events::{Channel, Event, word};
 
 use super::{Shared, replace, send};

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_clock as clock;
 use tamada_diagnose::doctor::{CERTIFICATE_WARNING, MAX_ARCHIVE_DELAY, redundancy};
 use tamada_model::{Cluster, Mono};
+use tamada_net::clock;
 use tamada_postgres::Upkeep;
 use tamada_wire::time::ZonedTime;
 use tokio::task::spawn_blocking;

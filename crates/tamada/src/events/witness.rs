@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use tamada_clock as clock;
 use tamada_config::VoterSettings;
 use tamada_config::secrets::Sealed;
+use tamada_net::clock;
 use tamada_raft::{Client, KeyValue, Keys};
 use tamada_wire::events::{Channel, Event, Kind, one_line, word};
 use tamada_wire::keys::{INITIALIZE, MEMBERS, SECRETS};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_clock as clock;
 use tamada_model::Mono;
+use tamada_net::clock;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tamada_api::client::Client;
 use tamada_api::server::Listener;
-use tamada_clock as clock;
 use tamada_config::CheckedConfig;
 use tamada_dcs::{Dcs, DcsError, WriteResult};
 use tamada_model::{AgentId, Cluster, Code, DcsConfig, Duplicate, Member, MemberName, Mono};
+use tamada_net::clock;
 use tamada_postgres::RunningServer;
 
 use super::ownership::Ownership;

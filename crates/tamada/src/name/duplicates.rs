@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tamada_clock as clock;
 use tamada_dcs::{AuxiliaryKey, Dcs};
 use tamada_model::{AgentId, Cluster, Code, Duplicate, MemberName};
+use tamada_net::clock;
 use tamada_wire::keys::{duplicates_json, parse_duplicates};
 
 const TIMEOUT: Duration = Duration::from_secs(2);

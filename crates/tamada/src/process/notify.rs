@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Mutex, PoisonError};
 
-use tamada_clock as clock;
+use tamada_net::clock;
 use tamada_vip_manager::ServiceManager;
 
 pub const SYSTEMD: ServiceManager =

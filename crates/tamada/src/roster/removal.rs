@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_clock as clock;
 use tamada_config::CheckedConfig;
 use tamada_core::{Command, DcsWrite, Effect};
 use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::{CheckpointFirst, Cluster, Job, MemberName, Removal, SlotConsumer, State, Stop, StopMode, Wall};
+use tamada_net::clock;
 use tamada_postgres::{JobHandle, Postgres, ProbeOptions, RunningServer};
 
 use crate::dcs::OpenDcs;

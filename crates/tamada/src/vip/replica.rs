@@ -6,10 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_clock as clock;
 use tamada_core::HeldLease;
 use tamada_dcs::{Dcs, DcsError, LockResult, Renewal, WriteResult};
 use tamada_model::{DcsConfig, DcsScope, DcsTimeouts, MemberName, Mono};
+use tamada_net::clock;
 use tamada_vip::{Capability, Desired, VirtualIp};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
