@@ -4,7 +4,7 @@
 #
 #   DIST_DIR              where to write; default: target/dist
 #   DIST_BINARY           a ready binary to package, instead of a release build
-#   DIST_MANPAGES_BINARY  the same for tamada-manpages, which generates the man pages and completions
+#   DIST_MANPAGES_BINARY  the same for the example manpages, which generates the man pages and completions
 #   DIST_MAINTAINER       the packages' maintainer, as `Name <address>`; default: an address that cannot exist
 #   DIST_HOMEPAGE         the URL of their source; default: none
 set -euo pipefail
@@ -149,8 +149,8 @@ if [ -z "${DIST_BINARY:-}" ]; then
 fi
 if [ -z "${DIST_MANPAGES_BINARY:-}" ]; then
   # It is not packaged, and an unoptimized build takes a fraction of the time.
-  cargo build --profile demo --locked -p tamada-manpages
-  DIST_MANPAGES_BINARY=$target/demo/tamada-manpages
+  cargo build --profile demo --locked -p tamada --example manpages
+  DIST_MANPAGES_BINARY=$target/demo/examples/manpages
 fi
 [ -x "$DIST_BINARY" ] || fail "DIST_BINARY is not a program: $DIST_BINARY"
 found=$(exec -a tamada "$DIST_BINARY" --version)

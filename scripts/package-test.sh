@@ -10,9 +10,9 @@ find_cargo
 
 if [ -z "${DIST_DIR:-}" ]; then
   target=${CARGO_TARGET_DIR:-target}
-  cargo build --locked -p tamada -p tamada-manpages
+  cargo build --locked -p tamada --bin tamada --example manpages
   export DIST_DIR=$target/dist-debug
-  DIST_BINARY=$target/debug/tamada DIST_MANPAGES_BINARY=$target/debug/tamada-manpages DPKG_DEB_COMPRESSOR_TYPE=gzip \
+  DIST_BINARY=$target/debug/tamada DIST_MANPAGES_BINARY=$target/debug/examples/manpages DPKG_DEB_COMPRESSOR_TYPE=gzip \
     scripts/dist.sh
 fi
 dist=$(realpath "$DIST_DIR")

@@ -1,4 +1,4 @@
-//! Reads and validates the configuration: files, environment variables and the dynamic configuration.
+//! Reads and validates the configuration: the command line, files, environment variables and the dynamic configuration.
 //!
 //! [`load`] reads a member's local configuration. [`check`] turns it into typed settings, or into a list of all errors
 //! with their locations. No other crate validates the configuration. Apart from reading and writing configuration
@@ -7,6 +7,7 @@
 mod accept;
 pub mod backup_repository;
 mod check;
+pub mod command_line;
 mod directory;
 pub mod dynamic;
 mod effective;

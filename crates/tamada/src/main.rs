@@ -48,8 +48,8 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use tamada_args::{Action, Program, USAGE};
-use tamada_config::Environment;
+use tamada_config::command_line::{Action, Program, USAGE};
+use tamada_config::{Environment, command_line};
 use tamada_model::AgentVersion;
 
 use generate_config::GenerateError;
@@ -82,7 +82,7 @@ fn main() -> ExitCode {
 }
 
 fn start(program: Program, arguments: Vec<OsString>, name: &str) -> ExitCode {
-    match tamada_args::parse(program, arguments) {
+    match command_line::parse(program, arguments) {
         Ok(Action::Run { config }) => {
             signals::defer();
             tamada_postgres::remember_file_limit();

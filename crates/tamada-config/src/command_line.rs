@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, ArgAction, ArgGroup, Command, ValueHint, value_parser};
-use tamada_config::ListenPorts;
+
+use crate::ListenPorts;
 
 pub const USAGE: &str = "\
 Usage: tamada run [CONFIG]        run the agent that manages PostgreSQL on this host

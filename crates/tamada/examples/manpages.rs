@@ -1,6 +1,6 @@
 //! Writes the man pages and shell completions for `make dist`, from the definitions of the command lines.
 //!
-//! It is a program of its own so that the generators are not linked into `tamada`.
+//! It is an example target, so that the generators are not linked into `tamada`.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use clap::{Arg, ArgAction, Command};
 use clap_complete::Shell;
 use clap_mangen::Man;
-use tamada_args::{Program, grammar};
+use tamada_config::command_line::{Program, grammar};
 use tamada_vip_manager::keys;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -31,16 +31,20 @@ The manual, and a commented sample configuration.
 
 fn main() -> ExitCode {
     let Some(directory) = std::env::args_os().nth(1).map(PathBuf::from) else {
-        eprintln!("Usage: tamada-manpages DIR    writes DIR/man/man1 and the completions, as under /usr/share");
+        eprintln!("Usage: manpages DIR    writes DIR/man/man1 and the completions, as under /usr/share");
         return ExitCode::from(2);
     };
-    match [tamada(), tamada_ctl::definition("tamadactl")].into_iter().try_for_each(|root| write(root, &directory)) {
+    match write_all(&directory) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("cannot write to {}: {error}", directory.display());
             ExitCode::FAILURE
         }
     }
+}
+
+fn write_all(directory: &Path) -> io::Result<()> {
+    [tamada(), tamada_ctl::definition("tamadactl")].into_iter().try_for_each(|root| write(root, directory))
 }
 
 /// `main.rs` of `tamada` selects the subcommand before any parser runs, so the tree exists only here.
@@ -105,4 +109,29 @@ fn write_pages(command: &Command, directory: &Path) -> io::Result<()> {
 fn create(path: &Path) -> io::Result<File> {
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
     File::create(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use tamada_config::command_line::USAGE;
+
+    use super::*;
+
+    #[test]
+    fn every_command_of_the_usage_has_a_page_and_a_completion() {
+        let directory = std::env::temp_dir().join(format!("tamada-manpages-{}", std::process::id()));
+        write_all(&directory).unwrap();
+        let read =
+            |file: &str| fs::read_to_string(directory.join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
+        let words = USAGE.lines().filter_map(|line| line.split_once("tamada ")?.1.split(' ').next());
+        let commands: Vec<_> = words.filter(|word| word.chars().all(|c| c.is_ascii_lowercase())).collect();
+        assert!(commands.contains(&"init"));
+        for command in commands {
+            assert!(read(&format!("man/man1/tamada-{command}.1")).contains(".SH SYNOPSIS"));
+            assert!(read("bash-completion/completions/tamada").contains(&format!("tamada,{command})")), "{command}");
+        }
+        assert!(read("man/man1/tamadactl-store-add.1").contains("tamadactl store add"));
+        assert!(read("zsh/site-functions/_tamadactl").contains("--candidate"));
+        fs::remove_dir_all(&directory).unwrap();
+    }
 }
