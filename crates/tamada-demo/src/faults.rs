@@ -1,7 +1,7 @@
 //! The commands that break and repair a member of the running demo.
 
 use rustix::process::Signal;
-use tamada_postgres::process_table::descendants;
+use tamada_process::table::descendants;
 
 use crate::DemoError;
 use crate::directory::Directory;

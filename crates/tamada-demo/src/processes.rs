@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_net::clock::Deadline;
-use tamada_postgres::process_table;
+use tamada_process::table;
 use tokio::process::Command;
 
 use crate::configuration::{ETCD, MEMBERS, ROUTER};
@@ -28,8 +28,8 @@ pub enum Process<'a> {
 
 impl Process<'_> {
     pub fn find(self, directory: &Directory) -> Vec<i32> {
-        let running = process_table::all().into_iter().filter(|process| !process.zombie).map(|process| process.pid);
-        running.filter(|pid| self.has_title(directory, &process_table::title(*pid))).collect()
+        let running = table::all().into_iter().filter(|process| !process.zombie).map(|process| process.pid);
+        running.filter(|pid| self.has_title(directory, &table::title(*pid))).collect()
     }
 
     pub fn is_running(self, directory: &Directory) -> bool {

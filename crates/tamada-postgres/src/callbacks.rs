@@ -10,12 +10,11 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_model::{Role, Wait};
+use tamada_process::{child, shell_words, table};
 use tokio::process::{Child, Command};
 use tokio::sync::Notify;
 
 use crate::Postgres;
-use crate::process::{child, table};
-use crate::shell_words;
 
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -6,6 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tamada_model::PgMajor;
+use tamada_net::error_chain;
+use tamada_process::child::ChildError;
+use tamada_process::disk::DiskError;
 
 /// An operation on PostgreSQL, its programs or its files failed.
 #[derive(Debug, thiserror::Error)]
@@ -58,6 +61,27 @@ pub enum PgError {
     Cancelled,
 }
 
+impl From<ChildError> for PgError {
+    fn from(error: ChildError) -> Self {
+        match error {
+            ChildError::NotRun { tool, source } => Self::NotRun { tool, source },
+            ChildError::TimedOut(timeout) => Self::TimedOut(timeout),
+            ChildError::Stalled(waited) => Self::Stalled(waited),
+            ChildError::Cancelled => Self::Cancelled,
+        }
+    }
+}
+
+impl From<DiskError> for PgError {
+    fn from(error: DiskError) -> Self {
+        match error {
+            DiskError::TimedOut(timeout) => Self::TimedOut(timeout),
+            DiskError::Thread(source) => Self::Thread(source),
+            DiskError::Cancelled => Self::Cancelled,
+        }
+    }
+}
+
 fn start_details(quote: Option<&str>, changed: &[String]) -> String {
     let cause = quote.map_or("; see its log for the cause".to_owned(), |quote| format!(": {quote}"));
     match changed {
@@ -74,14 +98,7 @@ impl PgError {
 
     /// The error and its causes on one line.
     pub fn with_causes(&self) -> String {
-        let mut text = self.to_string();
-        let mut cause = std::error::Error::source(self);
-        while let Some(error) = cause {
-            text.push_str(": ");
-            text.push_str(&error.to_string());
-            cause = error.source();
-        }
-        text
+        error_chain::chain(self)
     }
 }
 

@@ -4,10 +4,10 @@
 //! The record names the postmaster. It does not apply to a copy of the host's files, which may lack later commits.
 
 use tamada_model::{Cluster, MemberName, Role};
+use tamada_process::table;
 
 use crate::Postgres;
 use crate::markers::Marker;
-use crate::process::table;
 
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct LeaderName {

@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::process::{Pid, Signal, kill_process_group};
+use tamada_process::table;
 
-use crate::process::table;
 use crate::storage::Baseline;
 
 /// The kinds of marker file.

@@ -10,9 +10,9 @@ use std::{fs, io};
 
 use tamada_model::{PostgresConfig, Probe, Role, SegmentSize, Timeline};
 use tamada_net::file::Replacement;
+use tamada_process::{child, table};
 
 use crate::inspect::history;
-use crate::process::{child, table};
 use crate::{PgError, Postgres, pgbackrest};
 
 /// Relative to the data directory. Backups and clones leave out the contents of `pg_wal`. The file lists the

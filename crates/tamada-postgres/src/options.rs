@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 use tamada_model::PgMajor;
 use tamada_model::document::{scalar_text, truthy};
-
-use crate::shell_words::unquote;
+use tamada_process::shell_words::unquote;
 
 /// The command-line arguments, and an error message for each rejected option.
 #[derive(Debug, Default, PartialEq)]

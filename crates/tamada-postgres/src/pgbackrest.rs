@@ -23,8 +23,8 @@ use tamada_model::{
     SegmentSize,
 };
 use tamada_net::clock::Deadline;
+use tamada_process::{child, foreign_variables, pasteable};
 
-use crate::process::{child, foreign_variables, pasteable};
 use crate::{PgError, Postgres, session_settings};
 pub(crate) use archive::ArchivedHistory;
 pub(crate) use config_file::managed;

@@ -10,6 +10,8 @@ use tamada_model::{
     Process, RecoveryStatus, State, Timeline, TimelineFingerprint, UpgradeStage,
 };
 use tamada_net::clock::{Deadline, mono};
+use tamada_process::child;
+use tamada_process::child::ChildError;
 
 use crate::configure::converge;
 use crate::inspect::data_dir::{self, Contents, Files};
@@ -268,11 +270,8 @@ impl Postgres {
             return Ok(None);
         };
         let data_dir = self.data_dir();
-        self.0
-            .disk
-            .probes
-            .run(FINGERPRINT_TIMEOUT, move || timeline_fingerprint::find(&data_dir, timeline, segment_size))
-            .await
+        let find = move || timeline_fingerprint::find(&data_dir, timeline, segment_size);
+        Ok(self.0.disk.probes.run(FINGERPRINT_TIMEOUT, find).await?)
     }
 
     /// Clears what is cached about a data directory that is gone or about to be replaced.
@@ -496,10 +495,9 @@ impl Postgres {
             return known;
         }
         let timeout = deadline.left();
-        let command = crate::process::child::command(&self.tools().path(Tool::PgRewind));
-        let result =
-            crate::process::child::output(crate::process::child::with_args(command, ["--help"]), timeout).await;
-        if matches!(result, Err(PgError::TimedOut(_))) {
+        let command = child::command(&self.tools().path(Tool::PgRewind));
+        let result = child::output(child::with_args(command, ["--help"]), timeout).await;
+        if matches!(result, Err(ChildError::TimedOut(_))) {
             // A timeout may come from a busy machine or a late probe, so it is not cached.
             return false;
         }

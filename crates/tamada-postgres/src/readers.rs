@@ -11,7 +11,7 @@ pub use crate::inspect::{
 pub use crate::job::start_failure::fatal_message;
 pub use crate::pgbackrest::{archive, info, manifest as backup_manifest, tail};
 pub use crate::pgpass::{Server, lines as pgpass_lines};
-pub use crate::process::{pasteable, pid_file, tool_output};
+pub use crate::process::{pid_file, tool_output};
 pub use crate::setup::parse_version;
 pub use crate::slots::{SlotRecord, slot_files};
 pub use crate::storage::{fstab, ownership};

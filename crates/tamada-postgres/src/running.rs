@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tamada_model::UpgradeStage;
+use tamada_process::{child, table};
 
 use crate::process::pid_file::{self, PidFile};
 use crate::process::postmaster::{Postmaster, is_postmaster};
-use crate::process::{child, sessions, table};
+use crate::process::sessions;
 use crate::stall::{self, Killed};
 use crate::tools::Tool;
 use crate::{PgError, Postgres};

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use tamada_model::{PgMajor, PgVersion, PostgresConfig};
+use tamada_net::error_chain::chain;
+use tamada_process::child;
 
 use crate::inspect::data_dir;
-use crate::process::child;
 use crate::tools::{Tool, Tools};
 use crate::{Postgres, SetupError};
 
@@ -77,7 +78,7 @@ pub(crate) async fn program_version(tools: &Tools) -> Result<PgVersion, SetupErr
     let program = tools.path(Tool::Postgres);
     let broken = |answer: String| SetupError::ProgramBroken { program: program.display().to_string(), answer };
     let result = child::output(child::with_args(child::command(&program), ["--version"]), TIMEOUT).await;
-    let output = result.map_err(|error| broken(error.with_causes()))?;
+    let output = result.map_err(|error| broken(chain(&error)))?;
     parse_version(&output.stdout).ok_or_else(|| broken(format!("{}{}", output.stdout.trim(), output.stderr.trim())))
 }
 

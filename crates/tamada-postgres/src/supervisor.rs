@@ -10,6 +10,7 @@ use tamada_model::{
     Control, Discarded, Lineage, MemberName, PendingRestart, PgMajor, PgVersion, PostgresConfig, Role, Slot, State,
     StoppedRecovery, SyncNames, SystemId, Timeline, TimelineFingerprint, WalReceiver,
 };
+use tamada_process::watched::ProcessHandle;
 use tokio::sync::{OwnedMutexGuard, watch};
 
 use crate::address::Addresses;
@@ -32,7 +33,6 @@ use crate::missing_wal::MissingWal;
 use crate::process::binary::{Binary, Installed};
 use crate::process::postmaster::Postmaster;
 use crate::process::tool_run::CurrentRun;
-use crate::process::watched::ProcessHandle;
 use crate::slots::{Consumers, SlotCopies};
 use crate::tools::Tools;
 

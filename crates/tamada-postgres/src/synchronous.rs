@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use tamada_model::{Cluster, Live, MemberName, PendingNames, SyncNames};
 use tamada_net::clock::{Deadline, mono};
+use tamada_process::watched::ProcessHandle;
 
 use crate::configure::files;
 use crate::configure::parameters::{SYNC_NAMES, manages_sync_names};
 use crate::connect::StatementTimeout;
-use crate::process::watched::ProcessHandle;
 use crate::supervisor::InProgress;
 use crate::{PgError, Postgres};
 

@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use tamada_model::{Lsn, Mono, Probe, Wait, Waiting};
 use tamada_net::clock::mono;
+use tamada_process::activity::{Activity, Work};
 
-use crate::process::activity::{Activity, Work};
 use crate::{PgError, Postgres};
 
 /// A sample reads only `/proc`, but the title of a process that waits for a hung disk can block.

@@ -85,7 +85,7 @@ fn start(program: Program, arguments: Vec<OsString>, name: &str) -> ExitCode {
     match command_line::parse(program, arguments) {
         Ok(Action::Run { config }) => {
             signals::defer();
-            tamada_postgres::remember_file_limit();
+            tamada_process::file_limit::remember_file_limit();
             process::as_pid_1().unwrap_or_else(|| match program {
                 Program::Agent => daemon::run(config, name),
                 Program::Voter => voter::run(config),

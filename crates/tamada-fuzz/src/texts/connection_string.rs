@@ -2,8 +2,9 @@
 
 use tamada_model::{Credentials, PgMajor, Secret, host_and_port};
 use tamada_net::address::{authority, hosts_and_port};
-use tamada_postgres::readers::{Dsn, Server, defaults, expand_command, passfile, pasteable, pgpass_lines};
-use tamada_postgres::{ConnInfo, split_command};
+use tamada_postgres::ConnInfo;
+use tamada_postgres::readers::{Dsn, Server, defaults, expand_command, passfile, pgpass_lines};
+use tamada_process::{pasteable, shell_words};
 
 use super::Reader::{self, Text};
 use super::owned;
@@ -72,9 +73,9 @@ fn password_file(text: &str) -> bool {
 }
 
 fn command(text: &str) -> bool {
-    assert_eq!(split_command(&pasteable::quote(text)), Some(vec![text.to_owned()]));
+    assert_eq!(shell_words::split(&pasteable::quote(text)), Some(vec![text.to_owned()]));
     assert_eq!(expand_command(&text.replace('%', "%%"), "path", "file"), text);
     expand_command(text, "path", "file");
     pasteable::mask(text);
-    split_command(text).is_some()
+    shell_words::split(text).is_some()
 }

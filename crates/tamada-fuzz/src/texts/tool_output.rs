@@ -125,7 +125,7 @@ fn progress(text: &str) -> bool {
     match classify(text) {
         Line::CopiedInAll { .. } | Line::CopiedFile { .. } => true,
         Line::Detail(text) | Line::Message(text) => {
-            readers::pasteable::mask(text);
+            tamada_process::pasteable::mask(text);
             false
         }
     }

@@ -4,9 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use tamada_process::child;
+
 use super::parameters::Parameters;
 use crate::Postgres;
-use crate::process::child;
 use crate::tools::Tool;
 
 const PARAMETERS: [&str; 4] =

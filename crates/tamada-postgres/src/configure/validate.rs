@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use rustix::fs::{MemfdFlags, memfd_create};
 use tamada_model::{PendingConfiguration, units};
+use tamada_process::child;
 use tokio::sync::OnceCell;
 
 use super::compare::is_file_mode;
 use super::files;
 use super::parameters::Parameters;
-use crate::process::child;
 use crate::tools::{Tool, Tools};
 
 /// The program only reads its own tables. If it takes longer, the disk that holds it hangs.

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
+use tamada_process::pasteable::quote;
+
 use super::RestoredCopy;
 use crate::connect::os_user_name;
-use crate::process::pasteable::quote;
 use crate::{PgError, session_settings};
 
 const SERVICE_FILE: &str = "pg_service.conf";

@@ -9,6 +9,8 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_model::Wait;
 use tamada_net::clock::Deadline;
+use tamada_process::group::ProcessGroup;
+use tamada_process::{child, table};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout};
 use tokio::sync::watch;
@@ -18,8 +20,7 @@ use super::wal_filter::WalFilter;
 use super::{CopyProgress, RestoredCopy};
 use crate::configure::files;
 use crate::inspect::recovery_log::{self, RecoveryLog};
-use crate::process::group::ProcessGroup;
-use crate::process::{child, launch, pid_file, table};
+use crate::process::{launch, pid_file};
 use crate::tools::Tool;
 use crate::{PgError, Postgres, pgbackrest};
 

@@ -3,11 +3,11 @@
 use std::fmt;
 
 use tamada_model::{CatalogDepth, Coverage, Lsn, PgMajor, RecoveryPoint, SystemId, Wall};
+use tamada_process::child;
 use tokio::sync::watch;
 
 use super::restore::ReplayEnd;
 use super::{CopyProgress, RestoredCopy};
-use crate::process::child;
 use crate::tools::Tool;
 use crate::{CancelToken, PgError, Postgres, session_settings};
 

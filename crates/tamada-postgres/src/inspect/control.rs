@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use tamada_model::{Control, ControlState, Lsn, SegmentSize, SystemId, Timeline};
+use tamada_process::child;
 
 use crate::PgError;
-use crate::process::child;
 use crate::tools::{Tool, Tools};
 
 /// pg_controldata reads one small file. If it takes longer, the disk hangs.

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::process::table;
+use tamada_process::table;
 
 /// A standby that lacks WAL runs `restore_command` every few seconds, so a shorter run is not what holds it up.
 pub(crate) const SLOW_COMMAND: Duration = Duration::from_secs(3);

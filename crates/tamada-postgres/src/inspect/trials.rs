@@ -5,11 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use tamada_model::Role;
+use tamada_process::{child, pasteable, shell_words};
 
 use crate::configure::parameters;
 use crate::connect::StatementTimeout;
-use crate::process::{child, pasteable};
-use crate::{PgError, Postgres, pgbackrest, shell_words, wal};
+use crate::{PgError, Postgres, pgbackrest, wal};
 
 /// Calls each function that pg_rewind needs on its source.
 pub(crate) const REWIND_CALLS: &str = "SELECT pg_catalog.pg_ls_dir('global', true, false), \

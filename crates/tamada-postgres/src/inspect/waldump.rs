@@ -4,10 +4,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use tamada_model::{Control, ControlState, Lsn, ShutdownPosition, Timeline, WalBytes};
+use tamada_process::child;
+use tamada_process::child::Output;
 
 use super::control;
 use super::wal_sample::SegmentPosition;
-use crate::process::child::{self, Output};
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
 
@@ -138,7 +139,7 @@ async fn run(postgres: &Postgres, timeline: Timeline, from: Lsn, options: &[&str
     command.env("PGDATA", &data_dir).arg("-p").arg(data_dir.join("pg_wal"));
     command.args(["-t", &timeline.to_string(), "-s", &from.to_string()]).args(options);
     command.args(first_and_last_segment(postgres, timeline, from).await.into_iter().flatten());
-    child::output(command, TIMEOUT).await
+    Ok(child::output(command, TIMEOUT).await?)
 }
 
 /// The unbroken run of files that starts at `from`.

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use tamada_model::{ControlState, Wait};
 use tamada_net::clock::Deadline;
+use tamada_process::child;
 
 use super::{CancelToken, JobHandle};
 use crate::inspect::control;
 use crate::inspect::wal_sample::SegmentPosition;
 use crate::markers::Marker;
-use crate::process::child;
 use crate::{PgError, Postgres, wal};
 
 impl Postgres {
@@ -117,7 +117,7 @@ impl Postgres {
                 code: code.to_string(),
                 detail: "see the agent's output".into(),
             },
-            Err(error) => error,
+            Err(error) => error.into(),
         };
         tracing::info!("Failed to archive WAL segment {segment}");
         Err(failure)

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use tamada_model::Wait;
+use tamada_process::child;
 
 use super::JobHandle;
 use super::clone::Source;
 use super::fill::CopyMethod;
 use crate::options::{Options, Program, options, tablespace_mapping_option};
 use crate::pgpass;
-use crate::process::child;
 use crate::process::tool_run::ToolExit;
 use crate::storage::staging::{Destinations, Targets};
 use crate::tools::Tool;

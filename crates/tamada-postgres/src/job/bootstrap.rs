@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use tamada_model::{PostgresConfig, Role, Secret, State};
+use tamada_process::child;
 
 use super::fill::CopyMethod;
 use super::remove::immediately;
@@ -14,7 +15,6 @@ use crate::configure::files;
 use crate::inspect::data_dir::{self, Files};
 use crate::markers::Marker;
 use crate::options::{Program, options};
-use crate::process::child;
 use crate::storage::staging::{Destinations, Targets};
 use crate::tools::Tool;
 use crate::{PgError, Postgres, bootstrap_record};

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use tamada_model::{Document, PostgresConfig, Role, State, StoppedRecovery};
+use tamada_process::pasteable;
 
 use super::JobHandle;
 use super::recovery_watch::RecoveryWatch;
@@ -14,7 +15,6 @@ use crate::callbacks::Callback;
 use crate::configure::{auto_conf, files, recovery};
 use crate::inspect::data_dir;
 use crate::inspect::recovery_log::RecoveryEnd;
-use crate::process::pasteable;
 use crate::{PgError, Postgres, bootstrap_record};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use tamada_model::JobEnd;
+use tamada_process::child;
 
 use super::{JobHandle, Outcome};
 use crate::configure::files;
-use crate::process::child;
 use crate::process::orphans;
 use crate::process::pid_file::{self, PidFile};
 use crate::tools::Tool;
@@ -65,7 +65,7 @@ impl Postgres {
 
 /// The server's options from `postmaster.opts`, with an `archive_command` that always fails, so that no WAL is removed.
 fn single_user_options(opts: &str) -> BTreeMap<String, String> {
-    let mut options: BTreeMap<String, String> = crate::shell_words::split(opts)
+    let mut options: BTreeMap<String, String> = tamada_process::shell_words::split(opts)
         .unwrap_or_default()
         .iter()
         .filter_map(|word| word.strip_prefix("--")?.split_once('='))

@@ -7,6 +7,7 @@
 use serde_json::Value;
 use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{Document, JobEnd, MethodStatus, PgMajor, PostgresConfig, Role, State};
+use tamada_process::shell_words;
 
 use super::bootstrap_recovery::Recovered;
 use super::fill::CopyMethod;
@@ -24,7 +25,7 @@ use crate::process::tool_run::ToolExit;
 use crate::storage::Replaces;
 use crate::storage::staging::{Destinations, Targets};
 use crate::supervisor::CustomBootstrap;
-use crate::{PgError, Postgres, bootstrap_record, shell_words};
+use crate::{PgError, Postgres, bootstrap_record};
 
 impl Postgres {
     pub(super) async fn custom_bootstrap(&self, handle: &JobHandle) -> Outcome {

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tamada_model::{JobEnd, LocalWal, Probe, Upstream};
+use tamada_process::table;
+use tamada_process::watched::{ProcessHandle, settled};
 use tokio::time::{sleep, timeout};
 
 use super::{JobHandle, Outcome};
 use crate::inspect::local_wal;
 use crate::inspect::monitor::is_conflict;
-use crate::process::table;
-use crate::process::watched::{ProcessHandle, settled};
 use crate::supervisor::conf_path;
 use crate::{PgError, Postgres};
 

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tamada_model::{ShutdownPosition, State, Wait};
+use tamada_process::child::{ChildError, Interrupt};
 use tokio::sync::{Notify, watch};
 
 use crate::{PgError, Postgres};
@@ -128,20 +129,6 @@ impl CancelToken {
         Self(Arc::clone(&self.0), Some((postgres.clone(), wait)))
     }
 
-    /// Returns when the program with this pid is to be ended, with the reason.
-    pub(crate) async fn interrupts(&self, pid: i32) -> PgError {
-        let stalled = async {
-            match &self.1 {
-                Some((postgres, wait)) => postgres.program_stalls(pid, *wait).await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            () = self.cancelled() => PgError::Cancelled,
-            waited = stalled => PgError::Stalled(waited),
-        }
-    }
-
     /// Runs optional work with a token that is cancelled with the job, or after `time`.
     pub(crate) async fn with_timeout<T, W: Future<Output = T>>(
         &self,
@@ -166,6 +153,25 @@ impl CancelToken {
         let mut state = self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.committed |= !state.cancelled;
         state.committed
+    }
+}
+
+impl Interrupt for CancelToken {
+    fn is_cancelled(&self) -> bool {
+        Self::is_cancelled(self)
+    }
+
+    async fn interrupts(&self, pid: i32) -> ChildError {
+        let stalled = async {
+            match &self.1 {
+                Some((postgres, wait)) => postgres.program_stalls(pid, *wait).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            () = self.cancelled() => ChildError::Cancelled,
+            waited = stalled => ChildError::Stalled(waited),
+        }
     }
 }
 

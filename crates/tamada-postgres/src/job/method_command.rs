@@ -2,11 +2,11 @@
 
 use tamada_model::Document;
 use tamada_model::document::{scalar_text, truthy};
+use tamada_process::{child, pasteable, shell_words};
 use tokio::process::Command;
 
 use crate::process::tool_run::ToolExit;
-use crate::process::{child, pasteable};
-use crate::{PgError, shell_words, tools};
+use crate::{PgError, tools};
 
 /// The words of a method's `command`, and the options that the agent appends.
 pub(super) struct MethodCommand {

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use tamada_model::{JobEnd, PostgresConfig, Role, State};
 use tamada_net::clock::Deadline;
+use tamada_process::child::ChildError;
+use tamada_process::{child, shell_words};
 use tokio::process::Command;
 
 use super::{JobHandle, Outcome};
@@ -14,8 +16,6 @@ use crate::configure::files;
 use crate::connect::StatementTimeout;
 use crate::dsn;
 use crate::pgpass;
-use crate::process::child;
-use crate::shell_words;
 use crate::{PgError, Postgres, bootstrap_record, roles};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -111,10 +111,10 @@ impl Postgres {
         match child::run(command, &handle.cancel).await {
             Ok(0) => Ok(()),
             Ok(code) => Err(PgError::Misconfigured(format!("post_init script {line} returned non-zero code {code}"))),
-            Err(PgError::Cancelled) => Err(PgError::Cancelled),
+            Err(ChildError::Cancelled) => Err(PgError::Cancelled),
             Err(error) => {
                 tracing::error!("post_init script {line} failed");
-                Err(error)
+                Err(error.into())
             }
         }
     }

@@ -5,14 +5,15 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_model::{JobEnd, LocalWal, Role};
 use tamada_net::clock::Deadline;
+use tamada_net::error_chain::chain;
+use tamada_process::child::ChildError;
+use tamada_process::{child, shell_words, table};
 
 use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
 use crate::configure::parameters::manages_sync_names;
 use crate::inspect::local_wal;
 use crate::inspect::monitor::is_conflict;
-use crate::process::{child, table};
-use crate::shell_words;
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
 
@@ -68,9 +69,9 @@ impl Postgres {
         let Some((program, args)) = args.split_first() else { return Ok(false) };
         let command = child::with_args(tokio::process::Command::new(program), args);
         match child::run(command, &handle.cancel).await {
-            Err(PgError::Cancelled) => Err(PgError::Cancelled),
+            Err(ChildError::Cancelled) => Err(PgError::Cancelled),
             Err(error) => {
-                tracing::error!("pre_promote script `{line}`: {}", error.with_causes());
+                tracing::error!("pre_promote script `{line}`: {}", chain(&error));
                 Ok(false)
             }
             Ok(code) => {

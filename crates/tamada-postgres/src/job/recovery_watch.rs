@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tamada_model::{CatalogDepth, Lsn, SegmentSize};
+use tamada_process::pasteable;
 
 use super::JobHandle;
 use crate::configure::files;
 use crate::inspect::control;
 use crate::inspect::recovery_log::{RecoveryEnd, RecoveryLog};
-use crate::process::pasteable;
 use crate::{PgError, Postgres};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -7,12 +7,12 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use tamada_model::{CatalogDepth, Document, PostgresConfig, RestorePlan, StoppedRecovery, TAKEOVER_SKIP, Timeline};
+use tamada_process::pasteable;
 
 use super::pitr::reserve_timelines;
 use super::{JobHandle, target_parameter};
 use crate::configure::files;
 use crate::inspect::history;
-use crate::process::pasteable;
 use crate::{PgError, Postgres, bootstrap_record, pgbackrest};
 
 const RETRY: Duration = Duration::from_secs(5);

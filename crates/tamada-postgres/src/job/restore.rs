@@ -19,6 +19,7 @@ use tamada_model::{
     RestorePlan, RestoreRequest, Role, State, Uncovered, Upstream, Wall,
 };
 use tamada_net::clock::Deadline;
+use tamada_process::child;
 use tokio::process::Command;
 
 use super::fill::CopyMethod;
@@ -35,7 +36,6 @@ use crate::connect::StatementTimeout;
 use crate::inspect::history;
 use crate::inspect::recovery_log::{self, RecoveryEnd, RecoveryLog};
 use crate::markers::{Marker, Markers};
-use crate::process::child;
 use crate::storage::placement::Placement;
 use crate::storage::staging::Destinations;
 use crate::storage::{leftovers, locations};

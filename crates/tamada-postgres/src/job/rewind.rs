@@ -11,6 +11,8 @@ use tamada_model::{
     CheckpointFirst, ControlState, JobEnd, Lineage, POSTGRES_PORT, PgMajor, State, Stop, StopMode, Timeline, Upstream,
 };
 use tamada_net::clock::Deadline;
+use tamada_process::child::{ChildError, Output};
+use tamada_process::{child, pasteable};
 
 use super::stop::RunCallback;
 use super::{JobHandle, Outcome};
@@ -22,8 +24,7 @@ use crate::inspect::wal_sample::SegmentPosition;
 use crate::markers::Marker;
 use crate::options::{Program, options};
 use crate::pgpass;
-use crate::process::child::{self, Output};
-use crate::process::{pasteable, pid_file};
+use crate::process::pid_file;
 use crate::storage::{self, preserve};
 use crate::supervisor::{conf_path, is_inside};
 use crate::tools::Tool;
@@ -408,7 +409,7 @@ impl Postgres {
         let command = child::shell_in(&self.data_dir(), &line);
         match child::run(command, &handle.cancel).await {
             Ok(0) => self.files(move |config| Ok(config.data_dir.join(path).exists())).await,
-            Err(PgError::Cancelled) => Err(PgError::Cancelled),
+            Err(ChildError::Cancelled) => Err(PgError::Cancelled),
             Ok(_) | Err(_) => {
                 tracing::info!("Failed to fetch WAL segment {segment} required for pg_rewind");
                 Ok(false)

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use tamada_model::{PendingRestart, PostgresConfig, Role, State, SyncNames};
 use tamada_net::clock::Deadline;
+use tamada_process::table;
 
 use super::start_failure::{CapturedOutput, READABLE_OUTPUT};
 use super::{JobHandle, Outcome, recovery_watch};
@@ -22,9 +23,9 @@ use crate::configure::{controlled, converge, files};
 use crate::inspect::{data_dir, recovery_log};
 use crate::markers::Marker;
 use crate::process::launch::{self, Launch};
+use crate::process::orphans;
 use crate::process::pid_file::{self, PidFile, Status};
 use crate::process::postmaster::Postmaster;
-use crate::process::{orphans, table};
 use crate::tools::Tool;
 use crate::{PgError, Postgres, bootstrap_record, roles};
 

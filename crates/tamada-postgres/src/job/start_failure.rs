@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
+use tamada_process::pasteable;
 
 use crate::Postgres;
-use crate::process::pasteable;
 
 /// The most output that is captured, or read from the end of a log file.
 const MAX_OUTPUT: u64 = 1 << 20;

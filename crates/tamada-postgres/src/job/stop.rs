@@ -11,15 +11,15 @@ use tamada_model::{
     CheckpointFirst, ControlState, JobEnd, Mono, PgMajor, Role, ShutdownPosition, State, Stop, StopMode, Wait,
 };
 use tamada_net::clock::{Deadline, mono};
+use tamada_net::error_chain::chain;
+use tamada_process::{child, shell_words};
 
 use super::{JobHandle, JobProgress, Outcome};
 use crate::callbacks::Callback;
 use crate::connect::StatementTimeout;
 use crate::inspect::{control, waldump};
-use crate::process::child;
 use crate::process::postmaster::Postmaster;
 use crate::process::sessions::{self, Suspended};
-use crate::shell_words;
 use crate::{PgError, Postgres};
 
 /// Whether this stop runs the `on_stop` callback.
@@ -135,7 +135,7 @@ impl Postgres {
         let command = child::with_args(tokio::process::Command::new(program), &args[1..]);
         match child::run(command, &handle.cancel.watched_by(self, Wait::BeforeStop)).await {
             Ok(code) => tracing::info!("before_stop script `{line}` exited with {code}"),
-            Err(error) => tracing::error!("before_stop script `{line}`: {}", error.with_causes()),
+            Err(error) => tracing::error!("before_stop script `{line}`: {}", chain(&error)),
         }
     }
 

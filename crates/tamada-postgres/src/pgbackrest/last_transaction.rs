@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use tamada_model::{CatalogDepth, Lineage, Lsn, RestorePlan, SegmentSize, WalBytes, Wall};
+use tamada_process::child;
 
 use super::{one_line, tail};
 use crate::inspect::history;
-use crate::process::child;
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
 

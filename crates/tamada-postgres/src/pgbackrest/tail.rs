@@ -8,9 +8,9 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use tamada_model::{Catalog, Lsn, SegmentSize, Timeline, WalRun, WalTail, Wall};
+use tamada_process::child;
 
 use super::Repository;
-use crate::process::child;
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
 

@@ -10,12 +10,12 @@ use std::time::Duration;
 use tamada_model::document::scalar_text;
 use tamada_model::{CatalogDepth, CatalogError, ManagedRepository, PostgresConfig, RepositoryUrl, Role, SystemId};
 use tamada_net::clock::Deadline;
+use tamada_process::{child, pasteable};
 use tokio::sync::Mutex;
 
 use super::{Repository, config_file, info};
 use crate::client::Client;
 use crate::connect::{StatementTimeout, os_user_name};
-use crate::process::{child, pasteable};
 use crate::{PgError, Postgres};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -281,7 +281,7 @@ async fn check_place(managed: &ManagedRepository, data_dir: &Path, deadline: Dea
     }
     // A shell asks, so that a mount that hangs keeps no thread of the agent.
     let test = format!("test -d {0} || exit 2; test -w {0} && test -x {0}", pasteable::quote(path));
-    match child::output(child::shell_in(Path::new("/"), &test), deadline.left()).await?.code {
+    match child::output(child::shell_in(Path::new("/"), &test), deadline.left()).await.map_err(PgError::from)?.code {
         0 => Ok(()),
         1 => Err(TrialError::NotWritable { path: path.clone(), user: os_user_name() }),
         _ => Err(TrialError::NoDirectory(path.clone())),

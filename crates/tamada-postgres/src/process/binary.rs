@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tamada_model::{ChangedValue, PgVersion};
 use tamada_net::clock::Deadline;
+use tamada_process::{child, pasteable, table};
 
-use super::{child, pasteable, table};
 use crate::tools::{self, Tool};
 use crate::{Postgres, setup};
 

@@ -20,7 +20,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use super::file_limit;
+use tamada_process::{file_limit, foreign_variables};
 
 /// The postmaster's command line.
 pub(crate) struct Launch {
@@ -44,7 +44,7 @@ pub(crate) fn launch(launch: &Launch) -> io::Result<i32> {
     }
     environment(&mut command, launch.ignore_pid);
     if launch.manages_repository {
-        command.env_remove(super::foreign_variables::LOCK_PATH);
+        command.env_remove(foreign_variables::LOCK_PATH);
     }
     file_limit::restore_in(&mut command);
     let fd = writer.as_raw_fd();
@@ -62,7 +62,7 @@ pub(crate) fn environment(command: &mut Command, ignore_pid: Option<i32>) {
     for (name, value) in std::env::vars_os() {
         let Some(text) = name.to_str() else { continue };
         let is_agents = text.starts_with("PATRONI_") || text.starts_with("KUBERNETES_") || text == "NOTIFY_SOCKET";
-        if is_agents || super::foreign_variables::REDIRECTING.contains(&text) {
+        if is_agents || foreign_variables::REDIRECTING.contains(&text) {
             command.env_remove(&name);
         }
         if text == "PG_MALLOC_ARENA_MAX" {

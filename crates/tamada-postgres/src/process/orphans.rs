@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_net::clock::boottime;
+use tamada_process::table;
 
 use super::pid_file::PidFile;
-use super::table;
 
 /// Idle backends notice within milliseconds.
 const QUIT_AFTER: Duration = Duration::from_millis(150);

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use tamada_model::Wall;
+use tamada_process::table;
 
 use super::postmaster::is_postmaster;
-use super::table;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PidFile {

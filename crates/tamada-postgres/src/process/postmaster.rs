@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tamada_model::Wall;
+use tamada_process::table;
+use tamada_process::watched::ProcessHandle;
 
 use super::pid_file::PidFile;
-use super::table;
-use super::watched::ProcessHandle;
 use crate::Postgres;
 
 #[derive(Debug)]

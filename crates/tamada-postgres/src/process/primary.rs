@@ -8,10 +8,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use tamada_process::{child, table};
 
 use super::pid_file::PidFile;
 use super::postmaster::{Postmaster, is_postmaster};
-use super::{child, pid_file, sessions, table};
+use super::{pid_file, sessions};
 use crate::inspect::data_dir::recovery_configured;
 
 /// A fast shutdown disconnects the clients at once; this is the time for its checkpoint.

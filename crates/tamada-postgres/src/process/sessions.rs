@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_net::clock::Deadline;
+use tamada_process::disk::run_on_new_thread;
+use tamada_process::table;
+use tamada_process::watched::settled;
 
 use super::postmaster::Postmaster;
-use super::table;
-use super::watched::settled;
-use crate::disk::run_on_new_thread;
 
 /// How long an idle postmaster may leave a session without a signal. One that is already shutting down sends none.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(1);

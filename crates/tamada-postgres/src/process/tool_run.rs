@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use tamada_model::{Mono, Progress, Wait};
 use tamada_net::clock::mono;
+use tamada_process::child::ChildError;
+use tamada_process::{child, pasteable};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::unix::pipe;
 use tokio::process::Command;
 use tokio::sync::watch;
 
 use super::tool_output::{self, Line};
-use super::{child, pasteable};
 use crate::job::CancelToken;
 use crate::{PgError, Postgres};
 
@@ -128,7 +129,7 @@ impl Postgres {
             !is_progress
         };
         tokio::select! {
-            output = child::run_filtering(command, cancel, started, keeps) => output,
+            output = child::run_filtering(command, cancel, started, keeps) => Ok(output?),
             never = run.log_progress() => match never {},
         }
     }
@@ -174,7 +175,7 @@ impl Run {
         let _ = tokio::time::timeout(child::DRAIN_TIMEOUT, relay).await;
         let mut last_lines: Vec<String> = self.state().last_lines.drain(..).collect();
         let code = match code {
-            Err(PgError::Stalled(waited)) => {
+            Err(ChildError::Stalled(waited)) => {
                 last_lines.push(format!("error: {waited}"));
                 -libc::SIGTERM
             }

@@ -6,9 +6,9 @@ use rustix::net::{Shutdown, shutdown};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open};
 use tamada_model::{Awaited, Mono, Overdue};
 use tamada_net::clock::mono;
+use tamada_process::table;
 
 use super::wait::{Wait, Witness};
-use crate::process::table;
 
 /// The processes without which a server still answers, but cannot go on for long.
 const OF_PRIMARY: [&str; 2] = ["checkpointer", "walwriter"];

@@ -36,7 +36,7 @@ impl Witness {
             Witness::None => None,
             Witness::Reads { device } => device_statistic(device, READS_COMPLETED),
             Witness::Writes { device, .. } => device_statistic(device, WRITES_COMPLETED),
-            Witness::Process(pid) => crate::process::table::context_switches(pid),
+            Witness::Process(pid) => tamada_process::table::context_switches(pid),
         }
     }
 }

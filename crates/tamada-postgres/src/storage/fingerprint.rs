@@ -5,9 +5,10 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use tamada_process::table;
+
 use super::{ownership, tree};
 use crate::markers::{Marker, Markers};
-use crate::process::table;
 
 /// Deeper than any file of PostgreSQL; it ends a loop of symbolic links.
 const MAX_DEPTH: u8 = 6;

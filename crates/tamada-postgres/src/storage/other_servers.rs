@@ -5,10 +5,11 @@
 use std::path::{Path, PathBuf};
 
 use tamada_model::PgMajor;
+use tamada_process::table;
 
 use super::{ownership, tree};
 use crate::inspect::data_dir;
-use crate::process::{pid_file, table};
+use crate::process::pid_file;
 
 /// All paths are free of symbolic links.
 pub(super) struct OtherServer {

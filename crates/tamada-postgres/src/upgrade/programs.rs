@@ -12,13 +12,13 @@ use rustix::fs::{MemfdFlags, Mode, memfd_create};
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_model::{PgMajor, Wait};
 use tamada_net::clock::mono;
+use tamada_process::activity::Activity;
+use tamada_process::{child, pasteable, table};
 use tokio::process::Command;
 
 use super::marker::Marker;
 use super::refused;
 use crate::address::Protocol;
-use crate::process::activity::Activity;
-use crate::process::{child, pasteable, table};
 use crate::{CancelToken, PgError, Postgres, dsn, pgpass, session_settings};
 
 const VARIABLE: &str = "TAMADA_UPGRADE";

@@ -4,8 +4,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tamada_model::Wait;
+use tamada_process::table;
 
-use crate::process::table;
 use crate::{PgError, Postgres};
 
 const INTERVAL: Duration = Duration::from_secs(1);

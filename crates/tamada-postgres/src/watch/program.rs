@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use tamada_model::Wait;
+use tamada_process::activity::{Activity, Work};
 
 use crate::Postgres;
-use crate::process::activity::{Activity, Work};
 
 /// Each sample scans the process table, and a copy may run for hours.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -63,7 +63,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_wal_streamer_counts_only_while_its_parent_waits_for_it() {
-        let mut shell = crate::process::child::command("/bin/sh".as_ref());
+        let mut shell = tamada_process::child::command("/bin/sh".as_ref());
         shell.args(["-c", ": -X stream ; (read line); true"]).stdin(std::process::Stdio::piped());
         let shell = shell.spawn().unwrap();
         let pid = shell.id().unwrap().cast_signed();

@@ -8,13 +8,13 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tamada_model::{Live, Lsn, Mono, Probe, Role, Wait};
 use tamada_net::clock::mono;
+use tamada_process::activity::{Activity, Work};
 
 use super::{SAMPLE_INTERVAL, Watch, lock, with_programs};
 use crate::Postgres;
 use crate::configure::parameters::Parameters;
 use crate::inspect::monitor::is_conflict;
 use crate::inspect::startup_process::SLOW_COMMAND;
-use crate::process::activity::{Activity, Work};
 
 /// Enough to be promoted, or to begin streaming, after the replay of the local WAL.
 const ARCHIVE_SUSPENSION: Duration = Duration::from_secs(60);

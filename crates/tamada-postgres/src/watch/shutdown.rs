@@ -11,11 +11,11 @@ use std::path::PathBuf;
 
 use rustix::process::Signal;
 use tamada_model::{ControlState, Lsn, Wait};
+use tamada_process::activity::{Activity, Work};
 
 use super::{SAMPLE_INTERVAL, SAMPLE_TIMEOUT, Watch, describe, lock, with_programs};
 use crate::Postgres;
 use crate::inspect::control;
-use crate::process::activity::{Activity, Work};
 use crate::process::postmaster::Postmaster;
 use crate::process::sockets;
 

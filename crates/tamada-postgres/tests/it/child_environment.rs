@@ -40,7 +40,7 @@ async fn scripts_and_postgres_inherit_no_secret_and_no_raised_limit() {
     }
     let limit_files = |soft| setrlimit(Resource::Nofile, Rlimit { current: Some(soft), ..getrlimit(Resource::Nofile) });
     limit_files(500).unwrap();
-    tamada_postgres::remember_file_limit();
+    tamada_process::file_limit::remember_file_limit();
     limit_files(1000).unwrap();
     let primary = Node::primary("a").await;
     let node = Node::standby_with(&primary, "b", |config, dir| {

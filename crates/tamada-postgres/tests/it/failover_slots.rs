@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tamada_model::*;
-use tamada_postgres::process_table;
+use tamada_process::table;
 
 use crate::node::{Node, TIMEOUT, clone_from, signal, until_suspended};
 
@@ -60,7 +60,7 @@ async fn promote_while_the_worker_ignores_it(standby: &Node) {
     let worker = tokio::time::timeout(TIMEOUT, found).await.expect("the worker runs");
     signal(worker, libc::SIGSTOP);
     until_suspended(worker).await;
-    let has_sigterm = || process_table::has_pending(worker, &[Signal::TERM]);
+    let has_sigterm = || table::has_pending(worker, &[Signal::TERM]);
     assert_ne!(has_sigterm(), Some(true));
     let resume = async {
         while has_sigterm() == Some(false) {

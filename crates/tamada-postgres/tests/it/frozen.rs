@@ -49,7 +49,7 @@ async fn kept_connection_works_while_the_postmaster_is_frozen() {
 #[tokio::test]
 async fn stopped_wal_writer_is_reported() {
     let node = Node::primary("a").await;
-    let is_wal_writer = |pid: &i32| tamada_postgres::process_table::title(*pid).ends_with("walwriter");
+    let is_wal_writer = |pid: &i32| tamada_process::table::title(*pid).ends_with("walwriter");
     node.until("the WAL writer runs", |_| server_processes(&node).iter().any(is_wal_writer)).await;
     let pid = server_processes(&node).into_iter().find(is_wal_writer).unwrap();
     signal(pid, libc::SIGSTOP);

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use tamada_model::*;
-use tamada_postgres::{JobHandle, JobProgress, ProbeOptions, RunningPrimary, process_table};
+use tamada_postgres::{JobHandle, JobProgress, ProbeOptions, RunningPrimary};
+use tamada_process::table;
 
 use crate::node::{Node, TIMEOUT, fast_stop, signal, until_suspended};
 
@@ -156,7 +157,7 @@ fn a_process_in_its_sigterm_handler_counts_as_signalled() {
             libc::sigaddset(&mut signals, libc::SIGTERM);
             assert_eq!(libc::pthread_sigmask(change, &signals, std::ptr::null_mut()), 0);
         }
-        process_table::has_pending(thread, &[Signal::TERM, Signal::QUIT])
+        table::has_pending(thread, &[Signal::TERM, Signal::QUIT])
     };
     assert_eq!([libc::SIG_BLOCK, libc::SIG_UNBLOCK].map(is_signalled_after), [Some(true), Some(false)]);
 }
@@ -291,7 +292,7 @@ fn an_archive_command_that_the_agent_runs_ends_with_the_agent() {
         node
     });
     let has_exited = async {
-        while !tamada_postgres::process_table::title(sleeper(&node).unwrap()).is_empty() {
+        while !tamada_process::table::title(sleeper(&node).unwrap()).is_empty() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

@@ -238,7 +238,7 @@ async fn a_killed_pg_upgrade_is_undone_by_the_next_agent() {
         assert_eq!((facts.process, facts.upgrade.unwrap().stage), (Process::Absent, UpgradeStage::Building));
         job(&a, UpgradeJob::Undo).await;
         let directory = |pid| fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();
-        assert!(!tamada_postgres::process_table::all().iter().any(|it| directory(it.pid).starts_with(a.dir())));
+        assert!(!tamada_process::table::all().iter().any(|it| directory(it.pid).starts_with(a.dir())));
         assert_eq!(a.run(Job::StartPrimary { timeout: TIMEOUT, sync_names: None }).await, JobEnd::Done);
         assert_only(&a, plan.from).await;
     }

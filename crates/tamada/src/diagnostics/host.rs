@@ -115,7 +115,8 @@ fn methods_without_program(config: &PostgresConfig) -> Vec<String> {
     let lacking = config.methods.iter().filter(|(name, section)| {
         // The default command is the method's name.
         let command = section.get("command").and_then(|command| command.as_str()).unwrap_or(name);
-        !tamada_postgres::split_command(command).is_some_and(|words| words.first().is_some_and(|word| is_found(word)))
+        !tamada_process::shell_words::split(command)
+            .is_some_and(|words| words.first().is_some_and(|word| is_found(word)))
     });
     lacking.map(|(name, _)| name.clone()).collect()
 }

@@ -7,7 +7,7 @@ use tamada_api::client::CallError;
 use tamada_config::NotifyConfig;
 use tamada_model::document::scalar_text;
 use tamada_model::{Document, Secret};
-use tamada_postgres::{ShellError, run_shell};
+use tamada_process::shell::{ShellError, run_shell};
 use tamada_wire::events::{Channel, Event, one_line};
 
 use super::Shared;

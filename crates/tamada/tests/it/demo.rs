@@ -10,7 +10,7 @@ use std::process::{Child, Command, Output};
 use std::time::Duration;
 
 use rustix::io::{FdFlags, fcntl_setfd, ioctl_fionbio};
-use tamada_postgres::process_table;
+use tamada_process::table;
 
 use crate::cluster::{clock, pg_bin, wait};
 use crate::testbed::machine::Machine;
@@ -85,7 +85,7 @@ fn assert_fails(output: Output, message: &str) {
 }
 
 fn processes_in(directory: &Path) -> Vec<String> {
-    let titles = process_table::all().into_iter().map(|process| process_table::title(process.pid));
+    let titles = table::all().into_iter().map(|process| table::title(process.pid));
     titles.filter(|title| title.contains(directory.to_str().unwrap())).collect()
 }
 

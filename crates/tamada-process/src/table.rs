@@ -25,7 +25,7 @@ pub struct Stat {
     pub start_ticks: u64,
 }
 
-pub(crate) fn stat(pid: i32) -> Option<Stat> {
+pub fn stat(pid: i32) -> Option<Stat> {
     let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     parse(pid, &text)
 }
@@ -48,7 +48,7 @@ pub fn all() -> Vec<Stat> {
 }
 
 /// The direct children of a process.
-pub(crate) fn children(pid: i32) -> Vec<i32> {
+pub fn children(pid: i32) -> Vec<i32> {
     // Not every kernel provides this list. Without it, all processes are scanned.
     if let Ok(list) = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")) {
         return list.split_whitespace().filter_map(|child| child.parse().ok()).collect();
@@ -75,23 +75,23 @@ pub fn title(pid: i32) -> String {
 }
 
 /// The part of a PostgreSQL process title after the prefix `postgres: [cluster: ]`.
-pub(crate) fn process_type(title: &str) -> Option<&str> {
+pub fn process_type(title: &str) -> Option<&str> {
     let rest = title.strip_prefix("postgres: ")?;
     Some(rest.split_once(": ").map_or(rest, |(_, process_type)| process_type))
 }
 
 /// A client's title begins with its role, which may have the same name, and goes on with its database and address.
-pub(crate) fn is_auxiliary(title: &str, name: &str) -> bool {
+pub fn is_auxiliary(title: &str, name: &str) -> bool {
     process_type(title).is_some_and(|purpose| purpose.split(' ').next() == Some(name) && !shows_address(purpose))
 }
 
 /// Whether a [`process_type`] has a peer's address, as `[local]` or `10.0.0.5(4711)`.
-pub(crate) fn shows_address(purpose: &str) -> bool {
+pub fn shows_address(purpose: &str) -> bool {
     purpose.split(' ').any(|word| word == "[local]" || word.ends_with(')'))
 }
 
 /// Changes whenever the process or thread has run. The kernel answers from memory.
-pub(crate) fn context_switches(pid: i32) -> Option<u64> {
+pub fn context_switches(pid: i32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let counts = status.lines().filter_map(|line| line.split_once("voluntary_ctxt_switches:"));
     counts.map(|(_, count)| count.trim().parse::<u64>().ok()).sum()
@@ -108,22 +108,22 @@ pub fn has_pending(pid: i32, signals: &[Signal]) -> Option<bool> {
     Some(signals.iter().any(|signal| mask & (1 << (signal.as_raw() - 1)) != 0))
 }
 
-pub(crate) fn executable(pid: i32) -> Option<PathBuf> {
+pub fn executable(pid: i32) -> Option<PathBuf> {
     fs::read_link(format!("/proc/{pid}/exe")).ok()
 }
 
-pub(crate) fn working_directory(pid: i32) -> Option<PathBuf> {
+pub fn working_directory(pid: i32) -> Option<PathBuf> {
     fs::read_link(format!("/proc/{pid}/cwd")).ok()
 }
 
 /// When the process was created, in seconds since 1970.
-pub(crate) fn created_at(stat: &Stat) -> Option<i64> {
+pub fn created_at(stat: &Stat) -> Option<i64> {
     let ticks_per_second = rustix::param::clock_ticks_per_second();
     Some(boot_time()? + (stat.start_ticks / ticks_per_second) as i64)
 }
 
 /// How long the process has been running.
-pub(crate) fn age(pid: i32) -> Option<Duration> {
+pub fn age(pid: i32) -> Option<Duration> {
     let started = Duration::from_millis(stat(pid)?.start_ticks * 1000 / rustix::param::clock_ticks_per_second());
     Some(boottime().saturating_sub(started))
 }
@@ -134,7 +134,7 @@ fn boot_time() -> Option<i64> {
 }
 
 /// Identifies this boot of the machine. Pids from an earlier boot are meaningless.
-pub(crate) fn boot_id() -> &'static str {
+pub fn boot_id() -> &'static str {
     static BOOT: OnceLock<String> = OnceLock::new();
     BOOT.get_or_init(|| {
         fs::read_to_string("/proc/sys/kernel/random/boot_id").map(|id| id.trim().to_owned()).unwrap_or_default()

@@ -5,6 +5,7 @@
 //! runs in a [`ProcessGroup`].
 
 use std::ffi::OsStr;
+use std::io;
 use std::path::Path;
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
@@ -13,18 +14,43 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, Command};
 
-use super::group::ProcessGroup;
-use super::{file_limit, foreign_variables, secrets, table};
-use crate::PgError;
-use crate::job::CancelToken;
+use crate::group::ProcessGroup;
+use crate::{file_limit, foreign_variables, secrets, table};
 
 /// How long a cancelled program may take to clean up.
 const GRACE: Duration = Duration::from_secs(10);
 /// The output ends later than the program only if that has left a process behind.
-pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why a program has no exit code.
+#[derive(Debug, thiserror::Error)]
+pub enum ChildError {
+    #[error("{tool} could not be run")]
+    NotRun {
+        tool: String,
+        #[source]
+        source: io::Error,
+    },
+    #[error("timed out after {:.1} s", .0.as_secs_f64())]
+    TimedOut(Duration),
+    /// The program made no progress within its limit. The message says what it waited for.
+    #[error("{0}")]
+    Stalled(String),
+    #[error("cancelled")]
+    Cancelled,
+}
+
+/// Decides when a long program is ended.
+pub trait Interrupt {
+    /// A program is not started after a cancellation.
+    fn is_cancelled(&self) -> bool;
+
+    /// Returns when the program with this pid is to be ended, with the reason.
+    fn interrupts(&self, pid: i32) -> impl Future<Output = ChildError> + Send;
+}
 
 #[derive(Debug, Clone)]
-pub(crate) struct Output {
+pub struct Output {
     /// The exit code, or minus the signal that ended it.
     pub code: i32,
     pub stdout: String,
@@ -37,13 +63,13 @@ impl Output {
     }
 }
 
-pub(crate) fn code(status: ExitStatus) -> i32 {
+pub fn code(status: ExitStatus) -> i32 {
     use std::os::unix::process::ExitStatusExt as _;
     status.code().unwrap_or_else(|| -status.signal().unwrap_or_default())
 }
 
 /// A command with the C locale, no standard input, and no variable that is meant for others. Root gets here with `--validate-config`.
-pub(crate) fn command(program: &Path) -> Command {
+pub fn command(program: &Path) -> Command {
     let mut command = Command::from(tamada_net::privilege::command(program));
     for name in foreign_variables::inherited() {
         command.env_remove(name);
@@ -54,20 +80,20 @@ pub(crate) fn command(program: &Path) -> Command {
 
 /// A shell that runs `line` in `directory`. It changes the directory itself, because a spawn that did so would block
 /// the agent while that disk hangs.
-pub(crate) fn shell_in(directory: &Path, line: &str) -> Command {
+pub fn shell_in(directory: &Path, line: &str) -> Command {
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", r#"cd -P "$1" && exec /bin/sh -c "$2""#, "sh"]).arg(directory).arg(line);
     shell
 }
 
 /// Keeps the agent's passwords and its raised limit on open files from the program.
-pub(crate) fn isolate(command: &mut Command) -> &mut Command {
+pub fn isolate(command: &mut Command) -> &mut Command {
     file_limit::restore_in(command.as_std_mut());
     secrets::hide_from(command)
 }
 
 /// Runs a short program and collects its output. It is killed at the timeout.
-pub(crate) async fn output(mut command: Command, timeout: Duration) -> Result<Output, PgError> {
+pub async fn output(mut command: Command, timeout: Duration) -> Result<Output, ChildError> {
     isolate(&mut command).stdout(Stdio::piped()).stderr(Stdio::piped());
     let name = name(&command);
     let run = async {
@@ -75,8 +101,8 @@ pub(crate) async fn output(mut command: Command, timeout: Duration) -> Result<Ou
         child.wait_with_output().await.inspect(|_| group.release())
     };
     match tokio::time::timeout(timeout, run).await {
-        Err(_) => Err(PgError::TimedOut(timeout)),
-        Ok(Err(source)) => Err(PgError::NotRun { tool: name, source }),
+        Err(_) => Err(ChildError::TimedOut(timeout)),
+        Ok(Err(source)) => Err(ChildError::NotRun { tool: name, source }),
         Ok(Ok(output)) => Ok(Output {
             code: code(output.status),
             stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -91,36 +117,36 @@ fn name(command: &Command) -> String {
 
 /// Runs a long program until it exits, is cancelled or stalls, and returns the exit code. It inherits the agent's stdout
 /// and stderr.
-pub(crate) async fn run(command: Command, cancel: &CancelToken) -> Result<i32, PgError> {
+pub async fn run(command: Command, cancel: &impl Interrupt) -> Result<i32, ChildError> {
     run_reporting_group(command, cancel, |_| {}).await
 }
 
 /// Like [`run`], and calls `started` with the process group right after the spawn.
-pub(crate) async fn run_reporting_group(
+pub async fn run_reporting_group(
     command: Command,
-    cancel: &CancelToken,
+    cancel: &impl Interrupt,
     started: impl FnOnce(i32),
-) -> Result<i32, PgError> {
+) -> Result<i32, ChildError> {
     let (mut child, group, tool) = spawn(command, cancel, started)?;
     wait(&mut child, group, tool, cancel).await
 }
 
 /// Like [`run_reporting_group`], and collects the output. A program that stalls has failed, with that as its last line.
-pub(crate) async fn run_collecting(
+pub async fn run_collecting(
     command: Command,
-    cancel: &CancelToken,
+    cancel: &impl Interrupt,
     started: impl FnOnce(i32),
-) -> Result<Output, PgError> {
+) -> Result<Output, ChildError> {
     run_filtering(command, cancel, started, |_| true).await
 }
 
 /// Like [`run_collecting`]. `keeps` gets each line of stderr as it arrives, and says whether it is collected.
-pub(super) async fn run_filtering(
+pub async fn run_filtering(
     mut command: Command,
-    cancel: &CancelToken,
+    cancel: &impl Interrupt,
     started: impl FnOnce(i32),
     keeps: impl Fn(&[u8]) -> bool,
-) -> Result<Output, PgError> {
+) -> Result<Output, ChildError> {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let (mut child, group, tool) = spawn(command, cancel, started)?;
     let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
@@ -138,7 +164,7 @@ pub(super) async fn run_filtering(
     };
     let [stdout, stderr] = [stdout, stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     match ended {
-        Err(PgError::Stalled(waited)) => {
+        Err(ChildError::Stalled(waited)) => {
             Ok(Output { code: -libc::SIGTERM, stdout, stderr: format!("{stderr}{tool}: error: {waited}\n") })
         }
         other => other.map(|code| Output { code, stdout, stderr }),
@@ -148,24 +174,29 @@ pub(super) async fn run_filtering(
 /// Also returns the program's name.
 fn spawn(
     mut command: Command,
-    cancel: &CancelToken,
+    cancel: &impl Interrupt,
     started: impl FnOnce(i32),
-) -> Result<(Child, ProcessGroup, String), PgError> {
+) -> Result<(Child, ProcessGroup, String), ChildError> {
     if cancel.is_cancelled() {
-        return Err(PgError::Cancelled);
+        return Err(ChildError::Cancelled);
     }
     let tool = name(&command);
     let spawned = ProcessGroup::spawn(isolate(&mut command));
-    let (child, group) = spawned.map_err(|source| PgError::NotRun { tool: tool.clone(), source })?;
+    let (child, group) = spawned.map_err(|source| ChildError::NotRun { tool: tool.clone(), source })?;
     started(group.id);
     Ok((child, group, tool))
 }
 
-async fn wait(child: &mut Child, group: ProcessGroup, tool: String, cancel: &CancelToken) -> Result<i32, PgError> {
+async fn wait(
+    child: &mut Child,
+    group: ProcessGroup,
+    tool: String,
+    cancel: &impl Interrupt,
+) -> Result<i32, ChildError> {
     tokio::select! {
         status = child.wait() => {
             group.release();
-            status.map(code).map_err(|source| PgError::NotRun { tool, source })
+            status.map(code).map_err(|source| ChildError::NotRun { tool, source })
         }
         error = cancel.interrupts(group.id) => {
             terminate(child, &group, &tool).await;
@@ -205,14 +236,14 @@ async fn terminate(child: &mut Child, processes: &ProcessGroup, tool: &str) {
 }
 
 /// SIGKILL to each; those already gone do not matter.
-pub(crate) fn kill_all(pids: &[i32]) {
+pub fn kill_all(pids: &[i32]) {
     for pid in pids.iter().filter_map(|pid| Pid::from_raw(*pid)) {
         let _ = rustix::process::kill_process(pid, Signal::KILL);
     }
 }
 
 /// Appends arguments to an owned command.
-pub(crate) fn with_args<S: AsRef<OsStr>>(mut command: Command, args: impl IntoIterator<Item = S>) -> Command {
+pub fn with_args<S: AsRef<OsStr>>(mut command: Command, args: impl IntoIterator<Item = S>) -> Command {
     command.args(args);
     command
 }

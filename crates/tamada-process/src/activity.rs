@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{pasteable, table};
+use crate::{pasteable, table};
 
 /// Less than this is a log line or a reread page.
 const MIN_SERVER_BYTES: u64 = 64 * 1024;
@@ -21,7 +21,7 @@ const DATA_WRITERS: [&str; 5] = ["checkpointer", "startup", "walwriter", "walrec
 
 /// One sample of a process.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(crate) struct Activity {
+pub struct Activity {
     pub pid: i32,
     pub parent: i32,
     start_ticks: u64,
@@ -45,7 +45,7 @@ pub(crate) struct Activity {
 
 /// What counts as work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Work {
+pub enum Work {
     /// Any byte, or CPU time.
     Program,
     /// A steady flow of bytes, or CPU time.
@@ -176,8 +176,8 @@ impl fmt::Display for Activity {
     }
 }
 
-#[cfg(test)]
 impl Activity {
+    /// A process that has done nothing, for the tests of what judges the samples.
     pub fn titled(pid: i32, parent: i32, title: &str) -> Self {
         Self { pid, parent, title: title.to_owned(), ..Self::default() }
     }

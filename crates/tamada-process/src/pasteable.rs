@@ -6,7 +6,7 @@ use tokio::process::Command;
 const MASK: &str = "********";
 
 /// The command line, after the variables that the agent sets for it.
-pub(crate) fn command_line(command: &Command) -> String {
+pub fn command_line(command: &Command) -> String {
     let command = command.as_std();
     let variables = command.get_envs().filter(|(name, _)| *name != "LANG" && *name != "LC_ALL");
     let mut words: Vec<String> = variables
@@ -93,7 +93,7 @@ pub fn quote(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::process::child::with_args;
+    use crate::child::with_args;
     use crate::shell_words;
 
     fn line(arguments: &[&str]) -> String {

@@ -9,8 +9,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::child;
-use super::group::ProcessGroup;
+use crate::child;
+use crate::group::ProcessGroup;
 
 const MAX_STDERR_BYTES: u64 = 500;
 

@@ -4,10 +4,10 @@
 //! profile. Variables that say how to log in, or where a repository is, are part of the configuration and stay.
 
 /// libpq applies these even to a connection string that names its server.
-pub(super) const REDIRECTING: [&str; 2] = ["PGHOSTADDR", "PGTARGETSESSIONATTRS"];
+pub const REDIRECTING: [&str; 2] = ["PGHOSTADDR", "PGTARGETSESSIONATTRS"];
 
 /// Would move the locks of `backup.repository` away from the stop file that withholds its stanza.
-pub(crate) const LOCK_PATH: &str = "PGBACKREST_LOCK_PATH";
+pub const LOCK_PATH: &str = "PGBACKREST_LOCK_PATH";
 
 /// libpq sends these as the session's settings, and the server refuses a session with an invalid one.
 const SESSION: [&str; 5] = ["PGOPTIONS", "PGCLIENTENCODING", "PGDATESTYLE", "PGTZ", "PGGEQO"];
@@ -37,7 +37,7 @@ const PGBACKREST_COMMAND: [&str; 19] = [
 ];
 
 /// Those that are set.
-pub(super) fn inherited() -> impl Iterator<Item = String> {
+pub(crate) fn inherited() -> impl Iterator<Item = String> {
     let is_foreign = |name: &String| match name.strip_prefix("PGBACKREST_") {
         Some(option) => PGBACKREST_COMMAND.contains(&option),
         None => REDIRECTING.contains(&name.as_str()) || SESSION.contains(&name.as_str()),

@@ -16,7 +16,7 @@ pub fn remember_file_limit() {
     ORIGINAL.get_or_init(|| getrlimit(Resource::Nofile));
 }
 
-pub(crate) fn restore_in(command: &mut Command) {
+pub fn restore_in(command: &mut Command) {
     let now = getrlimit(Resource::Nofile);
     // Another hard limit means that an operator has set both with prlimit.
     let raised = |original: &&Rlimit| original.maximum == now.maximum && original.current != now.current;

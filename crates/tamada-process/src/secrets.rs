@@ -1,7 +1,7 @@
 //! Keeps the agent's passwords out of the environment of the programs that it runs.
 //!
 //! Other `PATRONI_*` variables stay, because scripts read `PATRONI_SCOPE` or `PATRONI_NAME`. PostgreSQL itself gets none
-//! of them (`launch.rs`), and the guard gets an empty environment.
+//! of them, and the guard gets an empty environment.
 
 use tokio::process::Command;
 

@@ -42,7 +42,7 @@ fn double_quoted(chars: &mut std::str::Chars<'_>, word: &mut String) -> Option<(
 }
 
 /// The first word that only a shell would interpret. `None` if the words run a shell with `-c`.
-pub(crate) fn needs_shell(words: &[String]) -> Option<&str> {
+pub fn needs_shell(words: &[String]) -> Option<&str> {
     let runs_shell = words.iter().any(|word| word.ends_with("sh"))
         && words.iter().any(|word| word.starts_with('-') && !word.starts_with("--") && word.ends_with('c'));
     let is_syntax = |word: &&str| {
@@ -53,7 +53,7 @@ pub(crate) fn needs_shell(words: &[String]) -> Option<&str> {
 }
 
 /// Removes the quotes from a value that is quoted as a whole: `'a b'` → `a b`.
-pub(crate) fn unquote(value: &str) -> String {
+pub fn unquote(value: &str) -> String {
     match split(value).as_deref() {
         Some([only]) => only.clone(),
         Some(_) | None => value.to_owned(),

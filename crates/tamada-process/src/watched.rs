@@ -9,10 +9,10 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use super::table;
+use crate::table;
 
 #[derive(Debug)]
-pub(crate) struct ProcessHandle {
+pub struct ProcessHandle {
     pub pid: i32,
     watch: Watch,
 }
@@ -88,7 +88,7 @@ impl ProcessHandle {
 }
 
 /// Returns when the process sleeps, has exited, or has run for a while.
-pub(crate) async fn settled(pid: i32) {
+pub async fn settled(pid: i32) {
     let Some(first) = table::stat(pid) else { return };
     while table::stat(pid).is_some_and(|now| !now.sleeps && !now.zombie && now.cpu_ticks < first.cpu_ticks + BUSY_TICKS)
     {

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use tokio::process::{Child, Command};
 
-use super::table;
+use crate::table;
 
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const KILL_GROUP_AT_EOF: &str = "trap '' HUP INT TERM; read line; kill -s KILL 0";
 
 /// The group is killed when this is dropped.
-pub(crate) struct ProcessGroup {
+pub struct ProcessGroup {
     pub id: i32,
     killer: Option<Child>,
 }
