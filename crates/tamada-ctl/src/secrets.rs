@@ -56,7 +56,7 @@ pub async fn change(
     user: &str,
     value: &str,
 ) -> Result<(), Failure> {
-    let verifier = name.is_role().then(|| tamada_postgres::password_verifier(value));
+    let verifier = name.is_role().then(|| tamada_pg_client::password_verifier(value));
     change_to(ctx, named, name, Entry { verifier, ..Entry::new(name, 0, user, value) }).await
 }
 

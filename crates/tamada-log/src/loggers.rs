@@ -94,6 +94,7 @@ pub const MOVED: &[(&str, &str)] = &[
     ("tamada_etcd_server", "tamada_etcd"),
     ("tamada_fence", "tamada"),
     ("tamada_log", "tamada.log"),
+    ("tamada_pg_client", "tamada_postgres"),
     ("tamada_process", "tamada_postgres.process"),
 ];
 

@@ -12,7 +12,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tamada_model::Wait;
-use tamada_postgres::{PgError, ResultSet, Session};
+use tamada_net::error_chain::chain;
+use tamada_pg_client::{ClientError, ResultSet, Session};
 
 use crate::target::{self, Target};
 
@@ -40,14 +41,14 @@ pub enum ConsoleError {
     SeveralProcesses,
 }
 
-impl From<PgError> for ConsoleError {
-    fn from(error: PgError) -> Self {
+impl From<ClientError> for ConsoleError {
+    fn from(error: ClientError) -> Self {
         match error {
-            PgError::Refused { message, .. } if message == "already suspended/paused" => Self::AlreadyPaused,
-            PgError::Refused { message, .. } if message == "admin access needed" => Self::NotAdmin,
-            PgError::Refused { message: why, .. } | PgError::ConnectionFailed { why, .. } => Self::Refused(why),
-            PgError::Unreachable { why, .. } | PgError::Rejecting { why, .. } => Self::Unreachable(why),
-            other => Self::Unreachable(other.with_causes()),
+            ClientError::Refused { message, .. } if message == "already suspended/paused" => Self::AlreadyPaused,
+            ClientError::Refused { message, .. } if message == "admin access needed" => Self::NotAdmin,
+            ClientError::Refused { message: why, .. } | ClientError::ConnectionFailed { why, .. } => Self::Refused(why),
+            ClientError::Unreachable { why, .. } | ClientError::Rejecting { why, .. } => Self::Unreachable(why),
+            other => Self::Unreachable(chain(&other)),
         }
     }
 }

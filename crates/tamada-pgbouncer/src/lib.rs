@@ -28,7 +28,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tamada_config::{Layers, PgBouncerConfig};
 use tamada_dcs::Dcs;
 use tamada_model::{MemberName, Report};
-use tamada_postgres::Postgres;
+use tamada_pg_client::pooler::Server;
 use tokio::sync::watch;
 
 pub use console::ConsoleError;
@@ -44,7 +44,7 @@ use target::Target;
 pub struct Inputs {
     pub name: MemberName,
     pub dcs: Arc<dyn Dcs>,
-    pub postgres: Postgres,
+    pub postgres: Arc<dyn Server>,
     pub configuration: watch::Receiver<Arc<Layers>>,
     pub reports: watch::Receiver<Arc<Report>>,
     /// Whether this host has the primary's virtual IP addresses; `true` if there are none.

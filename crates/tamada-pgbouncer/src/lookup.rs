@@ -9,8 +9,8 @@ use std::time::Duration;
 use tamada_config::Layers;
 use tamada_model::{Report, Secret, Wall};
 use tamada_net::clock;
-use tamada_postgres::pooler::{AccessError, LOOKUP_FUNCTION, PoolerAccess};
-use tamada_postgres::{ConnInfo, Session};
+use tamada_pg_client::pooler::{AccessError, LOOKUP_FUNCTION, PoolerAccess};
+use tamada_pg_client::{ConnInfo, Session};
 use tokio::time::sleep;
 
 use crate::console::{self, ConsoleError};

@@ -7,8 +7,8 @@ use tamada_config::{CheckedConfig, PgBouncerConfig};
 use tamada_model::address::authority;
 use tamada_model::libpq;
 use tamada_model::{MemberName, Secret};
-use tamada_postgres::pooler::{TRIAL_DATABASE, lookup_role};
-use tamada_postgres::{ConnInfo, ConnInfoError};
+use tamada_pg_client::pooler::{TRIAL_DATABASE, lookup_role};
+use tamada_pg_client::{ConnInfo, ConnInfoError};
 
 const DEFAULT_PORT: &str = "6432";
 pub(crate) const CONSOLE_DATABASE: &str = "pgbouncer";

@@ -3,8 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use tamada_model::PostgresConfig;
-
-use crate::client::Host;
+use tamada_pg_client::Host;
 
 /// Where the local server listens. This is fixed when the server starts; later configuration changes do not affect it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,9 +25,6 @@ enum Listener {
     /// `unix_socket_directories` is not configured: the directory can be found only while the server runs.
     DefaultSocket,
 }
-
-/// Where builds of PostgreSQL put the socket by default: the distributions' packages, and a build from source.
-pub(crate) const DEFAULT_SOCKET_DIRECTORIES: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 
 impl Addresses {
     /// `sockets`: the wanted `unix_socket_directories`, if configured.
@@ -60,7 +56,7 @@ impl Addresses {
         };
         match listener {
             Listener::Known(host) => host.clone(),
-            Listener::DefaultSocket => default_socket(std::env::var_os("PGHOST").map(PathBuf::from), port),
+            Listener::DefaultSocket => Host::default_socket(std::env::var_os("PGHOST").map(PathBuf::from), port),
         }
     }
 }
@@ -81,20 +77,8 @@ pub(crate) fn socket(configured: Option<&str>, port: u16) -> Option<Host> {
             let mut directories = list.split(',').map(|directory| directory.trim().trim_matches('"'));
             directories.find(|directory| directory.starts_with('/')).map(|directory| Host::Socket(directory.into()))
         }
-        None => Some(default_socket(None, port)),
+        None => Some(Host::default_socket(None, port)),
     }
-}
-
-/// The first of `PGHOST` and the default directories that has the server's socket.
-fn default_socket(pghost: Option<PathBuf>, port: u16) -> Host {
-    let pghost = pghost.filter(|host| host.is_absolute());
-    let mut candidates = pghost.into_iter().chain(DEFAULT_SOCKET_DIRECTORIES.map(PathBuf::from));
-    let found = candidates.find(|directory| holds_socket(directory, port));
-    Host::Socket(found.unwrap_or_else(|| DEFAULT_SOCKET_DIRECTORIES[0].into()))
-}
-
-fn holds_socket(directory: &Path, port: u16) -> bool {
-    directory.join(format!(".s.PGSQL.{port}")).exists()
 }
 
 #[cfg(test)]
@@ -112,15 +96,5 @@ mod tests {
     fn the_first_absolute_directory_holds_our_socket() {
         assert_eq!(socket(Some("., /run/pg, /tmp"), 1), Some(Host::Socket("/run/pg".into())));
         assert_eq!(socket(Some("."), 1), None);
-    }
-
-    #[test]
-    fn pghost_is_used_only_if_it_has_the_socket() {
-        let directory = std::env::temp_dir().join(format!("tamada-socket-{}", std::process::id()));
-        std::fs::create_dir_all(&directory).unwrap();
-        std::fs::write(directory.join(".s.PGSQL.1"), "").unwrap();
-        assert_eq!(default_socket(Some(directory.clone()), 1), Host::Socket(directory.clone()));
-        assert_ne!(default_socket(Some(directory.clone()), 2), Host::Socket(directory.clone()));
-        std::fs::remove_dir_all(directory).unwrap();
     }
 }

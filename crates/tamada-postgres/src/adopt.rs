@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tamada_model::{ControlState, Live, Role, State};
 use tamada_net::clock::Deadline;
+use tamada_pg_client::{Client, ClientError};
 
 use crate::address::Addresses;
-use crate::client::Client;
 use crate::configure::files;
 use crate::inspect::data_dir::{self, Contents, Files};
 use crate::markers::Marker;
@@ -121,8 +121,8 @@ impl Postgres {
             let is_requested = self.files_quick(|config| Ok(config.data_dir.join("promote").exists())).await;
             let has_begun = match client.query(FAILS_IF_PROMOTING).await {
                 Ok(_) => false,
-                Err(PgError::Refused { sqlstate, .. }) => sqlstate == NOT_A_STANDBY,
-                Err(error) => return Err(error),
+                Err(ClientError::Refused { sqlstate, .. }) => sqlstate == NOT_A_STANDBY,
+                Err(error) => return Err(error.into()),
             };
             if has_begun || is_requested.unwrap_or(false) {
                 tracing::info!("PostgreSQL was told to promote before this agent started, and has not finished");

@@ -5,11 +5,10 @@ use std::time::Duration;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tamada_model::citus::{COORDINATOR, Node, NodeAddress, NodeChange, NodeRole};
 use tamada_model::{PostgresConfig, Slot, SlotPlan, SlotServerRole};
+use tamada_pg_client::dsn::Dsn;
+use tamada_pg_client::{Client, Row};
 
-use crate::client::{Client, Row};
 use crate::connect::StatementTimeout;
-use crate::dsn::Dsn;
-use crate::job::disable_logging_and_sync_commit;
 use crate::{PgError, Postgres};
 
 const SETUP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -45,7 +44,7 @@ impl Postgres {
     async fn connect_for_citus_setup(&self, database: Option<&str>) -> Result<Client, PgError> {
         let mut client = self.connect_to_database("citus setup", StatementTimeout::Unlimited, database).await?;
         client.timeout = Some(SETUP_TIMEOUT + CLIENT_MARGIN);
-        disable_logging_and_sync_commit(&mut client).await?;
+        client.disable_logging_and_sync_commit().await?;
         client.query(&format!("SET statement_timeout = {}", SETUP_TIMEOUT.as_millis())).await?;
         Ok(client)
     }

@@ -3,13 +3,10 @@
 use std::time::Duration;
 
 use tamada_model::{Credentials, PostgresConfig};
+use tamada_pg_client::{Client, Host, Target};
 
 use crate::address::Protocol;
-use crate::client::{Client, Host, Target};
 use crate::{PgError, Postgres, session_settings};
-
-/// A server that does not accept a connection within this time is considered hung.
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The client-side limit. It backs up `statement_timeout`, which a hung server does not enforce.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
@@ -133,24 +130,5 @@ fn replication_target(config: &PostgresConfig, credentials: &Credentials) -> Tar
 }
 
 pub(crate) async fn connect(target: &Target) -> Result<Client, PgError> {
-    // The future holds a TLS handshake, and would make that of every caller large.
-    match tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(Client::connect(target))).await {
-        Ok(connected) => connected,
-        Err(_) => Err(PgError::TimedOut(CONNECT_TIMEOUT)),
-    }
-}
-
-/// libpq's default user: the name of the operating system user that runs the agent.
-pub(crate) fn os_user_name() -> String {
-    let name = user_name(rustix::process::geteuid().as_raw());
-    name.or_else(|| std::env::var("USER").ok()).unwrap_or_else(|| "postgres".to_owned())
-}
-
-pub(crate) fn user_name(uid: u32) -> Option<String> {
-    let uid = uid.to_string();
-    std::fs::read_to_string("/etc/passwd").ok()?.lines().find_map(|line| {
-        let mut fields = line.split(':');
-        let name = fields.next()?;
-        (fields.nth(1)? == uid).then(|| name.to_owned())
-    })
+    Ok(Client::connect(target).await?)
 }

@@ -17,9 +17,9 @@ use std::time::Duration;
 use std::{fmt, fs, io};
 
 use tamada_model::{Credentials, PostgresConfig, RecoveryPoint, RestorePlan, State};
+use tamada_pg_client::os_user_name;
 use tokio::sync::watch;
 
-use crate::connect::os_user_name;
 use crate::{CancelToken, JobHandle, PgError, Postgres};
 use restore::ReplayEnd;
 use server::Server;

@@ -9,8 +9,8 @@ use tamada_model::{
     PostgresConfig, ReadError, StaleHistoryFile, Timeline, TimelineSpan, Upstream, WalPoint,
 };
 use tamada_net::clock::Deadline;
+use tamada_pg_client::Client;
 
-use crate::client::Client;
 use crate::connect::StatementTimeout;
 use crate::inspect::wal_sample::{self, SegmentPosition, WalSample};
 use crate::inspect::{history, monitor, replication_commands, timeline_fingerprint, waldump};
@@ -468,7 +468,7 @@ impl Postgres {
         tracing::info!("Resuming paused WAL replay for PostgreSQL 14+");
         let resumed = async {
             let mut client = self.connect_locally("heartbeat", StatementTimeout::Short).await?;
-            client.query("SELECT pg_wal_replay_resume()").await
+            client.query("SELECT pg_wal_replay_resume()").await.map_err(PgError::from)
         };
         if let Err(error) = resumed.await {
             tracing::warn!("WAL replay could not be resumed: {}", error.with_causes());

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tamada_model::PgMajor;
 use tamada_net::error_chain;
+use tamada_pg_client::ClientError;
 use tamada_process::child::ChildError;
 use tamada_process::disk::DiskError;
 
@@ -59,6 +60,20 @@ pub enum PgError {
     Thread(#[source] io::Error),
     #[error("cancelled")]
     Cancelled,
+}
+
+impl From<ClientError> for PgError {
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::Unreachable { at, why } => Self::Unreachable { at, why },
+            ClientError::Rejecting { at, why } => Self::Rejecting { at, why },
+            ClientError::ConnectionFailed { at, why } => Self::ConnectionFailed { at, why },
+            ClientError::TimedOut(timeout) => Self::TimedOut(timeout),
+            ClientError::Refused { sqlstate, message } => Self::Refused { sqlstate, message },
+            ClientError::Invalid(why) => Self::Misconfigured(why),
+            ClientError::Thread(source) => Self::Thread(source),
+        }
+    }
 }
 
 impl From<ChildError> for PgError {

@@ -6,10 +6,10 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use tamada_net::locked;
+use tamada_pg_client::{Client, Row};
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 
-use crate::client::{Client, Row};
 use crate::connect::StatementTimeout;
 use crate::{PgError, Postgres};
 

@@ -5,10 +5,9 @@ use std::time::Duration;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tamada_model::Secret;
 use tamada_net::clock::Deadline;
+use tamada_pg_client::{Client, Target};
 
-use crate::client::{Client, Target};
 use crate::connect::{StatementTimeout, connect};
-use crate::job::disable_logging_and_sync_commit;
 use crate::{PgError, Postgres, pgpass};
 
 const INVALID_PASSWORD: &str = "28P01";
@@ -22,11 +21,6 @@ pub(crate) enum FormerLogin {
     AllRefused { retry: Deadline },
 }
 
-/// The SCRAM verifier that stands for the password in `ALTER ROLE` and `pg_authid`.
-pub fn password_verifier(password: &str) -> String {
-    postgres_protocol::password::scram_sha_256(password.as_bytes())
-}
-
 impl Postgres {
     /// Gives the role this verifier, and returns whether it had another one. The commit waits for no standby, because
     /// the standbys may be unable to connect until then.
@@ -36,7 +30,7 @@ impl Postgres {
         if client.query_row(&query).await?.get(0) == Some(verifier) {
             return Ok(false);
         }
-        disable_logging_and_sync_commit(&mut client).await?;
+        client.disable_logging_and_sync_commit().await?;
         client.query(&format!("ALTER ROLE {} PASSWORD {}", escape_identifier(role), escape_literal(verifier))).await?;
         self.shared().former_logins.remove(role);
         Ok(true)

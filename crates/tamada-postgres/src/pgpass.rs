@@ -3,10 +3,10 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use tamada_model::{Credentials, Secret};
+use tamada_pg_client::passfile::is_private;
 
 /// The server that a password is for.
 #[derive(Clone, Debug)]
@@ -48,10 +48,6 @@ pub(crate) fn has_any(path: &Path, passwords: &[Secret]) -> bool {
 }
 
 /// libpq ignores a password file that the group or others can access.
-pub(crate) fn is_private(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o077 == 0)
-}
-
 fn hosts(host: &str) -> Vec<String> {
     let mut hosts: Vec<String> = host.split(',').map(str::trim).filter(|h| !h.is_empty()).map(str::to_owned).collect();
     // libpq looks a socket up under the name `localhost` when the directory is its default one.
@@ -79,6 +75,8 @@ pub(crate) fn pass_to(command: &mut tokio::process::Command, file: Option<&Path>
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     fn credentials(password: &str) -> Credentials {

@@ -10,6 +10,7 @@ use tamada_model::{
     Process, RecoveryStatus, State, Timeline, TimelineFingerprint, UpgradeStage,
 };
 use tamada_net::clock::{Deadline, mono};
+use tamada_pg_client::ClientError;
 use tamada_process::child;
 use tamada_process::child::ChildError;
 
@@ -413,8 +414,8 @@ impl Postgres {
         for (pid, name) in left_behind {
             tracing::info!("terminating walsender {pid}, which holds the slot of {name} for its former address");
             match client.query(&format!("SELECT pg_catalog.pg_terminate_backend({pid})")).await {
-                Ok(_) | Err(PgError::Refused { .. }) => {}
-                Err(error) => return Err(error),
+                Ok(_) | Err(ClientError::Refused { .. }) => {}
+                Err(error) => return Err(error.into()),
             }
         }
         turn.keep();

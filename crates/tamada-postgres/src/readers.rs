@@ -1,9 +1,7 @@
 //! The readers of files and of other programs' output, with their writers, for the properties in `tamada-fuzz`.
 
-pub use crate::client::{defaults, passfile};
 pub use crate::configure::{auto_conf, files, last_good, validate};
 pub use crate::copy::wal_filter::WalFilter;
-pub use crate::dsn::Dsn;
 pub use crate::inspect::trials::logged_options;
 pub use crate::inspect::{
     control, history, recovery_log, replication_commands, timeline_fingerprint, wal_sample, waldump,

@@ -9,8 +9,8 @@ use std::path::Path;
 
 use postgres_protocol::escape::escape_literal;
 use tamada_model::{HistoryFile, Lsn, Recovered, RecoveryKind, Timeline, Wall};
+use tamada_pg_client::Client;
 
-use crate::client::Client;
 use crate::configure::files;
 use crate::inspect::history;
 use crate::inspect::recovery_log::RecoveryLog;

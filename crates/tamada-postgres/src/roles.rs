@@ -8,11 +8,11 @@ mod restored;
 
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tamada_model::{Credentials, PostgresConfig};
+use tamada_pg_client::{Client, os_user_name, pooler};
 
-use crate::client::Client;
-use crate::connect::{StatementTimeout, os_user_name};
-use crate::job::{REWIND_FUNCTIONS, STATEMENT_TIMEOUT, disable_logging_and_sync_commit};
-use crate::{PgError, Postgres, pooler};
+use crate::connect::StatementTimeout;
+use crate::job::{REWIND_FUNCTIONS, STATEMENT_TIMEOUT};
+use crate::{PgError, Postgres};
 pub(crate) use restored::{is_login_failure, refused_by_restored_data};
 
 /// The roles that `tamada init --adopt` creates, and the comment by which a repeated adoption knows them.
@@ -30,7 +30,7 @@ impl Postgres {
     pub(crate) async fn connect_for_roles(&self) -> Result<Client, PgError> {
         let mut client = self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?;
         client.timeout = Some(STATEMENT_TIMEOUT);
-        disable_logging_and_sync_commit(&mut client).await?;
+        client.disable_logging_and_sync_commit().await?;
         if self.has_restored_roles() {
             client.query(RESTORED_SESSION).await?;
         }
@@ -48,7 +48,8 @@ fn own_names(config: &PostgresConfig) -> Vec<String> {
 }
 
 pub(crate) async fn create_superuser(client: &mut Client, config: &PostgresConfig) -> Result<(), PgError> {
-    client.query(&create_or_alter_role(&superuser_name(config), &config.superuser, "SUPERUSER")).await.map(drop)
+    client.query(&create_or_alter_role(&superuser_name(config), &config.superuser, "SUPERUSER")).await?;
+    Ok(())
 }
 
 pub(crate) async fn create_others(client: &mut Client, config: &PostgresConfig) -> Result<(), PgError> {

@@ -17,8 +17,8 @@ use tamada_model::document::scalar_text;
 use tamada_model::{
     ConsumerHistory, Document, Lsn, Slot, SlotConsumer, SlotPlan, SlotServerRole, Timeline, WantedSlot,
 };
+use tamada_pg_client::{Client, ClientError};
 
-use crate::client::Client;
 use crate::inspect::monitor;
 use crate::{PgError, Postgres};
 
@@ -139,11 +139,11 @@ impl Postgres {
              WHERE NOT EXISTS (SELECT 1 FROM pg_replication_slots WHERE slot_name = {quoted})"
         );
         match client.query(&sql).await {
-            Err(PgError::Refused { message, .. }) => {
+            Err(ClientError::Refused { message, .. }) => {
                 self.warn_about_slot(name, &format!("Failed to create physical replication slot '{name}': {message}"));
                 Ok(false)
             }
-            other => other.map(|_| true),
+            other => Ok(other.map(|_| true)?),
         }
     }
 
@@ -302,10 +302,10 @@ async fn drop_slot(client: &mut Client, name: &str) -> Result<bool, PgError> {
             }
             return Ok(true);
         }
-        Err(PgError::Refused { message, .. }) => {
+        Err(ClientError::Refused { message, .. }) => {
             tracing::warn!("Unable to drop replication slot '{name}': {message}");
         }
-        Err(error) => return Err(error),
+        Err(error) => return Err(error.into()),
     }
     Ok(false)
 }
@@ -323,11 +323,11 @@ async fn advance(client: &mut Client, name: &str, to: Lsn, place: &SlotServerRol
     let sql = format!("SELECT pg_replication_slot_advance({}, '{to}') {guard}", escape_literal(name));
     match client.query(&sql).await {
         // The slot may have become active. A later HA cycle tries again.
-        Err(PgError::Refused { message, .. }) => {
+        Err(ClientError::Refused { message, .. }) => {
             tracing::debug!("Replication slot '{name}' could not be advanced to {to}: {message}");
             Ok(())
         }
-        other => other.map(drop),
+        other => Ok(other.map(drop)?),
     }
 }
 

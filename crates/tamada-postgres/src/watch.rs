@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use tamada_model::{Lsn, Mono, Probe, Wait, Waiting};
 use tamada_net::clock::mono;
+use tamada_pg_client::ClientError;
 use tamada_process::activity::{Activity, Work};
 
 use crate::{PgError, Postgres};
@@ -125,7 +126,7 @@ impl Postgres {
     /// Runs a `CHECKPOINT` statement for as long as the checkpointer works.
     pub(crate) async fn await_checkpoint<T>(
         &self,
-        statement: impl Future<Output = Result<T, PgError>>,
+        statement: impl Future<Output = Result<T, ClientError>>,
     ) -> Result<T, PgError> {
         let stalled = async {
             let mut watch = self.watch(Wait::Checkpoint);
@@ -137,7 +138,7 @@ impl Postgres {
             PgError::Stalled(watch.expire())
         };
         tokio::select! {
-            done = statement => done,
+            done = statement => Ok(done?),
             error = stalled => Err(error),
         }
     }

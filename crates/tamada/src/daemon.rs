@@ -199,7 +199,7 @@ fn start_executor(
     let pgbouncers = PgBouncers::start(tamada_pgbouncer::Inputs {
         name: checked.me.name.clone(),
         dcs: store.clone(),
-        postgres: postgres.clone(),
+        postgres: Arc::new(postgres.clone()),
         configuration: configuration.layers(),
         reports: reports.subscribe(),
         has_addresses: vips.status().has_primary_addresses(),

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use tamada_config::{Environment, RunningServer};
 use tamada_ctl::HiddenInput;
 use tamada_model::{PgMajor, printable};
-use tamada_postgres::{ConnInfo, ConnInfoError, PgError, Session};
+use tamada_net::error_chain::chain;
+use tamada_pg_client::{ClientError, ConnInfo, ConnInfoError, Session};
 
 const OLDEST_SUPPORTED: PgMajor = PgMajor::of(13);
 
@@ -16,10 +17,10 @@ pub enum GenerateError {
     Dsn(#[from] ConnInfoError),
     #[error("Failed to read the password: {0}")]
     Password(io::Error),
-    #[error("Failed to establish PostgreSQL connection: {}", .0.with_causes())]
-    Connect(PgError),
-    #[error("Failed to read the server's configuration: {}", .0.with_causes())]
-    Query(#[from] PgError),
+    #[error("Failed to establish PostgreSQL connection: {}", chain(.0))]
+    Connect(ClientError),
+    #[error("Failed to read the server's configuration: {}", chain(.0))]
+    Query(#[from] ClientError),
     #[error("The provided user does not have superuser privilege")]
     NotSuperuser,
     #[error("PostgreSQL {0} is not supported; version {OLDEST_SUPPORTED} or newer is required")]
@@ -112,7 +113,7 @@ async fn read_server(info: &ConnInfo) -> Result<RunningServer, GenerateError> {
 }
 
 /// The content of the file that the parameter names; empty if it is missing. Comments may be in any encoding.
-async fn read_file(session: &mut Session, parameter: &str) -> Result<String, PgError> {
+async fn read_file(session: &mut Session, parameter: &str) -> Result<String, ClientError> {
     let sql = format!(
         "SELECT encode(pg_read_binary_file(path, 0, (pg_stat_file(path, true)).size), 'hex') \
          FROM current_setting('{parameter}') AS path"
@@ -123,7 +124,7 @@ async fn read_file(session: &mut Session, parameter: &str) -> Result<String, PgE
 }
 
 /// The first column of the first row; empty for NULL.
-async fn value(session: &mut Session, sql: &str) -> Result<String, PgError> {
+async fn value(session: &mut Session, sql: &str) -> Result<String, ClientError> {
     let result = session.execute(sql).await?;
     Ok(result.and_then(|result| result.rows.into_iter().flatten().next().flatten()).unwrap_or_default())
 }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use tamada_api::metrics::{self, Kind, Page};
 use tamada_config::pooler::{PREPARED, Pooler, TOO_OLD_HINT};
+use tamada_pg_client::hba;
+use tamada_pg_client::pooler::lookup_role;
 use tamada_pgbouncer::{ConsoleError, Finding, Inspection, Kind as Listed, Outcome, PgBouncers};
-use tamada_postgres::hba;
-use tamada_postgres::pooler::lookup_role;
 use tamada_wire::diagnostics::{PoolerStatus, Problem};
 
 /// What `tamadactl doctor` and `tamadactl pooler` report. The consoles are contacted only when they ask.

@@ -11,9 +11,10 @@ use tamada_dcs::WriteResult;
 use tamada_diagnose::doctor::{BYPASS_HINT, Bypassed};
 use tamada_model::Document;
 use tamada_model::document::{self, scalar_text};
-use tamada_postgres::hba::line::{self, LineError};
-use tamada_postgres::hba::members::{self, Hosts};
-use tamada_postgres::hba::order::{self, Shadow};
+use tamada_pg_client::hba::line::LineError;
+use tamada_pg_client::hba::members::Hosts;
+use tamada_pg_client::hba::order::Shadow;
+use tamada_pg_client::hba::{line, members, order};
 
 use crate::cli::{Args, BEFORE, CLUSTER, RULE};
 use crate::context::{Context, require_done};

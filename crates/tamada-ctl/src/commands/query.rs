@@ -4,7 +4,8 @@ mod value;
 
 use serde_json::Value;
 use tamada_model::{Cluster, Member, MemberName};
-use tamada_postgres::{ConnInfo, PgError, ResultSet, Session};
+use tamada_net::error_chain::chain;
+use tamada_pg_client::{ClientError, ConnInfo, ResultSet, Session};
 use tamada_wire::json;
 
 use crate::cli::{Args, CLUSTER, COMMAND, DBNAME, DELIMITER, FILE, FORMAT, MEMBER, PASSWORD, ROLE, USERNAME};
@@ -24,8 +25,8 @@ const TAB_WIDTH: usize = 8;
 enum QueryError {
     /// No member has the requested name or role.
     NoMember,
-    Connect(PgError),
-    Statement(PgError),
+    Connect(ClientError),
+    Statement(ClientError),
 }
 
 pub async fn run(ctx: &mut Context, args: &Args) -> Result<(), Failure> {
@@ -131,7 +132,7 @@ async fn connect(cluster: &Cluster, args: &Args, info: &ConnInfo) -> Result<Sess
 }
 
 /// The DCS can lag behind a promotion or demotion, so the server itself has to confirm the role.
-async fn connect_with_role(info: &ConnInfo, role: RoleFilter) -> Result<Option<Session>, PgError> {
+async fn connect_with_role(info: &ConnInfo, role: RoleFilter) -> Result<Option<Session>, ClientError> {
     let mut session = Session::connect(info).await?;
     let expected = match role {
         RoleFilter::Leader | RoleFilter::Any => return Ok(Some(session)),
@@ -154,11 +155,11 @@ fn describe(error: &QueryError, args: &Args) -> (String, String) {
             };
             (message.clone(), message)
         }
-        QueryError::Statement(cause @ PgError::Refused { sqlstate, .. }) => {
-            (format!("ERROR, SQLSTATE: {sqlstate}"), cause.with_causes())
+        QueryError::Statement(cause @ ClientError::Refused { sqlstate, .. }) => {
+            (format!("ERROR, SQLSTATE: {sqlstate}"), chain(cause))
         }
         QueryError::Statement(cause) | QueryError::Connect(cause) => {
-            (format!("ERROR, SQLSTATE: {}", cause.with_causes().replace('\n', " ")), cause.with_causes())
+            (format!("ERROR, SQLSTATE: {}", chain(cause).replace('\n', " ")), chain(cause))
         }
     }
 }

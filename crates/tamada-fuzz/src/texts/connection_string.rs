@@ -2,8 +2,9 @@
 
 use tamada_model::{Credentials, PgMajor, Secret, host_and_port};
 use tamada_net::address::{authority, hosts_and_port};
-use tamada_postgres::ConnInfo;
-use tamada_postgres::readers::{Dsn, Server, defaults, expand_command, passfile, pgpass_lines};
+use tamada_pg_client::dsn::Dsn;
+use tamada_pg_client::{ConnInfo, defaults, passfile};
+use tamada_postgres::readers::{Server, expand_command, pgpass_lines};
 use tamada_process::{pasteable, shell_words};
 
 use super::Reader::{self, Text};
@@ -60,7 +61,7 @@ fn any_login(text: &str) -> bool {
 
 fn address(text: &str) -> bool {
     let Some((host, port)) = host_and_port(text).or_else(|| hosts_and_port(text, None)) else { return false };
-    if tamada_postgres::hba::members::Host::parse(&host).is_some() && !host.contains(['[', ']']) {
+    if tamada_pg_client::hba::members::Host::parse(&host).is_some() && !host.contains(['[', ']']) {
         let written = authority(&host, port);
         assert_eq!(hosts_and_port(&written, None), Some((host.clone(), port)));
         assert_eq!(host_and_port(&format!("postgres://{written}/postgres")), Some((host, port)));

@@ -124,7 +124,7 @@ fn use_cluster(values: &[(&str, &str)]) -> [Option<String>; 2] {
 fn use_outside_the_cycle(cluster: &Cluster, settings: &Settings) {
     let now = Wall::from_micros(1_800_000_000_000_000);
     cluster.duplicate_names(now).for_each(|refused| drop(refused.describe(now)));
-    tamada_postgres::hba::members::hosts(cluster);
+    tamada_pg_client::hba::members::hosts(cluster);
     Sealed::of(cluster).open(&SAMPLE.checked.secrets_keys);
     if let Some(pitr) = cluster.pitr.as_ref().map(|key| &key.value) {
         let (member, plan, archived_timeline) = (pitr.member.clone(), pitr.plan.clone(), pitr.last_timeline);

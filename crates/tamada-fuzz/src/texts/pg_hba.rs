@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use tamada_model::{MemberName, PgMajor, SyncMethod, SyncNames, units};
+use tamada_pg_client::hba::members::{Host, Hosts};
+use tamada_pg_client::hba::{line, members, order};
 use tamada_postgres::append_setting;
-use tamada_postgres::hba::members::{self, Host, Hosts};
-use tamada_postgres::hba::{line, order};
 use tamada_postgres::readers::{auto_conf, files, validate};
 
 use super::Reader::{self, Text};

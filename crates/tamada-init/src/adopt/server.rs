@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
-use tamada_postgres::hba::line;
+use tamada_pg_client::hba::line;
 
 use super::postmaster::Postmaster;
 use super::{AdoptError, program, roles};

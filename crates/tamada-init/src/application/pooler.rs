@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use tamada_config::pooler::{CONSOLE_USER, Passwords};
-use tamada_postgres::pooler::{LOOKUP_FUNCTION, TRIAL_DATABASE, lookup_role};
+use tamada_pg_client::pooler::{LOOKUP_FUNCTION, TRIAL_DATABASE, lookup_role};
 
 use super::{Application, POOLED_PORT, READ_WRITE_PORT};
 use crate::cluster::Cluster;

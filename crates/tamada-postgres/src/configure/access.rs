@@ -6,12 +6,12 @@
 use std::path::PathBuf;
 
 use tamada_model::{PendingConfiguration, PostgresConfig, Role};
+use tamada_pg_client::hba::members;
 
 use super::files;
 use super::parameters::{Parameters, role_class};
 use super::pending::Step;
 use crate::Postgres;
-use crate::hba::members;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum AccessFile {

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use tamada_model::document::{boolean, scalar_text, truthy};
 use tamada_model::{Document, POSTGRES_PORT, PgMajor, PostgresConfig, RemoteMember, Upstream};
+use tamada_pg_client::dsn::Dsn;
+use tamada_pg_client::{defaults, dsn};
 
 use super::source_name::SourceName;
-use crate::client::defaults;
-use crate::dsn::{self, Dsn};
 use crate::pgpass;
 
 /// A recovery parameter and the major versions that have it.

@@ -10,9 +10,9 @@ use std::time::Duration;
 use tamada_model::document::{boolean, truthy};
 use tamada_model::{MemberName, Mono, POSTGRES_PORT, PgMajor, PostgresConfig, RemoteMember, SyncNames};
 use tamada_net::clock::mono;
+use tamada_pg_client::Client;
+use tamada_pg_client::dsn::Dsn;
 
-use crate::client::Client;
-use crate::dsn::Dsn;
 use crate::{PgError, Postgres};
 
 /// Commits on the source wait about this long after an operator has listed the plain name.
@@ -177,7 +177,9 @@ impl Postgres {
     async fn is_in_synchronous_mode(&self, host: &str, port: u16) -> Result<Option<bool>, PgError> {
         // Invalid authorization, unknown database, insufficient privilege.
         let is_denial = |sqlstate: &str| ["28", "3D", "42501"].iter().any(|start| sqlstate.starts_with(start));
-        match async { self.connect_to(host, port).await?.query_row(DYNAMIC_CONFIGURATION).await }.await {
+        match async { self.connect_to(host, port).await?.query_row(DYNAMIC_CONFIGURATION).await.map_err(PgError::from) }
+            .await
+        {
             Ok(row) => {
                 self.shared().source_name.sql_has_failed = false;
                 let dynamic: serde_json::Value = serde_json::from_str(&row.text(0)).unwrap_or_default();

@@ -10,13 +10,13 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use tamada_model::{ConfiguredUpstream, PgMajor, RecoveryMatch, Role, Upstream, WalReceiver, units};
+use tamada_pg_client::Row;
+use tamada_pg_client::dsn::{DEFAULTS, Dsn};
 
 use super::pending::Step;
 use super::recovery::{self, Recovery};
 use crate::callbacks::Callback;
-use crate::client::Row;
 use crate::connect::StatementTimeout;
-use crate::dsn::{DEFAULTS, Dsn};
 use crate::supervisor::conf_path;
 use crate::{PgError, Postgres, missing_wal};
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tamada_model::units::integer;
 use tamada_model::{ChangedValue, PendingConfiguration, PendingRestart, PgMajor, PostgresConfig, State, Unverified};
+use tamada_pg_client::{Client, Row};
 
 use super::access::AccessFile;
 use super::compare::{Setting, automatic_wal_buffers};
@@ -16,7 +17,6 @@ use super::converge::{RETRY, SLOW_RETRY};
 use super::parameters::Parameters;
 use super::pending::Step;
 use super::{controlled, files, recovery};
-use crate::client::{Client, Row};
 use crate::connect::StatementTimeout;
 use crate::{PgError, Postgres};
 

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use tamada_pg_client::os_user_name;
 use tamada_process::pasteable::quote;
 
 use super::RestoredCopy;
-use crate::connect::os_user_name;
 use crate::{PgError, session_settings};
 
 const SERVICE_FILE: &str = "pg_service.conf";

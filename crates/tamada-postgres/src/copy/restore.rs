@@ -6,12 +6,12 @@ use std::time::Duration;
 use std::{fs, io};
 
 use tamada_model::{Lsn, RestorePlan, SegmentSize, Wait};
+use tamada_pg_client::Client;
 use tokio::process::Command;
 use tokio::sync::watch;
 
 use super::wal_filter::WalFilter;
 use super::{CopyProgress, RestoredCopy};
-use crate::client::Client;
 use crate::configure::files;
 use crate::connect::StatementTimeout;
 use crate::inspect::history;

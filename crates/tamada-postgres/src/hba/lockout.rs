@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tamada_model::{Credentials, PostgresConfig};
+use tamada_pg_client::hba::line::masked;
+use tamada_pg_client::hba::members::{Host, Hosts};
+use tamada_pg_client::hba::rule::{Connections, Item, Match, Rule, Transport};
+use tamada_pg_client::os_user_name;
 
-use super::members::{Host, Hosts};
-use super::rule::{Connections, Item, Match, Rule, Transport};
+use crate::Postgres;
 use crate::address::Protocol;
-use crate::connect::{StatementTimeout, os_user_name, rewind_credentials};
-use crate::{Postgres, client};
+use crate::connect::{StatementTimeout, rewind_credentials};
 
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -68,7 +70,7 @@ impl Login<'_> {
                 && ahead.filter(|old| old.is_some_and(|old| !old.rejects())).all(|old| after[..at].contains(old))
         };
         let at = (0..after.len()).find(|at| !passes(&after[*at]) && !is_old_risk(*at))?;
-        Some(Lockout { login: self.description.clone(), rule: after[at].map(|rule| super::line::masked(&rule.text)) })
+        Some(Lockout { login: self.description.clone(), rule: after[at].map(|rule| masked(&rule.text)) })
     }
 }
 
@@ -106,11 +108,11 @@ impl Postgres {
             };
             let mut from = members.clone();
             match local.map(|protocol| self.local_address(protocol).0) {
-                Some(client::Host::Socket(_)) => add(Transport::Socket, "the Unix socket", Item::All),
-                Some(client::Host::Tcp(host)) if let Some(host) = Host::parse(&host) => {
+                Some(tamada_pg_client::Host::Socket(_)) => add(Transport::Socket, "the Unix socket", Item::All),
+                Some(tamada_pg_client::Host::Tcp(host)) if let Some(host) = Host::parse(&host) => {
                     from.extend(sources(&host).await)
                 }
-                Some(client::Host::Tcp(_)) | None => {}
+                Some(tamada_pg_client::Host::Tcp(_)) | None => {}
             }
             for (name, address) in &from {
                 transports.iter().for_each(|transport| add(*transport, name, address.clone()));

@@ -3,9 +3,10 @@
 
 use std::net::IpAddr;
 
-use super::line::masked;
-use super::members::{Hosts, needs_certificate};
-use super::rule::{Connections, Item, Match, Rule, Transport};
+use tamada_pg_client::hba::line::masked;
+use tamada_pg_client::hba::members::{Hosts, needs_certificate};
+use tamada_pg_client::hba::rule::{Connections, Item, Match, Rule, Transport};
+
 use crate::Postgres;
 use crate::connect::rewind_credentials;
 
@@ -109,8 +110,9 @@ fn is_for_any_address(rule: &Rule) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tamada_pg_client::hba::members::Host;
+
     use super::*;
-    use crate::hba::members::Host;
 
     /// The rules of `tamada init`, before those for applications.
     const FIRST: [&str; 4] = [

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use tamada_pg_client::hba::{line, members};
 use tokio::sync::Mutex;
 
 use super::lockout::Lockout;
-use super::{line, members};
 use crate::configure::access::AccessFile;
 use crate::configure::converge::fingerprint;
 use crate::configure::files;

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tamada_model::PostgresConfig;
+use tamada_pg_client::hba::line::{has_secret, reads_a_file};
 use tamada_process::child;
 use tokio::sync::{Mutex, MutexGuard};
 
-use super::line::{has_secret, reads_a_file};
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
 

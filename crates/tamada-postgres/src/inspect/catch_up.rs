@@ -9,12 +9,13 @@ use tamada_model::{
     Lineage, LocalWal, Lsn, Mono, POSTGRES_PORT, Probe, Standby, Standstill, Stuck, Timeline, WalSource,
 };
 use tamada_net::clock::{Deadline, mono};
+use tamada_pg_client::{ClientError, ConnInfo};
 
 use super::startup_process::{self, Activity};
 use super::wal_sample::{self, SegmentPosition};
 use super::{control, history, local_wal, replication_commands};
 use crate::connect::StatementTimeout;
-use crate::{ConnInfo, PgError, Postgres};
+use crate::{PgError, Postgres};
 
 /// The time without progress before the first check: twice the default `wal_retrieve_retry_interval`.
 const FIRST_CHECK: Duration = Duration::from_secs(10);
@@ -260,8 +261,8 @@ impl Postgres {
         let timeline = own.unwrap_or_else(|| upstream.timeline_at(position));
         match client.await_first_wal(&format!("START_REPLICATION PHYSICAL {position} TIMELINE {timeline}")).await {
             // An idle upstream accepts the request, and has nothing to send.
-            Ok(()) | Err(PgError::TimedOut(_)) => Ok(true),
-            Err(error) => Err(error),
+            Ok(()) | Err(ClientError::TimedOut(_)) => Ok(true),
+            Err(error) => Err(error.into()),
         }
     }
 }

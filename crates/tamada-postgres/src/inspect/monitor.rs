@@ -3,10 +3,10 @@
 use tamada_model::{
     Live, LocalWal, PgMajor, RecoveryStatus, Slot, Standby, SyncCommits, SyncNames, Synchronous, WalReceiver, WalSender,
 };
+use tamada_pg_client::{Client, Row, Rows};
 
 use super::local_wal;
 use crate::PgError;
-use crate::client::{Client, Row, Rows};
 
 /// The caller fills in the standby's timeline, which needs a replication connection, and the fields that only the agent
 /// knows.

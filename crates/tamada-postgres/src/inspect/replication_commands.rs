@@ -1,9 +1,9 @@
 //! The replication protocol commands `IDENTIFY_SYSTEM` and `TIMELINE_HISTORY`.
 
 use tamada_model::{Lsn, SystemId, Timeline};
+use tamada_pg_client::Client;
 
 use crate::PgError;
-use crate::client::Client;
 
 /// The answer to IDENTIFY_SYSTEM.
 #[derive(Clone, Copy, Debug, PartialEq)]

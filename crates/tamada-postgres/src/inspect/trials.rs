@@ -45,11 +45,13 @@ pub enum ArchiveTrial {
 
 impl Postgres {
     pub async fn try_replication_login(&self, host: &str, port: u16) -> Result<(), PgError> {
-        self.connect_replication_to(host, port).await?.query("IDENTIFY_SYSTEM").await.map(drop)
+        self.connect_replication_to(host, port).await?.query("IDENTIFY_SYSTEM").await?;
+        Ok(())
     }
 
     pub async fn try_rewind_login(&self, host: &str, port: u16) -> Result<(), PgError> {
-        self.connect_to(host, port).await?.query(REWIND_CALLS).await.map(drop)
+        self.connect_to(host, port).await?.query(REWIND_CALLS).await?;
+        Ok(())
     }
 
     /// The section of `postgresql.authentication` that pg_rewind logs in with.

@@ -3,7 +3,8 @@
 
 use std::path::PathBuf;
 
-use crate::client::Client;
+use tamada_pg_client::Client;
+
 use crate::connect::StatementTimeout;
 use crate::slots::is_table_copy;
 use crate::{PgError, Postgres};

@@ -3,12 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use tamada_model::{CloneSource, Discarded, JobEnd, POSTGRES_PORT, Role, State, Upstream};
+use tamada_pg_client::dsn;
+use tamada_pg_client::dsn::Dsn;
 
 use super::remove::immediately;
 use super::stop::RunCallback;
 use super::{JobHandle, Outcome};
 use crate::configure::files;
-use crate::dsn::{self, Dsn};
 use crate::inspect::data_dir;
 use crate::markers::Marker;
 use crate::pgpass;
@@ -282,7 +283,7 @@ impl Postgres {
     pub(super) async fn tablespaces_at(&self, server: Option<(String, u16)>) -> Vec<(String, PathBuf)> {
         let Some((host, port)) = server else { return Vec::new() };
         let sql = "SELECT oid, pg_tablespace_location(oid) FROM pg_tablespace";
-        match async { self.connect_to(&host, port).await?.query(sql).await }.await {
+        match async { self.connect_to(&host, port).await?.query(sql).await.map_err(PgError::from) }.await {
             Ok(results) => {
                 let tablespaces = results.iter().flatten().map(|row| (row.text(0), PathBuf::from(row.text(1))));
                 tablespaces.filter(|(_, location)| location.is_absolute()).collect()

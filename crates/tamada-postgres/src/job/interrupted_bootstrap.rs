@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use postgres_protocol::escape::escape_literal;
 use tamada_model::{PostgresConfig, State, Wait};
+use tamada_pg_client::Client;
 
 use super::JobHandle;
-use crate::client::Client;
 use crate::{PgError, Postgres, bootstrap_record, roles};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use tamada_model::{CatalogDepth, JobEnd, PitrJob, RestorePlan, RestoreRequest, Timeline, Wall};
 use tamada_net::clock::Deadline;
+use tamada_pg_client::Row;
 
 use super::{JobHandle, Outcome};
-use crate::client::Row;
 use crate::connect::StatementTimeout;
 use crate::inspect::history;
 use crate::markers::Marker;

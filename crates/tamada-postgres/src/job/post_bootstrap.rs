@@ -5,16 +5,15 @@ use std::time::Duration;
 
 use tamada_model::{JobEnd, PostgresConfig, Role, State};
 use tamada_net::clock::Deadline;
+use tamada_pg_client::dsn;
 use tamada_process::child::ChildError;
 use tamada_process::{child, shell_words};
 use tokio::process::Command;
 
 use super::{JobHandle, Outcome};
 use crate::address::Protocol;
-use crate::client::Client;
 use crate::configure::files;
 use crate::connect::StatementTimeout;
-use crate::dsn;
 use crate::pgpass;
 use crate::{PgError, Postgres, bootstrap_record, roles};
 
@@ -152,7 +151,7 @@ impl Postgres {
     async fn needs_restart(&self, parameters: &BTreeMap<String, String>) -> bool {
         let result = async {
             let mut client = self.connect_locally("heartbeat", StatementTimeout::Short).await?;
-            client.query_row("SELECT current_setting('hot_standby')").await
+            client.query_row("SELECT current_setting('hot_standby')").await.map_err(PgError::from)
         };
         let running = result.await.ok().and_then(|row| row.get(0).map(str::to_owned));
         running.is_some_and(|running| parameters.get("hot_standby").is_some_and(|wanted| *wanted != running))
@@ -166,22 +165,6 @@ pub const REWIND_FUNCTIONS: [&str; 4] = [
     "pg_read_binary_file(text)",
     "pg_read_binary_file(text, bigint, bigint, boolean)",
 ];
-
-/// Keeps this session's statements out of all logs, and its commits from waiting for a standby.
-pub(crate) async fn disable_logging_and_sync_commit(client: &mut Client) -> Result<(), PgError> {
-    let settings = [
-        "log_statement TO none",
-        "log_min_duration_statement TO -1",
-        "log_min_error_statement TO 'log'",
-        "pg_stat_statements.track_utility TO off",
-        "pgaudit.log TO none",
-        "synchronous_commit TO local",
-    ];
-    for setting in settings {
-        client.query(&format!("SET {setting}")).await?;
-    }
-    Ok(())
-}
 
 fn write_passwords(config: &PostgresConfig, lines: &[String]) -> Result<bool, PgError> {
     pgpass::write(&config.pgpass, lines).map_err(PgError::file("writing the password file", &config.pgpass))

@@ -19,6 +19,7 @@ use tamada_model::{
     RestorePlan, RestoreRequest, Role, State, Uncovered, Upstream, Wall,
 };
 use tamada_net::clock::Deadline;
+use tamada_pg_client::Row;
 use tamada_process::child;
 use tokio::process::Command;
 
@@ -29,7 +30,6 @@ use super::start::Start;
 use super::stop::RunCallback;
 use super::{JobHandle, Outcome};
 use crate::callbacks::Callback;
-use crate::client::Row;
 use crate::configure::recovery::{Recovery, Signal};
 use crate::configure::{controlled, files};
 use crate::connect::StatementTimeout;
@@ -313,8 +313,13 @@ impl Postgres {
 
     async fn query_recovery(&self, query: &str) -> Result<Row, PgError> {
         let timeout = self.config().retry_timeout;
-        let row =
-            async { self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?.query_row(query).await };
+        let row = async {
+            self.connect_locally("heartbeat", StatementTimeout::Unlimited)
+                .await?
+                .query_row(query)
+                .await
+                .map_err(PgError::from)
+        };
         tokio::time::timeout(timeout, row).await.map_err(|_| PgError::TimedOut(timeout))?
     }
 }

@@ -10,9 +10,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use tamada_model::{RecoveryTarget, RestorePlan};
+use tamada_pg_client::Row;
 
 use super::JobHandle;
-use crate::client::Row;
 use crate::connect::StatementTimeout;
 use crate::{PgError, Postgres};
 
@@ -52,8 +52,13 @@ impl Postgres {
 
     /// What the replay of a paused server has done to its directories, but not to its catalog.
     pub(super) async fn find_damage(&self) -> Result<Option<String>, PgError> {
-        let query =
-            async { self.connect_locally("heartbeat", StatementTimeout::Unlimited).await?.query(CATALOG).await };
+        let query = async {
+            self.connect_locally("heartbeat", StatementTimeout::Unlimited)
+                .await?
+                .query(CATALOG)
+                .await
+                .map_err(PgError::from)
+        };
         let results =
             tokio::time::timeout(QUERY_TIMEOUT, query).await.map_err(|_| PgError::TimedOut(QUERY_TIMEOUT))??;
         self.files(move |config| match results.as_slice() {

@@ -11,6 +11,7 @@ use tamada_model::{
     CheckpointFirst, ControlState, JobEnd, Lineage, POSTGRES_PORT, PgMajor, State, Stop, StopMode, Timeline, Upstream,
 };
 use tamada_net::clock::Deadline;
+use tamada_pg_client::{ClientError, dsn};
 use tamada_process::child::{ChildError, Output};
 use tamada_process::{child, pasteable};
 
@@ -18,7 +19,6 @@ use super::stop::RunCallback;
 use super::{JobHandle, Outcome};
 use crate::configure::{files, validate};
 use crate::connect::rewind_credentials;
-use crate::dsn;
 use crate::inspect::trials::REWIND_CALLS;
 use crate::inspect::wal_sample::SegmentPosition;
 use crate::markers::Marker;
@@ -164,8 +164,8 @@ impl Postgres {
     async fn missing_privilege(&self, from: &RewindSource, upstream: &Upstream) -> Option<String> {
         let (host, port) = self.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
         let error = self.connect_to(&host, port).await.ok()?.query(REWIND_CALLS).await.err()?;
-        matches!(&error, PgError::Refused { sqlstate, .. } if sqlstate == INSUFFICIENT_PRIVILEGE)
-            .then(|| format!("{} refuses the rewind user: {}", from.name, error.with_causes()))
+        matches!(&error, ClientError::Refused { sqlstate, .. } if sqlstate == INSUFFICIENT_PRIVILEGE)
+            .then(|| format!("{} refuses the rewind user: {error}", from.name))
     }
 
     /// Puts back the files that were moved out of pg_rewind's way, except a trigger file that would promote the server.
@@ -182,7 +182,8 @@ impl Postgres {
         let (host, port) = self.resolve_host(upstream).await.unwrap_or((from.host.clone(), from.port));
         let mut client = self.connect_to(&host, port).await?;
         // Any role may take a transaction ID, and a transaction that has one writes a commit record.
-        client.query("SET synchronous_commit TO local; SELECT pg_catalog.txid_current()").await.map(drop)
+        client.query("SET synchronous_commit TO local; SELECT pg_catalog.txid_current()").await?;
+        Ok(())
     }
 
     pub(super) async fn history_of(&self, source: &Upstream) -> Result<Lineage, String> {
@@ -291,7 +292,7 @@ impl Postgres {
 
     /// `pg_control` of a newly promoted primary shows the new timeline only after a checkpoint. Before that, pg_rewind
     /// would see the old timeline and do nothing.
-    async fn ensure_checkpoint(&self, client: &mut crate::client::Client) -> Result<Result<(), String>, PgError> {
+    async fn ensure_checkpoint(&self, client: &mut tamada_pg_client::Client) -> Result<Result<(), String>, PgError> {
         let config = self.config();
         if rewind_credentials(&config).username == config.superuser.username {
             client.timeout = None;

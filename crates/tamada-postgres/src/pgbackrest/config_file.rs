@@ -10,10 +10,11 @@ use std::time::Duration;
 use std::{fs, io};
 
 use tamada_model::{ManagedRepository, PostgresConfig};
+use tamada_pg_client::{dsn, passfile};
 use tokio::sync::Mutex;
 
 use crate::address::{self, Protocol};
-use crate::{PgError, Postgres, dsn, pgpass, supervisor};
+use crate::{PgError, Postgres, supervisor};
 
 pub(super) const SERVICE: &str = "pgbackrest";
 const HEADER: &str = "# Written by Tamada, which overwrites any edit. Set backup.pgbackrest.options instead.\n";
@@ -69,7 +70,7 @@ pub(super) fn create_private(directory: &Path) -> io::Result<()> {
 
 fn write_changed(path: &Path, sections: &str) -> Result<(), PgError> {
     let text = format!("{HEADER}{sections}");
-    if pgpass::is_private(path) && fs::read_to_string(path).is_ok_and(|old| old == text) {
+    if passfile::is_private(path) && fs::read_to_string(path).is_ok_and(|old| old == text) {
         return Ok(());
     }
     tamada_net::file::replace(path, text.as_bytes(), 0o600).map_err(PgError::file("writing", path))

@@ -10,12 +10,12 @@ use std::time::Duration;
 use tamada_model::document::scalar_text;
 use tamada_model::{CatalogDepth, CatalogError, ManagedRepository, PostgresConfig, RepositoryUrl, Role, SystemId};
 use tamada_net::clock::Deadline;
+use tamada_pg_client::{Client, ClientError, os_user_name};
 use tamada_process::{child, pasteable};
 use tokio::sync::Mutex;
 
 use super::{Repository, config_file, info};
-use crate::client::Client;
-use crate::connect::{StatementTimeout, os_user_name};
+use crate::connect::StatementTimeout;
 use crate::{PgError, Postgres};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -93,6 +93,12 @@ impl From<PgError> for TrialError {
             PgError::Unreachable { .. } | PgError::Rejecting { .. } => Self::NotRunning(error),
             error => Self::Failed(error),
         }
+    }
+}
+
+impl From<ClientError> for TrialError {
+    fn from(error: ClientError) -> Self {
+        PgError::from(error).into()
     }
 }
 

@@ -8,13 +8,13 @@ use std::io;
 use std::path::Path;
 
 use tamada_model::{Credentials, PostgresConfig};
+use tamada_pg_client::os_user_name;
 
 use super::{ADOPTED_ROLES, own_names, superuser_name};
 use crate::PgError;
 use crate::configure::access::AccessFile;
 use crate::configure::files;
 use crate::configure::parameters::Parameters;
-use crate::connect::os_user_name;
 use crate::inspect::superusers;
 
 /// The end of each temporary line.

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tamada_model::{Live, Role, Secret, Timeline};
+use tamada_pg_client::{Client, Host, Target};
 
 use super::access::{self, RestoredAccess};
 use crate::address::Protocol;
-use crate::client::{Client, Host, Target};
 use crate::configure::validate::value_after_restart;
 use crate::connect::connect;
 use crate::markers::Marker;
@@ -178,7 +178,7 @@ impl Postgres {
 /// `None` if the role is not a superuser in this data.
 async fn connect_as_superuser(target: &Target) -> Result<Option<Client>, PgError> {
     let mut client = connect(target).await?;
-    let timeout = client.timeout.replace(crate::connect::CONNECT_TIMEOUT);
+    let timeout = client.timeout.replace(tamada_pg_client::CONNECT_TIMEOUT);
     let is_superuser = client.query_row("SHOW is_superuser").await?.get(0) == Some("on");
     client.timeout = timeout;
     Ok(is_superuser.then_some(client))

@@ -10,9 +10,9 @@ use std::time::Duration;
 use postgres_protocol::escape::{escape_identifier, escape_literal};
 use tamada_model::{Live, PgMajor, Slot, SlotPlan};
 use tamada_net::clock::Deadline;
+use tamada_pg_client::Client;
 
 use super::is_table_copy;
-use crate::client::Client;
 use crate::connect::StatementTimeout;
 use crate::{PgError, Postgres};
 
@@ -53,7 +53,7 @@ impl Postgres {
         let mut replication = self.connect_replication_locally().await?;
         let mut session = self.connect_locally("slots", StatementTimeout::Short).await?;
         let altered = tokio::select! {
-            altered = replication.query(&command) => altered.map(drop),
+            altered = replication.query(&command) => altered.map(drop).map_err(PgError::from),
             Err(error) = disconnect_consumer(&mut session, name) => Err(error),
             () = tokio::time::sleep(TIMEOUT) => Err(PgError::TimedOut(TIMEOUT)),
         };

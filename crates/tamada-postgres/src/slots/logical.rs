@@ -10,9 +10,9 @@ use tamada_model::{
     CopiedSlots, LogicalSlot, Lsn, PendingConfiguration, Slot, SlotPlan, SlotServerRole, Timeline, UpstreamMember,
     WalBytes,
 };
+use tamada_pg_client::{Client, ClientError};
 
 use super::slot_files::{self, has_wal};
-use crate::client::Client;
 use crate::connect::StatementTimeout;
 use crate::inspect::monitor;
 use crate::{PgError, Postgres};
@@ -106,7 +106,7 @@ impl Postgres {
         );
         let made = async {
             let mut client = self.long_session(database).await?;
-            client.query_row(&sql).await
+            Ok(client.query_row(&sql).await?)
         };
         let created = match made.await {
             Ok(row) => {
@@ -164,7 +164,7 @@ impl Postgres {
             let moved = client.query(&advance(&slot.name, to)).await;
             self.shared().advancing_backend = None;
             match moved {
-                Err(PgError::Refused { sqlstate, message }) => {
+                Err(ClientError::Refused { sqlstate, message }) => {
                     self.on_advance_error(&slot.name, &sqlstate, &message);
                     return Ok(());
                 }

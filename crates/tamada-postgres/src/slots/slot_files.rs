@@ -12,9 +12,9 @@ use std::path::Path;
 
 use postgres_protocol::escape::escape_literal;
 use tamada_model::{LogicalSlot, Lsn, PgMajor, Timeline};
+use tamada_pg_client::{Client, Row};
 
 use crate::PgError;
-use crate::client::{Client, Row};
 use crate::inspect::wal_sample::SegmentPosition;
 
 pub(crate) struct SlotFiles {

@@ -7,12 +7,12 @@ use std::io;
 use std::time::Duration;
 
 use tamada_model::Awaited;
+use tamada_pg_client::{Host, connect_tcp};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
 use super::wait::{Wait, Witness};
-use crate::client::{self, Host};
 
 /// While the listen queue is full, a new attempt follows this often. TCP's own retries back off to minutes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ fn is_queue_full(error: &io::Error) -> bool {
 
 async fn attempt(host: &Host, port: u16) -> io::Result<()> {
     match host {
-        Host::Tcp(name) => await_close(timeout(RETRY_INTERVAL, client::connect_tcp(name, port)).await??).await,
+        Host::Tcp(name) => await_close(timeout(RETRY_INTERVAL, connect_tcp(name, port)).await??).await,
         Host::Socket(directory) => {
             await_close(UnixStream::connect(directory.join(format!(".s.PGSQL.{port}"))).await?).await
         }

@@ -1,6 +1,7 @@
 //! The check on each member, while PostgreSQL serves clients. It reads the data directory, and writes only beside it.
 
 use tamada_model::{PgMajor, UpgradeCheck, UpgradePlan, UpgradeStage};
+use tamada_pg_client::pooler;
 
 use super::directories::create_private;
 use super::inventory::names;
@@ -11,7 +12,7 @@ use super::trial::Trial;
 use crate::job::stop::checkpoint_before_shutdown;
 use crate::storage::{self, tree};
 use crate::tools::{self, Tool};
-use crate::{CancelToken, PgError, Postgres, pooler, setup};
+use crate::{CancelToken, PgError, Postgres, setup};
 
 /// Any member may be the primary that gathers the statistics.
 const PROGRAMS: [&str; 7] = ["pg_upgrade", "pg_resetwal", "pg_dump", "pg_dumpall", "pg_restore", "psql", "vacuumdb"];
@@ -110,7 +111,7 @@ impl Postgres {
     }
 
     async fn has_poolers(&self) -> Result<bool, PgError> {
-        pooler::has_group(&mut self.upgrade_session(None).await?).await
+        Ok(pooler::has_group(&mut self.upgrade_session(None).await?).await?)
     }
 
     async fn check_new_programs(&self, to: PgMajor) -> Result<(), PgError> {

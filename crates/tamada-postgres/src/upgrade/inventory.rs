@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tamada_model::PgMajor;
+use tamada_pg_client::{Client, Rows};
 
-use crate::client::{Client, Rows};
 use crate::connect::StatementTimeout;
 use crate::{PgError, Postgres};
 

@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use tamada_model::PgMajor;
+use tamada_pg_client::pooler::PoolerAccess;
 
 use super::directories::create_private;
 use super::marker::Marker;
@@ -11,7 +13,7 @@ use super::programs::{PORT, quote};
 use super::refused;
 use super::servers::PrivateServer;
 use crate::configure::{controlled, files};
-use crate::pooler::PoolerAccess;
+use crate::pooler::UpgradedServer;
 use crate::storage::tree;
 use crate::{CancelToken, PgError, Postgres};
 
@@ -101,8 +103,9 @@ impl Postgres {
         }
         let server = PrivateServer { postgres: self, marker, major: marker.to, directory: new, cancel };
         server.start().await?;
+        let upgraded = Arc::new(UpgradedServer { postgres: self.clone(), target: server.target() });
         tokio::select! {
-            provided = PoolerAccess::provide_function_at(self, server.target()) => {
+            provided = PoolerAccess::provide_function_in_upgrade(upgraded) => {
                 provided.map_err(|error| refused(error.to_string()))?;
             }
             () = cancel.cancelled() => return Err(PgError::Cancelled),

@@ -12,6 +12,7 @@ use rustix::fs::{MemfdFlags, Mode, memfd_create};
 use rustix::process::{Pid, Signal, kill_process};
 use tamada_model::{PgMajor, Wait};
 use tamada_net::clock::mono;
+use tamada_pg_client::dsn;
 use tamada_process::activity::Activity;
 use tamada_process::{child, pasteable, table};
 use tokio::process::Command;
@@ -19,7 +20,7 @@ use tokio::process::Command;
 use super::marker::Marker;
 use super::refused;
 use crate::address::Protocol;
-use crate::{CancelToken, PgError, Postgres, dsn, pgpass, session_settings};
+use crate::{CancelToken, PgError, Postgres, pgpass, session_settings};
 
 const VARIABLE: &str = "TAMADA_UPGRADE";
 /// Only a part of the socket's name: these servers do not listen on TCP.

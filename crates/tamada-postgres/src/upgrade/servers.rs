@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use tamada_model::PgMajor;
+use tamada_pg_client::{Host, Target};
 
 use super::inventory::QUERY_TIMEOUT;
 use super::marker::Marker;
 use super::pg_upgrade::with_reports;
 use super::programs::PORT;
 use super::refused;
-use crate::client::{Host, Target};
 use crate::{CancelToken, PgError, Postgres, session_settings};
 
 /// A server on a directory from the upgrade's initdb. If it is not stopped, the removal of the upgrade ends it.

@@ -13,6 +13,7 @@ use postgres_protocol::escape::escape_literal;
 use tamada_model::PgMajor;
 use tamada_model::document::scalar_text;
 use tamada_net::clock::mono;
+use tamada_pg_client::Client;
 
 use super::inventory::{Inventory, names, rows};
 use super::marker::Marker;
@@ -20,7 +21,6 @@ use super::pg_upgrade::QUIET;
 use super::programs::{Program, quote};
 use super::refused;
 use super::servers::PrivateServer;
-use crate::client::Client;
 use crate::configure::files;
 use crate::configure::parameters::Parameters;
 use crate::connect::connect;

@@ -1,7 +1,9 @@
 //! The roles as which poolers look users up.
 
+use std::sync::Arc;
+
 use tamada_model::Secret;
-use tamada_postgres::pooler::PoolerAccess;
+use tamada_pg_client::pooler::PoolerAccess;
 
 use crate::node::Node;
 
@@ -9,7 +11,7 @@ use crate::node::Node;
 #[tokio::test]
 async fn a_role_that_has_left_the_group_joins_it_again() {
     let node = Node::primary("a").await;
-    let mut access = PoolerAccess::new(node.postgres.clone());
+    let mut access = PoolerAccess::new(Arc::new(node.postgres.clone()));
     let passwords = [("app1".to_owned(), Secret::new("secret"))].into();
     access.converge_roles(&passwords).await.unwrap();
     let group = "SELECT roleid::regrole FROM pg_auth_members WHERE member = 'tamada_pooler_app1'::regrole";

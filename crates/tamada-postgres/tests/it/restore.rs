@@ -3,11 +3,12 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
 use tamada_model::*;
-use tamada_postgres::pooler::PoolerAccess;
+use tamada_pg_client::pooler::PoolerAccess;
 use tamada_postgres::{JobHandle, PgError, Postgres};
 
 use crate::node::{Node, TIMEOUT, credentials, document, fast_stop};
@@ -155,7 +156,7 @@ async fn a_recovery_to_data_with_other_roles_sets_the_agents_own() {
     .await;
     let give_pooler = async |a: &Node, password: &str| {
         let passwords = [("app1".to_owned(), Secret::new(password))].into();
-        let mut access = PoolerAccess::new(a.postgres.clone());
+        let mut access = PoolerAccess::new(Arc::new(a.postgres.clone()));
         access.converge_roles(&passwords).await.unwrap();
         access.provide_function().await.unwrap();
         Credentials { password: Some(Secret::new(password)), ..credentials("tamada_pooler_app1") }

@@ -2,11 +2,12 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
 use tamada_model::*;
-use tamada_postgres::pooler::{LOOKUP_FUNCTION, PoolerAccess};
+use tamada_pg_client::pooler::{LOOKUP_FUNCTION, PoolerAccess};
 use tamada_postgres::{FetchError, JobHandle};
 
 use crate::node::{Node, TIMEOUT, credentials, fast_stop};
@@ -153,7 +154,7 @@ async fn upgrade(a: &Node, plan: UpgradePlan) {
 #[tokio::test]
 async fn a_leader_and_a_linked_standby_go_from_15_to_18() {
     let Some(a) = Box::pin(leader(plan(15), |_, _| {})).await else { return };
-    let mut access = PoolerAccess::new(a.postgres.clone());
+    let mut access = PoolerAccess::new(Arc::new(a.postgres.clone()));
     access.converge_roles(&[("app1".to_owned(), Secret::new("secret"))].into()).await.unwrap();
     access.provide_function().await.unwrap();
     a.sql(AUDIT_FUNCTIONS).await;

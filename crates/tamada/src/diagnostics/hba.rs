@@ -2,7 +2,8 @@
 
 use tamada_config::Layers;
 use tamada_model::Report;
-use tamada_postgres::hba::{Objection, line};
+use tamada_pg_client::hba::line;
+use tamada_postgres::hba::Objection;
 use tamada_wire::hba::{HbaStatus, Override, Verdict};
 
 use super::Collector;

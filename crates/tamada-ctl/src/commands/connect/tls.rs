@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tamada_net::tls::{Certificate, ClientOptions, HandshakeError, Roots, TlsClient, Verify};
-use tamada_postgres::{TlsResponse, request_tls};
+use tamada_pg_client::{TlsResponse, request_tls};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;

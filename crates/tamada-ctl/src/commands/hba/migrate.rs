@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use tamada_config::dynamic::resolve;
 use tamada_model::document::same;
 use tamada_model::{Document, MemberName};
-use tamada_postgres::hba::line::{self, LineError};
-use tamada_postgres::hba::{members, order};
+use tamada_pg_client::hba::line::LineError;
+use tamada_pg_client::hba::{line, members, order};
 
 use super::survey::{self, Survey, require_equal};
 use super::{ATTEMPTS, configured, conflict, read, warn, write};

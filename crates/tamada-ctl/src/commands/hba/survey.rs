@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use tamada_config::dynamic::shared_settings;
 use tamada_model::{Member, MemberName};
 use tamada_net::clock::Deadline;
-use tamada_postgres::hba::line::{self, LineError};
+use tamada_pg_client::hba::line;
+use tamada_pg_client::hba::line::LineError;
 use tamada_wire::hba::{HBA_PATH, HbaStatus, Override, Verdict};
 
 use super::{configured, warn};

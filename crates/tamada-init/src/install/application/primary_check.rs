@@ -7,7 +7,7 @@ use std::time::Duration;
 use postgres_protocol::message::frontend;
 use tamada_net::address::{authority, unbracket};
 use tamada_net::tls::{ClientOptions, Roots, TlsClient};
-use tamada_postgres::{TlsResponse, request_tls};
+use tamada_pg_client::{TlsResponse, request_tls};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -44,7 +44,7 @@ pub fn report(host: &str, port: u16, ca: &Path) -> String {
     match outcome {
         Ok(Primary::Admits) => format!("{address} leads to the primary, which admits this host."),
         Ok(Primary::Refuses(message)) => {
-            let source = tamada_postgres::hba::refused_address(&message);
+            let source = tamada_pg_client::hba::refused_address(&message);
             format!(
                 "Warning: {address} leads to the primary, which refuses this host: {message}\n\
                  Hint: unless there is a rule for your application's user, run this on a database host:\n  {}",

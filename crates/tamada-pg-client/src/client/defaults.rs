@@ -8,15 +8,15 @@ use std::path::PathBuf;
 use tamada_model::Secret;
 
 use super::{SslOptions, Target};
-use crate::PgError;
-use crate::connect::os_user_name;
+use crate::ClientError;
 use crate::keywords::{self, Kind};
+use crate::os_user::os_user_name;
 
 /// Where Debian's and Red Hat's packages keep `pg_service.conf`, unless `PGSYSCONFDIR` is set.
 const SYSCONF_DIRECTORIES: [&str; 2] = ["/etc/postgresql-common", "/etc/sysconfig/pgsql"];
 
 /// The target with every default filled in.
-pub(super) async fn apply(target: &Target) -> Result<Target, PgError> {
+pub(super) async fn apply(target: &Target) -> Result<Target, ClientError> {
     let mut options = from_environment();
     if let Some(name) = target.ssl.get("service").cloned().or_else(service_name) {
         let service = super::blocking(move || read_service(&name)).await?;
@@ -36,11 +36,11 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-pub(crate) fn service_name() -> Option<String> {
+pub fn service_name() -> Option<String> {
     variable("PGSERVICE")
 }
 
-pub(crate) fn from_environment() -> SslOptions {
+pub fn from_environment() -> SslOptions {
     let keywords = keywords::select(|kind| kind != Kind::Session);
     let set = keywords.filter_map(|(key, name)| Some((key.to_owned(), variable(name?)?)));
     let mut options: SslOptions = set.collect();

@@ -24,21 +24,23 @@ use tamada_model::{PgVersion, Secret};
 use tamada_net::tls::PeerAlert;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-pub(crate) use rows::{Row, Rows};
+pub use rows::{Row, Rows};
 pub use session::{ResultColumn, ResultSet, Session};
-pub(crate) use stream::{Host, connect_tcp};
-pub use stream::{TlsResponse, request_tls};
+pub use stream::{Host, TlsResponse, connect_tcp, request_tls};
 
-use crate::PgError;
+use crate::ClientError;
 use fallible_iterator::FallibleIterator as _;
 use stream::Stream;
 
+/// A server that does not accept a connection within this time is considered hung.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Connection options by their libpq keywords: TLS, authentication and `client_encoding`.
-pub(crate) type SslOptions = BTreeMap<String, String>;
+pub type SslOptions = BTreeMap<String, String>;
 
 /// Where and as whom to connect.
 #[derive(Clone, Debug)]
-pub(crate) struct Target {
+pub struct Target {
     pub host: Host,
     pub port: u16,
     /// Empty: libpq's default.
@@ -63,13 +65,13 @@ impl Target {
         format!("{}:{}", self.host, self.port)
     }
 
-    fn failed(&self, why: impl ToString) -> PgError {
-        PgError::ConnectionFailed { at: self.at(), why: why.to_string() }
+    fn failed(&self, why: impl ToString) -> ClientError {
+        ClientError::ConnectionFailed { at: self.at(), why: why.to_string() }
     }
 }
 
 /// One open connection.
-pub(crate) struct Client {
+pub struct Client {
     stream: Stream,
     buffer: BytesMut,
     at: String,
@@ -94,12 +96,19 @@ impl Drop for Client {
 }
 
 impl Client {
-    pub async fn connect(target: &Target) -> Result<Self, PgError> {
+    /// Gives up after [`CONNECT_TIMEOUT`].
+    pub async fn connect(target: &Target) -> Result<Self, ClientError> {
+        // The future holds a TLS handshake, and would make that of every caller large.
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(Self::open(target))).await;
+        connected.unwrap_or(Err(ClientError::TimedOut(CONNECT_TIMEOUT)))
+    }
+
+    async fn open(target: &Target) -> Result<Self, ClientError> {
         startup::connect(&defaults::apply(target).await?).await
     }
 
     /// Runs one or several statements. Returns one result set for each statement that returns rows.
-    pub async fn query(&mut self, sql: &str) -> Result<Vec<Rows>, PgError> {
+    pub async fn query(&mut self, sql: &str) -> Result<Vec<Rows>, ClientError> {
         let timeout = self.timeout;
         let mut request = BytesMut::new();
         frontend::query(sql, &mut request).map_err(|error| unreachable(&self.at, error))?;
@@ -108,20 +117,36 @@ impl Client {
             self.read_results().await
         };
         match timeout {
-            Some(timeout) => tokio::time::timeout(timeout, result).await.unwrap_or(Err(PgError::TimedOut(timeout))),
+            Some(timeout) => tokio::time::timeout(timeout, result).await.unwrap_or(Err(ClientError::TimedOut(timeout))),
             None => result.await,
         }
     }
 
     /// The first row of the first set; an empty row when there is none.
-    pub async fn query_row(&mut self, sql: &str) -> Result<Row, PgError> {
+    pub async fn query_row(&mut self, sql: &str) -> Result<Row, ClientError> {
         let sets = self.query(sql).await?;
         Ok(sets.into_iter().next().and_then(|rows| rows.into_iter().next()).unwrap_or_default())
     }
 
+    /// Keeps this session's statements out of all logs, and its commits from waiting for a standby.
+    pub async fn disable_logging_and_sync_commit(&mut self) -> Result<(), ClientError> {
+        let settings = [
+            "log_statement TO none",
+            "log_min_duration_statement TO -1",
+            "log_min_error_statement TO 'log'",
+            "pg_stat_statements.track_utility TO off",
+            "pgaudit.log TO none",
+            "synchronous_commit TO local",
+        ];
+        for setting in settings {
+            self.query(&format!("SET {setting}")).await?;
+        }
+        Ok(())
+    }
+
     /// Sends `START_REPLICATION`, and closes the connection when WAL arrives or the timeline has no more.
-    pub async fn await_first_wal(mut self, command: &str) -> Result<(), PgError> {
-        let timeout = self.timeout.unwrap_or(crate::connect::CONNECT_TIMEOUT);
+    pub async fn await_first_wal(mut self, command: &str) -> Result<(), ClientError> {
+        let timeout = self.timeout.unwrap_or(CONNECT_TIMEOUT);
         let mut request = BytesMut::new();
         frontend::query(command, &mut request).map_err(|error| unreachable(&self.at, error))?;
         let result = async {
@@ -135,17 +160,17 @@ impl Client {
                 }
             }
         };
-        tokio::time::timeout(timeout, result).await.unwrap_or(Err(PgError::TimedOut(timeout)))
+        tokio::time::timeout(timeout, result).await.unwrap_or(Err(ClientError::TimedOut(timeout)))
     }
 
-    async fn read_results(&mut self) -> Result<Vec<Rows>, PgError> {
+    async fn read_results(&mut self) -> Result<Vec<Rows>, ClientError> {
         let mut sets: Vec<Rows> = Vec::new();
         let mut server_failure = None;
         loop {
             let message = match (self.receive().await, &server_failure) {
                 (Ok(message), _) => message,
                 // After a FATAL error the server closes the connection; its message is the cause.
-                (Err(_), Some(PgError::Refused { message: why, .. } | PgError::Unreachable { why, .. })) => {
+                (Err(_), Some(ClientError::Refused { message: why, .. } | ClientError::Unreachable { why, .. })) => {
                     return Err(unreachable(&self.at, why));
                 }
                 (Err(error), _) => return Err(error),
@@ -166,7 +191,7 @@ impl Client {
         }
     }
 
-    async fn send(&mut self, bytes: &[u8]) -> Result<(), PgError> {
+    async fn send(&mut self, bytes: &[u8]) -> Result<(), ClientError> {
         let sent = async {
             let could_terminate = std::mem::take(&mut self.can_terminate);
             self.stream.write_all(bytes).await?;
@@ -176,7 +201,7 @@ impl Client {
         sent.await.map_err(|error| unreachable(&self.at, error))
     }
 
-    async fn receive(&mut self) -> Result<Message, PgError> {
+    async fn receive(&mut self) -> Result<Message, ClientError> {
         loop {
             if self.buffer.starts_with(COPY_BOTH_RESPONSE) {
                 self.buffer.advance(COPY_BOTH_RESPONSE.len());
@@ -192,7 +217,7 @@ impl Client {
                 Ok(0) => return Err(unreachable(&self.at, "the connection was closed")),
                 Ok(_) => {}
                 Err(error) if error.get_ref().is_some_and(|inner| inner.is::<PeerAlert>()) => {
-                    return Err(PgError::ConnectionFailed { at: self.at.clone(), why: error.to_string() });
+                    return Err(ClientError::ConnectionFailed { at: self.at.clone(), why: error.to_string() });
                 }
                 Err(error) => return Err(unreachable(&self.at, error)),
             }
@@ -201,12 +226,12 @@ impl Client {
 }
 
 /// Reads files on another thread: a home directory can be on a volume that hangs.
-async fn blocking<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static) -> Result<T, PgError> {
-    tokio::task::spawn_blocking(read).await.map_err(|error| PgError::Thread(std::io::Error::other(error)))
+async fn blocking<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static) -> Result<T, ClientError> {
+    tokio::task::spawn_blocking(read).await.map_err(|error| ClientError::Thread(std::io::Error::other(error)))
 }
 
-fn unreachable(at: &str, why: impl ToString) -> PgError {
-    PgError::Unreachable { at: at.to_owned(), why: why.to_string() }
+fn unreachable(at: &str, why: impl ToString) -> ClientError {
+    ClientError::Unreachable { at: at.to_owned(), why: why.to_string() }
 }
 
 /// The message with which a replication stream begins. `postgres-protocol` does not parse it.
@@ -217,7 +242,7 @@ const CANNOT_CONNECT_NOW: &str = "57P03";
 /// "admin_shutdown" and "crash_shutdown": the server has terminated the session.
 const SESSION_ENDED: [&str; 2] = ["57P01", "57P02"];
 
-fn server_error(at: &str, fields: ErrorFields<'_>) -> PgError {
+fn server_error(at: &str, fields: ErrorFields<'_>) -> ClientError {
     let (mut sqlstate, mut message) = (String::new(), String::new());
     let mut fields = fields;
     while let Ok(Some(field)) = fields.next() {
@@ -229,8 +254,8 @@ fn server_error(at: &str, fields: ErrorFields<'_>) -> PgError {
         }
     }
     match sqlstate.as_str() {
-        CANNOT_CONNECT_NOW => PgError::Rejecting { at: at.to_owned(), why: message },
-        state if SESSION_ENDED.contains(&state) => PgError::Unreachable { at: at.to_owned(), why: message },
-        _ => PgError::Refused { sqlstate, message },
+        CANNOT_CONNECT_NOW => ClientError::Rejecting { at: at.to_owned(), why: message },
+        state if SESSION_ENDED.contains(&state) => ClientError::Unreachable { at: at.to_owned(), why: message },
+        _ => ClientError::Refused { sqlstate, message },
     }
 }

@@ -3,23 +3,13 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::Range;
-use std::time::Duration;
 
-use tamada_model::{Cluster, PostgresConfig};
+use tamada_model::Cluster;
 use tamada_net::address::unbracket;
-use tamada_net::clock::Deadline;
 
 use super::line::{Field, fields};
-use crate::job::CancelToken;
-use crate::{PgError, Postgres};
 
 pub const PLACEHOLDER: &str = "{members}";
-
-/// Three HA cycles of the source, at the default `loop_wait`.
-const ADMISSION_TIMEOUT: Duration = Duration::from_secs(30);
-const ADMISSION_RETRY: Duration = Duration::from_millis(500);
-/// The SQLSTATE of a refusal by `pg_hba.conf`. A wrong password has another.
-const NOT_ADMITTED: &str = "28000";
 
 /// A member's host. It comes from the DCS, so only what parses reaches the file.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -79,7 +69,7 @@ pub fn expand(line: &str, hosts: &Hosts) -> Vec<String> {
 }
 
 /// `method` is a rule's method with its options.
-pub(super) fn needs_certificate(method: &[String]) -> bool {
+pub fn needs_certificate(method: &[String]) -> bool {
     method.iter().any(|word| word == "cert" || word.starts_with("clientcert=verify-"))
         && method.iter().all(|word| word != "reject")
 }
@@ -90,53 +80,6 @@ pub fn expand_all(entries: &[String], hosts: &Hosts) -> Vec<String> {
         return entries.to_vec();
     }
     super::line::split(entries).iter().flat_map(|line| expand(line, hosts)).collect()
-}
-
-fn is_used(config: &PostgresConfig) -> bool {
-    config.pg_hba.iter().chain(config.role_pg_hba.values()).flatten().any(|entry| entry.contains(PLACEHOLDER))
-}
-
-impl Postgres {
-    /// Without a roster the DCS may have lost its data, so no member is forgotten then.
-    pub(crate) fn record_member_hosts(&self, cluster: &Cluster) {
-        let mut hosts = cluster.hosts_by_member();
-        let mut shared = self.shared();
-        for (name, host) in shared.member_hosts.iter().filter(|_| cluster.roster.is_none()) {
-            hosts.entry(name.clone()).or_insert_with(|| host.clone());
-        }
-        if shared.member_hosts == hosts {
-            return;
-        }
-        shared.member_hosts.clone_from(&hosts);
-        drop(shared);
-        if is_used(&self.config()) {
-            for (name, host) in hosts.iter().filter(|(_, host)| Host::parse(host).is_none()) {
-                tracing::warn!("member {name} gets no pg_hba rule: {host:?} is neither an IP address nor a host name");
-            }
-            self.converge_soon();
-        }
-    }
-
-    /// This member counts before it has published its key.
-    pub(crate) fn member_hosts(&self, config: &PostgresConfig) -> Hosts {
-        let shared = self.shared();
-        shared.member_hosts.values().chain([&config.connect_address.0]).filter_map(|host| Host::parse(host)).collect()
-    }
-
-    /// The source of a clone admits a new member once it has read that member's key. The copy reports any other error.
-    pub(crate) async fn await_admission(&self, host: &str, port: u16, cancel: &CancelToken) {
-        let (deadline, mut is_logged) = (Deadline::after(ADMISSION_TIMEOUT), false);
-        while is_used(&self.config()) && !deadline.has_passed() && !cancel.is_cancelled() {
-            let error = self.connect_replication_to(host, port).await.err();
-            if !matches!(error, Some(PgError::Refused { sqlstate, .. }) if sqlstate == NOT_ADMITTED) {
-                return;
-            }
-            if !std::mem::replace(&mut is_logged, true) {
-                tracing::info!("waiting for {host} to add this member to its pg_hba.conf");
-            }
-            tokio::time::sleep(ADMISSION_RETRY).await;
-        }
-    }
 }
 
 #[cfg(test)]

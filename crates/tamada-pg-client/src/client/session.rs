@@ -9,7 +9,7 @@ use postgres_protocol::message::frontend;
 use tamada_model::{POSTGRES_PORT, PgVersion, Secret};
 
 use super::{Client, Host, Row, Target, server_error, unreachable};
-use crate::{ConnInfo, PgError};
+use crate::{ClientError, ConnInfo};
 
 /// libpq has no default limit; a command that a script runs should end.
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,18 +36,18 @@ pub struct ResultSet {
 }
 
 impl Session {
-    pub async fn connect(info: &ConnInfo) -> Result<Self, PgError> {
+    pub async fn connect(info: &ConnInfo) -> Result<Self, ClientError> {
         let target = target(info)?;
         let timeout = number(info, "connect_timeout")?.filter(|seconds| *seconds > 0);
         let timeout = timeout.map_or(DEFAULT_CONNECT_TIMEOUT, |seconds| Duration::from_secs(seconds.into()));
-        let connected = tokio::time::timeout(timeout, Client::connect(&target)).await;
-        let client = connected.unwrap_or_else(|_| Err(unreachable(&target.at(), PgError::TimedOut(timeout))))?;
+        let connected = tokio::time::timeout(timeout, Client::open(&target)).await;
+        let client = connected.unwrap_or_else(|_| Err(unreachable(&target.at(), ClientError::TimedOut(timeout))))?;
         let unix_socket = matches!(target.host, Host::Socket(_));
         Ok(Self { client, unix_socket, in_transaction: false, max_reply_bytes: usize::MAX })
     }
 
     /// For a server outside the cluster, which must not be able to exhaust an agent's memory.
-    pub async fn connect_untrusted(info: &ConnInfo) -> Result<Self, PgError> {
+    pub async fn connect_untrusted(info: &ConnInfo) -> Result<Self, ClientError> {
         Ok(Self { max_reply_bytes: MAX_UNTRUSTED_REPLY_BYTES, ..Self::connect(info).await? })
     }
 
@@ -65,11 +65,11 @@ impl Session {
     }
 
     /// Runs one or several statements without a time limit. Returns the result of the last one that returns rows.
-    pub async fn execute(&mut self, sql: &str) -> Result<Option<ResultSet>, PgError> {
+    pub async fn execute(&mut self, sql: &str) -> Result<Option<ResultSet>, ClientError> {
         let at = self.client.at.clone();
         let mut request = BytesMut::new();
         frontend::query(sql, &mut request)
-            .map_err(|error| PgError::Misconfigured(format!("the SQL text cannot be sent: {error}")))?;
+            .map_err(|error| ClientError::Invalid(format!("the SQL text cannot be sent: {error}")))?;
         self.client.send(&request).await?;
         self.client.budget = self.max_reply_bytes;
         let (mut result, mut error) = (None, None);
@@ -89,7 +89,7 @@ impl Session {
                     frontend::copy_fail(COPY_UNSUPPORTED, &mut request).map_err(|error| unreachable(&at, error))?;
                     self.client.send(&request).await?;
                 }
-                Message::CopyOutResponse(_) => error = Some(PgError::Misconfigured(COPY_UNSUPPORTED.to_owned())),
+                Message::CopyOutResponse(_) => error = Some(ClientError::Invalid(COPY_UNSUPPORTED.to_owned())),
                 Message::ErrorResponse(body) => error = Some(server_error(&at, body.fields())),
                 Message::ReadyForQuery(body) => {
                     self.in_transaction = body.status() != b'I';
@@ -119,16 +119,15 @@ impl ResultSet {
     }
 }
 
-fn target(info: &ConnInfo) -> Result<Target, PgError> {
+fn target(info: &ConnInfo) -> Result<Target, ClientError> {
     let port = number(info, "port")?.unwrap_or(POSTGRES_PORT);
     let host = info.get("host").or(info.get("hostaddr")).map(Host::new);
-    let host = host.or_else(|| crate::address::socket(None, port));
     let user = info.user();
     let application_name = info.get("application_name").or(info.get("fallback_application_name"));
     let mut ssl = info.security_options();
     ssl.extend(info.get("passfile").map(|path| ("passfile".to_owned(), path.to_owned())));
     Ok(Target {
-        host: host.unwrap_or_else(|| Host::new("localhost")),
+        host: host.unwrap_or_else(|| Host::default_socket(None, port)),
         port,
         password: info.get("password").map(Secret::new),
         database: info.get("dbname").unwrap_or(&user).to_owned(),
@@ -143,8 +142,8 @@ fn target(info: &ConnInfo) -> Result<Target, PgError> {
 }
 
 /// The value is not quoted: in a URI with an unescaped `/`, a part of the password takes the place of the port.
-fn number(info: &ConnInfo, keyword: &str) -> Result<Option<u16>, PgError> {
-    let invalid = |_| PgError::Misconfigured(format!("connection option \"{keyword}\" is not a valid number"));
+fn number(info: &ConnInfo, keyword: &str) -> Result<Option<u16>, ClientError> {
+    let invalid = |_| ClientError::Invalid(format!("connection option \"{keyword}\" is not a valid number"));
     info.get(keyword).map(|text| text.trim().parse().map_err(invalid)).transpose()
 }
 

@@ -7,13 +7,13 @@ const MAX_LENGTH: usize = 4096;
 
 /// One item of a comma-separated field, without its quotes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Token {
+pub struct Token {
     pub text: String,
     /// A quoted word is no keyword.
     pub is_quoted: bool,
 }
 
-pub(super) struct Field {
+pub struct Field {
     pub span: Range<usize>,
     pub tokens: Vec<Token>,
 }
@@ -25,7 +25,7 @@ impl Field {
 }
 
 /// The fields before the comment. A list continues after a comma, also across blanks.
-pub(super) fn fields(line: &str) -> Vec<Field> {
+pub fn fields(line: &str) -> Vec<Field> {
     let is_blank = |c: char| matches!(c, ' ' | '\t' | '\r');
     let (mut fields, mut rest, mut continues) = (Vec::<Field>::new(), line, false);
     loop {
@@ -94,7 +94,7 @@ fn masked_if_secret(line: &str) -> Option<String> {
 }
 
 /// Whether the line is an include directive, or has an `@file`.
-pub(super) fn reads_a_file(line: &str) -> bool {
+pub fn reads_a_file(line: &str) -> bool {
     let fields = fields(line);
     fields.first().is_some_and(|first| first.text().starts_with("include"))
         || fields.iter().flat_map(|field| &field.tokens).any(|token| !token.is_quoted && token.text.starts_with('@'))

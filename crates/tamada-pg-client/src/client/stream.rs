@@ -14,12 +14,15 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Re
 use tokio::net::{TcpStream, UnixStream};
 
 use super::{Target, tls, unreachable};
-use crate::PgError;
-use crate::connect::user_name;
+use crate::ClientError;
+use crate::os_user::user_name;
+
+/// Where builds of PostgreSQL put the socket by default: the distributions' packages, and a build from source.
+pub(super) const DEFAULT_SOCKET_DIRECTORIES: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 
 /// Where a server listens.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Host {
+pub enum Host {
     /// A name or an address.
     Tcp(String),
     /// The directory that holds the socket.
@@ -30,6 +33,14 @@ impl Host {
     /// As in libpq, a host that starts with a slash is a socket directory.
     pub fn new(text: &str) -> Self {
         if text.starts_with('/') { Host::Socket(PathBuf::from(text)) } else { Host::Tcp(text.to_owned()) }
+    }
+
+    /// The first of `PGHOST` and the default directories that has the server's socket.
+    pub fn default_socket(pghost: Option<PathBuf>, port: u16) -> Self {
+        let pghost = pghost.filter(|host| host.is_absolute());
+        let mut candidates = pghost.into_iter().chain(DEFAULT_SOCKET_DIRECTORIES.map(PathBuf::from));
+        let found = candidates.find(|directory| directory.join(format!(".s.PGSQL.{port}")).exists());
+        Host::Socket(found.unwrap_or_else(|| DEFAULT_SOCKET_DIRECTORIES[0].into()))
     }
 }
 
@@ -69,7 +80,7 @@ pub enum TlsResponse {
 
 impl Stream {
     /// A stream without TLS.
-    pub async fn open(target: &Target) -> Result<Self, PgError> {
+    pub async fn open(target: &Target) -> Result<Self, ClientError> {
         let Host::Socket(directory) = &target.host else { return open_tcp(target).await.map(Stream::Tcp) };
         let socket = UnixStream::connect(directory.join(format!(".s.PGSQL.{}", target.port))).await;
         let socket = socket.map_err(|error| unreachable(&target.at(), error))?;
@@ -77,7 +88,7 @@ impl Stream {
         Ok(Stream::Unix(socket))
     }
 
-    pub async fn negotiate(target: &Target, security: Security) -> Result<Negotiated, PgError> {
+    pub async fn negotiate(target: &Target, security: Security) -> Result<Negotiated, ClientError> {
         let mut stream = open_tcp(target).await?;
         if security.direct_tls {
             return Ok(Negotiated::Tls(stream));
@@ -93,7 +104,7 @@ impl Stream {
         }
     }
 
-    pub async fn encrypt(stream: TcpStream, target: &Target, security: Security) -> Result<Self, PgError> {
+    pub async fn encrypt(stream: TcpStream, target: &Target, security: Security) -> Result<Self, ClientError> {
         let options = target.ssl.clone();
         let client = super::blocking(move || tls::load(&options, security.sslmode)).await?;
         let client = client.map_err(|error| target.failed(error))?;
@@ -118,7 +129,7 @@ impl Stream {
     }
 }
 
-async fn open_tcp(target: &Target) -> Result<TcpStream, PgError> {
+async fn open_tcp(target: &Target) -> Result<TcpStream, ClientError> {
     let stream = connect_tcp(&target.host.to_string(), target.port).await;
     let stream = stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
     stream.map_err(|error| unreachable(&target.at(), error))
@@ -138,7 +149,7 @@ pub async fn request_tls(stream: &mut TcpStream) -> io::Result<TlsResponse> {
 }
 
 /// libpq's `requirepeer`: the operating system user that must own the server's end of the socket.
-fn check_peer(socket: &UnixStream, target: &Target) -> Result<(), PgError> {
+fn check_peer(socket: &UnixStream, target: &Target) -> Result<(), ClientError> {
     let Some(required) = target.ssl.get("requirepeer") else { return Ok(()) };
     let uid = socket.peer_cred().map_err(|error| target.failed(error))?.uid();
     let actual = user_name(uid).unwrap_or_else(|| uid.to_string());
@@ -147,7 +158,7 @@ fn check_peer(socket: &UnixStream, target: &Target) -> Result<(), PgError> {
 }
 
 /// Connects to `localhost` without DNS, which would take a resolver thread on every attempt while a server starts.
-pub(crate) async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
+pub async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
     if host != "localhost" {
         return TcpStream::connect((host, port)).await;
     }
@@ -199,5 +210,20 @@ impl AsyncWrite for Stream {
             Stream::Unix(stream) => Pin::new(stream).poll_shutdown(cx),
             Stream::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pghost_is_used_only_if_it_has_the_socket() {
+        let directory = std::env::temp_dir().join(format!("tamada-socket-{}", std::process::id()));
+        std::fs::create_dir_all(&directory).unwrap();
+        std::fs::write(directory.join(".s.PGSQL.1"), "").unwrap();
+        assert_eq!(Host::default_socket(Some(directory.clone()), 1), Host::Socket(directory.clone()));
+        assert_ne!(Host::default_socket(Some(directory.clone()), 2), Host::Socket(directory.clone()));
+        std::fs::remove_dir_all(directory).unwrap();
     }
 }

@@ -68,7 +68,7 @@ impl ConnInfo {
 
     /// The database user; by default the name of the operating system user.
     pub fn user(&self) -> String {
-        self.get("user").map_or_else(crate::connect::os_user_name, str::to_owned)
+        self.get("user").map_or_else(crate::os_user::os_user_name, str::to_owned)
     }
 
     /// The TLS and authentication keywords that have a value.

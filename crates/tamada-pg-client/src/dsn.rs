@@ -36,7 +36,7 @@ const KEYS: [(&str, PgMajor); 20] = [
 ];
 
 /// libpq's defaults for keys that a string omits.
-pub(crate) const DEFAULTS: [(&str, &str); 4] =
+pub const DEFAULTS: [(&str, &str); 4] =
     [("sslmode", "prefer"), ("gssencmode", "prefer"), ("channel_binding", "prefer"), ("sslnegotiation", "postgres")];
 
 /// The pairs of a connection string.
@@ -169,7 +169,7 @@ fn value(text: &str) -> Option<(String, &str)> {
 /// The connection string with which a standby or a base backup reaches `member` as the replication user. Only a standby
 /// adds `application_name`: a backup under the member's name would be mistaken for the member streaming, and in
 /// synchronous mode for a synchronous standby.
-pub(crate) fn replication(config: &PostgresConfig, member: &UpstreamMember) -> Dsn {
+pub fn replication(config: &PostgresConfig, member: &UpstreamMember) -> Dsn {
     let mut dsn = to_server(&member.host, member.port, &config.replication);
     if let Some(service) = &config.krbsrvname {
         dsn.set("krbsrvname", service);
@@ -178,7 +178,7 @@ pub(crate) fn replication(config: &PostgresConfig, member: &UpstreamMember) -> D
 }
 
 /// Host, port and user. The caller sets the database.
-pub(crate) fn to_server(host: &str, port: u16, credentials: &Credentials) -> Dsn {
+pub fn to_server(host: &str, port: u16, credentials: &Credentials) -> Dsn {
     let mut dsn = Dsn::default();
     dsn.set("host", host);
     dsn.set("port", port.to_string());

@@ -5,14 +5,14 @@ use std::io;
 use postgres_protocol::message::backend::DataRowBody;
 use tamada_model::{Lsn, Timeline, Wall};
 
-pub(crate) type Rows = Vec<Row>;
+pub type Rows = Vec<Row>;
 
 /// One row; columns are read by position, and one that is missing reads as null.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Row(Vec<Option<String>>);
+pub struct Row(Vec<Option<String>>);
 
 impl Row {
-    pub fn read(body: &DataRowBody) -> io::Result<Self> {
+    pub(super) fn read(body: &DataRowBody) -> io::Result<Self> {
         use fallible_iterator::FallibleIterator as _;
         let bytes = body.buffer();
         let text = |range: Option<std::ops::Range<usize>>| {

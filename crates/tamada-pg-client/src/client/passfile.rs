@@ -1,20 +1,20 @@
 //! Looks a password up in libpq's password file, `~/.pgpass` by default.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use tamada_model::Secret;
 
+use super::stream::DEFAULT_SOCKET_DIRECTORIES;
 use super::{Host, Target, defaults};
-use crate::address::DEFAULT_SOCKET_DIRECTORIES;
-use crate::pgpass;
 
 /// The password on the first line that matches, or why there is none. Reads a file.
 pub(super) fn find(target: &Target) -> Result<Secret, String> {
     let path = target.ssl.get("passfile").map(PathBuf::from).or_else(|| defaults::in_home(".pgpass"));
     let path = path.ok_or("there is no home directory with a password file")?;
     let file = format!("password file \"{}\"", path.display());
-    if path.exists() && !(path.is_file() && pgpass::is_private(&path)) {
+    if path.exists() && !(path.is_file() && is_private(&path)) {
         return Err(format!("{file} is ignored: it must be a plain file with permissions u=rw (0600) or less"));
     }
     let bytes = fs::read(&path).map_err(|error| format!("{file} cannot be read: {error}"))?;
@@ -23,6 +23,11 @@ pub(super) fn find(target: &Target) -> Result<Secret, String> {
     let database = if target.replication { "replication" } else { &target.database };
     let names: [&[&str]; 4] = [&[&host, alias], &[&port], &[&target.database, database], &[&target.user]];
     password_in(&String::from_utf8_lossy(&bytes), names).ok_or_else(|| format!("{file} has no matching line"))
+}
+
+/// libpq ignores a password file that others may access.
+pub fn is_private(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o077 == 0)
 }
 
 /// `names` has the accepted values of the host, the port, the database and the user.

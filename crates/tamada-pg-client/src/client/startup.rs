@@ -5,11 +5,12 @@ use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
 use tamada_model::PgVersion;
 use tamada_model::libpq::{Security, SslMode};
+use tamada_net::error_chain::chain;
 
 use super::authentication::authenticate;
 use super::stream::{Negotiated, Stream};
 use super::{Client, Host, Target, server_error};
-use crate::PgError;
+use crate::ClientError;
 
 /// A login takes about a kilobyte, and the server is not authenticated until it ends.
 const MAX_LOGIN_BYTES: usize = 1 << 20;
@@ -18,7 +19,7 @@ const MAX_LOGIN_BYTES: usize = 1 << 20;
 const INVALID_AUTHORIZATION: &str = "28";
 
 /// `target` has its defaults applied.
-pub(super) async fn connect(target: &Target) -> Result<Client, PgError> {
+pub(super) async fn connect(target: &Target) -> Result<Client, ClientError> {
     let security = Security::parse(&target.ssl).map_err(|invalid| target.failed(invalid))?;
     let plain = || async { start(Stream::open(target).await?, target, security).await };
     let Host::Tcp(_) = target.host else { return plain().await };
@@ -36,7 +37,7 @@ pub(super) async fn connect(target: &Target) -> Result<Client, PgError> {
             Negotiated::Declined(tcp) => start(Stream::Tcp(tcp), target, security).await,
             Negotiated::Tls(tcp) => match encrypt(tcp).await {
                 // The handshake may also fail because a proxy or the server closes the connection.
-                Err(first) if allows_fallback(&first) || matches!(first, PgError::Unreachable { .. }) => {
+                Err(first) if allows_fallback(&first) || matches!(first, ClientError::Unreachable { .. }) => {
                     plain().await.map_err(|second| combine_errors(target, first, second))
                 }
                 other => other,
@@ -52,16 +53,16 @@ pub(super) async fn connect(target: &Target) -> Result<Client, PgError> {
 }
 
 /// Whether the same attempt may succeed with the other choice of encryption.
-fn allows_fallback(error: &PgError) -> bool {
-    matches!(error, PgError::ConnectionFailed { .. })
-        || matches!(error, PgError::Refused { sqlstate, .. } if sqlstate.starts_with(INVALID_AUTHORIZATION))
+fn allows_fallback(error: &ClientError) -> bool {
+    matches!(error, ClientError::ConnectionFailed { .. })
+        || matches!(error, ClientError::Refused { sqlstate, .. } if sqlstate.starts_with(INVALID_AUTHORIZATION))
 }
 
 /// Both attempts failed. The error of the fallback alone ("no pg_hba.conf entry … no encryption") would hide the cause.
-fn combine_errors(target: &Target, with_tls: PgError, without_tls: PgError) -> PgError {
-    let cause = |error: &PgError| match error {
-        PgError::ConnectionFailed { why, .. } => why.clone(),
-        other => other.with_causes(),
+fn combine_errors(target: &Target, with_tls: ClientError, without_tls: ClientError) -> ClientError {
+    let cause = |error: &ClientError| match error {
+        ClientError::ConnectionFailed { why, .. } => why.clone(),
+        other => chain(other),
     };
     if !allows_fallback(&without_tls) {
         return without_tls;
@@ -72,7 +73,7 @@ fn combine_errors(target: &Target, with_tls: PgError, without_tls: PgError) -> P
     target.failed(format!("with TLS: {}; without TLS: {}", cause(&with_tls), cause(&without_tls)))
 }
 
-async fn start(stream: Stream, target: &Target, security: Security) -> Result<Client, PgError> {
+async fn start(stream: Stream, target: &Target, security: Security) -> Result<Client, ClientError> {
     let mut packet = BytesMut::new();
     frontend::startup_message(parameters(target), &mut packet).map_err(|error| target.failed(error))?;
     let version = PgVersion::from_number(0);
@@ -110,7 +111,7 @@ fn parameters(target: &Target) -> Vec<(&str, &str)> {
     parameters
 }
 
-async fn await_ready(client: &mut Client) -> Result<(), PgError> {
+async fn await_ready(client: &mut Client) -> Result<(), ClientError> {
     loop {
         match client.receive().await? {
             Message::ReadyForQuery(_) => return Ok(()),

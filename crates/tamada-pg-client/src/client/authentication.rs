@@ -11,9 +11,13 @@ use tamada_model::libpq::Requirement;
 
 use super::stream::Stream;
 use super::{Client, Target, passfile, server_error};
-use crate::PgError;
+use crate::ClientError;
 
-pub(super) async fn authenticate(client: &mut Client, target: &Target, binding: Requirement) -> Result<(), PgError> {
+pub(super) async fn authenticate(
+    client: &mut Client,
+    target: &Target,
+    binding: Requirement,
+) -> Result<(), ClientError> {
     let request = next_message(client).await?;
     check_method(method(&request), target, binding).map_err(|why| target.failed(why))?;
     match request {
@@ -70,7 +74,7 @@ fn check_method(method: &str, target: &Target, binding: Requirement) -> Result<(
     allowed.then_some(()).ok_or_else(problem)
 }
 
-async fn password(target: &Target) -> Result<Secret, PgError> {
+async fn password(target: &Target) -> Result<Secret, ClientError> {
     if let Some(password) = &target.password {
         return Ok(password.clone());
     }
@@ -80,7 +84,7 @@ async fn password(target: &Target) -> Result<Secret, PgError> {
     })
 }
 
-async fn send_password(client: &mut Client, target: &Target, password: &str) -> Result<(), PgError> {
+async fn send_password(client: &mut Client, target: &Target, password: &str) -> Result<(), ClientError> {
     let mut packet = BytesMut::new();
     frontend::password_message(password.as_bytes(), &mut packet).map_err(|error| target.failed(error))?;
     client.send(&packet).await
@@ -91,7 +95,7 @@ async fn scram(
     target: &Target,
     offer: &AuthenticationSaslBody,
     binding: Requirement,
-) -> Result<(), PgError> {
+) -> Result<(), ClientError> {
     let failed = |error| target.failed(error);
     let offered: Vec<&str> = offer.mechanisms().collect().map_err(failed)?;
     let (mechanism, binding) = mechanism(&client.stream, &offered, binding).map_err(|why| target.failed(why))?;
@@ -130,7 +134,7 @@ fn mechanism(stream: &Stream, offered: &[&str], wanted: Requirement) -> Result<(
     Ok((SCRAM_SHA_256, unbound))
 }
 
-async fn next_message(client: &mut Client) -> Result<Message, PgError> {
+async fn next_message(client: &mut Client) -> Result<Message, ClientError> {
     loop {
         match client.receive().await? {
             Message::ErrorResponse(body) => return Err(server_error(&client.at, body.fields())),
@@ -140,6 +144,6 @@ async fn next_message(client: &mut Client) -> Result<Message, PgError> {
     }
 }
 
-fn unexpected(target: &Target) -> PgError {
+fn unexpected(target: &Target) -> ClientError {
     target.failed("unexpected message from the server during authentication")
 }

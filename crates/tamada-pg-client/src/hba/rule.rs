@@ -10,7 +10,7 @@ use super::members::{self, Hosts};
 
 /// `min` is "and", and `max` is "or".
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Match {
+pub enum Match {
     No,
     Maybe,
     Yes,
@@ -23,7 +23,7 @@ impl From<bool> for Match {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Transport {
+pub enum Transport {
     Socket,
     Plain,
     Tls,
@@ -32,7 +32,7 @@ pub(super) enum Transport {
 
 /// One item of a rule's type, databases, users or address.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Item {
+pub enum Item {
     Transport(Transport),
     All,
     /// Physical replication, which `all` does not include.
@@ -103,7 +103,7 @@ impl Item {
 
 /// A set of connections: their transports, databases, users and addresses.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Connections(pub [Vec<Item>; 4]);
+pub struct Connections(pub [Vec<Item>; 4]);
 
 impl Connections {
     pub fn covers(&self, other: &Self) -> Match {
@@ -122,7 +122,7 @@ impl Connections {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Rule {
+pub struct Rule {
     pub text: String,
     pub connections: Connections,
     /// The method and its options; empty if the line is not understood.
