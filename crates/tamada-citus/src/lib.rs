@@ -4,7 +4,6 @@
 //! This crate follows the agent's reports, and no HA cycle waits for it. Only a planned stop does, in [`Citus::pause`].
 
 pub mod event;
-mod foreign_data;
 mod formation;
 mod member;
 mod observer;
@@ -20,7 +19,6 @@ use tamada_model::{Document, Reply};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use event::{Event, Ignored, Received};
-pub use foreign_data::ForeignData;
 use formation::Formation;
 use member::LocalMember;
 pub use member::{Inputs, scope_of};

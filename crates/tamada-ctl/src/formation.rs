@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use tamada_citus::ForeignData;
 use tamada_dcs::DcsError;
+use tamada_diagnose::ForeignData;
 use tamada_diagnose::why::Problem;
 use tamada_model::citus::{COORDINATOR, Group, with_group_option};
 use tamada_model::{Cluster, Code, MemberName};

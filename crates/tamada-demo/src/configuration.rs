@@ -128,6 +128,7 @@ router:
 }
 
 pub fn random_text() -> Result<String, DemoError> {
-    tamada_init::random_text()
+    tamada_config::secrets::random_password()
+        .ok()
         .ok_or_else(|| DemoError::io("cannot read random numbers")(std::io::Error::last_os_error()))
 }

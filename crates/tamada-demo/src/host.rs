@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use tamada_init::Account;
+use tamada_net::privilege::Account;
 
 use crate::DemoError;
 
@@ -13,7 +13,7 @@ pub fn bin_dir(given: Option<&Path>) -> Result<PathBuf, DemoError> {
             let found = given.canonicalize().ok().filter(|directory| directory.join("initdb").is_file());
             found.ok_or_else(|| DemoError::WrongBinDir(given.to_owned()))
         }
-        None => tamada_init::newest_bin_dir().ok_or(DemoError::NoPostgres),
+        None => tamada_process::installed::newest_bin_dir().ok_or(DemoError::NoPostgres),
     }
 }
 

@@ -6,6 +6,7 @@ pub mod backups;
 pub mod dcs_hint;
 pub mod dcs_kind;
 pub mod doctor;
+mod foreign_data;
 mod inspect;
 mod members;
 pub mod promotion;
@@ -18,6 +19,7 @@ pub mod upgrade;
 pub mod vip;
 pub mod why;
 
+pub use foreign_data::ForeignData;
 pub use inspect::{DcsNodeHealth, Inspector};
 pub use target::{NamedCluster, Target, open_dcs};
 pub use unfenced::Unfenced;

@@ -28,7 +28,7 @@ use crate::render::{
 };
 pub use application::{ApplicationError, uninstall};
 pub use network::is_own_address;
-pub use programs::{bin_dirs, newest_bin_dir, with_placeholder};
+pub use programs::with_placeholder;
 pub use repository::RepositoryError;
 use service::{HostKind, Service};
 pub use update::UpdateError;

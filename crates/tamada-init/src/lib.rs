@@ -41,8 +41,6 @@ pub use adopt::debian::debian_clusters;
 pub use application::Application;
 pub use cli::definition;
 pub use error::Error;
-pub use install::newest_bin_dir;
-pub use system::{Account, random_text};
 
 /// Runs the command. `arguments` are those after `tamada init`.
 pub fn main(arguments: Vec<OsString>) -> ExitCode {

@@ -65,7 +65,6 @@ pub use citus::CitusSession;
 pub use configure::files::setting as append_setting;
 pub use copy::{CopyProgress, RestoredCopy, Verified};
 pub use error::{PgError, SetupError};
-pub use inspect::control::read_system_id;
 pub use inspect::hba_rules::HbaRule;
 pub use inspect::trials::{ArchiveTrial, PrimarySettings};
 pub use inspect::upkeep::{SlotUsage, Upkeep};

@@ -7,6 +7,7 @@ pub mod disk;
 pub mod file_limit;
 pub mod foreign_variables;
 pub mod group;
+pub mod installed;
 pub mod pasteable;
 mod secrets;
 pub mod shell;

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use tamada_api::client::Client;
 use tamada_api::server::CitusView;
-use tamada_citus::{Citus, Finding, ForeignData, Inputs, Topic};
+use tamada_citus::{Citus, Finding, Inputs, Topic};
 use tamada_config::CheckedConfig;
 use tamada_dcs::DcsError;
+use tamada_diagnose::ForeignData;
 use tamada_model::{Cluster, Report};
 use tamada_postgres::Postgres;
 use tamada_wire::diagnostics::Problem;

@@ -8,10 +8,10 @@ mod adoption;
 use std::time::Duration;
 
 use tamada_api::server::Listener;
-use tamada_citus::ForeignData;
 use tamada_config::CheckedConfig;
 use tamada_core::{HeldLease, REPEAT_EXPLANATION};
 use tamada_dcs::DcsError;
+use tamada_diagnose::ForeignData;
 use tamada_log as log;
 use tamada_model::{Cluster, Code, Mono};
 use tamada_net::clock;

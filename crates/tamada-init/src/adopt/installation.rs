@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tamada_model::Document;
+use tamada_process::installed::bin_dirs;
 
 use super::changes::{Changes, Plan};
 use super::postmaster::Postmaster;
@@ -14,7 +15,7 @@ use super::{AdoptError, old_service, program};
 use crate::cluster::{Cluster, Host, Role};
 use crate::error::Error;
 use crate::files::{Access, Batch, PRIVATE};
-use crate::install::{HostError, InstallOptions, bin_dirs, setting};
+use crate::install::{HostError, InstallOptions, setting};
 use crate::render::MEMBER_FILE;
 use crate::system::Account;
 

@@ -1,21 +1,18 @@
-//! Finds PostgreSQL's server programs on this host.
+//! Chooses the directory of PostgreSQL's server programs.
 //!
 //! The directory is written into the configuration with `{major}`, so that the programs follow the data through an
 //! upgrade.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use tamada_config::yaml;
 use tamada_model::{PgMajor, bin_dir};
+use tamada_process::installed::{has_server, newest_bin_dir};
 
 use super::HostError;
 use crate::files::read_regular;
 use crate::system::Account;
 use crate::{adopt, yaml_text};
-
-/// Where packages put each major version: a directory, and what precedes the number in the name of its entry.
-const PACKAGED: [(&str, &str); 3] = [("/usr/lib/postgresql", ""), ("/usr", "pgsql-"), ("/usr/lib", "postgresql")];
 
 pub fn bin_dir(given: Option<&str>) -> Result<String, HostError> {
     if let Some(given) = given {
@@ -65,38 +62,10 @@ pub fn check_version(bin_dir: &str, user: Account, is_chosen: bool) -> Result<Op
     }
 }
 
-/// The first of [`bin_dirs`].
-pub fn newest_bin_dir() -> Option<PathBuf> {
-    bin_dirs().into_iter().next()
-}
-
-/// The tested packaged versions, newest first, then those in `PATH`, and then the untested packaged ones.
-pub fn bin_dirs() -> Vec<PathBuf> {
-    let mut packaged: Vec<_> =
-        PACKAGED.iter().flat_map(|(parent, prefix)| versions(Path::new(parent), prefix)).collect();
-    packaged.sort();
-    let untested = packaged.split_off(packaged.partition_point(|(major, _)| !major.is_untested()));
-    let directory = |(_, directory)| directory;
-    let search_path = std::env::var_os("PATH").unwrap_or_default();
-    let in_path = std::env::split_paths(&search_path).filter(|path| path.is_absolute() && has_server(path));
-    packaged.into_iter().rev().map(directory).chain(in_path).chain(untested.into_iter().map(directory)).collect()
-}
-
-fn versions(parent: &Path, prefix: &str) -> Vec<(PgMajor, PathBuf)> {
-    let version = |entry: fs::DirEntry| {
-        let major: u16 = entry.file_name().to_str()?.strip_prefix(prefix)?.parse().ok()?;
-        Some((PgMajor::of(major.into()), entry.path().join("bin"))).filter(|(_, directory)| has_server(directory))
-    };
-    fs::read_dir(parent).into_iter().flatten().flatten().filter_map(version).collect()
-}
-
-/// A client package has the same directory, without these two.
-fn has_server(directory: &Path) -> bool {
-    ["postgres", "initdb"].iter().all(|program| directory.join(program).is_file())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

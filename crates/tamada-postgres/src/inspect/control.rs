@@ -91,11 +91,6 @@ fn read_head<const N: usize>(data_dir: &Path) -> io::Result<[u8; N]> {
     Ok(head)
 }
 
-/// The system identifier, without PostgreSQL's programs. The checksum is not verified.
-pub fn read_system_id(data_dir: &Path) -> Option<tamada_model::SystemId> {
-    tamada_model::SystemId::parse(&u64::from_ne_bytes(read_head(data_dir).ok()?).to_string())
-}
-
 /// Reads the cluster state directly from the file, which is cheap enough to poll during a shutdown. It is only a hint,
 /// because the checksum is not verified.
 pub(crate) fn read_state(data_dir: &Path) -> io::Result<ControlState> {

@@ -1,10 +1,12 @@
-//! Finds out whether a data directory belongs to another group than the configured one.
+//! Finds out whether a data directory belongs to another Citus group than the configured one.
 //!
 //! In a new group, such data would be promoted, and registered as a worker with stale shards. An existing group would
 //! refuse it only after the member has joined. `pg_dist_local_group` can be read only from a running server, so the
 //! system identifier is compared with the other groups' `initialize` keys.
 
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,7 +102,14 @@ async fn find_owner<F: Future<Output = Result<bool, DcsError>>>(
 /// `None` without data, or if the operator has assigned it to this group.
 fn unclaimed_system_id(data_dir: &Path, group: Group) -> Option<SystemId> {
     let stated = std::fs::read_to_string(data_dir.join(GROUP_FILE)).ok().and_then(|text| text.trim().parse().ok());
-    tamada_postgres::read_system_id(data_dir).filter(|_| stated != Some(group))
+    read_system_id(data_dir).filter(|_| stated != Some(group))
+}
+
+/// The first field of `pg_control`, without PostgreSQL's programs. The checksum is not verified.
+fn read_system_id(data_dir: &Path) -> Option<SystemId> {
+    let mut head = [0; 8];
+    File::open(data_dir.join("global/pg_control")).ok()?.read_exact(&mut head).ok()?;
+    SystemId::parse(&u64::from_ne_bytes(head).to_string())
 }
 
 #[cfg(test)]
