@@ -21,6 +21,10 @@ pub(crate) struct Disk {
     pub programs: ThreadLimit,
     /// For the standbys' requests for the manifest of a major upgrade.
     pub manifest: ThreadLimit,
+    /// For the reads of `pg_hba.conf` that operators request.
+    pub hba_reads: ThreadLimit,
+    /// For the directory in which PostgreSQL parses proposed rules.
+    pub hba_checks: ThreadLimit,
 }
 
 impl Default for Disk {
@@ -33,6 +37,8 @@ impl Default for Disk {
             records: ThreadLimit::new(1),
             programs: ThreadLimit::new(1),
             manifest: ThreadLimit::new(2),
+            hba_reads: ThreadLimit::new(1),
+            hba_checks: ThreadLimit::new(1),
         }
     }
 }

@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use tokio::sync::{Mutex, Semaphore, oneshot};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// Why an operation has no result.
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +24,13 @@ pub enum DiskError {
 }
 
 /// Limits the number of threads, so that work which is repeated while a volume hangs cannot exhaust the host.
+#[derive(Clone)]
 pub struct ThreadLimit(Arc<Semaphore>);
+
+/// The right to one thread of a [`ThreadLimit`]. Work that waits for it has no thread yet.
+pub struct Turn {
+    _permit: OwnedSemaphorePermit,
+}
 
 /// One thread that is kept between operations, because creating one costs an idle agent more than its probe's reads.
 #[derive(Default)]
@@ -51,17 +57,42 @@ impl ThreadLimit {
         timeout: Duration,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, DiskError> {
-        let limit = Arc::clone(&self.0);
-        let work = async move {
-            let permit = limit.acquire_owned().await;
-            run_on_new_thread(move || {
-                // The permit is released when the work ends, even if the caller has timed out.
-                let _permit = permit;
-                work()
-            })
-            .await
-        };
+        let work = async { run_on_new_thread(self.turn().await.during(work)).await };
         tokio::time::timeout(timeout, work).await.unwrap_or(Err(DiskError::TimedOut(timeout)))
+    }
+
+    /// Waits in line. The caller limits the wait.
+    pub async fn turn(&self) -> Turn {
+        Turn { _permit: Arc::clone(&self.0).acquire_owned().await.expect("the semaphore is never closed") }
+    }
+
+    /// `None` while all threads are taken.
+    pub fn try_turn(&self) -> Option<Turn> {
+        Arc::clone(&self.0).try_acquire_owned().ok().map(|_permit| Turn { _permit })
+    }
+}
+
+impl Turn {
+    /// Fails if the disk does not respond in time.
+    pub async fn run<T: Send + 'static>(
+        self,
+        timeout: Duration,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, DiskError> {
+        run(timeout, self.during(work)).await
+    }
+
+    /// Starts work for which the caller does not wait.
+    pub fn detach(self, work: impl FnOnce() + Send + 'static) -> Result<(), DiskError> {
+        spawn(Box::new(self.during(work)))
+    }
+
+    /// The turn ends when the work does, even if the caller has timed out.
+    fn during<T>(self, work: impl FnOnce() -> T) -> impl FnOnce() -> T {
+        move || {
+            let _turn = self;
+            work()
+        }
     }
 }
 
@@ -122,5 +153,33 @@ async fn run_with<T: Send + 'static>(
         Ok(Ok(result)) => Ok(result),
         Ok(Err(panic)) => std::panic::resume_unwind(panic),
         Err(_) => Err(DiskError::Cancelled),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LONG: Duration = Duration::from_secs(60);
+
+    #[tokio::test]
+    async fn work_that_hangs_keeps_its_turn_after_the_timeout() {
+        let (limit, short) = (ThreadLimit::new(1), Duration::from_millis(10));
+        let (resume, hang) = mpsc::channel::<()>();
+        assert!(matches!(limit.run(short, move || hang.recv()).await, Err(DiskError::TimedOut(_))));
+        assert!(limit.try_turn().is_none());
+        assert!(matches!(limit.run(short, || ()).await, Err(DiskError::TimedOut(_))));
+        drop(resume);
+        assert_eq!(limit.run(LONG, || 1).await.unwrap(), 1);
+    }
+
+    #[tokio::test]
+    async fn detached_work_keeps_its_turn_until_it_ends() {
+        let limit = ThreadLimit::new(1);
+        let (resume, hang) = mpsc::channel();
+        limit.turn().await.detach(move || hang.recv().unwrap()).unwrap();
+        assert!(limit.try_turn().is_none());
+        resume.send(()).unwrap();
+        limit.run(LONG, || ()).await.unwrap();
     }
 }

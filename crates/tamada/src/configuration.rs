@@ -3,7 +3,8 @@
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use serde_json::Value;
 use tamada_config::dynamic::{Resolved, resolve};
@@ -12,7 +13,8 @@ use tamada_config::secrets::{self, Keys, Sealed};
 use tamada_config::{CheckedConfig, Environment, Layers, LoadError, LocalConfig, StartValues, ValidationError};
 use tamada_core::Setup;
 use tamada_model::{Cluster, Document, KeyVersion, Versioned, document};
-use tokio::sync::{Mutex, watch};
+use tamada_process::disk::ThreadLimit;
+use tokio::sync::watch;
 
 use crate::tls_files;
 
@@ -280,20 +282,20 @@ impl Configuration {
     }
 
     /// Writes the cache file on another thread, because the disk may hang. The writers share one temporary file, so
-    /// they take turns, and each writes the configuration that is current then. One that waits for its turn
-    /// has no thread yet: name lookups need the same pool.
+    /// they take turns, and each writes the configuration that is current then.
     pub fn save_cache(&self) {
-        static TURN: Mutex<()> = Mutex::const_new(());
+        static WRITER: LazyLock<ThreadLimit> = LazyLock::new(|| ThreadLimit::new(1));
         let (file, layers) = (self.cache_file(), self.layers());
         tokio::spawn(async move {
-            let turn = TURN.lock().await;
-            tokio::task::spawn_blocking(move || {
-                let _turn = turn;
+            let path = file.clone();
+            let write = move || {
                 let text = Value::Object(layers.borrow().dynamic.clone()).to_string();
-                if let Err(error) = write_cache(&file, &text) {
-                    tracing::warn!("could not write {}: {error}", file.display());
-                }
-            });
+                write_cache(&path, &text)
+            };
+            let written = WRITER.run(Duration::MAX, write).await;
+            if let Err(error) = written.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
+                tracing::warn!("could not write {}: {error}", file.display());
+            }
         });
     }
 }

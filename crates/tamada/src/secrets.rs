@@ -3,7 +3,7 @@
 //! A round saves this member's copy, sets the roles' passwords on the primary, restores what the DCS has lost, and
 //! advances a change of the REST API's password. A round runs when its inputs change, and is repeated until it succeeds.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -16,10 +16,9 @@ use tamada_model::{Cluster, MemberName, Report, UpgradePhase, Wall};
 use tamada_net::clock;
 use tamada_net::clock::Deadline;
 use tamada_postgres::{PgError, Postgres};
+use tamada_process::disk::{DiskError, ThreadLimit};
 use tamada_wire::diagnostics::SecretsStatus;
-use tokio::sync::{Mutex, watch};
-use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::sync::watch;
 
 use crate::execute::Executor;
 
@@ -248,18 +247,17 @@ fn key_status(keys: &Keys) -> SecretsStatus {
 
 /// A thread that hangs on the disk keeps its turn, so no second one is started.
 async fn save_copy(view: &View) -> Result<(), Pending> {
-    static TURN: Mutex<()> = Mutex::const_new(());
+    static WRITER: LazyLock<ThreadLimit> = LazyLock::new(|| ThreadLimit::new(1));
     if view.secrets().entries().next().is_none() {
         return Ok(());
     }
     let timed_out = || Pending::Copy(std::io::ErrorKind::TimedOut.into());
-    let (turn, layers) = (TURN.try_lock().map_err(|_| timed_out())?, view.layers.clone());
-    let saved = spawn_blocking(move || {
-        let _turn = turn;
-        copy::save(&layers.checked, layers.local.secrets())
-    });
-    let saved = timeout(DISK_TIMEOUT, saved).await.map_err(|_| timed_out())?;
-    saved.unwrap_or_else(|error| Err(error.into())).map_err(Pending::Copy)
+    let (turn, layers) = (WRITER.try_turn().ok_or_else(timed_out)?, view.layers.clone());
+    match turn.run(DISK_TIMEOUT, move || copy::save(&layers.checked, layers.local.secrets())).await {
+        Ok(saved) => saved.map_err(Pending::Copy),
+        Err(DiskError::TimedOut(_)) => Err(timed_out()),
+        Err(error) => Err(Pending::Copy(std::io::Error::other(error))),
+    }
 }
 
 fn log_new_problems(view: &View, pending: &[String], logged: &mut Vec<String>) {

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use tamada_pg_client::hba::{line, members};
-use tokio::sync::Mutex;
 
 use super::lockout::Lockout;
 use crate::configure::access::AccessFile;
@@ -67,17 +66,11 @@ impl Postgres {
     /// The file, and the fingerprint of all files that a reload reads. A disk that hangs costs one thread, which is not
     /// the HA cycle's.
     async fn read_hba(&self) -> Option<(String, u64)> {
-        static TURN: Mutex<()> = Mutex::const_new(());
         let config = self.config();
-        let read = async {
-            let turn = TURN.lock().await;
-            let read = tokio::task::spawn_blocking(move || {
-                let _turn = turn;
-                let text = std::fs::read_to_string(AccessFile::Hba.path(&config)).ok()?;
-                Some((text, fingerprint(&files::loaded_by_server(&config))))
-            });
-            read.await.ok()?
+        let read = move || {
+            let text = std::fs::read_to_string(AccessFile::Hba.path(&config)).ok()?;
+            Some((text, fingerprint(&files::loaded_by_server(&config))))
         };
-        tokio::time::timeout(READ_TIMEOUT, read).await.ok()?
+        self.0.disk.hba_reads.run(READ_TIMEOUT, read).await.ok()?
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tamada_model::PostgresConfig;
 use tamada_pg_client::hba::line::{has_secret, reads_a_file};
 use tamada_process::child;
-use tokio::sync::{Mutex, MutexGuard};
+use tamada_process::disk::{Turn, run_on_new_thread};
 
 use crate::tools::Tool;
 use crate::{PgError, Postgres};
@@ -21,27 +21,22 @@ const LAST_LINE: &str = "end_of_check";
 const SETTINGS: &str = "listen_addresses = ''\nunix_socket_directories = '.'\nshared_buffers = 1MB\nhuge_pages = off\n\
     max_connections = 10\ndynamic_shared_memory_type = mmap\nlc_messages = 'C'\nlog_line_prefix = ''\n";
 
-/// Held as long as the directory exists. So one check runs at a time, and a disk that hangs costs one thread.
-static TURN: Mutex<()> = Mutex::const_new(());
-
 struct Scratch {
     path: PathBuf,
-    turn: Option<MutexGuard<'static, ()>>,
+    /// Held as long as the directory exists. So one check runs at a time, and a disk that hangs costs one thread.
+    turn: Option<Turn>,
 }
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        let (path, turn) = (std::mem::take(&mut self.path), self.turn.take());
-        tokio::task::spawn_blocking(move || {
-            // What remains after an error is a few kilobytes without secrets.
-            let _ = fs::remove_dir_all(path);
-            drop(turn);
-        });
+        let path = std::mem::take(&mut self.path);
+        // What remains after an error is a few kilobytes without secrets.
+        let _ = self.turn.take().map(|turn| turn.detach(move || drop(fs::remove_dir_all(path))));
     }
 }
 
 impl Scratch {
-    fn create(config: &PostgresConfig, rules: &str, turn: MutexGuard<'static, ()>) -> Result<Self, PgError> {
+    fn create(config: &PostgresConfig, rules: &str, turn: Turn) -> Result<Self, PgError> {
         let random = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0);
         let create_in = |parent: &Path| {
             let path = parent.join(format!("tamada-hba.{random:x}"));
@@ -74,10 +69,10 @@ impl Postgres {
         let text: String = lines.iter().flat_map(|line| [line.as_str(), "\n"]).chain([LAST_LINE, "\n"]).collect();
         let config = self.config();
         let scratch = tokio::time::timeout(TIMEOUT, async {
-            let turn = TURN.lock().await;
-            tokio::task::spawn_blocking(move || Scratch::create(&config, &text, turn)).await
+            let turn = self.0.disk.hba_checks.turn().await;
+            run_on_new_thread(move || Scratch::create(&config, &text, turn)).await
         });
-        let scratch = scratch.await.map_err(|_| PgError::TimedOut(TIMEOUT))?.map_err(|_| PgError::Cancelled)??;
+        let scratch = scratch.await.map_err(|_| PgError::TimedOut(TIMEOUT))???;
         let mut command = child::command(&self.tools().path(Tool::Postgres));
         // A postmaster would tell systemd that the agent's service is stopping.
         command.arg("-D").arg(&scratch.path).env_remove("NOTIFY_SOCKET");

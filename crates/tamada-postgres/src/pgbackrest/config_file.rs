@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::Duration;
 use std::{fs, io};
 
 use tamada_model::{ManagedRepository, PostgresConfig};
 use tamada_pg_client::{dsn, passfile};
-use tokio::sync::Mutex;
+use tamada_process::disk::ThreadLimit;
 
 use crate::address::{self, Protocol};
 use crate::{PgError, Postgres, supervisor};
@@ -39,11 +40,11 @@ impl Postgres {
 
     /// A thread that hangs keeps its turn, and each reads the configuration only when it has the turn.
     pub(super) async fn write_pgbackrest_files(&self, proposed: Option<PostgresConfig>) -> Result<(), PgError> {
-        static TURN: Mutex<()> = Mutex::const_new(());
-        let turn = tokio::time::timeout(TIMEOUT, TURN.lock()).await.map_err(|_| PgError::TimedOut(TIMEOUT))?;
+        static WRITER: LazyLock<ThreadLimit> = LazyLock::new(|| ThreadLimit::new(1));
+        let turn = tokio::time::timeout(TIMEOUT, WRITER.turn()).await.map_err(|_| PgError::TimedOut(TIMEOUT))?;
         let postgres = self.clone();
         let write = move || {
-            let (_turn, config) = (turn, proposed.map_or_else(|| postgres.config(), Into::into));
+            let config = proposed.map_or_else(|| postgres.config(), Into::into);
             let Some((tool, repository)) = config.pgbackrest.as_ref().zip(managed(&config)) else { return Ok(()) };
             let (host, port) = postgres.local_address(Protocol::Sql);
             let text = section("global", &global_options(repository))?
@@ -54,7 +55,7 @@ impl Postgres {
             write_changed(&service_file(repository), &service)?;
             write_changed(&repository.config_file(), &text)
         };
-        self.0.disk.run(TIMEOUT, write).await?
+        turn.run(TIMEOUT, write).await?
     }
 }
 
