@@ -94,6 +94,10 @@ pub const MOVED: &[(&str, &str)] = &[
     ("tamada_etcd_server", "tamada_etcd"),
     ("tamada_fence", "tamada"),
     ("tamada_log", "tamada.log"),
+    ("tamada_services.backups.beside", "tamada.beside"),
+    ("tamada_services.backups.restore", "tamada.restore"),
+    ("tamada_services.backups.stanza", "tamada.stanza"),
+    ("tamada_services", "tamada"),
     ("tamada_pg_client", "tamada_postgres"),
     ("tamada_process", "tamada_postgres.process"),
 ];

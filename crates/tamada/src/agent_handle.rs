@@ -12,18 +12,18 @@ use tamada_dashboard::Dashboard;
 use tamada_model::{CatalogDepth, Cluster, Document, Now, Progress, Reply, Report, Request, RestorePlan, Timeline};
 use tamada_net::clock;
 use tamada_postgres::Postgres;
+use tamada_services::backups::beside::Beside;
+use tamada_services::diagnostics::Collector;
+use tamada_services::events::Events;
+use tamada_services::metrics::AgentMetrics;
+use tamada_services::probe::ProbeRequest;
+use tamada_services::router_reads::RouterReads;
+use tamada_services::staleness::Staleness;
+use tamada_services::vip::VipStatus;
 use tamada_wire::backup_trial::{TrialRequest, TrialResponse};
 use tamada_wire::hba::HbaStatus;
 use tamada_wire::vip::ConnectionsUpdate;
 use tokio::sync::{mpsc, oneshot, watch};
-
-use crate::diagnostics::Collector;
-use crate::events::Events;
-use crate::gather::ProbeRequest;
-use crate::metrics::AgentMetrics;
-use crate::router_reads::RouterReads;
-use crate::staleness::Staleness;
-use crate::vip::VipStatus;
 
 /// A request and the channel for its reply.
 pub type PendingRequest = (Request, oneshot::Sender<Reply>);
@@ -42,7 +42,7 @@ pub struct ChannelHandle {
     pub postgres: Postgres,
     pub vip: VipStatus,
     pub embedded_store: Option<tamada_raft::Client>,
-    pub beside: crate::beside::Beside,
+    pub beside: Beside,
     pub citus: Option<tamada_citus::Citus>,
     pub dashboard: Dashboard,
     pub agent_metrics: AgentMetrics,
@@ -145,7 +145,7 @@ impl AgentHandle for ChannelHandle {
     }
 
     fn citus(&self) -> Option<CitusView> {
-        self.citus.as_ref().map(crate::citus::view)
+        self.citus.as_ref().map(tamada_services::citus::view)
     }
 
     fn citus_event(&self, body: Document) -> ReplyFuture {

@@ -20,26 +20,28 @@ use tamada_model::{Cluster, LogConfig, Mono, Report, RestApiConfig};
 use tamada_net::clock;
 use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::Postgres;
+use tamada_services::backups::beside::Beside;
+use tamada_services::dcs::{EmbeddedNode, OpenDcs, Opener};
+use tamada_services::diagnostics::{Collector, ProblemSource};
+use tamada_services::events::Events;
+use tamada_services::metrics::AgentMetrics;
+use tamada_services::router::MemberRouter;
+use tamada_services::router_reads::RouterReads;
+use tamada_services::secrets::SecretsKeeper;
+use tamada_services::vip::{self, Vips};
+use tamada_services::{Context, backups, citus, manifest_source, pgbouncer, probe, roster, staleness};
 use tokio::sync::{mpsc, watch};
 
 use crate::agent_handle::{ChannelHandle, PendingRequest};
 use crate::configuration::Configuration;
-use crate::dcs::{EmbeddedNode, OpenDcs, Opener};
 use crate::dcs_wait::{DcsWait, Joined};
-use crate::diagnostics::{Collector, ProblemSource};
 use crate::drive::Driver;
-use crate::events::Events;
 use crate::execute::Executor;
-use crate::metrics::AgentMetrics;
 use crate::name::Name;
-use crate::router::MemberRouter;
-use crate::router_reads::RouterReads;
 use crate::runtime::{self, FatalError};
-use crate::secrets::SecretsKeeper;
 use crate::signals::Signals;
 use crate::unsupervised::{self, StartupExit};
-use crate::vip::{self, Vips};
-use crate::{data_dir_lock, execute, gather, pgbouncer, process};
+use crate::{data_dir_lock, execute, process};
 
 /// How many events or requests may be queued for the agent. A longer queue would mean that the agent hangs.
 const CHANNEL_CAPACITY: usize = 64;
@@ -162,14 +164,14 @@ fn assemble(
     let (events, event_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     let (requests, request_inbox) = mpsc::channel(CHANNEL_CAPACITY);
     let (restapi, restapi_config) = watch::channel(Arc::new(configuration.checked().restapi.clone()));
-    let executor = start_executor(&configuration, &dcs, &cluster, name, postgres, events, agent.report(clock::now()))?;
-    let handle = start_services(&configuration, &executor, dcs.embedded.as_ref(), requests)?;
+    let first_report = agent.report(clock::now());
+    let (executor, context) = start_executor(&configuration, &dcs, &cluster, name, postgres, events, first_report)?;
+    let handle = start_services(&configuration, &context, &executor, dcs.embedded.as_ref(), requests)?;
     serve_rest(listener, restapi_config, handle)?;
     process::notify_ready();
-    crate::backups::start(&executor, configuration.layers());
-    crate::stanza::start(&executor, configuration.layers());
-    let restores = crate::restore::start(&executor.postgres, configuration.layers());
-    let roster = crate::roster::maintain(executor.dcs.clone(), configuration.layers());
+    backups::start(&context, executor.claim.agent());
+    let restores = backups::restore::start(&executor.postgres, configuration.layers());
+    let roster = roster::maintain(executor.dcs.clone(), configuration.layers());
     let (events, requests, joined_at) = (event_inbox, request_inbox, Default::default());
     let driver = Driver { agent, executor, events, requests, restores, configuration, restapi, roster, joined_at, log };
     Ok((driver, dcs.embedded))
@@ -184,8 +186,16 @@ fn start_executor(
     postgres: Postgres,
     events: mpsc::Sender<Event>,
     first_report: Report,
-) -> Result<Executor, FatalError> {
-    let reports = watch::Sender::new(Arc::new(first_report));
+) -> Result<(Executor, Context), FatalError> {
+    let (reports, shutdown) = (watch::Sender::new(Arc::new(first_report)), watch::Sender::new(false));
+    let context = Context {
+        dcs: store.clone(),
+        postgres: postgres.clone(),
+        client: Client::for_agent(&configuration.checked().ctl),
+        layers: configuration.layers(),
+        reports: reports.subscribe(),
+        shutdown: shutdown.subscribe(),
+    };
     let (slots, plans) = watch::channel(None);
     tokio::spawn(execute::maintain_logical_slots(postgres.clone(), plans.clone(), events.clone()));
     tokio::spawn(execute::maintain_slots(postgres.clone(), plans, events.clone()));
@@ -194,7 +204,7 @@ fn start_executor(
         GuardController::new(postgres.clone(), &checked.postgres, obsolete_before(cluster, checked), events.clone());
     guard.set_mode(checked.settings.guard);
     let watchdog = Watchdog::start(events.clone(), &checked.watchdog, &checked.settings).map_err(FatalError::new)?;
-    let (client, opener) = (Client::for_agent(&checked.ctl), Opener::new(&checked.dcs, embedded.as_ref()));
+    let (client, opener) = (context.client.clone(), Opener::new(&checked.dcs, embedded.as_ref()));
     let vips = Vips::new(checked, postgres.clone(), guard.addresses(), opener, client.clone());
     let pgbouncers = PgBouncers::start(tamada_pgbouncer::Inputs {
         name: checked.me.name.clone(),
@@ -204,9 +214,9 @@ fn start_executor(
         reports: reports.subscribe(),
         has_addresses: vips.status().has_primary_addresses(),
     });
-    let citus = crate::citus::start(configuration, embedded.as_ref(), &postgres, &client, reports.subscribe());
-    let staleness = crate::staleness::start(postgres.clone(), client.clone(), reports.clone());
-    Ok(Executor {
+    let citus = citus::start(&context, embedded.as_ref());
+    let staleness = staleness::start(&context, reports.clone());
+    let executor = Executor {
         name: checked.me.name.clone(),
         claim: name,
         duplicates: Default::default(),
@@ -229,18 +239,20 @@ fn start_executor(
         replies: Default::default(),
         cluster: Arc::default(),
         dcs_is_readable: false,
-        shutdown: watch::Sender::new(false),
+        shutdown,
         paused: checked.settings.pause,
         loop_wait: checked.settings.loop_wait,
         last_status: None,
         slots,
         metrics: AgentMetrics::new(checked.postgres.data_dir.clone()),
-    })
+    };
+    Ok((executor, context))
 }
 
 /// Starts the components that run outside the HA cycle, and returns the REST API's access to them.
 fn start_services(
     configuration: &Configuration,
+    context: &Context,
     executor: &Executor,
     embedded: Option<&EmbeddedNode>,
     requests: mpsc::Sender<PendingRequest>,
@@ -248,23 +260,21 @@ fn start_services(
     let (checked, latest) = (configuration.checked(), executor.reports.subscribe());
     let (client, pgbouncers) = (executor.client.clone(), executor.pgbouncers.clone());
     let (probes, probe_inbox) = mpsc::channel(CHANNEL_CAPACITY);
-    tokio::spawn(gather::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
-    executor
-        .postgres
-        .set_manifest_source(crate::manifest_source::over_rest(executor.client.clone(), executor.name.clone()));
+    tokio::spawn(probe::probe_on_demand(executor.postgres.clone(), probe_inbox, executor.reports.clone()));
+    executor.postgres.set_manifest_source(manifest_source::over_rest(executor.client.clone(), executor.name.clone()));
     let vip = executor.vips.status();
-    let router = MemberRouter::start(configuration.layers(), latest.borrow().scope.clone(), client.clone());
+    let router = MemberRouter::start(context);
     let mut problems: Vec<ProblemSource> = vec![vip.problems(), router.problems()];
-    problems.extend(executor.citus.clone().map(crate::citus::problems));
-    let events = Events::start(executor, configuration.layers(), embedded).map_err(FatalError::new)?;
+    problems.extend(executor.citus.clone().map(citus::problems));
+    let events = Events::start(context, embedded).map_err(FatalError::new)?;
     let diagnostics = Arc::new(Collector::new(
-        executor.postgres.clone(),
-        client.clone(),
-        configuration,
-        SecretsKeeper::start(executor, configuration.layers()),
+        context,
+        configuration.rejected_reload(),
+        SecretsKeeper::start(context),
         events.list(),
         problems,
         pgbouncers.clone(),
+        tamada_init::debian_clusters,
     ));
     let mut metrics: Vec<metrics::Source> = vec![vip.metrics(), router.metrics(), pgbouncer::metrics(pgbouncers)];
     metrics.extend(embedded.and_then(|node| node.metrics(&checked.dcs)));
@@ -273,7 +283,7 @@ fn start_services(
         dashboard: Dashboard::new(configuration.layers(), latest.clone(), events.list()),
         router_reads: RouterReads::start(Opener::new(&checked.dcs, embedded), configuration.layers(), latest.clone()),
         staleness: executor.staleness.clone(),
-        beside: crate::beside::Beside::start(postgres.clone()),
+        beside: Beside::start(postgres.clone()),
         citus: executor.citus.clone(),
         agent_metrics: executor.metrics.clone(),
         embedded_store: embedded.map(EmbeddedNode::client),

@@ -16,14 +16,15 @@ use tamada_log as log;
 use tamada_model::{Cluster, Code, Mono};
 use tamada_net::clock;
 use tamada_postgres::Postgres;
+use tamada_services::dcs::{self, OpenDcs};
+use tamada_services::vip;
 
 use crate::configuration::Configuration;
-use crate::dcs::{self, OpenDcs};
 use crate::name::{Attempt, Claimant, Name};
 use crate::roster::removal::{self, Admission};
 use crate::runtime::FatalError;
 use crate::signals::{Signal, Signals};
-use crate::{orphaned_primary, process, unsupervised, vip};
+use crate::{orphaned_primary, process, unsupervised};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -113,7 +114,7 @@ impl<'a> DcsWait<'a> {
     async fn read(&self, dcs: &OpenDcs, timeout: Duration) -> Result<(Cluster, DataCheck), DcsError> {
         let cluster = dcs.store.read(self.limit(timeout)).await?;
         let timeout = self.limit(self.checked().settings.ttl);
-        let data = crate::citus::foreign_data(self.checked(), dcs, &cluster, timeout).await;
+        let data = tamada_services::citus::foreign_data(self.checked(), dcs, &cluster, timeout).await;
         Ok((cluster, data))
     }
 

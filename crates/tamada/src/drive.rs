@@ -10,16 +10,17 @@ use tamada_core::{Agent, Event, Exit, RequestId};
 use tamada_log as log;
 use tamada_model::{Cluster, Code, Duplicate, LogConfig, Request, RestApiConfig};
 use tamada_net::clock;
+use tamada_services::backups::restore::Handover;
+use tamada_services::{dcs_requests, operation_requests};
 use tokio::sync::{mpsc, watch};
 
 use crate::agent_handle::PendingRequest;
 use crate::configuration::{Change, Configuration};
 use crate::execute::Executor;
-use crate::restore::Handover;
+use crate::process;
 use crate::roster::removal;
 use crate::signals::{Signal, Signals};
 use crate::timer::BootTimer;
-use crate::{dcs_requests, operation_requests, process};
 
 pub struct Driver {
     pub agent: Agent,

@@ -19,16 +19,16 @@ use tamada_model::{
 use tamada_net::clock;
 use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, PgError, Postgres};
+use tamada_services::metrics::{AgentMetrics, DcsOperation};
+use tamada_services::planned_stop::{self, Pauses, PlannedStop};
+use tamada_services::silence::WatchedHosts;
+use tamada_services::slow_comparison::SlowComparisons;
+use tamada_services::vip::Vips;
 use tamada_wire::keys::failsafe_document;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::detach::{RecoveryChanges, await_or_detach};
-use crate::metrics::{AgentMetrics, DcsOperation};
 use crate::name::{DuplicateLog, Name};
-use crate::planned_stop::{self, Pauses, PlannedStop};
-use crate::silence::WatchedHosts;
-use crate::slow_comparison::SlowComparisons;
-use crate::vip::Vips;
 use crate::{gather, process};
 
 /// How long an HA cycle waits for a command, at most.
@@ -54,7 +54,7 @@ pub struct Executor {
     pub pgbouncers: PgBouncers,
     pub citus: Option<tamada_citus::Citus>,
     pub vips: Vips,
-    pub staleness: crate::staleness::Staleness,
+    pub staleness: tamada_services::staleness::Staleness,
     pub running: BTreeMap<JobId, (String, CancelToken)>,
     pub replies: BTreeMap<RequestId, oneshot::Sender<Reply>>,
     /// The cluster at the last successful read of the DCS.

@@ -15,17 +15,16 @@ use tamada_model::{
 use tamada_net::clock;
 use tamada_net::clock::Deadline;
 use tamada_postgres::{Postgres, ProbeOptions};
+use tamada_services::metrics::{AgentMetrics, DcsOperation};
+use tamada_services::probe::PROBE_TIMEOUT;
+use tamada_services::silence::{self, SilentMembers};
+use tamada_services::slow_comparison::Checks;
 use tamada_wire::backup_tasks::BackupTasks;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::watch;
 
 use crate::detach::await_or_detach;
-use crate::metrics::{AgentMetrics, DcsOperation};
 use crate::name::Name;
-use crate::silence::{self, SilentMembers};
-use crate::slow_comparison::Checks;
 
-/// A server that has not responded within this time is reported as unreachable.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// For the divergence check against the leader. A leader that has just failed does not respond, and a standby that
 /// waited for it would miss the leader race. A slower check completes in the background.
 const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -106,42 +105,6 @@ fn announce_new_primary(report: &mut Arc<Report>, facts: &Arc<PostgresFacts>) ->
         Arc::make_mut(report).update_postgres(facts.clone());
     }
     is_new
-}
-
-/// A request for a new probe of PostgreSQL. `done` is signalled when the report contains the result.
-pub struct ProbeRequest {
-    /// `None` if the requester sees no leader, whatever this member saw last. A standby's timeline is then queried
-    /// again.
-    pub leader_timeline: Option<Timeline>,
-    pub done: oneshot::Sender<()>,
-}
-
-/// Probes PostgreSQL when another member needs its current WAL position, and publishes the result in the report.
-/// Requests that arrive during a probe share the next one.
-pub async fn probe_on_demand(
-    postgres: Postgres,
-    mut requests: mpsc::Receiver<ProbeRequest>,
-    reports: watch::Sender<Arc<Report>>,
-) {
-    let mut waiting = Vec::new();
-    while requests.recv_many(&mut waiting, 64).await > 0 {
-        let leader_timeline = waiting.iter().map(|request| request.leader_timeline).min().flatten();
-        probe_into_report(&postgres, &reports, leader_timeline).await;
-        for request in waiting.drain(..) {
-            // The requester may have timed out.
-            let _ = request.done.send(());
-        }
-    }
-}
-
-/// Probes PostgreSQL between two HA cycles.
-pub async fn probe_into_report(
-    postgres: &Postgres,
-    reports: &watch::Sender<Arc<Report>>,
-    leader_timeline: Option<Timeline>,
-) {
-    let facts = Arc::new(postgres.probe(ProbeOptions { leader_timeline, timeout: PROBE_TIMEOUT }).await);
-    reports.send_modify(|report| Arc::make_mut(report).update_postgres(facts));
 }
 
 /// `leader_timeout` limits what only a leader gathers, because it does not renew its lease meanwhile.

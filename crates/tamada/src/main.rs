@@ -2,46 +2,26 @@
 //! with subcommands), `tamadactl` and `patronictl`, `patroni_raft_controller` (a voter), or `vip-manager`.
 
 mod agent_handle;
-mod backups;
-mod beside;
-mod citus;
 mod configuration;
 mod daemon;
 mod data_dir_lock;
-mod dcs;
-mod dcs_requests;
 mod dcs_wait;
 mod detach;
-mod diagnostics;
 mod drive;
-mod events;
 mod execute;
 mod gather;
 mod generate_config;
-mod manifest_source;
-mod metrics;
 mod name;
-mod operation_requests;
 mod orphaned_primary;
-mod pgbouncer;
-mod planned_stop;
 mod process;
-mod restore;
 mod roster;
 mod router;
-mod router_reads;
 mod runtime;
-mod secrets;
 mod signals;
-mod silence;
-mod slow_comparison;
-mod staleness;
-mod stanza;
 mod timer;
 mod tls_files;
 mod unsupervised;
 mod validate_config;
-mod vip;
 mod voter;
 
 use std::ffi::OsString;

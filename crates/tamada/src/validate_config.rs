@@ -11,9 +11,10 @@ use tamada_config::{CheckedConfig, Environment, ListenPorts, Problem};
 use tamada_log as log;
 use tamada_model::{DcsConfig, printable};
 use tamada_postgres::Postgres;
+use tamada_services::vip;
 
 use crate::configuration::Configuration;
-use crate::{runtime, tls_files, vip};
+use crate::{runtime, tls_files};
 
 pub fn run(path: Option<&Path>, ports: ListenPorts, print: bool) -> ExitCode {
     let (environment, _) = Environment::take_from_process();

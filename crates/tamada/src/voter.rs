@@ -8,8 +8,8 @@ use tamada_config::{Environment, LocalConfig, VoterSettings, check_for_voter, fo
 use tamada_core::Exit;
 use tamada_log as log;
 use tamada_raft::VoterFailure;
+use tamada_services::dcs::EmbeddedNode;
 
-use crate::dcs::EmbeddedNode;
 use crate::process;
 use crate::runtime::{self, FatalError};
 use crate::signals::{Signal, Signals};
@@ -53,9 +53,9 @@ async fn vote(mut config_files: VoterConfig, log: log::Handle) -> Result<Exit, V
     tracing::info!("started the embedded store's node {}", config_files.checked.voter.self_addr);
     process::notify_ready();
     let settings = tokio::sync::watch::Sender::new(config_files.checked.clone());
-    crate::events::witness::start(node.client(), settings.subscribe());
+    tamada_services::events::witness::start(node.client(), settings.subscribe());
     let data_dir = config_files.checked.voter.data_dir.clone();
-    let mut removed = std::pin::pin!(crate::roster::witness::removed(node.client(), &data_dir));
+    let mut removed = std::pin::pin!(tamada_services::roster::witness::removed(node.client(), &data_dir));
     loop {
         tokio::select! {
             () = &mut removed => break,

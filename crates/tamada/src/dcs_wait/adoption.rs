@@ -8,10 +8,10 @@ use std::time::Duration;
 use tamada_init::Takeover;
 use tamada_model::{Cluster, Job, JobEnd, State};
 use tamada_postgres::{JobHandle, Postgres};
+use tamada_services::dcs::OpenDcs;
 use tokio::time::timeout;
 
 use super::{DcsWait, FIRST_READ_TIMEOUT, RETRY_INTERVAL, clock};
-use crate::dcs::OpenDcs;
 use crate::process;
 use crate::runtime::FatalError;
 use crate::signals::{Signal, Signals};

@@ -9,11 +9,11 @@ use tamada_dcs::{DcsError, WriteResult};
 use tamada_model::{CheckpointFirst, Cluster, Job, MemberName, Removal, SlotConsumer, State, Stop, StopMode, Wall};
 use tamada_net::clock;
 use tamada_postgres::{JobHandle, Postgres, ProbeOptions, RunningServer};
+use tamada_services::dcs::OpenDcs;
+use tamada_services::vip;
 
-use crate::dcs::OpenDcs;
 use crate::name::inspect;
 use crate::runtime::FatalError;
-use crate::vip;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -18,7 +18,7 @@ use serde_json::json;
 use tamada_api::client::Client;
 use tamada_api::server::Inquiry;
 use tamada_config::Layers;
-use tamada_model::{Member, MemberName, Mono, Report, Unverified};
+use tamada_model::{Member, MemberName, Mono, PostgresConfig, Report, Unverified};
 use tamada_net::clock;
 use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::{Postgres, Upkeep};
@@ -28,7 +28,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
-use crate::configuration::Configuration;
+use crate::Context;
 
 pub use host::{archive_backlog, certificates};
 pub use routing::ProblemSource;
@@ -38,6 +38,9 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const TIMED_OUT: &str = "no response within 2 s";
 /// A result is reused for this long, so that a loop of requests cannot keep PostgreSQL and the other members busy.
 const REUSE: Duration = Duration::from_secs(1);
+
+/// Finds Debian's clusters that endanger this member's data. `tamada init` knows them, which is in a higher layer.
+pub type DebianClusters = fn(&PostgresConfig) -> Vec<String>;
 
 pub struct Collector {
     postgres: Postgres,
@@ -56,22 +59,22 @@ pub struct Collector {
 
 impl Collector {
     pub fn new(
-        postgres: Postgres,
-        client: Client,
-        configuration: &Configuration,
+        context: &Context,
+        rejected_reload: watch::Receiver<Option<String>>,
         secrets: watch::Receiver<SecretsStatus>,
         events: watch::Receiver<Arc<EventList>>,
         problems: Vec<ProblemSource>,
         pgbouncers: PgBouncers,
+        debian_clusters: DebianClusters,
     ) -> Self {
         Self {
-            postgres,
-            client,
-            layers: configuration.layers(),
-            rejected_reload: configuration.rejected_reload(),
+            postgres: context.postgres.clone(),
+            client: context.client.clone(),
+            layers: context.layers.clone(),
+            rejected_reload,
             secrets,
             events,
-            host: host::Inspector::default(),
+            host: host::Inspector::new(debian_clusters),
             trials: trials::Runner::default(),
             problems,
             pgbouncers,

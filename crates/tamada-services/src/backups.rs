@@ -4,8 +4,11 @@
 //! agent's claim for it, so a write with an unknown result needs no handling of its own.
 
 mod attempt;
+pub mod beside;
 mod check;
+pub mod restore;
 mod rules;
+mod stanza;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,10 +25,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::execute::Executor;
+use crate::Context;
 use attempt::Attempt;
 use check::Checker;
-pub(crate) use rules::begin_history;
 
 /// How often a running task is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -60,13 +62,13 @@ struct Runner {
     checks: Option<(JoinSet<()>, Option<Wall>)>,
 }
 
-pub fn start(executor: &Executor, layers: watch::Receiver<Arc<Layers>>) {
-    let (postgres, client) = (executor.postgres.clone(), executor.client.clone());
-    let (reports, shutdown) = (executor.reports.subscribe(), executor.shutdown.subscribe());
+pub fn start(context: &Context, agent: AgentId) {
+    stanza::start(context);
+    let Context { dcs, postgres, client, layers, reports, shutdown } = context.clone();
     let runner = Runner {
         inputs: Inputs { checker: Checker::new(postgres.clone()), postgres, client, layers, reports, shutdown },
-        dcs: executor.dcs.clone(),
-        agent: executor.claim.agent(),
+        dcs,
+        agent,
         stored: None,
         written_at: Mono::default(),
         known: BackupTasks::default(),

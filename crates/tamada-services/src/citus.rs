@@ -3,18 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tamada_api::client::Client;
 use tamada_api::server::CitusView;
 use tamada_citus::{Citus, Finding, Inputs, Topic};
 use tamada_config::CheckedConfig;
 use tamada_dcs::DcsError;
 use tamada_diagnose::ForeignData;
-use tamada_model::{Cluster, Report};
-use tamada_postgres::Postgres;
+use tamada_model::Cluster;
 use tamada_wire::diagnostics::Problem;
-use tokio::sync::watch;
 
-use crate::configuration::Configuration;
+use crate::Context;
 use crate::dcs::{EmbeddedNode, OpenDcs, Opener};
 use crate::diagnostics::ProblemSource;
 
@@ -33,22 +30,17 @@ pub async fn foreign_data(
 }
 
 /// `None` without a `citus` section.
-pub fn start(
-    configuration: &Configuration,
-    embedded: Option<&EmbeddedNode>,
-    postgres: &Postgres,
-    client: &Client,
-    reports: watch::Receiver<Arc<Report>>,
-) -> Option<Citus> {
-    let checked = configuration.checked();
+pub fn start(context: &Context, embedded: Option<&EmbeddedNode>) -> Option<Citus> {
+    let Context { postgres, client, layers, reports, .. } = context.clone();
+    let checked = &context.layers().checked;
     let config = checked.postgres.citus.clone()?;
     let opener = Opener::new(&checked.dcs, embedded);
     Some(Citus::start(Inputs {
         config,
-        postgres: postgres.clone(),
-        client: client.clone(),
+        postgres,
+        client,
         open_dcs: Box::new(move |scope| opener.open(scope)),
-        configuration: configuration.layers(),
+        configuration: layers,
         reports,
     }))
 }

@@ -51,7 +51,7 @@ pub fn announce(handle: &mut JobHandle, postgres: Postgres, reports: watch::Send
     tokio::spawn(async move {
         while progress.changed().await.is_ok() {
             if matches!(*progress.borrow(), JobProgress::Working(State::Stopping | State::Restarting)) {
-                return crate::gather::probe_into_report(&postgres, &reports, None).await;
+                return crate::probe::probe_into_report(&postgres, &reports, None).await;
             }
         }
     });

@@ -1,4 +1,4 @@
-//! Converges on the cluster's secrets, which `configuration.rs` has already put in force in this agent.
+//! Converges on the cluster's secrets, which are already in force in this agent's configuration.
 //!
 //! A round saves this member's copy, sets the roles' passwords on the primary, restores what the DCS has lost, and
 //! advances a change of the REST API's password. A round runs when its inputs change, and is repeated until it succeeds.
@@ -20,7 +20,7 @@ use tamada_process::disk::{DiskError, ThreadLimit};
 use tamada_wire::diagnostics::SecretsStatus;
 use tokio::sync::watch;
 
-use crate::execute::Executor;
+use crate::Context;
 
 const FIRST_RETRY: Duration = Duration::from_millis(50);
 const LAST_RETRY: Duration = Duration::from_secs(5);
@@ -94,10 +94,10 @@ pub struct SecretsKeeper {
 }
 
 impl SecretsKeeper {
-    pub fn start(executor: &Executor, layers: watch::Receiver<Arc<Layers>>) -> watch::Receiver<SecretsStatus> {
-        let (status, published) = watch::channel(key_status(&layers.borrow().checked.secrets_keys));
-        let (dcs, postgres, client) = (executor.dcs.clone(), executor.postgres.clone(), executor.client.clone());
-        tokio::spawn(Self { dcs, postgres, client, layers, reports: executor.reports.subscribe() }.run(status));
+    pub fn start(context: &Context) -> watch::Receiver<SecretsStatus> {
+        let (status, published) = watch::channel(key_status(&context.layers().checked.secrets_keys));
+        let Context { dcs, postgres, client, layers, reports, .. } = context.clone();
+        tokio::spawn(Self { dcs, postgres, client, layers, reports }.run(status));
         published
     }
 

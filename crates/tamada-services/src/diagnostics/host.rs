@@ -16,17 +16,25 @@ use tamada_postgres::DiskSpace;
 use tamada_wire::diagnostics::{ArchiveBacklog, Certificate, Host, Space, Volume, Watchdog};
 use tokio::sync::Mutex;
 
+use super::DebianClusters;
+
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A volume that hangs keeps the thread that reads it, so there is only one such thread.
-#[derive(Default)]
-pub struct Inspector(Arc<Mutex<()>>);
+pub struct Inspector {
+    turn: Arc<Mutex<()>>,
+    debian_clusters: DebianClusters,
+}
 
 impl Inspector {
+    pub fn new(debian_clusters: DebianClusters) -> Self {
+        Self { turn: Arc::default(), debian_clusters }
+    }
+
     /// `postgres_files` are PostgreSQL's certificate files, by parameter.
     pub async fn inspect(&self, layers: Arc<Layers>, postgres_files: Vec<(String, PathBuf)>) -> Result<Host, String> {
         let inspect = async {
-            let turn = self.0.clone().lock_owned().await;
+            let (turn, debian_clusters) = (self.turn.clone().lock_owned().await, self.debian_clusters);
             let read = tokio::task::spawn_blocking(move || {
                 let _turn = turn;
                 let config = &layers.checked;
@@ -36,7 +44,7 @@ impl Inspector {
                     watchdog: watchdog(&config.watchdog),
                     methods_without_program: methods_without_program(&config.postgres),
                     has_waldump: Some(tamada_postgres::has_waldump(&config.postgres)),
-                    debian_clusters: tamada_init::debian_clusters(&config.postgres),
+                    debian_clusters: debian_clusters(&config.postgres),
                     archive_backlog: archive_backlog(&config.postgres.data_dir).map_err(|error| error.to_string()),
                 }
             });

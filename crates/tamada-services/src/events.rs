@@ -29,8 +29,8 @@ use tamada_wire::events::{Channel, Event, EventList, EventsDocument, Kind, TestR
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+use crate::Context;
 use crate::dcs::EmbeddedNode;
-use crate::execute::Executor;
 use detect::{Detector, Input, Inspected};
 use exchange::Peers;
 
@@ -62,18 +62,9 @@ struct Shared {
 }
 
 impl Events {
-    pub fn start(
-        executor: &Executor,
-        layers: watch::Receiver<Arc<Layers>>,
-        node: Option<&EmbeddedNode>,
-    ) -> std::io::Result<Self> {
-        let inputs = Inputs {
-            layers,
-            reports: executor.reports.subscribe(),
-            postgres: executor.postgres.clone(),
-            client: executor.client.clone(),
-            embedded_store: node.map(EmbeddedNode::client),
-        };
+    pub fn start(context: &Context, node: Option<&EmbeddedNode>) -> std::io::Result<Self> {
+        let Context { layers, reports, postgres, client, .. } = context.clone();
+        let inputs = Inputs { layers, reports, postgres, client, embedded_store: node.map(EmbeddedNode::client) };
         let report = inputs.reports.borrow().clone();
         let shared = Arc::new(Shared {
             inputs,

@@ -21,7 +21,7 @@ use tamada_wire::events::one_line;
 use tamada_wire::stanza::{ClusterRecord, History, Ownership};
 use tokio::sync::watch;
 
-use crate::execute::Executor;
+use crate::Context;
 use rules::Wait;
 
 const POLL: Duration = Duration::from_secs(20);
@@ -59,8 +59,8 @@ struct Duty {
     failures: u32,
 }
 
-pub fn start(executor: &Executor, layers: watch::Receiver<Arc<Layers>>) {
-    let (postgres, dcs, reports) = (executor.postgres.clone(), executor.dcs.clone(), executor.reports.subscribe());
+pub fn start(context: &Context) {
+    let Context { postgres, dcs, layers, reports, .. } = context.clone();
     let written_at = Mono::default();
     let keeper =
         Keeper { postgres, dcs, layers, reports, stored: None, written_at, known: None, applied: None, duty: None };
@@ -251,7 +251,7 @@ impl Keeper {
         }
         let mut tasks = read(&self.stored).unwrap_or_default();
         if ownership.term > 0 && self.own(&ownership.repository).is_some_and(|own| own.withheld) {
-            crate::backups::begin_history(&mut tasks, clock::now().wall);
+            super::rules::begin_history(&mut tasks, clock::now().wall);
         }
         tasks.ownership = Some(ownership.clone());
         let (value, version) = (tasks.next_value(), self.stored.as_ref().map(|key| &key.version));

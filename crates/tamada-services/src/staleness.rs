@@ -12,14 +12,13 @@ use serde_json::Value;
 use tamada_api::client::Client;
 use tamada_model::{Lsn, Member, Mono, Report};
 use tamada_net::clock::mono;
-use tamada_postgres::Postgres;
 use tamada_router::{ReplicaWal, STALE_AFTER, WalHistory};
 use tamada_wire::rest::StatusView;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::gather;
+use crate::{Context, probe};
 
 /// The pause between two rounds of requests, and the timeout of each request.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -41,7 +40,8 @@ enum Peer {
     Silent,
 }
 
-pub fn start(postgres: Postgres, client: Client, reports: watch::Sender<Arc<Report>>) -> Staleness {
+pub fn start(context: &Context, reports: watch::Sender<Arc<Report>>) -> Staleness {
+    let (postgres, client) = (context.postgres.clone(), context.client.clone());
     let (published, staleness) = watch::channel(None);
     tokio::spawn(async move {
         let (mut updates, mut evidence) = (reports.subscribe(), Evidence::default());
@@ -61,7 +61,7 @@ pub fn start(postgres: Postgres, client: Client, reports: watch::Sender<Arc<Repo
             // This member's position is read last, so that the time between the two never looks like lag.
             let asked_at = mono();
             let leader_timeline = report.cluster.as_ref().and_then(|cluster| cluster.leader_member()?.timeline);
-            gather::probe_into_report(&postgres, &reports, leader_timeline).await;
+            probe::probe_into_report(&postgres, &reports, leader_timeline).await;
             let own = own_wal(&reports.borrow(), asked_at);
             publish(&published, own.and_then(|own| evidence.add(&peers, own, asked_at)));
             sleep(INTERVAL).await;

@@ -1,0 +1,57 @@
+//! What the agent does beside its HA cycle: backups, events, secrets, the roster, virtual IPs, diagnostics and more.
+//!
+//! A service follows the agent's reports and its configuration, and is given what it needs in a [`Context`]. The HA
+//! cycle's executor may call a service, but no service knows the executor.
+
+pub mod backups;
+pub mod citus;
+pub mod dcs;
+pub mod dcs_requests;
+pub mod diagnostics;
+pub mod events;
+pub mod manifest_source;
+pub mod metrics;
+pub mod operation_requests;
+pub mod pgbouncer;
+pub mod planned_stop;
+pub mod probe;
+pub mod roster;
+pub mod router;
+pub mod router_reads;
+pub mod secrets;
+pub mod silence;
+pub mod slow_comparison;
+pub mod staleness;
+pub mod vip;
+
+use std::sync::Arc;
+
+use tamada_api::client::Client;
+use tamada_config::Layers;
+use tamada_dcs::Dcs;
+use tamada_model::Report;
+use tamada_postgres::Postgres;
+use tokio::sync::watch;
+
+/// What the agent shares with its services.
+#[derive(Clone)]
+pub struct Context {
+    pub dcs: Arc<dyn Dcs>,
+    pub postgres: Postgres,
+    pub client: Client,
+    /// The effective configuration.
+    pub layers: watch::Receiver<Arc<Layers>>,
+    pub reports: watch::Receiver<Arc<Report>>,
+    /// Whether shutdown has been requested.
+    pub shutdown: watch::Receiver<bool>,
+}
+
+impl Context {
+    pub fn layers(&self) -> Arc<Layers> {
+        self.layers.borrow().clone()
+    }
+
+    pub fn report(&self) -> Arc<Report> {
+        self.reports.borrow().clone()
+    }
+}
