@@ -18,6 +18,7 @@ mod cluster;
 mod error;
 mod files;
 mod generate;
+pub mod generate_config;
 mod host;
 mod install;
 mod migrate;

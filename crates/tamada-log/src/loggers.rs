@@ -94,6 +94,7 @@ pub const MOVED: &[(&str, &str)] = &[
     ("tamada_etcd_server", "tamada_etcd"),
     ("tamada_fence", "tamada"),
     ("tamada_log", "tamada.log"),
+    ("tamada_process.systemd", "tamada.process.notify"),
     ("tamada_services.backups.beside", "tamada.beside"),
     ("tamada_services.backups.restore", "tamada.restore"),
     ("tamada_services.backups.stanza", "tamada.stanza"),

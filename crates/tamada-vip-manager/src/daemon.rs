@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tamada_process::systemd;
 use tamada_vip::{Keeper, VipError};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -12,8 +13,8 @@ use tracing::{error, info, warn};
 
 use crate::manager::{basic, hetzner};
 use crate::settings::{Flags, ManagerSettings, Settings, Vip};
+use crate::startup;
 use crate::trigger::follow::follow;
-use crate::{ServiceManager, startup};
 
 /// How often the tasks are checked, and the service manager's watchdog is notified.
 const TICK: Duration = Duration::from_millis(500);
@@ -49,7 +50,6 @@ impl Signals {
 
 pub struct Daemon {
     flags: Flags,
-    service: ServiceManager,
     log: tamada_log::Handle,
     keeps_on_exit: bool,
     addresses: Vec<Managed>,
@@ -68,14 +68,14 @@ struct Managed {
 }
 
 impl Daemon {
-    pub fn new(flags: Flags, service: ServiceManager, log: tamada_log::Handle) -> Self {
-        Self { flags, service, log, keeps_on_exit: false, addresses: Vec::new() }
+    pub fn new(flags: Flags, log: tamada_log::Handle) -> Self {
+        Self { flags, log, keeps_on_exit: false, addresses: Vec::new() }
     }
 
     /// After an error the addresses are removed even with `keep-on-exit`, because no successor is planned.
     pub async fn run(mut self, settings: Settings, signals: Signals) -> Result<(), DaemonError> {
         let outcome = self.serve(settings, signals).await;
-        (self.service.stopping)();
+        systemd::notify_stopping();
         if let Ok(OnExit::Keep) = outcome {
             info!("leaving the addresses as they are");
             return Ok(());
@@ -89,7 +89,7 @@ impl Daemon {
 
     async fn serve(&mut self, settings: Settings, mut signals: Signals) -> Result<OnExit, DaemonError> {
         self.apply(settings).await?;
-        (self.service.ready)();
+        systemd::notify_ready();
         let mut tick = tokio::time::interval(TICK);
         let keeps = loop {
             tokio::select! {
@@ -101,7 +101,7 @@ impl Daemon {
                 _ = signals.reload.recv() => self.reload().await?,
                 _ = tick.tick() => match self.addresses.iter().find(|address| address.task.is_finished()) {
                     Some(address) => return Err(DaemonError::TaskFailed(address.vip.cidr())),
-                    None => (self.service.alive)(),
+                    None => systemd::notify_alive(),
                 },
             }
         };
@@ -110,7 +110,7 @@ impl Daemon {
     }
 
     async fn reload(&mut self) -> Result<(), DaemonError> {
-        (self.service.reloading)();
+        systemd::notify_reloading();
         let loading = startup::load(&self.flags, startup::Purpose::Run);
         let problems = match tokio::time::timeout(RELOAD_TIMEOUT, loading).await {
             Ok((Some(settings), report)) => {
@@ -126,7 +126,7 @@ impl Daemon {
             true => info!("reloaded the configuration"),
             false => error!("keeping the previous configuration: {}", problems.join("; ")),
         }
-        (self.service.ready)();
+        systemd::notify_ready();
         Ok(())
     }
 

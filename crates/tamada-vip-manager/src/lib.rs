@@ -28,18 +28,8 @@ pub use settings::keys;
 use settings::{Flags, Report, Settings};
 use startup::Purpose;
 
-/// Notifications for systemd.
-#[derive(Clone, Copy)]
-pub struct ServiceManager {
-    pub ready: fn(),
-    pub reloading: fn(),
-    pub stopping: fn(),
-    /// For its watchdog.
-    pub alive: fn(),
-}
-
 /// As in vip-manager, every failure has exit code 1.
-pub fn main(arguments: &[OsString], program: &str, service: ServiceManager) -> ExitCode {
+pub fn main(arguments: &[OsString], program: &str) -> ExitCode {
     let flags = match Flags::parse(arguments) {
         Ok(flags) => flags,
         Err(error) => {
@@ -57,7 +47,7 @@ pub fn main(arguments: &[OsString], program: &str, service: ServiceManager) -> E
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(4).build();
     let outcome = runtime.map_err(Box::from).and_then(|runtime| {
-        let outcome = runtime.block_on(run(flags, service));
+        let outcome = runtime.block_on(run(flags));
         runtime.shutdown_background();
         outcome
     });
@@ -67,7 +57,7 @@ pub fn main(arguments: &[OsString], program: &str, service: ServiceManager) -> E
     })
 }
 
-async fn run(flags: Flags, service: ServiceManager) -> Result<ExitCode, Box<dyn Error>> {
+async fn run(flags: Flags) -> Result<ExitCode, Box<dyn Error>> {
     let exit_code = |is_success| if is_success { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     if flags.is_on(keys::CHECK) {
         let (Some(settings), report) = load_and_print(&flags, Purpose::Check).await else {
@@ -85,7 +75,7 @@ async fn run(flags: Flags, service: ServiceManager) -> Result<ExitCode, Box<dyn 
     };
     let log = tamada_log::install_console(settings.is_verbose)?;
     report.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-    let outcome = Daemon::new(flags, service, log.clone()).run(settings, signals).await;
+    let outcome = Daemon::new(flags, log.clone()).run(settings, signals).await;
     if let Err(error) = &outcome {
         tracing::error!(critical = true, "{error}");
     }

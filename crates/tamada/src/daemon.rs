@@ -13,6 +13,8 @@ use tamada_api::server::{self, Listener};
 use tamada_config::CheckedConfig;
 use tamada_core::{Agent, Event, Exit};
 use tamada_dashboard::Dashboard;
+use tamada_fence::data_dir_lock;
+use tamada_fence::data_dirs;
 use tamada_fence::guard::GuardController;
 use tamada_fence::watchdog::Watchdog;
 use tamada_log as log;
@@ -20,6 +22,7 @@ use tamada_model::{Cluster, LogConfig, Mono, Report, RestApiConfig};
 use tamada_net::clock;
 use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::Postgres;
+use tamada_process::systemd;
 use tamada_services::backups::beside::Beside;
 use tamada_services::dcs::{EmbeddedNode, OpenDcs, Opener};
 use tamada_services::diagnostics::{Collector, ProblemSource};
@@ -36,12 +39,12 @@ use crate::agent_handle::{ChannelHandle, PendingRequest};
 use crate::configuration::Configuration;
 use crate::dcs_wait::{DcsWait, Joined};
 use crate::drive::Driver;
+use crate::execute;
 use crate::execute::Executor;
 use crate::name::Name;
 use crate::runtime::{self, FatalError};
 use crate::signals::Signals;
 use crate::unsupervised::{self, StartupExit};
-use crate::{data_dir_lock, execute, process};
 
 /// How many events or requests may be queued for the agent. A longer queue would mean that the agent hangs.
 const CHANNEL_CAPACITY: usize = 64;
@@ -53,7 +56,7 @@ const NO_FILE_HINT: &str = "Hint: this command starts the agent, which needs a c
 
 /// `name` is the name under which the binary was called.
 pub fn run(path: Option<PathBuf>, name: &str) -> ExitCode {
-    let data_dirs = unsupervised::configured_data_dirs(path.as_deref());
+    let data_dirs = data_dirs::of_this_agent(path.as_deref());
     let configuration = match Configuration::load(path.as_deref()) {
         Ok(configuration) => configuration,
         Err(error) if name == "tamada" && path.as_ref().is_none_or(|path| matches!(path.try_exists(), Ok(false))) => {
@@ -94,14 +97,14 @@ async fn start(mut configuration: Configuration, log: log::Handle) -> Result<Exi
     // Comes first, because only the agent that holds this lock may stop a primary that it finds.
     let _lock = data_dir_lock::acquire(&data_dir).map_err(FatalError::new)?;
     let prepared = prepare(&mut configuration, &log, &mut signals).await;
-    process::notify_status("");
+    systemd::notify_status("");
     let paused = configuration.checked().settings.pause;
     let postgres = configuration.checked().postgres.clone();
     let built = prepared.and_then(|prepared| prepared.map(|parts| assemble(configuration, log, parts)).transpose());
     let (driver, embedded) = match built {
         Ok(Some(built)) => built,
         Ok(None) => {
-            process::notify_stopping();
+            systemd::notify_stopping();
             unsupervised::secure_primary(postgres, paused, StartupExit::Requested).await;
             return Ok(Exit::Requested);
         }
@@ -113,7 +116,7 @@ async fn start(mut configuration: Configuration, log: log::Handle) -> Result<Exi
     };
     let result = driver.drive(signals).await;
     // systemd would go on showing the last status for the stopped unit.
-    process::notify_status("");
+    systemd::notify_status("");
     // The voter stops after the agent, which needs the DCS until it has shut down.
     if let Some(embedded) = embedded {
         embedded.stop().await;
@@ -168,7 +171,7 @@ fn assemble(
     let (executor, context) = start_executor(&configuration, &dcs, &cluster, name, postgres, events, first_report)?;
     let handle = start_services(&configuration, &context, &executor, dcs.embedded.as_ref(), requests)?;
     serve_rest(listener, restapi_config, handle)?;
-    process::notify_ready();
+    systemd::notify_ready();
     backups::start(&context, executor.claim.agent());
     let restores = backups::restore::start(&executor.postgres, configuration.layers());
     let roster = roster::maintain(executor.dcs.clone(), configuration.layers());

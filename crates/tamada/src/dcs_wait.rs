@@ -1,7 +1,7 @@
 //! Waits for the first read of the DCS when the agent starts, and for its member name.
 //!
 //! The wait has no timeout. Meanwhile SIGTERM ends it, SIGHUP reloads the configuration and reconnects, and a primary
-//! that an earlier agent left running is stopped before its lease can have ended (`orphaned_primary.rs`).
+//! that an earlier agent left running is stopped before its lease can have ended ([`orphaned_primary`]).
 
 mod adoption;
 
@@ -12,10 +12,13 @@ use tamada_config::CheckedConfig;
 use tamada_core::{HeldLease, REPEAT_EXPLANATION};
 use tamada_dcs::DcsError;
 use tamada_diagnose::ForeignData;
+use tamada_fence::data_dirs::patroni_of;
+use tamada_fence::orphaned_primary;
 use tamada_log as log;
 use tamada_model::{Cluster, Code, Mono};
 use tamada_net::clock;
 use tamada_postgres::Postgres;
+use tamada_process::systemd;
 use tamada_services::dcs::{self, OpenDcs};
 use tamada_services::vip;
 
@@ -24,7 +27,6 @@ use crate::name::{Attempt, Claimant, Name};
 use crate::roster::removal::{self, Admission};
 use crate::runtime::FatalError;
 use crate::signals::{Signal, Signals};
-use crate::{orphaned_primary, process, unsupervised};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -63,7 +65,7 @@ impl<'a> DcsWait<'a> {
 
     /// `None` if a signal asked the agent to exit, or the member was removed.
     pub async fn run(mut self, signals: &mut Signals) -> Result<Option<Joined>, FatalError> {
-        process::notify_status("waiting for the DCS");
+        systemd::notify_status("waiting for the DCS");
         let mut claimant = Claimant::new(self.checked()).await?;
         let Some(mut dcs) = self.open_and_adopt(signals).await? else { return Ok(None) };
         loop {
@@ -120,7 +122,7 @@ impl<'a> DcsWait<'a> {
 
     async fn leave(&self, dcs: OpenDcs) -> Result<(), FatalError> {
         // systemd restarts a service that exits before it is ready, even with the code 0.
-        process::notify_ready();
+        systemd::notify_ready();
         if self.may_stop_primary() {
             removal::stop_left_over(self.postgres, self.checked()).await?;
         }
@@ -163,7 +165,7 @@ impl<'a> DcsWait<'a> {
                         "Why: PostgreSQL and the REST API are started only when this agent has the name [{}]",
                         Code::DuplicateName
                     );
-                    process::notify_status(&message);
+                    systemd::notify_status(&message);
                     self.logged = Some((message, clock::now().mono));
                 }
                 if self.may_stop_primary() {
@@ -189,7 +191,7 @@ impl<'a> DcsWait<'a> {
     fn may_stop_primary(&self) -> bool {
         !self.spares_primary
             && !self.checked().settings.pause
-            && unsupervised::patroni_of(&self.checked().postgres.data_dir).is_none()
+            && patroni_of(&self.checked().postgres.data_dir).is_none()
     }
 
     /// The time until a running primary has to be stopped.
@@ -227,7 +229,7 @@ impl<'a> DcsWait<'a> {
             DcsError::Unreachable(message) => {
                 tracing::warn!("Can not get cluster from dcs: {message}");
                 tracing::info!("waiting on {}", self.checked().dcs.name());
-                process::notify_status(&format!("waiting for the DCS: {message}"));
+                systemd::notify_status(&format!("waiting for the DCS: {message}"));
                 let code = Code::DcsUnreachable;
                 tracing::info!(
                     "Why: PostgreSQL and the REST API are started only after the DCS has been read [{code}]"

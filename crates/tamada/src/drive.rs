@@ -10,6 +10,7 @@ use tamada_core::{Agent, Event, Exit, RequestId};
 use tamada_log as log;
 use tamada_model::{Cluster, Code, Duplicate, LogConfig, Request, RestApiConfig};
 use tamada_net::clock;
+use tamada_process::systemd;
 use tamada_services::backups::restore::Handover;
 use tamada_services::{dcs_requests, operation_requests};
 use tokio::sync::{mpsc, watch};
@@ -17,7 +18,6 @@ use tokio::sync::{mpsc, watch};
 use crate::agent_handle::PendingRequest;
 use crate::configuration::{Change, Configuration};
 use crate::execute::Executor;
-use crate::process;
 use crate::roster::removal;
 use crate::signals::{Signal, Signals};
 use crate::timer::BootTimer;
@@ -223,7 +223,7 @@ impl Driver {
     }
 
     fn reload(&mut self) -> Option<Exit> {
-        process::notify_reloading();
+        systemd::notify_reloading();
         let change = self.configuration.reload();
         let exit = match change {
             Change::Changed => self.apply(Force::Yes),
@@ -236,7 +236,7 @@ impl Driver {
                 None
             }
         };
-        process::notify_ready();
+        systemd::notify_ready();
         exit
     }
 
@@ -361,7 +361,7 @@ impl Driver {
     /// Writes PostgreSQL's final state to the member key, which then expires with this member's lease. A removed
     /// member deletes its key.
     async fn publish_final_state(&mut self) {
-        process::notify_stopping();
+        systemd::notify_stopping();
         if self.joined_at.due(&self.executor.cluster, &self.executor.name).is_some()
             && self.executor.claim.loss().is_none()
         {

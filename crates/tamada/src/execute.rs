@@ -19,6 +19,7 @@ use tamada_model::{
 use tamada_net::clock;
 use tamada_pgbouncer::PgBouncers;
 use tamada_postgres::{Callback, CancelToken, JobHandle, JobProgress, PgError, Postgres};
+use tamada_process::systemd;
 use tamada_services::metrics::{AgentMetrics, DcsOperation};
 use tamada_services::planned_stop::{self, Pauses, PlannedStop};
 use tamada_services::silence::WatchedHosts;
@@ -28,8 +29,8 @@ use tamada_wire::keys::failsafe_document;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::detach::{RecoveryChanges, await_or_detach};
+use crate::gather;
 use crate::name::{DuplicateLog, Name};
-use crate::{gather, process};
 
 /// How long an HA cycle waits for a command, at most.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -164,7 +165,7 @@ impl Executor {
         }
         let pause = if self.paused { "PAUSE: " } else { "" };
         tracing::info!(is_heartbeat = status.starts_with(NO_ACTION), "{pause}{status}");
-        process::notify_status(&format!("{pause}{status}"));
+        systemd::notify_status(&format!("{pause}{status}"));
     }
 
     fn start(&mut self, id: JobId, job: Job) {

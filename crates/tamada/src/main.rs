@@ -4,16 +4,12 @@
 mod agent_handle;
 mod configuration;
 mod daemon;
-mod data_dir_lock;
 mod dcs_wait;
 mod detach;
 mod drive;
 mod execute;
 mod gather;
-mod generate_config;
 mod name;
-mod orphaned_primary;
-mod process;
 mod roster;
 mod router;
 mod runtime;
@@ -30,12 +26,12 @@ use std::process::ExitCode;
 
 use tamada_config::command_line::{Action, Program, USAGE};
 use tamada_config::{Environment, command_line};
+use tamada_init::generate_config::{self, GenerateError};
 use tamada_model::AgentVersion;
-
-use generate_config::GenerateError;
+use tamada_process::{allocator, pid_1};
 
 fn main() -> ExitCode {
-    process::tune_allocator();
+    allocator::tune_allocator();
     let mut arguments = std::env::args_os();
     let program = arguments.next().map(PathBuf::from).unwrap_or_default();
     let name = program.file_name().and_then(|name| name.to_str()).unwrap_or("tamada").to_owned();
@@ -45,8 +41,8 @@ fn main() -> ExitCode {
         ("tamadactl", Some("--version")) => print_version(&name),
         ("tamadactl" | "patronictl", _) => tamada_ctl::main(arguments, &name),
         ("patroni_raft_controller", _) => start(Program::Voter, arguments, &name),
-        ("vip-manager", _) => tamada_vip_manager::main(&arguments, &name, process::SYSTEMD),
-        (_, Some("vip")) => tamada_vip_manager::main(&rest(), &format!("{name} vip"), process::SYSTEMD),
+        ("vip-manager", _) => tamada_vip_manager::main(&arguments, &name),
+        (_, Some("vip")) => tamada_vip_manager::main(&rest(), &format!("{name} vip")),
         (_, Some("ctl")) => tamada_ctl::main(rest(), &format!("{name} ctl")),
         (_, Some("run")) => start(Program::Agent, rest(), &name),
         (_, Some("init")) => tamada_init::main(rest()),
@@ -66,7 +62,7 @@ fn start(program: Program, arguments: Vec<OsString>, name: &str) -> ExitCode {
         Ok(Action::Run { config }) => {
             signals::defer();
             tamada_process::file_limit::remember_file_limit();
-            process::as_pid_1().unwrap_or_else(|| match program {
+            pid_1::as_pid_1().unwrap_or_else(|| match program {
                 Program::Agent => daemon::run(config, name),
                 Program::Voter => voter::run(config),
                 Program::Router => router::run(config),

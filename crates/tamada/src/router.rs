@@ -7,10 +7,10 @@ use tamada_api::client::Client;
 use tamada_config::{Environment, LocalConfig, RouterSettings, check_for_router, format_errors};
 use tamada_core::Exit;
 use tamada_log as log;
+use tamada_process::systemd;
 use tamada_router::{ClusterAccess, MemberError, Router, try_members};
 use tamada_services::router::settings;
 
-use crate::process;
 use crate::runtime::{self, FatalError};
 use crate::signals::{Signal, Signals};
 
@@ -79,7 +79,7 @@ impl Standalone {
             // The router has logged the reason.
             return Ok(Exit::Failure);
         }
-        process::notify_ready();
+        systemd::notify_ready();
         loop {
             tokio::select! {
                 signal = signals.next() => match signal {
@@ -89,13 +89,13 @@ impl Standalone {
                 () = monitor.ended() => return Err(FatalError::new("the router panicked; this is a bug, please report it")),
             }
         }
-        process::notify_stopping();
+        systemd::notify_stopping();
         Ok(Exit::Requested)
     }
 
     /// An invalid file changes nothing.
     fn reload(&mut self, router: &Router, client: &Client, log: &log::Handle) {
-        process::notify_reloading();
+        systemd::notify_reloading();
         let read = self.local.reload().unwrap_or_else(|| Ok(self.local.clone()));
         match read.map_err(|failure| failure.to_string()).and_then(Self::of) {
             Ok(Self { local, checked }) => {
@@ -119,6 +119,6 @@ impl Standalone {
                 tracing::error!("the configuration cannot be used, so the previous one stays in force: {reason}")
             }
         }
-        process::notify_ready();
+        systemd::notify_ready();
     }
 }

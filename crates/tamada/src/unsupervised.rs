@@ -3,11 +3,11 @@
 //! No agent renews that primary's leader lock, so another member will be promoted. The primary is stopped, unless it is
 //! fenced otherwise or is not this agent's to stop. The outcome is logged in either case.
 
-mod data_dirs;
-
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use tamada_fence::data_dir_lock;
+use tamada_fence::data_dirs::{self, patroni_of};
 use tamada_fence::guard;
 use tamada_fence::real_path;
 use tamada_init::Takeover;
@@ -15,8 +15,7 @@ use tamada_model::PostgresConfig;
 use tamada_model::document::boolean;
 use tamada_postgres::RunningPrimary;
 
-use crate::{configuration, data_dir_lock};
-pub use data_dirs::{of_this_agent as configured_data_dirs, patroni_of};
+use crate::configuration;
 
 /// Only a few small files are read, so a file system that takes longer is considered hung.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);

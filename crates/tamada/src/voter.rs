@@ -7,10 +7,10 @@ use std::process::ExitCode;
 use tamada_config::{Environment, LocalConfig, VoterSettings, check_for_voter, format_errors};
 use tamada_core::Exit;
 use tamada_log as log;
+use tamada_process::systemd;
 use tamada_raft::VoterFailure;
 use tamada_services::dcs::EmbeddedNode;
 
-use crate::process;
 use crate::runtime::{self, FatalError};
 use crate::signals::{Signal, Signals};
 
@@ -51,7 +51,7 @@ async fn vote(mut config_files: VoterConfig, log: log::Handle) -> Result<Exit, V
     let mut signals = Signals::new().map_err(|error| VoterFailure::Other(error.to_string()))?;
     let node = EmbeddedNode::start(&config_files.checked.raft).await?;
     tracing::info!("started the embedded store's node {}", config_files.checked.voter.self_addr);
-    process::notify_ready();
+    systemd::notify_ready();
     let settings = tokio::sync::watch::Sender::new(config_files.checked.clone());
     tamada_services::events::witness::start(node.client(), settings.subscribe());
     let data_dir = config_files.checked.voter.data_dir.clone();
@@ -66,7 +66,7 @@ async fn vote(mut config_files: VoterConfig, log: log::Handle) -> Result<Exit, V
             reason = node.failure() => return Err(reason),
         }
     }
-    process::notify_stopping();
+    systemd::notify_stopping();
     node.stop().await;
     Ok(Exit::Requested)
 }
@@ -90,7 +90,7 @@ impl VoterConfig {
 
     /// Only `log`, `notify` and `secrets` can change while the voter runs. An invalid file changes nothing.
     fn reload(&mut self, log: &log::Handle) {
-        process::notify_reloading();
+        systemd::notify_reloading();
         let read = self.local.reload().unwrap_or_else(|| Ok(self.local.clone()));
         match read.map_err(|failure| failure.to_string()).and_then(Self::of) {
             Ok(new) => self.apply(new, log),
@@ -98,7 +98,7 @@ impl VoterConfig {
                 tracing::error!("the configuration cannot be used, so the previous one stays in force: {reason}")
             }
         }
-        process::notify_ready();
+        systemd::notify_ready();
     }
 
     fn apply(&mut self, new: Self, log: &log::Handle) {

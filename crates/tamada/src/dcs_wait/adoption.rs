@@ -8,11 +8,11 @@ use std::time::Duration;
 use tamada_init::Takeover;
 use tamada_model::{Cluster, Job, JobEnd, State};
 use tamada_postgres::{JobHandle, Postgres};
+use tamada_process::systemd;
 use tamada_services::dcs::OpenDcs;
 use tokio::time::timeout;
 
 use super::{DcsWait, FIRST_READ_TIMEOUT, RETRY_INTERVAL, clock};
-use crate::process;
 use crate::runtime::FatalError;
 use crate::signals::{Signal, Signals};
 
@@ -52,7 +52,7 @@ impl DcsWait<'_> {
             let message = obstacle.to_string();
             // The reads fail on each missing voter in turn.
             let subject = if matches!(obstacle, Obstacle::NoDcs(_)) { String::new() } else { message.clone() };
-            process::notify_status(&message.replace('\n', " "));
+            systemd::notify_status(&message.replace('\n', " "));
             if !self.was_just_logged(&subject) {
                 tracing::warn!("{message}");
                 self.logged = Some((subject, clock::now().mono));

@@ -8,6 +8,7 @@ use tamada_api::client::Client;
 use tamada_api::server::Listener;
 use tamada_config::CheckedConfig;
 use tamada_dcs::{Dcs, DcsError, WriteResult};
+use tamada_fence::data_dirs::patroni_of;
 use tamada_model::{AgentId, Cluster, Code, DcsConfig, Duplicate, Member, MemberName, Mono};
 use tamada_net::clock;
 use tamada_postgres::RunningServer;
@@ -17,7 +18,6 @@ use super::rules::{Expiry, Newcomer, ServerRole, has_same_addresses};
 use super::{Name, Shared, address, agent_id, duplicates};
 use crate::configuration::Configuration;
 use crate::runtime::FatalError;
-use crate::unsupervised::patroni_of;
 
 /// How long the agent waits for a response from a running member that has the same name.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);

@@ -10,10 +10,6 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Mutex, PoisonError};
 
 use tamada_net::clock;
-use tamada_vip_manager::ServiceManager;
-
-pub const SYSTEMD: ServiceManager =
-    ServiceManager { ready: notify_ready, reloading: notify_reloading, stopping: notify_stopping, alive: notify_alive };
 
 pub fn notify_ready() {
     notify("READY=1");
@@ -49,7 +45,7 @@ fn socket() -> Option<OsString> {
 }
 
 /// systemd sets the variable if the unit has `WatchdogSec`.
-fn notify_alive() {
+pub fn notify_alive() {
     if std::env::var_os("WATCHDOG_USEC").is_some() {
         notify("WATCHDOG=1");
     }

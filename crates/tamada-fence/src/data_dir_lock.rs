@@ -13,7 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::path::{Path, PathBuf};
 
-use tamada_fence::real_path::{existing_ancestors, resolve};
+use crate::real_path::{existing_ancestors, resolve};
 
 /// A socket name holds 107 bytes, of which the path may take this many.
 const MAX_PATH: usize = 48;

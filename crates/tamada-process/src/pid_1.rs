@@ -135,7 +135,7 @@ mod tests {
     impl Fixture {
         fn begin(case: &str) -> Self {
             let mut this = Command::new(std::env::current_exe().expect("the test binary has a path"));
-            this.args(["--exact", "process::pid_1::tests::stage", "--nocapture", "--quiet"]);
+            this.args(["--exact", "pid_1::tests::stage", "--nocapture", "--quiet"]);
             this.env(CASE, case).stdout(Stdio::piped());
             // The harness has a second thread, which must not take signals either.
             // SAFETY: only sets the signal mask, which is allowed between fork and exec.

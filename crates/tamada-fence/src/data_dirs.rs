@@ -6,8 +6,8 @@ use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use tamada_fence::guard::command_lines;
-use tamada_fence::real_path::resolve;
+use crate::guard::command_lines;
+use crate::real_path::resolve;
 
 /// Real configuration files are far smaller.
 const MAX_BYTES: u64 = 1 << 20;
